@@ -36,6 +36,7 @@ use crate::{
         CheckId, CheckKey, Index, InstanceId, InstanceKey, Key, LeaseId, NodeName, Revision, ServiceName,
         SessionId,
     },
+    identity::IdentityChange,
     kv::KeyRange,
     mesh::CaUpdate,
     mirror::MirrorUpdate,
@@ -217,6 +218,8 @@ pub enum Command {
     Etcd(EtcdUpdate),
     /// Record who has asked for an operation on the cluster.
     Operation(Operation),
+    /// Change an invitation, an identity or the cluster's CA.
+    Identity(Box<IdentityChange>),
 }
 
 /// Store a value under a key.

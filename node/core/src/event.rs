@@ -284,7 +284,7 @@ impl Change {
             },
             Topic::Rights(accessor) => match self {
                 Self::Governance(GovernanceRowId::Token(changed)) => changed == accessor,
-                _ => matches!(self, Self::Governance(_)),
+                _ => matches!(self, Self::Governance(row) if row.concerns_rights()),
             },
             Topic::Endpoints(service) => {
                 let service = service.folded();

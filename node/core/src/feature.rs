@@ -118,6 +118,10 @@ pub enum Feature {
     AgentsOwnTheirRows,
     /// A host keeps its node under a new name and at a full quota. Neither a clone nor a restore takes it.
     HostsKeepTheirNodes,
+    /// Invitations, identities of servers, hosts and operators, and the cluster's CA.
+    Identities,
+    /// Changes of prepared queries with a condition on their index.
+    GuardedQueryChanges,
 }
 
 impl Feature {
@@ -176,6 +180,8 @@ impl Feature {
             | Self::OperationsAudited
             | Self::AgentsOwnTheirRows
             | Self::HostsKeepTheirNodes
+            | Self::Identities
+            | Self::GuardedQueryChanges
             | Self::MirrorKeepsSafeguards => 8,
         }
     }

@@ -53,6 +53,7 @@ pub mod event;
 mod feature;
 pub mod health;
 pub mod id;
+pub mod identity;
 pub mod kv;
 pub mod lease;
 pub mod limits;

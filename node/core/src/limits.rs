@@ -303,6 +303,21 @@ pub const LONG_LEASE_TTL_MAX: Ttl = Ttl::seconds(9_000_000_000);
 pub const ETCD_UPDATE_BYTES_MAX: usize = bound(4 << 10, 64);
 /// Greatest number of alarms that operators have raised.
 pub const ALARMS_MAX: usize = bound(128, 2);
+/// Greatest number of invitations. Those that have ended make room for new ones.
+pub const INVITATIONS_MAX: usize = bound(1_024, 3);
+/// Greatest number of uses of an invitation for servers or operators.
+pub const INVITATION_USES_MAX: u32 = 16;
+/// Time for which an invitation is kept after its end, so that a refusal can name the reason.
+pub const ENDED_INVITATIONS_KEPT: Ttl = Ttl::seconds(7 * 24 * 3600);
+/// Greatest number of identities of hosts and operators. It leaves half of the tokens to others. A host whose
+/// node isn't in the catalog makes room for a newcomer.
+pub const IDENTITIES_MAX: usize = bound(50_000, 2);
+/// Greatest number of identities of servers. The oldest one that is no member makes room for a new one.
+pub const SERVER_IDENTITIES_MAX: usize = bound(256, 3);
+/// Greatest number of former servers that are listed as knowing a key. A further one replaces the oldest.
+pub const FORMER_SERVERS_MAX: usize = bound(64, 2);
+/// Greatest size of the cluster's CA in its sealed form, in bytes.
+pub const CLUSTER_CA_BYTES_MAX: usize = bound(32 << 10, 64);
 
 /// Earlier name of [`SESSION_REPLACEABLE_AFTER`].
 #[deprecated(since = "0.4.0", note = "renamed to `SESSION_REPLACEABLE_AFTER`")]

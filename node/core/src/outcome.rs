@@ -12,6 +12,7 @@ use crate::{
     access::{Refusal, Stale},
     etcd::{EtcdRejection, TxnResult},
     id::{CheckId, Index, InstanceId, Key, LeaseId, NameError, NodeName, Revision, SessionId},
+    identity::IdentityRejection,
     stored::StoredDone,
     time::Ttl,
 };
@@ -174,6 +175,8 @@ pub enum Outcome {
     EtcdUpdated,
     /// An operation on the cluster was recorded.
     OperationRecorded,
+    /// A change of an invitation, an identity or the cluster's CA was executed, or was in force already.
+    IdentityChanged,
 }
 
 /// Result of a governance update.
@@ -401,6 +404,9 @@ pub enum Rejection {
     /// A condition of etcd's API isn't met.
     #[error(transparent)]
     Etcd(#[from] EtcdRejection),
+    /// A change of an invitation, an identity or the cluster's CA is refused.
+    #[error(transparent)]
+    Identity(#[from] IdentityRejection),
 }
 
 /// Row of the error table in the documentation: explains one kind of rejection.
@@ -541,6 +547,7 @@ impl Rejection {
                 true,
             ),
             Self::Forbidden(refusal) => return refusal.row(),
+            Self::Identity(rejection) => return rejection.row(),
             Self::StaleAuthorization(_) => (
                 "stale_authorization",
                 "a right or a credential changed while the request was on its way",

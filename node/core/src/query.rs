@@ -16,6 +16,7 @@ mod events;
 mod governance;
 mod held_checks;
 mod hosts;
+mod identities;
 mod keys;
 mod leases;
 mod mesh;
@@ -49,6 +50,7 @@ pub use self::{
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
     held_checks::{CheckVisitor, HoldsChecks, VisitChecks},
     hosts::{AgentProof, HostAgent, HostProblems, HostRows, HostView, OldHostAgents, host_lease_output},
+    identities::{ClusterCaStatus, ClusterCaView, ListIdentities, ListInvitations},
     keys::{
         CountKeys, FirstKeysAt, FolderListing, GetKey, KeyHistory, KeyNames, KeysAndFolders, ListKeys,
         ListKeysAt,

@@ -14,6 +14,7 @@ mod etcd;
 mod expire;
 mod governance;
 mod hold;
+mod identity;
 mod lease;
 mod lost_hosts;
 mod lost_revocations;
@@ -226,6 +227,7 @@ impl State {
         }
         self.replace_copies(&mut w);
         self.follow_members(&w.events);
+        self.follow_hosts(&w.events);
         self.clear_tombstones(&w.events);
         let applied = Applied { index: self.index, result };
         // The request may be a pulse that ended its own session.
@@ -304,6 +306,7 @@ impl State {
             Command::Ca(update) => self.update_ca(w, update),
             Command::NestedTxn(txn) => self.nested_txn(w, txn).map(Outcome::NestedTxn),
             Command::Etcd(update) => self.update_etcd(w, update),
+            Command::Identity(change) => self.change_identity(w, author, change),
         }
     }
 

@@ -94,6 +94,7 @@ impl Command {
             Self::KeysRestore(restore) => check_keys_restore(restore),
             Self::NestedTxn(txn) => txn.check(),
             Self::Etcd(update) => update.check(),
+            Self::Identity(change) => change.check(),
             Self::Ca(update) => check_ca(update),
             Self::Compact(_)
             | Self::LeaseRevoke(_)
@@ -107,14 +108,14 @@ impl Command {
     }
 }
 
-fn check_size(what: &str, size: u64, limit: usize) -> Result<(), Rejection> {
+pub(crate) fn check_size(what: &str, size: u64, limit: usize) -> Result<(), Rejection> {
     if size > limit as u64 {
         return Err(Rejection::TooLarge { what: what.into(), size, limit: limit as u64 });
     }
     Ok(())
 }
 
-fn check_count(what: &str, count: usize, limit: usize) -> Result<(), Rejection> {
+pub(crate) fn check_count(what: &str, count: usize, limit: usize) -> Result<(), Rejection> {
     if count > limit { Err(Rejection::too_many(what, limit)) } else { Ok(()) }
 }
 

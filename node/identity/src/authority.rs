@@ -64,11 +64,18 @@ impl ClusterAuthority {
     /// Creates the first CA of a cluster from the number that is its private key.
     pub(crate) fn first(secret: [u8; 32]) -> Result<Self, Error> {
         // One number in four billion is too large for the curve.
-        let unusable = || Error::Malformed("no key follows from this founding secret; make another one".into());
+        let unusable =
+            || Error::Malformed("no key follows from this founding secret; make another one".into());
         let key = p256::SecretKey::from_slice(&secret).map_err(|_| unusable())?;
         let key = KeyPair::from_pem(&key.to_pkcs8_pem(LineEnding::LF).map_err(|_| unusable())?)?;
         let root = authority_params(&key).self_signed(&key)?.pem();
-        Ok(Self { generation: 1, key: key.serialize_pem(), chain: vec![root.clone()], root, previous_root: None })
+        Ok(Self {
+            generation: 1,
+            key: key.serialize_pem(),
+            chain: vec![root.clone()],
+            root,
+            previous_root: None,
+        })
     }
 
     /// Creates the CA that replaces this one.
@@ -173,12 +180,6 @@ impl ClusterAuthority {
             public_key: x509::public_key(&certificate)?,
             policies: attribute(&POLICIES).iter().flat_map(|ids| ids.split(',')).map(str::to_owned).collect(),
         })
-    }
-
-    /// Returns the name and the public key in the certificate of a server. It checks no signature.
-    pub fn server_in(certificate: &CertificateDer<'_>) -> Option<(String, Vec<u8>)> {
-        x509::subject_attribute(certificate, &ROLE).filter(|role| role == Role::Server.as_str())?;
-        x509::subject_attribute(certificate, &NAME).zip(x509::public_key(certificate))
     }
 
     fn trusted(&self, is_rotating: bool) -> impl Iterator<Item = &str> {
@@ -320,7 +321,6 @@ mod tests {
         assert!(!is_server(&trust, &of_host));
         assert!(!is_server(&trust, &(server(&other) + &ours.root)));
         assert_eq!(x509::common_name(&chain(&of_host)[0]), None);
-        assert_eq!(ClusterAuthority::server_in(&chain(&of_host)[0]), None);
     }
 
     #[test]

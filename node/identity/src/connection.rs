@@ -50,8 +50,9 @@ impl Trust {
         let mut roots = RootCertStore::empty();
         match self {
             Self::Pinned(Fingerprint(pinned)) => {
-                let is_pinned =
-                    |ca: &&CertificateDer<'_>| x509::public_key(ca).is_some_and(|key| sha256(&key) == *pinned);
+                let is_pinned = |ca: &&CertificateDer<'_>| {
+                    x509::public_key(ca).is_some_and(|key| sha256(&key) == *pinned)
+                };
                 roots.add_parsable_certificates(chain.iter().filter(is_pinned).cloned())
             }
             Self::Roots(known) => roots.add_parsable_certificates(known.iter().cloned()),
@@ -146,9 +147,7 @@ fn explained(address: &str, error: &io::Error) -> Error {
                  sent nothing; check the address, or get an invitation of that cluster"
             ));
         }
-        Some(rustls::Error::InvalidMessage(_)) => {
-            "it speaks no TLS on this port; give the gRPC port of a server that `spine init` has set up".to_owned()
-        }
+        Some(rustls::Error::InvalidMessage(_)) => return Error::PlainText(address.to_owned()),
         Some(rustls::Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol)) => {
             "this is its HTTPS port; give its gRPC port, which is 8502 by default".to_owned()
         }

@@ -153,12 +153,15 @@ pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Error> {
     write().map_err(|source| Error::File { path: path.to_owned(), source })
 }
 
-/// Replaces a file unless it has this content already.
-pub(crate) fn update(path: &Path, content: &str) -> Result<(), Error> {
+/// Replaces a file like [`write_private`], unless it has this content already. Returns true if it did.
+///
+/// # Errors
+/// As there.
+pub fn update_private(path: &Path, content: &str) -> Result<bool, Error> {
     if fs::read(path).is_ok_and(|old| old == content.as_bytes()) {
-        return Ok(());
+        return Ok(false);
     }
-    write_private(path, content.as_bytes())
+    write_private(path, content.as_bytes()).map(|()| true)
 }
 
 pub(crate) fn read_text(path: &Path) -> Result<String, Error> {

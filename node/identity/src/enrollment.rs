@@ -11,7 +11,7 @@ use tonic::{Code, Response, Status, transport::Channel};
 use crate::{
     Error, Fingerprint, IdentityDirectory, Invitation, Role,
     connection::{Trust, connect},
-    directory::{read_text, update},
+    directory::{read_text, update_private},
     sha256,
 };
 
@@ -46,7 +46,11 @@ impl Enrolled {
 ///
 /// # Errors
 /// [`Error`]. The call may be repeated after any of them.
-pub async fn enroll(directory: &IdentityDirectory, invitation: &Invitation, name: &str) -> Result<Enrolled, Error> {
+pub async fn enroll(
+    directory: &IdentityDirectory,
+    invitation: &Invitation,
+    name: &str,
+) -> Result<Enrolled, Error> {
     let response = enroll_server(directory, invitation, name).await?;
     store(directory, invitation.role, name, response)
 }
@@ -84,20 +88,24 @@ pub async fn renew(directory: &IdentityDirectory, also: &[String]) -> Result<Enr
         certificate: certificate.map(|certificate| certificate.to_vec().into()).unwrap_or_default(),
     };
     let trust = Trust::roots(&read_text(&directory.ca_file())?);
-    let response = ask_any(&[&enrolled.grpc_addresses, also].concat(), &trust, |mut client| {
+    let servers = [&enrolled.grpc_addresses, also].concat();
+    let response = ask_any(&servers, &trust, |mut client| {
         let request = request.clone();
         async move { client.renew(request).await }
     });
     store(directory, enrolled.role, &enrolled.name, response.await?)
 }
 
-/// Asks the server at an address who it is.
+/// Asks the server at `HOST:PORT` who it is.
 ///
 /// # Errors
-/// It doesn't answer, or has the certificate of another CA.
+/// It doesn't answer, speaks no TLS, or has the certificate of another CA.
 pub async fn describe(address: &str, fingerprint: Fingerprint) -> Result<v1::DescribeResponse, Error> {
-    let call = |mut client: EnrollmentClient<Channel>| async move { client.describe(v1::DescribeRequest {}).await };
-    ask_any(&[address.to_owned()], &Trust::Pinned(fingerprint), call).await
+    let mut client = connect(address, &Trust::Pinned(fingerprint)).await?;
+    let response = client.describe(v1::DescribeRequest {}).await;
+    response
+        .map(Response::into_inner)
+        .map_err(|status| Error::Unreachable(format!("{address}: {}", status.message())))
 }
 
 fn proof(directory: &IdentityDirectory, role: Role, name: &str) -> Result<v1::IdentityProof, Error> {
@@ -120,12 +128,13 @@ fn store(
     name: &str,
     response: v1::EnrollResponse,
 ) -> Result<Enrolled, Error> {
-    update(&directory.ca_file(), &response.ca_certificates)?;
+    update_private(&directory.ca_file(), &response.ca_certificates)?;
     if !response.certificate.is_empty() {
-        update(&directory.certificate_file(), &response.certificate)?;
+        update_private(&directory.certificate_file(), &response.certificate)?;
     }
     let v1::EnrollResponse { datacenter, grpc_addresses, https_addresses, etcd_urls, .. } = response;
-    let enrolled = Enrolled { role, name: name.to_owned(), datacenter, grpc_addresses, https_addresses, etcd_urls };
+    let enrolled =
+        Enrolled { role, name: name.to_owned(), datacenter, grpc_addresses, https_addresses, etcd_urls };
     // Last, because it says that the other files are complete.
     directory.set_enrolled(&enrolled)?;
     Ok(enrolled)
@@ -138,7 +147,7 @@ async fn ask_any<T, F: Future<Output = Result<Response<T>, Status>>>(
     call: impl Fn(EnrollmentClient<Channel>) -> F,
 ) -> Result<T, Error> {
     let (mut silent, mut foreign) = (Vec::new(), None);
-    for address in candidates(servers) {
+    for address in grpc_addresses(servers) {
         match connect(&address, trust).await {
             Ok(client) => match call(client).await {
                 Ok(response) => return Ok(response.into_inner()),
@@ -151,7 +160,9 @@ async fn ask_any<T, F: Future<Output = Result<Response<T>, Status>>>(
     }
     match foreign {
         // One address may have gone to another cluster while the right servers restart.
-        Some(error) if !silent.is_empty() => Err(Error::Unreachable(format!("{error}; {}", silent.join("; ")))),
+        Some(error) if !silent.is_empty() => {
+            Err(Error::Unreachable(format!("{error}; {}", silent.join("; "))))
+        }
         Some(error) => Err(error),
         None => Err(Error::Unreachable(format!("no server answers: {}", silent.join("; ")))),
     }
@@ -171,9 +182,9 @@ fn is_final(status: &Status) -> bool {
     )
 }
 
-/// Addresses to try, each once. One without a port, or with the default port of another API, stands for the
+/// Addresses of the native API, each once. One without a port, or with the default port of another API, stands for the
 /// default port of the native API.
-fn candidates(servers: &[String]) -> Vec<String> {
+pub fn grpc_addresses(servers: &[String]) -> Vec<String> {
     let mut addresses = Vec::new();
     for server in servers {
         let server = server.split_once("://").map_or(server.as_str(), |(_, rest)| rest).trim_end_matches('/');
@@ -196,7 +207,8 @@ mod tests {
 
     #[test]
     fn any_address_of_a_server_leads_to_its_native_api() {
-        let given = ["a", "https://a:8501/", "b:8300", "c:9000", "::1", "[::1]", "[::2]:9000"].map(str::to_owned);
-        assert_eq!(candidates(&given), ["a:8502", "b:8502", "c:9000", "[::1]:8502", "[::2]:9000"]);
+        let given =
+            ["a", "https://a:8501/", "b:8300", "c:9000", "::1", "[::1]", "[::2]:9000"].map(str::to_owned);
+        assert_eq!(grpc_addresses(&given), ["a:8502", "b:8502", "c:9000", "[::1]:8502", "[::2]:9000"]);
     }
 }

@@ -90,7 +90,13 @@ impl FoundingSecret {
     /// As for [`authority`](Self::authority).
     pub fn invitation(&self, servers: Vec<String>) -> Result<Invitation, Error> {
         let fingerprint = self.authority()?.fingerprint();
-        Ok(Invitation { role: Role::Server, name: None, servers, fingerprint, secret: self.invitation_secret() })
+        Ok(Invitation {
+            role: Role::Server,
+            name: None,
+            servers,
+            fingerprint,
+            secret: self.invitation_secret(),
+        })
     }
 
     fn derive(&self, purpose: &str) -> [u8; 32] {
@@ -152,15 +158,22 @@ mod tests {
     #[test]
     fn the_keys_that_follow_from_a_secret_never_change() {
         let secret: FoundingSecret = "0123456789abcdef0123456789abcdef\n".parse().unwrap();
-        assert_eq!(hex::encode(secret.seal_key()), "22a9e2c86c70e70578bf3a13071c494d2dc9428a40be83c363542684752e4058");
+        assert_eq!(
+            hex::encode(secret.seal_key()),
+            "22a9e2c86c70e70578bf3a13071c494d2dc9428a40be83c363542684752e4058"
+        );
         assert_eq!(hex::encode(secret.invitation_secret().0), "1dabc4dd7800724de7b7fce3db6c78fc");
-        assert_eq!(secret.authority().unwrap().fingerprint().to_string(), "fc769f1031dc3c7c8e6d1842e47f3b0b98dad263aba13f5df20197acec2e9020");
+        assert_eq!(
+            secret.authority().unwrap().fingerprint().to_string(),
+            "fc769f1031dc3c7c8e6d1842e47f3b0b98dad263aba13f5df20197acec2e9020"
+        );
     }
 
     #[test]
     fn a_text_that_is_no_secret_is_refused() {
         let whole = FoundingSecret::create().0.expose();
-        for text in ["", "hunter2", "a sentence that is long enough for a secret", &whole[..whole.len() - 1]] {
+        for text in ["", "hunter2", "a sentence that is long enough for a secret", &whole[..whole.len() - 1]]
+        {
             assert!(text.parse::<FoundingSecret>().is_err(), "{text}");
         }
     }

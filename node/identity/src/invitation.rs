@@ -88,6 +88,11 @@ impl InvitationSecret {
         bytes.try_into().ok().map(Self)
     }
 
+    /// The secret itself.
+    pub fn expose(&self) -> &[u8] {
+        &self.0
+    }
+
     /// Hash that the cluster stores.
     pub fn hash(&self) -> [u8; 32] {
         sha256(&self.0)
@@ -118,7 +123,8 @@ pub struct Invitation {
 impl Invitation {
     /// Returns true if a word of the command line is meant as an invitation, and not as an address.
     pub fn is_meant_by(word: &str) -> bool {
-        trimmed(word).starts_with(PREFIX) && (word.contains('@') || !word.contains(['.', ':']) && word.len() > 40)
+        trimmed(word).starts_with(PREFIX)
+            && (word.contains('@') || !word.contains(['.', ':']) && word.len() > 40)
     }
 
     /// Reads an invitation from a file.
@@ -178,9 +184,11 @@ impl FromStr for Invitation {
         let text = trimmed(text);
         Self::parse(text).ok_or_else(|| {
             Error::Malformed(if text.starts_with(crate::founding::PREFIX) {
-                "this is a founding secret and no invitation; give it to `spine init --founding-secret-file`".into()
+                "this is a founding secret and no invitation; give it to `spine init --founding-secret-file`"
+                    .into()
             } else {
-                "the invitation is cut or mistyped; copy the whole line that `spine invite` has printed".into()
+                "the invitation is cut or mistyped; copy the whole line that `spine invite` has printed"
+                    .into()
             })
         })
     }

@@ -71,7 +71,10 @@ mod tests {
         let other_key = IdentityKey::generate().unwrap().public().to_vec().into();
         let renamed = IdentityClaim { name: "web8".into(), ..claim.clone() };
         for forged in [renamed, IdentityClaim { public_key: other_key, ..claim }] {
-            assert_eq!(verify_proof(&IdentityProof { claim: forged.encode_to_vec().into(), ..proof.clone() }), None);
+            assert_eq!(
+                verify_proof(&IdentityProof { claim: forged.encode_to_vec().into(), ..proof.clone() }),
+                None
+            );
         }
     }
 }

@@ -22,8 +22,8 @@ pub mod x509;
 
 pub use self::{
     authority::{ClusterAuthority, HostCertificate, renewal_time},
-    directory::{IdentityDirectory, write_private},
-    enrollment::{Enrolled, describe, enroll, enroll_server, renew},
+    directory::{IdentityDirectory, update_private, write_private},
+    enrollment::{Enrolled, describe, enroll, enroll_server, grpc_addresses, renew},
     founding::FoundingSecret,
     invitation::{Fingerprint, Invitation, InvitationSecret, Role},
     key::{IdentityKey, key_hash, verify_proof},
@@ -50,6 +50,9 @@ pub enum Error {
     /// The servers have the certificate of another CA. They were told nothing.
     #[error("{0}")]
     OtherCluster(String),
+    /// The server at this address speaks no TLS, so it has no identity.
+    #[error("{0} speaks no TLS on this port; give the gRPC port of a server that `spine init` has set up")]
+    PlainText(String),
     /// The cluster has refused.
     #[error("{0}")]
     Refused(String),

@@ -259,5 +259,24 @@ fn code_of_rejection(rejection: &Rejection) -> Code {
         Rejection::Forbidden(refusal) => code_of_refusal(refusal),
         Rejection::AlreadyBootstrapped { .. } => Code::PermissionDenied,
         Rejection::StaleAuthorization(_) => Code::Aborted,
+        Rejection::Identity(rejection) => code_of_identity_rejection(rejection),
+    }
+}
+
+fn code_of_identity_rejection(rejection: &spine_core::identity::IdentityRejection) -> Code {
+    use spine_core::identity::IdentityRejection as Refused;
+
+    match rejection {
+        Refused::UnknownInvitation(_) | Refused::UnknownIdentity { .. } | Refused::UnknownPolicy(_) => {
+            Code::NotFound
+        }
+        Refused::InvitationExpired { .. }
+        | Refused::InvitationUsed(_)
+        | Refused::InvitationRevoked(_)
+        | Refused::WrongRole { .. }
+        | Refused::NameNotInvited { .. }
+        | Refused::IdentityRevoked { .. } => Code::PermissionDenied,
+        Refused::NameTaken(_) | Refused::NameOfOtherRole { .. } => Code::AlreadyExists,
+        Refused::CaRotating(_) | Refused::CaConflict(_) => Code::FailedPrecondition,
     }
 }

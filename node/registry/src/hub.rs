@@ -253,7 +253,9 @@ impl Waiters {
                 Change::Governance(GovernanceRowId::Token(accessor)) => {
                     touch(self.by_topic.get(&Topic::Rights(accessor.clone())));
                 }
-                change => concerns_all_rights |= matches!(change, Change::Governance(_)),
+                change => {
+                    concerns_all_rights |= matches!(change, Change::Governance(row) if row.concerns_rights());
+                }
             }
         }
         if concerns_all_rights {

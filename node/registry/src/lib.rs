@@ -48,6 +48,9 @@ pub mod login;
 pub mod mesh;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
+pub mod objects;
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod queue;
 pub mod read;
 pub mod registry;

@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!  sealing key ── seals ──► private keys of the mesh's CA
-//!  (configured)        └──► data keys ── encrypt ──► values of secrets
+//!  (configured)        ├──► the cluster's CA
+//!                      └──► data keys ── encrypt ──► values of secrets
 //! ```
 //!
 //! Everything is encrypted with XChaCha20-Poly1305. The associated data say what the plain text is, so nobody
@@ -125,6 +126,8 @@ pub enum Sealed<'a> {
     CaKey(&'a str),
     /// Data key, by its id.
     DataKey(&'a str),
+    /// CA of the cluster's servers and hosts, by its generation as text.
+    ClusterCa(&'a str),
 }
 
 impl Sealed<'_> {
@@ -133,6 +136,7 @@ impl Sealed<'_> {
         match self {
             Self::CaKey(id) => format!("CA key {id}"),
             Self::DataKey(id) => format!("data key {id}"),
+            Self::ClusterCa(generation) => format!("cluster CA {generation}"),
         }
         .into_bytes()
     }
@@ -143,6 +147,7 @@ impl fmt::Display for Sealed<'_> {
         match self {
             Self::CaKey(id) => write!(f, "the key of the CA root {id}"),
             Self::DataKey(id) => write!(f, "the data key {id}"),
+            Self::ClusterCa(generation) => write!(f, "the cluster's CA {generation}"),
         }
     }
 }
@@ -229,6 +234,14 @@ impl SealKeys {
         let mut common = self.keys.iter().filter(is_common);
         let chosen = if known().count() == members.len() { common.next() } else { common.next_back() };
         chosen.map_or_else(|| self.newest(), Ok)
+    }
+
+    /// Key with which something was sealed, if this server has it. The next CA of the cluster is sealed with
+    /// the key of the last one, so that only a rotation of the sealing key moves it to a new key, and ends
+    /// the warning about former servers.
+    pub fn key_of(&self, sealed: &[u8]) -> Option<&SecretKey> {
+        let id = sealing_key(sealed)?;
+        self.keys.iter().find(|key| key.id == id)
     }
 
     /// Seals a key. `by` is one of these sealing keys.
@@ -366,9 +379,10 @@ mod tests {
         assert_eq!(sealing_key(&sealed).as_ref(), old.ids().next());
         assert!(!sealed.windows(7).any(|part| part == b"private"));
         assert_eq!(both.open(Sealed::CaKey("r"), &sealed).unwrap(), b"private");
+        assert_eq!(both.key_of(&sealed).map(SecretKey::id), old.ids().next());
         let missing = keys(&[8]).open(Sealed::CaKey("r"), &sealed).unwrap_err();
         assert!(matches!(missing, UnsealError::MissingKey { .. }), "{missing}");
-        for what in [Sealed::CaKey("s"), Sealed::DataKey("r")] {
+        for what in [Sealed::CaKey("s"), Sealed::DataKey("r"), Sealed::ClusterCa("r")] {
             assert!(matches!(old.open(what, &sealed), Err(UnsealError::WrongKey { .. })));
         }
         for cut in 0..sealed.len() {

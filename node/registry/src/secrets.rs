@@ -10,6 +10,7 @@ use spine_core::{
     Command, Dialect, NewDataKey, OneSecret, Outcome, Rejection, ResealedKey, SealedKeys, SealedKeysView,
     SecretDelete, SecretDone, SecretPut, SecretUpdate, SecretVersion,
     access::{Access, Need, Resource},
+    identity::{ClusterCaStatus, ClusterCaView, IdentityChange},
 };
 
 use crate::{
@@ -204,8 +205,8 @@ fn own_context(cx: &Context) -> Context {
 pub struct SealStatus {
     /// Sealing keys of all servers, this one first.
     pub members: Vec<MemberSealKeys>,
-    /// Ids of the data keys and of the CA roots, with those of the keys that seal them. Release 0.3.0 didn't
-    /// store the latter.
+    /// Names of the data keys, the CA roots and the cluster's CA, with the ids of the keys that seal them.
+    /// Release 0.3.0 didn't store the latter.
     pub sealed: Vec<(String, Option<KeyId>)>,
 }
 
@@ -217,21 +218,35 @@ pub async fn seal_status(registry: &dyn Registry, cx: &Context) -> Result<SealSt
     let view = registry.consistent_view(cx).await?;
     view.require(Need::unnamed(Access::Read, Resource::Operator))?;
     let sealed = view.ask(&SealedKeys)?.value;
+    let ca = sealed_ca(view.ask(&ClusterCaStatus)?.value);
     let this = MemberSealKeys {
         name: registry.status().name.as_str().into(),
         keys: Some(registry.seal_keys().ids().cloned().collect()),
     };
-    let sealed = each(&sealed).map(|(what, sealed)| (what.to_string(), seal::sealing_key(sealed)));
+    let sealed =
+        each(&sealed, ca.as_ref()).map(|(what, sealed)| (what.to_string(), seal::sealing_key(sealed)));
     Ok(SealStatus {
         sealed: sealed.collect(),
         members: std::iter::once(this).chain(registry.member_seal_keys()).collect(),
     })
 }
 
-fn each(keys: &SealedKeysView) -> impl Iterator<Item = (Sealed<'_>, &[u8])> {
+/// Id and sealed form of the cluster's CA.
+type SealedCa = (String, Vec<u8>);
+
+fn sealed_ca(view: ClusterCaView) -> Option<SealedCa> {
+    view.ca.map(|ca| (ca.generation.to_string(), ca.sealed.to_vec()))
+}
+
+/// Everything that is sealed. The cluster's CA is last: sealing it again says that the old key is out of use.
+fn each<'a>(
+    keys: &'a SealedKeysView,
+    ca: Option<&'a SealedCa>,
+) -> impl Iterator<Item = (Sealed<'a>, &'a [u8])> {
     let roots = keys.ca_roots.iter().map(|(id, sealed)| (Sealed::CaKey(id), &sealed[..]));
     let data_keys = keys.data_keys.iter();
-    roots.chain(data_keys.map(|(id, sealed)| (Sealed::DataKey(id), &sealed[..])))
+    let ca = ca.map(|(id, sealed)| (Sealed::ClusterCa(id), &sealed[..]));
+    roots.chain(data_keys.map(|(id, sealed)| (Sealed::DataKey(id), &sealed[..]))).chain(ca)
 }
 
 /// Seals everything with the newest sealing key of this server, and begins a new data key. Returns the id of
@@ -247,17 +262,19 @@ pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId
     check_members(by.id(), &registry.member_seal_keys())?;
     let own = own_context(cx);
     let sealed = registry.read(&own, &SealedKeys, None).await?.value;
+    let ca = sealed_ca(registry.read(&own, &ClusterCaStatus, None).await?.value);
     // Nothing is written if one of the keys can't be opened.
     let mut updates = Vec::new();
     for (what, before) in
-        each(&sealed).filter(|(_, sealed)| seal::sealing_key(sealed).as_ref() != Some(by.id()))
+        each(&sealed, ca.as_ref()).filter(|(_, sealed)| seal::sealing_key(sealed).as_ref() != Some(by.id()))
     {
         let after = keys.seal(by, what, &keys.open(what, before)?);
         let key =
             |id: &str| ResealedKey { id: id.into(), before: before.to_vec().into(), after: after.into() };
         updates.push(match what {
-            Sealed::CaKey(id) => SecretUpdate::ResealCaRoot(key(id)),
-            Sealed::DataKey(id) => SecretUpdate::ResealDataKey(key(id)),
+            Sealed::CaKey(id) => Command::Secret(SecretUpdate::ResealCaRoot(key(id)).into()),
+            Sealed::DataKey(id) => Command::Secret(SecretUpdate::ResealDataKey(key(id)).into()),
+            Sealed::ClusterCa(id) => Command::Identity(IdentityChange::ResealCa(key(id)).into()),
         });
     }
     let count = updates.len();
@@ -268,7 +285,7 @@ pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId
         registry.propose(&cx, record).await?.result?;
     }
     for update in updates {
-        if !propose(registry, &own, update).await?.is_written() {
+        if registry.propose(&own, update).await?.result? == Outcome::Secret(SecretDone::KeyConflict) {
             let text = "another server seals the same keys at the moment: try again";
             return Err(Error::Unsafe(text.into()));
         }
@@ -297,4 +314,37 @@ fn check_members(key: &KeyId, members: &[MemberSealKeys]) -> Result<(), Error> {
         lacking.join(", ")
     );
     Err(Error::Unsafe(text.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use spine_core::{NodeName, RULES_KNOWN, identity::ClusterCa};
+
+    use super::*;
+    use crate::{
+        local::Local,
+        seal::{KEY_BYTES, SealKeys},
+    };
+
+    #[tokio::test]
+    async fn a_new_sealing_key_covers_the_clusters_ca() {
+        let keys = |bytes: &[u8]| {
+            SealKeys::new(bytes.iter().map(|byte| SecretKey::from([*byte; KEY_BYTES])).collect(), || 1)
+        };
+        let (old, new, what) = (keys(&[7]), keys(&[8]), Sealed::ClusterCa("2"));
+        let local = Local::new(NodeName::parse("n1").unwrap()).with_seal_keys(keys(&[8, 7]));
+        let cx = Context::new(Dialect::Internal);
+        let ca = ClusterCa { generation: 2, sealed: old.seal(old.newest().unwrap(), what, b"key").into() };
+        for command in [Command::RulesRaise(RULES_KNOWN), Command::Identity(IdentityChange::SetCa(ca).into())]
+        {
+            local.propose(&cx, command).await.unwrap().result.unwrap();
+        }
+        let status = seal_status(&local, &cx).await.unwrap();
+        assert_eq!(status.sealed, [("the cluster's CA 2".to_owned(), old.ids().next().cloned())]);
+
+        assert_eq!(rotate_seal(&local, &cx).await.unwrap().1, 1);
+        let stored = local.read(&cx, &ClusterCaStatus, None).await.unwrap().value.ca.unwrap();
+        assert_eq!(new.open(what, &stored.sealed).unwrap(), b"key");
+        assert_eq!(rotate_seal(&local, &cx).await.unwrap().1, 0);
+    }
 }

@@ -10,11 +10,13 @@ use spine_core::{
     RestoredKey, Revision, Scope, SecretPut, SecretUpdate, State, Status, Target, Ttl, Txn, TxnOp,
     UpdateSource, UserEvent, WallTime,
     access::{
-        Access, Authority, Authorization, NamePattern, Policy, Resource, Rule, RuleSet, User, UserRole,
+        Access, Authority, Authorization, NamePattern, Policy, Resource, Rule, RuleSet, SecretHash, User,
+        UserRole,
     },
     audit::AuditRetention,
     codec,
     etcd::{EtcdUpdate, KeyDelete, KeyOp, KeyPut, LeaseChoice, NestedTxn},
+    identity::{IdentityChange, IdentityRole, Invitation, KeyHash, Newcomer},
     kv::{RangeRead, SortField},
     limits,
     mesh::CaUpdate,
@@ -132,6 +134,7 @@ cases! { f:
     }))],
     Mirror => [copies(f)],
     Operation => [f.many("record", |_| Command::Operation(Operation::RotateSeal))],
+    Identity => identity_changes(f),
     Etcd => [f.many("long lease", |n| {
         Command::Etcd(EtcdUpdate::GrantLongLease(LeaseGrant { id: lease(n), ttl: limits::LONG_LEASE_TTL_MAX }))
     })],
@@ -453,6 +456,52 @@ fn governance_changes(f: &Fixture) -> [Case; 3] {
             "removes a role of 9,000 users",
             f.after(users),
             [governance(GovernanceChange::RemoveUserRole("all".into()))],
+        ),
+    ]
+}
+
+fn identity_changes(f: &Fixture) -> [Case; 2] {
+    let identity = |change| Command::Identity(Box::new(change));
+    let hash = |n: usize| {
+        let mut hash = [0; 32];
+        hash[..size_of::<usize>()].copy_from_slice(&n.to_le_bytes());
+        hash
+    };
+    let invite = |n, created: u64| {
+        let mut invitation = Invitation::default();
+        (invitation.secret, invitation.role) = (SecretHash(hash(n)), IdentityRole::Operator);
+        (invitation.created, invitation.expires) = (WallTime(created), Some(WallTime(created + 1)));
+        invitation.uses_max = Some(limits::INVITATION_USES_MAX);
+        identity(IdentityChange::Invite(invitation))
+    };
+    let enroll = |n: usize| {
+        let newcomer = Newcomer {
+            role: IdentityRole::Operator,
+            name: format!("o{n}").into(),
+            key: KeyHash(hash(n)),
+            accessor: format!("t{n}").into(),
+            token: SecretHash(hash(n)),
+            authority_key: Some(hash(n).to_vec().into()),
+            datacenter: "dc1".into(),
+            now: WallTime(0),
+        };
+        identity(IdentityChange::Enroll {
+            invitation: SecretHash(hash(n % limits::INVITATIONS_MAX)),
+            newcomer,
+        })
+    };
+    let operators = f.scaled(limits::GOVERNANCE_ROWS_MAX / 10 * 9);
+    let invitations = || (0..limits::INVITATIONS_MAX).map(|n| invite(n, 0));
+    [
+        f.case(
+            "invitation that drops all others",
+            f.after(invitations()),
+            [invite(limits::INVITATIONS_MAX, 2 * limits::ENDED_INVITATIONS_KEPT.0)],
+        ),
+        f.case(
+            "operator with an authority, among 9,000",
+            f.after(invitations().chain((0..operators).map(enroll))),
+            (operators..).map(enroll),
         ),
     ]
 }

@@ -5,6 +5,7 @@
 
 mod auth;
 mod authorities;
+mod identities;
 mod logins;
 mod root;
 mod tokens;
@@ -23,6 +24,7 @@ use super::{
 use crate::{
     codec,
     id::{Index, check_name},
+    identity::Identities,
     limits,
     outcome::Rejection,
     table::Table,
@@ -88,6 +90,7 @@ pub struct Governance {
     auth_changes: u64,
     /// Auth revision before which all logins of users are void.
     logins_from: u64,
+    pub(crate) identities: Identities,
 }
 
 tagged_fields! {

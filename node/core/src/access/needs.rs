@@ -141,6 +141,12 @@ impl<'a> Needs<'a> {
             Command::Governance(_) | Command::AuditKeep(_) | Command::KeysRestore(_) => {
                 self.add(Need::unnamed(Access::Write, Resource::Governance));
             }
+            Command::Identity(change) => {
+                self.add(Need::unnamed(Access::Write, Resource::Governance));
+                if change.needs_operator() {
+                    self.add(Need::unnamed(Access::Write, Resource::Operator));
+                }
+            }
             Command::Mirror(update) => self.add_mirror(update),
             Command::Operation(operation) => self.add(operation.need()),
             Command::Secret(update) => self.add(secret_need(update)),

@@ -147,10 +147,12 @@ impl Governance {
             newest_revocation: self.revocations.newest(..),
             revocations: self.revocations.len(),
             accepted_from: self.settings().content.grants_accepted_from,
+            revision: self.identities.has_authorities().then_some(self.revision),
         }
     }
 
-    /// Principal of a grant whose signatures are valid.
+    /// Principal of a grant whose signatures are valid. The grant of an operator allows only what the
+    /// operator's token allows now.
     ///
     /// # Errors
     /// The authority is unknown or revoked, a block is revoked, the grant was issued too early, or it exceeds
@@ -177,7 +179,7 @@ impl Governance {
         }
         // A holder may have narrowed the grant, but the authority mustn't have signed it in the first place.
         let lifetime = lifetime(signed.not_before, signed.expires);
-        for row in chain {
+        for row in &chain {
             let limit = row.content.longest_lifetime;
             if signed.rules.excess(&row.content.ceiling).is_some() {
                 return Err(Reason::TooWide);
@@ -190,19 +192,28 @@ impl Governance {
         for block in narrowed {
             rules = rules.narrowed(&block.rules).map_err(|_| Reason::TooManyRules)?;
         }
+        let mut expires = blocks.iter().filter_map(|block| block.expires).min();
+        for operator in self.operators_of(&chain) {
+            let token = self.token_of(operator).ok_or(Reason::AuthorityRevoked)?;
+            let allowed = self.token_principal(token, &operator.datacenter)?.rules;
+            if rules.excess(&allowed).is_some() {
+                rules = rules.narrowed(&allowed).map_err(|_| Reason::TooManyRules)?;
+            }
+            expires = expires.into_iter().chain(token.expires).min();
+        }
         Ok(Principal {
             id: subject.clone(),
             credentials: blocks.iter().map(|block| CredentialId::Grant(block.id.clone())).collect(),
             authority: Some(authority.clone()),
             rules: Arc::new(rules),
             not_before: blocks.iter().filter_map(|block| block.not_before).max(),
-            expires: blocks.iter().filter_map(|block| block.expires).min(),
+            expires,
         })
     }
 }
 
 /// Version of the rows and settings by which grants are validated. Unlike the governance revision, it doesn't
-/// change with each login, token or policy.
+/// change with each login, token or policy, unless an operator has an authority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GrantRulesVersion {
     authority_changed: Option<Index>,
@@ -210,6 +221,8 @@ pub struct GrantRulesVersion {
     /// Number of revocations, which falls when expired ones are dropped.
     revocations: usize,
     accepted_from: WallTime,
+    /// Governance revision, if grants depend on the tokens of operators.
+    revision: Option<Index>,
 }
 
 fn of_token(token: &Token, rules: Arc<RuleSet>) -> Principal {

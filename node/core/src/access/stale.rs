@@ -106,6 +106,9 @@ impl Governance {
         if let Some(name) = authority {
             let chain = self.authority_chain(name);
             changed = changed.max(chain.iter().map(|row| row.modify_index).max()?);
+            for operator in self.operators_of(&chain) {
+                changed = changed.max(self.token_changed(&operator.token)?);
+            }
         }
         Some(changed)
     }

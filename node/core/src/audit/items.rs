@@ -15,6 +15,7 @@ use crate::{
     command::{Command, GovernanceRowId, Operation, Request},
     event::{Change, Event},
     id::InstanceKey,
+    identity::{IdentityChange, IdentityRole},
     limits,
 };
 
@@ -87,6 +88,7 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         | Command::CaRootSet(_)
         | Command::CaRootInitial(_)
         | Command::Governance(_)
+        | Command::Identity(_)
         | Command::Secret(_)
         | Command::PreparedQuery(_)
         | Command::ConfigEntry(_)
@@ -136,8 +138,10 @@ impl Collector {
             Change::Member(name, delta) => self.add(ItemKind::Server, name.as_str(), delta.after.is_none()),
             Change::CaRoots(root) => self.add(ItemKind::CaRoot, &root.id, false),
             Change::Governance(row) => {
-                let is_removed = *row != GovernanceRowId::Settings && governance.modify_index(row).is_none();
-                self.add(ItemKind::Governance, &governance_name(row), is_removed);
+                let is_removed = *row != GovernanceRowId::Settings
+                    && governance.modify_index(row).is_none()
+                    && !enrolls_server(&request.command);
+                self.add(ItemKind::Governance, &governance_name(row, governance), is_removed);
             }
             Change::Secret(name) => {
                 let is_removed = matches!(&request.command, Command::Secret(update) if update.deletes());
@@ -186,10 +190,25 @@ impl Collector {
     }
 }
 
-/// Table and id of a governance row. Ids of revocations are bytes.
-fn governance_name(row: &GovernanceRowId) -> String {
+/// True if the command names the identity of a server that gets its row only later.
+fn enrolls_server(command: &Command) -> bool {
+    matches!(command, Command::Identity(change)
+        if matches!(&**change, IdentityChange::Enroll { newcomer, .. } if newcomer.role == IdentityRole::Server))
+}
+
+/// Table and id of a governance row. Ids of revocations are bytes. The id of an invitation says nothing, and
+/// its row is dropped before the record, so its role and names follow.
+fn governance_name(row: &GovernanceRowId, governance: &Governance) -> String {
+    if let GovernanceRowId::Invitation(id) = row
+        && let Some(invitation) = governance.identities.invitation(id)
+    {
+        let names = if invitation.names.is_empty() { "*" } else { &invitation.names };
+        return format!("{}/{id}/{}/{names}", row.table(), invitation.role);
+    }
     match row {
-        GovernanceRowId::Settings | GovernanceRowId::Expired => row.table().into(),
+        GovernanceRowId::Settings | GovernanceRowId::Expired | GovernanceRowId::ClusterCa => {
+            row.table().into()
+        }
         GovernanceRowId::Revocation(id) => format!("{}/{}", row.table(), to_hex(id)),
         row => format!("{}/{}", row.table(), String::from_utf8_lossy(row.id())),
     }

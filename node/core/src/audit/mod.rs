@@ -17,10 +17,10 @@ mod readable;
 mod record;
 mod trail;
 
-pub(crate) use self::items::changed_items;
 pub use self::{
     chain::{BrokenLink, ChainHash, ChainVerifier, LinkedRecord},
     readable::{ReadableItem, ReadableName, ReadableRecord},
     record::{AuditRecord, ChangedItem, ItemKind, ItemRange},
     trail::{AuditRetention, AuditTrail},
 };
+pub(crate) use self::{items::changed_items, readable::to_hex};

@@ -239,7 +239,7 @@ fn hash(text: &str) -> Option<ChainHash> {
     Some(ChainHash(from_hex(text)?.try_into().ok()?))
 }
 
-pub(super) fn to_hex(bytes: &[u8]) -> String {
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text

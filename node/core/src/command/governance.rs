@@ -128,6 +128,12 @@ pub enum GovernanceRowId {
     AuthMethod(Arc<str>),
     /// Binding rule, by id.
     BindingRule(Arc<str>),
+    /// Invitation, by id. Since level 8, like the following.
+    Invitation(Arc<str>),
+    /// Identity, as `ROLE/NAME`.
+    Identity(Arc<str>),
+    /// CA of the cluster, with the former servers that know its keys.
+    ClusterCa,
 }
 
 impl GovernanceRowId {
@@ -145,13 +151,21 @@ impl GovernanceRowId {
             Self::Expired => "expired",
             Self::AuthMethod(_) => "auth method",
             Self::BindingRule(_) => "binding rule",
+            Self::Invitation(_) => "invitation",
+            Self::Identity(_) => "identity",
+            Self::ClusterCa => "cluster ca",
         }
+    }
+
+    /// True if a change of the row can change what a credential may do.
+    pub const fn concerns_rights(&self) -> bool {
+        !matches!(self, Self::Invitation(_) | Self::Identity(_) | Self::ClusterCa)
     }
 
     /// Id or name of the row. Empty if the table has only one.
     pub fn id(&self) -> &[u8] {
         match self {
-            Self::Settings | Self::Expired => &[],
+            Self::Settings | Self::Expired | Self::ClusterCa => &[],
             Self::Policy(id)
             | Self::Role(id)
             | Self::Token(id)
@@ -159,6 +173,8 @@ impl GovernanceRowId {
             | Self::UserRole(id)
             | Self::Authority(id)
             | Self::AuthMethod(id)
+            | Self::Invitation(id)
+            | Self::Identity(id)
             | Self::BindingRule(id) => id.as_bytes(),
             Self::Revocation(id) => id,
         }

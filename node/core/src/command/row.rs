@@ -79,7 +79,7 @@ impl Command {
             Self::AuditKeep(_) => ("audit_keep", Feature::Audit, Never, None),
             Self::Secret(update) => ("secret", Feature::Secrets, Growth::of(update.grows()), None),
             Self::PreparedQuery(update) => {
-                ("prepared_query", Feature::PreparedQueries, Growth::of(update.query().is_some()), None)
+                ("prepared_query", update.feature(), Growth::of(update.query().is_some()), None)
             }
             Self::ConfigEntry(update) => {
                 ("config_entry", update.change.feature(), Growth::of(update.change.grows()), None)
@@ -96,6 +96,9 @@ impl Command {
             // Operators must be able to log in to a full cluster, and to administer it.
             Self::Etcd(_) => ("etcd", Feature::Etcd, Never, None),
             Self::Operation(_) => ("operation", Feature::OperationsAudited, Never, None),
+            Self::Identity(change) => {
+                ("identity", Feature::Identities, Growth::of(change.host().is_some()), None)
+            }
         };
         CommandRow { name, feature, growth, repeatable }
     }

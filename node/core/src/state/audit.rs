@@ -26,6 +26,7 @@ impl State {
         }
         let command = match &request.command {
             Command::Operation(operation) => operation.name(),
+            Command::Identity(change) => change.name(),
             other => other.name(),
         };
         let record = AuditRecord {

@@ -185,6 +185,7 @@ impl State {
             self.liveness.remove(name);
         }
         w.emit(Change::Member(name.clone(), Delta { before: Some(member), after: None }));
+        self.end_servers_identity(w, name);
         self.replace_assignments(w);
         self.update_node_checks(w, name)?;
         self.update_orphans_deadline(w, name, MemberStatus::Failed);

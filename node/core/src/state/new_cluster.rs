@@ -23,7 +23,8 @@ impl State {
     /// twice: no client's position in a watch, guard of a write, session or fencing number. The skipped range
     /// counts as compacted. So watchers from before must start again, and all blocking queries return.
     /// Leases, TTL checks and heartbeats may have been renewed in the missing part, so each gets its full
-    /// time to live again.
+    /// time to live again. Invitations for servers and operators may have been used or revoked there, so they
+    /// are revoked, except the founding one. Servers lose their identities, and register again.
     #[must_use]
     pub fn resumed(&self, skipped: u64) -> Self {
         let mut next = self.clone();
@@ -40,6 +41,7 @@ impl State {
         next.kv.tombstones.floor = next.index;
         next.restart_deadlines();
         next.forget_what_hosts_said();
+        next.resume_identities();
         next
     }
 

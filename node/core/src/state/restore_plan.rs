@@ -10,6 +10,7 @@ use crate::{
     feature::Feature,
     health::Check,
     id::{Key, NodeName},
+    identity::IdentityChange,
     kv::KeyRange,
     limits,
     outcome::Rejection,
@@ -42,6 +43,9 @@ impl State {
     /// The nodes of servers, and what the cluster registers there itself, stay as they are. So do the
     /// node and the lease of a host whose agent is alive. No removal leaves a tombstone.
     ///
+    /// Identities, their credentials and the cluster's CA stay as they are. Invitations for servers and
+    /// operators are revoked, as by every restore.
+    ///
     /// # Errors
     /// The feature level in force doesn't support a command, or the saved keys and services need more than
     /// the quota. Config entries beyond the limits on work need feature level 8.
@@ -52,8 +56,10 @@ impl State {
             return Err(Rejection::QuotaExceeded { used, limit });
         }
         let leases = self.leases.iter().map(|(id, _)| Command::LeaseRevoke(id));
+        let invitations = self.identities().invitations().filter(|row| row.ends_with_restore());
+        let revocations = invitations.map(|row| IdentityChange::RevokeInvitation(row.id.clone()));
         let mut steps = vec![
-            leases.collect(),
+            leases.chain(revocations.map(|change| Command::Identity(change.into()))).collect(),
             self.keys_to_restore(saved),
             self.rows_to_remove(saved),
             self.hosts_to_register(saved),

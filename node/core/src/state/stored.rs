@@ -36,13 +36,20 @@ impl State {
             PreparedQueryUpdate::Replace(_) | PreparedQueryUpdate::Remove(_) if before.is_none() => {
                 return Ok(Outcome::Stored(StoredDone::Missing));
             }
-            PreparedQueryUpdate::Remove(id) => {
+            PreparedQueryUpdate::ReplaceAt(_, index) | PreparedQueryUpdate::RemoveAt(_, index)
+                if before.as_ref().is_none_or(|row| row.modify_index != *index) =>
+            {
+                return Ok(Outcome::Stored(StoredDone::GuardFailed));
+            }
+            PreparedQueryUpdate::Remove(id) | PreparedQueryUpdate::RemoveAt(id, _) => {
                 queries.remove(id);
                 let name = before.map(|row| row.content.name.clone()).unwrap_or_default();
                 w.emit(Change::Stored(StoredItem::Query { id: id.clone(), name }, false));
                 return Ok(Outcome::Stored(StoredDone::Removed));
             }
-            PreparedQueryUpdate::Create(query) | PreparedQueryUpdate::Replace(query) => {
+            PreparedQueryUpdate::Create(query)
+            | PreparedQueryUpdate::Replace(query)
+            | PreparedQueryUpdate::ReplaceAt(query, _) => {
                 if before.is_none_or(|row| row.content != *query) {
                     self.put_prepared_query(w, query)?;
                 }

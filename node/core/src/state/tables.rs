@@ -63,7 +63,10 @@ macro_rules! tables {
             /// All rows in encoded form, table by table in key order.
             pub(crate) fn rows(&self) -> impl Iterator<Item = Vec<u8>> {
                 let $state = self;
-                std::iter::empty()$(.chain(Rows::encode(&$rows, TableNumber::$table)))*
+                // A chain of all these iterators is a type too deep for the compiler to see that it is `Send`.
+                let tables: Vec<Box<dyn Iterator<Item = Vec<u8>> + Send + Sync + '_>> =
+                    vec![$(Box::new(Rows::encode(&$rows, TableNumber::$table)),)*];
+                tables.into_iter().flatten()
             }
 
             /// Loads a row of [`State::rows`]. The rows must come in the same order.
@@ -99,7 +102,8 @@ macro_rules! load_row {
 // - its rows
 // - the function that loads a row, if there are derived indexes
 //
-// This is the order of a snapshot. Checks must come after the instances that they monitor.
+// This is the order of a snapshot. Checks must come after the instances that they monitor, and
+// identities after the nodes.
 tables! { state:
     Scalars = 0, None, None, *state, |(), scalars| state.load_scalars(scalars);
     Keys = 1, Some(0), Some("keys"), state.kv.rows, |key, row| state.kv.load_row(key, row);
@@ -171,4 +175,8 @@ tables! { state:
     InstanceOrigins = 49, Some(35), None, state.origins;
     LostInstances = 50, Some(36), None, state.check_failures.lost,
         |instance, at| state.check_failures.add_lost(instance, at);
+    Identities = 51, Some(37), Some("identities"), state.governance.identities.rows,
+        |key, row| state.load_identity(key, row);
+    Invitations = 52, Some(38), Some("invitations"), state.governance.identities.invitations;
+    ClusterKeys = 53, Some(39), None, state.governance.identities.keys;
 }

@@ -13,6 +13,7 @@ use crate::{
     etcd::NestedTxn,
     feature::Feature,
     id::{CheckId, CheckKey, InstanceId, LeaseId, NodeName},
+    identity::IdentityChange,
     limits,
     mirror::MirrorUpdate,
     outcome::Rejection,
@@ -126,6 +127,7 @@ impl<'a> WorkCounter<'a> {
             Command::LeaseOpen(open) => ROW_WRITE * (1 + open.terms.checks().count() as u64),
             Command::Renew(renewals) => ROW_WRITE * renewals.len() as u64,
             Command::Governance(update) => governance(state, &update.change),
+            Command::Identity(change) => identity(state, change),
             // All versions of a secret are one row.
             Command::Secret(_) => {
                 2 * work::of_bytes(limits::SECRET_VERSIONS_MAX * limits::ENCRYPTED_VALUE_BYTES_MAX)
@@ -288,6 +290,23 @@ fn governance(state: &State, change: &GovernanceChange) -> u64 {
     };
     // The row that is replaced may be as large as a row can be.
     others + encoding(change) + work::of_bytes(limits::GOVERNANCE_ROW_BYTES_MAX)
+}
+
+fn identity(state: &State, change: &IdentityChange) -> u64 {
+    let tables = &state.governance;
+    let invitations = tables.identities.invitations.len() as u64;
+    let others = match change {
+        // All others may have ended long ago.
+        IdentityChange::Invite(_) => ROW_WRITE * invitations,
+        IdentityChange::RegisterServer { .. } => LOOKUP * invitations,
+        // The root is searched, and the key is compared with each.
+        IdentityChange::Enroll { newcomer, .. } if newcomer.authority_key.is_some() => {
+            2 * ROW_READ * tables.authorities.len() as u64
+        }
+        _ => 0,
+    };
+    // An invitation, the CA, and an identity with its token and authority, both the new and a replaced one.
+    others + 8 * ROW_WRITE + ROW_READ * limits::SERVER_IDENTITIES_MAX as u64 + 4 * encoding(change)
 }
 
 fn config_entry(state: &State, update: &ConfigUpdate) -> Result<u64, Rejection> {

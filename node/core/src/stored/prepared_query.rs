@@ -9,6 +9,7 @@ use super::{StoredRow, regex_cache::RegexCache, template::MatchedName};
 use crate::{
     access::SecretHash,
     codec,
+    feature::Feature,
     id::{CheckId, Index, LeaseId},
     limits,
     outcome::Rejection,
@@ -107,6 +108,10 @@ pub enum PreparedQueryUpdate {
     Replace(PreparedQuery),
     /// Remove a query, by id.
     Remove(Arc<str>),
+    /// Replace a query if it last changed at this index. Since level 8.
+    ReplaceAt(PreparedQuery, Index),
+    /// Remove a query, by id, if it last changed at this index. Since level 8.
+    RemoveAt(Arc<str>, Index),
 }
 
 impl PreparedQueryUpdate {
@@ -115,6 +120,8 @@ impl PreparedQueryUpdate {
         match self {
             Self::Create(PreparedQuery { id, .. })
             | Self::Replace(PreparedQuery { id, .. })
+            | Self::ReplaceAt(PreparedQuery { id, .. }, _)
+            | Self::RemoveAt(id, _)
             | Self::Remove(id) => id,
         }
     }
@@ -122,8 +129,16 @@ impl PreparedQueryUpdate {
     /// Query to store. `None` if one is removed.
     pub fn query(&self) -> Option<&PreparedQuery> {
         match self {
-            Self::Create(query) | Self::Replace(query) => Some(query),
-            Self::Remove(_) => None,
+            Self::Create(query) | Self::Replace(query) | Self::ReplaceAt(query, _) => Some(query),
+            Self::Remove(_) | Self::RemoveAt(..) => None,
+        }
+    }
+
+    /// Newest feature that the change needs.
+    pub(crate) const fn feature(&self) -> Feature {
+        match self {
+            Self::Create(_) | Self::Replace(_) | Self::Remove(_) => Feature::PreparedQueries,
+            Self::ReplaceAt(..) | Self::RemoveAt(..) => Feature::GuardedQueryChanges,
         }
     }
 }

@@ -10,6 +10,7 @@ mod effects;
 mod fuzz;
 mod host_model;
 mod hosts;
+mod identities;
 mod model;
 mod regex_bounds;
 mod restore;

@@ -30,8 +30,9 @@ fn every_command_and_every_rejection_is_in_a_script() {
         .map(|path| std::fs::read_to_string(path).expect("a script is text"))
         .collect();
     let commands = first_column(include_str!("../../src/command/row.rs"));
-    let codes = first_column(include_str!("../../src/outcome.rs"));
-    assert_eq!((commands.len(), codes.len()), (39, 27), "the sources were read");
+    let tables = [include_str!("../../src/outcome.rs"), include_str!("../../src/identity/rejection.rs")];
+    let codes = tables.map(first_column).concat();
+    assert_eq!((commands.len(), codes.len()), (40, 39), "the sources were read");
     let missing = |word: &&String, shape: &dyn Fn(&str) -> Vec<String>| {
         shape(word).iter().all(|shape| !scripts.contains(shape))
     };

@@ -78,6 +78,10 @@ impl AccessScript {
                 self.principal(&self.governance, who)?
                     .map_or_else(|reason| code(reason).into(), |principal| show_principal(&principal))
             }
+            // The same by the governance tables of the state.
+            "rights" => self
+                .principal(state.governance(), pos(args)?)?
+                .map_or_else(|reason| code(reason).into(), |principal| show_principal(&principal)),
             "decide" => self.decide(args)?,
             "encoded" => self.encoded(args)?,
             "authorize" => self.authorize(args, state)?,

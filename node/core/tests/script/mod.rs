@@ -11,6 +11,7 @@ mod catalog_txn;
 mod config_entry;
 mod etcd;
 mod governance;
+mod identity;
 mod mesh;
 mod mirror;
 mod parse;

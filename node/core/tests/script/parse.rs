@@ -138,6 +138,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "mirror" => Command::Mirror(Box::new(super::mirror::update(args)?)),
         "nested_txn" => Command::NestedTxn(super::etcd::nested_txn(args)?),
         "etcd" => Command::Etcd(super::etcd::update(args)?),
+        "identity" => Command::Identity(Box::new(super::identity::change(args)?)),
         "quota_set" => Command::QuotaSet(pos(args)?.parse()?),
         "keys_restore" => Command::KeysRestore(keys_restore(args)?),
         "autopilot_set" => Command::AutopilotSet(autopilot(args)?),

@@ -97,7 +97,7 @@ pub(super) fn ask(
             let newest = keys.newest_data_key.as_deref().unwrap_or("-");
             format!("newest {newest}{}\nroots{}", list(&keys.data_keys), list(&keys.ca_roots))
         }),
-        _ => return Ok(None),
+        _ => return super::identity::ask(state, question, args),
     }))
 }
 

@@ -54,6 +54,7 @@ pub(crate) fn outcome(outcome: &Outcome) -> String {
         Outcome::HoldReleased { suspects } => format!("hold released with {suspects} suspects"),
         Outcome::Governance(done) => governance(*done),
         Outcome::OperationRecorded => "operation recorded".into(),
+        Outcome::IdentityChanged => "in force".into(),
         Outcome::AuditKept => "audit records kept".into(),
         Outcome::Secret(done) => super::secret::done(*done),
         Outcome::Stored(done) => super::stored::done(done),

@@ -32,6 +32,14 @@ pub(super) fn query_update(args: &mut ArgumentConsumer<'_>) -> Result<PreparedQu
         "create" => PreparedQueryUpdate::Create(query(args)?),
         "replace" => PreparedQueryUpdate::Replace(query(args)?),
         "remove" => PreparedQueryUpdate::Remove(pos(args)?.into()),
+        "replace_at" => {
+            let index = spine_core::Index(pos(args)?.parse()?);
+            PreparedQueryUpdate::ReplaceAt(query(args)?, index)
+        }
+        "remove_at" => {
+            let index = spine_core::Index(pos(args)?.parse()?);
+            PreparedQueryUpdate::RemoveAt(pos(args)?.into(), index)
+        }
         other => return Err(format!("no change {other:?}").into()),
     })
 }

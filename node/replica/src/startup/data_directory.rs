@@ -107,6 +107,16 @@ impl DirectoryContent {
 /// (`spine_server::backup`). Until it is removed, no server can start there.
 pub const RESTORING: &str = "restoring";
 
+/// Returns true if a directory belongs to a cluster. It changes nothing, and needs no lock.
+pub fn has_cluster(world: &World, directory: &Path, options: LogOptions) -> Result<bool, StartError> {
+    let record = match ClusterRecord::read(&world.files, directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        read => read.map_err(StartError::io("reading the record of the founding"))?,
+    };
+    Ok(record.is_some_and(|record| record.identity().is_some())
+        || LogDirectory::new(world, directory, options, LogHooks::fatal(|_| {})).exists()?)
+}
+
 /// Opens the node in `directory`, or performs its first start. Blocks on the disk.
 pub fn open(
     world: &World,

@@ -99,7 +99,7 @@ impl StartSequence<'_> {
             .open(self.settings.name.as_str())
             .map_err(StartError::io("starting Raft's thread"))?;
         let tls = self.settings.peer_tls.as_ref().map(PeerTls::new).transpose()?;
-        let tls = tls.map(Arc::new);
+        let tls = tls.map(Arc::new).inspect(|tls| self.wait_status.set_peer_tls(tls.clone()));
         let services = Services::default();
         // The port is bound first. Its `Hello` service begins as soon as this server can introduce itself.
         let port = match self.listener().await? {

@@ -1,13 +1,22 @@
 //! Reason why a node waits at its start, for `/readyz`, systemd and the log.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::peer::PeerTls;
+
 /// Reason why a node waits at its start, for status requests. Clones share it.
 #[derive(Clone, Default)]
-pub struct WaitStatus(Arc<Mutex<CurrentWait>>);
+pub struct WaitStatus {
+    wait: Arc<Mutex<CurrentWait>>,
+    peer_tls: Arc<OnceLock<Arc<PeerTls>>>,
+}
 
 #[derive(Default)]
 struct CurrentWait {
@@ -18,28 +27,38 @@ struct CurrentWait {
 impl WaitStatus {
     /// Reason why the node waits at this moment, if it does.
     pub fn now(&self) -> Option<Arc<str>> {
-        self.0.lock().reason.clone()
+        self.wait.lock().reason.clone()
     }
 
     /// Time for which too few of the other servers have answered; `None` if enough do.
     pub fn missing_for(&self) -> Option<Duration> {
-        self.0.lock().missing_since.map(|since| since.elapsed())
+        self.wait.lock().missing_since.map(|since| since.elapsed())
     }
 
     /// Records that the node waits, although the other servers answer.
     pub fn set(&self, reason: impl Into<Arc<str>>) {
-        *self.0.lock() = CurrentWait { reason: Some(reason.into()), missing_since: None };
+        *self.wait.lock() = CurrentWait { reason: Some(reason.into()), missing_since: None };
     }
 
     /// Records that the node waits for other servers that don't answer.
     pub fn set_missing(&self, reason: impl Into<Arc<str>>) {
-        let mut wait = self.0.lock();
+        let mut wait = self.wait.lock();
         wait.reason = Some(reason.into());
         wait.missing_since.get_or_insert_with(Instant::now);
     }
 
+    /// TLS with the peers, as soon as the node has read its certificates. A wrong or expired one may be the
+    /// reason for the wait, so they must be replaceable before the node runs.
+    pub fn peer_tls(&self) -> Option<&PeerTls> {
+        self.peer_tls.get().map(|tls| &**tls)
+    }
+
+    pub(super) fn set_peer_tls(&self, tls: Arc<PeerTls>) {
+        self.peer_tls.get_or_init(|| tls);
+    }
+
     pub(super) fn clear(&self) {
-        *self.0.lock() = CurrentWait::default();
+        *self.wait.lock() = CurrentWait::default();
     }
 }
 

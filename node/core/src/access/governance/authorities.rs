@@ -127,7 +127,7 @@ impl Governance {
 
     /// Checks that no other authority has the key, revoked ones included. Otherwise a revocation could be
     /// undone by another name, and it wouldn't be clear whose limits hold for a grant.
-    fn check_key(&self, authority: &Authority) -> Result<(), Rejection> {
+    pub(super) fn check_key(&self, authority: &Authority) -> Result<(), Rejection> {
         let mut others = self.authorities.iter().filter(|(name, _)| **name != authority.name);
         match others.find(|(_, row)| row.content.key == authority.key) {
             Some((other, _)) => Err(Rejection::invalid(format!("the key belongs to authority {other:?}"))),
@@ -166,9 +166,8 @@ impl Governance {
     }
 
     fn check_only_root(&self, name: &Arc<str>) -> Result<(), Rejection> {
-        let is_root = |row: &Authority| row.parent.is_none() && !row.is_revoked;
         let mut others = self.authorities.iter().filter(|(other, _)| *other != name);
-        match others.find(|(_, row)| is_root(&row.content)) {
+        match others.find(|(_, row)| self.is_root(&row.content)) {
             Some((root, _)) => Err(Rejection::invalid(format!("authority {root:?} is the root"))),
             None => Ok(()),
         }

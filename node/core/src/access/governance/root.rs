@@ -9,7 +9,14 @@ impl Governance {
     /// Root authority, unless it is revoked.
     pub fn root_authority(&self) -> Option<&Arc<GovernanceRow<Authority>>> {
         let mut authorities = self.authorities.iter().map(|(_, row)| row);
-        authorities.find(|row| row.content.parent.is_none() && !row.content.is_revoked)
+        authorities.find(|row| self.is_root(&row.content))
+    }
+
+    /// True for the root. The authority of an operator has no parent either if there was no root.
+    pub(super) fn is_root(&self, authority: &Authority) -> bool {
+        authority.parent.is_none()
+            && !authority.is_revoked
+            && self.identities.with_authority(&authority.name).is_none()
     }
 
     /// Root authority with another public key. It keeps its name, its ceiling and the authorities below it.

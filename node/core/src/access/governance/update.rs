@@ -59,6 +59,17 @@ impl Governance {
                 changed.push(GovernanceRowId::Token(login.token.accessor.clone()));
             }
             GovernanceChange::LogOut(_) => changed.extend(logged_out.map(GovernanceRowId::Token)),
+            GovernanceChange::RemoveToken(accessor) => {
+                if let Some(identity) = self.identities.with_token(accessor).cloned() {
+                    changed.extend(self.revoke_identity(index, &identity));
+                }
+            }
+            // The grants of an operator follow the token, so their holders must be woken.
+            GovernanceChange::SetToken(token) => {
+                let authority =
+                    self.identities.with_token(&token.accessor).and_then(|row| row.authority.clone());
+                changed.extend(authority.map(GovernanceRowId::Authority));
+            }
             _ => {}
         }
         if self.revision == before {
@@ -155,6 +166,11 @@ impl Governance {
             GovernanceRowId::Expired => None,
             GovernanceRowId::AuthMethod(name) => self.auth_methods.get(name).map(|row| row.modify_index),
             GovernanceRowId::BindingRule(id) => self.binding_rules.get(id).map(|row| row.modify_index),
+            GovernanceRowId::Invitation(id) => {
+                self.identities.invitations.get(id).map(|row| row.modify_index)
+            }
+            GovernanceRowId::Identity(id) => self.identities.modify_index(id),
+            GovernanceRowId::ClusterCa => self.identities.keys.newest(..),
         }
     }
 }

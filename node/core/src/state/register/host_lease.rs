@@ -8,6 +8,7 @@ use crate::{
     feature::Feature,
     health::Check,
     id::NodeName,
+    identity::IdentityRole,
     outcome::Rejection,
     query::AgentProof,
     state::State,
@@ -54,8 +55,14 @@ impl State {
     }
 
     /// True if a command only registers a host whose node exists. At a full quota its agent couldn't start
-    /// otherwise, and all services of the host would turn critical.
+    /// otherwise, and all services of the host would turn critical. Also true for a change of identities
+    /// whose host has a row.
     pub fn is_exempt_from_quota(&self, command: &Command) -> bool {
+        if let Command::Identity(change) = command {
+            return change
+                .host()
+                .is_some_and(|name| self.identities().get(IdentityRole::Host, name).is_some());
+        }
         let Command::Registration(registration) = command else {
             return false;
         };

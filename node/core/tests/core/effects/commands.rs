@@ -113,10 +113,10 @@ generators! {
     HoldLimitSet: 1, Client, "hold_limit_set (60s|600s)";
     HoldRelease: 1, Client, "hold_release";
     MemberAddresses: 1, Cluster, "member_addresses <server> https=h";
-    Governance: 1, Client, "governance (policy x \"write key a\"|token x|remove token x|revoke x)";
+    Governance: 1, Client, "governance (policy x \"write key a\"|token x|remove token (x|t-n3)|revoke x)";
     AuditKeep: 1, Client, "audit_keep 1000 86400s";
     Secret: 2, Client, "secret (put (a|b) [12] value=x|delete (a|b)|data_key k2 sealed=x after=k1)";
-    PreparedQuery: 3, Client, "prepared_query ((create|replace) q[12]( name=(a|b))? service=a( ends-with=<lease>)?|remove q[12])";
+    PreparedQuery: 3, Client, "prepared_query ((create|replace) q[12]( name=(a|b))? service=a( ends-with=<lease>)?|remove q[12]|remove_at [0-9]{2} q[12])";
     ConfigEntry: 3, Client, "config_entry (set (service-defaults <service> protocol=http|service-resolver <service>( redirect=(a|b))?|service-intentions (a|b) allow=a|proxy-defaults global)|(remove|remove|discard) service-(defaults|resolver) <service>)";
     EventFire: 1, Client, "event_fire (a|b)";
     AutopilotSet: 1, Client, "autopilot_set replaces-lost=yes";
@@ -126,6 +126,9 @@ generators! {
     NestedTxn: 4, Client, "nested_txn( \"<plain op>\"){1,2}";
     Etcd: 2, Client, "etcd (lease <lease> 60s|add 7 'http://h:1'|alarm 1|token 1 60s)";
     Operation: 1, Client, "operation (remove s1|agent_leave s1|transfer|rotate_seal)";
+    Identity: 4, Both, concat!(
+        "identity (invite i host uses=9|invite j server|revoke_invitation [ij]|revoke host n3|set_ca [12]",
+        "|reseal_ca 1 after=y|enroll i host n3|return host n[23]|register server s[12])");
 }
 
 struct Generator {

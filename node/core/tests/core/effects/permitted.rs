@@ -9,6 +9,7 @@
 //! | tombstones of a host | a change of the row with their id, or the removal of the node |
 //! | the row and the own instance and check of a server's node | the removal of the server, by an operator |
 //! | the check of a lost server's node, which names the live servers | the removal of a server, by an operator |
+//! | a server's identity and token, and the former servers | the removal of the server, by an operator |
 //! | the node of a removed server | the removal of the last instance or check on it |
 //! | a sidecar and its checks | a change of its instance |
 //! | the status of an alias check | a change of its target |
@@ -68,7 +69,11 @@ impl Effect<'_> {
             // The services that a hold affects are checked by their answers.
             22 if self.old.hold() != self.new.hold() => Ok(()),
             12 | 13 | 21 | 22 | 37 => unnamed(Resource::Operator),
-            26..=33 | 38 | 39 | 43 => unnamed(Resource::Governance),
+            26 | 29 | 51 | 53 if self.old.members().count() > self.new.members().count() => {
+                unnamed(Resource::Operator)
+            }
+            26..=33 | 38 | 39 | 43 | 51 | 52 => unnamed(Resource::Governance),
+            53 => unnamed(Resource::Governance).and(unnamed(Resource::Operator)),
             36 => self.named(Resource::Secret, &row.read::<String>()),
             40 => self.prepared_query(&row.read::<(String, StoredRow<PreparedQuery>)>().1.content),
             41 => self.config_entry(&row.read()),

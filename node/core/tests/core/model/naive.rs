@@ -217,6 +217,7 @@ impl Model {
             | Command::NestedTxn(_)
             | Command::Etcd(_)
             | Command::Operation(_)
+            | Command::Identity(_)
             | Command::KeysRestore(_) => {
                 unreachable!("the steps have no such command")
             }
