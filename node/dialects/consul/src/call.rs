@@ -40,6 +40,8 @@ pub(crate) struct Call {
     /// Encoding of values in the response, which depends on the mount.
     pub(crate) encoding: Encoding,
     pub(crate) peer: Option<Arc<str>>,
+    /// Context of a request that came through another API.
+    pub(crate) origin: Option<Box<Context>>,
 }
 
 impl Call {
@@ -69,6 +71,9 @@ impl Call {
 
     /// Context of the request, with the consistency of reads.
     pub(crate) fn context(&self, consistency: Consistency) -> Context {
+        if let Some(origin) = &self.origin {
+            return Context { consistency, ..Context::clone(origin) };
+        }
         Context {
             credential: credential(&self.params, &self.headers),
             peer: self.peer.clone(),

@@ -368,7 +368,7 @@ fn rejection_status(rejection: &Rejection) -> StatusCode {
         Rejection::Forbidden(_) | Rejection::AlreadyBootstrapped { .. } | Rejection::KeyMirrored(_) => {
             StatusCode::FORBIDDEN
         }
-        Rejection::MirrorConflict(_) | Rejection::Etcd(_) => StatusCode::CONFLICT,
+        Rejection::MirrorConflict(_) | Rejection::Etcd(_) | Rejection::Identity(_) => StatusCode::CONFLICT,
         // The leader proposes such a request again. This one was tried too often.
         Rejection::StaleAuthorization(_) => StatusCode::SERVICE_UNAVAILABLE,
         Rejection::Invalid(_)

@@ -72,7 +72,7 @@ impl FieldNames {
 }
 
 /// Compares two field names without case and underscores.
-fn is_same(known: &str, name: &str) -> bool {
+pub(crate) fn is_same(known: &str, name: &str) -> bool {
     let letters = |name: &str| {
         let letters = name.bytes().filter(|byte| *byte != b'_');
         letters.map(|byte| byte.to_ascii_lowercase()).collect::<Vec<_>>()

@@ -37,6 +37,7 @@ mod kv;
 pub mod limits;
 mod metrics;
 mod moment;
+mod objects;
 #[doc(hidden)]
 pub mod offer;
 mod operator;
@@ -47,6 +48,7 @@ mod reply;
 mod routes;
 mod secret;
 mod session;
+mod shape;
 mod shared;
 mod snapshot;
 mod status;
@@ -67,7 +69,9 @@ use std::{
 use axum::{Router, extract::Request, response::Response};
 use futures::{FutureExt, future::BoxFuture};
 use spine_core::{LeaseId, NodeName, Ttl, WallTime};
-use spine_registry::{draw::LeaseIdGenerator, duration, mesh::ca::Leaves, registry::Registry};
+use spine_registry::{
+    draw::LeaseIdGenerator, duration, mesh::ca::Leaves, objects::ObjectStore, registry::Registry,
+};
 use tokio::sync::Semaphore;
 
 pub use self::{
@@ -186,6 +190,11 @@ impl ConsulService {
             leaves: Leaves::default(),
             snapshots: SnapshotPermits::default(),
         }))
+    }
+
+    /// Policies, roles, tokens, auth methods, binding rules and prepared queries, for the native API.
+    pub fn objects(&self) -> Arc<dyn ObjectStore> {
+        Arc::new(objects::Objects(self.0.clone()))
     }
 
     /// Router that passes all requests to this service.

@@ -1,5 +1,6 @@
 //! `/v1/query`: prepared queries, which find healthy instances of a service.
 
+pub(crate) mod objects;
 mod wire;
 
 use std::sync::Arc;
@@ -155,12 +156,17 @@ async fn create(call: Call) -> HandlerResult {
     if !body.id.is_empty() {
         return Err(Failure::bad_request("ID must be empty when creating a new prepared query"));
     }
-    // Whoever knows the id of a query without a name can use it, so nobody must be able to guess it.
-    let bits = call.settings().host.random_bits();
-    let id = uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string();
+    let id = new_id(&call);
     let query = definition(&call, &id, body).await?;
     change(&call, PreparedQueryUpdate::Create(query)).await?;
     Ok(call.json(&CreatedWire { id }))
+}
+
+/// Id for a new query. Whoever knows the id of a query without a name can use it, so nobody must be able to
+/// guess it.
+fn new_id(call: &Call) -> String {
+    let bits = call.settings().host.random_bits();
+    uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string()
 }
 
 async fn update(call: Call) -> HandlerResult {

@@ -223,6 +223,7 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
         body,
         encoding,
         peer: client_address::of(&parts.extensions),
+        origin: None,
     };
     match upload {
         // Boxed, so that other requests needn't have room for its large state.

@@ -1,11 +1,12 @@
 //! Settings of the cluster's governance, authorities and revocations.
 
+mod holders;
 mod rules;
 mod settings;
 
 use spine_core::{
     Command, GovernanceChange, GovernanceDone, GovernanceStatus, GovernanceTables, GovernanceUpdate,
-    GrantRevocation, Guard, Index, Outcome, Ttl, WallTime,
+    GrantRevocation, Guard, Index, MayCall, Outcome, Ttl, WallTime,
     access::{AccessSettings, Authority, GovernanceRow, Mode},
 };
 use spine_grant::PublicKey;
@@ -116,13 +117,32 @@ impl Governance for Api {
         let (cx, request) = self.open(request);
         let need = rules::need(request)?;
         let decision = self.registry.consistent_view(&cx).await?.explain(&need);
-        let refusal = decision.reason.row();
-        Ok(Response::new(v1::ExplainResponse {
-            allowed: decision.allowed,
-            code: refusal.map(|row| row.code.to_owned()).unwrap_or_default(),
-            explanation: refusal.map(|row| row.meaning.to_owned()).unwrap_or_default(),
-            rule: decision.rule.map(|rule| rule.to_string()).unwrap_or_default(),
-        }))
+        Ok(Response::new(holders::explanation(&decision)))
+    }
+
+    async fn explain_for(
+        &self,
+        request: Request<v1::ExplainForRequest>,
+    ) -> Result<Response<v1::ExplainForResponse>, Status> {
+        let (cx, request) = self.open(request);
+        Ok(Response::new(self.explain_stored(&cx, request).await?))
+    }
+
+    async fn may_call(
+        &self,
+        request: Request<v1::MayCallRequest>,
+    ) -> Result<Response<v1::MayCallResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let query = MayCall { source: request.source.into(), destination: request.destination.into() };
+        Ok(Response::new(v1::MayCallResponse { allowed: self.ask(&cx, &query).await?.0 }))
+    }
+
+    async fn who_am_i(
+        &self,
+        request: Request<v1::WhoAmIRequest>,
+    ) -> Result<Response<v1::WhoAmIResponse>, Status> {
+        let (cx, _) = self.open(request);
+        Ok(Response::new(self.describe_sender(&cx).await?))
     }
 
     async fn refuse_grants_before(

@@ -24,6 +24,7 @@ mod login;
 mod members;
 mod mesh;
 mod mirror;
+mod objects;
 mod page;
 mod readiness;
 mod scan;
@@ -43,6 +44,7 @@ use spine_registry::{
     draw::LeaseIdGenerator,
     grpc_status as status,
     mesh::{ConfigDecoder, ca::Leaves},
+    objects::ObjectStore,
     read::Read,
     registry::{Consistency, Context, Credential, Error, Registry},
     view::View,
@@ -84,6 +86,9 @@ pub struct Settings {
     pub host: Option<Arc<dyn Host>>,
     /// Decoder of config entries. `None`: they can be read and removed, but not stored.
     pub config_decoder: Option<ConfigDecoder>,
+    /// Store of policies, roles, tokens, auth methods, binding rules and prepared queries. `None`: the calls
+    /// of `Objects` are refused.
+    pub objects: Option<Arc<dyn ObjectStore>>,
 }
 
 impl Default for Settings {
@@ -95,12 +100,18 @@ impl Default for Settings {
             version: env!("CARGO_PKG_VERSION").into(),
             host: None,
             config_decoder: None,
+            objects: None,
         }
     }
 }
 
 /// Builds all services of the native API, with the standard health service and reflection.
 pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
+    services_with(registry, settings, Routes::default())
+}
+
+/// The same with further services, which get the same guards. Each of their calls must take a single message.
+pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Routes) -> Routes {
     let api = Api {
         registry,
         settings: Arc::new(settings),
@@ -114,8 +125,7 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
             <$server>::new(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
         };
     }
-    let mut single = Routes::builder();
-    single
+    let single = more
         .add_service(bounded!(v1::kv_server::KvServer<Api>))
         .add_service(bounded!(v1::catalog_server::CatalogServer<Api>))
         .add_service(bounded!(v1::health_server::HealthServer<Api>))
@@ -130,6 +140,7 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
         .add_service(bounded!(v1::audit_server::AuditServer<Api>))
         .add_service(bounded!(v1::secrets_server::SecretsServer<Api>))
         .add_service(bounded!(v1::mirror_server::MirrorServer<Api>))
+        .add_service(bounded!(v1::objects_server::ObjectsServer<Api>))
         .add_service(administration.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX))
         .add_service(
             readiness::service(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
@@ -138,10 +149,26 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
     let compiled = "the definitions were compiled with this crate";
     let newer = reflection().build_v1().expect(compiled);
     let older = reflection().build_v1alpha().expect(compiled);
-    let routes = unread::guarded(single.routes(), api.clone())
+    let routes = unread::guarded(single, api.clone())
         .add_service(newer.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX))
         .add_service(older.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX));
     leader::name_leader(routes, api)
+}
+
+/// Context of a call: its credential, its peer and its deadline, with the default settings.
+pub fn context_of<T>(request: &Request<T>) -> Context {
+    context_within(request, limits::REQUEST_DEADLINE, limits::REQUEST_DEADLINE_MAX)
+}
+
+fn context_within<T>(request: &Request<T>, deadline: Duration, deadline_max: Duration) -> Context {
+    let metadata = request.metadata();
+    let budget = budget(metadata).map_or(deadline, |asked| leave_time_to_answer(asked.min(deadline_max)));
+    Context {
+        credential: credential(metadata),
+        peer: request.remote_addr().map(|address| address.to_string().into()),
+        deadline: Instant::now() + budget,
+        ..Context::new(Dialect::Native)
+    }
 }
 
 /// Reflection service, which describes the API to clients.
@@ -164,18 +191,8 @@ struct Api {
 impl Api {
     /// Splits a request into its context (caller, deadline) and its message.
     fn open<T>(&self, request: Request<T>) -> (Context, T) {
-        let peer = request.remote_addr().map(|address| address.to_string().into());
-        let (metadata, _, message) = request.into_parts();
-        let budget = budget(&metadata).map_or(self.settings.deadline, |asked| {
-            leave_time_to_answer(asked.min(self.settings.deadline_max))
-        });
-        let cx = Context {
-            credential: credential(&metadata),
-            peer,
-            deadline: Instant::now() + budget,
-            ..Context::new(Dialect::Native)
-        };
-        (cx, message)
+        let cx = context_within(&request, self.settings.deadline, self.settings.deadline_max);
+        (cx, request.into_inner())
     }
 
     /// Splits a request for a single command. Its context also contains the client's request number, if there

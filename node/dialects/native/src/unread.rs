@@ -138,7 +138,9 @@ fn demand(path: &str) -> Demand {
         )
         | ("Audit", "KeepAuditRecords")
         | ("Admin", "SaveSnapshot") => right(Access::Write, Resource::Governance),
-        ("Governance", "ListAuthorities") | ("Audit", _) => right(Access::Read, Resource::Governance),
+        ("Governance", "ListAuthorities" | "ExplainFor") | ("Audit", _) => {
+            right(Access::Read, Resource::Governance)
+        }
         ("Members", "RemoveMember" | "Leave" | "TransferLeadership")
         | ("Admin", "FinalizeUpgrade")
         | ("Health", "ReleaseHold" | "SetHoldLimit")

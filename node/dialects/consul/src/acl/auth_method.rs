@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use spine_core::{
     GovernanceChange, Ttl,
-    access::{AuthMethod, AuthMethodKind, GovernanceRow},
+    access::{AuthMethod, AuthMethodKind, Governance, GovernanceRow},
 };
 use spine_registry::access::IdentityError;
 
@@ -24,7 +24,7 @@ use super::{
 /// Auth method.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct AuthMethodWire<'a> {
+pub(super) struct AuthMethodWire<'a> {
     name: &'a str,
     #[serde(rename = "Type")]
     kind: &'static str,
@@ -44,7 +44,7 @@ struct AuthMethodWire<'a> {
 }
 
 impl<'a> AuthMethodWire<'a> {
-    fn of(row: &'a GovernanceRow<AuthMethod>) -> Self {
+    pub(super) fn of(row: &'a GovernanceRow<AuthMethod>) -> Self {
         let method = &row.content;
         Self {
             name: &method.name,
@@ -97,22 +97,30 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
         let text = "AuthMethod Name in URL and payload do not match";
         return Err(Failure::bad_request(text));
     }
-    let method = method(&call, body)?;
-    identities(&call)?.check_method(&method).map_err(|error| match error {
+    let method = checked(&call, body)?;
+    let tables = change(&call, |tables| set(tables, method.clone())).await?.0;
+    let row = tables.auth_methods().get(&method.name);
+    stored(&call, row.map(|row| AuthMethodWire::of(row)))
+}
+
+/// Converts a body, and checks its configuration.
+pub(super) fn checked(call: &Call, body: AuthMethodBody) -> Result<AuthMethod, Failure> {
+    let method = method(call, body)?;
+    identities(call)?.check_method(&method).map_err(|error| match error {
         IdentityError::Configuration(text) => Failure::Acl(format!("Invalid Auth Method: {text}")),
         other => other.into(),
     })?;
-    let tables = change(&call, |tables| {
-        let before = tables.auth_methods().get(&method.name);
-        if before.is_some_and(|row| row.content.kind != method.kind) {
-            let text = "Changing an auth method's type is not permitted";
-            return Err(Failure::Acl(text.into()));
-        }
-        Ok(GovernanceChange::SetAuthMethod(method.clone()))
-    });
-    let tables = tables.await?.0;
-    let row = tables.auth_methods().get(&method.name);
-    stored(&call, row.map(|row| AuthMethodWire::of(row)))
+    Ok(method)
+}
+
+/// Change that stores an auth method, unless it has another type now.
+pub(super) fn set(tables: &Governance, method: AuthMethod) -> Result<GovernanceChange, Failure> {
+    let before = tables.auth_methods().get(&method.name);
+    if before.is_some_and(|row| row.content.kind != method.kind) {
+        let text = "Changing an auth method's type is not permitted";
+        return Err(Failure::Acl(text.into()));
+    }
+    Ok(GovernanceChange::SetAuthMethod(method))
 }
 
 fn method(call: &Call, body: AuthMethodBody) -> Result<AuthMethod, Failure> {

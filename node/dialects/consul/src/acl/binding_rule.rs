@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use spine_core::{
     GovernanceChange,
-    access::{BindingKind, BindingRule, GovernanceRow},
+    access::{BindingKind, BindingRule, Governance, GovernanceRow},
 };
 use spine_registry::access::IdentityError;
 
@@ -25,7 +25,7 @@ use crate::limits::BIND_NAME_BYTES_MAX;
 /// Binding rule.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct BindingRuleWire<'a> {
+pub(super) struct BindingRuleWire<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     description: &'a str,
@@ -38,7 +38,7 @@ struct BindingRuleWire<'a> {
 }
 
 impl<'a> BindingRuleWire<'a> {
-    fn of(row: &'a GovernanceRow<BindingRule>) -> Self {
+    pub(super) fn of(row: &'a GovernanceRow<BindingRule>) -> Self {
         let rule = &row.content;
         Self {
             id: &rule.id,
@@ -85,45 +85,50 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
     let id = id_to_set(&path, &body.id, "BindingRule ID in URL and payload do not match")?;
     let is_new = id.is_empty();
     let id: Arc<str> = if is_new { new_id(&call) } else { id }.into();
-    let kind = kind(&body.bindtype)?;
     check_limits(&call, &body).await?;
-    let identities = identities(&call)?;
     let tables = change(&call, |tables| {
-        let before = tables.binding_rules().get(&id);
-        if !is_new && before.is_none() {
+        if !is_new && !tables.binding_rules().contains(&id) {
             return Err(Failure::Acl(format!("cannot find binding rule {id}")));
         }
-        let mut rule = BindingRule::default();
-        rule.method = match before.map(|row| &row.content.method) {
-            Some(method) if !body.authmethod.is_empty() && **method != *body.authmethod => {
-                let text = "the AuthMethod field of an Binding Rule is immutable";
-                return Err(Failure::Acl(text.into()));
-            }
-            Some(method) => method.clone(),
-            None if body.authmethod.is_empty() => {
-                return Err(Failure::Acl("Invalid Binding Rule: no AuthMethod is set".into()));
-            }
-            None => body.authmethod.as_str().into(),
-        };
-        let method = tables
-            .auth_methods()
-            .get(&rule.method)
-            .ok_or_else(|| Failure::Acl(format!("cannot find auth method with name {:?}", rule.method)))?;
-        rule.id = id.clone();
-        rule.description = body.description.as_str().into();
-        rule.selector = body.selector.as_str().into();
-        rule.kind = kind;
-        rule.name = body.bindname.as_str().into();
-        identities.check_rule(&method.content, &rule)?;
-        Ok(GovernanceChange::SetBindingRule(rule))
+        set(&call, tables, rule(tables, &id, &body)?)
     });
     let tables = tables.await?.0;
     let row = tables.binding_rules().get(&id);
     stored(&call, row.map(|row| BindingRuleWire::of(row)))
 }
 
+/// Converts a body. A stored rule keeps its auth method.
+pub(super) fn rule(tables: &Governance, id: &str, body: &BindingRuleBody) -> Result<BindingRule, Failure> {
+    let mut rule = BindingRule::default();
+    rule.id = id.into();
+    rule.kind = kind(&body.bindtype)?;
+    rule.method = match tables.binding_rules().get(&rule.id).map(|row| &row.content.method) {
+        Some(method) if !body.authmethod.is_empty() && **method != *body.authmethod => {
+            let text = "the AuthMethod field of an Binding Rule is immutable";
+            return Err(Failure::Acl(text.into()));
+        }
+        Some(method) => method.clone(),
+        None if body.authmethod.is_empty() => {
+            return Err(Failure::Acl("Invalid Binding Rule: no AuthMethod is set".into()));
+        }
+        None => body.authmethod.as_str().into(),
+    };
+    rule.description = body.description.as_str().into();
+    rule.selector = body.selector.as_str().into();
+    rule.name = body.bindname.as_str().into();
+    Ok(rule)
+}
+
+/// Change that stores a rule, if it fits its auth method.
+pub(super) fn set(call: &Call, tables: &Governance, rule: BindingRule) -> Result<GovernanceChange, Failure> {
+    let missing = || Failure::Acl(format!("cannot find auth method with name {:?}", rule.method));
+    let method = tables.auth_methods().get(&rule.method).ok_or_else(missing)?;
+    identities(call)?.check_rule(&method.content, &rule)?;
+    Ok(GovernanceChange::SetBindingRule(rule))
+}
+
 /// Checks the limits for new rules. Stored rules may exceed them.
-async fn check_limits(call: &Call, body: &BindingRuleBody) -> Result<(), Failure> {
+pub(super) async fn check_limits(call: &Call, body: &BindingRuleBody) -> Result<(), Failure> {
     let invalid = |text| Err(IdentityError::Configuration(text).into());
     if body.bindname.len() > BIND_NAME_BYTES_MAX {
         return invalid(format!("Invalid Binding Rule: BindName is longer than {BIND_NAME_BYTES_MAX} bytes"));

@@ -15,8 +15,10 @@ use super::rules;
 
 /// Policy that allows everything.
 static MANAGEMENT: LazyLock<Arc<GovernanceRow<Policy>>> = LazyLock::new(|| {
-    let everything =
-        Resource::ALL.map(|resource| Rule { resource, names: NamePattern::ALL, access: Access::Write });
+    // People copy this text as the start of a policy, which must not get all secrets by that.
+    let resources = Resource::ALL.into_iter().filter(|resource| *resource != Resource::Secret);
+    let everything: Vec<_> =
+        resources.map(|resource| Rule { resource, names: NamePattern::ALL, access: Access::Write }).collect();
     let mut policy = Policy::default();
     policy.id = GLOBAL_MANAGEMENT.into();
     policy.name = "global-management".into();

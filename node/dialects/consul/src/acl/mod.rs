@@ -11,6 +11,7 @@ mod body;
 mod builtin;
 pub(super) mod login;
 mod notation;
+pub(super) mod objects;
 pub(super) mod policy;
 pub(super) mod role;
 mod rules;
@@ -58,7 +59,7 @@ async fn check_enabled(call: &Call) -> Result<(), Failure> {
 
 /// Fails unless the sender may change the governance tables. Nothing of a change is decoded before this
 /// check.
-async fn check_writer(call: &Call) -> Result<(), Failure> {
+pub(super) async fn check_writer(call: &Call) -> Result<(), Failure> {
     check_enabled(call).await?;
     let need = Need::unnamed(Access::Write, Resource::Governance);
     call.precheck(&Demand::Right(need)).await
@@ -80,10 +81,7 @@ where
     let cx = call.context(Consistency::Linearizable);
     for _ in 0..CHANGE_ATTEMPTS {
         let before = call.registry().read(&cx, &GovernanceTables, None).await?.value;
-        let change = make(&before)?;
-        let modify_index = change.row().and_then(|row| before.modify_index(&row));
-        let update =
-            GovernanceUpdate { change, guard: modify_index.map_or(Guard::Absent, Guard::ModifyIndex) };
+        let update = guarded(&before, make(&before)?);
         let found = match call.propose(Command::Governance(Box::new(update))).await? {
             Outcome::Governance(GovernanceDone::GuardFailed { .. }) => continue,
             Outcome::Governance(GovernanceDone::Removed { found }) => found,
@@ -92,8 +90,17 @@ where
         // This server has applied the change.
         return Ok((call.query_local(&GovernanceTables).await?, found));
     }
-    let text = "others change this row at the same time: try again";
-    Err(Failure::Acl(text.into()))
+    Err(contended())
+}
+
+/// Update that makes a change only if its row is still as in these tables.
+fn guarded(tables: &Governance, change: GovernanceChange) -> GovernanceUpdate {
+    let modify_index = change.row().and_then(|row| tables.modify_index(&row));
+    GovernanceUpdate { change, guard: modify_index.map_or(Guard::Absent, Guard::ModifyIndex) }
+}
+
+fn contended() -> Failure {
+    Failure::Acl("others change this row at the same time: try again".into())
 }
 
 /// Verifier of credentials of other systems.
@@ -137,7 +144,7 @@ fn new_id(call: &Call) -> String {
 }
 
 /// True if a text is a UUID in the form that Consul accepts.
-fn is_uuid(text: &str) -> bool {
+pub(super) fn is_uuid(text: &str) -> bool {
     text.len() == uuid::fmt::Hyphenated::LENGTH && Uuid::try_parse(text).is_ok()
 }
 

@@ -2,13 +2,15 @@
 
 use spine_core::{
     GovernanceChange,
-    access::{GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Policy, RuleSet},
+    access::{GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, Policy, RuleSet},
 };
 
 use super::{
     super::{
+        body::says_nothing,
         call::{Call, HandlerResult},
         error::Failure,
+        shape,
     },
     body::PolicyBody,
     builtin, change, check_enabled, check_writer, decode, id_to_set, new_id, only_found, read_tables, rules,
@@ -58,25 +60,48 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
     } else {
         id_to_set(&path, &body.id, "Policy ID in URL and payload do not match")?
     };
-    let policy = if body.rules.len() > SHORT_RULES_BYTES {
-        let id = id.clone();
-        call.dialect.answers.make(Box::new(move || policy(&id, body))).await?
-    } else {
-        policy(&id, body)?
-    };
+    if body.rules.is_empty() {
+        check_no_stray_field(&call.body)?;
+    }
+    let policy = parsed(&call, id.clone(), body).await?;
     let tables = change(&call, |tables| {
         if !is_new && builtin::policy(tables, &id).is_none() {
             return Err(Failure::Acl(format!("cannot find policy {id}")));
         }
-        let name = &policy.name;
-        if builtin::policy_named(tables, name).is_some_and(|other| other.content.id != policy.id) {
-            let text = format!("Invalid Policy: A Policy with Name {name:?} already exists");
-            return Err(Failure::Acl(text));
-        }
-        Ok(GovernanceChange::SetPolicy(policy.clone()))
+        set(tables, policy.clone())
     });
     let tables = tables.await?.0;
     stored(&call, builtin::policy(&tables, &id).map(|row| PolicyWire::of(row)))
+}
+
+/// Refuses a body without rules that has an unknown field with content: that may be the rules. Otherwise
+/// unknown fields are ignored, as in Consul.
+fn check_no_stray_field(body: &[u8]) -> Result<(), Failure> {
+    let mut fields = shape::parse(body)?;
+    fields.retain(|name, value| {
+        !says_nothing(value) && ["namespace", "partition"].iter().all(|word| !name.eq_ignore_ascii_case(word))
+    });
+    let invalid = |text| Failure::bad_request(format!("Policy decoding failed: {text}"));
+    shape::POLICY.normalized(fields).map(drop).map_err(invalid)
+}
+
+/// Converts a body, and parses its rules.
+pub(super) async fn parsed(call: &Call, id: String, body: PolicyBody) -> Result<Policy, Failure> {
+    if body.rules.len() > SHORT_RULES_BYTES {
+        call.dialect.answers.make(Box::new(move || policy(&id, body))).await
+    } else {
+        policy(&id, body)
+    }
+}
+
+/// Change that stores a policy, unless another one has its name.
+pub(super) fn set(tables: &Governance, policy: Policy) -> Result<GovernanceChange, Failure> {
+    let name = &policy.name;
+    if builtin::policy_named(tables, name).is_some_and(|other| other.content.id != policy.id) {
+        let text = format!("Invalid Policy: A Policy with Name {name:?} already exists");
+        return Err(Failure::Acl(text));
+    }
+    Ok(GovernanceChange::SetPolicy(policy))
 }
 
 fn policy(id: &str, body: PolicyBody) -> Result<Policy, Failure> {
@@ -112,7 +137,15 @@ fn is_policy_name(name: &str) -> bool {
 pub(crate) async fn delete(call: Call) -> HandlerResult {
     check_enabled(&call).await?;
     let id = call.name_or(Failure::bad_request("Missing policy ID"))?;
-    let id = id.to_ascii_lowercase();
+    let removal = removal(&id.to_ascii_lowercase())?;
+    match change(&call, |_| Ok(removal.clone())).await? {
+        (_, true) => Ok(call.json(&true)),
+        (_, false) => Err(Failure::NothingToDelete("policy")),
+    }
+}
+
+/// Change that removes a policy, unless it is a built-in one.
+pub(super) fn removal(id: &str) -> Result<GovernanceChange, Failure> {
     for (builtin, name) in
         [(GLOBAL_MANAGEMENT, "global-management"), (GLOBAL_READ_ONLY, "builtin/global-read-only")]
     {
@@ -121,11 +154,7 @@ pub(crate) async fn delete(call: Call) -> HandlerResult {
             return Err(Failure::Acl(text));
         }
     }
-    let removed = change(&call, |_| Ok(GovernanceChange::RemovePolicy(id.as_str().into())));
-    match removed.await? {
-        (_, true) => Ok(call.json(&true)),
-        (_, false) => Err(Failure::NothingToDelete("policy")),
-    }
+    Ok(GovernanceChange::RemovePolicy(id.into()))
 }
 
 #[cfg(test)]

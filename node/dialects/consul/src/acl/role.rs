@@ -47,7 +47,7 @@ pub(crate) async fn named(call: Call) -> HandlerResult {
     Ok(only_found(&call, role, &Failure::NoAclRow("role")).with_all(found.headers))
 }
 
-fn wire<'a>(tables: &'a Governance, row: &'a GovernanceRow<Role>) -> RoleWire<'a> {
+pub(super) fn wire<'a>(tables: &'a Governance, row: &'a GovernanceRow<Role>) -> RoleWire<'a> {
     RoleWire::of(row, |id| builtin::policy(tables, id))
 }
 
@@ -70,31 +70,41 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
     let id = id_to_set(&path, &body.id, "Role ID in URL and payload do not match")?;
     let is_new = id.is_empty();
     let id = if is_new { new_id(&call) } else { id };
-    if body.name.is_empty() {
-        return Err(Failure::Acl("Invalid Role: no Name is set".into()));
-    }
-    if !is_role_name(&body.name) {
-        let allowed = "Only alphanumeric characters, '-' and '_' are allowed";
-        return Err(Failure::Acl(format!("Invalid Role: invalid Name. {allowed}")));
-    }
+    check_name(&body.name)?;
     let tables = change(&call, |tables| {
         if !is_new && role(tables, &id).is_none() {
             return Err(Failure::Acl(format!("cannot find role {id}")));
         }
-        let name = &body.name;
-        if role_named(tables, name).is_some_and(|other| *other.content.id != *id) {
-            let text = format!("Invalid Role: A Role with Name {name:?} already exists");
-            return Err(Failure::Acl(text));
-        }
-        let mut role = Role::default();
-        role.id = id.as_str().into();
-        role.name = name.as_str().into();
-        role.description = body.description.as_str().into();
-        role.links = body.links.links(tables, "role")?;
-        Ok(GovernanceChange::SetRole(role))
+        set(tables, &id, &body)
     });
     let tables = tables.await?.0;
     stored(&call, role(&tables, &id).map(|row| wire(&tables, row)))
+}
+
+/// Change that stores a role, unless another one has its name.
+pub(super) fn set(tables: &Governance, id: &str, body: &RoleBody) -> Result<GovernanceChange, Failure> {
+    let name = &body.name;
+    if role_named(tables, name).is_some_and(|other| *other.content.id != *id) {
+        let text = format!("Invalid Role: A Role with Name {name:?} already exists");
+        return Err(Failure::Acl(text));
+    }
+    let mut role = Role::default();
+    role.id = id.into();
+    role.name = name.as_str().into();
+    role.description = body.description.as_str().into();
+    role.links = body.links.links(tables, "role")?;
+    Ok(GovernanceChange::SetRole(role))
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Failure> {
+    if name.is_empty() {
+        return Err(Failure::Acl("Invalid Role: no Name is set".into()));
+    }
+    if !is_role_name(name) {
+        let allowed = "Only alphanumeric characters, '-' and '_' are allowed";
+        return Err(Failure::Acl(format!("Invalid Role: invalid Name. {allowed}")));
+    }
+    Ok(())
 }
 
 fn is_role_name(name: &str) -> bool {

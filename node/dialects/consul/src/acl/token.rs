@@ -134,28 +134,62 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
 }
 
 async fn create(call: &Call, body: &TokenBody) -> HandlerResult {
+    let ids = TokenIds::chosen(call, body)?;
+    let created = call.settings().host.wall();
+    add(call, &ids, |tables| new_token(tables, body, created)).await
+}
+
+/// Accessor id and secret of a new token.
+pub(super) struct TokenIds {
+    pub(super) accessor: String,
+    pub(super) secret: String,
+}
+
+impl TokenIds {
+    /// Those that a body has chosen, or new ones.
+    pub(super) fn chosen(call: &Call, body: &TokenBody) -> Result<Self, Failure> {
+        Ok(Self {
+            accessor: chosen_or_new(call, &body.accessorid, "AccessorID")?.to_ascii_lowercase(),
+            secret: chosen_or_new(call, &body.secretid, "SecretID")?,
+        })
+    }
+
+    /// Change that adds a token with these ids, unless they are in use.
+    pub(super) fn addition(
+        &self,
+        tables: &Governance,
+        mut token: Token,
+    ) -> Result<GovernanceChange, Failure> {
+        for (id, field) in [(&self.accessor, "AccessorID"), (&self.secret, "SecretID")] {
+            let is_secret = tables.token_with_secret(&hash_secret(id)).is_some();
+            if is_secret || builtin::token(tables, id).is_some() {
+                return Err(Failure::Acl(format!("Invalid Token: {field} is already in use")));
+            }
+        }
+        token.accessor = self.accessor.as_str().into();
+        token.secret = hash_secret(&self.secret);
+        Ok(GovernanceChange::SetToken(token))
+    }
+}
+
+/// Converts a body to a token without ids.
+pub(super) fn new_token(tables: &Governance, body: &TokenBody, created: WallTime) -> Result<Token, Failure> {
     if !body.authmethod.is_empty() {
         let text = "AuthMethod field is disallowed outside of login";
         return Err(Failure::Acl(text.into()));
     }
-    let accessor = chosen_or_new(call, &body.accessorid, "AccessorID")?;
-    let secret = chosen_or_new(call, &body.secretid, "SecretID")?;
-    let created = call.settings().host.wall();
-    let expires = expiry(body, created)?;
-    add(call, &accessor.to_ascii_lowercase(), &secret, |tables| {
-        let mut token = Token::default();
-        token.created = created;
-        token.expires = expires;
-        token.local = body.local;
-        set_content(&mut token, tables, body)?;
-        Ok(token)
-    })
-    .await
+    let mut token = Token::default();
+    token.created = created;
+    token.expires = expiry(body, created)?;
+    token.local = body.local;
+    set_content(&mut token, tables, body)?;
+    Ok(token)
 }
 
 async fn copy(call: &Call, original: &str, body: &TokenBody) -> HandlerResult {
     let created = call.settings().host.wall();
-    add(call, &new_id(call), &new_id(call), |tables| {
+    let ids = TokenIds { accessor: new_id(call), secret: new_id(call) };
+    add(call, &ids, |tables| {
         let original = builtin::token(tables, original).filter(|row| is_live(&row.content, created));
         let mut token = original.ok_or(Failure::NoAclRow("token"))?.content.clone();
         if token.origin.is_some() {
@@ -172,38 +206,35 @@ async fn copy(call: &Call, original: &str, body: &TokenBody) -> HandlerResult {
 }
 
 /// Adds a token with new ids.
-async fn add<M>(call: &Call, accessor: &str, secret: &str, make: M) -> HandlerResult
+async fn add<M>(call: &Call, ids: &TokenIds, make: M) -> HandlerResult
 where
     M: Fn(&Governance) -> Result<Token, Failure> + Send + Sync,
 {
-    let tables = change(call, |tables| {
-        for (id, field) in [(accessor, "AccessorID"), (secret, "SecretID")] {
-            let is_secret = tables.token_with_secret(&hash_secret(id)).is_some();
-            if is_secret || builtin::token(tables, id).is_some() {
-                return Err(Failure::Acl(format!("Invalid Token: {field} is already in use")));
-            }
-        }
-        let mut token = make(tables)?;
-        token.accessor = accessor.into();
-        token.secret = hash_secret(secret);
-        Ok(GovernanceChange::SetToken(token))
-    });
-    respond(call, &tables.await?.0, accessor, secret)
+    let tables = change(call, |tables| ids.addition(tables, make(tables)?));
+    respond(call, &tables.await?.0, &ids.accessor, &ids.secret)
 }
 
 async fn update(call: &Call, path: &str, body: &TokenBody) -> HandlerResult {
     let mismatch = "Token Accessor ID in URL and payload do not match";
     let accessor = id_to_set(path, &body.accessorid, mismatch)?;
     let now = call.settings().host.wall();
-    let tables = change(call, |tables| {
-        let row = builtin::token(tables, &accessor).filter(|row| is_live(&row.content, now));
-        let missing = || Failure::Acl(format!("Cannot find token {accessor:?}"));
-        let mut token = row.ok_or_else(missing)?.content.clone();
-        check_constants(&token, body)?;
-        set_content(&mut token, tables, body)?;
-        Ok(GovernanceChange::SetToken(token))
-    });
+    let tables = change(call, |tables| replacement(tables, &accessor, body, now));
     respond(call, &tables.await?.0, &accessor, &body.secretid)
+}
+
+/// Change that gives a token the description and the links of a body.
+pub(super) fn replacement(
+    tables: &Governance,
+    accessor: &str,
+    body: &TokenBody,
+    now: WallTime,
+) -> Result<GovernanceChange, Failure> {
+    let row = builtin::token(tables, accessor).filter(|row| is_live(&row.content, now));
+    let missing = || Failure::Acl(format!("Cannot find token {accessor:?}"));
+    let mut token = row.ok_or_else(missing)?.content.clone();
+    check_constants(&token, body)?;
+    set_content(&mut token, tables, body)?;
+    Ok(GovernanceChange::SetToken(token))
 }
 
 /// Checks the fields that can't be changed. Clients send them as they got them.
@@ -254,22 +285,23 @@ pub(crate) async fn delete(call: Call) -> HandlerResult {
         return Err(Failure::Acl(text.into()));
     }
     let accessor = accessor.to_ascii_lowercase();
-    if accessor == ANONYMOUS {
-        let text = "Delete operation not permitted on the anonymous token";
-        return Err(Failure::Acl(text.into()));
-    }
-    let own: SecretHash = hash_secret(&credential(&call));
-    let removed = change(&call, |tables| {
-        if builtin::token(tables, &accessor).is_some_and(|row| row.content.secret == own) {
-            let text = "Deletion of the request's authorization token is not permitted";
-            return Err(Failure::Acl(text.into()));
-        }
-        Ok(GovernanceChange::RemoveToken(accessor.as_str().into()))
-    });
-    match removed.await? {
+    match change(&call, |tables| removal(&call, tables, &accessor)).await? {
         (_, true) => Ok(call.json(&true)),
         (_, false) => Err(Failure::NothingToDelete("token")),
     }
+}
+
+/// Change that removes a token, unless it is the anonymous one or that of the request.
+pub(super) fn removal(call: &Call, tables: &Governance, accessor: &str) -> Result<GovernanceChange, Failure> {
+    let own: SecretHash = hash_secret(&credential(call));
+    let text = if accessor == ANONYMOUS {
+        "Delete operation not permitted on the anonymous token"
+    } else if builtin::token(tables, accessor).is_some_and(|row| row.content.secret == own) {
+        "Deletion of the request's authorization token is not permitted"
+    } else {
+        return Ok(GovernanceChange::RemoveToken(accessor.into()));
+    };
+    Err(Failure::Acl(text.into()))
 }
 
 /// Id that the client has chosen, or a new one.
@@ -321,6 +353,6 @@ fn credential(call: &Call) -> Arc<str> {
     credential.map_or_else(|| "".into(), |credential| credential.0)
 }
 
-fn is_live(token: &Token, now: WallTime) -> bool {
+pub(super) fn is_live(token: &Token, now: WallTime) -> bool {
     token.expires.is_none_or(|expires| now < expires)
 }

@@ -102,6 +102,11 @@ impl PreparedQueryWire {
         FieldNames::read(NAMES.parse(body)?)
     }
 
+    /// Name under which the query is found and protected. A template may have the empty name.
+    pub(super) fn governed_name(&self) -> Option<&str> {
+        (!self.name.is_empty() || !self.template.kind.is_empty()).then_some(self.name.as_str())
+    }
+
     /// Converts everything but id, session and token.
     pub(super) fn definition(self) -> Result<PreparedQuery, Failure> {
         let mut query = PreparedQuery::default();

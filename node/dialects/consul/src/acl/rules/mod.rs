@@ -39,13 +39,14 @@ impl From<SyntaxError> for RulesError {
     }
 }
 
-/// Resources whose items have names. `NAME_prefix` is for all names with a prefix.
-const NAMED: [(&str, Resource); 7] = [
+/// Resources whose items have names. `NAME_prefix` is for all names with a prefix. Consul has no `secret`.
+const NAMED: [(&str, Resource); 8] = [
     ("agent", Resource::Agent),
     ("event", Resource::Event),
     ("key", Resource::Key),
     ("node", Resource::Node),
     ("query", Resource::Query),
+    ("secret", Resource::Secret),
     ("service", Resource::Service),
     ("session", Resource::Session),
 ];
@@ -225,8 +226,9 @@ impl Parser<'_> {
         }
         let has_list = resource == Resource::Key;
         let access = match &self.next {
-            Token::Text(word) => match word.to_ascii_lowercase().as_str() {
-                "" => Some(None),
+            Token::Text(word) if word.is_empty() => Some(None),
+            // A heredoc ends with a line feed.
+            Token::Text(word) => match word.trim().to_ascii_lowercase().as_str() {
                 "deny" => Some(Some(Access::Deny)),
                 "read" => Some(Some(Access::Read)),
                 "list" if has_list => Some(Some(Access::List)),

@@ -91,8 +91,8 @@ fn a_text_without_rules_is_valid() {
 
 #[test]
 fn errors_name_the_line_and_what_is_allowed() {
-    let resources = "a resource (agent, event, key, node, query, service, session, each also with _prefix, \
-                     acl, keyring, mesh, operator, peering)";
+    let resources = "a resource (agent, event, key, node, query, secret, service, session, each also with \
+                     _prefix, acl, keyring, mesh, operator, peering)";
     let cases = [
         ("acl = \"read\"\nsevice \"a\" {}", format!("line 2: expected {resources}, found sevice")),
         ("namespace \"a\" {}", format!("line 1: expected {resources}, found namespace")),

@@ -1,0 +1,148 @@
+//! Fields that the objects of operators may have. Consul's API ignores other fields; where people write the
+//! objects by hand, they are errors, because a misspelt field would silently be left empty.
+
+use serde_json::{Map, Value};
+
+use crate::{error::Failure, field_names::is_same};
+
+/// Least similarity, from 0 to 1, of a name that is suggested for an unknown one.
+const SIMILARITY_MIN: f64 = 0.8;
+/// Characters of an unknown name that an error repeats.
+const SHOWN_CHARS: usize = 64;
+
+/// Fields of a JSON object. Names are as Consul writes them, with spaces between them.
+pub(crate) struct Shape {
+    /// Fields that a client sets.
+    names: &'static str,
+    /// Fields that responses have. They are ignored, so that a response can be written back.
+    read_only: &'static str,
+    /// Fields that hold an object or a list of objects. The content of other fields isn't checked here.
+    nested: &'static [(&'static str, &'static Shape)],
+}
+
+const fn flat(names: &'static str) -> Shape {
+    Shape { names, read_only: "", nested: &[] }
+}
+
+const LINK: Shape = flat("ID Name");
+const LINKS: &[(&str, &Shape)] = &[
+    ("Policies", &LINK),
+    ("Roles", &LINK),
+    ("ServiceIdentities", &flat("ServiceName Datacenters")),
+    ("NodeIdentities", &flat("NodeName Datacenter")),
+];
+
+pub(crate) const POLICY: Shape = Shape {
+    names: "ID Name Description Rules Datacenters",
+    read_only: "Hash CreateIndex ModifyIndex",
+    nested: &[],
+};
+
+pub(crate) const ROLE: Shape = Shape {
+    names: "ID Name Description Policies ServiceIdentities NodeIdentities TemplatedPolicies",
+    read_only: "Hash CreateIndex ModifyIndex",
+    nested: LINKS,
+};
+
+pub(crate) const TOKEN: Shape = Shape {
+    names: "AccessorID SecretID Description Policies Roles ServiceIdentities NodeIdentities TemplatedPolicies \
+        Local ExpirationTime ExpirationTTL",
+    read_only: "AuthMethod CreateTime Hash CreateIndex ModifyIndex",
+    nested: LINKS,
+};
+
+pub(crate) const AUTH_METHOD: Shape = Shape {
+    names: "Name Type DisplayName Description MaxTokenTTL TokenLocality Config",
+    read_only: "CreateIndex ModifyIndex",
+    nested: &[(
+        "Config",
+        &flat(
+            "JWTValidationPubKeys JWKSURL JWKSCACert OIDCDiscoveryURL OIDCDiscoveryCACert BoundIssuer \
+            BoundAudiences JWTSupportedAlgs ClaimMappings ListClaimMappings ExpirationLeeway NotBeforeLeeway \
+            ClockSkewLeeway Host CACert ServiceAccountJWT",
+        ),
+    )],
+};
+
+pub(crate) const BINDING_RULE: Shape = Shape {
+    names: "ID Description AuthMethod Selector BindType BindName",
+    read_only: "CreateIndex ModifyIndex",
+    nested: &[],
+};
+
+const FAILOVER: Shape = Shape {
+    names: "NearestN Datacenters Targets",
+    read_only: "",
+    nested: &[("Targets", &flat("Peer Datacenter"))],
+};
+
+const QUERY_SERVICE: Shape = Shape {
+    names: "Service SamenessGroup Peer Failover OnlyPassing IgnoreCheckIDs Near Tags NodeMeta ServiceMeta Connect",
+    read_only: "",
+    nested: &[("Failover", &FAILOVER)],
+};
+
+pub(crate) const PREPARED_QUERY: Shape = Shape {
+    names: "ID Name Session Token Template Service DNS",
+    read_only: "CreateIndex ModifyIndex",
+    nested: &[
+        ("Template", &flat("Type Regexp RemoveEmptyTags")),
+        ("Service", &QUERY_SERVICE),
+        ("DNS", &flat("TTL")),
+    ],
+};
+
+/// Parses a JSON object, also after a byte order mark.
+pub(crate) fn parse(body: &[u8]) -> Result<Map<String, Value>, Failure> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    serde_json::from_slice(body).map_err(|error| Failure::Decode(error.to_string()))
+}
+
+impl Shape {
+    /// Writes all field names of an object as Consul does. They are matched without case and underscores.
+    ///
+    /// # Errors
+    /// Text about the first field that is unknown, or that is there twice.
+    pub(crate) fn normalized(&self, fields: Map<String, Value>) -> Result<Map<String, Value>, String> {
+        self.normalized_at("", fields)
+    }
+
+    fn normalized_at(&self, path: &str, fields: Map<String, Value>) -> Result<Map<String, Value>, String> {
+        let mut normalized = Map::new();
+        for (written, value) in fields {
+            let mut known =
+                self.names.split_ascii_whitespace().chain(self.read_only.split_ascii_whitespace());
+            let name =
+                known.find(|known| is_same(known, &written)).ok_or_else(|| self.unknown(path, &written))?;
+            let value = match self.nested.iter().find(|(nested, _)| *nested == name) {
+                Some((_, shape)) => shape.normalized_value(&format!("{path}{name}."), value)?,
+                None => value,
+            };
+            if normalized.insert(name.to_owned(), value).is_some() {
+                return Err(format!("the field {path}{name} is there twice"));
+            }
+        }
+        Ok(normalized)
+    }
+
+    fn normalized_value(&self, path: &str, value: Value) -> Result<Value, String> {
+        match value {
+            Value::Object(fields) => self.normalized_at(path, fields).map(Value::Object),
+            Value::Array(list) => list.into_iter().map(|value| self.normalized_value(path, value)).collect(),
+            other => Ok(other),
+        }
+    }
+
+    fn unknown(&self, path: &str, written: &str) -> String {
+        let written: String = written.chars().take(SHOWN_CHARS).collect();
+        let folded = written.replace('_', "").to_ascii_lowercase();
+        let names: Vec<_> = self.names.split_ascii_whitespace().collect();
+        let similarities =
+            names.iter().map(|name| (strsim::jaro_winkler(&name.to_ascii_lowercase(), &folded), name));
+        let advice = match similarities.max_by(|one, other| one.0.total_cmp(&other.0)) {
+            Some((similarity, name)) if similarity >= SIMILARITY_MIN => format!("did you mean {name}?"),
+            _ => format!("known are {}", names.join(", ")),
+        };
+        format!("unknown field {:?} ({advice})", format!("{path}{written}"))
+    }
+}
