@@ -1,8 +1,7 @@
 //! Credential of a client: a token, or a file that holds one.
 
 use std::{
-    fs,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
     time::Duration,
 };
@@ -10,7 +9,10 @@ use std::{
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 
-use crate::error::{Error, Result};
+use crate::{
+    error::{Error, Result},
+    text_file,
+};
 
 /// Interval between two reads of a token file.
 const READ_EVERY: Duration = Duration::from_secs(1);
@@ -41,10 +43,7 @@ impl Authorization {
         match source {
             TokenSource::Given(token) => Ok(Self::Fixed(bearer(token)?)),
             TokenSource::File(path) => {
-                let token = fs::read_to_string(path).map_err(|error| {
-                    Error::Config(format!("can't read the token file {}: {error}", path.display()))
-                })?;
-                let newest = (bearer(token.trim())?, Instant::now());
+                let newest = (bearer(&read_token_file(path)?)?, Instant::now());
                 Ok(Self::File(TokenFile { path: path.clone(), newest: Mutex::new(newest) }))
             }
         }
@@ -65,12 +64,25 @@ impl TokenFile {
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         if newest.1.elapsed() >= READ_EVERY {
             newest.1 = Instant::now();
-            let token = fs::read_to_string(&self.path).unwrap_or_default();
-            if let Some(value) = bearer(token.trim()).ok().filter(|_| !token.trim().is_empty()) {
+            if let Ok(value) = read_token_file(&self.path).and_then(|token| bearer(&token)) {
                 newest.0 = value;
             }
         }
         newest.0.clone()
+    }
+}
+
+/// Reads the token in a file. A byte-order mark, blanks and line ends around it are ignored.
+///
+/// # Errors
+/// [`Error::Config`] if the file can't be read, is empty, or is no text in UTF-8.
+pub fn read_token_file(path: &Path) -> Result<String> {
+    let file = path.display();
+    let text = text_file::read(path)
+        .map_err(|error| Error::Config(format!("can't read the token file {file}: {error}")))?;
+    match text.trim() {
+        "" => Err(Error::Config(format!("the token file {file} is empty"))),
+        token => Ok(token.to_owned()),
     }
 }
 
@@ -83,7 +95,21 @@ fn bearer(token: &str) -> Result<MetadataValue<Ascii>> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+    use crate::limits;
+
+    #[test]
+    fn a_token_file_has_a_size_limit() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut token = "a".repeat(usize::try_from(limits::TEXT_FILE_BYTES_MAX).unwrap());
+        fs::write(&file, &token).unwrap();
+        assert!(read_token_file(file.path()).is_ok());
+        token.push('a');
+        fs::write(&file, &token).unwrap();
+        assert!(read_token_file(file.path()).unwrap_err().to_string().contains("larger than 1024 KiB"));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_replaced_token_file_is_read_again() {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    Builder, Client,
+    Builder, Client, Context, context,
     error::{Error, Result},
 };
 
@@ -59,33 +59,61 @@ impl Builder {
     /// | `SPINE_CA_FILE` | file with the CAs that sign the certificates of the servers |
     /// | `SPINE_CLIENT_CERT`, `SPINE_CLIENT_KEY` | files with the client's certificate and its private key |
     /// | `SPINE_TLS_SERVER_NAME` | name that the certificates of the servers must carry |
+    /// | `SPINE_CONTEXT` | [`Context`] for all missing settings, or `none`; default: the current one |
     ///
-    /// An empty variable counts as not set.
+    /// An empty variable counts as not set. The current context isn't used if `SPINE_ADDR` has other hosts.
     ///
     /// # Errors
-    /// The same as for [`tls_files`](Self::tls_files).
+    /// The same as for [`tls_files`](Self::tls_files) and [`Context::find`].
     pub fn from_env() -> Result<Self> {
-        Self::from_variables(|name| std::env::var_os(name))
+        Self::from_variables(context::variable)
+    }
+
+    /// Creates a builder with the settings of a [`Context`], by its name or the path of its file. Variables
+    /// such as `SPINE_ADDR` don't change them.
+    ///
+    /// # Errors
+    /// The same as for [`from_env`](Self::from_env).
+    pub fn from_context(name: &str) -> Result<Self> {
+        let found = if name.trim().is_empty() { None } else { Context::find(Some(name))? };
+        let context = found.ok_or_else(|| Error::Config(format!("{name:?} names no context")))?;
+        let builder = Client::builder(context.addresses()).context_name(context.name());
+        let builder = match context.token_file() {
+            Some(file) => builder.token_file(file),
+            None => builder,
+        };
+        builder.tls_files(&context.tls_files())
     }
 
     fn from_variables(read: impl Fn(&str) -> Option<OsString>) -> Result<Self> {
-        let variable = |name| read(name).filter(|value| !value.is_empty());
-        let text = |name| {
+        let variable = |name: &str| read(name).filter(|value| !value.is_empty());
+        let text = |name: &str| {
             let value = variable(name).map(OsString::into_string).transpose();
             value.map_err(|_| Error::Config(format!("{name} is no valid text")))
         };
-        let mut builder = Client::builder(text("SPINE_ADDR")?.as_deref().unwrap_or(ADDRESS));
-        if let Some(token) = text("SPINE_TOKEN")? {
-            builder = builder.token(token);
-        } else if let Some(file) = variable("SPINE_TOKEN_FILE") {
-            builder = builder.token_file(file);
-        }
-        builder.tls_files(&TlsFiles {
+        let addresses = text("SPINE_ADDR")?;
+        let mut token_file = variable("SPINE_TOKEN_FILE").map(PathBuf::from);
+        let mut tls = TlsFiles {
             ca: variable("SPINE_CA_FILE").map(Into::into),
             certificate: variable("SPINE_CLIENT_CERT").map(Into::into),
             key: variable("SPINE_CLIENT_KEY").map(Into::into),
             server_name: text("SPINE_TLS_SERVER_NAME")?,
-        })
+        };
+        let mut builder = match Context::select(None, addresses.as_deref(), &variable)? {
+            Some(context) => {
+                token_file = token_file.or_else(|| context.token_file());
+                tls = context.complete_tls(tls);
+                Client::builder(&context.complete_addresses(addresses.as_deref()))
+                    .context_name(context.name())
+            }
+            None => Client::builder(addresses.as_deref().unwrap_or(ADDRESS)),
+        };
+        if let Some(token) = text("SPINE_TOKEN")? {
+            builder = builder.token(token);
+        } else if let Some(file) = token_file {
+            builder = builder.token_file(file);
+        }
+        builder.tls_files(&tls)
     }
 }
 
@@ -160,6 +188,31 @@ mod tests {
         assert!(error.contains("certificate") && error.contains("needs its private key"), "{error}");
         let error = built(&[("SPINE_CA_FILE", "/absent/ca.pem")]).unwrap_err();
         assert!(error.contains("can't read /absent/ca.pem"), "{error}");
+    }
+
+    #[test]
+    fn the_current_context_has_what_no_variable_has() {
+        let home = tempfile::tempdir().unwrap();
+        let prod = home.path().join(".config/spine/contexts/prod");
+        fs::create_dir_all(&prod).unwrap();
+        fs::write(home.path().join(".config/spine/current-context"), "prod\n").unwrap();
+        fs::write(prod.join("ca.pem"), "").unwrap();
+        let settings = "SPINE_ADDR=https://a:1,b:1\nSPINE_TOKEN_FILE=token\nSPINE_CA_FILE=ca.pem\n";
+        fs::write(prod.join("context.env"), settings).unwrap();
+        let home = ("HOME", home.path().to_str().unwrap());
+        let (used, unused) = ("token=true ca=true", "token=false ca=false");
+        for (address, context, addresses, rest) in [
+            ("", "", "https://a:1 b:1", used),
+            ("B:2", "", "https://B:2", used),
+            ("b:1,c:1", "", "b:1 c:1", unused),
+            ("http://a:1", "", "http://a:1", unused),
+            ("c:1", "prod", "https://c:1", used),
+            ("", "none", "127.0.0.1:8502", unused),
+        ] {
+            let built = built(&[home, ("SPINE_ADDR", address), ("SPINE_CONTEXT", context)]).unwrap();
+            assert_eq!(built, format!("{addresses} {rest} certificate=false name=None"));
+        }
+        assert!(built(&[home, ("SPINE_CONTEXT", "test")]).unwrap_err().contains("there is no context test"));
     }
 
     #[cfg(unix)]

@@ -161,6 +161,16 @@ impl Error {
         !matches!(self, Self::Unknown(_))
     }
 
+    /// Names the context that has the addresses of unreachable servers.
+    pub(crate) fn in_context(self, context: Option<&str>) -> Self {
+        match (self, context) {
+            (Self::Unreachable(reason), Some(context)) => {
+                Self::Unreachable(Reason { words: format!("{reason} (context {context})").into(), ..reason })
+            }
+            (error, _) => error,
+        }
+    }
+
     /// Combines the last error of a numbered write with an earlier attempt whose outcome is unknown
     /// (`doubt`).
     pub(crate) fn after(self, doubt: Option<Self>) -> Self {
@@ -221,7 +231,7 @@ pub(crate) enum Retry {
 }
 
 impl Failure {
-    fn stop(error: Error) -> Self {
+    pub(crate) fn stop(error: Error) -> Self {
         let retry = Retry::Never;
         Self { error, retry }
     }
@@ -248,15 +258,6 @@ impl Failure {
             Retry::Never | Retry::Safe | Retry::InNewSession => 1,
         };
         rank(self) > rank(other)
-    }
-
-    /// Failure at a port that doesn't speak gRPC. No request sent there can have been executed.
-    pub(crate) fn no_grpc(server: &str) -> Self {
-        let host = server.rsplit_once(':').map_or(server, |(host, _)| host);
-        Self::stop(Error::Config(format!(
-            "{server} speaks HTTP and no gRPC, as the port of the HTTP API does: name that of the native API, {host}:8502 \
-             unless it was set otherwise"
-        )))
     }
 
     /// Failure of a call without a response before the end of the attempt.

@@ -76,6 +76,22 @@ impl Governance {
         self.0.pool.call(Kind::Read, request).await
     }
 
+    /// Asks the same about a stored token, policy or role. Needs the right to read the governance tables.
+    pub async fn explain_for(&self, request: v1::ExplainForRequest) -> Result<v1::ExplainForResponse> {
+        self.0.pool.call(Kind::Read, request).await
+    }
+
+    /// Asks whether the intentions, or their default, let one service of the mesh call another.
+    pub async fn may_call(&self, source: impl Into<String>, destination: impl Into<String>) -> Result<bool> {
+        let request = v1::MayCallRequest { source: source.into(), destination: destination.into() };
+        Ok(self.0.pool.call(Kind::Read, request).await?.allowed)
+    }
+
+    /// Describes this client's credential: its holder, its expiry and its rules.
+    pub async fn who_am_i(&self) -> Result<v1::WhoAmIResponse> {
+        self.0.pool.call(Kind::Read, v1::WhoAmIRequest {}).await
+    }
+
     /// Refuses all grants that were issued before a time, in milliseconds since 1970. With 0 none is refused
     /// for its age.
     pub async fn refuse_grants_before(&self, issued_ms: u64) -> Result<()> {

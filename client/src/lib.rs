@@ -13,9 +13,11 @@
 //!
 //! Responses are the messages of the API ([`proto`]), whose definitions document every field.
 
+mod address;
 mod admin;
 mod audit;
 mod catalog;
+mod context;
 mod credential;
 mod environment;
 mod error;
@@ -37,6 +39,7 @@ pub mod resolver;
 mod rpc;
 mod secrets;
 mod session;
+mod text_file;
 mod tls;
 mod txn;
 mod watch;
@@ -49,6 +52,8 @@ pub use self::{
     admin::{Admin, SnapshotStream},
     audit::{Audit, AuditStream},
     catalog::Catalog,
+    context::Context,
+    credential::read_token_file,
     environment::TlsFiles,
     error::{Error, Reason, Refusal, Result},
     governance::Governance,
@@ -120,6 +125,7 @@ impl Client {
         let addresses = addresses.split(',').map(|address| address.trim().to_owned());
         Builder(Settings {
             addresses: addresses.collect(),
+            context: None,
             tls: Tls::default(),
             token: None,
             deadline: Duration::from_secs(5),
@@ -214,10 +220,17 @@ impl Builder {
     }
 
     /// Sets a file that holds the token. It is read again once a second while the client makes calls, so a
-    /// replaced token needs no restart.
+    /// replaced token needs no restart. See [`read_token_file`] for its form.
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.0.token = Some(TokenSource::File(path.into()));
+        self
+    }
+
+    /// Sets the name of the [`Context`] that errors about unreachable servers mention.
+    #[must_use]
+    pub fn context_name(mut self, name: impl Into<String>) -> Self {
+        self.0.context = Some(name.into());
         self
     }
 

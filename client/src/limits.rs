@@ -25,3 +25,5 @@ pub(crate) const CHANGES_MAX: usize = 64;
 /// Shortest time between two complete reads of a service, so that nodes that appear in quick succession are
 /// read together.
 pub(crate) const READ_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// Size limit of a file with a token or a context, in bytes. A wrong path may lead to a huge file.
+pub(crate) const TEXT_FILE_BYTES_MAX: u64 = 1 << 20;

@@ -76,6 +76,15 @@ impl Mesh {
         Ok(done.deleted.then_some(done.index))
     }
 
+    /// Removes a config entry if it was last changed at `expected`. Returns the index of the request, or
+    /// `None` if nothing was removed.
+    pub async fn delete_config_if(&self, kind: &str, name: &str, expected: u64) -> Result<Option<u64>> {
+        let (kind, name) = (kind.into(), name.into());
+        let request = v1::DeleteConfigEntryRequest { kind, name, expected_index: Some(expected) };
+        let done = self.0.pool.call_numbered(request).await?;
+        Ok(done.deleted.then_some(done.index))
+    }
+
     /// Reads the roots and settings of the certificate authority.
     pub async fn ca(&self) -> Result<v1::GetCaResponse> {
         let consistency = self.0.consistency();

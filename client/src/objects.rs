@@ -18,9 +18,19 @@ impl Objects {
         Self(caller)
     }
 
-    /// Lists the objects of a kind.
+    /// Lists the objects of a kind, by name and id.
     pub async fn list(&self, kind: ObjectKind) -> Result<Vec<v1::Object>> {
-        Ok(self.0.pool.call(Kind::Read, v1::ListObjectsRequest { kind: kind.into() }).await?.objects)
+        let mut all: Vec<v1::Object> = Vec::new();
+        loop {
+            let after = all.last().map(|last| last.id.clone()).unwrap_or_default();
+            let request = v1::ListObjectsRequest { kind: kind.into(), after };
+            let page = self.0.pool.call(Kind::Read, request).await?;
+            all.extend(page.objects);
+            if !page.more {
+                all.sort_by(|one, other| one.name.cmp(&other.name));
+                return Ok(all);
+            }
+        }
     }
 
     /// Reads an object by its name or id. `None` if there is none.

@@ -16,9 +16,9 @@
 
 mod exchange;
 mod follow;
-mod http1;
 mod rotation;
 mod servers;
+mod wrong_port;
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -85,6 +85,8 @@ impl Caller {
 #[expect(clippy::struct_excessive_bools, reason = "independent options of the client builder")]
 pub(crate) struct Settings {
     pub(crate) addresses: Vec<String>,
+    /// Name of the context that the settings come from.
+    pub(crate) context: Option<String>,
     pub(crate) tls: Tls,
     pub(crate) token: Option<TokenSource>,
     pub(crate) deadline: Duration,
@@ -103,6 +105,7 @@ pub(crate) struct Pool {
 
 struct Shared {
     servers: Servers,
+    context: Option<String>,
     /// Notified when a server has failed, and when the last clone of the pool is dropped.
     lost: Arc<Notify>,
     authorization: Option<Authorization>,
@@ -116,6 +119,7 @@ impl Pool {
         let authorization = settings.token.as_ref().map(Authorization::new);
         let shared = Arc::new(Shared {
             servers: Servers::new(&settings.addresses, &settings.tls)?,
+            context: settings.context.clone(),
             lost: Arc::default(),
             authorization: authorization.transpose()?,
             wait_for_server: settings.wait_for_server,
@@ -189,7 +193,7 @@ impl Pool {
             }
             let give_up = !self.waits() && matches!(failure.error, Error::Unreachable(_));
             if give_up || Instant::now() + pause >= until {
-                return Err(attempt.doubt.unwrap_or(failure.error));
+                return Err(self.in_context(attempt.doubt.unwrap_or(failure.error)));
             }
             sleep(jittered(pause)).await;
             pause = (pause * 2).min(PAUSE_MAX);
@@ -203,6 +207,11 @@ impl Pool {
             self.attempt(Attempt::new(Kind::Read, None, until), &mut call).await?;
             Ok(call.into_response().session)
         })
+    }
+
+    /// Completes the last error of a call or a stream.
+    pub(crate) fn in_context(&self, error: Error) -> Error {
+        error.in_context(self.shared.context.as_deref())
     }
 
     /// Index of the server at which to open a stream: the one that answered last. The other servers follow

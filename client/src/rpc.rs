@@ -64,15 +64,18 @@ methods! {
     }
     governance_client::GovernanceClient {
         explain(v1::ExplainRequest) -> v1::ExplainResponse;
+        explain_for(v1::ExplainForRequest) -> v1::ExplainForResponse;
         governance_status(v1::GovernanceStatusRequest) -> v1::GovernanceStatusResponse;
         list_authorities(v1::ListAuthoritiesRequest) -> v1::ListAuthoritiesResponse;
         login(v1::LoginRequest) -> v1::LoginResponse;
         logout(v1::LogoutRequest) -> v1::LogoutResponse;
+        may_call(v1::MayCallRequest) -> v1::MayCallResponse;
         refuse_grants_before(v1::RefuseGrantsBeforeRequest) -> v1::RefuseGrantsBeforeResponse;
         revoke_authority(v1::RevokeAuthorityRequest) -> v1::RevokeAuthorityResponse;
         revoke_grants(v1::RevokeGrantsRequest) -> v1::RevokeGrantsResponse;
         set_authority(v1::SetAuthorityRequest) -> v1::SetAuthorityResponse;
         set_governance_mode(v1::SetGovernanceModeRequest) -> v1::SetGovernanceModeResponse;
+        who_am_i(v1::WhoAmIRequest) -> v1::WhoAmIResponse;
     }
     health_client::HealthClient {
         get_hold(v1::GetHoldRequest) -> v1::GetHoldResponse;

@@ -5,7 +5,10 @@ use std::{error::Error as StdError, io};
 use rustls::{AlertDescription, CertificateError, Error as TlsError};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-use crate::error::{Error, Result};
+use crate::{
+    address::PORT,
+    error::{Error, Result},
+};
 
 /// TLS settings of a client. Files are given by their content, in PEM form.
 #[derive(Clone, Default)]
@@ -95,6 +98,9 @@ pub(crate) fn describe(cause: &(dyn StdError + 'static)) -> Option<String> {
         TlsError::AlertReceived(AlertDescription::CertificateRequired) => {
             "it wants a certificate of the client".to_owned()
         }
+        TlsError::AlertReceived(AlertDescription::NoApplicationProtocol) => format!(
+            "it speaks HTTPS and no gRPC; name the port of the native API, {PORT} unless it was set otherwise"
+        ),
         other => format!("TLS failed: {other}"),
     })
 }

@@ -198,7 +198,7 @@ impl WatchStream {
             let give_up = !pool.waits() && self.rotation.all_failed() && unreachable;
             let is_over = Instant::now() + self.rotation.next_pause() >= until;
             if failure.retry != Retry::Safe || give_up || is_over {
-                return Err(failure.error);
+                return Err(pool.in_context(failure.error));
             }
             self.rotation.pause().await;
         }

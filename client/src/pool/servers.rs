@@ -1,11 +1,8 @@
 //! Servers that a pool uses: the configured ones, and the members of the cluster if it follows them.
 
-use std::{
-    net::Ipv6Addr,
-    sync::{
-        Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    },
+use std::sync::{
+    Arc, Mutex, PoisonError, RwLock,
+    atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
 use tonic::{
@@ -14,15 +11,14 @@ use tonic::{
     transport::{Channel, ClientTlsConfig, Endpoint},
 };
 
-use super::{CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, http1, random};
+use super::{CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, random, wrong_port};
 use crate::{
+    address::host_and_port,
     error::{Error, Failure, Kind, Result, innermost, was_cut_off},
     limits::{CALLS_PER_CONNECTION, SERVERS_MAX},
-    tls::{self, Tls},
+    tls::Tls,
 };
 
-/// Default port of the native API.
-const PORT: u16 = 8502;
 /// Value of `List::leader` while no leader is known.
 const NO_LEADER: usize = usize::MAX;
 /// Metadata key of a response: address of the leader's native API.
@@ -241,13 +237,15 @@ impl Server {
 
     /// Failure for a call that ended with this status.
     pub(super) async fn failure(&self, status: &Status, kind: Kind) -> Failure {
-        let is_known = self.connections.has_answered.load(Ordering::Relaxed);
-        if !is_known
-            && !self.connections.uses_tls
-            && was_cut_off(status)
-            && http1::speaks_only_http1(&self.address).await
-        {
-            return Failure::no_grpc(&self.address);
+        if !self.connections.has_answered.load(Ordering::Relaxed) {
+            let found = if was_cut_off(status) && !self.connections.uses_tls {
+                wrong_port::without_http2(&self.address).await
+            } else {
+                wrong_port::of_other_service(status, &self.connection()).await
+            };
+            if let Some(port) = found {
+                return Failure::stop(port.error(&self.address));
+            }
         }
         Failure::of(status, kind, &self.address)
     }
@@ -258,51 +256,9 @@ impl Server {
     }
 }
 
-/// Normalizes an address, with or without a scheme and a port, to `HOST:PORT`.
-fn host_and_port(written: &str) -> Option<String> {
-    let mut schemes = tls::PLAIN.iter().chain(tls::SECURE);
-    let address = schemes.find_map(|scheme| written.strip_prefix(scheme));
-    let address = address.unwrap_or(written);
-    let address = address.strip_suffix('/').unwrap_or(address);
-    if address.is_empty() || address.contains('/') {
-        return None;
-    }
-    if address.parse::<Ipv6Addr>().is_ok() {
-        return Some(format!("[{address}]:{PORT}"));
-    }
-    match address.rsplit_once(':') {
-        Some((host, port)) if !address.ends_with(']') => {
-            let is_address = !host.is_empty() && port.parse::<u16>().is_ok();
-            is_address.then(|| address.to_owned())
-        }
-        _ => Some(format!("{address}:{PORT}")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn addresses_are_normalized() {
-        for (written, address) in [
-            ("a:1", Some("a:1")),
-            ("http://a:1", Some("a:1")),
-            ("http://a:1/", Some("a:1")),
-            ("grpc://a", Some("a:8502")),
-            ("https://a:1", Some("a:1")),
-            ("a", Some("a:8502")),
-            ("::1", Some("[::1]:8502")),
-            ("[::1]", Some("[::1]:8502")),
-            ("[::1]:1", Some("[::1]:1")),
-            ("a:port", None),
-            (":8502", None),
-            ("a:1/v1", None),
-            ("", None),
-        ] {
-            assert_eq!(host_and_port(written).as_deref(), address, "{written:?}");
-        }
-    }
 
     fn addresses(servers: &Servers) -> Vec<String> {
         let list = servers.list();
