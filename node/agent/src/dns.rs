@@ -81,8 +81,8 @@ impl DnsPorts {
 impl DnsRelay {
     pub(super) fn new(host: Arc<Host>, memory: Arc<Memory>, settings: DnsSettings) -> Self {
         let net = &host.servers.dialer.net;
-        let joined =
-            || host.servers.addresses().iter().map(|it| HostPort::new(&it.at.host, DNS_PORT)).collect();
+        let known = if settings.may_guess_servers { host.servers.addresses() } else { Vec::new() };
+        let joined = || known.iter().map(|it| HostPort::new(&it.at.host, DNS_PORT)).collect();
         let recursors = Some(settings.recursors).filter(|recursors| !recursors.is_empty());
         Self {
             prefers_ports: settings.servers.is_some(),

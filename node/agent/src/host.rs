@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Uri};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use parking_lot::Mutex;
 use spine_consul::{AGENT_TOKEN, HOST, offer::Put};
 use spine_core::{NodeDefinition, NodeName};
@@ -13,6 +13,7 @@ use tokio::sync::{Notify, RwLock, watch};
 use super::{
     catalog::Catalog,
     lease::Presence,
+    renewal::RenewalState,
     reports::CheckResults,
     servers::{Answer, Lane, NoAnswer, ServerRequest, Servers, X_CONSUL_TOKEN},
     store::Store,
@@ -34,6 +35,7 @@ pub(super) struct Host {
     pub(super) node: NodeDefinition,
     pub(super) servers: Arc<Servers>,
     pub(super) tokens: Tokens,
+    pub(super) renewal: RenewalState,
     pub(super) store: Store,
     pub(super) presence: watch::Sender<Presence>,
     /// Asks for a new registration of the node, because the catalog has none or another host's.
@@ -63,7 +65,16 @@ impl Host {
     /// Sends a call with the agent's own token.
     pub(super) async fn call(&self, request: ServerRequest) -> Result<Answer, NoAnswer> {
         let unreadable = |error| NoAnswer::Unreachable(format!("can't read the agent's token: {error}"));
-        self.call_as(self.tokens.of_agent().map_err(unreadable)?.as_ref(), request).await
+        let outcome = self.call_as(self.tokens.of_agent().map_err(unreadable)?.as_ref(), request).await;
+        // A restore may have undone this host's joining, and the CA may be new.
+        let may_renewal_help = match &outcome {
+            Ok(answer) => answer.status == StatusCode::FORBIDDEN,
+            Err(error) => error.concerns_certificate(),
+        };
+        if may_renewal_help {
+            self.renewal.is_wanted.notify_one();
+        }
+        outcome
     }
 
     /// Sends a call for this host with any token.

@@ -12,13 +12,14 @@
 //! The agent owns what its host offers: `offers`, kept on disk by `store`. The catalog is a copy, which
 //! `sync` keeps equal to them. `lease` registers the node and renews its lease. `servers` is the one pool
 //! through which everything reaches the cluster. While no server answers, `programs` keeps changes for later,
-//! `offline` answers reads about the host, and `memory` has the last responses to other reads.
+//! `offline` answers reads about the host, and `memory` has the last responses to other reads. `joining` uses
+//! an invitation, and `renewal` keeps the identity that it gave valid.
 //!
 //! `offers`, `read` and `kept` decide and change nothing outside. Everything runs on one thread, except for
 //! writes to the disk.
 //!
-//! The crate depends on `spine-server` for options, definition files and ports, and on `spine-replica` for
-//! probes and connections. It starts no replica.
+//! The crate depends on `spine-server` for options, definition files and ports, on `spine-replica` for probes
+//! and connections, and on `spine-identity`. It starts no replica.
 
 mod cache;
 mod catalog;
@@ -28,6 +29,7 @@ mod disk;
 mod dns;
 mod grpc;
 mod host;
+mod joining;
 mod kept;
 mod lease;
 pub mod limits;
@@ -39,6 +41,7 @@ mod options;
 mod programs;
 mod proxy;
 mod read;
+mod renewal;
 mod reports;
 mod script;
 mod servers;
@@ -49,16 +52,18 @@ mod tokens;
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use http::StatusCode;
-use rustls::ClientConfig;
 use spine_core::{NodeDefinition, NodeName};
+use spine_identity::IdentityDirectory;
 use spine_replica::{
-    connector::{self, SystemRoots},
     probe::{Guard, NetProber},
-    tls::{PemFile, TlsError},
+    tls::TlsError,
     world::World,
 };
-use spine_server::config::{HostPort, OrOff, defaults};
 pub use spine_server::definitions::DefinitionError;
+use spine_server::{
+    Exit,
+    config::{HostPort, OrOff, defaults},
+};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -73,7 +78,8 @@ use self::{
     lease::Presence,
     memory::Memory,
     proxy::Proxy,
-    servers::{Dialer, ServerAddress, Servers},
+    renewal::{RenewalState, Renewer},
+    servers::{ClientTls, Dialer, ServerAddress, Servers},
     store::Store,
     sync::Removals,
     tokens::Tokens,
@@ -118,6 +124,17 @@ pub enum AgentError {
     /// The cluster refuses this host at its first start.
     #[error("the cluster refuses this host: {0}")]
     Refused(String),
+    /// The invitation is refused, or the files of the host's identity are unusable.
+    #[error(transparent)]
+    Identity(#[from] spine_identity::Error),
+}
+
+impl AgentError {
+    /// Exit code of the program.
+    pub fn exit(&self) -> Exit {
+        use spine_identity::Error::{OtherCluster, Refused};
+        if matches!(self, Self::Identity(Refused(_) | OtherCluster(_))) { Exit::Refused } else { Exit::Error }
+    }
 }
 
 /// A running agent. Everything ends when it is dropped.
@@ -140,12 +157,23 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts an agent, and waits until a server has registered the host. If none answers, the agent runs all
-    /// the same.
+    /// Joins the cluster of the invitation, unless the host has done so before. Waits while no server answers.
+    /// An agent may run in the same directory meanwhile, and uses the identity from its next start on.
     ///
     /// # Errors
     /// [`AgentError`].
-    pub async fn start(settings: Settings, world: World) -> Result<Self, AgentError> {
+    pub async fn set_up(settings: Settings) -> Result<(), AgentError> {
+        joining::join(&settings).await?;
+        let directory = settings.data_dir;
+        joining::hand_over(&directory).map_err(|source| AgentError::DataDir { directory, source })
+    }
+
+    /// Starts an agent, and waits until a server has registered the host. If none answers, the agent runs all
+    /// the same, unless it still has to use its invitation: then it waits.
+    ///
+    /// # Errors
+    /// [`AgentError`].
+    pub async fn start(mut settings: Settings, world: World) -> Result<Self, AgentError> {
         let net = &*world.net;
         let http = match &settings.http {
             Some(at) => Some(bound("--http-addr", at, listen::bind(net, at).await)?),
@@ -163,14 +191,24 @@ impl Agent {
         let directory = settings.data_dir.clone();
         let directory_lock =
             disk::lock(&directory).map_err(|source| AgentError::DataDir { directory, source })?;
+        let sets_servers = settings.servers.is_empty();
+        let enrolled = joining::join(&settings).await?;
+        if let Some(enrolled) = &enrolled {
+            joining::complete(&mut settings, enrolled)?;
+        }
         let host = Arc::new(open_host(&settings, &world).await?);
         let memory = Arc::new(Memory::open(&settings.data_dir, world.clock.clone()));
         let grpc_address = grpc.as_ref().and_then(|grpc| grpc.address().ok());
 
         let mut tasks = JoinSet::new();
         tasks.spawn(host.servers.clone().watch());
+        tasks.spawn(host.servers.clone().search());
         tasks.spawn(lease::run(host.clone(), settings.lease));
-        let is_registered = first_answer(&host, is_first_start).await?;
+        if enrolled.is_some() {
+            let (directory, clock) = (IdentityDirectory::within(&settings.data_dir), world.clock.clone());
+            tasks.spawn(Renewer { host: host.clone(), directory, clock, sets_servers }.run());
+        }
+        let is_registered = first_answer(&host, is_first_start, enrolled.is_some()).await?;
         if is_registered {
             // A program that starts with the agent finds the services of the files. `sync` repeats what
             // fails.
@@ -190,8 +228,10 @@ impl Agent {
         } else {
             grpc_address.map(|at| at.port())
         };
-        let guard =
-            Guard::new(settings.probe_allow.clone(), grpc_port.filter(|_| settings.identity.is_some()));
+        let guard = Guard::new(
+            settings.probe_allow.clone(),
+            grpc_port.filter(|_| settings.tls.certificate.is_some()),
+        );
         let prober = Arc::new(NetProber::new(world.net.clone(), guard));
         tasks.spawn(HostChecks { host: host.clone(), prober, rng: world.rng.clone() }.run());
 
@@ -203,7 +243,7 @@ impl Agent {
         if let Some(ports) = dns {
             tasks.spawn(Arc::new(DnsRelay::new(host.clone(), memory.clone(), settings.dns)).serve(ports));
         }
-        let dialer = grpc_dialer(&host.servers.dialer);
+        let dialer = Dialer { is_grpc: true, ..host.servers.dialer.clone() };
         if let Some(listener) = grpc {
             tasks.spawn(grpc::serve(listener, host.servers.clone(), dialer));
         } else if settings.grpc.is_none() {
@@ -274,7 +314,11 @@ impl Agent {
 async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentError> {
     let directory = &settings.data_dir;
     let unusable = |source| AgentError::DataDir { directory: directory.clone(), source };
-    let dialer = Dialer { net: world.net.clone(), tls: client_tls(settings)? };
+    let tls = Arc::new(ClientTls::new(settings.tls.clone()));
+    if settings.servers.iter().any(|server| server.tls) {
+        tls.load()?;
+    }
+    let dialer = Dialer { net: world.net.clone(), tls, is_grpc: false };
     let definitions = settings.files.read_at_start()?;
 
     // The files come first: a directory with nothing but an id counts as one of release 0.4.0.
@@ -313,6 +357,7 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         node,
         servers: servers.into(),
         tokens: Tokens::new(settings),
+        renewal: RenewalState::default(),
         store,
         presence: watch::Sender::new(Presence::Unknown),
         node_is_lost: tokio::sync::Notify::new(),
@@ -334,55 +379,34 @@ fn bound<T>(option: &'static str, at: &HostPort, bound: io::Result<T>) -> Result
 /// Waits until a server has registered the host. Returns false if none does in time.
 ///
 /// A refusal ends only a first start, at which somebody reads the error. Later the host's programs depend on
-/// the agent, and an agent without a token waits for one.
-async fn first_answer(host: &Host, is_first_start: bool) -> Result<bool, AgentError> {
+/// the agent, and an agent without a token waits for one. A host with an identity gets its token back by a
+/// renewal.
+async fn first_answer(host: &Host, is_first_start: bool, has_identity: bool) -> Result<bool, AgentError> {
     let mut presence = host.presence.subscribe();
     let all_lost = async {
         while !host.servers.are_lost() {
             sleep(Duration::from_millis(50)).await;
         }
     };
+    let is_answer = |now: &Presence| match now {
+        Presence::Unknown => false,
+        Presence::Refused { status, .. } => !has_identity || *status != StatusCode::FORBIDDEN,
+        Presence::Registered | Presence::Left => true,
+    };
     tokio::select! {
-        _ = timeout(FIRST_ANSWER_TIME, presence.wait_for(|now| *now != Presence::Unknown)) => {}
+        _ = timeout(FIRST_ANSWER_TIME, presence.wait_for(is_answer)) => {}
         // The host's programs wait for the kept answers.
         () = all_lost, if !is_first_start => {}
     }
-    let has_token = !matches!(host.tokens.of_agent(), Ok(None));
+    let has_fixed_token = !has_identity && !matches!(host.tokens.of_agent(), Ok(None));
     match &*host.presence.borrow() {
         Presence::Refused { status, reason }
-            if is_first_start && (has_token || *status != StatusCode::FORBIDDEN) =>
+            if is_first_start && (has_fixed_token || *status != StatusCode::FORBIDDEN) =>
         {
             Err(AgentError::Refused(reason.clone()))
         }
         presence => Ok(presence.is_registered()),
     }
-}
-
-/// TLS towards the servers, if an address asks for it.
-fn client_tls(settings: &Settings) -> Result<Option<Arc<ClientConfig>>, AgentError> {
-    if !settings.servers.iter().any(|server| server.tls) {
-        return Ok(None);
-    }
-    let roots = match &settings.tls_ca {
-        Some(file) => PemFile::new("--tls-ca", file).authorities()?,
-        None => Arc::new(SystemRoots::load().usable),
-    };
-    Ok(Some(match &settings.identity {
-        Some((certificate, key)) => {
-            let files = (PemFile::new("--client-cert", certificate), PemFile::new("--client-key", key));
-            connector::identifying(roots, files.0, files.1)?
-        }
-        None => connector::trusting(roots),
-    }))
-}
-
-/// The same connections for gRPC, whose TLS must announce HTTP/2.
-fn grpc_dialer(dialer: &Dialer) -> Dialer {
-    let tls = dialer.tls.as_deref().cloned().map(|mut tls| {
-        tls.alpn_protocols = vec![b"h2".to_vec()];
-        Arc::new(tls)
-    });
-    Dialer { net: dialer.net.clone(), tls }
 }
 
 /// Address of this host for the clients of its services.

@@ -1,17 +1,27 @@
 //! Options of `spine agent`, made into checked [`Settings`].
 
-use std::{collections::BTreeMap, io, path::PathBuf, str::FromStr, time::Duration};
+mod join;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    str::FromStr,
+    time::Duration,
+};
 
 use clap::builder::BoolishValueParser;
 use spine_core::NodeName;
+use spine_identity::Invitation;
 use spine_server::{
     config::{HostPort, Listen, LogFormat, LogLevel, OrOff, Secret, Span, defaults},
-    definitions::{ClientSettings, DefinitionFiles, FileOptions},
+    definitions::{ClientSettings, DefinitionFiles, FileOptions, encoding},
 };
 
+use self::join::Join;
 use super::{
-    lease,
-    servers::{ServerAddress, with_port},
+    joining, lease,
+    servers::{ServerAddress, TlsSettings, with_port},
     tokens::{Token, TokenKind},
 };
 use crate::limits::{AGENT_LEASE_MAX, AGENT_LEASE_MIN};
@@ -26,11 +36,26 @@ const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 /// Options of the agent on a host.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Options {
-    /// HTTP addresses of the servers. The port is 8500 unless one is given, and `https://` stands for TLS.
-    /// The agent learns the other servers from these [default: `retry_join` of the files in --config-dir]
-    #[arg(long, env = "SPINE_AGENT_JOIN", value_name = "HOST[:PORT],…", value_delimiter = ',')]
-    join: Vec<ServerAddress>,
-    /// Name of this host's node in the catalog [default: the machine's host name]
+    /// Invitation from `spine invite host`, or addresses of servers. `https://` stands for TLS. The agent learns
+    /// the other servers from these [default: the cluster that it has joined, else `retry_join` of the files in
+    /// --config-dir]
+    #[arg(
+        long,
+        env = "SPINE_AGENT_JOIN",
+        hide_env_values = true,
+        value_name = "INVITATION|HOST[:PORT],…",
+        value_delimiter = ','
+    )]
+    join: Vec<Secret>,
+    /// File with the invitation. It may also be in the variable `SPINE_INVITATION`. Both keep it out of the list
+    /// of processes
+    #[arg(long, env = "SPINE_INVITATION_FILE", value_name = "FILE")]
+    invitation_file: Option<PathBuf>,
+    /// Use the invitation and end. The systemd unit then runs the agent
+    #[arg(long)]
+    setup_only: bool,
+    /// Name of this host's node in the catalog [default: the one in its identity or invitation, else the
+    /// machine's host name]
     #[arg(long, env = "SPINE_NAME", value_name = "NAME")]
     name: Option<String>,
     /// Directory for the id of this host's node, and for its services with their tokens [default:
@@ -81,11 +106,12 @@ pub struct Options {
     /// [default: 30s]
     #[arg(long, env = "SPINE_AGENT_LEASE", value_name = "TIME")]
     lease: Option<Span>,
-    /// Credential of the agent itself. It needs `node:write` for this host's node
+    /// Credential of the agent itself. It needs `node:write` for this host's node [default: the one that it got
+    /// with its invitation]
     #[arg(long, env = "SPINE_TOKEN", hide_env_values = true)]
     token: Option<String>,
     /// File that holds this credential. It is read again for each call
-    #[arg(long, env = "SPINE_TOKEN_FILE", value_name = "FILE", conflicts_with = "token")]
+    #[arg(long, env = "SPINE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// File with a credential for the services of definition files that have no token, and for services whose
     /// own token has ended
@@ -95,7 +121,8 @@ pub struct Options {
     /// then has its rights
     #[arg(long, env = "SPINE_AGENT_DEFAULT_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     default_token: Option<Secret>,
-    /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]
+    /// File with the CAs that sign the certificates of the servers [default: those of the cluster that it has
+    /// joined, else those of this machine]
     #[arg(long, alias = "ca-file", env = "SPINE_CA_FILE", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
     /// File with a certificate that the servers may ask for
@@ -119,8 +146,13 @@ pub struct Options {
 /// Checked settings of an agent.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// HTTP addresses of the servers.
+    /// HTTP addresses of the servers. Empty until the host's identity has told them.
     pub(super) servers: Vec<ServerAddress>,
+    pub(super) invitation: Option<Invitation>,
+    /// True if the command only joins: see [`Agent::set_up`](crate::Agent::set_up).
+    pub is_setup_only: bool,
+    /// True if neither an option nor an invitation names the host, and its identity does.
+    pub(super) name_is_from_identity: bool,
     /// Name of the host's node.
     pub name: NodeName,
     /// Directory for the node's id and the store.
@@ -139,10 +171,7 @@ pub struct Settings {
     pub(super) lease: Duration,
     pub(super) leaves_on_stop: bool,
     pub(super) credentials: BTreeMap<TokenKind, AgentCredential>,
-    /// Files with the agent's certificate and its key.
-    pub(super) identity: Option<(PathBuf, PathBuf)>,
-    /// File with the CAs of the servers.
-    pub(super) tls_ca: Option<PathBuf>,
+    pub(super) tls: TlsSettings,
     /// Networks that probes may reach.
     pub(super) probe_allow: Option<Vec<ipnet::IpNet>>,
 }
@@ -153,6 +182,8 @@ pub(super) struct DnsSettings {
     pub(super) address: Option<HostPort>,
     /// DNS ports of the servers, if the options name them.
     pub(super) servers: Option<Vec<HostPort>>,
+    /// True if their default ports may be asked otherwise, in plain text. Servers of release 0.4.0 need that.
+    pub(super) may_guess_servers: bool,
     pub(super) recursors: Vec<HostPort>,
     pub(super) domains: Vec<String>,
 }
@@ -170,9 +201,7 @@ impl AgentCredential {
     pub(super) fn token(&self) -> io::Result<Token> {
         match self {
             Self::Token(token) => Ok(token.clone()),
-            Self::File(path) => {
-                Ok(std::fs::read_to_string(path)?.trim_start_matches('\u{feff}').trim().into())
-            }
+            Self::File(path) => Ok(encoding::read(path)?.trim().into()),
         }
     }
 }
@@ -212,8 +241,12 @@ impl Options {
         // The start reports an error of the files.
         let of_files = files.read_at_start().map(|definitions| definitions.settings).unwrap_or_default();
         let credentials = self.credentials(&of_files);
-        let machine = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let name = self.name.or(of_files.node_name).unwrap_or_else(machine);
+        let join = Join::read(&self.join, self.invitation_file.as_deref(), &data_dir)?;
+        if self.setup_only && join.invitation.is_none() && join.enrolled.is_none() {
+            return Err(invalid("--setup-only", "give --join the line that `spine invite host` prints"));
+        }
+        let name = self.name.or(of_files.node_name);
+        let is_named = name.is_some() || join.invitation.as_ref().is_some_and(|it| it.name.is_some());
         let listen = |given: Option<Listen>, port| {
             let default = OrOff::On(HostPort::new(defaults::BIND_HOST, port));
             given.unwrap_or(default).on()
@@ -228,14 +261,18 @@ impl Options {
         // An agent on another port than Consul's shares its machine with others.
         let is_usual = http.as_ref().is_some_and(|at| at.port == defaults::HTTP_PORT);
         Ok(Settings {
-            servers: servers(self.join, &of_files.retry_join)?,
-            name: NodeName::parse(&name).map_err(|error| invalid("--name", error.to_string()))?,
+            servers: join.servers(&of_files.retry_join)?,
+            name: node_name(name, &join, &data_dir)?,
+            name_is_from_identity: !is_named && join.enrolled.is_some(),
+            invitation: join.invitation,
+            is_setup_only: self.setup_only,
             data_dir,
             http,
             grpc: self.grpc_addr.or((!is_usual).then_some(OrOff::Off)),
             dns: DnsSettings {
                 address: listen(self.dns_addr, DNS_PORT),
                 servers: self.dns_servers,
+                may_guess_servers: true,
                 recursors: recursors
                     .collect::<Result<_, _>>()
                     .map_err(|text| invalid("--recursors", text))?,
@@ -247,8 +284,11 @@ impl Options {
             lease,
             leaves_on_stop: self.leave_on_stop,
             credentials,
-            identity: self.client_cert.zip(self.client_key),
-            tls_ca: self.tls_ca,
+            tls: TlsSettings {
+                ca: self.tls_ca,
+                certificate: self.client_cert.zip(self.client_key),
+                server_name: None,
+            },
             probe_allow: self.probe_allow,
         })
     }
@@ -257,7 +297,13 @@ impl Options {
         let secret =
             |secret: &Option<Secret>| secret.as_ref().map(|it| AgentCredential::Token(it.expose().into()));
         let file = |file: &Option<PathBuf>| file.clone().map(AgentCredential::File);
-        let own = self.token.as_deref().map(|token| AgentCredential::Token(token.into()));
+        // `--token-file` overrides the variable, and `--token` overrides both.
+        let is_overridden = self.token_file.is_some() && std::env::var("SPINE_TOKEN").ok() == self.token;
+        let own = self
+            .token
+            .as_deref()
+            .filter(|_| !is_overridden)
+            .map(|token| AgentCredential::Token(token.into()));
         let by_kind = [
             (TokenKind::Agent, own.or(file(&self.token_file)).or(secret(&of_files.agent_token))),
             (TokenKind::Default, secret(&self.default_token).or(secret(&of_files.default_token))),
@@ -270,16 +316,24 @@ impl Options {
     }
 }
 
-fn servers(join: Vec<ServerAddress>, retry_join: &[String]) -> Result<Vec<ServerAddress>, InvalidOption> {
-    match (join.is_empty(), retry_join) {
-        (false, _) => Ok(join),
-        (true, []) => {
-            Err(invalid("--join", "name at least one server, here or in retry_join of --config-dir"))
-        }
-        (true, hosts) => {
-            hosts.iter().map(|host| host.parse().map_err(|text| invalid("retry_join", text))).collect()
-        }
+/// Name of the host's node. One that has joined keeps its name, to which its token is bound.
+fn node_name(given: Option<String>, join: &Join, data_dir: &Path) -> Result<NodeName, InvalidOption> {
+    let joined = join.enrolled.as_ref().map(|enrolled| enrolled.name.clone());
+    if let Some((given, joined)) = given.as_ref().zip(joined.as_ref())
+        && !given.eq_ignore_ascii_case(joined)
+    {
+        let rename = joining::way_to_rename(data_dir);
+        let problem =
+            format!("this host has joined as {joined}, not as {given}; keep that name, or {rename}");
+        return Err(invalid("--name", problem));
     }
+    let invited = || join.invitation.as_ref()?.name.clone();
+    let name = joined.or(given).or_else(invited).unwrap_or_else(machine_name);
+    NodeName::parse(&name).map_err(|error| invalid("--name", error.to_string()))
+}
+
+pub(super) fn machine_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 fn default_directory() -> Result<PathBuf, InvalidOption> {
@@ -354,6 +408,17 @@ pub(super) mod tests {
         assert_eq!(settings.http.as_ref().map(shown).as_deref(), Some("127.0.0.1:8500"));
         assert_eq!(settings.dns.address.as_ref().map(shown).as_deref(), Some("127.0.0.1:8600"));
         assert!(resolve(&["--http-addr", "off"]).unwrap().http.is_none());
+    }
+
+    #[test]
+    fn a_token_file_is_read_as_editors_save_it() {
+        let place = tempfile::tempdir().unwrap();
+        let read = |content: &[u8]| {
+            std::fs::write(place.path().join("token"), content).unwrap();
+            AgentCredential::File(place.path().join("token")).token().map_err(|error| error.to_string())
+        };
+        assert_eq!(read("\u{feff}secret\r\n".as_bytes()), Ok("secret".into()));
+        assert_eq!(read(b"\xff\xfes\0"), Ok("s".into()));
     }
 
     #[test]

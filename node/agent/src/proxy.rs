@@ -73,6 +73,12 @@ impl Proxy {
             let text = "Permission denied: a health check may only read from an agent";
             return refusal(StatusCode::FORBIDDEN, text);
         }
+        if parts.uri.path() == "/readyz"
+            && let Some(reason) = self.host.renewal.refusal.lock().clone()
+        {
+            let text = format!("the cluster refuses the identity of this host: {reason}\n");
+            return refusal(StatusCode::SERVICE_UNAVAILABLE, &text);
+        }
         let local = control::call(&parts);
         if local.is_none() {
             if parts.method == Method::GET && !is_streamed(&parts) {

@@ -2,12 +2,14 @@
 //!
 //! A request goes to the first healthy server in this host's order. If that one can't be reached, the next
 //! one gets it. A request that may have reached a server is sent again only if it is repeatable. `watchdog`
-//! finds out which servers are healthy, and learns the members from them.
+//! finds out which servers are healthy, and learns the members from them. `search` finds the first one.
 
 mod address;
 mod connection;
+mod search;
 #[cfg(test)]
 pub(super) mod tests;
+mod tls;
 mod watchdog;
 
 use std::{
@@ -33,6 +35,7 @@ use self::connection::Server;
 pub(super) use self::{
     address::{ServerAddress, with_port},
     connection::Dialer,
+    tls::{ClientTls, TlsSettings},
 };
 use super::disk;
 
@@ -49,7 +52,12 @@ const NO_LEADER: &[u8] = b"No cluster leader";
 pub(super) struct Servers {
     pub(super) dialer: Dialer,
     host: NodeName,
-    joined: Vec<ServerAddress>,
+    /// `--join`, or the addresses in the host's identity at the start.
+    given: Vec<String>,
+    /// Address that a search has found in place of those.
+    found: Mutex<Option<ServerAddress>>,
+    /// Servers that are used beside the members: the given ones, until a search or a renewal replaces them.
+    joined: Mutex<Vec<ServerAddress>>,
     /// Port of the agent's own HTTP API.
     own_port: Option<u16>,
     file: PathBuf,
@@ -82,6 +90,9 @@ enum Health {
 struct Remembered {
     /// `--join` of the run that learned the members. Another one may mean another cluster.
     joined: Vec<String>,
+    /// Address that a search has found in place of those.
+    #[serde(default)]
+    found: Option<String>,
     members: Vec<ServerEntry>,
 }
 
@@ -154,6 +165,13 @@ pub(super) enum NoAnswer {
 }
 
 impl NoAnswer {
+    /// True if a server has refused the agent's certificate, or the agent that of a server.
+    pub(super) fn concerns_certificate(&self) -> bool {
+        let (Self::Unknown(reason) | Self::Unreachable(reason)) = self;
+        // TLS errors reach the agent as text, inside the errors of the connection.
+        ["certificate", "Certificate", "UnknownCA"].iter().any(|word| reason.contains(word))
+    }
+
     pub(super) fn into_reason(self) -> String {
         let (Self::Unknown(reason) | Self::Unreachable(reason)) = self;
         reason
@@ -171,12 +189,19 @@ impl Servers {
     ) -> Self {
         let file = directory.join(FILE);
         let before: Remembered = disk::read_or_default(&file);
-        let is_same_cluster = joined.iter().any(|server| before.joined.contains(&server.to_string()));
+        let given: Vec<_> = joined.iter().map(ToString::to_string).collect();
+        let is_same_cluster = given.iter().any(|server| before.joined.contains(server));
+        let found = before
+            .found
+            .filter(|_| before.joined == given)
+            .and_then(|found| found.parse::<ServerAddress>().ok());
         let members = watch::Sender::new(if is_same_cluster { before.members } else { Vec::new() });
         let servers = Self {
             dialer,
             host,
-            joined,
+            given,
+            joined: found.clone().map_or(joined, |found| vec![found]).into(),
+            found: found.into(),
             own_port,
             file,
             members,
@@ -187,6 +212,29 @@ impl Servers {
         servers
     }
 
+    fn joined(&self) -> Vec<ServerAddress> {
+        self.joined.lock().clone()
+    }
+
+    /// Replaces the servers that are used beside the members.
+    pub(super) fn set_joined(&self, joined: Vec<ServerAddress>) {
+        *self.joined.lock() = joined;
+        self.rank();
+        self.recheck.notify_one();
+    }
+
+    /// True if the agent itself listens there.
+    fn is_own(&self, address: &ServerAddress) -> bool {
+        address.at.is_loopback() && Some(address.at.port) == self.own_port
+    }
+
+    /// Addresses of the members' native API.
+    pub(super) fn grpc_addresses(&self) -> Vec<String> {
+        let (joined, members) = (self.joined(), self.members.borrow());
+        let usable = members.iter().filter_map(|member| address::usable(&joined, &member.grpc));
+        usable.map(|address| address.at.to_string()).collect()
+    }
+
     /// Makes the list from the members. Servers that stay keep their health and their connections.
     fn rank(&self) {
         let mut list = self.list.lock();
@@ -194,10 +242,10 @@ impl Servers {
             Some(known) => known.clone(),
             None => PoolEntry { server: Server::new(address).into(), health: Health::Untried },
         };
-        let mut ranked = address::ranked(&self.host, &self.joined, &self.members.borrow());
+        let joined = self.joined();
+        let mut ranked = address::ranked(&self.host, &joined, &self.members.borrow());
         // Through a tunnel, a server may advertise the loopback address at which this agent listens.
-        let is_own = |it: &ServerAddress| it.at.is_loopback() && Some(it.at.port) == self.own_port;
-        ranked.retain(|it| !is_own(it) || self.joined.contains(it));
+        ranked.retain(|it| !self.is_own(it) || joined.contains(it));
         let ranked: Vec<_> = ranked.into_iter().map(known).collect();
         // The watchdog no longer asks the others, so nothing else would end their requests.
         for gone in
@@ -313,16 +361,12 @@ impl Servers {
     /// Runs `talk` with the gRPC address of each member in turn, until it returns true. It is ended when that
     /// member falls silent.
     pub(super) async fn with_grpc<F: Future<Output = bool>>(&self, mut talk: impl FnMut(ServerAddress) -> F) {
+        let joined = self.joined();
         for server in self.in_order() {
-            let is_its = |member: &&ServerEntry| {
-                address::of_member(&self.joined, member).as_ref() == Some(&server.address)
-            };
-            let grpc = self
-                .members
-                .borrow()
-                .iter()
-                .find(is_its)
-                .and_then(|it| address::usable(&self.joined, &it.grpc));
+            let is_its =
+                |member: &&ServerEntry| address::of_member(&joined, member).as_ref() == Some(&server.address);
+            let grpc =
+                self.members.borrow().iter().find(is_its).and_then(|it| address::usable(&joined, &it.grpc));
             let Some(grpc) = grpc else { continue };
             let _open = server.begin_request();
             tokio::select! {

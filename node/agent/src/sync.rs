@@ -37,6 +37,7 @@ const CONCURRENT_STEPS: usize = 4;
 pub(super) async fn follow(host: Arc<Host>) {
     let mut presence = host.presence.subscribe();
     let mut waiting = Waiting::default();
+    let mut tokens = host.tokens.subscribe();
     let mut seen = 0;
     while presence.wait_for(Presence::is_registered).await.is_ok() {
         let read = tokio::select! {
@@ -59,7 +60,10 @@ pub(super) async fn follow(host: Arc<Host>) {
                 RETRY_DELAY / 2
             }
         };
-        sleep(pause).await;
+        tokio::select! {
+            () = sleep(pause) => {}
+            _ = tokens.changed() => seen = 0,
+        }
     }
 }
 

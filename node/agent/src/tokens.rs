@@ -130,7 +130,12 @@ impl Tokens {
         Ok(())
     }
 
-    /// Receiver that is marked whenever an operator sets a token.
+    /// Tells the receivers that a token which was refused may serve again.
+    pub(super) fn announce(&self) {
+        self.replaced.send_modify(|_| ());
+    }
+
+    /// Receiver that is marked whenever an operator sets a token, and by [`Self::announce`].
     pub(super) fn subscribe(&self) -> watch::Receiver<impl Send + Sync + use<>> {
         self.replaced.subscribe()
     }

@@ -273,7 +273,7 @@ fn a_pending_check_does_not_travel_under_the_token_of_its_service() {
         .apply(&decode("/v1/agent/service/register", r#"{"Name":"a","Check":{"TTL":"1s"}}"#), &source("own"));
     let check = r#"{"Name":"c","ServiceID":"a","TTL":"1s"}"#;
     offers.apply(&decode("/v1/agent/check/register", check), &source("revoked"));
-    let [_, services, checks, _] = offers.plan(&Catalog::default());
+    let [_, services, checks, ..] = offers.plan(&Catalog::default());
     assert_eq!(services[0].with, [Row::Check(CheckId::parse("service:a").unwrap())]);
     assert_eq!(checks[0].source, Some(source("revoked")));
 }

@@ -17,14 +17,13 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rustls::{ClientConfig, pki_types::ServerName};
 use spine_replica::{
     connector::{self, DialError},
     world::net::{Net, Stream},
 };
 use tokio::{sync::Notify, time::timeout};
 
-use super::{Answer, Lane, NoAnswer, ServerAddress, ServerRequest};
+use super::{Answer, ClientTls, Lane, NoAnswer, ServerAddress, ServerRequest};
 use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
 
 /// Time for a connection to a server, with its TLS handshake.
@@ -34,8 +33,9 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub(crate) net: Arc<dyn Net>,
-    /// `None` if no address asks for TLS.
-    pub(crate) tls: Option<Arc<ClientConfig>>,
+    pub(crate) tls: Arc<ClientTls>,
+    /// True if the connections lead to the ports for gRPC.
+    pub(crate) is_grpc: bool,
 }
 
 impl Dialer {
@@ -44,9 +44,11 @@ impl Dialer {
         let host = address.at.host.as_str();
         let dial = async {
             let stream = connector::dial(&*self.net, host, address.at.port, None).await.map_err(reason)?;
-            let Some(config) = self.tls.as_ref().filter(|_| address.tls) else { return Ok(stream) };
-            let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-            connector::secure(stream, name, config.clone()).await.map_err(reason)
+            if !address.tls {
+                return Ok(stream);
+            }
+            let config = self.tls.config(self.is_grpc).map_err(|error| error.to_string())?;
+            connector::secure(stream, self.tls.name_of(host)?, config).await.map_err(reason)
         };
         let dialed =
             timeout(CONNECT_TIME_MAX, dial).await.unwrap_or_else(|_| Err("no connection".to_owned()));
@@ -177,6 +179,9 @@ fn with_cause(error: &hyper::Error) -> String {
             "it demands a certificate; give --client-cert".to_owned()
         }
         Some(cause) => format!("{error}: {cause}"),
+        None if error.is_parse() => {
+            "this port is for gRPC or for other servers, or it needs https://".to_owned()
+        }
         None => error.to_string(),
     }
 }
@@ -186,6 +191,9 @@ fn reason(error: DialError) -> String {
     match error {
         DialError::Unresolved(_, error) | DialError::Connect(_, error) => error.to_string(),
         DialError::NoAddress(_) => "the name has no address".to_owned(),
+        DialError::Tls(ref cause) if cause.to_string().contains("UnknownIssuer") => {
+            format!("{error}; join with an invitation of its cluster, or name its CA with --tls-ca")
+        }
         DialError::Denied(_) | DialError::Tls(_) => error.to_string(),
     }
 }

@@ -52,7 +52,7 @@ pub(crate) const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
 
 /// Pool that prefers the servers in this order.
 pub(crate) fn servers(addresses: Vec<ServerAddress>) -> Servers {
-    let dialer = Dialer { net: Arc::new(OsNet), tls: None };
+    let dialer = Dialer { net: Arc::new(OsNet), tls: Arc::default(), is_grpc: false };
     let servers =
         Servers::new(dialer, NodeName::parse("web7").unwrap(), Vec::new(), None, Path::new("/nowhere"));
     let known = |address| PoolEntry { server: Server::new(address).into(), health: Health::Ready };

@@ -111,8 +111,9 @@ impl Servers {
         self.members.send_replace(members.clone());
         self.rank();
         self.recheck.notify_one();
-        let joined = self.joined.iter().map(ToString::to_string).collect();
-        let content = serde_json::to_vec(&Remembered { joined, members }).expect("it has only texts");
+        let found = self.found.lock().as_ref().map(ToString::to_string);
+        let content = serde_json::to_vec(&Remembered { joined: self.given.clone(), found, members })
+            .expect("it has only texts");
         if let Err(error) = disk::replace(self.file.clone(), content).await {
             tracing::warn!(file = %self.file.display(), %error, "can't keep the list of servers");
         }

@@ -1,0 +1,154 @@
+//! Joining a cluster with an invitation, and the settings that follow from the host's identity.
+
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+
+use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid};
+use sha2::{Digest, Sha256};
+use spine_identity::{Enrolled, Error, Fingerprint, IdentityDirectory, Invitation};
+use spine_replica::tls::PemFile;
+use tokio::time::sleep;
+
+use super::{
+    AgentError,
+    host::{RETRY_DELAY, Waiting},
+    options::{AgentCredential, Settings, machine_name},
+    servers::ServerAddress,
+    tokens::TokenKind,
+};
+
+/// File of the identity with the fingerprint of the invitation that the host has used. A launch template
+/// keeps that invitation for longer than the chain of a certificate names its CA.
+const FIRST_CA: &str = "first-ca";
+/// Length of a public key of P-256.
+const PUBLIC_KEY_BYTES: usize = 65;
+
+/// Reads the identity of this host, or gets one with its invitation. `None` if it has neither. Waits while
+/// no server answers.
+pub(super) async fn join(settings: &Settings) -> Result<Option<Enrolled>, AgentError> {
+    let directory = IdentityDirectory::within(&settings.data_dir);
+    let name = settings.name.as_str();
+    let Some(enrolled) = directory.enrolled()? else {
+        let Some(invitation) = &settings.invitation else { return Ok(None) };
+        return Ok(Some(enroll(&directory, invitation, name).await?));
+    };
+    if let Some(invitation) = &settings.invitation
+        && !is_of_same_cluster(&directory, invitation).await?
+    {
+        return Err(AgentError::Identity(Error::OtherCluster(format!(
+            "the invitation is of another cluster than the one that this host has joined; start without it, or \
+             remove {} to join that cluster",
+            directory.path().display()
+        ))));
+    }
+    if settings.name_is_from_identity && !machine_name().eq_ignore_ascii_case(name) {
+        tracing::warn!(
+            "this machine is called {}, and its node stays {name}, as which it has joined; to keep that name give \
+             --name {name}, and {}",
+            machine_name(),
+            way_to_rename(&settings.data_dir)
+        );
+    }
+    Ok(Some(enrolled))
+}
+
+/// Tells how a host that has joined gets another name.
+pub(super) fn way_to_rename(data_dir: &Path) -> String {
+    format!(
+        "to change it remove `identity` and `node-id` in {}, and join with a new invitation",
+        data_dir.display()
+    )
+}
+
+async fn enroll(
+    directory: &IdentityDirectory,
+    invitation: &Invitation,
+    name: &str,
+) -> Result<Enrolled, Error> {
+    let fingerprint = invitation.fingerprint.to_string();
+    spine_identity::write_private(&directory.path().join(FIRST_CA), fingerprint.as_bytes())?;
+    let mut waiting = Waiting::default();
+    loop {
+        match spine_identity::enroll(directory, invitation, name).await {
+            Err(error) if error.is_temporary() => {
+                waiting.because("the agent waits for a server that takes its invitation", error.to_string());
+                sleep(RETRY_DELAY).await;
+            }
+            outcome => {
+                return outcome.inspect(|_| tracing::info!(node = name, "this host has joined the cluster"));
+            }
+        }
+    }
+}
+
+async fn is_of_same_cluster(directory: &IdentityDirectory, invitation: &Invitation) -> Result<bool, Error> {
+    if knows(directory, invitation.fingerprint)? {
+        return Ok(true);
+    }
+    // The CA may have been rotated while this host was off.
+    if let Err(error) = spine_identity::renew(directory, &invitation.servers).await {
+        tracing::warn!(%error, "can't ask for the present CA of this host's cluster");
+    }
+    knows(directory, invitation.fingerprint)
+}
+
+/// Returns true if this is a present or an earlier CA of the host's cluster.
+fn knows(directory: &IdentityDirectory, fingerprint: Fingerprint) -> Result<bool, Error> {
+    let wanted = fingerprint.to_string();
+    let first = directory.read(&directory.path().join(FIRST_CA), |text| Some(text.to_owned()))?;
+    let is_in = |file: &Path| {
+        let known = PemFile::new("--data-dir", file).authorities();
+        known.iter().flat_map(|known| &known.roots).any(|ca| {
+            let key = ca.subject_public_key_info.last_chunk::<PUBLIC_KEY_BYTES>();
+            key.is_some_and(|key| format!("{:x}", Sha256::digest(key)) == wanted)
+        })
+    };
+    Ok(first.as_ref() == Some(&wanted) || is_in(&directory.ca_file()) || is_in(&directory.certificate_file()))
+}
+
+/// Fills in what the options leave open.
+pub(super) fn complete(settings: &mut Settings, enrolled: &Enrolled) -> Result<(), AgentError> {
+    let directory = IdentityDirectory::within(&settings.data_dir);
+    if settings.servers.is_empty() {
+        settings.servers = addresses(enrolled);
+    }
+    if settings.servers.is_empty() {
+        return Err(AgentError::Refused("its servers have no HTTPS port; give them --https-addr".to_owned()));
+    }
+    for server in &mut settings.servers {
+        server.tls = true;
+    }
+    let tls = &mut settings.tls;
+    if tls.ca.is_none() {
+        tls.ca = Some(directory.ca_file());
+        tls.server_name = Some(enrolled.server_name());
+    }
+    tls.certificate.get_or_insert((directory.certificate_file(), directory.key_file()));
+    // Only the agent's own calls get this token. It would let every program of the host change the node.
+    let token = AgentCredential::Token(directory.token()?.as_str().into());
+    settings.credentials.entry(TokenKind::Agent).or_insert(token);
+    settings.dns.may_guess_servers = false;
+    Ok(())
+}
+
+/// HTTPS addresses of the servers.
+pub(super) fn addresses(enrolled: &Enrolled) -> Vec<ServerAddress> {
+    let addresses = enrolled.https_addresses.iter().filter_map(|address| address.parse().ok());
+    addresses.map(|at| ServerAddress { tls: true, at }).collect()
+}
+
+/// Gives the identity to the owner of the data directory. Root sets a host up, and its agent has another user.
+pub(super) fn hand_over(data_dir: &Path) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let owner = fs::metadata(data_dir)?;
+    let (user, group) = (Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())));
+    let directory = IdentityDirectory::within(data_dir);
+    // No link is followed, because that user could make one lead to any file of root.
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = rustix::fs::open(directory.path(), flags, Mode::empty())?;
+    for entry in fs::read_dir(directory.path())? {
+        rustix::fs::chownat(&opened, entry?.file_name(), user, group, AtFlags::SYMLINK_NOFOLLOW)?;
+    }
+    Ok(rustix::fs::fchown(&opened, user, group)?)
+}

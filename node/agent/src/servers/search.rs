@@ -1,0 +1,109 @@
+//! Finds the port for HTTP if `--join` names another port of a server.
+//!
+//! The search sends no token, and never leads from TLS to plain text.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use http::Method;
+use spine_server::config::{HostPort, defaults};
+use tokio::time::sleep;
+
+use super::{Health, Server, ServerAddress, ServerRequest, Servers};
+use crate::host::Waiting;
+
+/// Default port for HTTPS.
+const HTTPS_PORT: u16 = 8501;
+/// Default ports of a server. Only a server that has one of them is likely to have the others.
+const USUAL_PORTS: [u16; 4] = [defaults::PEER_PORT, defaults::HTTP_PORT, HTTPS_PORT, defaults::GRPC_PORT];
+/// Pause between two searches.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Servers {
+    /// Searches until a server has answered for the first time.
+    pub(crate) async fn search(self: Arc<Self>) {
+        let mut waiting = Waiting::default();
+        while self.members.borrow().is_empty() {
+            match self.best_health() {
+                Health::Ready | Health::NotReady => return,
+                Health::Untried => sleep(Duration::from_millis(50)).await,
+                Health::Silent => match self.try_other_ports().await {
+                    Ok(found) => {
+                        tracing::info!(%found, "--join names another port of this server");
+                        *self.found.lock() = Some(found.clone());
+                        return self.set_joined(vec![found]);
+                    }
+                    Err(reasons) => {
+                        let what = "no server answers; --join takes an invitation, or the HTTP or HTTPS port of \
+                                    a server, which are 8500 and 8501 by default";
+                        waiting.because(what, reasons);
+                        sleep(SEARCH_INTERVAL).await;
+                    }
+                },
+            }
+        }
+    }
+
+    /// First of the other addresses at which a server answers, or the reasons of all.
+    async fn try_other_ports(&self) -> Result<ServerAddress, String> {
+        let mut addresses: Vec<_> = self.joined().iter().flat_map(other_ports).collect();
+        addresses.retain(|address| !self.is_own(address));
+        let request = &ServerRequest::own(Method::GET, "/readyz", "");
+        let ask = async |address: ServerAddress| match Server::new(address.clone())
+            .exchange(&self.dialer, request)
+            .await
+        {
+            Ok(answer) if answer.status.is_success() => Ok(address),
+            Ok(answer) => Err(format!("{address}: {}", answer.status)),
+            Err(error) => Err(error.into_reason()),
+        };
+        let mut reasons = Vec::new();
+        for outcome in join_all(addresses.into_iter().map(ask)).await {
+            match outcome {
+                Ok(found) => return Ok(found),
+                Err(reason) => reasons.push(reason),
+            }
+        }
+        Err(reasons.join("; "))
+    }
+}
+
+/// Further addresses at which the server of this address may speak HTTP. Those with TLS come first.
+fn other_ports(given: &ServerAddress) -> Vec<ServerAddress> {
+    let at = |tls, port| ServerAddress { tls, at: HostPort::new(&given.at.host, port) };
+    let mut others = if USUAL_PORTS.contains(&given.at.port) {
+        vec![at(true, HTTPS_PORT), at(false, defaults::HTTP_PORT)]
+    } else {
+        vec![at(true, given.at.port)]
+    };
+    others.retain(|other| other != given && (other.tls || !given.tls));
+    others
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_search_stays_with_tls_and_guesses_only_among_the_default_ports() {
+        let cases = [
+            ("s1", "https://s1:8501"),
+            ("s1:8300", "https://s1:8501 s1:8500"),
+            ("s1:8501", "https://s1:8501 s1:8500"),
+            ("s1:8502", "https://s1:8501 s1:8500"),
+            ("s1:9000", "https://s1:9000"),
+            ("https://s1", "https://s1:8501"),
+            ("https://s1:8502", "https://s1:8501"),
+            ("https://s1:8501", ""),
+            ("https://s1:9000", ""),
+        ];
+        for (given, expected) in cases {
+            let others = other_ports(&given.parse().unwrap());
+            assert_eq!(
+                others.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
+                expected,
+                "{given}"
+            );
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! TLS towards the servers. Its files are read when they are first needed, and again after a renewal.
+
+use std::{path::PathBuf, sync::Arc};
+
+use parking_lot::Mutex;
+use rustls::{ClientConfig, pki_types::ServerName};
+use spine_replica::{
+    connector::{self, SystemRoots},
+    tls::{PemFile, TlsError},
+};
+
+/// Settings of TLS.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TlsSettings {
+    /// File with the CAs of the servers. `None`: those of this machine.
+    pub(crate) ca: Option<PathBuf>,
+    /// Files with the agent's certificate and its key.
+    pub(crate) certificate: Option<(PathBuf, PathBuf)>,
+    /// Name in the certificate of every server. `None`: its address.
+    pub(crate) server_name: Option<String>,
+}
+
+/// Configuration that all connections share.
+#[derive(Default)]
+pub(crate) struct ClientTls {
+    settings: TlsSettings,
+    loaded: Mutex<Option<Arc<ClientConfig>>>,
+}
+
+impl ClientTls {
+    pub(crate) fn new(settings: TlsSettings) -> Self {
+        Self { settings, loaded: Mutex::default() }
+    }
+
+    /// Reads the files. Open connections stay, and after an error so does the configuration.
+    pub(crate) fn load(&self) -> Result<Arc<ClientConfig>, TlsError> {
+        let roots = match &self.settings.ca {
+            Some(file) => PemFile::new("--tls-ca", file).authorities()?,
+            None => Arc::new(SystemRoots::load().usable),
+        };
+        let config = match &self.settings.certificate {
+            Some((certificate, key)) => {
+                let files = (PemFile::new("--client-cert", certificate), PemFile::new("--client-key", key));
+                connector::identifying(roots, files.0, files.1)?
+            }
+            None => connector::trusting(roots),
+        };
+        *self.loaded.lock() = Some(config.clone());
+        Ok(config)
+    }
+
+    /// Configuration of a new connection. That of gRPC must announce HTTP/2.
+    pub(super) fn config(&self, is_grpc: bool) -> Result<Arc<ClientConfig>, TlsError> {
+        let loaded = self.loaded.lock().clone();
+        let mut config = loaded.map_or_else(|| self.load(), Ok)?;
+        if is_grpc {
+            Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
+        }
+        Ok(config)
+    }
+
+    /// Name that the certificate of the server at `host` must have.
+    pub(super) fn name_of(&self, host: &str) -> Result<ServerName<'static>, String> {
+        let name = self.settings.server_name.as_deref().unwrap_or(host);
+        ServerName::try_from(name.to_owned()).map_err(|error| error.to_string())
+    }
+}
