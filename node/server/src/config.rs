@@ -1,6 +1,6 @@
 //! Configuration of a server. Flags take precedence over environment variables, these over the file of
-//! `--config`, and that over the defaults. The result is one validated [`Config`], which needs no further
-//! checks.
+//! `--config`, that over the settings of a [`ServerIdentity`], and those over the defaults. The result is one
+//! validated [`Config`], which needs no further checks.
 //!
 //! An option that this release doesn't support is an error here, before anything is opened. A server never
 //! runs with only a part of its configuration.
@@ -42,6 +42,7 @@ pub use self::{
     options::{Founder, HostPort, Listen, LogFormat, LogLevel, Options, OrAlways, OrOff, Span},
     tls::{ClientAuth, ClientCertificates, GrpcTls, Https, PortTls},
 };
+pub use crate::identity::ServerIdentity;
 use crate::unquoted::{toml_error, without_values};
 
 /// Default values of options.
@@ -55,6 +56,8 @@ pub mod defaults {
     pub const BIND_HOST: &str = "127.0.0.1";
     /// Consul's port for the HTTP API, which its clients assume.
     pub const HTTP_PORT: u16 = 8500;
+    /// Consul's port for HTTPS.
+    pub const HTTPS_PORT: u16 = 8501;
     /// Consul's gRPC port, where the proxies of a service mesh will look for xDS.
     pub const GRPC_PORT: u16 = 8502;
     /// etcd's port for clients.
@@ -164,6 +167,8 @@ pub struct Config {
     pub strict_definitions: bool,
     /// URL of the collector of traces.
     pub otlp_endpoint: Option<url::Url>,
+    /// Identity that `spine init` or `spine join` has left in the data directory.
+    pub identity: Option<ServerIdentity>,
 }
 
 /// An address to listen on, and the one that others should use.
@@ -179,6 +184,12 @@ impl Endpoint {
     /// Returns true if only this machine can connect.
     pub fn is_loopback(&self) -> bool {
         self.bind.is_loopback()
+    }
+
+    /// Host under which other machines reach it, if the addresses name one.
+    pub(crate) fn reachable_host(&self) -> Option<&str> {
+        let address = self.advertise.as_ref().unwrap_or(&self.bind);
+        (!address.is_loopback() && !address.is_unspecified()).then_some(&address.host)
     }
 }
 
@@ -244,18 +255,39 @@ impl Config {
     /// # Errors
     /// The first invalid value. With a file, the error quotes no text that an option was given.
     pub fn resolve(mode: Mode, flags: Options, file: Option<&Path>) -> Result<Self, ConfigError> {
-        let Some(path) = file else {
-            return Self::of(mode, flags);
-        };
-        // The file may hold a token under any option, and errors of a reload reach the log and a client.
-        Self::of(mode, flags.or(read_file(&at_home(path))?)).map_err(|error| match error {
-            ConfigError::Invalid { option, problem } => invalid(option, without_values(&problem)),
+        Self::resolve_with(flags, file, |options| {
+            let identity = options.data_dir.as_deref().map(ServerIdentity::read).transpose();
+            let identity = identity.map_err(|error| invalid("--data-dir", error.to_string()))?;
+            Self::of(mode, options, identity.flatten())
+        })
+    }
+
+    /// Combines the flags with the file, and lets `complete` do the rest.
+    pub(crate) fn resolve_with(
+        flags: Options,
+        file: Option<&Path>,
+        complete: impl FnOnce(Options) -> Result<Self, ConfigError>,
+    ) -> Result<Self, ConfigError> {
+        complete(combined(flags, file)?).map_err(|error| match error {
+            // The file may hold a token under any option, and errors of a reload reach the log and a client.
+            ConfigError::Invalid { option, problem } if file.is_some() => {
+                invalid(option, without_values(&problem))
+            }
             other => other,
         })
     }
 
-    fn of(mode: Mode, options: Options) -> Result<Self, ConfigError> {
-        let options = with_home(options);
+    pub(crate) fn of(
+        mode: Mode,
+        options: Options,
+        identity: Option<ServerIdentity>,
+    ) -> Result<Self, ConfigError> {
+        let options = match &identity {
+            Some(identity) => {
+                identity.complete(options).map_err(|error| invalid("--data-dir", error.to_string()))?
+            }
+            None => options,
+        };
         check_governance(mode, &options)?;
         let name = name(&options)?;
         let founders = founders(&name, options.initial_cluster.as_deref())?;
@@ -318,11 +350,18 @@ impl Config {
             definitions_dir: options.config_dir,
             strict_definitions: options.strict_definitions.unwrap_or_default(),
             otlp_endpoint: options.otlp_endpoint.as_deref().map(otlp_endpoint).transpose()?,
+            identity,
             name,
         };
         config.check_protection()?;
         Ok(config)
     }
+}
+
+/// Combines the flags with the file.
+pub(crate) fn combined(flags: Options, file: Option<&Path>) -> Result<Options, ConfigError> {
+    let in_file = file.map(|path| read_file(&at_home(path))).transpose()?;
+    Ok(with_home(flags.or(in_file.unwrap_or_default())))
 }
 
 fn otlp_endpoint(text: &str) -> Result<url::Url, ConfigError> {
@@ -378,7 +417,7 @@ fn at_home(path: &Path) -> PathBuf {
 }
 
 fn read_file(path: &Path) -> Result<Options, ConfigError> {
-    let text = std::fs::read_to_string(path)
+    let text = crate::definitions::encoding::read(path)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
     toml::from_str(&text).map_err(|problem| ConfigError::File {
         path: path.to_owned(),
@@ -403,7 +442,7 @@ pub(crate) fn shown_path(path: &Path) -> &Path {
 
 /// Error in an option. `problem` must have given texts in double quotes, by which [`Config::resolve`] finds
 /// and removes them.
-fn invalid(option: &'static str, problem: impl Into<String>) -> ConfigError {
+pub(crate) fn invalid(option: &'static str, problem: impl Into<String>) -> ConfigError {
     ConfigError::Invalid { option, problem: problem.into() }
 }
 

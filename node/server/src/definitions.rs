@@ -15,14 +15,18 @@
 //!   of release 0.4.0 drops checks.
 
 mod content;
-mod keys;
+#[doc(hidden)]
+pub mod encoding;
+#[doc(hidden)]
+pub mod keys;
 mod memory;
 mod merge;
 pub(crate) mod registrar;
 mod release_0_4;
 mod settings;
 mod strict;
-mod syntax;
+#[doc(hidden)]
+pub mod syntax;
 mod validation;
 
 use std::{

@@ -11,12 +11,16 @@ pub mod control;
 pub mod core_dumps;
 pub mod definitions;
 mod exit;
+mod identity;
 pub mod limits;
 pub mod machine;
+mod own_address;
+pub mod probe;
 pub mod seal;
 pub mod server;
+pub mod setup;
 pub mod telemetry;
 pub mod tls_authority;
 pub mod unquoted;
-pub 
+
 pub use self::exit::Exit;

@@ -3,8 +3,8 @@
 //! [`Server::start`] takes these steps:
 //! 1. Bind every port. A port in use is reported at once, before any data is touched. Until the server is
 //!    ready, each port answers "not ready" and gives the reason.
-//! 2. Start the node and wait until it is ready.
-//! 3. Make sure that the cluster has a CA root.
+//! 2. Start the node and wait until it is ready. A founder looks for the other servers first.
+//! 3. Make sure that the cluster has a CA root for the mesh, and knows this server's identity.
 //! 4. Start the health probes and the backups.
 //! 5. Answer requests.
 //!
@@ -12,6 +12,7 @@
 //! watches with an error, and writes a checkpoint.
 
 mod authority;
+pub(crate) mod certificates;
 mod clients;
 mod corked;
 pub mod datagram;
@@ -20,6 +21,7 @@ mod dialects;
 mod dns;
 mod etcd;
 mod host;
+mod identity;
 mod listen;
 mod login;
 mod node_meta;
@@ -34,16 +36,16 @@ pub mod unsent;
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use futures::{FutureExt, future::BoxFuture};
-use spine_core::{State, access::AccessSettings};
-use spine_identity::x509;
-use spine_registry::Registry;
+use spine_core::{Dialect, State, access::AccessSettings};
+use spine_proto::v1;
+use spine_registry::{Context, Registry};
 pub use spine_replica::tls::TlsError;
 use spine_replica::{
     Node, Task, World,
@@ -55,23 +57,25 @@ use tokio::sync::{mpsc, watch};
 
 pub use self::socket::SocketError;
 use self::{
+    certificates::Certificates,
     clients::ClientConnections,
     dns::ConnectionLimits,
-    listen::{ClientListener, Listeners},
+    identity::RunningIdentity,
+    listen::Listeners,
     login::LoginClient,
     ops::ServerHandles,
     port::{BoundPort, Protocol},
     router::PortRouters,
-    tls::Acceptor,
     unsent::UnsentResponses,
 };
 use crate::{
     Exit,
     backup::schedule::Schedule,
     ca::{self, CaError},
-    config::{Config, Endpoint, HostPort, PortTls, shown_path},
+    config::{Config, Endpoint, HostPort, shown_path},
     control::{ProcessControl, ReloadRequest},
     definitions::DefinitionError,
+    identity::{context, enrollment::Enrollment, keeper::Keeper},
     limits::UNSENT_BYTES_MAX,
     seal::{self, SealKeyError},
     telemetry::{
@@ -128,6 +132,9 @@ pub enum ServeError {
     /// A definition file is wrong.
     #[error("--config-dir: {0}")]
     Definitions(#[from] DefinitionError),
+    /// The identity is unusable, or the cluster refuses it.
+    #[error(transparent)]
+    Identity(#[from] spine_identity::Error),
     /// The node can't start.
     #[error(transparent)]
     Node(#[from] StartError),
@@ -147,7 +154,7 @@ impl ServeError {
     pub fn exit(&self) -> Exit {
         match self {
             Self::Node(error) if error.is_refusal() => Exit::Refused,
-            Self::Refused(_) => Exit::Refused,
+            Self::Refused(_) | Self::Identity(spine_identity::Error::Refused(_)) => Exit::Refused,
             _ => Exit::Error,
         }
     }
@@ -172,13 +179,11 @@ fn hide_tls_path(error: &mut TlsError) {
 pub struct Server {
     node: Node,
     process: Arc<ProcessControl>,
-    metrics: Arc<Metrics>,
     probes: Probes,
     ports: Vec<port::RunningPort>,
     stopping: watch::Sender<bool>,
-    https_tls: Option<Acceptor>,
-    grpc_tls: Option<Acceptor>,
-    etcd_tls: Option<Acceptor>,
+    certificates: Certificates,
+    identity: RunningIdentity,
     locations: ServerLocations,
     drain: Duration,
     definitions: definitions::ServerFiles,
@@ -187,6 +192,39 @@ pub struct Server {
     temporary: Option<tempfile::TempDir>,
     _replacing_root: Task,
     _keeping_meta: Task,
+}
+
+/// Handle to a server that is still starting. A wrong certificate may be the reason why it waits. Clones share
+/// the server.
+#[derive(Clone, Default)]
+pub struct Starting(Arc<OnceLock<Certificates>>);
+
+impl Starting {
+    /// Starts a server, as [`Server::start`] does.
+    ///
+    /// # Errors
+    /// [`ServeError`].
+    // Boxed, like `stop`, so that this crate contains the machine code. An async function is compiled where
+    // it is awaited, which would be once for each program and test.
+    pub fn start(self, config: Config, world: World) -> BoxFuture<'static, Result<Server, ServeError>> {
+        async move {
+            let mut started = Server::begin(config, world, &self).await;
+            match &mut started {
+                Ok(server) => server.certificates.report(),
+                Err(error) => error.hide_path(),
+            }
+            started
+        }
+        .boxed()
+    }
+
+    /// Reads the certificates again, as [`Server::reload_certificate`] does.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn reload_certificate(&self, config: &Config) -> Result<(), TlsError> {
+        self.0.get().map_or(Ok(()), |certificates| certificates.reload(config))
+    }
 }
 
 /// Addresses and data directory of a running server.
@@ -219,22 +257,14 @@ impl Server {
     ///
     /// # Errors
     /// [`ServeError`].
-    // Boxed, like `stop`, so that this crate contains the machine code. An async function is compiled where
-    // it is awaited, which would be once for each program and test.
     pub fn start(config: Config, world: World) -> BoxFuture<'static, Result<Self, ServeError>> {
-        async {
-            let mut started = Self::begin(config, world).await;
-            match &mut started {
-                Ok(server) => server.report_certificates(),
-                Err(error) => error.hide_path(),
-            }
-            started
-        }
-        .boxed()
+        Starting::default().start(config, world)
     }
 
-    async fn begin(config: Config, world: World) -> Result<Self, ServeError> {
-        let seal_keys = seal::keys_of(&config, world.rng.clone())?;
+    async fn begin(config: Config, world: World, starting: &Starting) -> Result<Self, ServeError> {
+        let mut seal_keys = seal::keys_of(&config, world.rng.clone())?;
+        let keeper =
+            config.identity.clone().map(|identity| Keeper::open(identity, &config, &world)).transpose()?;
         let listeners = Listeners::open(&world, &config).await?;
         let (data_dir, temporary) = data_dir(&config)?;
         let files = definitions::FilesAtStart::read(&config, &data_dir, &world)?;
@@ -243,18 +273,27 @@ impl Server {
         let wait_status = WaitStatus::default();
         let _systemd_status = Task::spawn(systemd::waiting(wait_status.clone()));
         let routers = PortRouters::default();
-        let governance = config.governance.for_node(&*world.rng);
-        let settings = settings::of_node(&config, &locations, listeners.peer.clone(), governance);
+        let mut governance = config.governance.for_node(&*world.rng);
+        if let Some(identity) = &config.identity {
+            governance.root = governance.root.or(identity.settings.root_key());
+            context::write(identity, &config, Some(&locations))?;
+        }
+        let mut settings = settings::of_node(&config, &locations, listeners.peer.clone(), governance);
         let host = settings.host.clone();
         let (stopping, stop) = watch::channel(false);
-        let https_tls = listeners.https.as_ref().and_then(ClientListener::acceptor);
-        let grpc_tls = listeners.grpc.as_ref().and_then(ClientListener::acceptor);
-        let etcd_tls = listeners.etcd.as_ref().and_then(ClientListener::acceptor);
+        let certificates = Certificates::new(&config, &listeners, &wait_status, &metrics);
+        starting.0.get_or_init(|| certificates.clone());
+        let identity = RunningIdentity::start(keeper, &settings, &world, &certificates)?;
         let dns = Arc::new(dns::Parts::new(&config.dns.recursors, &world, &metrics));
-        let ports = Ports { listeners, routers: &routers, dns: &dns };
+        let ports = Ports { listeners, routers: &routers, dns: &dns, enrollment: &identity.enrollment };
         let ports = ports.serve(&wait_status, &config, &metrics, &stop);
 
+        identity.find_cluster(&mut settings, &certificates, &wait_status).await?;
+        if let Some(keeper) = identity.keeper() {
+            seal_keys = seal::read_keys(&keeper.seal_keys(), world.rng.clone())?;
+        }
         let node = Node::start_waiting(settings, world.clone(), metrics.clone(), &wait_status).await?;
+        identity.enrollment.set_member();
         node.condition().set_seal_keys(seal_keys);
         let registry = node.registry();
         let hint = peer_address_hint(&config);
@@ -262,6 +301,10 @@ impl Server {
         report_mode(governance, &registry.hub().newest());
         let keeping_meta = Task::spawn(node_meta::keep(registry.clone(), host, config.node_meta.clone()));
         ca::ensure_root(&*registry, &world).await?;
+        tokio::select! {
+            () = identity.record(&registry, &wait_status) => {}
+            reason = node.fatal() => return Err(ServeError::Fatal(reason)),
+        }
         let replacing_root = Task::spawn(ca::replace_root(registry.clone(), world.clone()));
 
         let login_client = LoginClient::new(world.clone(), config.governance.kubernetes_token_file.clone());
@@ -291,19 +334,17 @@ impl Server {
             };
             schedule.start(stop).map_err(ServeError::Backups)?;
         }
-        let (ready, http) = dialects::routers(&node, &config, &handles);
+        let (ready, http) = dialects::routers(&node, &config, &handles, identity.services(registry.clone()));
         routers.set_ready(ready);
         let definitions = files.register(config.name.clone(), registry.clone(), http);
         Ok(Self {
             ports,
             node,
             process: handles.process,
-            metrics: handles.metrics,
             probes,
             stopping,
-            https_tls,
-            grpc_tls,
-            etcd_tls,
+            certificates,
+            identity,
             locations,
             _exporting: exporting,
             definitions,
@@ -330,22 +371,26 @@ impl Server {
     /// # Errors
     /// A new certificate is unusable. The server keeps the old one of that port.
     pub fn reload_certificate(&self, config: &Config) -> Result<(), TlsError> {
-        let peers = match (self.node.peer_tls(), &config.peer_tls) {
-            (Some(tls), Some(settings)) => tls.reload(settings),
-            (None, _) | (_, None) => Ok(()),
+        self.certificates.reload(config)
+    }
+
+    /// Makes an invitation that is good for `servers` further servers, within `valid`.
+    ///
+    /// # Errors
+    /// This server has no identity, or its cluster has no leader.
+    pub async fn invite_servers(
+        &self,
+        servers: u32,
+        valid: Duration,
+    ) -> Result<String, spine_registry::Error> {
+        let request = v1::InviteRequest {
+            role: v1::IdentityRole::Server.into(),
+            uses: servers,
+            ttl_ms: valid.as_millis().try_into().unwrap_or(u64::MAX),
+            ..v1::InviteRequest::default()
         };
-        let reload = |acceptor: &Option<Acceptor>, tls: Option<&PortTls>| {
-            let both = acceptor.as_ref().zip(tls);
-            both.map_or(Ok(()), |(acceptor, tls)| acceptor.reload(tls))
-        };
-        let https = reload(&self.https_tls, config.https.as_ref().map(|https| &https.tls));
-        let grpc = reload(&self.grpc_tls, config.grpc_tls.as_ref().map(|grpc| &grpc.tls));
-        let etcd = reload(&self.etcd_tls, config.etcd.tls.as_ref().map(|etcd| &etcd.tls));
-        self.report_certificates();
-        https.and(grpc).and(etcd).and(peers).map_err(|mut error| {
-            hide_tls_path(&mut error);
-            error
-        })
+        let administration = self.identity.administration(self.registry());
+        Ok(administration.create_invitation(&Context::new(Dialect::Internal), request).await?.text)
     }
 
     /// Reads the definition files again, and begins to register what has changed.
@@ -362,19 +407,6 @@ impl Server {
     /// The text says which file is wrong or was refused. The former definitions then stay.
     pub async fn apply_definitions(&self) -> Result<(), String> {
         self.definitions.reload().await
-    }
-
-    /// Shows in the metrics when the certificates in use expire.
-    fn report_certificates(&self) {
-        let https = self.https_tls.as_ref().and_then(Acceptor::expiry);
-        let grpc = self.grpc_tls.as_ref().and_then(Acceptor::expiry);
-        let etcd = self.etcd_tls.as_ref().and_then(Acceptor::expiry);
-        let peer = self.node.peer_tls().and_then(|tls| x509::expiry(&tls.chain()));
-        for (port, expiry) in [("https", https), ("grpc", grpc), ("etcd", etcd), ("peer", peer)] {
-            if let Some(expiry) = expiry {
-                self.metrics.certificate_expires(port, expiry.unix_timestamp());
-            }
-        }
     }
 
     /// Earlier name of [`reload_certificate`](Self::reload_certificate).
@@ -448,6 +480,7 @@ struct Ports<'a> {
     listeners: Listeners,
     routers: &'a PortRouters,
     dns: &'a Arc<dns::Parts>,
+    enrollment: &'a Enrollment,
 }
 
 impl Ports<'_> {
@@ -459,9 +492,9 @@ impl Ports<'_> {
         metrics: &Arc<Metrics>,
         stop: &watch::Receiver<bool>,
     ) -> Vec<port::RunningPort> {
-        let Self { listeners, routers, dns } = self;
+        let Self { listeners, routers, dns, enrollment } = self;
         let http = routers.http(wait_status);
-        let grpc = routers.grpc(wait_status);
+        let grpc = routers.grpc(wait_status, enrollment);
         let clients = ClientConnections::new(config.client_limits.connections);
         let unsent = Arc::new(UnsentResponses::new(UNSENT_BYTES_MAX));
         let ports = [
@@ -589,8 +622,7 @@ fn report_mode(configured: ConfiguredGovernance, state: &State) {
 fn peer_address_hint(config: &Config) -> Option<String> {
     let Endpoint { bind, advertise } = config.peer.as_ref()?;
     let advertised = advertise.as_ref().filter(|advertised| *advertised != bind)?;
-    let any = bind.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
-    (!any || advertised.port != bind.port).then(|| {
+    (!bind.is_unspecified() || advertised.port != bind.port).then(|| {
         format!(
             "this server advertises {advertised} to the other servers (--initial-cluster, --advertise-peer-addr), but listens on \
              {bind} (--peer-addr): check that the first address leads to the second"

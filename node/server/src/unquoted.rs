@@ -1,6 +1,8 @@
 //! Errors about files that may hold tokens. They reach the log and clients, so they name the place and quote
 //! no value.
 
+use crate::definitions::keys::nearest;
+
 /// Length of a short token: 16 bytes in hexadecimal.
 pub(crate) const TOKEN_BYTES_MIN: usize = 32;
 
@@ -54,6 +56,7 @@ pub fn response_without_values(message: &str) -> String {
 /// Error in a TOML file with its line and column. The parser's own text shows the whole line.
 pub fn toml_error(text: &str, error: &toml::de::Error) -> toml::de::Error {
     let message = without_values(error.message());
+    let message = with_nearest_key(&message).unwrap_or(message);
     let before = error.span().and_then(|span| text.get(..span.start));
     serde::de::Error::custom(match before {
         Some(before) => {
@@ -62,6 +65,14 @@ pub fn toml_error(text: &str, error: &toml::de::Error) -> toml::de::Error {
         }
         None => message,
     })
+}
+
+/// The parser lists all keys after an unknown one. The nearest of them is more helpful.
+fn with_nearest_key(message: &str) -> Option<String> {
+    let (key, known) = message.strip_prefix("unknown field `")?.split_once("`, expected ")?;
+    let nearest = nearest(key, known.split('`').skip(1).step_by(2)).filter(|_| key != "...");
+    let hint = nearest.map(|nearest| format!("; the nearest known key is `{nearest}`")).unwrap_or_default();
+    Some(format!("unknown key `{key}`{hint}"))
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ const OURS: &[(&str, &str)] = &[
     ("mirror", "core client"),
     ("cli", "core registry storage grant identity client replica server consul xds mirror"),
     ("api", "core registry consul dns native ui"),
-    ("node", "core api storage replica server agent cli"),
+    ("node", "core api client storage replica server agent cli"),
     // The harness sees only what a user sees, so that its models don't depend on the code that they check.
     ("testbed", ""),
     ("jepsen", "client etcd-proto testbed"),

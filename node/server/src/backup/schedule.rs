@@ -63,10 +63,13 @@ impl Schedule {
             let mut rest = CHECK_INTERVAL;
             if !node.ready || node.role != Role::Leader {
                 newest = None;
+                self.metrics.backup_settled();
             } else if let Err(error) = self.back_up_if_due(&node, &mut newest, runtime) {
                 tracing::error!(%error, to = %self.backups.to, "the backup failed; next attempt in a minute");
                 self.metrics.backup_failed();
                 rest = RETRY_DELAY;
+            } else {
+                self.metrics.backup_settled();
             }
             self.metrics.newest_backup(newest.as_ref().map(|name: &BackupName| self.age(name)));
             let stopped = runtime.block_on(async { timeout(rest, stop.wait_for(|stop| *stop)).await });

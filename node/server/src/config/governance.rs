@@ -134,7 +134,7 @@ fn read_secret(path: &Path) -> Result<Secret, ConfigError> {
     let unreadable = |error| wrong(format!("can't read {}: {error}", shown_path(path).display()));
     let checked = owner_only::check(path).map_err(unreadable)?;
     checked.map_err(|error| wrong(error.to_string()))?;
-    let text = fs::read_to_string(path).map_err(unreadable)?;
+    let text = crate::definitions::encoding::read(path).map_err(unreadable)?;
     Ok(Secret(text.trim().into()))
 }
 
@@ -176,7 +176,7 @@ impl Config {
 fn is_new(data_dir: Option<&Path>) -> bool {
     let Some(data_dir) = data_dir else { return true };
     match fs::read_dir(data_dir) {
-        Ok(mut entries) => entries.next().is_none(),
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "identity")),
         Err(_) => !data_dir.exists(),
     }
 }

@@ -269,8 +269,9 @@ pub struct Options {
     pub history_age: Option<OrOff<Span>>,
 
     /// Bytes of old key versions that this server keeps at most while it leads, even if that means fewer
-    /// revisions; at least 16777216 [default: 134217728]
-    #[arg(long, env = "SPINE_HISTORY_BYTES", value_name = "NUMBER")]
+    /// revisions; at least 16MiB [default: 128MiB]
+    #[arg(long, env = "SPINE_HISTORY_BYTES", value_name = "SIZE", value_parser = size)]
+    #[serde(default, deserialize_with = "size_in_file")]
     pub history_bytes: Option<u64>,
 
     /// Time that all servers must have run a newer release before the upgrade becomes final. After that, no
@@ -280,8 +281,9 @@ pub struct Options {
     pub rules_hold: Option<OrAlways<Span>>,
 
     /// Size of the state in bytes, history included, above which this server rejects writes that make it
-    /// grow, while it leads; at least 16777216 [default and at most: 4294967296]
-    #[arg(long, env = "SPINE_STATE_QUOTA_BYTES", value_name = "NUMBER")]
+    /// grow, while it leads; at least 16MiB [default and at most: 4GiB]
+    #[arg(long, env = "SPINE_STATE_QUOTA_BYTES", value_name = "SIZE", value_parser = size)]
+    #[serde(default, deserialize_with = "size_in_file")]
     pub state_quota_bytes: Option<u64>,
 
     /// Destination of the backups that this server writes while it leads: a directory that all servers share,
@@ -472,6 +474,11 @@ impl HostPort {
         let address = self.host.parse::<IpAddr>();
         address.map_or_else(|_| self.host == "localhost", |address| address.is_loopback())
     }
+
+    /// Returns true for an address that stands for all of the machine, such as 0.0.0.0.
+    pub(crate) fn is_unspecified(&self) -> bool {
+        self.host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
+    }
 }
 
 impl fmt::Display for HostPort {
@@ -589,6 +596,47 @@ impl FromStr for Founder {
 
 fn network(text: &str) -> Result<ipnet::IpNet, ipnet::AddrParseError> {
     text.trim().parse()
+}
+
+/// Parses a number of bytes, which may have a unit: `512MiB`, `1.5 GB`, or `2Gi` as in Kubernetes. `2G` is
+/// refused, because programs disagree on its meaning.
+fn size(text: &str) -> Result<u64, Malformed> {
+    let trimmed = text.trim();
+    let (number, unit) = trimmed.split_at(trimmed.find(char::is_alphabetic).unwrap_or(trimmed.len()));
+    let (whole, fraction) = number.trim_end().split_once('.').unwrap_or((number.trim_end(), ""));
+    let bytes = || {
+        let unit: u128 = match unit.to_ascii_lowercase().as_str() {
+            "" | "b" if fraction.is_empty() => 1,
+            "kb" => 1_000,
+            "mb" => 1_000_000,
+            "gb" => 1_000_000_000,
+            "tb" => 1_000_000_000_000,
+            "ki" | "kib" => 1 << 10,
+            "mi" | "mib" => 1 << 20,
+            "gi" | "gib" => 1 << 30,
+            "ti" | "tib" => 1 << 40,
+            _ => return None,
+        };
+        let digits: u64 = format!("{whole}{fraction}").parse().ok()?;
+        let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+        u64::try_from(u128::from(digits) * unit / divisor).ok()
+    };
+    bytes().ok_or_else(|| Malformed::new(text, "a number of bytes, or a size such as 512MiB or 2GB"))
+}
+
+/// Reads a size in the configuration file: a number of bytes, or a string as on the command line.
+fn size_in_file<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a number of bytes, or a size in quotes such as '512MiB'")]
+    enum Size {
+        Bytes(u64),
+        Text(String),
+    }
+
+    match Size::deserialize(value)? {
+        Size::Bytes(bytes) => Ok(Some(bytes)),
+        Size::Text(text) => size(&text).map(Some).map_err(de::Error::custom),
+    }
 }
 
 /// Lowest level that is logged.

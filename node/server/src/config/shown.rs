@@ -54,6 +54,8 @@ impl Config {
             definitions_dir,
             strict_definitions,
             otlp_endpoint,
+            // Its settings are among the others.
+            identity: _,
         } = self;
         let https_endpoint = https.as_ref().map(|Https { endpoint, .. }| endpoint);
         let port_tls = https.as_ref().map(|https| &https.tls);

@@ -13,7 +13,7 @@ use crate::unquoted::TOKEN_BYTES_MIN;
 
 /// Form of the value of a key.
 #[derive(Clone, Copy)]
-pub(super) enum Shape {
+pub enum Shape {
     /// Any value.
     Plain,
     /// Text that no decoder sees.
@@ -33,7 +33,7 @@ pub(super) enum Shape {
 }
 
 /// Keys of a block, in groups of one shape. Spaces separate the names.
-pub(super) struct Keys(&'static [(&'static str, Shape)]);
+pub struct Keys(pub &'static [(&'static str, Shape)]);
 
 pub(super) static SERVICE: Keys = Keys(&[
     ("id name kind tags address port socket_path enable_tag_override", Plain),
@@ -87,8 +87,9 @@ static MESH_GATEWAY: Keys = Keys(&[("mode", Plain)]);
 
 /// Block with its known keys, in Consul's spelling.
 #[derive(Debug, Default)]
-pub(super) struct Body {
-    pub(super) fields: Map<String, Value>,
+pub struct Body {
+    /// Values by their keys.
+    pub fields: Map<String, Value>,
     /// Credential, which is no field of a registration.
     pub(super) token: Option<String>,
     /// Line on which the block begins.
@@ -100,7 +101,7 @@ pub(super) struct Body {
 
 impl Body {
     /// Reads members by these keys. Each one that is left out adds an error.
-    pub(super) fn read<'a>(
+    pub fn read<'a>(
         keys: &Keys,
         line: usize,
         members: impl IntoIterator<Item = &'a Member>,
@@ -194,7 +195,7 @@ fn with_one_list_of_checks(mut block: Value) -> Value {
 }
 
 /// Key without case and underscores.
-pub(super) fn folded(key: &str) -> String {
+pub fn folded(key: &str) -> String {
     key.replace('_', "").to_ascii_lowercase()
 }
 
@@ -204,7 +205,7 @@ pub(super) fn unknown_key(member: &Member, nearest: Option<&str>) -> String {
 }
 
 /// Key for a message. A misplaced quote can turn a value into a key, so anything unlike a key is hidden.
-pub(super) fn shown(key: &str) -> &str {
+pub fn shown(key: &str) -> &str {
     let is_word = |word: &str| {
         word.len() < TOKEN_BYTES_MIN
             && word.chars().all(|c| c.is_ascii_alphanumeric())
@@ -214,7 +215,7 @@ pub(super) fn shown(key: &str) -> &str {
 }
 
 /// Known key with the fewest differences. `None` if the key is too long to be a misspelling.
-pub(super) fn nearest<'a>(key: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(key: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     if key.len() > 2 * TOKEN_BYTES_MIN {
         return None;
     }

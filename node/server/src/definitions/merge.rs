@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -23,7 +23,7 @@ pub(super) struct SourceFile {
 
 impl SourceFile {
     pub(super) fn read(path: PathBuf) -> Self {
-        Self { text: fs::read_to_string(&path), path }
+        Self { text: super::encoding::read(&path), path }
     }
 }
 

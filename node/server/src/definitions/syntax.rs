@@ -11,25 +11,33 @@ const DEPTH_MAX: usize = 32;
 
 /// Value in a file.
 #[derive(Debug)]
-pub(super) enum Node {
+pub enum Node {
+    /// Text, number, boolean or `null`.
     Scalar(Value),
+    /// List.
     List(Vec<Node>),
+    /// Object or block.
     Object(Object),
 }
 
 /// Object or block, with the line on which it begins.
 #[derive(Debug, Default)]
-pub(super) struct Object {
-    pub(super) line: usize,
-    pub(super) members: Vec<Member>,
+pub struct Object {
+    /// Number of the line, from 1.
+    pub line: usize,
+    /// Members, in the order of the file.
+    pub members: Vec<Member>,
 }
 
 /// Key with its value.
 #[derive(Debug)]
-pub(super) struct Member {
-    pub(super) key: String,
-    pub(super) line: usize,
-    pub(super) value: Node,
+pub struct Member {
+    /// Key, as it is written.
+    pub key: String,
+    /// Line of the key.
+    pub line: usize,
+    /// Value.
+    pub value: Node,
 }
 
 /// File up to its first syntax error.
@@ -45,12 +53,27 @@ pub(super) fn parse(text: &str, is_json: bool) -> Document {
     if is_json && !text.trim().is_empty() { json(text) } else { hcl(text) }
 }
 
+/// Parses a whole file. It is JSON if it begins with `{` or `[`, and otherwise HCL.
+pub fn parse_any(text: &str) -> Result<Node, String> {
+    let (value, error) = if text.trim_start().starts_with(['{', '[']) {
+        json_value(text)
+    } else {
+        let Document { root, error } = hcl(text);
+        (Some(Node::Object(root)), error)
+    };
+    error.map_or_else(|| Ok(value.unwrap_or(Node::List(Vec::new()))), Err)
+}
+
 /// Serde decides whether the text is JSON. The parser of HCL, whose values include JSON's, finds the lines.
-fn json(text: &str) -> Document {
+fn json_value(text: &str) -> (Option<Node>, Option<String>) {
     let mut parser = Parser { lexer: Lexer::without_interpolations(text), has_null: true, error: None };
     let value = parser.read().and_then(|first| parser.value(first, 0));
     let error = serde_json::from_str::<Value>(text).err().map(|error| error.to_string());
-    let error = error.or(parser.error.map(|error| error.to_string()));
+    (value, error.or(parser.error.map(|error| error.to_string())))
+}
+
+fn json(text: &str) -> Document {
+    let (value, error) = json_value(text);
     match value {
         Some(Node::Object(root)) => Document { root, error },
         Some(Node::Scalar(Value::Null)) => Document { root: Object::default(), error },
@@ -191,7 +214,7 @@ fn number(word: &str) -> Option<Number> {
 
 impl Node {
     /// Objects of a key that takes one or a list of them. `None` if there is another value than `null`.
-    pub(super) fn objects(&self) -> Option<Vec<&Object>> {
+    pub fn objects(&self) -> Option<Vec<&Object>> {
         match self {
             Self::Object(object) => Some(vec![object]),
             Self::List(list) => Some(list.iter().map(Self::objects).collect::<Option<Vec<_>>>()?.concat()),
@@ -199,7 +222,8 @@ impl Node {
         }
     }
 
-    pub(super) fn to_value(&self) -> Value {
+    /// Value in JSON. Repeated keys are joined by [`add`].
+    pub fn to_value(&self) -> Value {
         match self {
             Self::Scalar(value) => value.clone(),
             Self::List(list) => list.iter().map(Self::to_value).collect(),
@@ -231,7 +255,7 @@ impl Object {
 
 /// Adds a field. If its key is repeated, lists are joined, objects are merged, and any other value replaces
 /// the earlier one.
-pub(super) fn add(fields: &mut Map<String, Value>, key: &str, value: Value) {
+pub fn add(fields: &mut Map<String, Value>, key: &str, value: Value) {
     match (fields.get_mut(key), value) {
         (Some(Value::Array(before)), Value::Array(more)) => before.extend(more),
         (Some(Value::Object(before)), Value::Object(more)) => {

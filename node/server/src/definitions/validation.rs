@@ -8,7 +8,7 @@ use std::{
 use serde::Serialize;
 
 use super::{
-    FileOptions, files_in, is_definition_file, keys,
+    FileOptions, files_in, is_definition_file,
     merge::{Merger, SourceFile},
     release_0_4, skipped_warning, strict,
 };
@@ -150,16 +150,10 @@ impl Validation {
     }
 }
 
-/// The parser lists all options after an unknown one. The nearest of them is more helpful.
+/// Names the file once: the text of [`ConfigError::File`] has it, too.
 fn server_error(path: &Path, error: &ConfigError) -> String {
-    let ConfigError::File { problem, .. } = error else {
-        return format!("{}: {error}", path.display());
-    };
-    let message = problem.message();
-    let hinted = message.split_once("unknown field `").and_then(|(place, rest)| {
-        let (key, known) = rest.split_once("`, expected ")?;
-        let nearest = keys::nearest(key, known.split('`').skip(1).step_by(2))?;
-        Some(format!("{place}unknown key `{key}`; the nearest known key is `{nearest}`"))
-    });
-    format!("{}: {}", path.display(), hinted.as_deref().unwrap_or(message))
+    match error {
+        ConfigError::File { problem, .. } => format!("{}: {}", path.display(), problem.message()),
+        _ => format!("{}: {error}", path.display()),
+    }
 }

@@ -7,6 +7,7 @@ use spine_consul::ConsulService;
 use spine_core::Dialect;
 use spine_etcd::EtcdService;
 use spine_replica::Node;
+use tonic::service::Routes;
 use tower::{Layer, util::Either};
 
 use super::{
@@ -19,7 +20,12 @@ use super::{
 use crate::{config::Config, telemetry::count::Count};
 
 /// Routers of all ports, and Consul's API without traces for the server's own requests.
-pub(super) fn routers(node: &Node, config: &Config, handles: &ServerHandles) -> (ReadyRouters, Router) {
+pub(super) fn routers(
+    node: &Node,
+    config: &Config,
+    handles: &ServerHandles,
+    identities: Routes,
+) -> (ReadyRouters, Router) {
     let requests = ClientRequests::new(config.client_limits, handles);
     let host =
         Host::new(node, config, handles.data_dir.clone(), handles.metrics.clone(), handles.clock.clone());
@@ -28,7 +34,7 @@ pub(super) fn routers(node: &Node, config: &Config, handles: &ServerHandles) -> 
     let ready = ReadyRouters {
         http: handles.traced(http.clone()),
         consul: port_service(Either::Left(consul), handles, &requests),
-        grpc: handles.traced(grpc_router(config, handles, host, &requests)),
+        grpc: handles.traced(grpc_router(config, handles, host, &requests, identities)),
         etcd: port_service(Either::Right(etcd_service(node, config, handles)), handles, &requests),
     };
     (ready, http)
@@ -83,14 +89,21 @@ fn http_dialect(path: &str) -> &'static str {
     }
 }
 
-fn grpc_router(config: &Config, handles: &ServerHandles, host: Host, requests: &ClientRequests) -> Router {
+fn grpc_router(
+    config: &Config,
+    handles: &ServerHandles,
+    host: Host,
+    requests: &ClientRequests,
+    identities: Routes,
+) -> Router {
     let settings = spine_native::Settings {
         default_service_ttl: config.default_service_ttl,
         host: Some(Arc::new(host)),
         config_decoder: Some(spine_consul::decode_config_entry),
+        objects: Some(consul_service(config, handles).objects()),
         ..spine_native::Settings::default()
     };
-    let services = spine_native::services(handles.registry.clone(), settings);
+    let services = spine_native::services_with(handles.registry.clone(), settings, identities);
     let services = spine_xds::add_services(services, handles.registry.clone(), handles.metrics.xds());
     requests
         .limit(services.into_axum_router(), Dialect::Native)

@@ -1,5 +1,7 @@
 //! Diagnosis of this server, for `spine doctor` and `spine debug`.
 
+mod upkeep;
+
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use spine_consul::NOTATION;
@@ -15,6 +17,7 @@ use spine_replica::{
 };
 use tokio::{sync::Semaphore, time::timeout};
 
+use self::upkeep::Upkeep;
 use crate::{
     config::Config,
     machine::{self, Disk},
@@ -41,6 +44,7 @@ pub(super) struct Host {
     data_dir: PathBuf,
     config: BTreeMap<String, String>,
     unprotected_ports: Vec<String>,
+    upkeep: Upkeep,
     /// Allows one timed write at once. A disk that hangs then blocks one thread, and not one for each call.
     probing: Arc<Semaphore>,
 }
@@ -65,6 +69,7 @@ impl Host {
             condition: node.condition(),
             marks: node.marks(),
             peer_tls: node.peer_tls().cloned(),
+            upkeep: Upkeep::new(config, &data_dir),
             metrics,
             clock,
             data_dir,
@@ -106,11 +111,12 @@ impl spine_native::Host for Host {
         let status = self.registry.status();
         let state = self.registry.hub().newest();
         let pace = self.condition.pace();
-        let (disk, probe) = tokio::join!(self.disk(), async {
-            // No test write while the log has recent writes, or one that the disk hasn't finished: their
-            // times are enough.
-            if pace.writes == 0 && pace.waiting.is_zero() { self.probe().await } else { None }
-        });
+        let (disk, upkeep, probe) =
+            tokio::join!(self.disk(), self.upkeep.report(&state, &self.metrics), async {
+                // No test write while the log has recent writes, or one that the disk hasn't finished: their
+                // times are enough.
+                if pace.writes == 0 && pace.waiting.is_zero() { self.probe().await } else { None }
+            });
         let marks = self.marks.after(Index(0)).into_iter();
         let (peer_tls, plain_peers) = peer_tls(self.peer_tls.as_ref());
         let old_agents = OldHostAgents.ask(&state).value;
@@ -162,6 +168,7 @@ impl spine_native::Host for Host {
                 .collect(),
             methods_for_any_audience: login::methods_for_any_audience(state.governance(), NOTATION),
             suspects: state.hold().map_or(0, |hold| hold.suspects as u64),
+            upkeep: Some(upkeep),
             // Measured last, so that the client can tell the time spent here from that on the network.
             took_us: micros(self.clock.monotonic().saturating_sub(arrived)),
             wall_ms: self.clock.wall().0,

@@ -16,7 +16,7 @@ use tokio::sync::SetOnce;
 use tower::util::Either;
 
 use super::port::Protocol;
-use crate::telemetry::count::Counted;
+use crate::{identity::enrollment::Enrollment, telemetry::count::Counted};
 
 /// Service behind a port.
 pub(super) type PortService = Either<Router, DirectService>;
@@ -47,9 +47,12 @@ impl PortRouters {
         })
     }
 
-    /// Router of the gRPC port.
-    pub(super) fn grpc(&self, wait_status: &WaitStatus) -> PortRouter {
-        self.port(NotReady(wait_status.clone()).grpc(), |ready, _| Either::Left(ready.grpc.clone()))
+    /// Router of the gRPC port. Founders find each other on it before they are ready.
+    pub(super) fn grpc(&self, wait_status: &WaitStatus, enrollment: &Enrollment) -> PortRouter {
+        let starting = NotReady(wait_status.clone())
+            .grpc()
+            .route_service("/spine.v1.Enrollment/Describe", enrollment.service());
+        self.port(starting, |ready, _| Either::Left(ready.grpc.clone()))
     }
 
     /// Router of the port for etcd's API.

@@ -1,7 +1,7 @@
 //! Settings of a server's node, with the addresses that it advertises.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
 };
 
@@ -14,7 +14,10 @@ use spine_replica::{
 use spine_storage::log::LogOptions;
 
 use super::ServerLocations;
-use crate::config::{Config, Endpoint, HostPort, defaults};
+use crate::{
+    config::{Config, Endpoint, HostPort, defaults},
+    own_address,
+};
 
 /// Settings of the node, once the server's ports are bound.
 pub(super) fn of_node(
@@ -25,7 +28,10 @@ pub(super) fn of_node(
 ) -> NodeSettings {
     let advertised = |endpoint: Option<&Endpoint>, bound: Option<SocketAddr>| match (endpoint, bound) {
         (Some(endpoint), Some(bound)) => Some(
-            endpoint.advertise.clone().unwrap_or_else(|| HostPort::new(advertised_host(bound), bound.port())),
+            endpoint
+                .advertise
+                .clone()
+                .unwrap_or_else(|| HostPort::new(advertised_host(config, bound.ip()), bound.port())),
         ),
         (_, _) => None,
     };
@@ -39,12 +45,14 @@ pub(super) fn of_node(
     let etcd = advertised(config.etcd.endpoint.as_ref(), locations.etcd);
     let etcd = etcd.map(|address| (spine_etcd::ADDRESS_NAME.into(), format!("{scheme}://{address}").into()));
     let peer = advertised(config.peer.as_ref(), locations.peer);
-    let host =
-        [&http, &https, &grpc].into_iter().flatten().next().map_or("127.0.0.1", |address| &address.host);
+    let for_clients = || [&http, &https, &grpc].into_iter().flatten();
+    let reachable = for_clients().chain(&peer).find(|address| !address.is_loopback());
+    let host = reachable.or(for_clients().next()).map_or("127.0.0.1", |address| &address.host);
     NodeSettings {
         datacenter: config.datacenter.as_str().into(),
         host: host.into(),
-        http_address: text(http.as_ref()),
+        // Other machines would look for a loopback port on their own.
+        http_address: text(http.as_ref().filter(|http| reachable.is_none() || !http.is_loopback())),
         grpc_address: text(grpc.as_ref()),
         addresses: [("https", &https), ("dns", &dns)]
             .into_iter()
@@ -53,7 +61,7 @@ pub(super) fn of_node(
             .collect(),
         // A single server has no port for peers. Clients still tell servers apart by the address that it
         // would have.
-        peer_address: match (config.founders.address(config.name.as_str()), peer) {
+        peer_address: match (config.founders.address(config.name.as_str()), &peer) {
             (Some(listed), _) => listed.into(),
             (None, Some(advertised)) => advertised.to_string().into(),
             (None, None) => HostPort::new(host, defaults::PEER_PORT).to_string().into(),
@@ -75,26 +83,13 @@ pub(super) fn of_node(
     }
 }
 
-/// Host that other machines can use to reach the address `bound`. For an unspecified address, such as
-/// 0.0.0.0, this is the address that the machine sends from.
-fn advertised_host(bound: SocketAddr) -> String {
-    let ip = bound.ip();
-    if !ip.is_unspecified() {
-        return ip.to_string();
+/// Host that other machines can use to reach the address `bound`, which may be unspecified, such as 0.0.0.0.
+fn advertised_host(config: &Config, bound: IpAddr) -> String {
+    if !bound.is_unspecified() {
+        return bound.to_string();
     }
-    source_address(ip).unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string()
-}
-
-/// Source address of packets that this machine sends. No packet is sent: connecting a UDP socket is enough to
-/// select the address.
-#[expect(clippy::disallowed_methods, reason = "asks the machine about its addresses")]
-fn source_address(any: IpAddr) -> Option<IpAddr> {
-    let somewhere: IpAddr = match any {
-        // Addresses reserved for documentation. They are routed like any other.
-        IpAddr::V4(_) => Ipv4Addr::new(192, 0, 2, 1).into(),
-        IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((somewhere, 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
+    let stored = config.identity.as_ref().map(|identity| identity.settings.advertise.clone());
+    let for_peers = || config.peer.as_ref().and_then(|peer| peer.reachable_host()).map(str::to_owned);
+    let found = stored.or_else(|| Some(own_address::by_default_route(bound)?.to_string())).or_else(for_peers);
+    found.unwrap_or_else(|| own_address::only_one().unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string())
 }

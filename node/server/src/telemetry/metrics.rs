@@ -4,6 +4,7 @@
 //! The number of label values is bounded: dialects, outcomes, commands and statuses, but never a key, a name
 //! or a token.
 
+mod backups;
 mod etcd;
 mod labelled;
 mod process;
@@ -19,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::text::encode,
     metrics::{counter::Counter, gauge::Gauge, histogram::Histogram},
@@ -35,7 +37,10 @@ use spine_replica::{
 };
 
 pub use self::series::{Row, SERIES};
-use self::{etcd::EtcdMetrics, labelled::Labelled, registration::RegisteredMetrics, xds::XdsMetrics};
+use self::{
+    backups::BackupProgress, etcd::EtcdMetrics, labelled::Labelled, registration::RegisteredMetrics,
+    xds::XdsMetrics,
+};
 use crate::telemetry::traces::Tracer;
 
 /// From 0.1 ms to 6.5 s in steps of factor 2. A good disk flushes within a millisecond.
@@ -91,6 +96,7 @@ pub struct Metrics {
     checkpoint_failures: Counter,
     backup_age: Gauge<f64, AtomicU64>,
     backup_failures: Counter,
+    backups: Mutex<BackupProgress>,
     digest_mismatches: Counter,
     commands: Labelled<Counter, 3>,
     command_time: Labelled<Histogram, 3>,
@@ -154,6 +160,7 @@ impl Metrics {
             checkpoint_failures: Counter::default(),
             backup_age: Gauge::default(),
             backup_failures: Counter::default(),
+            backups: Mutex::default(),
             digest_mismatches: Counter::default(),
             commands: Labelled::default(),
             command_time: Labelled::new(request_histogram),
@@ -232,24 +239,20 @@ impl Metrics {
         self
     }
 
-    /// Sets the age of the newest backup. `None`: there is none, or another server leads.
-    pub fn newest_backup(&self, age: Option<Duration>) {
-        self.backup_age.set(age.map_or(f64::NAN, |age| age.as_secs_f64()));
-    }
-
     /// Metrics of the xDS server.
     pub(crate) fn xds(&self) -> Arc<dyn spine_xds::Observer> {
         self.xds.clone()
     }
 
-    /// Counts a failed backup.
-    pub fn backup_failed(&self) {
-        self.backup_failures.inc();
-    }
-
     /// Sets the time at which the certificate of `port` expires.
     pub fn certificate_expires(&self, port: &'static str, unix_seconds: i64) {
         self.certificate_expiry.get([("port", port)]).set(unix_seconds);
+    }
+
+    /// Ports with a certificate, and the time at which it expires, in seconds since 1970.
+    pub(crate) fn certificate_expiries(&self) -> Vec<(&'static str, i64)> {
+        let all = self.certificate_expiry.all().into_iter();
+        all.map(|([(_, port)], expiry)| (port, expiry.get())).collect()
     }
 
     /// Sets the number of instances in a mass failure. `None`: there is no mass failure.

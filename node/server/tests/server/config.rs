@@ -313,11 +313,50 @@ fn a_misspelt_line_of_the_file_is_an_error_with_its_place() {
 }
 
 #[test]
+fn an_unknown_setting_gets_a_suggestion() {
+    for (wrong, right) in [("http_addr", "http-addr"), ("DataDir", "data-dir"), ("nmae", "name")] {
+        let refused = refusal(with_file("", &format!("\n{wrong} = 'a'")));
+        let hint = format!("line 2, column 1: unknown key `{wrong}`; the nearest known key is `{right}`");
+        assert!(refused.trim_end().ends_with(&hint), "{refused}");
+    }
+}
+
+#[test]
+fn sizes_take_units() {
+    let sizes = [
+        ("2GiB", 2 << 30),
+        ("1.5gib", 3 << 29),
+        ("512Mi", 512 << 20),
+        ("2GB", 2_000_000_000),
+        ("20000kB", 20_000_000),
+    ];
+    for (text, bytes) in sizes {
+        let options = flags(&format!("--state-quota-bytes {text} --history-bytes {text}"));
+        assert_eq!((options.state_quota_bytes, options.history_bytes), (Some(bytes), Some(bytes)), "{text}");
+        assert_eq!(with_file("", &format!("state-quota-bytes = '{text}'")).unwrap().quota, Quota(bytes));
+    }
+    let history = |file| with_file("", file).unwrap().history;
+    assert_eq!(history("history-bytes = '32 MiB'"), history("history-bytes = 33554432"));
+    for wrong in ["'2G'", "'GiB'", "'1,5GiB'", "'-1GiB'", "'20000000.5'", "'99999999TiB'", "-1", "2e9"] {
+        let refused = refusal(with_file("", &format!("state-quota-bytes = {wrong}")));
+        assert!(refused.contains("line 1") && refused.contains("512MiB"), "{wrong}: {refused}");
+    }
+}
+
+#[test]
+fn the_file_may_be_in_utf_16() {
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    let units = "\u{feff}datacenter = 'east'\r\n".encode_utf16();
+    file.write_all(&units.flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+    let config = Config::resolve(Mode::Dev, flags(""), Some(file.path())).unwrap();
+    assert_eq!(&*config.datacenter, "east");
+}
+
+#[test]
 fn no_error_quotes_a_value_of_the_file() {
-    // The message for an unknown field lists all options.
-    let unknown = refusal(with_file("", "nmae = 1"));
-    let options: Vec<_> = unknown.split('`').skip(1).step_by(2).collect();
-    assert!(options.contains(&"initial-management-token"), "{unknown}");
+    let command = <CommandLine as clap::CommandFactory>::command();
+    let options: Vec<_> = command.get_arguments().filter_map(clap::Arg::get_long).collect();
+    assert!(options.contains(&"initial-management-token"), "{options:?}");
     for option in options {
         for value in [
             "4f1c9",

@@ -1,0 +1,178 @@
+//! Identity of a server that `spine init` or `spine join` has set up: the folder `identity` in its data
+//! directory.
+//!
+//! | file | content |
+//! |---|---|
+//! | `settings.toml` | [`Settings`]. It is written last, so the identity exists once this file does |
+//! | `authority.json` | the cluster's CA with its private key; a copy of the replicated one, for starts without a quorum |
+//! | `key.pem`, `certificate.pem`, `ca.pem` | TLS of all ports. The [`keeper`] replaces the last two |
+//! | `seal.key`, `old-seal.key` | sealing keys |
+//! | `token`, `context.env` | management token of this server, and the context that uses it |
+//! | `founding-invitation` | with which a founder joins if the cluster exists; removed once it is a member |
+
+pub(crate) mod administration;
+pub(crate) mod context;
+pub(crate) mod discovery;
+pub(crate) mod enrollment;
+pub(crate) mod keeper;
+mod settings;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use spine_core::{
+    WallTime,
+    access::SecretHash,
+    identity::{IdentityRole, KeyHash, Newcomer},
+};
+use spine_identity::{
+    ClusterAuthority, Error, FoundingSecret, IdentityDirectory, InvitationSecret, Role, key_hash,
+    write_private,
+};
+use spine_proto::v1;
+use spine_replica::world::rng::Rng;
+use time::OffsetDateTime;
+
+pub(crate) use self::settings::Settings;
+
+/// Identity of a server: its keys and certificate, and the settings that use them.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ServerIdentity {
+    pub(crate) directory: IdentityDirectory,
+    pub(crate) settings: Settings,
+}
+
+impl ServerIdentity {
+    /// Reads the identity in a data directory. `None` if there is none.
+    pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, Error> {
+        let directory = IdentityDirectory::within(data_dir);
+        // A data directory that can't be entered is reported when the node starts.
+        if !directory.path().exists() {
+            return Ok(None);
+        }
+        let settings = directory.read(&settings_file(&directory), |text| toml::from_str(text).ok())?;
+        Ok(settings.map(|settings| Self { directory, settings }))
+    }
+
+    /// Writes the settings. From then on the identity exists.
+    pub(crate) fn save(&self) -> Result<(), Error> {
+        let text = toml::to_string(&self.settings).expect("texts and numbers have a TOML form");
+        let head =
+            "# Written by `spine init` or `spine join`. Flags, variables and --config take precedence.\n";
+        write_private(&settings_file(&self.directory), format!("{head}{text}").as_bytes())
+    }
+
+    /// Removes the identity of a server that has never had a cluster.
+    pub(crate) fn remove(self) -> Result<(), Error> {
+        let failed = |source| Error::File { path: self.directory.path().to_owned(), source };
+        fs::remove_file(settings_file(&self.directory)).map_err(failed)?;
+        fs::remove_dir_all(self.directory.path()).map_err(failed)
+    }
+
+    /// Stores the keys that follow from a founding secret.
+    pub(crate) fn store_founding(&self, secret: &FoundingSecret) -> Result<(), Error> {
+        let authority = secret.authority()?;
+        write_private(&self.founding_file(), hex::encode(secret.invitation_secret().expose()).as_bytes())?;
+        write_private(&self.seal_key_file(), &secret.seal_key())?;
+        self.store_authority(&authority, &authority.roots(false))
+    }
+
+    /// Stores the keys that the cluster has sent.
+    pub(crate) fn store_enrollment(&self, response: &v1::EnrollResponse) -> Result<(), Error> {
+        let authority = ClusterAuthority::parse(response.authority.as_bytes())?;
+        for (key, file) in response.seal_keys.iter().zip([self.seal_key_file(), self.old_seal_key_file()]) {
+            write_private(&file, key)?;
+        }
+        self.store_authority(&authority, &response.ca_certificates)
+    }
+
+    /// Stores a CA and the roots to trust.
+    fn store_authority(&self, authority: &ClusterAuthority, roots: &str) -> Result<(), Error> {
+        // The roots first: a start after a crash signs with the stored CA, and must trust it.
+        write_private(&self.directory.ca_file(), roots.as_bytes())?;
+        write_private(&self.authority_file(), authority.expose().as_bytes())
+    }
+
+    fn authority(&self) -> Result<ClusterAuthority, Error> {
+        let file = self.authority_file();
+        let found = self.directory.read(&file, |text| ClusterAuthority::parse(text.as_bytes()).ok())?;
+        found.ok_or_else(|| Error::File { path: file, source: std::io::ErrorKind::NotFound.into() })
+    }
+
+    /// Secret of the founding invitation. `None` once this server is recorded in its cluster.
+    fn founding_invitation(&self) -> Result<Option<InvitationSecret>, Error> {
+        let parse = |text: &str| InvitationSecret::from_bytes(&hex::decode(text).ok()?);
+        self.directory.read(&self.founding_file(), parse)
+    }
+
+    fn forget_founding_invitation(&self) -> Result<(), Error> {
+        let path = self.founding_file();
+        fs::remove_file(&path).map_err(|source| Error::File { path, source })
+    }
+
+    /// Files with the sealing keys, the newest first. The cluster may have sent an older key after the
+    /// configuration was read.
+    fn seal_keys(&self, configured: &[PathBuf]) -> Vec<PathBuf> {
+        let old =
+            Some(self.old_seal_key_file()).filter(|old| configured == [self.seal_key_file()] && old.exists());
+        configured.iter().cloned().chain(old).collect()
+    }
+
+    fn founding_file(&self) -> PathBuf {
+        self.directory.path().join("founding-invitation")
+    }
+
+    fn authority_file(&self) -> PathBuf {
+        self.directory.path().join("authority.json")
+    }
+
+    fn seal_key_file(&self) -> PathBuf {
+        self.directory.path().join("seal.key")
+    }
+
+    fn old_seal_key_file(&self) -> PathBuf {
+        self.directory.path().join("old-seal.key")
+    }
+}
+
+fn settings_file(directory: &IdentityDirectory) -> PathBuf {
+    directory.path().join("settings.toml")
+}
+
+/// Converts a claim whose signature holds. `None` if it has no role, or no hash of a token.
+fn newcomer(
+    claim: &v1::IdentityClaim,
+    datacenter: Arc<str>,
+    now: WallTime,
+    rng: &dyn Rng,
+) -> Option<Newcomer> {
+    Some(Newcomer {
+        role: core_role(Role::of(claim.role())?),
+        name: claim.name.as_str().into(),
+        key: KeyHash(key_hash(&claim.public_key)),
+        accessor: uuid::Builder::from_random_bytes(rng.wide_bits().to_le_bytes())
+            .into_uuid()
+            .to_string()
+            .into(),
+        token: SecretHash(claim.token_hash[..].try_into().ok()?),
+        authority_key: Some(claim.authority_key.clone()).filter(|key| !key.is_empty()),
+        datacenter,
+        now,
+    })
+}
+
+fn core_role(role: Role) -> IdentityRole {
+    match role {
+        Role::Server => IdentityRole::Server,
+        Role::Host => IdentityRole::Host,
+        Role::Operator => IdentityRole::Operator,
+    }
+}
+
+fn date_time(wall: WallTime) -> OffsetDateTime {
+    OffsetDateTime::from_unix_timestamp_nanos(i128::from(wall.0) * 1_000_000)
+        .unwrap_or(OffsetDateTime::UNIX_EPOCH)
+}

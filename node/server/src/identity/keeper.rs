@@ -1,0 +1,340 @@
+//! Keeps a server's identity current: it renews the certificate, follows the cluster's CA, and records the
+//! server in the cluster. Renewal needs no other server.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use spine_core::{
+    Command, Dialect, Feature, State,
+    access::SecretHash,
+    identity::{ClusterCa, IdentityChange, IdentityRole, Invitation, Newcomer},
+};
+use spine_identity::{ClusterAuthority, Error, renewal_time, update_private, write_private};
+use spine_proto::v1;
+use spine_registry::{Context, Registry, access::hash_secret, seal::Sealed};
+use spine_replica::{World, startup::WaitStatus, tls::server_name};
+use time::OffsetDateTime;
+
+use super::{ServerIdentity, date_time, newcomer};
+use crate::{config::Config, server::certificates::Certificates};
+
+/// Interval between two looks at the clock and at the state. A look that finds nothing to do touches no file.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The same while the server waits for its record.
+const FIRST_INTERVAL: Duration = Duration::from_millis(100);
+/// Refusals after which a start goes on without the server's record. Founders refuse each other's first CA.
+const REFUSALS_MAX: usize = 10;
+
+/// Keeper of a running server's identity.
+pub(crate) struct Keeper {
+    pub(crate) identity: ServerIdentity,
+    /// Files with the sealing keys, as configured.
+    seal_keys: Vec<PathBuf>,
+    pub(super) world: World,
+    /// This server as the cluster records it.
+    record: Newcomer,
+    public_key: Vec<u8>,
+    /// Names in its certificate.
+    hosts: Vec<String>,
+    current: Mutex<Current>,
+    registry: OnceLock<Arc<dyn Registry>>,
+}
+
+/// Content of the identity's files.
+struct Current {
+    authority: ClusterAuthority,
+    renew_at: OffsetDateTime,
+    /// Replicated CA that was last compared with the files, and whether its rotation lasted.
+    compared: Option<(Bytes, bool)>,
+    has_founding_invitation: bool,
+}
+
+/// Reason why the identity isn't current.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error(transparent)]
+    Files(#[from] Error),
+    #[error(transparent)]
+    Cluster(#[from] spine_registry::Error),
+    #[error("this server isn't among the members yet")]
+    NoMember,
+}
+
+impl Keeper {
+    /// Reads the identity, and writes a new certificate for the ports to read.
+    pub(crate) fn open(identity: ServerIdentity, config: &Config, world: &World) -> Result<Self, Error> {
+        let public_key = identity.directory.key()?.public().to_vec();
+        let claim = v1::IdentityClaim {
+            role: v1::IdentityRole::Server.into(),
+            name: config.name.to_string(),
+            public_key: public_key.clone().into(),
+            token_hash: hash_secret(&identity.directory.token()?).0.to_vec().into(),
+            ..v1::IdentityClaim::default()
+        };
+        let record = newcomer(&claim, config.datacenter.as_str().into(), world.clock.wall(), &*world.rng);
+        let keeper = Self {
+            record: record.expect("the claim has a role and a hash"),
+            current: Mutex::new(Current {
+                authority: identity.authority()?,
+                renew_at: OffsetDateTime::UNIX_EPOCH,
+                compared: None,
+                has_founding_invitation: identity.founding_invitation()?.is_some(),
+            }),
+            hosts: hosts(&identity, config),
+            seal_keys: config.seal_keys.clone(),
+            world: world.clone(),
+            registry: OnceLock::new(),
+            identity,
+            public_key,
+        };
+        keeper.renew_if_due()?;
+        Ok(keeper)
+    }
+
+    /// Files with the sealing keys, the newest first.
+    pub(crate) fn seal_keys(&self) -> Vec<PathBuf> {
+        self.identity.seal_keys(&self.seal_keys)
+    }
+
+    /// CA with which this server signs.
+    pub(super) fn authority(&self) -> ClusterAuthority {
+        self.current.lock().authority.clone()
+    }
+
+    /// Reads the CA again, after this server has got it from its cluster, and writes a certificate of it.
+    pub(crate) fn reopen(&self) -> Result<(), Error> {
+        let authority = self.identity.authority()?;
+        let mut current = self.current.lock();
+        current.authority = authority;
+        self.renew(&mut current)
+    }
+
+    /// Waits until the cluster has recorded this server, so that its token works once it is ready. A cluster
+    /// that an earlier release has founded may lack the feature for long, and isn't waited for.
+    pub(crate) async fn record(&self, registry: Arc<dyn Registry>, is_new: bool, status: &WaitStatus) {
+        let mut refusals = 0;
+        loop {
+            let has_feature = registry.hub().newest().has(Feature::Identities);
+            match self.propose_changes(&*registry).await {
+                Ok(()) if has_feature || !is_new => break,
+                Ok(()) => {}
+                Err(error) if error.is_lasting() && refusals == REFUSALS_MAX => break,
+                Err(error) => {
+                    refusals += usize::from(error.is_lasting());
+                    status.set(format!("recording this server's identity: {error}"));
+                }
+            }
+            tokio::time::sleep(FIRST_INTERVAL).await;
+        }
+        self.registry.get_or_init(|| registry);
+    }
+
+    /// Keeps the certificates current, and after [`record`](Self::record) the cluster too.
+    pub(crate) async fn run(self: Arc<Self>, certificates: Certificates) {
+        // Two loops, so that a proposal without a quorum delays no renewal.
+        let files = repeat("this server's certificate can't be renewed", || async {
+            let keeper = self.clone();
+            let written = tokio::task::spawn_blocking(move || keeper.update_files()).await;
+            if written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())? {
+                certificates.read_again().map_err(|error| error.to_string())?;
+            }
+            Ok(())
+        });
+        let cluster = repeat("this server's identity isn't recorded in its cluster", || async {
+            let Some(registry) = self.registry.get() else { return Ok(()) };
+            match self.propose_changes(&**registry).await {
+                Err(error) if error.is_lasting() => Err(error.to_string()),
+                Ok(()) | Err(_) => Ok(()),
+            }
+        });
+        tokio::join!(files, cluster);
+    }
+
+    /// Returns true if the ports must read their files again.
+    fn update_files(&self) -> Result<bool, Obstacle> {
+        let followed = self.registry.get().map_or(Ok(false), |registry| self.follow_ca(&**registry));
+        // The CA in the files still serves if the cluster's can't be opened.
+        if self.renew_if_due()? { Ok(true) } else { followed }
+    }
+
+    fn renew_if_due(&self) -> Result<bool, Error> {
+        let mut current = self.current.lock();
+        let now = date_time(self.world.clock.wall());
+        // A clock that was set back may make the certificate one of the future.
+        let is_early = now + self.identity.settings.certificate_lifetime() < current.renew_at;
+        if now < current.renew_at && !is_early {
+            return Ok(false);
+        }
+        self.renew(&mut current).map(|()| true)
+    }
+
+    fn renew(&self, current: &mut Current) -> Result<(), Error> {
+        let now = date_time(self.world.clock.wall());
+        let lifetime = self.identity.settings.certificate_lifetime();
+        let Self { record, public_key, hosts, .. } = self;
+        let certificate =
+            current.authority.certify_server(&record.name, public_key, hosts.clone(), now, lifetime)?;
+        write_private(&self.identity.directory.certificate_file(), certificate.as_bytes())?;
+        current.renew_at = renewal_time(&certificate).unwrap_or(now);
+        Ok(())
+    }
+
+    /// Takes over the cluster's CA, and stops trusting the one before when all members have done so.
+    fn follow_ca(&self, registry: &dyn Registry) -> Result<bool, Obstacle> {
+        let state = registry.hub().newest();
+        let mut current = self.current.lock();
+        // A restore may bring back an older one. This server then proposes its own, which the hosts trust.
+        let Some(ca) = state.identities().ca().filter(|ca| ca.generation >= current.authority.generation())
+        else {
+            return Ok(false);
+        };
+        let is_rotating = !state.members_with_old_ca().is_empty();
+        let seen = Some((ca.sealed.clone(), is_rotating));
+        if current.compared == seen {
+            return Ok(false);
+        }
+        let authority = open_ca(registry, ca)?;
+        let roots = authority.roots(is_rotating);
+        let is_changed = if authority.fingerprint() == current.authority.fingerprint() {
+            update_private(&self.identity.directory.ca_file(), &roots)?
+        } else {
+            self.identity.store_authority(&authority, &roots)?;
+            tracing::info!(
+                generation = authority.generation(),
+                "this server signs with the cluster's new CA"
+            );
+            current.authority = authority;
+            current.renew_at = OffsetDateTime::UNIX_EPOCH;
+            true
+        };
+        current.compared = seen;
+        Ok(is_changed)
+    }
+
+    /// Proposes what the cluster lacks about this server.
+    async fn propose_changes(&self, registry: &dyn Registry) -> Result<(), Obstacle> {
+        while let Some(change) = self.next_change(registry, &registry.hub().newest())? {
+            let cx = Context::new(Dialect::Internal);
+            let applied = registry.propose(&cx, Command::Identity(Box::new(change))).await?;
+            applied.result.map_err(spine_registry::Error::Refused)?;
+        }
+        Ok(())
+    }
+
+    fn next_change(
+        &self,
+        registry: &dyn Registry,
+        state: &State,
+    ) -> Result<Option<IdentityChange>, Obstacle> {
+        if !state.has(Feature::Identities) {
+            return Ok(None);
+        }
+        // The removal of an earlier member of this name would revoke a record that is made too early.
+        let node = registry.status().node_id;
+        state.members().find(|member| member.id == node).ok_or(Obstacle::NoMember)?;
+        let mut current = self.current.lock();
+        let (identities, generation) = (state.identities(), current.authority.generation());
+        if identities.ca().is_none_or(|ca| ca.generation < generation) {
+            return Ok(Some(IdentityChange::SetCa(seal_ca(registry, state, &current.authority)?)));
+        }
+        if current.has_founding_invitation {
+            if let Some(secret) = self.identity.founding_invitation()? {
+                let secret = SecretHash(secret.hash());
+                if identities.invitation(&Invitation::id_of(&secret)).is_none() {
+                    return Ok(Some(IdentityChange::Invite(self.founding_invitation(secret))));
+                }
+                self.identity.forget_founding_invitation()?;
+            }
+            current.has_founding_invitation = false;
+        }
+        let is_recorded = identities.get(IdentityRole::Server, &self.record.name).is_some_and(|row| {
+            let has_token = state.governance().token_with_secret(&self.record.token).is_some();
+            row.key == self.record.key && row.ca_generation == generation && has_token
+        });
+        // The others drop the old CA once this record names the new one, so its certificate must be in use.
+        if is_recorded || current.renew_at == OffsetDateTime::UNIX_EPOCH {
+            return Ok(None);
+        }
+        let newcomer = Newcomer { now: self.world.clock.wall(), ..self.record.clone() };
+        let change = IdentityChange::RegisterServer { newcomer, ca_generation: generation };
+        state.check_identity_change(&change).map_err(spine_registry::Error::Refused)?;
+        Ok(Some(change))
+    }
+
+    fn founding_invitation(&self, secret: SecretHash) -> Invitation {
+        let mut invitation = Invitation::default();
+        invitation.secret = secret;
+        invitation.role = IdentityRole::Server;
+        invitation.is_founding = true;
+        invitation.created = self.world.clock.wall();
+        invitation
+    }
+}
+
+impl Obstacle {
+    /// True unless the cluster only lacks a leader, or needs a moment.
+    fn is_lasting(&self) -> bool {
+        use spine_registry::Error::{NoSealKey, Refused};
+        matches!(self, Self::Files(_) | Self::Cluster(Refused(_) | NoSealKey(_)))
+    }
+}
+
+/// Repeats a step for ever, and logs each new reason for its failure.
+async fn repeat<F: Future<Output = Result<(), String>>>(failure: &str, step: impl Fn() -> F) {
+    let mut logged = None;
+    loop {
+        let reason = step().await.err();
+        if let Some(reason) = reason.as_ref().filter(|reason| logged.as_ref() != Some(*reason)) {
+            tracing::error!("{failure}: {reason}");
+        }
+        logged = reason;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Seals a CA for the cluster's state.
+pub(super) fn seal_ca(
+    registry: &dyn Registry,
+    state: &State,
+    authority: &ClusterAuthority,
+) -> Result<ClusterCa, spine_registry::Error> {
+    let (keys, generation) = (registry.seal_keys(), authority.generation());
+    // The key of the CA before, so that `spine seal rotate` alone decides when a new sealing key is in use.
+    let in_use = state.identities().ca().and_then(|ca| keys.key_of(&ca.sealed));
+    let key = in_use.map_or_else(|| keys.common(&registry.member_seal_keys()), Ok)?;
+    let sealed = keys.seal(key, Sealed::ClusterCa(&generation.to_string()), authority.expose().as_bytes());
+    Ok(ClusterCa { generation, sealed: sealed.into() })
+}
+
+/// Opens the CA in the cluster's state.
+pub(super) fn open_ca(
+    registry: &dyn Registry,
+    ca: &ClusterCa,
+) -> Result<ClusterAuthority, spine_registry::Error> {
+    let opened = registry.seal_keys().open(Sealed::ClusterCa(&ca.generation.to_string()), &ca.sealed)?;
+    ClusterAuthority::parse(&opened)
+        .map_err(|error| spine_registry::Error::NoSealKey(error.to_string().into()))
+}
+
+/// Names under which clients and peers reach a server.
+fn hosts(identity: &ServerIdentity, config: &Config) -> Vec<String> {
+    let https = config.https.as_ref().map(|https| &https.endpoint);
+    let endpoints = [https, config.grpc.as_ref(), config.etcd.endpoint.as_ref(), config.peer.as_ref()];
+    let addresses =
+        endpoints.into_iter().flatten().flat_map(|it| [Some(&it.bind), it.advertise.as_ref()]).flatten();
+    let mut hosts: Vec<_> = addresses
+        .filter(|address| !address.is_unspecified())
+        .map(|address| address.host.clone())
+        .chain(["localhost", "127.0.0.1", "::1", config.name.as_str()].map(str::to_owned))
+        .chain([server_name(&config.datacenter), identity.settings.advertise.clone()])
+        .chain(identity.settings.certificate_names.iter().cloned())
+        .collect();
+    hosts.sort();
+    hosts.dedup();
+    hosts
+}

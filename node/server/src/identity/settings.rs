@@ -1,0 +1,139 @@
+//! Settings that `spine init` and `spine join` store, and the options that follow from them.
+
+use std::{net::IpAddr, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use spine_replica::tls::TlsMode;
+
+use super::ServerIdentity;
+use crate::config::{HostPort, Listen, Options, OrOff, defaults};
+
+/// Lifetime of certificates. A server that can't write its new one is noticed two weeks before it matters.
+const LIFETIME: Duration = Duration::from_hours(30 * 24);
+
+/// Content of `settings.toml`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct Settings {
+    /// Host under which other machines reach this server.
+    pub(crate) advertise: String,
+    /// Further names in its certificate.
+    pub(crate) certificate_names: Vec<String>,
+    pub(crate) certificate_seconds: Option<u64>,
+    /// Addresses of the servers with which a founder looks for its cluster.
+    pub(crate) servers: Vec<String>,
+    /// Number of founders.
+    pub(crate) expect: usize,
+    /// Public key of the root authority, in hexadecimal.
+    pub(crate) root: Option<String>,
+    pub(crate) options: StoredOptions,
+}
+
+/// Options of the server that are stored, as their flags take them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct StoredOptions {
+    pub(crate) name: Option<String>,
+    pub(crate) datacenter: Option<String>,
+    pub(crate) governance: Option<String>,
+    pub(crate) join: Vec<String>,
+    http_addr: Option<String>,
+    https_addr: Option<String>,
+    grpc_addr: Option<String>,
+    peer_addr: Option<String>,
+    etcd_addr: Option<String>,
+    dns_addr: Option<String>,
+}
+
+impl StoredOptions {
+    /// Stores what it can of the given options, and returns the others.
+    pub(crate) fn take(&mut self, mut given: Options) -> Options {
+        let texts = [
+            (&mut self.name, given.name.take()),
+            (&mut self.datacenter, given.datacenter.take()),
+            (&mut self.governance, given.governance.take()),
+        ];
+        for (stored, given) in texts {
+            *stored = given.or(stored.take());
+        }
+        let addresses = [
+            (&mut self.http_addr, given.http_addr.take()),
+            (&mut self.https_addr, given.https_addr.take()),
+            (&mut self.grpc_addr, given.grpc_addr.take()),
+            (&mut self.peer_addr, given.peer_addr.take()),
+            (&mut self.etcd_addr, given.etcd_addr.take()),
+            (&mut self.dns_addr, given.dns_addr.take()),
+        ];
+        for (stored, given) in addresses {
+            if let Some(given) = given {
+                *stored = Some(given.on().map_or_else(|| "off".to_owned(), |address| address.to_string()));
+            }
+        }
+        given
+    }
+}
+
+impl Settings {
+    pub(super) fn certificate_lifetime(&self) -> Duration {
+        self.certificate_seconds.map_or(LIFETIME, Duration::from_secs)
+    }
+
+    pub(crate) fn root_key(&self) -> Option<[u8; 32]> {
+        hex::decode(self.root.as_ref()?).ok()?.try_into().ok()
+    }
+
+    /// Hosts to listen on: for plain HTTP, and for the ports with TLS.
+    fn bind_hosts(&self) -> (&str, &str) {
+        match self.advertise.parse::<IpAddr>() {
+            // So several servers can run on one machine.
+            Ok(address) if address.is_loopback() => (&self.advertise, &self.advertise),
+            Ok(IpAddr::V6(_)) => (defaults::BIND_HOST, "::"),
+            Ok(IpAddr::V4(_)) | Err(_) => (defaults::BIND_HOST, "0.0.0.0"),
+        }
+    }
+}
+
+impl ServerIdentity {
+    /// Completes the given options with those of this identity.
+    ///
+    /// # Errors
+    /// A stored address is malformed.
+    pub(crate) fn complete(&self, given: Options) -> Result<Options, crate::config::Malformed> {
+        let stored = &self.settings.options;
+        let (plain, secure) = self.settings.bind_hosts();
+        let listen = |stored: &Option<String>| stored.as_deref().map(str::parse::<Listen>).transpose();
+        let on = |host: &str, port| Some(OrOff::On(HostPort::new(host, port)));
+        let join: Vec<HostPort> =
+            stored.join.iter().map(|address| address.parse()).collect::<Result<_, _>>()?;
+        // A list of founders has this server's address already.
+        let peer_addr = on(secure, defaults::PEER_PORT).filter(|_| given.initial_cluster.is_none());
+        let has_seal_key = given.ca_seal_key.is_some();
+        let options = given.or(Options {
+            name: stored.name.clone(),
+            datacenter: stored.datacenter.clone(),
+            governance: stored.governance.clone(),
+            join: Some(join).filter(|join| !join.is_empty()),
+            http_addr: listen(&stored.http_addr)?.or(on(plain, defaults::HTTP_PORT)),
+            https_addr: listen(&stored.https_addr)?.or(on(secure, defaults::HTTPS_PORT)),
+            grpc_addr: listen(&stored.grpc_addr)?.or(on(secure, defaults::GRPC_PORT)),
+            peer_addr: listen(&stored.peer_addr)?.or(peer_addr),
+            etcd_addr: listen(&stored.etcd_addr)?,
+            dns_addr: listen(&stored.dns_addr)?,
+            tls_cert: Some(self.directory.certificate_file()),
+            tls_key: Some(self.directory.key_file()),
+            peer_tls: Some(OrOff::On(TlsMode::Require)),
+            peer_tls_cert: Some(self.directory.certificate_file()),
+            peer_tls_key: Some(self.directory.key_file()),
+            peer_tls_ca: Some(self.directory.ca_file()),
+            seal_key: Some(self.seal_key_file()).filter(|_| !has_seal_key),
+            ..Options::default()
+        });
+        let require = |is_needed: bool| is_needed.then_some(OrOff::On(TlsMode::Require));
+        let is_etcd_reachable = matches!(&options.etcd_addr, Some(OrOff::On(bind)) if !bind.is_loopback());
+        Ok(Options {
+            grpc_tls: options.grpc_tls.or(require(options.grpc_addr != Some(OrOff::Off))),
+            etcd_tls: options.etcd_tls.or(require(is_etcd_reachable)),
+            ..options
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! Founds a cluster: alone, or with the other servers that have the same founding secret.
+
+use std::path::{Path, PathBuf};
+
+use spine_identity::{FoundingSecret, write_private};
+use spine_replica::World;
+
+use super::{Draft, Founding, Prepared, Setup, SetupError};
+use crate::{
+    config::{ConfigError, Options, invalid},
+    identity::discovery::{ask_all, plain_server},
+    unquoted::toml_error,
+};
+
+const RECOVERY_FILE: &str = "spine-recovery.txt";
+
+impl Setup {
+    /// Gives this server the identity of a founder, unless it has an identity.
+    ///
+    /// # Errors
+    /// [`SetupError`].
+    pub async fn found(self, founding: &Founding, world: &World) -> Result<Prepared, SetupError> {
+        let mut draft = Draft::open(self, world)?;
+        let fallback = founding.fallback()?;
+        let is_member = draft.has_cluster && !draft.is_new;
+        if draft.has_cluster && draft.is_new && fallback.is_some() {
+            return Ok(Prepared { fallback, ..draft.prepared });
+        }
+        // A member's keys are those of its cluster, and the secret may have been removed from the machine.
+        let secret = if is_member { None } else { founding.secret()? };
+        if let Some(secret) = secret.as_ref().filter(|_| fallback.is_some())
+            && plain_server(&ask_all(&founding.servers, secret.authority()?.fingerprint()).await).is_some()
+        {
+            if !draft.is_new {
+                draft.identity.remove()?;
+            }
+            return Ok(Prepared { fallback, ..draft.prepared });
+        }
+        if draft.is_new && secret.is_none() {
+            founding.check_alone(&draft)?;
+        }
+        if let Some(expect) = founding.expected()? {
+            draft.identity.settings.servers.clone_from(&founding.servers);
+            draft.identity.settings.expect = expect;
+        }
+        // A stricter mode than that of a running cluster would refuse all writes.
+        let mode = if draft.has_cluster { "open" } else { "writes" };
+        draft.identity.settings.options.governance.get_or_insert_with(|| mode.to_owned());
+        draft.find_address(None)?;
+        draft.config()?;
+        let secret = match secret {
+            None if draft.is_new => {
+                let file = founding.recovery_file.clone().unwrap_or_else(|| RECOVERY_FILE.into());
+                Some(create_secret(draft.prepared.recovery_file.insert(file))?)
+            }
+            given => given,
+        };
+        if let Some(secret) = secret {
+            draft.identity.store_founding(&secret)?;
+            draft.identity.settings.root = secret.root().map(|root| hex::encode(root.to_bytes()));
+        }
+        draft.save()
+    }
+}
+
+/// Writes a founding secret into `directory`, and its recovery file, unless the secret exists. Returns their
+/// paths.
+///
+/// # Errors
+/// A file can't be written, or the recovery file of another secret is in the way.
+pub fn prepare(directory: &Path, recovery_file: Option<PathBuf>) -> Result<[PathBuf; 2], SetupError> {
+    let secret_file = directory.join("founding-secret");
+    let recovery_file = recovery_file.unwrap_or_else(|| directory.join(RECOVERY_FILE));
+    if secret_file.exists() {
+        FoundingSecret::read(&secret_file)?;
+    } else {
+        let secret = create_secret(&recovery_file)?;
+        write_private(&secret_file, format!("{}\n", secret.expose()).as_bytes())?;
+    }
+    Ok([secret_file, recovery_file])
+}
+
+fn create_secret(recovery_file: &Path) -> Result<FoundingSecret, SetupError> {
+    if recovery_file.symlink_metadata().is_ok() {
+        let problem = format!(
+            "{} exists, and may hold the only keys of another cluster; move it away, or name another file",
+            recovery_file.display()
+        );
+        return Err(invalid("--recovery-file", problem).into());
+    }
+    let (secret, recovery) = FoundingSecret::create();
+    write_private(recovery_file, recovery.as_bytes())?;
+    Ok(secret)
+}
+
+impl Founding {
+    fn secret(&self) -> Result<Option<FoundingSecret>, spine_identity::Error> {
+        match &self.founding_secret_file {
+            Some(file) => FoundingSecret::read(file).map(Some),
+            None => self.founding_secret.as_ref().map(|secret| secret.expose().parse()).transpose(),
+        }
+    }
+
+    fn fallback(&self) -> Result<Option<Options>, ConfigError> {
+        let parse = |text| {
+            toml::from_str(text)
+                .map_err(|error| invalid("--fallback-settings", toml_error(text, &error).to_string()))
+        };
+        self.fallback_settings.as_deref().map(parse).transpose()
+    }
+
+    /// Number of founders, if there is a list of servers.
+    fn expected(&self) -> Result<Option<usize>, ConfigError> {
+        match (self.servers.is_empty(), self.expect) {
+            (true, None) | (false, Some(1..)) => Ok(self.expect),
+            (true, Some(_)) => {
+                Err(invalid("--servers", "--expect needs the servers' addresses, or a DNS name for them"))
+            }
+            (false, _) => Err(invalid("--expect", "--servers needs the number of founders, such as 3")),
+        }
+    }
+
+    /// Refuses to make a new secret for a server that has peers. Each of them would make a CA of its own.
+    fn check_alone(&self, draft: &Draft) -> Result<(), ConfigError> {
+        let has_peers =
+            !self.servers.is_empty() || draft.given.initial_cluster.is_some() || draft.given.join.is_some();
+        let reason = match (draft.has_cluster, has_peers) {
+            (true, _) => {
+                "the data directory has a cluster without identities, and all its servers need the same secret"
+            }
+            (false, true) => "servers that found a cluster together need the same secret",
+            (false, false) => return Ok(()),
+        };
+        Err(invalid("--founding-secret-file", format!("{reason}; `spine init --prepare` writes one")))
+    }
+}

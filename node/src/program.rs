@@ -1,0 +1,40 @@
+//! Commands of the binary that keep running, and what they ask of the process.
+
+pub(crate) mod agent;
+pub(crate) mod server;
+pub(crate) mod setup;
+mod summary;
+
+use std::{fmt::Display, io};
+
+use spine_server::Exit;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Runs a command for which one thread is enough.
+pub(crate) fn on_one_thread(command: impl Future<Output = Exit>) -> Exit {
+    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(command),
+        Err(error) => fail(Exit::Error, &error),
+    }
+}
+
+/// Receives SIGTERM, SIGINT and SIGHUP.
+fn signals() -> io::Result<[Signal; 3]> {
+    Ok([signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?])
+}
+
+/// Raises the limit of open files to the hard limit, which the administrator sets. Each connection is an open
+/// file, and the usual soft limit of 1024 is soon reached.
+fn raise_open_files() {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "can't raise the limit of open files");
+    }
+}
+
+pub(crate) fn fail(exit: Exit, error: &dyn Display) -> Exit {
+    eprintln!("error: {error}");
+    exit
+}

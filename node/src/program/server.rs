@@ -1,0 +1,142 @@
+//! Life of a server process: its start, its reloads and its end.
+
+use spine_replica::World;
+use spine_server::{
+    Exit,
+    config::{Config, ConfigError},
+    core_dumps,
+    server::{Server, Starting, systemd},
+    telemetry,
+};
+
+use super::{fail, raise_open_files, signals, summary};
+
+/// Runs a server until a signal stops it. `resolve` reads its configuration, at the start and at each reload.
+pub(crate) fn serve(
+    resolve: impl Fn() -> Result<Config, ConfigError>,
+    when_ready: impl AsyncFnOnce(&Server),
+) -> Exit {
+    let config = match resolve() {
+        Ok(config) => config,
+        Err(error) => return fail(Exit::Usage, &error),
+    };
+    if let Err(error) = telemetry::init_logging(config.log_level, config.log_format) {
+        return fail(Exit::Usage, &error);
+    }
+    for warning in [config.warning(), config.protection_warning()].into_iter().flatten() {
+        tracing::warn!("{warning}");
+    }
+    if !config.core_dumps
+        && let Err(error) = core_dumps::disable()
+    {
+        tracing::warn!(%error, "core dumps can't be disabled, and would contain secrets");
+    }
+    raise_open_files();
+    // Listeners, dialects and probes share this runtime. Raft has its own, so that it never waits for them.
+    let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("spine").enable_all().build();
+    match runtime {
+        Ok(runtime) => runtime.block_on(run(config, resolve, when_ready)),
+        Err(error) => fail(Exit::Error, &error),
+    }
+}
+
+async fn run(
+    config: Config,
+    resolve: impl Fn() -> Result<Config, ConfigError>,
+    when_ready: impl AsyncFnOnce(&Server),
+) -> Exit {
+    // Registered before the start, so that a signal during it isn't lost.
+    let [mut terminate, mut interrupt, mut hangup] = match signals() {
+        Ok(signals) => signals,
+        Err(error) => return fail(Exit::Error, &error),
+    };
+    let starting = Starting::default();
+    let mut start = starting.clone().start(config.clone(), World::real());
+    let mut has_missed_reload = false;
+    let server = loop {
+        tokio::select! {
+            started = &mut start => match started {
+                Ok(server) => break server,
+                Err(error) => return fail(error.exit(), &error),
+            },
+            _ = hangup.recv() => {
+                reload_at_start(&starting, resolve());
+                has_missed_reload = true;
+            }
+            _ = terminate.recv() => return Exit::Ok,
+            _ = interrupt.recv() => return Exit::Ok,
+        }
+    };
+    if has_missed_reload {
+        let _ = reload(&server, resolve()).await;
+    }
+    summary::print(&config, &server);
+    when_ready(&server).await;
+    systemd::ready();
+    let watchdog = tokio::spawn(systemd::watchdog(server.registry()));
+    let mut reload_requests = server.reload_requests();
+    loop {
+        tokio::select! {
+            // The node has logged the reason. Its data is in the same state as after a crash, and the next
+            // start repairs it.
+            error = server.fatal() => return fail(error.exit(), &error),
+            () = server.left() => tracing::info!("this server has left its cluster"),
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+            _ = hangup.recv() => {
+                let _ = reload(&server, resolve()).await;
+                continue;
+            }
+            Some(request) = reload_requests.recv() => {
+                request.answer(reload(&server, resolve()).await);
+                continue;
+            }
+        }
+        break;
+    }
+    tracing::info!("stopping");
+    systemd::stopping();
+    watchdog.abort();
+    // A second signal ends the process without waiting.
+    let stopped = tokio::select! {
+        stopped = server.stop() => stopped,
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    };
+    match stopped {
+        Ok(()) => Exit::Ok,
+        Err(error) => fail(Exit::Error, &error),
+    }
+}
+
+/// Applies the settings that can change while a server runs: its certificates, its definition files and the
+/// log level. Logs the result, and returns what is wrong.
+async fn reload(server: &Server, config: Result<Config, ConfigError>) -> Result<(), String> {
+    let reloaded = match config {
+        Ok(config) => {
+            telemetry::set_level(config.log_level);
+            let certificates = server.reload_certificate(&config).map_err(|error| error.to_string());
+            certificates.and(server.apply_definitions().await)
+        }
+        Err(error) => Err(error.to_string()),
+    };
+    match &reloaded {
+        Ok(()) => tracing::info!(
+            "the certificates, definition files and log level were read again; other settings wait for the next start"
+        ),
+        Err(error) => tracing::error!("what was read again doesn't serve, and what was there stays: {error}"),
+    }
+    reloaded
+}
+
+/// The same for a server that still waits. Its definition files follow when it is ready.
+fn reload_at_start(starting: &Starting, config: Result<Config, ConfigError>) {
+    let reloaded = config.map_err(|error| error.to_string()).and_then(|config| {
+        telemetry::set_level(config.log_level);
+        starting.reload_certificate(&config).map_err(|error| error.to_string())
+    });
+    match reloaded {
+        Ok(()) => tracing::info!("the certificates and the log level were read again"),
+        Err(error) => tracing::error!("what was read again doesn't serve, and what was there stays: {error}"),
+    }
+}

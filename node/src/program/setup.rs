@@ -1,0 +1,185 @@
+//! Commands `spine init` and `spine join`.
+
+use std::{
+    io::{self, IsTerminal},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::Args;
+use spine_client::Context;
+use spine_replica::World;
+use spine_server::{
+    Exit,
+    config::{Config, HostPort, Mode, Secret, defaults},
+    server::Server,
+    setup::{self, Founding, Invitation, Prepared, Setup, SetupError, unit},
+};
+
+use super::{fail, on_one_thread, server::serve};
+
+/// Name of the context for a server on the user's own machine.
+const CONTEXT: &str = "local";
+
+#[derive(Args, Debug)]
+pub(crate) struct InitArgs {
+    /// Only write a founding secret and its recovery file, for servers that start without a person
+    #[arg(long, conflicts_with = "setup_only")]
+    prepare: bool,
+    /// Directory for the files of --prepare [default: the current one]
+    #[arg(long, value_name = "DIR", requires = "prepare")]
+    out: Option<PathBuf>,
+    #[command(flatten)]
+    founding: Founding,
+    #[command(flatten)]
+    setup: Setup,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct JoinArgs {
+    /// Invitation. For a cluster without identities, the peer addresses of its servers instead
+    #[arg(value_name = "INVITATION|HOST:PORT")]
+    cluster: Vec<Secret>,
+    /// File with the invitation, which keeps it out of the list of processes. So does the variable SPINE_INVITATION
+    #[expect(clippy::doc_markdown, reason = "this is the text of --help")]
+    #[arg(long, env = "SPINE_INVITATION_FILE", value_name = "FILE")]
+    invitation_file: Option<PathBuf>,
+    #[arg(long, env = "SPINE_INVITATION", hide = true, hide_env_values = true)]
+    invitation: Option<Secret>,
+    #[command(flatten)]
+    setup: Setup,
+}
+
+pub(crate) fn init(arguments: InitArgs) -> Exit {
+    let InitArgs { prepare, out, founding, setup } = arguments;
+    if prepare {
+        return match setup::prepare(&out.unwrap_or_default(), founding.recovery_file) {
+            Ok([secret, recovery]) => {
+                println!("Start each server with the secret in {}:", secret.display());
+                println!("  spine init --founding-secret-file FILE --servers HOST,HOST,HOST --expect 3");
+                print_recovery(&recovery);
+                Exit::Ok
+            }
+            Err(error) => fail(error.exit(), &error),
+        };
+    }
+    set_up(setup, async |setup| setup.found(&founding, &World::real()).await)
+}
+
+pub(crate) fn join(arguments: JoinArgs) -> Exit {
+    let JoinArgs { cluster, invitation_file, invitation, setup } = arguments;
+    let invitation = match (&cluster[..], invitation_file) {
+        ([word], _) if Invitation::is_meant_by(word.expose()) => Some(word.expose().parse()),
+        ([], Some(file)) => Some(Invitation::read(&file)),
+        ([], None) => invitation.map(|text| text.expose().parse()),
+        (addresses, _) => return join_by_addresses(addresses, setup),
+    };
+    set_up(setup, async |setup| setup.join(invitation.transpose()?, &World::real()).await)
+}
+
+/// Runs `spine serve --join`.
+fn join_by_addresses(words: &[Secret], setup: Setup) -> Exit {
+    let Setup { config, mut options, setup_only, .. } = setup;
+    if setup_only {
+        return fail(
+            Exit::Usage,
+            &"--setup-only needs an invitation; for addresses, set `join` in the configuration file",
+        );
+    }
+    for word in words.iter().flat_map(|word| word.expose().split(',')) {
+        let address = word.parse::<HostPort>().or_else(|_| format!("{word}:{}", defaults::PEER_PORT).parse());
+        // The word isn't repeated, because it may be a part of an invitation.
+        let Ok(address) = address else {
+            return fail(Exit::Usage, &"expected one invitation, or addresses of servers as HOST:PORT");
+        };
+        options.join.get_or_insert_default().push(address);
+    }
+    serve(|| Config::resolve(Mode::Serve, options.clone(), config.as_deref()), async |_| {})
+}
+
+/// Sets a server up, and runs it unless that is left to systemd.
+fn set_up(mut setup: Setup, step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>) -> Exit {
+    let is_for_unit = setup.setup_only;
+    let mut prepared = None;
+    let exit = on_one_thread(async {
+        let steps = async {
+            if is_for_unit {
+                use_file_of_unit(&mut setup)?;
+            }
+            let found = step(setup).await?;
+            if let Some(file) = &found.recovery_file {
+                print_recovery(file);
+            }
+            link_context(&found.config()?);
+            prepared = Some(found);
+            Ok(Exit::Ok)
+        };
+        steps.await.unwrap_or_else(|error: SetupError| fail(error.exit(), &error))
+    });
+    let Some(prepared) = prepared else { return exit };
+    let is_founder = prepared.recovery_file.is_some();
+    if is_for_unit {
+        println!("This server is set up. Start it: systemctl enable --now spine");
+        if is_founder {
+            println!("Then `spine invite server` makes an invitation for the next one.");
+        }
+        return Exit::Ok;
+    }
+    serve(
+        || prepared.config(),
+        async |server| {
+            if is_founder {
+                print_invitation(server).await;
+            }
+        },
+    )
+}
+
+/// Makes the server's configuration that of the systemd unit, if the machine has one.
+fn use_file_of_unit(setup: &mut Setup) -> Result<(), SetupError> {
+    setup.config =
+        setup.config.take().or_else(|| Some(unit::CONFIG_FILE.into()).filter(|file: &PathBuf| file.exists()));
+    if let Some(file) = setup.config.as_ref().filter(|_| !setup.has_data()) {
+        for line in unit::leave_to_identity(file)? {
+            println!("{}: `{line}` is a comment now", file.display());
+        }
+    }
+    Ok(())
+}
+
+/// Lets the user's command line use the server's management token. A container has no home directory for that.
+fn link_context(config: &Config) {
+    let Some(identity) = config.identity.as_ref().filter(|_| std::env::var_os("SPINE_CONTEXT").is_none())
+    else {
+        return;
+    };
+    match Context::link(CONTEXT, identity.path()) {
+        Ok(true) => {}
+        Ok(false) => {
+            println!("Another context is current. For this server, run: spine context use {CONTEXT}")
+        }
+        Err(error) => eprintln!(
+            "warning: this user gets no context ({error}); give commands --context {}",
+            identity.path().join(Context::FILE).display()
+        ),
+    }
+}
+
+fn print_recovery(file: &Path) {
+    println!("{} has the keys that a restore needs, and can sign grants for everything.", file.display());
+    println!("Move it to a safe place, away from the servers.");
+}
+
+async fn print_invitation(server: &Server) {
+    // A log is read by more people than may add a server.
+    if !io::stdout().is_terminal() {
+        println!("`spine invite server` makes an invitation for the next server.");
+        return;
+    }
+    match server.invite_servers(2, Duration::from_hours(1)).await {
+        Ok(invitation) => {
+            println!("\nWithin an hour, run this on two more servers:\n  spine join {invitation}\n")
+        }
+        Err(error) => eprintln!("warning: there is no invitation ({error}); `spine invite server` makes one"),
+    }
+}
