@@ -3,6 +3,8 @@
 
 use std::{collections::BTreeSet, ffi::OsString};
 
+use crate::administration;
+
 /// Commands of `consul` and `etcdctl`, with the equivalent command of Spine.
 const COMMANDS: &[(&[&str], &[&str])] = &[
     (&["get"], &["kv", "get"]),
@@ -28,10 +30,7 @@ const HINTS: &[(&str, &str)] = &[
     ("agent", "`spine agent` runs the agent of a host; start a server with `spine serve`"),
     ("server", "start a server with `spine serve`, or one for development with `spine dev`"),
     ("txn", "transactions are in the APIs: `PUT /v1/txn`, or `KV.Txn` over gRPC"),
-    (
-        "acl",
-        "`spine governance` enables access control, and `spine grant` issues credentials; `consul acl` works with Spine, too",
-    ),
+    ("acl", "see `spine policy`, `spine role`, `spine token`, `spine auth-method` and `spine binding-rule`"),
     (
         "auth",
         "`spine governance` enables access control, and `spine grant` issues credentials; `etcdctl auth` works with Spine, too",
@@ -39,10 +38,7 @@ const HINTS: &[(&str, &str)] = &[
     ("connect", "`spine connect` runs Envoy as a sidecar of the service mesh"),
     ("elect", "elections are in the client library; `spine lock` runs a command under a lock"),
     ("user", "`spine grant` issues credentials; `etcdctl user` works with Spine, too"),
-    ("role", "a grant carries its own rights: see `spine grant issue`; `etcdctl role` works with Spine, too"),
-    ("intention", "intentions are config entries of the kind service-intentions: see `spine config`"),
     ("reload", "send SIGHUP to a server or an agent to make it read its files again"),
-    ("maint", "`consul maint` works with Spine: it puts a node or a service into maintenance"),
     ("monitor", "`consul monitor` works with Spine, too; `spine watch` prints changes of the data"),
     ("info", "`spine members` shows the state of the servers, and `spine doctor` checks them"),
     (
@@ -67,6 +63,7 @@ const HINTS: &[(&str, &str)] = &[
 const SHARED: &[(&str, bool)] = &[
     ("--addr", true),
     ("--endpoints", true),
+    ("--context", true),
     ("--token", true),
     ("--token-file", true),
     ("--ca-file", true),
@@ -149,6 +146,9 @@ fn shared_options(words: &[OsString]) -> usize {
 
 /// Returns Spine's name of the command, and the words after it.
 fn renamed(command: &[OsString]) -> (Vec<OsString>, Vec<OsString>) {
+    if let Some(converted) = administration::converted(command) {
+        return converted;
+    }
     let known = COMMANDS.iter().find(|(words, _)| {
         let typed = command.get(..words.len());
         typed.is_some_and(|typed| typed.iter().zip(*words).all(|(typed, word)| typed == word))
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn hints_name_commands_that_exist() {
-        assert!(hint("intention").unwrap().contains("`spine config`"));
+        assert!(hint("acl").unwrap().contains("`spine policy`"));
         // The program adds the commands that run a server or an agent.
         let program =
             Program::command().subcommands(["dev", "serve", "join", "agent"].map(clap::Command::new));

@@ -1,19 +1,20 @@
 //! `spine config`: reads and writes config entries.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, path::PathBuf};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
-use spine_client::proto as v1;
-use spine_registry::limits::BODY_BYTES_MAX;
+use spine_client::{Client, proto as v1};
+use spine_core::{ConfigKind, stored::ConfigChange};
 
 use super::{
     Connection, Format, Printing, Streams,
+    apply::{
+        cluster, config_order, files,
+        item::{self, Content, Item},
+        refuse,
+    },
     exit::Failure,
     print::{self, Row},
 };
@@ -31,17 +32,18 @@ pub struct Config {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Create or replace an entry
+    /// Create or replace entries
     Write {
-        /// File with the entry in JSON, or - for standard input
-        file: PathBuf,
+        /// Files with entries in HCL or JSON, directories with them, or - for standard input
+        #[arg(required = true, value_name = "PATH")]
+        paths: Vec<PathBuf>,
     },
     /// Print an entry in JSON
     Read(EntryName),
-    /// List the entries of a kind
+    /// List entries
     List {
-        /// Kind, such as service-defaults
-        kind: String,
+        /// Only those of this kind, such as service-defaults
+        kind: Option<String>,
     },
     /// Remove an entry
     Delete(EntryName),
@@ -63,56 +65,98 @@ impl EntryName {
 
 impl Config {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let mesh = self.connection.client(streams).await?.mesh;
-        let (done, index) = match self.command {
-            ConfigCommand::Write { file } => {
-                let unreadable = |error| Failure::Other(format!("can't read {}: {error}", file.display()));
-                let text = read(&file, streams).map_err(unreadable)?;
-                ("stored", mesh.put_config(text).await?)
-            }
+        let client = self.connection.client(streams).await?;
+        let (mesh, format) = (&client.mesh, self.printing.output);
+        match self.command {
+            ConfigCommand::Write { paths } => write(&client, streams, format, &paths).await,
             ConfigCommand::Delete(entry) => {
                 let index = mesh.delete_config(&entry.kind, &entry.name).await?;
-                ("deleted", index.ok_or_else(|| entry.missing())?)
+                print_index(streams, format, "deleted", index.ok_or_else(|| entry.missing())?)
             }
             ConfigCommand::Read(entry) => {
                 let found = mesh.get_config(&entry.kind, &entry.name).await?;
-                return Ok(print::data(
-                    streams,
-                    self.printing.output,
-                    &content(&found.ok_or_else(|| entry.missing())?),
-                )?);
+                Ok(print::data(streams, format, &content(&found.ok_or_else(|| entry.missing())?))?)
             }
-            ConfigCommand::List { kind } => {
-                let entries = mesh.list_config(&kind).await?.into_iter();
-                let rows = entries.map(|entry| EntryRow {
-                    entry: content(&entry),
-                    name: entry.name,
-                    modify_index: entry.modify_index,
-                });
-                return Ok(print::rows(streams, self.printing.output, &rows.collect::<Vec<_>>())?);
+            ConfigCommand::List { kind: Some(kind) } => {
+                let rows: Vec<_> = mesh.list_config(&kind).await?.into_iter().map(EntryRow::from).collect();
+                Ok(print::rows(streams, format, &rows)?)
             }
-        };
-        match self.printing.output {
-            Format::Table => writeln!(streams.out, "{done} at index {index}")?,
-            format @ (Format::Json | Format::Yaml) => print::data(streams, format, &json!({"index": index}))?,
+            ConfigCommand::List { kind: None } => {
+                let mut rows = Vec::new();
+                for kind in item::config_kinds().map(ConfigKind::as_str).collect::<BTreeSet<_>>() {
+                    let entries = mesh.list_config(kind).await?.into_iter();
+                    rows.extend(entries.map(|entry| KindRow { kind, row: entry.into() }));
+                }
+                Ok(print::rows(streams, format, &rows)?)
+            }
         }
-        Ok(())
     }
+}
+
+/// Checks all entries of the files, and writes them in an order that the cluster accepts.
+async fn write(
+    client: &Client,
+    streams: &mut Streams<'_>,
+    format: Format,
+    paths: &[PathBuf],
+) -> Result<(), Failure> {
+    let found = files::read(paths, streams)?;
+    let mut problems = found.problems;
+    let items = item::read_all(found.documents, &mut problems);
+    let mut changes = Vec::new();
+    for item in &items {
+        match &item.content {
+            Content::Config(entry, json) => {
+                changes.push(((item, json), ConfigChange::Set((**entry).clone())))
+            }
+            _ => problems
+                .push(format!("{}: {} is no config entry; spine apply writes it", item.place, item.id)),
+        }
+    }
+    if problems.is_empty() {
+        problems.extend(found.empty.iter().map(|path| format!("{path} has no config entry")));
+    }
+    refuse(streams, problems)?;
+    if let [((_, json), _)] = changes[..] {
+        let index = client.mesh.put_config(json).await?;
+        return print_index(streams, format, "stored", index);
+    }
+    let ordered = match config_order::order(&cluster::chain_entries(client).await?, changes) {
+        Ok(ordered) => ordered,
+        Err(refused) => {
+            let problems =
+                refused.iter().map(|((item, _), reason)| format!("{}: {}: {reason}", item.place, item.id));
+            return refuse(streams, problems.collect());
+        }
+    };
+    let mut last = 0;
+    for (done, (Item { id, .. }, json)) in ordered.iter().enumerate() {
+        // A closed pipe must not stop the writes.
+        last = client.mesh.put_config(*json).await.inspect_err(|_| {
+            let _ =
+                writeln!(streams.err, "{done} of {} entries are stored; it stopped at {id}", ordered.len());
+        })?;
+        if format == Format::Table {
+            let _ = print::line(streams, &[format!("{id} stored at index {last}")]);
+        }
+    }
+    if format != Format::Table {
+        print::data(streams, format, &json!({"index": last}))?;
+    }
+    Ok(())
+}
+
+fn print_index(streams: &mut Streams<'_>, format: Format, done: &str, index: u64) -> Result<(), Failure> {
+    match format {
+        Format::Table => writeln!(streams.out, "{done} at index {index}")?,
+        Format::Json | Format::Yaml => print::data(streams, format, &json!({"index": index}))?,
+    }
+    Ok(())
 }
 
 /// Fields of an entry, as a JSON object.
 pub(super) fn content(entry: &v1::ConfigEntry) -> Value {
     Value::Object(serde_json::from_str(&entry.json).unwrap_or_default())
-}
-
-#[expect(clippy::disallowed_methods, reason = "a file of the user's")]
-fn read(file: &Path, streams: &mut Streams<'_>) -> io::Result<String> {
-    let source: &mut dyn Read = if file == Path::new("-") { streams.input } else { &mut File::open(file)? };
-    let text = io::read_to_string(source.take(BODY_BYTES_MAX as u64 + 1))?;
-    if text.len() > BODY_BYTES_MAX {
-        return Err(io::Error::other("it is too long for a config entry"));
-    }
-    Ok(text)
 }
 
 #[derive(Serialize)]
@@ -122,10 +166,32 @@ struct EntryRow {
     entry: Value,
 }
 
+impl From<v1::ConfigEntry> for EntryRow {
+    fn from(entry: v1::ConfigEntry) -> Self {
+        Self { entry: content(&entry), name: entry.name, modify_index: entry.modify_index }
+    }
+}
+
 impl Row for EntryRow {
     const HEADER: &'static [&'static str] = &["NAME", "MODIFIED"];
 
     fn cells(&self) -> Vec<String> {
         vec![self.name.clone(), self.modify_index.to_string()]
+    }
+}
+
+/// Entry in a list of all kinds.
+#[derive(Serialize)]
+struct KindRow {
+    kind: &'static str,
+    #[serde(flatten)]
+    row: EntryRow,
+}
+
+impl Row for KindRow {
+    const HEADER: &'static [&'static str] = &["KIND", "NAME", "MODIFIED"];
+
+    fn cells(&self) -> Vec<String> {
+        [vec![self.kind.to_owned()], self.row.cells()].concat()
     }
 }

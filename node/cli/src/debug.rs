@@ -88,7 +88,7 @@ impl Debug {
     async fn ask(&self, server: &ServerFacts) -> Result<v1::DebugResponse, Error> {
         // A server that couldn't be asked before isn't asked again.
         server.answer.as_ref().map_err(Clone::clone)?;
-        self.connection.client_for(&server.member.grpc_address)?.admin.debug().await
+        self.connection.client_for(&server.address)?.admin.debug().await
     }
 }
 

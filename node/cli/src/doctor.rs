@@ -1,40 +1,37 @@
 //! `spine doctor`: checks a cluster for problems and says how to solve them.
 //!
-//! The command asks every member separately, and connects to each address that a member advertises. So it
-//! notices differences between the views of the servers, and between theirs and a client's. This module
-//! collects the facts. [`mod@diagnose`] derives the findings from them, without any I/O. [`local`] checks a
-//! data directory without a server.
+//! ```text
+//!  gather ──► ClusterFacts ──► diagnose ──► findings ──► report
+//! ```
+//!
+//! [`mod@gather`] asks the leader for the members, and then every member for its own view. [`mod@diagnose`]
+//! derives the findings from these facts, without any I/O. [`local`] checks a data directory without a
+//! server.
+//!
+//! *Invariant: a check that couldn't measure is `unknown`. A server that this machine can't ask is not down
+//! for that reason: only the other servers can say so.*
 
+mod cluster_facts;
 mod diagnose;
 mod finding;
+mod gather;
 mod local;
+mod obstacle;
+mod report;
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use clap::Args;
-use futures::future::join_all;
-use spine_client::{Client, Error, proto as v1};
-use spine_replica::world::{
-    clock::{Clock, OsClock},
-    net::{Net, OsNet, host_and_port},
-};
-use tokio::time::timeout;
 
-pub(super) use self::diagnose::{ClusterFacts, ServerFacts, diagnose};
-use self::{
-    diagnose::{AdvertisedAddress, Diagnosis},
-    finding::Verdict,
+use self::finding::Verdict;
+pub(super) use self::{
+    cluster_facts::{ClusterFacts, ServerFacts},
+    diagnose::diagnose,
+    gather::gather,
 };
-use super::{
-    Connection, Printing, Streams,
-    exit::{Failure, is_not_serving},
-    print,
-};
+use super::{Connection, Format, Printing, Streams, exit::Failure, print};
 
-/// Timeout for a connection. A port that takes longer counts as closed.
-const REACHED_WITHIN: Duration = Duration::from_secs(2);
-
-/// Remedy for a cluster without a quorum.
+/// Remedy for a cluster whose servers report that they have no quorum.
 const RESTORE_QUORUM: &str = "nothing can be written: start the servers that are down; if they are lost permanently, spine \
                               recover starts a new cluster from the data of one that is left: see deploy/runbooks/lost-quorum.md";
 
@@ -44,6 +41,9 @@ pub struct Doctor {
     /// Check this data directory and its disk instead, without any server
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Show every check, also those without a problem. JSON and YAML always have all
+    #[arg(long)]
+    all: bool,
     #[command(flatten)]
     connection: Connection,
     #[command(flatten)]
@@ -56,98 +56,24 @@ impl Doctor {
             Some(directory) => local::diagnose(&local::collect(directory).await),
             None => diagnose(&gather(&self.connection, streams).await?),
         };
-        print::rows(streams, self.printing.output, &findings)?;
+        match self.printing.output {
+            format @ (Format::Json | Format::Yaml) => print::data(streams, format, &findings)?,
+            Format::Table => {
+                let lines = if self.all || self.data_dir.is_some() {
+                    report::full(&findings, streams.width)
+                } else {
+                    report::summary(&findings, streams.width)
+                };
+                for line in lines {
+                    print::line(streams, &[line])?;
+                }
+            }
+        }
         let failed = findings.iter().filter(|finding| finding.result == Verdict::Fail).count();
         match failed {
             0 => Ok(()),
             1 => Err(Failure::Other("1 check failed: see above".to_owned())),
             _ => Err(Failure::Other(format!("{failed} checks failed: see above"))),
         }
-    }
-}
-
-/// Collects the answers of all members, and the results of connecting to their addresses.
-pub(super) async fn gather(
-    connection: &Connection,
-    streams: &mut Streams<'_>,
-) -> Result<ClusterFacts, Failure> {
-    let client = connection.client(streams).await?;
-    let v1::ListMembersResponse { members, voters, .. } = members(&client).await?;
-    let servers = members.into_iter().map(|member| server(connection, member));
-    Ok(ClusterFacts {
-        servers: join_all(servers).await,
-        voters: voters.map(|voters| voters as usize),
-        mirror: client.stale().admin.mirror().await.ok().flatten(),
-    })
-}
-
-/// Lists the members. Without a leader, the list is the one that the asked server knows.
-async fn members(client: &Client) -> Result<v1::ListMembersResponse, Failure> {
-    let listed = match client.members.overview().await {
-        Err(Error::NoLeader | Error::Deadline(_)) => client.stale().members.overview().await,
-        listed => listed,
-    };
-    listed.map_err(|error| {
-        if is_not_serving(&error) {
-            // The usual remedy would be to run this command.
-            Failure::Other(format!(
-                "{error}; name another server with --addr. Without a quorum {RESTORE_QUORUM}"
-            ))
-        } else {
-            error.into()
-        }
-    })
-}
-
-async fn server(connection: &Connection, member: v1::Member) -> ServerFacts {
-    let addresses =
-        [("grpc", &member.grpc_address), ("http", &member.http_address), ("peer", &member.peer_address)];
-    let given = addresses.into_iter().filter(|(_, address)| !address.is_empty());
-    let tried = given.map(|(name, address)| async move {
-        AdvertisedAddress { name, address: address.clone(), problem: reach(address).await.err() }
-    });
-    let (ports, answer) = tokio::join!(join_all(tried), ask(connection, &member.grpc_address));
-    ServerFacts { member, answer, ports }
-}
-
-/// Asks a member for its diagnosis, and measures the round trip and its clock.
-async fn ask(connection: &Connection, address: &str) -> Result<Diagnosis, Error> {
-    if address.is_empty() {
-        return Err(Error::Unreachable("it has no address for clients (--grpc-addr off)".into()));
-    }
-    let client = connection.client_for(address)?;
-    // The first call opens the connection. The second one measures the round trip.
-    client.members.server_status().await?;
-    let began = OsClock.monotonic();
-    let answer = client.admin.diagnose().await?;
-    let took = OsClock.monotonic().saturating_sub(began);
-    let round_trip = took.saturating_sub(Duration::from_micros(answer.took_us));
-    let now = i64::try_from(OsClock.wall().0).unwrap_or(i64::MAX);
-    // The server read its clock half a round trip before the response arrived.
-    let then = now - i64::try_from((round_trip / 2).as_millis()).unwrap_or(0);
-    Ok(Diagnosis {
-        ahead_ms: i64::try_from(answer.wall_ms).unwrap_or(i64::MAX).saturating_sub(then),
-        round_trip,
-        answer,
-    })
-}
-
-/// Checks that something listens on the address.
-async fn reach(address: &str) -> Result<(), String> {
-    let (host, port) = host_and_port(address).ok_or_else(|| "is not HOST:PORT".to_owned())?;
-    let connecting = async {
-        let found = OsNet.resolve(host, port).await?;
-        let mut refused = std::io::Error::from(std::io::ErrorKind::NotFound);
-        for address in found {
-            match OsNet.connect(address).await {
-                Ok(_) => return Ok(()),
-                Err(error) => refused = error,
-            }
-        }
-        Err(refused)
-    };
-    match timeout(REACHED_WITHIN, connecting).await {
-        Ok(connected) => connected.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {REACHED_WITHIN:?}")),
     }
 }

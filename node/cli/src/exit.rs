@@ -5,6 +5,9 @@ use std::{error::Error as _, io};
 use spine_client::Error;
 pub use spine_server::Exit;
 
+/// Exit code of [`Failure::Differs`]. It is no variant of [`Exit`], because programs match that completely.
+const DIFFERS: u8 = 8;
+
 /// Error of a command.
 #[derive(Debug)]
 pub(super) enum Failure {
@@ -16,6 +19,8 @@ pub(super) enum Failure {
     GuardFailed(String),
     /// The lock was lost while the command ran.
     LockLost(String),
+    /// `spine apply --diff` has printed something to change.
+    Differs,
     /// Exit code of the command that was run. It has printed its own errors.
     Command(u8),
     /// The command couldn't be started. The number is the exit code that a shell would return.
@@ -29,6 +34,14 @@ pub(super) enum Failure {
 }
 
 impl Failure {
+    /// Converts an error of the client, and tells a missing object from other refusals.
+    pub(super) fn or_not_found(error: Error) -> Self {
+        match error {
+            Error::Refused(refusal) if refusal.not_found => Self::NotFound(refusal.message),
+            error => error.into(),
+        }
+    }
+
     pub(super) fn exit(&self) -> Exit {
         match self {
             Self::Client(error) => match error {
@@ -42,6 +55,7 @@ impl Failure {
             Self::Usage(_) => Exit::Usage,
             Self::GuardFailed(_) => Exit::Refused,
             Self::LockLost(_) => Exit::LockLost,
+            Self::Differs => Exit::Command(DIFFERS),
             Self::Command(code) | Self::NotRun(_, code) => Exit::Command(*code),
             // A closed pipe is no error, as in `spine kv list | head`.
             Self::Io(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
@@ -62,7 +76,7 @@ impl Failure {
             | Self::NotRun(text, _)
             | Self::Usage(text)
             | Self::Other(text) => one_line(text),
-            Self::Command(_) => return None,
+            Self::Differs | Self::Command(_) => return None,
             Self::Io(error) if error.kind() == io::ErrorKind::BrokenPipe => return None,
             Self::Io(error) => one_line(&error.to_string()),
         })
@@ -71,6 +85,9 @@ impl Failure {
 
 fn remedy(error: &Error) -> Option<String> {
     let text = match error {
+        Error::Refused(refusal) if refusal.code == "tls_required" => {
+            "use a context, which `spine context add` makes, or give the cluster's CA with --ca-file"
+        }
         Error::Refused(refusal) if refusal.remedy.is_empty() => return None,
         Error::Refused(refusal) => &refusal.remedy,
         Error::Unknown(_) => "read whether it took effect before trying again",
@@ -82,13 +99,26 @@ fn remedy(error: &Error) -> Option<String> {
         _ if is_not_serving(error) => {
             "wait until it serves, or name others with --addr; spine doctor says what is wrong"
         }
-        Error::Unreachable(_) => "start a node there, or name others with --addr or SPINE_ADDR",
+        Error::Unreachable(_) => match tls_error(error) {
+            Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+                "--ca-file takes it, and `spine context add` gets it by an invitation"
+            }
+            // A server runs there, and the client has said what is wrong.
+            Some(_) => return None,
+            None => "start a node there, or name others with --addr or SPINE_ADDR",
+        },
         Error::BrokenOff(_) => "run the command again",
         Error::Compacted { .. } => "list the current data, and watch without --from",
         Error::Config(_) => "see --help",
         _ => return None,
     };
     Some(text.to_owned())
+}
+
+/// Error of TLS that has caused an error.
+fn tls_error(error: &Error) -> Option<&rustls::Error> {
+    let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())
 }
 
 /// Returns true if a server was reached, but refused or said nothing, as one without a quorum does.
@@ -104,6 +134,17 @@ fn one_line(text: &str) -> String {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::Client(error)
+    }
+}
+
+impl From<spine_identity::Error> for Failure {
+    fn from(error: spine_identity::Error) -> Self {
+        use spine_identity::Error::{Malformed, OtherCluster, Refused};
+        match error {
+            Malformed(text) => Self::Usage(text),
+            Refused(text) | OtherCluster(text) => Self::GuardFailed(text),
+            error => Self::Other(error.to_string()),
+        }
     }
 }
 

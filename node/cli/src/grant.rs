@@ -4,9 +4,15 @@ mod inspection;
 mod online;
 mod restrictions;
 
-use std::{fs, io::Read, path::PathBuf, time::Duration};
+use std::{
+    fs,
+    io::Read,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::{Args, Subcommand};
+use spine_client::Context;
 use spine_core::access::Reason;
 use spine_grant::{Contents, GrantToken, IssueError, NewGrant, PublicKey, SigningKey, limits};
 use spine_replica::world::clock::{Clock, OsClock};
@@ -15,9 +21,9 @@ pub(super) use self::restrictions::{Rights, lifetime, time};
 use self::{
     inspection::GrantReport,
     online::{Explain, Revoke},
-    restrictions::Conditions,
+    restrictions::{Conditions, resources_help},
 };
-use super::{Printing, Streams, exit::Failure, facts::print_report, governance};
+use super::{Printing, Streams, administration::SecretFile, exit::Failure, facts::print_report, governance};
 
 /// Issue, narrow, show, explain and revoke grants
 #[derive(Args, Debug)]
@@ -29,8 +35,10 @@ pub struct Grant {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Issue a grant and print it. Whoever has it can use it, so treat it like a password
+    #[command(after_help = resources_help())]
     Issue(Issue),
     /// Print a grant with fewer rights, made from another one. The new grant can be revoked alone
+    #[command(after_help = resources_help())]
     Narrow(Narrow),
     /// Show what a grant allows, and the IDs by which it can be revoked
     Inspect(Inspect),
@@ -42,9 +50,12 @@ enum Command {
 
 #[derive(Args, Debug)]
 struct Issue {
-    /// File with the signing key, which `spine governance init` makes
-    #[arg(long, value_name = "KEYFILE")]
-    authority: PathBuf,
+    /// File with the signing key, which `spine governance init` makes [default: that of the context]
+    #[arg(long, env = "SPINE_AUTHORITY", value_name = "KEYFILE")]
+    authority: Option<PathBuf>,
+    /// Context whose signing key is used [default: SPINE_CONTEXT, or the current one]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
     /// Name of the holder in audit records, such as a team or a pipeline
     #[arg(long)]
     subject: String,
@@ -55,6 +66,9 @@ struct Issue {
     /// Time for which the grant is valid, such as 10m, 1h or 30d
     #[arg(long, value_parser = lifetime, value_name = "TIME")]
     ttl: Duration,
+    /// Write the grant to this file, which only you can read, instead of printing it
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
@@ -68,6 +82,9 @@ struct Narrow {
     /// Time for which the new grant is valid, such as 10m. It never outlives the other one
     #[arg(long, value_parser = lifetime, value_name = "TIME")]
     ttl: Option<Duration>,
+    /// Write the grant to this file, which only you can read, instead of printing it
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
@@ -110,7 +127,8 @@ impl Issue {
         if rules.is_none() {
             return Err(Failure::Usage("a grant needs a right, such as --write service:photo".to_owned()));
         }
-        let key = SigningKey::read(&self.authority).map_err(governance::failed)?;
+        let file = self.authority.map_or_else(|| signing_key(self.context.as_deref()), Ok)?;
+        let key = SigningKey::read(&file).map_err(governance::failed)?;
         let now = OsClock.wall();
         let grant = NewGrant {
             subject: self.subject,
@@ -118,7 +136,7 @@ impl Issue {
             restrictions: self.conditions.restrictions(rules, Some(self.ttl), now),
         };
         let token = spine_grant::issue(&grant, &key).map_err(failed)?;
-        Ok(writeln!(streams.out, "{}", token.as_str())?)
+        hand_over(streams, &token, self.out.as_deref())
     }
 }
 
@@ -132,7 +150,7 @@ impl Narrow {
         }
         let restrictions = self.conditions.restrictions(self.rights.rules()?, self.ttl, now);
         let token = spine_grant::narrow(held.as_str(), &restrictions).map_err(failed)?;
-        Ok(writeln!(streams.out, "{}", token.as_str())?)
+        hand_over(streams, &token, self.out.as_deref())
     }
 }
 
@@ -169,6 +187,23 @@ impl HeldGrant {
         };
         Ok(text.trim().to_owned().into())
     }
+}
+
+/// File with the signing key of a context.
+fn signing_key(context: Option<&str>) -> Result<PathBuf, Failure> {
+    let missing = "name the signing key with --authority, or use a context of an operator, which has one";
+    Context::find(context)?
+        .and_then(|context| context.signing_key())
+        .ok_or_else(|| Failure::Usage(missing.into()))
+}
+
+/// Prints a new grant, or writes it to a file.
+fn hand_over(streams: &mut Streams<'_>, grant: &GrantToken, out: Option<&Path>) -> Result<(), Failure> {
+    let Some(out) = out else {
+        return Ok(writeln!(streams.out, "{}", grant.as_str())?);
+    };
+    SecretFile::open(out)?.write(grant.as_str())?;
+    Ok(writeln!(streams.out, "the grant is in {}", out.display())?)
 }
 
 /// Converts a refusal to issue or narrow a grant.

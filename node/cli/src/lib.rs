@@ -8,13 +8,18 @@
 //! The crate may depend on every other one, because some commands work on a server's files. Only the program
 //! `spine` depends on it.
 
+mod administration;
 pub mod aliases;
+mod apply;
 mod audit;
 mod authority;
 mod ca;
+mod cluster_ca;
 pub mod completion;
 mod config;
 mod connect;
+mod connection;
+mod context;
 mod debug;
 mod doctor;
 mod exit;
@@ -23,6 +28,8 @@ mod gateway;
 mod governance;
 mod grant;
 mod health;
+mod identity;
+mod invite;
 mod known_servers;
 mod kv;
 mod lease;
@@ -47,7 +54,7 @@ mod watch;
 
 use std::{
     io::{Read, Write},
-    path::{Path, PathBuf},
+    path::Path,
     time::Duration,
 };
 
@@ -57,11 +64,10 @@ use clap::{
 };
 use futures::{FutureExt, future::BoxFuture};
 use indicatif::ProgressDrawTarget;
-use spine_client::{Client, Error, TlsFiles};
 use spine_server::config::{Malformed, Span};
 
-pub use self::exit::Exit;
-use self::{exit::Failure, known_servers::KnownServers};
+use self::exit::Failure;
+pub use self::{connection::Connection, exit::Exit};
 
 /// Former name of [`aliases`].
 #[doc(hidden)]
@@ -69,8 +75,6 @@ pub mod habits {
     pub use crate::aliases::{hint, rewrite as understood};
 }
 
-/// Default address of the native API on this machine.
-const ADDR_DEFAULT: &str = "127.0.0.1:8502";
 /// Error for a command that would write binary data to a terminal.
 const BINARY_OUTPUT: &str = "the output is binary: redirect it to a file or a pipe";
 
@@ -81,6 +85,12 @@ pub enum ClientCommand {
     Members(members::Members),
     /// Make a server leave the cluster permanently
     Leave(members::Leave),
+    /// Invite a server, a host or an operator
+    Invite(invite::Invite),
+    /// List or revoke the servers, hosts and operators that have joined
+    Identity(identity::Identity),
+    /// Keep named clusters with their addresses, CA and credential
+    Context(context::Contexts),
     /// Read and write keys
     Kv(kv::Kv),
     /// Create, renew and revoke leases
@@ -121,7 +131,7 @@ pub enum ClientCommand {
     Authority(authority::Authority),
     /// Issue, narrow, show, explain and revoke grants: signed credentials for this registry
     Grant(grant::Grant),
-    /// Make certificates for TLS
+    /// Show or rotate the CA of the cluster, or make certificates for development
     Tls(tls::Tls),
     /// Show who changed what, when, and with which credential
     Audit(audit::Audit),
@@ -137,6 +147,11 @@ pub enum ClientCommand {
     Connect(connect::Connect),
     /// Run Envoy as a gateway for callers from outside of the mesh
     Gateway(Box<gateway::Gateway>),
+    #[command(flatten)]
+    #[expect(missing_docs, reason = "clap takes the help from the commands themselves")]
+    Administration(administration::Administration),
+    /// Make the cluster match files: policies, roles, config entries, keys and more
+    Apply(apply::Apply),
     /// Print a completion script for a shell
     Completion {
         /// Name of the shell
@@ -148,112 +163,6 @@ pub enum ClientCommand {
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-}
-
-/// Options for the connection to a cluster.
-#[derive(Args, Clone, Debug)]
-pub struct Connection {
-    /// Native gRPC addresses of the servers to use, as HOST:PORT,…
-    #[arg(long, alias = "endpoints", env = "SPINE_ADDR", default_value = ADDR_DEFAULT, global = true, value_name = "H:P,…")]
-    addr: String,
-    /// Credential for the requests
-    #[arg(long, env = "SPINE_TOKEN", hide_env_values = true, global = true)]
-    token: Option<String>,
-    /// File that holds the credential. It is read again while a command runs
-    #[arg(long, env = "SPINE_TOKEN_FILE", global = true, value_name = "FILE", conflicts_with = "token")]
-    token_file: Option<PathBuf>,
-    #[command(flatten)]
-    tls: ConnectionTls,
-    /// Timeout of a call, such as 500ms, 5s or 2m
-    #[arg(long, default_value = "5s", value_parser = duration, global = true, value_name = "TIME")]
-    timeout: Duration,
-    /// Read from any server without asking the leader; the data may be stale
-    #[arg(long, global = true)]
-    stale: bool,
-}
-
-/// Options for TLS with the servers. It is used with `https://HOST:PORT`, and whenever one of the files is
-/// given.
-#[derive(Args, Clone, Debug)]
-struct ConnectionTls {
-    /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]
-    #[arg(long, alias = "cacert", env = "SPINE_CA_FILE", global = true, value_name = "FILE")]
-    ca_file: Option<PathBuf>,
-    /// File with a certificate that the servers may ask for
-    #[arg(long, alias = "cert", env = "SPINE_CLIENT_CERT", global = true, value_name = "FILE")]
-    client_cert: Option<PathBuf>,
-    /// File with the private key of that certificate
-    #[arg(long, env = "SPINE_CLIENT_KEY", global = true, value_name = "FILE")]
-    client_key: Option<PathBuf>,
-    /// Name that the certificates of the servers must carry [default: the host in the address]
-    #[arg(long, env = "SPINE_TLS_SERVER_NAME", global = true, value_name = "NAME")]
-    tls_server_name: Option<String>,
-}
-
-impl ConnectionTls {
-    fn files(&self) -> TlsFiles {
-        TlsFiles {
-            ca: self.ca_file.clone(),
-            certificate: self.client_cert.clone(),
-            key: self.client_key.clone(),
-            server_name: self.tls_server_name.clone(),
-        }
-    }
-}
-
-impl Connection {
-    /// The same connection with another credential.
-    fn with_token(self, token: &str) -> Self {
-        Self { token: Some(token.to_owned()), token_file: None, ..self }
-    }
-
-    /// Creates a client for the given servers. If none of them can be reached, it uses other known servers of
-    /// their cluster.
-    async fn client(&self, streams: &mut Streams<'_>) -> Result<Client, Failure> {
-        let mut client = self.client_for(&self.addr)?;
-        if let Some(directory) = streams.known {
-            let known = KnownServers::new(directory, &self.addr);
-            if known_servers::can_connect(&client).await {
-                known.learn(&client).await;
-            } else if let Some(others) = known.others() {
-                let line = format!("can't reach {}; using other servers of the cluster: {others}", self.addr);
-                writeln!(streams.err, "note: {line}")?;
-                client = self.client_for(&others)?;
-            }
-        }
-        Ok(if self.stale { client.stale() } else { client })
-    }
-
-    /// Creates a client for these servers, with the same options. A scheme in `--addr` holds for them as
-    /// well, so that nothing is sent in plain text to servers that are learned from a cluster with TLS.
-    fn client_for(&self, addresses: &str) -> Result<Client, Error> {
-        self.builder_for(addresses)?.build()
-    }
-
-    /// Creates a client for a long run. It learns all servers of the cluster, and repeats a write that a lost
-    /// one didn't answer.
-    fn lasting_client(&self) -> Result<Client, Error> {
-        self.builder_for(&self.addr)?.follow_members(true).exactly_once(true).build()
-    }
-
-    fn builder_for(&self, addresses: &str) -> Result<spine_client::Builder, Error> {
-        let mut given = self.addr.split(',');
-        let scheme = given.find_map(|address| address.trim().split_once("://"));
-        let addresses = match scheme {
-            Some((scheme, _)) if !addresses.contains("://") => format!("{scheme}://{addresses}"),
-            _ => addresses.to_owned(),
-        };
-        let mut builder = Client::builder(&addresses)
-            .deadline(self.timeout)
-            .wait_for_server(false)
-            .tls_files(&self.tls.files())?;
-        if let Some(token) = &self.token {
-            builder = builder.token(token);
-        } else if let Some(file) = &self.token_file {
-            builder = builder.token_file(file);
-        }
-        Ok(builder)
-    }
 }
 
 /// Output format.
@@ -323,6 +232,9 @@ async fn dispatch(
     match command {
         ClientCommand::Members(members) => members.run(streams).await,
         ClientCommand::Leave(leave) => leave.run(streams).await,
+        ClientCommand::Invite(invite) => invite.run(streams).await,
+        ClientCommand::Identity(identity) => identity.run(streams).await,
+        ClientCommand::Context(contexts) => contexts.run(streams).await,
         ClientCommand::Kv(kv) => kv.run(streams).await,
         ClientCommand::Lease(lease) => lease.run(streams).await,
         ClientCommand::Service(service) => service.run(streams).await,
@@ -343,7 +255,7 @@ async fn dispatch(
         ClientCommand::Debug(debug) => debug.run(streams).await,
         ClientCommand::Authority(authority) => authority.run(streams).await,
         ClientCommand::Grant(grant) => grant.run(streams).await,
-        ClientCommand::Tls(tls) => tls.run(streams),
+        ClientCommand::Tls(tls) => tls.run(streams).await,
         ClientCommand::Audit(audit) => audit.run(streams).await,
         ClientCommand::Secret(secret) => secret.run(streams).await,
         ClientCommand::Seal(seal) => seal.run(streams).await,
@@ -351,6 +263,8 @@ async fn dispatch(
         ClientCommand::Logout(logout) => logout.run(streams).await,
         ClientCommand::Connect(connect) => connect.run(streams).await,
         ClientCommand::Gateway(gateway) => gateway.run(streams).await,
+        ClientCommand::Administration(command) => command.run(streams).await,
+        ClientCommand::Apply(apply) => apply.run(streams).await,
         ClientCommand::Completion { shell } => completion::print_script(streams, shell, program.get_name()),
         ClientCommand::Version { output } => {
             let version = env!("CARGO_PKG_VERSION");

@@ -36,11 +36,9 @@ pub struct Logout {
 
 impl Login {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let file = self.bearer_token_file.display();
-        let credential = fs::read_to_string(&self.bearer_token_file)
-            .map_err(|error| Failure::Usage(format!("can't read {file}: {error}")))?;
+        let credential = spine_client::read_token_file(&self.bearer_token_file)?;
         let governance = self.connection.client(streams).await?.governance;
-        let token = governance.login(&self.method, credential.trim()).await?;
+        let token = governance.login(&self.method, &credential).await?;
         let Some(out) = &self.out else {
             return Ok(writeln!(streams.out, "{}", token.secret)?);
         };

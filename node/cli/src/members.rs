@@ -1,9 +1,15 @@
 //! `spine members` and `spine leave`: manage the servers of a cluster.
 
 use clap::{Args, Subcommand};
+use serde::Serialize;
 use spine_client::{Client, Error, proto as v1};
 
-use super::{Connection, Printing, Streams, exit::Failure, print, rows::MemberRow};
+use super::{
+    Connection, Format, Printing, Streams, cluster_ca,
+    exit::Failure,
+    print::{self, Row},
+    rows::MemberRow,
+};
 
 /// List the servers of the cluster, remove one, or transfer leadership.
 #[derive(Args, Debug)]
@@ -39,23 +45,12 @@ impl Members {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let client = self.connection.client(streams).await?;
         match &self.command {
-            None => {
-                let v1::ListMembersResponse { members, rules, .. } = client.members.overview().await?;
-                let has_leader = members.iter().any(|member| member.leader);
-                let mut rows: Vec<_> =
-                    members.into_iter().map(|member| MemberRow::within(member, rules)).collect();
-                if !has_leader {
-                    rows.iter_mut().for_each(MemberRow::forget_status);
-                    writeln!(
-                        streams.err,
-                        "note: the server knows no leader, so it can't tell which members are alive; spine doctor asks each of them"
-                    )?;
-                }
-                Ok(print::rows(streams, self.printing.output, &rows)?)
-            }
+            None => list(&client, self.printing.output, streams).await,
             Some(MembersCommand::Remove { name, force }) => {
-                client.members.remove(name, *force).await.map_err(failure)?;
-                Ok(writeln!(streams.out, "{name} is a member no longer")?)
+                let ca = own_ca(&client).await;
+                client.members.remove(name, *force).await.map_err(Failure::or_not_found)?;
+                writeln!(streams.out, "{name} is a member no longer")?;
+                warn_of_keys(ca, name, streams)
             }
             Some(MembersCommand::Transfer { name }) => {
                 let transferred = client.members.transfer_leadership(name.as_deref()).await;
@@ -63,9 +58,9 @@ impl Members {
                     // Another server leads, and only that one can do this.
                     Err(refused @ Error::Refused(_)) => {
                         let asked = self.transfer_at_leader(&client, name.as_deref()).await;
-                        asked.ok_or_else(|| failure(refused))?
+                        asked.ok_or_else(|| Failure::or_not_found(refused))?
                     }
-                    transferred => transferred.map_err(failure)?,
+                    transferred => transferred.map_err(Failure::or_not_found)?,
                 };
                 Ok(writeln!(streams.out, "{leader} leads")?)
             }
@@ -92,15 +87,95 @@ pub struct Leave {
 
 impl Leave {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let name =
-            self.connection.client_for(&self.connection.addr)?.members.leave().await.map_err(failure)?;
-        Ok(writeln!(streams.out, "{name} has left the cluster, and ends")?)
+        // No other port and no other server is tried: the one that answers is the one that leaves.
+        let client = self.connection.client_for(&self.connection.addr)?;
+        if client.servers().len() > 1 && self.connection.has_addresses_of_context() {
+            return Err(Failure::Usage(
+                "the context has several servers; name the one that leaves with --addr".into(),
+            ));
+        }
+        let ca = own_ca(&client).await;
+        let name = client.members.leave().await.map_err(Failure::or_not_found)?;
+        writeln!(streams.out, "{name} has left the cluster, and ends")?;
+        warn_of_keys(ca, &name, streams)
     }
 }
 
-fn failure(error: Error) -> Failure {
-    match error {
-        Error::Refused(refusal) if refusal.not_found => Failure::NotFound(refusal.message),
-        error => error.into(),
+/// Prints the members. Without a leader they are those that one server knows.
+async fn list(client: &Client, format: Format, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let v1::ListMembersResponse { members, rules, .. } = match client.members.overview().await {
+        Err(Error::NoLeader | Error::Deadline(_)) => {
+            let mut stale = client.stale().members.overview().await?;
+            stale.members.iter_mut().for_each(|member| member.leader = false);
+            stale
+        }
+        listed => listed?,
+    };
+    let has_leader = members.iter().any(|member| member.leader);
+    if !has_leader {
+        writeln!(
+            streams.err,
+            "note: the server knows no leader, so this list may be stale, and it can't tell which members are alive; spine doctor asks each of them"
+        )?;
+    }
+    let row = |member: v1::Member| {
+        let https = member.addresses.get("https").cloned().unwrap_or_default();
+        let mut member = MemberRow::within(member, rules);
+        if !has_leader {
+            member.forget_status();
+        }
+        HttpsRow { member, https }
+    };
+    let rows: Vec<_> = members.into_iter().map(row).collect();
+    if format == Format::Table && rows.iter().any(|row| !row.https.is_empty()) {
+        return Ok(print::rows(streams, format, &rows)?);
+    }
+    let rows: Vec<_> = rows.into_iter().map(|row| row.member).collect();
+    Ok(print::rows(streams, format, &rows)?)
+}
+
+/// State of the cluster's own CA, if it has one and the user may read it. It is read before a removal, which
+/// may end the only server that the client knows.
+async fn own_ca(client: &Client) -> Option<v1::GetClusterCaResponse> {
+    client.identities().ca().await.ok().filter(|ca| ca.generation > 0)
+}
+
+/// Says that a removed server has known the keys, as those that were removed before it may have.
+fn warn_of_keys(
+    before: Option<v1::GetClusterCaResponse>,
+    removed: &str,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let Some(mut ca) = before else {
+        return Ok(());
+    };
+    for servers in [&mut ca.ca_key_known_to, &mut ca.seal_key_known_to] {
+        servers.retain(|name| name != removed);
+        servers.push(removed.to_owned());
+    }
+    cluster_ca::warn_of_former_servers(&ca, streams)
+}
+
+/// Member of a cluster with HTTPS.
+#[derive(Serialize)]
+struct HttpsRow {
+    member: MemberRow,
+    https: String,
+}
+
+impl Row for HttpsRow {
+    const HEADER: &'static [&'static str] =
+        &["NAME", "LEADER", "VOTE", "STATUS", "GRPC", "HTTP", "HTTPS", "PEER", "VERSION", "RULES"];
+
+    fn cells(&self) -> Vec<String> {
+        let mut cells = self.member.cells();
+        let at = Self::HEADER.iter().position(|column| *column == "HTTPS").expect("it is in the header");
+        cells.insert(at, self.https.clone());
+        cells
+    }
+
+    /// Cells aren't cut, because a part of an address is useless.
+    fn is_cut() -> bool {
+        false
     }
 }

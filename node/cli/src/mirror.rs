@@ -123,15 +123,15 @@ impl Mirror {
         let connection = self.connection;
         let format = self.printing.output;
         match self.command {
-            MirrorCommand::Consul(run) => run.run(OldKind::Consul, &connection).await,
-            MirrorCommand::Etcd(run) => run.run(OldKind::Etcd, &connection).await,
+            MirrorCommand::Consul(run) => run.run(OldKind::Consul, &connection, streams).await,
+            MirrorCommand::Etcd(run) => run.run(OldKind::Etcd, &connection, streams).await,
             MirrorCommand::Status => {
                 let status = connection.client(streams).await?.admin.mirror().await?;
                 let status = status.ok_or_else(|| Failure::NotFound("no registry is mirrored".into()))?;
                 print_report(streams, format, &MirrorReport::of(status))
             }
             MirrorCommand::Cutover { prefix, to, force } => {
-                cut_over(connection.lasting_client()?, prefix, to, force, streams).await
+                cut_over(connection.lasting_client(streams).await?, prefix, to, force, streams).await
             }
             MirrorCommand::Confirm { plan } => {
                 let summary = spine_mirror::confirm(connection.client(streams).await?, plan).await?;
@@ -143,7 +143,7 @@ impl Mirror {
             MirrorCommand::End { kind, url, force, old } => {
                 let old = kind.map(|kind| old.open(kind, url)).transpose()?;
                 let end = if force { spine_mirror::force_end } else { spine_mirror::end };
-                let removed = end(connection.lasting_client()?, old).await?;
+                let removed = end(connection.lasting_client(streams).await?, old).await?;
                 Ok(writeln!(streams.out, "Spine owns all keys; copies of instances removed: {removed}")?)
             }
         }
@@ -151,11 +151,16 @@ impl Mirror {
 }
 
 impl MirrorRun {
-    async fn run(self, kind: OldKind, connection: &Connection) -> Result<(), Failure> {
+    async fn run(
+        self,
+        kind: OldKind,
+        connection: &Connection,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
         if self.no_keys && matches!(kind, OldKind::Etcd) {
             return Err(Failure::Usage("etcd has only keys: leave out --no-keys".into()));
         }
-        let client = connection.lasting_client()?;
+        let client = connection.lasting_client(streams).await?;
         let old = self.old.open(kind, self.url)?;
         let old = old.accepting(self.old_cluster).exporting_to(self.export_dir);
         let is_chosen = self.no_keys || !self.prefix.is_empty();

@@ -10,6 +10,10 @@ use super::{
     print::{self, Row},
 };
 
+/// Warning after a rotation.
+const RECOVERY_FILE: &str = "the recovery file doesn't have this key, which a restore of later snapshots needs; copy the \
+                             sealing keys from the directory `identity` in a server's data directory, and keep them with it";
+
 /// Show which servers have which sealing keys, or seal everything with the newest one.
 #[derive(Args, Debug)]
 pub struct Seal {
@@ -31,7 +35,8 @@ enum SealCommand {
 
 impl Seal {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let secrets = self.connection.client(streams).await?.secrets;
+        let client = self.connection.client(streams).await?;
+        let secrets = &client.secrets;
         match self.command {
             SealCommand::Status => {
                 let status = secrets.seal_status().await?;
@@ -52,6 +57,10 @@ impl Seal {
                         "everything is sealed with the key {}: {} were sealed again",
                         done.key_id, done.resealed
                     )?,
+                }
+                // Only a cluster with a CA of its own has a recovery file.
+                if client.identities().ca().await.is_ok_and(|ca| ca.generation > 0) {
+                    writeln!(streams.err, "warning: {RECOVERY_FILE}")?;
                 }
                 Ok(())
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
 use spine_client::{
     Client, Registration,
@@ -39,6 +39,8 @@ enum ServiceCommand {
         #[arg(long)]
         node: Option<String>,
     },
+    /// Report the status of an instance that has a check with --ttl
+    Heartbeat(Heartbeat),
     /// List the services, or the instances of one
     List {
         /// Name of a service, to list its instances
@@ -109,6 +111,28 @@ struct Register {
     check: Check,
 }
 
+#[derive(Args, Debug)]
+struct Heartbeat {
+    /// Id of the instance, or of its check
+    id: String,
+    /// Name of its node [default: any server's node that has the instance]
+    #[arg(long)]
+    node: Option<String>,
+    /// Status to report
+    #[arg(long, value_enum, default_value_t = Status::Passing)]
+    status: Status,
+    /// Output of the check, for people
+    #[arg(long, value_name = "TEXT")]
+    note: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Status {
+    Passing,
+    Warning,
+    Critical,
+}
+
 /// Health check of an instance.
 #[derive(Args, Debug)]
 struct Check {
@@ -146,6 +170,7 @@ impl Service {
             ServiceCommand::Deregister { id, node } => {
                 deregister(&client, streams, format, &id, node.as_deref()).await
             }
+            ServiceCommand::Heartbeat(arguments) => heartbeat(&client, streams, format, arguments).await,
             ServiceCommand::List { service: None } => {
                 let services = client.catalog.services().await?;
                 let rows: Vec<_> = services.into_iter().map(ServiceRow::from).collect();
@@ -274,6 +299,31 @@ async fn deregister(
     match format {
         Format::Json | Format::Yaml => print::data(streams, format, &json!({ "id": id }))?,
         Format::Table => writeln!(streams.out, "{id} deregistered")?,
+    }
+    Ok(())
+}
+
+async fn heartbeat(
+    client: &Client,
+    streams: &mut Streams<'_>,
+    format: Format,
+    Heartbeat { id, node, status, note }: Heartbeat,
+) -> Result<(), Failure> {
+    let (status, word) = match status {
+        Status::Passing => (v1::Status::Passing, "passing"),
+        Status::Warning => (v1::Status::Warning, "warning"),
+        Status::Critical => (v1::Status::Critical, "critical"),
+    };
+    let request = v1::UpdateCheckRequest {
+        node: node.unwrap_or_default(),
+        check: id.clone(),
+        status: status.into(),
+        output: note.unwrap_or_default(),
+    };
+    client.health.report_with(request).await?;
+    match format {
+        Format::Json | Format::Yaml => print::data(streams, format, &json!({ "id": id, "status": word }))?,
+        Format::Table => writeln!(streams.out, "{id} reported as {word}")?,
     }
     Ok(())
 }

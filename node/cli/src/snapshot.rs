@@ -12,7 +12,7 @@ use std::{
 use clap::{Args, Subcommand, value_parser};
 use serde::Serialize;
 use spine_client::{SnapshotStream, proto::save_snapshot_response::Part};
-use spine_core::WallTime;
+use spine_core::{WallTime, identity::IdentityRole};
 use spine_replica::{
     World,
     raft::{checkpoint::Step, recovery::NUMBERS_SKIPPED},
@@ -272,6 +272,16 @@ fn restore(
     })?;
     if loaded.state.has_credentials() {
         writeln!(streams.err, "warning: {}", missing_revocations(refuse_grants_before))?;
+    }
+    let void = loaded.state.identities().invitations().filter(|invitation| {
+        let is_used = invitation.uses_max.is_some_and(|max| invitation.uses >= max);
+        invitation.role != IdentityRole::Host && !(invitation.is_founding || invitation.is_revoked || is_used)
+    });
+    let void: Vec<_> =
+        void.map(|invitation| format!("{} ({})", invitation.id, invitation.role.as_str())).collect();
+    if !void.is_empty() {
+        let remedy = "`spine invite` makes new ones. Those for hosts and the founding secret stay valid";
+        writeln!(streams.err, "warning: these invitations are void: {}; {remedy}", void.join(", "))?;
     }
     Ok(RestoreReport {
         data_dir: directory.display().to_string(),

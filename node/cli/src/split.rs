@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
-use spine_client::{Error, Mesh};
+use spine_client::{Client, Error, Mesh, proto as v1};
 
 use super::{
     Connection, Printing, Streams,
@@ -21,6 +21,8 @@ use super::{
 
 const SPLITTER: &str = "service-splitter";
 const RESOLVER: &str = "service-resolver";
+/// Differences up to which the name of another service is suggested.
+const MISSPELLING_DISTANCE_MAX: usize = 2;
 
 /// Split the mesh's requests for a service between its versions.
 #[derive(Args, Debug)]
@@ -63,7 +65,12 @@ impl Split {
         } else if self.shares.is_empty() {
             None
         } else {
-            Some(self.write(mesh).await?)
+            let index = self.write(mesh).await?;
+            if let Some(warning) = self.unknown_service(&client).await {
+                // A closed pipe must not stop the command.
+                let _ = writeln!(streams.err, "warning: {warning}");
+            }
+            Some(index)
         };
         if changed_at.is_some() {
             self.remove_unused_subsets(mesh).await?;
@@ -86,6 +93,21 @@ impl Split {
             return Err(Failure::Usage(format!("the shares add up to {sum}; they must add up to 100")));
         }
         Ok(())
+    }
+
+    /// Warning if the service has no instance. That is no error, because a split may come before its service.
+    async fn unknown_service(&self, client: &Client) -> Option<String> {
+        let service = &self.service;
+        let request =
+            v1::ServiceInstancesRequest { service: service.clone(), limit: 1, ..Default::default() };
+        if !client.catalog.instances_page(request).await.ok()?.endpoints.is_empty() {
+            return None;
+        }
+        let known = client.catalog.services().await.unwrap_or_default();
+        let distances = known.iter().map(|known| (strsim::osa_distance(service, &known.name), &known.name));
+        let nearest = distances.min().filter(|(distance, _)| *distance <= MISSPELLING_DISTANCE_MAX);
+        let hint = nearest.map(|(_, name)| format!("; did you mean {name:?}?")).unwrap_or_default();
+        Some(format!("no instance of the service {service:?} is registered{hint}"))
     }
 
     /// Writes the entries, and returns the index at which the shares changed.

@@ -1,4 +1,5 @@
-//! `spine tls`: makes a certificate authority for development, and certificates for servers and clients.
+//! `spine tls`, and its command `init`: it makes a certificate authority for development, and certificates
+//! for servers and clients.
 
 use std::{
     fs,
@@ -20,7 +21,7 @@ use spine_server::{
 };
 
 use super::{
-    Printing, Streams,
+    Connection, Printing, Streams, cluster_ca,
     exit::Failure,
     print::{self, Row},
 };
@@ -28,17 +29,23 @@ use super::{
 /// Addresses that a certificate of a server has besides its own, so that programs on its machine can use it.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// Make certificates for TLS
+/// Show or rotate the CA of the cluster, or make certificates for development
 #[derive(Args, Debug)]
 pub struct Tls {
     #[command(subcommand)]
     command: TlsCommand,
+    #[command(flatten)]
+    connection: Connection,
     #[command(flatten)]
     printing: Printing,
 }
 
 #[derive(Debug, Subcommand)]
 enum TlsCommand {
+    /// Show the CA that certifies the cluster's servers and hosts. `spine ca` shows that of the mesh
+    Status,
+    /// Replace that CA. Servers and hosts get new certificates by themselves
+    Rotate,
     /// Make a CA for development, and certificates for servers and clients. If the directory holds a CA
     /// already, it signs further certificates
     Init(Init),
@@ -88,11 +95,21 @@ impl Row for MadeFile {
 }
 
 impl Tls {
-    pub(super) fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let TlsCommand::Init(init) = self.command;
-        let files = init.make()?;
-        init.write(&files)?;
-        Ok(print::rows(streams, self.printing.output, &files)?)
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let Self { command, connection, printing: Printing { output } } = self;
+        match command {
+            TlsCommand::Status => {
+                cluster_ca::status(&connection.client(streams).await?, output, streams).await
+            }
+            TlsCommand::Rotate => {
+                cluster_ca::rotate(&connection.client(streams).await?, output, streams).await
+            }
+            TlsCommand::Init(init) => {
+                let files = init.make()?;
+                init.write(&files)?;
+                Ok(print::rows(streams, output, &files)?)
+            }
+        }
     }
 }
 

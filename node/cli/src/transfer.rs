@@ -4,21 +4,62 @@ use std::{fs, io::Read};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use spine_client::{Client, KeyRange, proto as v1};
+use spine_server::definitions::{
+    encoding,
+    keys::{folded, nearest, shown},
+};
 
 use super::{Streams, exit::Failure, progress};
 
 /// Size limit of an import in bytes. No export is larger.
 const IMPORT_BYTES_MAX: u64 = 1 << 30;
 
-/// A key in Consul's export format. Other tools omit `flags` and empty values.
+/// Fields of an export.
+const FIELDS: [&str; 3] = ["key", "flags", "value"];
+/// Further fields of Consul's exports and of `GET /v1/kv/?recurse`, which an import ignores.
+const IGNORED_FIELDS: [&str; 6] =
+    ["lockindex", "session", "createindex", "modifyindex", "namespace", "partition"];
+
+/// A key in Consul's export format. Other tools omit `flags` and empty values, or write `null`.
 #[derive(Debug, Deserialize, Serialize)]
+#[serde(try_from = "Map<String, Value>")]
 struct ExportedKey {
     key: String,
-    #[serde(default)]
     flags: u64,
-    #[serde(default)]
     value: String,
+}
+
+/// Case doesn't count in the names of fields. An unknown one is an error: a misspelt `value` would empty the
+/// key.
+impl TryFrom<Map<String, Value>> for ExportedKey {
+    type Error = String;
+
+    fn try_from(given: Map<String, Value>) -> Result<Self, String> {
+        let mut fields = Map::new();
+        for (written, value) in given {
+            let name = folded(&written);
+            if !FIELDS.contains(&name.as_str()) && !IGNORED_FIELDS.contains(&name.as_str()) {
+                let hint = nearest(&name, FIELDS).map(|field| format!(" (did you mean `{field}`?)"));
+                return Err(format!("unknown field `{}`{}", shown(&written), hint.unwrap_or_default()));
+            }
+            if !value.is_null() && fields.insert(name, value).is_some() {
+                return Err(format!("the field `{written}` is given twice"));
+            }
+        }
+        let mut text = |name: &str| match fields.remove(name) {
+            None => Ok(String::new()),
+            Some(Value::String(text)) => Ok(text),
+            Some(_) => Err(format!("the field `{name}` must be a string")),
+        };
+        let (key, value) = (text("key")?, text("value")?);
+        if key.is_empty() {
+            return Err("missing field `key`".to_owned());
+        }
+        let flags = fields.get("flags").map_or(Some(0), Value::as_u64);
+        Ok(Self { key, flags: flags.ok_or("the field `flags` must be a whole number")?, value })
+    }
 }
 
 /// Prints all keys with a prefix.
@@ -88,16 +129,17 @@ fn read(streams: &mut Streams<'_>, from: &str) -> Result<String, Failure> {
     if from.trim_start_matches('\u{feff}').trim_start().starts_with('[') {
         return Ok(from.to_owned());
     }
-    let mut text = String::new();
+    let decode = |source: &mut dyn Read| {
+        let mut bytes = Vec::new();
+        source.take(IMPORT_BYTES_MAX).read_to_end(&mut bytes)?;
+        encoding::decode(bytes)
+    };
     if from == "-" {
-        streams.input.take(IMPORT_BYTES_MAX).read_to_string(&mut text)?;
-        return Ok(text);
+        return decode(streams.input)
+            .map_err(|error| Failure::Other(format!("can't read the input: {error}")));
     }
     // Consul's syntax for a file name.
     let path = from.strip_prefix('@').unwrap_or(from);
-    let cannot = |error| Failure::Other(format!("can't read {path}: {error}"));
-    fs::File::open(path)
-        .and_then(|file| file.take(IMPORT_BYTES_MAX).read_to_string(&mut text))
-        .map_err(cannot)?;
-    Ok(text)
+    let text = fs::File::open(path).and_then(|mut file| decode(&mut file));
+    text.map_err(|error| Failure::Other(format!("can't read {path}: {error}")))
 }

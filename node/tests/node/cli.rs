@@ -10,6 +10,7 @@ use std::{
     error::Error,
     fmt::Write as _,
     fs::File,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process,
     sync::{
@@ -19,18 +20,20 @@ use std::{
     time::Duration,
 };
 
-use clap::{CommandFactory, Parser};
+use clap::{Arg, CommandFactory, FromArgMatches, Parser, builder::Resettable};
 use goldenscript::{Argument, Command, Context, Runner};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use indicatif::ProgressDrawTarget;
 use spine_api::{
     Context as Call, Registry,
+    consul::{self, ConsulService},
     local::Local,
     native::{Settings, services},
     seal::SealKeys,
 };
 use spine_core::{Command as Change, Dialect, Member, NodeName, RULES_KNOWN, Ttl};
+use spine_fixtures::issuer::Issuer;
 use spine_node::cli::{self, ClientCommand, Exit, Streams, aliases};
 use tokio::{
     net::TcpListener,
@@ -40,7 +43,7 @@ use tokio::{
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 
-use crate::support::screen::Screen;
+use crate::{administration, support::screen::Screen};
 
 #[test]
 fn scripts_say_what_is_printed() {
@@ -237,10 +240,21 @@ struct Program {
     command: ClientCommand,
 }
 
+/// Makes `--context none` the default, so that no script sees the contexts of the user who runs it.
+fn without_contexts(command: clap::Command) -> clap::Command {
+    let none = |option: Arg| match option.get_long() {
+        Some("context") => option.env(Resettable::Reset).default_value("none"),
+        _ => option,
+    };
+    command.mut_args(none).mut_subcommands(without_contexts)
+}
+
 /// Number of words that name a command, and whether it takes the address of a server.
 fn command_of(words: &[String]) -> (usize, bool) {
     match words {
         [name, call, ..] if name == "grant" => (2, matches!(call.as_str(), "explain" | "revoke")),
+        // Their words are converted together.
+        [name, ..] if ["acl", "intention", "maint"].contains(&name.as_str()) => (words.len(), true),
         [name, ..] => (1, !["version", "completion"].contains(&name.as_str())),
         [] => (0, false),
     }
@@ -258,6 +272,8 @@ struct Script {
     terminal: bool,
     /// True if the addresses of servers are remembered from one command to the next.
     known: bool,
+    /// True if commands that name no credential get the management token.
+    governed: bool,
     /// Terminal for progress bars.
     screen: Option<Screen>,
     /// Directory in which commands find and leave files: `TMP` in scripts.
@@ -283,6 +299,7 @@ impl Default for Script {
             input: Vec::new(),
             terminal: false,
             known: false,
+            governed: false,
             screen: None,
             files: tempfile::tempdir().expect("a directory"),
             background: None,
@@ -297,11 +314,14 @@ fn seal_keys() -> SealKeys {
 }
 
 /// Serves the native API. Returns the address, and a handle that stops the server.
-async fn listen(registry: &Arc<Local>) -> (String, AbortHandle) {
+pub(crate) async fn listen(registry: &Arc<Local>) -> (String, AbortHandle) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
-    let settings =
-        Settings { config_decoder: Some(spine_api::consul::decode_config_entry), ..Settings::default() };
+    let settings = Settings {
+        config_decoder: Some(consul::decode_config_entry),
+        objects: Some(ConsulService::new(registry.clone(), spine_fixtures::consul::settings()).objects()),
+        ..Settings::default()
+    };
     let routes = services(registry.clone(), settings);
     let serving = Server::builder().add_routes(routes).serve_with_incoming(TcpListenerStream::new(listener));
     (address, tokio::spawn(serving).abort_handle())
@@ -357,6 +377,15 @@ impl Runner for Script {
                 self.raise_rules()?;
                 Ok(String::new())
             }
+            ("governed", []) => {
+                self.raise_rules()?;
+                self.runtime.block_on(administration::govern(&self.registry));
+                self.governed = true;
+                Ok(String::new())
+            }
+            ("issuer_key", [file]) => write(file, &Issuer::new(1).pem()),
+            ("jwt", [file, team]) => write(file, &administration::jwt(team)),
+            ("mode", [file]) => Ok(format!("{:o}", std::fs::metadata(file)?.permissions().mode() & 0o777)),
             ("learns", [number]) => {
                 self.registry.set_vote(number.parse()?, false);
                 Ok(String::new())
@@ -374,10 +403,7 @@ impl Runner for Script {
                 file.set_len(length.parse()?)?;
                 Ok(String::new())
             }
-            ("write", [file, text]) => {
-                std::fs::write(file, text)?;
-                Ok(String::new())
-            }
+            ("write", [file, text]) => write(file, text),
             ("read", [file]) => Ok(std::fs::read_to_string(file)?),
             ("held", [lock]) => {
                 let client = self.runtime.block_on(async { spine_client::Client::connect(&self.address) })?;
@@ -416,6 +442,11 @@ impl Script {
         }
         Ok(())
     }
+}
+
+fn write(file: &str, text: &str) -> Result<String, Box<dyn Error>> {
+    std::fs::write(file, text)?;
+    Ok(String::new())
 }
 
 /// Changes one bit in a byte of a file. A negative position counts from the end.
@@ -475,19 +506,22 @@ impl Script {
     /// Runs a command line against the server.
     fn task(&self, words: Vec<String>) -> impl Future<Output = (Exit, String, String)> + use<> {
         let (address, input, terminal) = (self.address.clone(), self.input.clone(), self.terminal);
-        let screen = self.screen.clone();
+        let (screen, governed) = (self.screen.clone(), self.governed);
         let known = self.known.then(|| self.files.path().join("known"));
         async move {
             let (named, connects) = command_of(&words);
             let at = connects && !words.iter().any(|word| word == "--addr");
             let place = at.then(|| vec!["--addr".to_owned(), address]).into_iter().flatten();
+            let is_manager = governed && connects && !words.iter().any(|word| word.starts_with("--token"));
+            let place = place.chain(is_manager.then(|| format!("--token={}", administration::MANAGER)));
             // The option follows the command's name, because `lock` passes everything after `--` to the
             // program that it runs.
             let (name, rest) = words.split_at(named);
             let line = ["spine".to_owned()].into_iter().chain(name.to_vec());
             let line = line.chain(place).chain(rest.to_vec());
             let line = aliases::rewrite(&Program::command(), line.map(Into::into));
-            let program = match Program::try_parse_from(line) {
+            let matches = without_contexts(Program::command()).try_get_matches_from(line);
+            let program = match matches.and_then(|matches| Program::from_arg_matches(&matches)) {
                 Ok(program) => program,
                 Err(error) => {
                     let error = cli::without_credentials(error);

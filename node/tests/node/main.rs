@@ -1,6 +1,11 @@
 //! Tests of the program `spine`: its commands, and servers as processes.
 
+mod administration;
+mod apply;
 mod cli;
+mod contexts;
+mod doctor;
+mod founding;
 mod operate;
 mod plain_text;
 mod process;

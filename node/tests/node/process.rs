@@ -197,6 +197,7 @@ fn bash_completes_commands_and_the_names_of_the_running_cluster() {
         .args(["-c", script])
         .env("PATH", Path::new(env!("CARGO_BIN_EXE_spine")).parent().unwrap())
         .env("XDG_CACHE_HOME", directory.path())
+        .env("SPINE_CONTEXT", "none")
         .env("SPINE_ADDR", address)
         .output()
         .unwrap();

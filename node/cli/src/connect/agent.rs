@@ -1,13 +1,11 @@
 //! Node of this host. The agent passes gRPC on without reading it, so a server can't tell from which host a
 //! call comes.
 
-use std::fs;
-
 use reqwest::{Response, StatusCode, Url};
 use serde_json::Value;
 use spine_server::config::{HostPort, defaults};
 
-use crate::{ADDR_DEFAULT, Connection, exit::Failure};
+use crate::{Connection, connection::ADDR_DEFAULT, exit::Failure};
 
 /// Response header with the node of the agent. A client gets it without the right to read the agent, too.
 const HOST: &str = "x-spine-host";
@@ -29,9 +27,8 @@ pub(super) async fn node_with(
     };
     let url = Url::parse(&format!("http://{address}/v1/agent"));
     let url = url.map_err(|error| Failure::Usage(format!("--agent-addr: {error}")))?;
-    let in_file = connection.token_file.as_ref().map(fs::read_to_string).transpose()?;
-    let token = connection.token.as_deref().or(in_file.as_deref().map(str::trim)).unwrap_or_default();
-    match ask(&url, token, id, connection).await {
+    let token = connection.credential()?.unwrap_or_default();
+    match ask(&url, &token, id, connection).await {
         Ok(node) => Ok(node),
         Err(_) if given.is_none() => Ok(None),
         Err(_) => Err(Failure::Other(format!(

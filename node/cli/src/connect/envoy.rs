@@ -87,11 +87,10 @@ impl EnvoyOptions {
         client: &Client,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        let in_file = connection.token_file.as_ref().map(fs::read_to_string).transpose()?;
         let bootstrap = EnvoyBootstrap {
             identity,
             servers: servers::find(connection, client).await?,
-            token: connection.token.clone().or(in_file.map(|text| text.trim().to_owned())),
+            token: connection.credential()?,
             is_delta: self.xds == XdsProtocol::Delta,
             admin: self.admin()?,
             metrics: self.metrics_port.map(|port| (address, port).into()),

@@ -14,8 +14,8 @@ pub(super) async fn find(connection: &Connection, client: &Client) -> Result<Ser
     let members = client.stale().members.list().await.unwrap_or_default();
     let learned = members.iter().map(|member| member.grpc_address.as_str());
     let mut addresses = Vec::new();
-    for text in connection.addr.split(',').chain(learned).filter(|text| !text.is_empty()) {
-        let text = text.split_once("://").map_or(text, |(_, rest)| rest).trim().trim_end_matches('/');
+    let given = client.servers();
+    for text in given.iter().map(String::as_str).chain(learned).filter(|text| !text.is_empty()) {
         let HostPort { host, port } =
             text.parse().map_err(|error| Failure::Usage(format!("--addr: {error}")))?;
         let address = ServerAddress { host, port };
@@ -27,7 +27,7 @@ pub(super) async fn find(connection: &Connection, client: &Client) -> Result<Ser
 }
 
 fn tls(connection: &Connection) -> Result<Option<ServerTls>, Failure> {
-    let files = connection.tls.files();
+    let files = connection.tls.clone();
     let is_used = match connection.addr.split_once("://") {
         Some((scheme, _)) => scheme.ends_with("https") || scheme.ends_with("grpcs"),
         None => files.ca.is_some() || files.certificate.is_some(),

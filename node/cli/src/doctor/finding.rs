@@ -2,8 +2,6 @@
 
 use serde::Serialize;
 
-use crate::print::Row;
-
 /// Result of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Finding {
@@ -15,7 +13,7 @@ pub(crate) struct Finding {
     pub(super) result: Verdict,
     /// Measured values.
     pub(super) measured: String,
-    /// Advice. Empty if there is no problem.
+    /// Advice. Empty if there is no problem, or if another finding has it.
     pub(super) remedy: &'static str,
 }
 
@@ -25,6 +23,8 @@ pub(crate) struct Finding {
 pub(crate) enum Verdict {
     /// There is no problem.
     Ok,
+    /// It couldn't be measured.
+    Unknown,
     /// The cluster works, but something needs attention.
     Warn,
     /// Something is broken.
@@ -47,7 +47,22 @@ impl Finding {
         Self { server: server.to_owned(), result: Verdict::Warn, remedy, ..Self::ok(check, measured) }
     }
 
-    /// Something is broken.
+    /// Creates a finding that says why something couldn't be measured.
+    pub(super) fn unknown(
+        check: &'static str,
+        server: &str,
+        measured: impl Into<String>,
+        remedy: &'static str,
+    ) -> Self {
+        Self { result: Verdict::Unknown, ..Self::warn(check, server, measured, remedy) }
+    }
+
+    /// Creates a finding for a check without data. Another finding has the cause and the advice.
+    pub(super) fn unmeasured(check: &'static str, measured: impl Into<String>) -> Self {
+        Self::unknown(check, "", measured, "")
+    }
+
+    /// Creates a finding about something that is broken.
     pub(super) fn fail(
         check: &'static str,
         server: &str,
@@ -58,25 +73,14 @@ impl Finding {
     }
 }
 
-impl Row for Finding {
-    const HEADER: &'static [&'static str] = &["CHECK", "SERVER", "RESULT", "MEASURED", "WHAT TO DO"];
-
-    fn cells(&self) -> Vec<String> {
-        let result = match self.result {
-            Verdict::Ok => "ok",
-            Verdict::Warn => "warn",
-            Verdict::Fail => "FAIL",
-        };
-        vec![
-            self.check.to_owned(),
-            self.server.clone(),
-            result.to_owned(),
-            self.measured.clone(),
-            self.remedy.to_owned(),
-        ]
-    }
-
-    fn is_cut() -> bool {
-        false
+impl Verdict {
+    /// Word for people. A failure stands out.
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Unknown => "unknown",
+            Self::Warn => "warn",
+            Self::Fail => "FAIL",
+        }
     }
 }

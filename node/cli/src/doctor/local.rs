@@ -194,7 +194,7 @@ fn files(limit: Option<u64>) -> Finding {
         ),
         Some(u64::MAX) => Finding::ok(CHECK, "no limit"),
         Some(limit) => Finding::ok(CHECK, format!("at most {limit}")),
-        None => Finding::ok(CHECK, "unknown on this system"),
+        None => Finding::unmeasured(CHECK, "this system doesn't report it"),
     }
 }
 
@@ -209,7 +209,7 @@ fn swapping(swap: Option<(u64, u64)>) -> Finding {
         ),
         Some((0, _)) => Finding::ok(CHECK, "none"),
         Some((total, _)) => Finding::ok(CHECK, format!("none of {} used", size(total))),
-        None => Finding::ok(CHECK, "unknown on this system"),
+        None => Finding::unmeasured(CHECK, "this system doesn't report it"),
     }
 }
 

@@ -111,6 +111,20 @@ impl Conditions {
     }
 }
 
+/// Lists the resources, for the help of a command with [`Rights`].
+pub(super) fn resources_help() -> String {
+    let list = |has_names| {
+        let resources = Resource::ALL.into_iter().filter(|resource| resource.has_names() == has_names);
+        resources.map(Resource::as_str).collect::<Vec<_>>().join(", ")
+    };
+    format!(
+        "Resources with names, as in --write service:photo or --read 'key:*':\n  {}\n\
+         Resources without names, as in --read operator:\n  {}",
+        list(true),
+        list(false)
+    )
+}
+
 // The errors of these functions don't repeat the text: it may be a grant in the wrong place.
 
 /// Parses the lifetime of a grant.

@@ -125,6 +125,7 @@ impl ServerProcess {
             .args(wait)
             .env("SPINE_ADDR", self.server.settings.grpc.to_string())
             .env("SPINE_TOKEN", token)
+            .env("SPINE_CONTEXT", "none")
             .env("XDG_CACHE_HOME", directory.join("data/cache"))
             .current_dir(directory)
             .stdin(Stdio::piped())

@@ -1,6 +1,27 @@
 //! Checks of the agents on hosts.
 
-use super::{ClusterFacts, Finding};
+use super::{ClusterFacts, Finding, some_of};
+
+/// Names the hosts whose agents don't renew their lease.
+pub(super) fn silent_hosts(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECK: &str = "hosts";
+    let reports = facts.reached().filter_map(|(_, it)| Some((it.answer.applied, it.answer.upkeep.as_ref()?)));
+    let Some((_, upkeep)) = reports.max_by_key(|(applied, _)| *applied) else {
+        return vec![Finding::unmeasured(CHECK, "no member has reported them")];
+    };
+    if upkeep.silent_hosts_count == 0 {
+        return vec![Finding::ok(CHECK, "none is silent")];
+    }
+    vec![Finding::warn(
+        CHECK,
+        "",
+        format!(
+            "silent, so their instances count as critical: {}",
+            some_of(&upkeep.silent_hosts, upkeep.silent_hosts_count)
+        ),
+        "start the agents of these hosts, or check their network; deregister the node of a host that is gone",
+    )]
+}
 
 /// Names the hosts whose agents are recognized by their address. There is no finding without such a host.
 pub(super) fn old_agents(facts: &ClusterFacts) -> Vec<Finding> {
@@ -10,16 +31,12 @@ pub(super) fn old_agents(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(answer) = most.filter(|answer| answer.old_agents_count > 0) else {
         return Vec::new();
     };
-    let more = match answer.old_agents_count.saturating_sub(answer.old_agents.len() as u64) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
     vec![Finding::warn(
         "host agents",
         "",
         format!(
-            "older than 0.5.0, so every client at an agent's address speaks for its host: {}{more}",
-            answer.old_agents.join(", ")
+            "older than 0.5.0, so every client at an agent's address speaks for its host: {}",
+            some_of(&answer.old_agents, answer.old_agents_count)
         ),
         "upgrade the agents on these hosts",
     )]

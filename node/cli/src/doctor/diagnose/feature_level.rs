@@ -1,8 +1,11 @@
-//! Findings about protections that the feature level in force lacks.
+//! Checks of what an upgrade has left to do: releases, the feature level, and definition files.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use spine_core::Feature;
 
-use super::{ClusterFacts, Finding};
+use super::{ClusterFacts, Diagnosis, Finding};
+use crate::doctor::ServerFacts;
 
 /// First feature level at which clients are isolated from each other.
 const ISOLATING_LEVEL: u32 = Feature::SessionsHaveOwners.level();
@@ -18,6 +21,43 @@ const PROTECTIONS: [&str; 8] = [
     "alias checks copy only what their author may read",
     "all actions of operators are audited under their names",
 ];
+
+/// Checks that all servers run the same release, and know the feature level in force.
+pub(super) fn versions(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECK: &str = "versions";
+    let mut findings = Vec::new();
+    let mut releases: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for ServerFacts { member, .. } in &facts.servers {
+        releases.entry(&member.version).or_default().push(&member.name);
+    }
+    let list = |releases: &BTreeMap<&str, Vec<&str>>| {
+        let each = releases.iter().map(|(release, names)| format!("{release} on {}", names.join(" and ")));
+        each.collect::<Vec<_>>().join("; ")
+    };
+    if releases.len() > 1 {
+        findings.push(Finding::warn(
+            CHECK,
+            "",
+            list(&releases),
+            "continue the upgrade: new features can be used once all servers support them",
+        ));
+    }
+    let rules: BTreeSet<_> = facts.reached().map(|(_, reached)| reached.answer.rules).collect();
+    for (name, Diagnosis { answer, .. }) in facts.reached() {
+        if answer.rules > answer.rules_known {
+            findings.push(Finding::fail(
+                CHECK,
+                name,
+                format!("rules {} are in force, but it only supports {}", answer.rules, answer.rules_known),
+                "upgrade it",
+            ));
+        }
+    }
+    facts.conclude(findings, CHECK, || {
+        let rules: Vec<_> = rules.iter().map(ToString::to_string).collect();
+        format!("{}; rules {}", list(&releases), rules.join(" and "))
+    })
+}
 
 /// Warns while an upgrade isn't final that isolates clients from each other. There is no finding after that.
 pub(super) fn isolation(facts: &ClusterFacts) -> Vec<Finding> {
@@ -40,4 +80,28 @@ pub(super) fn isolation(facts: &ClusterFacts) -> Vec<Finding> {
             "upgrade all servers, then run `spine upgrade finalize`"
         },
     )]
+}
+
+/// Names the servers that read definition files as release 0.4.0 did. There is no finding without such a
+/// server.
+pub(super) fn definitions(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECK: &str = "definitions";
+    let findings = facts.reached().filter_map(|(name, reached)| {
+        match reached.answer.upkeep.as_ref()?.lenient_definitions {
+            Some(false) => None,
+            Some(true) => Some(Finding::warn(
+                CHECK,
+                name,
+                "it reads definition files as release 0.4.0 did, which differs from the strict reading",
+                "see `spine validate` on its machine, then start it with --strict-definitions",
+            )),
+            None => Some(Finding::unknown(
+                CHECK,
+                name,
+                "its definition files couldn't be read",
+                "see `spine validate` on its machine",
+            )),
+        }
+    });
+    findings.collect()
 }

@@ -1,6 +1,6 @@
 //! Findings about the mirror of another registry.
 
-use super::{ClusterFacts, Finding};
+use super::{ClusterFacts, Finding, not_answered};
 use crate::mirror::{HeldPlan, age_of_copies};
 
 /// Age of the copies that causes a warning. The mirror reports every 5 s.
@@ -8,8 +8,10 @@ const AGE_WARN_MS: u64 = 30_000;
 
 /// Checks the age of the copies, and names held deletions. There is no finding if no registry is mirrored.
 pub(super) fn copies(facts: &ClusterFacts) -> Vec<Finding> {
-    let Some(mirror) = &facts.mirror else {
-        return Vec::new();
+    let mirror = match &facts.mirror {
+        Ok(Some(mirror)) => mirror,
+        Ok(None) => return Vec::new(),
+        Err(obstacle) => return not_answered("mirror", obstacle),
     };
     let warn = |measured: &str, remedy| Finding::warn("mirror", "", measured, remedy);
     let age = format!("copies from {}: {}", mirror.origin, age_of_copies(mirror.age_ms));

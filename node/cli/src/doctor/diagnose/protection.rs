@@ -1,9 +1,9 @@
 //! Check of the protection of traffic between servers.
 
 use spine_client::proto as v1;
-use spine_server::config::HostPort;
 
-use super::{ClusterFacts, Diagnosis, Finding, or_ok};
+use super::{ClusterFacts, Diagnosis, Finding};
+use crate::doctor::cluster_facts::loopback_host;
 
 const CHECK: &str = "peer TLS";
 
@@ -13,7 +13,8 @@ pub(super) fn peer_tls(facts: &ClusterFacts) -> Vec<Finding> {
         return vec![Finding::ok(CHECK, "there are no other servers")];
     }
     let is_required = |(_, reached): (&str, &Diagnosis)| reached.answer.peer_tls() == v1::PeerTls::Required;
-    if !facts.reached().all(is_required) && facts.are_on_one_machine() {
+    let all_require = facts.reached().filter(|reached| is_required(*reached)).count() == facts.servers.len();
+    if !all_require && facts.are_on_one_machine() {
         return vec![Finding::ok(CHECK, "all servers are on one machine")];
     }
     let is_off = |(_, reached): &(&str, &Diagnosis)| reached.answer.peer_tls() == v1::PeerTls::Off;
@@ -53,7 +54,7 @@ pub(super) fn peer_tls(facts: &ClusterFacts) -> Vec<Finding> {
         };
         findings.push(Finding::warn(CHECK, name, measured, remedy));
     }
-    or_ok(findings, CHECK, || "the servers accept only each other's certificates".to_owned())
+    facts.conclude(findings, CHECK, || "the servers accept only each other's certificates".to_owned())
 }
 
 impl ClusterFacts {
@@ -61,6 +62,6 @@ impl ClusterFacts {
     /// between them.
     fn are_on_one_machine(&self) -> bool {
         let mut addresses = self.servers.iter().map(|server| &server.member.peer_address);
-        addresses.all(|address| address.parse().is_ok_and(|address: HostPort| address.is_loopback()))
+        addresses.all(|address| loopback_host(address).is_some())
     }
 }

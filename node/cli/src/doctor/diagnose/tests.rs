@@ -1,7 +1,18 @@
 //! Tests that put a single fault into a healthy cluster.
 
+use std::collections::BTreeSet;
+
+use spine_client::proto as v1;
+
 use super::*;
-use crate::doctor::finding::Verdict::{self, Fail, Ok as Healthy, Warn};
+use crate::doctor::{
+    ServerFacts,
+    cluster_facts::AdvertisedAddress,
+    finding::Verdict::{self, Fail, Ok as Healthy, Unknown, Warn},
+    report,
+};
+
+const DAY_MS: u64 = 86_400_000;
 
 /// Facts about a healthy server, one of three.
 fn server(number: u64) -> ServerFacts {
@@ -15,13 +26,34 @@ fn server(number: u64) -> ServerFacts {
         clock_ahead_ms: 1,
         failure: String::new(),
     });
+    let role = if number == 1 { v1::Role::Leader } else { v1::Role::Follower };
+    let status = v1::ServerStatusResponse {
+        name: name.clone(),
+        id: number,
+        role: role.into(),
+        leader: "n1".to_owned(),
+        term: 3,
+        ..v1::ServerStatusResponse::default()
+    };
+    let certificate = v1::PortCertificate {
+        port: "grpc".to_owned(),
+        expires_ms: 120 * DAY_MS,
+        renewal_margin_ms: Some(15 * DAY_MS),
+    };
     let answer = v1::DiagnoseResponse {
+        wall_ms: 100 * DAY_MS,
+        upkeep: Some(v1::Upkeep {
+            certificates: vec![certificate],
+            backups: Some(v1::BackupSchedule { every_ms: DAY_MS, age_ms: Some(60_000), failing: false }),
+            lenient_definitions: Some(false),
+            ..v1::Upkeep::default()
+        }),
         name: name.clone(),
         id: number,
         rules: 8,
         rules_known: 8,
         leader: "n1".to_owned(),
-        role: v1::Role::Follower.into(),
+        role: role.into(),
         term: 3,
         committed: 1_000,
         applied: 990,
@@ -49,15 +81,40 @@ fn server(number: u64) -> ServerFacts {
             id: number,
             version: "0.3.0".to_owned(),
             peer_address: format!("10.0.0.{number}:8300"),
+            grpc_address: format!("10.0.0.{number}:1"),
             ..v1::Member::default()
         },
+        address: format!("10.0.0.{number}:1"),
+        status: Some(status),
         answer: Ok(Diagnosis { answer, round_trip: Duration::from_millis(2), ahead_ms: 3 }),
-        ports: vec![port("grpc"), port("http"), port("peer")],
+        ports: vec![port("gRPC"), port("HTTPS")],
     }
 }
 
 fn three() -> ClusterFacts {
-    ClusterFacts { mirror: None, servers: (1..=3).map(server).collect(), voters: None }
+    of(3)
+}
+
+/// Makes a server one that this machine can't ask.
+fn hide(server: &mut ServerFacts, cause: Cause) {
+    let obstacle = Obstacle::new(cause, "no way");
+    server.status = None;
+    server.ports[0].problem = Some(obstacle.clone());
+    server.answer = Err(obstacle);
+}
+
+/// Makes a server one that the leader has lost, too.
+fn down(server: &mut ServerFacts) {
+    hide(server, Cause::Closed);
+    server.member.failed = true;
+}
+
+fn status(server: &mut ServerFacts) -> &mut v1::ServerStatusResponse {
+    server.status.as_mut().unwrap()
+}
+
+fn upkeep(change: impl FnOnce(&mut v1::Upkeep)) -> impl FnOnce(&mut ServerFacts) {
+    answer(|answer| change(answer.upkeep.as_mut().unwrap()))
 }
 
 /// Problems after the second of three servers has been changed: check, server and result.
@@ -70,10 +127,11 @@ fn problems_after(change: impl FnOnce(&mut ServerFacts)) -> Vec<(&'static str, S
 fn problems(facts: &ClusterFacts) -> Vec<(&'static str, String, Verdict)> {
     let findings = diagnose(facts);
     for finding in &findings {
-        assert_eq!(finding.result == Healthy, finding.remedy.is_empty(), "{finding:?}");
+        let needs_remedy = finding.result >= Warn;
+        assert!(finding.result == Unknown || needs_remedy != finding.remedy.is_empty(), "{finding:?}");
         assert!(!finding.measured.is_empty(), "{finding:?}");
     }
-    let problems = findings.into_iter().filter(|finding| finding.result != Healthy);
+    let problems = findings.into_iter().filter(|finding| !finding.remedy.is_empty());
     problems.map(|finding| (finding.check, finding.server, finding.result)).collect()
 }
 
@@ -97,8 +155,8 @@ fn all(check: &'static str, result: Verdict) -> (&'static str, String, Verdict) 
 fn a_healthy_cluster_has_one_finding_per_check() {
     let findings = diagnose(&three());
     let checks: BTreeSet<_> = findings.iter().map(|finding| finding.check).collect();
-    assert_eq!((checks.len(), findings.len()), (16, 16), "{findings:#?}");
-    assert_eq!(problems(&three()), []);
+    assert_eq!((checks.len(), findings.len()), (20, 20), "{findings:#?}");
+    assert!(findings.iter().all(|finding| finding.result == Healthy), "{findings:#?}");
 }
 
 #[test]
@@ -135,18 +193,145 @@ fn a_mass_failure_is_reported() {
 
 #[test]
 fn a_failed_server_is_reported_with_its_effect_on_the_quorum() {
-    let down = |server: &mut ServerFacts| server.answer = Err(Error::Unreachable("refused".into()));
     assert_eq!(problems_after(down), [("members", "n2".to_owned(), Fail), all("quorum", Warn)]);
+    assert_eq!(problems_after(|server| server.member.failed = true)[0], one("members", Warn)[0]);
+}
+
+#[test]
+fn a_server_that_only_this_machine_cannot_ask_fails_nothing() {
+    for (cause, expected) in [
+        (Cause::Closed, one("ports", Warn)),
+        (Cause::Tls, one("ports", Warn)),
+        (Cause::OtherServer, one("ports", Warn)),
+        (Cause::Starting, one("members", Warn)),
+        (Cause::NoAddress, one("diagnosis", Unknown)),
+        (Cause::Credential, one("diagnosis", Unknown)),
+        (Cause::Unsupported, one("diagnosis", Unknown)),
+        (Cause::Temporary, one("diagnosis", Unknown)),
+    ] {
+        assert_eq!(problems_after(|server| hide(server, cause)), expected, "{cause:?}");
+    }
+}
+
+#[test]
+fn nothing_is_ok_that_was_not_measured() {
+    let passed = |facts: &ClusterFacts| -> Vec<_> {
+        diagnose(facts).into_iter().filter(|it| it.result == Healthy).map(|it| it.check).collect()
+    };
     let mut facts = three();
-    facts.servers[1..].iter_mut().for_each(down);
-    let results: Vec<_> = problems(&facts).into_iter().map(|(check, _, result)| (check, result)).collect();
-    assert_eq!(results, [("members", Fail), ("members", Fail), ("quorum", Fail)]);
-    assert_eq!(problems_after(|server| server.member.failed = true), one("members", Warn));
+    hide(&mut facts.servers[1], Cause::Closed);
+    let of_the_cluster = ["members", "quorum", "leader", "hosts", "cluster CA", "backups", "mass failure"];
+    assert_eq!(passed(&facts), of_the_cluster);
+    facts.servers.iter_mut().for_each(|server| hide(server, Cause::Closed));
+    facts.ca = Err(Obstacle::new(Cause::Credential, "no credential"));
+    assert_eq!(passed(&facts), ["members", "quorum"]);
+    assert!(diagnose(&facts).iter().all(|finding| finding.result != Fail));
+}
+
+#[test]
+fn a_recovery_is_advised_only_if_too_few_servers_run_and_they_know_no_leader() {
+    let verdict = |facts: &ClusterFacts| {
+        let advises = diagnose(facts).iter().any(|finding| finding.remedy.contains("spine recover"));
+        (members::quorum(facts)[0].result, advises)
+    };
+    let mut facts = ClusterFacts { has_quorum: false, ..three() };
+    assert_eq!(verdict(&facts), (Unknown, false), "the leader was slow");
+    facts.servers.iter_mut().for_each(|server| status(server).leader.clear());
+    assert_eq!(verdict(&facts), (Fail, false), "all run");
+    facts.servers[1..].iter_mut().for_each(|server| hide(server, Cause::Closed));
+    assert_eq!(verdict(&facts), (Fail, false), "n1 reaches the others");
+    answer(|answer| answer.peers.iter_mut().for_each(|peer| peer.answered_ms = None))(&mut facts.servers[0]);
+    assert_eq!(verdict(&facts), (Fail, true));
+    hide(&mut facts.servers[0], Cause::Closed);
+    assert_eq!(verdict(&facts), (Unknown, false), "no server has reported anything");
+}
+
+#[test]
+fn a_certificate_that_renews_itself_is_fine_until_it_is_overdue() {
+    let expires = |days: u64, margin_days: Option<u64>| {
+        problems_after(upkeep(move |upkeep| {
+            upkeep.certificates[0].expires_ms = (100 + days) * DAY_MS;
+            upkeep.certificates[0].renewal_margin_ms = margin_days.map(|days| days * DAY_MS);
+        }))
+    };
+    assert_eq!(expires(8, Some(15)), []);
+    assert_eq!(expires(7, Some(15)), one("certificates", Warn));
+    assert_eq!(expires(0, Some(15)), one("certificates", Fail));
+    assert_eq!(expires(14, None), []);
+    assert_eq!(expires(13, None), one("certificates", Warn));
+    assert_eq!(expires(0, None), one("certificates", Fail));
+}
+
+#[test]
+fn an_unfinished_rotation_and_keys_of_former_servers_are_warnings() {
+    let mut facts = three();
+    let ca = facts.ca.as_mut().unwrap();
+    ca.waiting_for = vec!["n3".to_owned()];
+    ca.ca_key_known_to = vec!["n0".to_owned()];
+    ca.seal_key_known_to = vec!["n0".to_owned()];
+    assert_eq!(
+        problems(&facts),
+        [all("cluster CA", Warn), all("cluster CA", Warn), all("sealing key", Warn)]
+    );
+    facts.ca = Err(Obstacle::new(Cause::Unsupported, "release 0.4.0"));
+    assert_eq!(certificates::cluster_ca(&facts), []);
+}
+
+#[test]
+fn the_backups_of_the_leader_count() {
+    let of_leader = |age_ms, failing| {
+        let mut facts = three();
+        let backups = v1::BackupSchedule { every_ms: DAY_MS, age_ms, failing };
+        upkeep(|upkeep| upkeep.backups = Some(backups))(&mut facts.servers[0]);
+        backups::schedule(&facts)[0].result
+    };
+    assert_eq!(of_leader(Some(2 * DAY_MS), false), Healthy);
+    assert_eq!(of_leader(Some(2 * DAY_MS + 1), false), Warn);
+    assert_eq!(of_leader(Some(DAY_MS), true), Fail);
+    assert_eq!(of_leader(None, false), Unknown);
+    assert_eq!(problems_after(upkeep(|upkeep| upkeep.backups = None)), one("backups", Warn));
+}
+
+#[test]
+fn a_server_that_reads_definitions_as_before_is_named() {
+    let reads = |lenient| problems_after(upkeep(move |upkeep| upkeep.lenient_definitions = lenient));
+    assert_eq!(reads(Some(true)), one("definitions", Warn));
+    assert_eq!(reads(None), one("definitions", Unknown));
+}
+
+#[test]
+fn a_summary_has_the_problems_first_and_fits_the_terminal() {
+    let healthy = "\
+quorum        ok       3 of 3 voters are alive, 2 needed
+leader        ok       n1, in term 3
+peer TLS      ok       the servers accept only each other's certificates
+certificates  ok       they renew themselves
+backups       ok       the newest is 60 s old
+other checks  ok       15 more; --all shows every check";
+    assert_eq!(report::summary(&diagnose(&three()), None).join("\n"), healthy);
+    assert_eq!(report::full(&diagnose(&three()), None).len(), 20);
+
+    let mut facts = three();
+    facts.servers[1..].iter_mut().for_each(|server| hide(server, Cause::Credential));
+    let lines = report::summary(&diagnose(&facts), Some(80));
+    let begin = "\
+diagnosis     unknown  n2, n3: no way
+                       To do: give a credential that may read `operator`, with
+                       --token-file or --context
+other checks  unknown  not measured, or not on every server: certificates,";
+    assert_eq!(lines[..4].join("\n"), begin);
+    assert!(lines.iter().all(|line| line.chars().count() <= 80), "{lines:#?}");
 }
 
 /// A healthy cluster with `count` servers.
 fn of(count: u64) -> ClusterFacts {
-    let mut facts = ClusterFacts { mirror: None, servers: (1..=count).map(server).collect(), voters: None };
+    let mut facts = ClusterFacts {
+        servers: (1..=count).map(server).collect(),
+        has_quorum: true,
+        voters: None,
+        mirror: Ok(None),
+        ca: Ok(v1::GetClusterCaResponse { generation: 1, ..v1::GetClusterCaResponse::default() }),
+    };
     for server in &mut facts.servers {
         let own = server.member.id;
         let answer = &mut server.answer.as_mut().unwrap().answer;
@@ -159,7 +344,7 @@ fn of(count: u64) -> ClusterFacts {
 
 /// Measured values of the quorum check.
 fn quorum_of(facts: &ClusterFacts) -> Vec<String> {
-    quorum(facts).into_iter().map(|finding| finding.measured).collect()
+    members::quorum(facts).into_iter().map(|finding| finding.measured).collect()
 }
 
 #[test]
@@ -178,22 +363,20 @@ fn a_learner_is_no_voter_even_if_it_does_not_answer() {
         server.member.votes = Some(server.member.id != 4);
     }
     assert_eq!(problems(&facts), []);
-    let unreachable = || Err(Error::Unreachable("refused".into()));
-    facts.servers[3].answer = unreachable();
-    assert_eq!(quorum_of(&facts), ["3 of 3 voters answer, 2 are needed"]);
+    down(&mut facts.servers[3]);
+    assert_eq!(quorum_of(&facts), ["3 of 3 voters are alive, 2 needed"]);
     assert_eq!(problems(&facts), [("members", "n4".to_owned(), Fail)], "its death costs no quorum");
     // A failed voter does.
-    facts.servers[2].answer = unreachable();
-    let down = quorum_of(&facts);
-    assert_eq!(down, ["2 of 3 voters answer, 2 are needed: one more failure stops the cluster"]);
+    down(&mut facts.servers[2]);
+    assert_eq!(quorum_of(&facts), ["2 of 3 voters are alive, 2 needed: one more failure stops the cluster"]);
 }
 
 #[test]
 fn without_a_list_of_voters_each_members_own_role_counts() {
     let mut facts = of(4);
-    facts.servers[3].answer.as_mut().unwrap().answer.role = v1::Role::Learner.into();
+    status(&mut facts.servers[3]).role = v1::Role::Learner.into();
     assert_eq!(problems(&facts), [], "it says that it learns");
-    facts.servers[3].answer = Err(Error::Unreachable("refused".into()));
+    down(&mut facts.servers[3]);
     assert_eq!(quorum_of(&facts).len(), 2, "it may be a voter");
 }
 
@@ -203,10 +386,10 @@ fn a_server_without_its_old_directory_does_not_count_as_the_old_voter() {
     for server in &mut facts.servers {
         server.member.votes = Some(true);
     }
-    let wiped = &mut facts.servers[1].answer.as_mut().unwrap().answer;
+    let wiped = status(&mut facts.servers[1]);
     wiped.id = 9;
     wiped.role = v1::Role::Learner.into();
-    assert_eq!(quorum_of(&facts), ["2 of 3 voters answer, 2 are needed: one more failure stops the cluster"]);
+    assert_eq!(quorum_of(&facts), ["2 of 3 voters are alive, 2 needed: one more failure stops the cluster"]);
 }
 
 #[test]
@@ -218,10 +401,10 @@ fn the_vote_of_a_replaced_server_counts_until_the_new_one_votes() {
     for server in &mut facts.servers {
         server.member.votes = Some(server.member.id != 9);
     }
-    let answer = &mut facts.servers[1].answer.as_mut().unwrap().answer;
-    answer.id = 9;
-    answer.role = v1::Role::Learner.into();
-    let one_is_missing = ["2 of 3 voters answer, 2 are needed: one more failure stops the cluster"];
+    let new = status(&mut facts.servers[1]);
+    new.id = 9;
+    new.role = v1::Role::Learner.into();
+    let one_is_missing = ["2 of 3 voters are alive, 2 needed: one more failure stops the cluster"];
     assert_eq!(quorum_of(&facts), one_is_missing);
     // The same if only the members' own roles are known.
     for server in &mut facts.servers {
@@ -232,8 +415,8 @@ fn the_vote_of_a_replaced_server_counts_until_the_new_one_votes() {
 
 #[test]
 fn each_fault_of_a_server_is_found() {
-    assert_eq!(problems_after(answer(|answer| answer.leader.clear())), one("leader", Fail));
-    assert_eq!(problems_after(answer(|answer| answer.term = 4)), [all("leader", Warn)]);
+    assert_eq!(problems_after(|server| status(server).leader.clear()), one("leader", Fail));
+    assert_eq!(problems_after(|server| status(server).term = 4), [all("leader", Warn)]);
     assert_eq!(problems_after(answer(|answer| answer.ready = false)), one("lag", Fail));
     assert_eq!(problems_after(answer(|answer| answer.apply_stuck_ms = 5_000)), one("lag", Fail));
     assert_eq!(problems_after(answer(|answer| answer.committed = 30_000)).len(), 3, "all are behind it");
@@ -242,7 +425,7 @@ fn each_fault_of_a_server_is_found() {
         problems_after(answer(|answer| answer.marks[0].digest = vec![8; 16].into())),
         one("digests", Fail)
     );
-    assert_eq!(problems_after(answer(|answer| answer.disk = None)), one("disk space", Warn));
+    assert_eq!(problems_after(answer(|answer| answer.disk = None)), one("disk space", Unknown));
     let space = |bytes| answer(move |answer| answer.disk.as_mut().unwrap().available_bytes = bytes);
     assert_eq!(problems_after(space(1 << 30)), one("disk space", Warn));
     assert_eq!(problems_after(space(1 << 20)), one("disk space", Fail));
@@ -312,20 +495,20 @@ fn log_speed_comes_from_recent_writes_or_a_test_write() {
     };
     assert_eq!(problems_after(probed(Some(3_000))), []);
     assert_eq!(problems_after(probed(Some(70_000))), one("log", Fail));
-    assert_eq!(problems_after(probed(None)), one("log", Warn));
+    assert_eq!(problems_after(probed(None)), one("log", Unknown));
 }
 
 #[test]
-fn a_closed_client_port_is_a_failure_and_a_closed_peer_port_a_warning() {
-    let closed =
-        |at: usize| move |server: &mut ServerFacts| server.ports[at].problem = Some("refused".to_owned());
-    assert_eq!(problems_after(closed(0)), one("ports", Fail));
-    assert_eq!(problems_after(closed(1)), one("ports", Fail));
-    assert_eq!(problems_after(closed(2)), one("ports", Warn));
-    let mut alone = ClusterFacts { mirror: None, servers: vec![server(1)], voters: Some(1) };
-    closed(2)(&mut alone.servers[0]);
-    alone.servers[0].answer.as_mut().unwrap().answer.peers.clear();
-    assert_eq!(problems(&alone), [all("quorum", Warn)], "nobody is to reach it there");
+fn a_loopback_address_is_named_whatever_answers_there() {
+    for cause in [Cause::Closed, Cause::OtherServer, Cause::Tls, Cause::Starting] {
+        let mut facts = three();
+        let server = &mut facts.servers[1];
+        hide(server, cause);
+        server.member.grpc_address = "127.0.0.1:8502".to_owned();
+        server.ports[0].address = "127.0.0.1:8502".to_owned();
+        assert_eq!(problems(&facts), one("ports", Warn), "{cause:?}");
+        assert!(network::ports(&facts)[0].measured.contains("loopback"), "{cause:?}");
+    }
 }
 
 #[test]

@@ -1,0 +1,67 @@
+//! Commands that administer access control, prepared queries, intentions and maintenance.
+
+mod definitions;
+mod files;
+mod habits;
+mod intention;
+mod maint;
+mod objects;
+mod rights;
+
+use clap::Subcommand;
+
+use self::objects::Objects;
+pub(crate) use self::{files::SecretFile, habits::converted};
+use crate::{
+    Streams,
+    exit::{Exit, Failure},
+};
+
+/// Command of the administration.
+#[derive(Debug, Subcommand)]
+#[expect(private_interfaces, reason = "only clap and this module look into the variants")]
+pub enum Administration {
+    /// List, show, write and delete policies: named sets of access rules
+    Policy(Box<Objects<definitions::Policy>>),
+    /// List, show, write and delete roles: named sets of policies
+    Role(Box<Objects<definitions::Role>>),
+    /// List, show, write and delete tokens: credentials with policies and roles
+    Token(Box<Objects<definitions::Token>>),
+    /// List, show, write and delete auth methods: whose JWTs can log in
+    AuthMethod(Box<Objects<definitions::AuthMethod>>),
+    /// List, show, write and delete binding rules: the rights of a login
+    BindingRule(Box<Objects<definitions::BindingRule>>),
+    /// List, show, write and delete prepared queries
+    Query(Box<Objects<definitions::Query>>),
+    /// Allow or deny calls between services of the mesh
+    Intention(Box<intention::Intention>),
+    /// Take an instance or a node out of the traffic, for maintenance
+    Maint(Box<maint::Maint>),
+    /// Show your credential's holder, expiry and rules
+    Whoami(Box<rights::Whoami>),
+    /// Say whether a credential allows an access, and by which rule
+    #[command(after_help = "Example: spine can me write key app/x\nThe exit code is 4 if it doesn't.")]
+    Can(Box<rights::Can>),
+}
+
+impl Administration {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        match self {
+            Self::Policy(policy) => policy.run(streams).await,
+            Self::Role(role) => role.run(streams).await,
+            Self::Token(token) => token.run(streams).await,
+            Self::AuthMethod(method) => method.run(streams).await,
+            Self::BindingRule(rule) => rule.run(streams).await,
+            Self::Query(query) => query.run(streams).await,
+            Self::Intention(intention) => intention.run(streams).await,
+            Self::Maint(maint) => maint.run(streams).await,
+            Self::Whoami(whoami) => whoami.run(streams).await,
+            Self::Can(can) => can.run(streams).await,
+        }
+    }
+}
+
+/// Ends a command that has printed a decision, with the exit code of a refusal if that is "no".
+fn verdict(allowed: bool) -> Result<(), Failure> {
+    if allowed { Ok(()) } else { Err(Failure::Command(Exit::Refused.code())) }
+}

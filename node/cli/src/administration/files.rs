@@ -1,0 +1,70 @@
+//! Files that people write for the commands, and files that get a secret.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read, Write},
+    path::{Path, PathBuf},
+};
+
+use spine_registry::limits::BODY_BYTES_MAX;
+use spine_server::definitions::encoding;
+use tempfile::NamedTempFile;
+
+use crate::{Streams, exit::Failure};
+
+/// Reads a text in UTF-8 or UTF-16, without its byte order mark. `-` is the standard input.
+#[expect(clippy::disallowed_methods, reason = "a file of the user's")]
+pub(super) fn read_text(path: &Path, streams: &mut Streams<'_>) -> Result<String, Failure> {
+    let text = if path == Path::new("-") {
+        text(&mut *streams.input)
+    } else {
+        File::open(path).and_then(|mut file| text(&mut file))
+    };
+    text.map_err(|error| Failure::Other(format!("can't read {}: {error}", path.display())))
+}
+
+/// Text of an argument, or of the file that it names as `@FILE` or `-`.
+pub(super) fn text_or_file(argument: String, streams: &mut Streams<'_>) -> Result<String, Failure> {
+    match argument.strip_prefix('@').or((argument == "-").then_some("-")) {
+        Some(path) => read_text(Path::new(path), streams),
+        None => Ok(argument),
+    }
+}
+
+fn text(source: &mut dyn Read) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if source.take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > BODY_BYTES_MAX {
+        return Err(io::Error::other(format!("it is larger than {} KiB", BODY_BYTES_MAX >> 10)));
+    }
+    encoding::decode(bytes)
+}
+
+/// File that only its owner can read. It is opened before the secret is made, so that a wrong path doesn't
+/// lose one. An existing file is replaced as a whole, so that a program that reads it again never sees a part.
+pub(crate) struct SecretFile {
+    path: PathBuf,
+    new: NamedTempFile,
+}
+
+#[expect(clippy::disallowed_methods, reason = "a file of the user's")]
+impl SecretFile {
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
+        if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
+            return Err(unwritable(path, &io::Error::other("it exists, and is no ordinary file")));
+        }
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        // It has the mode 0600. The library's error would name the temporary file.
+        let new = NamedTempFile::new_in(directory.unwrap_or(Path::new(".")));
+        Ok(Self { path: path.to_owned(), new: new.map_err(|error| unwritable(path, &error.kind().into()))? })
+    }
+
+    pub(crate) fn write(self, secret: &str) -> Result<(), Failure> {
+        let Self { path, mut new } = self;
+        let written = writeln!(new, "{secret}").and_then(|()| Ok(new.persist(&path)?));
+        written.map(drop).map_err(|error| unwritable(&path, &error))
+    }
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::Usage(format!("can't write {}: {error}", path.display()))
+}

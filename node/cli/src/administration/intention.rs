@@ -1,0 +1,209 @@
+//! `spine intention`: which services of the mesh may call which. An intention is a source in the config entry
+//! `service-intentions` of its destination.
+
+use clap::{ArgGroup, Args, Subcommand};
+use serde::Serialize;
+use serde_json::{Value, json};
+use spine_client::{Client, proto as v1};
+
+use super::verdict;
+use crate::{
+    Connection, Format, Printing, Streams,
+    exit::Failure,
+    print::{self, Row},
+};
+
+const KIND: &str = "service-intentions";
+/// Attempts to change an entry that others change at the same time.
+const ATTEMPTS: usize = 10;
+
+/// Allow or deny calls between services of the mesh.
+#[derive(Args, Debug)]
+pub struct Intention {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List all, those that take precedence first
+    List,
+    /// Show one
+    #[command(alias = "get")]
+    Show(Call),
+    /// Create or replace one
+    Write(Write),
+    /// Delete one
+    Delete(Call),
+    /// Say whether a call is allowed, by any intention or by default. The exit code is 4 if it isn't
+    Check(Call),
+}
+
+#[derive(Args, Debug)]
+struct Call {
+    /// Service that calls, or * for all
+    source: String,
+    /// Service that is called, or * for all
+    destination: String,
+}
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("action").required(true))]
+struct Write {
+    #[command(flatten)]
+    call: Call,
+    /// Allow the calls
+    #[arg(long, group = "action")]
+    allow: bool,
+    /// Deny the calls
+    #[arg(long, group = "action")]
+    deny: bool,
+    /// Description, for people
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    /// Fail if it exists
+    #[arg(long)]
+    new: bool,
+}
+
+impl Intention {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let client = self.connection.client(streams).await?;
+        let format = self.printing.output;
+        let (call, done) = match self.command {
+            Command::List => {
+                let entries = client.mesh.list_config(KIND).await?;
+                let mut rows: Vec<_> = entries.iter().flat_map(rows).collect();
+                rows.sort_by_key(|row| std::cmp::Reverse(row.precedence));
+                return Ok(print::rows(streams, format, &rows)?);
+            }
+            Command::Show(call) => {
+                let entry = client.mesh.get_config(KIND, &call.destination).await?;
+                let row =
+                    entry.iter().flat_map(rows).find(|row| row.source.eq_ignore_ascii_case(&call.source));
+                let row = row.ok_or_else(|| call.missing())?;
+                return Ok(match format {
+                    Format::Table => print::rows(streams, format, &[row]),
+                    Format::Json | Format::Yaml => print::data(streams, format, &row),
+                }?);
+            }
+            Command::Check(call) => {
+                let allowed = client.governance.may_call(call.source, call.destination).await?;
+                match format {
+                    Format::Table => writeln!(streams.out, "{}", if allowed { "allowed" } else { "denied" })?,
+                    Format::Json | Format::Yaml => {
+                        print::data(streams, format, &json!({ "allowed": allowed }))?
+                    }
+                }
+                return verdict(allowed);
+            }
+            Command::Write(Write { call, allow, description, new, .. }) => {
+                let (action, done) = if allow { ("allow", "allowed") } else { ("deny", "denied") };
+                let source = json!({ "Name": call.source, "Action": action, "Description": description });
+                call.replace(&client, Some(&source), new).await?;
+                (call, done)
+            }
+            Command::Delete(call) => {
+                call.replace(&client, None, false).await?;
+                (call, "deleted")
+            }
+        };
+        let Call { source, destination } = call;
+        if format == Format::Table {
+            return Ok(writeln!(streams.out, "intention {source} -> {destination}: {done}")?);
+        }
+        Ok(print::data(
+            streams,
+            format,
+            &json!({ "source": source, "destination": destination, "result": done }),
+        )?)
+    }
+}
+
+impl Call {
+    /// Replaces or removes the source in the entry of the destination, and keeps all others.
+    async fn replace(
+        &self,
+        client: &Client,
+        replacement: Option<&Value>,
+        is_new: bool,
+    ) -> Result<(), Failure> {
+        for _ in 0..ATTEMPTS {
+            let stored = client.mesh.get_config(KIND, &self.destination).await?;
+            let index = stored.as_ref().map_or(0, |entry| entry.modify_index);
+            let mut entry =
+                stored.as_ref().map_or_else(|| json!({ "Kind": KIND, "Name": self.destination }), content);
+            let is_this = |source: &Value| text(&source["Name"]).eq_ignore_ascii_case(&self.source);
+            let mut sources = entry["Sources"].as_array().cloned().unwrap_or_default();
+            match (sources.iter().position(is_this), replacement) {
+                (Some(_), Some(_)) if is_new => {
+                    let text = "the intention exists already; spine intention write replaces it";
+                    return Err(Failure::GuardFailed(text.to_owned()));
+                }
+                (Some(at), Some(source)) => sources[at] = source.clone(),
+                (Some(at), None) => drop(sources.remove(at)),
+                (None, Some(source)) => sources.push(source.clone()),
+                (None, None) => return Err(self.missing()),
+            }
+            let written = if sources.is_empty() {
+                client.mesh.delete_config_if(KIND, &self.destination, index).await?
+            } else {
+                entry["Sources"] = sources.into();
+                client.mesh.put_config_if(entry.to_string(), index).await?
+            };
+            if written.is_some() {
+                return Ok(());
+            }
+        }
+        Err(Failure::GuardFailed(
+            "others change these intentions at the same time; run the command again".into(),
+        ))
+    }
+
+    fn missing(&self) -> Failure {
+        let Self { source, destination } = self;
+        Failure::NotFound(format!(
+            "there is no intention {source} -> {destination}; spine intention list shows all"
+        ))
+    }
+}
+
+#[derive(Serialize)]
+struct IntentionRow {
+    source: String,
+    destination: String,
+    action: String,
+    precedence: u64,
+    description: String,
+}
+
+impl Row for IntentionRow {
+    const HEADER: &'static [&'static str] = &["SOURCE", "DESTINATION", "ACTION", "DESCRIPTION"];
+
+    fn cells(&self) -> Vec<String> {
+        [&self.source, &self.destination, &self.action, &self.description].map(String::clone).into()
+    }
+}
+
+fn rows(entry: &v1::ConfigEntry) -> Vec<IntentionRow> {
+    let row = |source: &Value| IntentionRow {
+        source: text(&source["Name"]),
+        destination: entry.name.clone(),
+        action: text(&source["Action"]),
+        precedence: source["Precedence"].as_u64().unwrap_or_default(),
+        description: text(&source["Description"]),
+    };
+    content(entry)["Sources"].as_array().into_iter().flatten().map(row).collect()
+}
+
+fn content(entry: &v1::ConfigEntry) -> Value {
+    Value::Object(serde_json::from_str(&entry.json).unwrap_or_default())
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}

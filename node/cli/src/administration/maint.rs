@@ -1,0 +1,211 @@
+//! `spine maint`: takes an instance or a node out of the traffic. As in Consul, a maintenance is a critical
+//! check with a fixed ID.
+
+use std::collections::BTreeSet;
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use spine_client::{
+    CheckScope, Client,
+    proto::{self as v1, deregister_request},
+};
+
+use crate::{
+    Connection, Format, Printing, Streams,
+    exit::Failure,
+    print::{self, Row},
+};
+
+/// Beginning of the check's ID for an instance, whose ID follows.
+const OF_INSTANCE: &str = "_service_maintenance:";
+/// ID of the check for a node.
+const OF_NODE: &str = "_node_maintenance";
+
+/// Take an instance or a node out of the traffic.
+#[derive(Args, Debug)]
+pub struct Maint {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List what is in maintenance
+    List,
+    /// Show the maintenance of an instance or a node. The exit code is 3 if there is none
+    Show(Subject),
+    /// Begin a maintenance: the instance, or all instances of the node, count as critical
+    Write {
+        #[command(flatten)]
+        subject: Subject,
+        /// Reason, for people
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        reason: String,
+    },
+    /// End a maintenance
+    Delete(Subject),
+}
+
+#[derive(Args, Debug)]
+struct Subject {
+    /// ID of an instance. Leave it out for the whole node
+    #[arg(value_name = "SERVICE-ID")]
+    instance: Option<String>,
+    // The option of `consul maint`.
+    #[arg(long, hide = true, conflicts_with = "instance")]
+    service: Option<String>,
+    /// Name of the node [default: the only one that has the instance]
+    #[arg(long)]
+    node: Option<String>,
+}
+
+/// Maintenance of an instance, or of a node if there is no instance.
+#[derive(Serialize)]
+struct Maintenance {
+    node: String,
+    instance: Option<String>,
+    reason: String,
+}
+
+impl Maint {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let client = self.connection.client(streams).await?;
+        let format = self.printing.output;
+        let (maintenance, state) = match self.command {
+            Command::List => {
+                return Ok(print::rows(streams, format, &list(&client, CheckScope::All).await?)?);
+            }
+            Command::Show(subject) => {
+                let found = subject.maintenance(&client).await?;
+                if format == Format::Table {
+                    return Ok(print::rows(streams, format, &[found])?);
+                }
+                return Ok(print::data(streams, format, &found)?);
+            }
+            Command::Write { subject, reason } => {
+                let maintenance = Maintenance { reason, ..subject.located(&client).await? };
+                client.catalog.register(maintenance.registration()).await?;
+                (maintenance, "is in maintenance")
+            }
+            Command::Delete(subject) => {
+                let found = subject.maintenance(&client).await?;
+                let target = Some(deregister_request::Target::Check(found.check_id()));
+                client
+                    .catalog
+                    .deregister_with(v1::DeregisterRequest { node: found.node.clone(), target })
+                    .await?;
+                (found, "is out of maintenance")
+            }
+        };
+        if format == Format::Table {
+            return Ok(writeln!(streams.out, "{} {state}", maintenance.subject())?);
+        }
+        Ok(print::data(streams, format, &maintenance)?)
+    }
+}
+
+impl Subject {
+    /// Finds the node. The reason of the result is empty.
+    async fn located(self, client: &Client) -> Result<Maintenance, Failure> {
+        let instance = self.instance.or(self.service);
+        let node = match (self.node, &instance) {
+            (Some(node), _) => node,
+            (None, Some(id)) => only_node(client, id).await?,
+            (None, None) => return Err(Failure::Usage("name an instance, or a node with --node".to_owned())),
+        };
+        Ok(Maintenance { node, instance, reason: String::new() })
+    }
+
+    /// Maintenance that is in force.
+    async fn maintenance(self, client: &Client) -> Result<Maintenance, Failure> {
+        let meant = self.located(client).await?;
+        let on_node = list(client, CheckScope::Node(meant.node.clone())).await?;
+        let found = on_node.into_iter().find(|found| found.instance == meant.instance);
+        found.ok_or_else(|| Failure::NotFound(format!("{} isn't in maintenance", meant.subject())))
+    }
+}
+
+/// Node of the instance with an ID. IDs are unique only on their node.
+async fn only_node(client: &Client, id: &str) -> Result<String, Failure> {
+    // An ID usually contains the name of its service, which saves reading the whole catalog.
+    let (likely, others): (Vec<_>, Vec<_>) =
+        client.catalog.services().await?.into_iter().partition(|service| id.contains(&service.name));
+    let mut nodes = BTreeSet::new();
+    for services in [likely, others] {
+        for service in services {
+            let instances =
+                client.catalog.instances(&service.name).await?.into_iter().filter_map(|it| it.instance);
+            let named = instances.filter(|it| it.service.as_ref().is_some_and(|service| service.id == id));
+            nodes.extend(named.map(|instance| instance.node));
+        }
+        if !nodes.is_empty() {
+            break;
+        }
+    }
+    match &Vec::from_iter(nodes)[..] {
+        [] => Err(Failure::NotFound(format!(
+            "there is no instance with ID {id:?}; list them with spine service list SERVICE"
+        ))),
+        [node] => Ok(node.clone()),
+        [first, second, ..] => Err(Failure::Usage(format!(
+            "several nodes have {id:?}, such as {first} and {second}; name one with --node"
+        ))),
+    }
+}
+
+async fn list(client: &Client, scope: CheckScope) -> Result<Vec<Maintenance>, Failure> {
+    let of_check = |check: v1::Check| {
+        let definition = check.definition.filter(|_| check.status == i32::from(v1::Status::Critical))?;
+        let instance = definition.id.strip_prefix(OF_INSTANCE).map(str::to_owned);
+        let is_maintenance = instance.is_some() || definition.id == OF_NODE;
+        is_maintenance.then_some(Maintenance { node: check.node, instance, reason: definition.notes })
+    };
+    Ok(client.health.checks(scope).await?.into_iter().filter_map(of_check).collect())
+}
+
+impl Maintenance {
+    fn check_id(&self) -> String {
+        self.instance.as_ref().map_or_else(|| OF_NODE.to_owned(), |id| format!("{OF_INSTANCE}{id}"))
+    }
+
+    fn subject(&self) -> String {
+        match &self.instance {
+            Some(id) => format!("{id} on {}", self.node),
+            None => format!("node {}", self.node),
+        }
+    }
+
+    fn registration(&self) -> v1::RegisterRequest {
+        let name = if self.instance.is_some() { "Service Maintenance Mode" } else { "Node Maintenance Mode" };
+        let check = v1::CheckDefinition {
+            id: self.check_id(),
+            name: name.to_owned(),
+            notes: self.reason.clone(),
+            instance: self.instance.clone().unwrap_or_default(),
+            status: v1::Status::Critical.into(),
+            ..v1::CheckDefinition::default()
+        };
+        v1::RegisterRequest {
+            node: self.node.clone(),
+            checks: vec![check],
+            existing_checks: v1::ExistingChecks::Overwrite.into(),
+            ..v1::RegisterRequest::default()
+        }
+    }
+}
+
+impl Row for Maintenance {
+    const HEADER: &'static [&'static str] = &["NODE", "INSTANCE", "REASON"];
+
+    fn cells(&self) -> Vec<String> {
+        vec![
+            self.node.clone(),
+            self.instance.clone().unwrap_or_else(|| "(all)".to_owned()),
+            self.reason.clone(),
+        ]
+    }
+}

@@ -1,0 +1,355 @@
+//! `list`, `show`, `write` and `delete`, which are the same for policies, roles, tokens, auth methods, binding
+//! rules and prepared queries. [`definitions`](super::definitions) has what differs.
+
+use std::{
+    marker::PhantomData,
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+use spine_client::{
+    Client,
+    proto::{self as v1, ObjectKind},
+};
+use spine_core::access::ANONYMOUS;
+
+use super::files::{SecretFile, read_text};
+use crate::{
+    Connection, Format, Printing, Streams,
+    exit::Failure,
+    facts::Fact,
+    print::{self, Row},
+};
+
+/// Text in place of the secret of a token that isn't new.
+const HIDDEN: &str = "<hidden>";
+/// Fields that only `-o json` shows.
+const FOR_PROGRAMS: [&str; 4] = ["Hash", "CreateIndex", "ModifyIndex", "SecretID"];
+
+/// Options of `write` for one kind of objects.
+pub(super) trait Definition: Args {
+    /// Kind in the API.
+    const KIND: ObjectKind;
+    /// Name of the kind's command.
+    const COMMAND: &'static str;
+    /// Field that the argument NAME stands for.
+    const NAME: &'static str;
+    /// Columns of `list`.
+    const HEADER: &'static [&'static str];
+    /// JSON pointers to the values of these columns.
+    const COLUMNS: &'static [&'static str];
+    /// Fields of which the options must set one, so that a forgotten option doesn't empty an object.
+    const CONTENT: &'static [&'static str];
+
+    /// Fields that the options set, as a JSON object. `null` and empty lists stand for missing options.
+    fn fields(self, streams: &mut Streams<'_>) -> Result<Value, Failure>;
+
+    /// File for the secret of a new token.
+    fn out(&self) -> Option<&Path> {
+        None
+    }
+}
+
+/// Commands for one kind of objects.
+#[derive(Args, Debug)]
+pub(super) struct Objects<D: Definition> {
+    #[command(subcommand)]
+    command: Command<D>,
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command<D: Definition> {
+    /// List all
+    List,
+    /// Show one. The output of -o json can be written back with write --json
+    #[command(alias = "read")]
+    Show(Target),
+    /// Create one, or replace it as a whole
+    Write(Write<D>),
+    /// Delete one
+    Delete(Target),
+}
+
+/// Object that a command is about. The options are those of `consul acl`.
+#[derive(Args, Debug)]
+struct Target {
+    /// Name or ID; for a token its accessor ID, or anonymous
+    #[arg(value_name = "NAME")]
+    target: Option<String>,
+    #[arg(long, hide = true, conflicts_with = "target")]
+    name: Option<String>,
+    #[arg(long, alias = "accessor-id", hide = true, conflicts_with = "target")]
+    id: Option<String>,
+}
+
+#[derive(Args, Debug)]
+struct Write<D: Definition> {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    definition: D,
+    /// Take the fields from this JSON file, as Consul's API has them; - is the standard input
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+    /// Fail if it exists
+    #[arg(long)]
+    new: bool,
+    /// Change only the given fields of one that exists
+    #[arg(long, conflicts_with = "new")]
+    merge: bool,
+}
+
+impl<D: Definition> Objects<D> {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let client = self.connection.client(streams).await?;
+        let format = self.printing.output;
+        match self.command {
+            Command::List => {
+                let objects = client.objects().list(D::KIND).await?;
+                let rows: Vec<_> = objects.iter().map(|it| Listed::<D>(content(it), PhantomData)).collect();
+                Ok(print::rows(streams, format, &rows)?)
+            }
+            Command::Show(target) => {
+                let name = target.required::<D>()?;
+                let object = client.objects().get(D::KIND, &name).await?;
+                show(streams, format, &content(&object.ok_or_else(missing::<D>)?))
+            }
+            Command::Write(write) => write.run(&client, streams, format).await,
+            Command::Delete(target) => {
+                let name = target.required::<D>()?;
+                let request = v1::DeleteObjectRequest {
+                    kind: D::KIND.into(),
+                    name: name.clone(),
+                    expected_index: None,
+                };
+                if !client.objects().delete(request).await?.deleted {
+                    return Err(missing::<D>());
+                }
+                if format == Format::Table {
+                    return Ok(writeln!(streams.out, "{} {name} deleted", D::COMMAND)?);
+                }
+                Ok(print::data(streams, format, &json!({ "deleted": name }))?)
+            }
+        }
+    }
+}
+
+impl Target {
+    fn given<D: Definition>(self) -> Option<String> {
+        let name = self.target.or(self.id).or(self.name)?;
+        Some(if D::KIND == ObjectKind::Token && name == "anonymous" { ANONYMOUS.to_owned() } else { name })
+    }
+
+    fn required<D: Definition>(self) -> Result<String, Failure> {
+        let usage = || Failure::Usage(format!("name the {0}; spine {0} list shows all", D::COMMAND));
+        self.given::<D>().ok_or_else(usage)
+    }
+}
+
+impl<D: Definition> Write<D> {
+    async fn run(self, client: &Client, streams: &mut Streams<'_>, format: Format) -> Result<(), Failure> {
+        let out = self.definition.out().map(Path::to_owned);
+        let file = out.as_deref().map(SecretFile::open).transpose()?;
+        let request = self.request(client, streams, file.is_some()).await?;
+        let is_new = request.expected_index == Some(0);
+        let done = client.objects().put(request).await?;
+        let Some(object) = done.object else {
+            return Err(Failure::GuardFailed(if is_new {
+                format!("the {0} exists already; spine {0} write replaces it", D::COMMAND)
+            } else {
+                format!("somebody else has just changed the {}; run the command again", D::COMMAND)
+            }));
+        };
+        let mut content = content(&object);
+        let secret =
+            content["SecretID"].as_str().filter(|secret| *secret != HIDDEN && object.id != ANONYMOUS);
+        let mut secret = secret.map(str::to_owned);
+        if let Some(file) = file {
+            file.write(&secret.take().unwrap_or_default())?;
+            content["SecretID"] = HIDDEN.into();
+        }
+        if format != Format::Table {
+            return Ok(print::data(streams, format, &content)?);
+        }
+        let verb = match content["CreateIndex"] == content["ModifyIndex"] {
+            _ if !done.changed => "unchanged",
+            true if object.id != ANONYMOUS => "created",
+            _ => "changed",
+        };
+        let name = if object.name.is_empty() { &object.id } else { &object.name };
+        let line = format!("{} {name} {verb}", D::COMMAND);
+        match (out, secret) {
+            (Some(out), _) => writeln!(streams.out, "{line}: its secret is in {}", out.display())?,
+            // The output is the secret alone, for `$(…)`.
+            (None, Some(secret)) => {
+                writeln!(streams.err, "note: {line}; its secret is shown only this once")?;
+                writeln!(streams.out, "{secret}")?;
+            }
+            (None, None) => writeln!(streams.out, "{line}")?,
+        }
+        Ok(())
+    }
+
+    /// Joins the stored object, the file and the options, of which the later ones take precedence.
+    async fn request(
+        self,
+        client: &Client,
+        streams: &mut Streams<'_>,
+        keeps_secret: bool,
+    ) -> Result<v1::PutObjectRequest, Failure> {
+        let Self { target, definition, json, new, merge } = self;
+        let mut fields = Map::new();
+        // Only a new token has a secret to keep.
+        let mut expected_index = (new || keeps_secret).then_some(0);
+        let identity = if merge {
+            // `consul acl policy update -id ID -name NAME` renames.
+            let new_name = target.name.clone().filter(|_| target.id.is_some());
+            let stored = client.objects().get(D::KIND, target.required::<D>()?).await?;
+            let stored = stored.ok_or_else(missing::<D>)?;
+            expected_index.get_or_insert(stored.modify_index);
+            overlay(&mut fields, content(&stored));
+            json!({ "Name": new_name })
+        } else if target.id.is_some() && D::NAME == "Name" {
+            json!({ "ID": target.id, "Name": target.name })
+        } else {
+            json!({ D::NAME: target.given::<D>() })
+        };
+        if let Some(path) = &json {
+            let invalid = |error| Failure::Other(format!("{} holds no JSON object: {error}", path.display()));
+            let file: Map<_, _> = serde_json::from_str(&read_text(path, streams)?).map_err(invalid)?;
+            // With another name the file is a template, and its id would rename the original.
+            let is_copy = !merge && D::NAME == "Name" && !identity["Name"].is_null();
+            let file = file.into_iter().filter(|(name, _)| !(is_copy && is_same(name, "ID")));
+            overlay(&mut fields, Value::Object(file.collect()));
+        }
+        let options = given(definition.fields(streams)?);
+        if D::CONTENT.iter().all(|name| options[name].is_null()) && json.is_none() && !merge {
+            let text = format!("the {0} would be empty; see spine {0} write --help", D::COMMAND);
+            return Err(Failure::Usage(text));
+        }
+        overlay(&mut fields, given(identity));
+        overlay(&mut fields, options);
+        Ok(v1::PutObjectRequest {
+            kind: D::KIND.into(),
+            json: Value::Object(fields).to_string(),
+            expected_index,
+            ..v1::PutObjectRequest::default()
+        })
+    }
+}
+
+/// Removes the fields of missing options. `null` if nothing is left.
+pub(super) fn given(value: Value) -> Value {
+    match value {
+        Value::Array(list) if list.is_empty() => Value::Null,
+        Value::Object(fields) => {
+            let fields = fields.into_iter().map(|(name, value)| (name, given(value)));
+            let fields: Map<_, _> = fields.filter(|(_, value)| !value.is_null()).collect();
+            if fields.is_empty() { Value::Null } else { Value::Object(fields) }
+        }
+        other => other,
+    }
+}
+
+/// Sets the fields of `over`. The target of a query and the configuration of an auth method are merged,
+/// because several options set parts of them.
+pub(super) fn overlay(fields: &mut Map<String, Value>, over: Value) {
+    let Value::Object(over) = over else {
+        return;
+    };
+    // A name that `over` has twice stays so, for the server to refuse.
+    let earlier: Vec<_> = fields.keys().cloned().collect();
+    for (name, value) in over {
+        let old = earlier.iter().find(|old| is_same(old, &name)).and_then(|old| fields.remove(old));
+        let value = match old {
+            Some(Value::Object(mut old))
+                if value.is_object() && (is_same(&name, "Service") || is_same(&name, "Config")) =>
+            {
+                overlay(&mut old, value);
+                Value::Object(old)
+            }
+            _ => value,
+        };
+        fields.insert(name, value);
+    }
+}
+
+/// Compares field names as the server does.
+fn is_same(one: &str, other: &str) -> bool {
+    one.replace('_', "").eq_ignore_ascii_case(&other.replace('_', ""))
+}
+
+/// The error doesn't repeat the name: it may be a secret in the place of an accessor ID.
+fn missing<D: Definition>() -> Failure {
+    Failure::NotFound(format!("there is no such {0}; spine {0} list shows all", D::COMMAND))
+}
+
+fn content(object: &v1::Object) -> Value {
+    Value::Object(serde_json::from_str(&object.json).unwrap_or_default())
+}
+
+/// Prints an object. People get its fields that say something, and then the rules of a policy.
+fn show(streams: &mut Streams<'_>, format: Format, content: &Value) -> Result<(), Failure> {
+    if format != Format::Table {
+        return Ok(print::data(streams, format, content)?);
+    }
+    let mut facts = Vec::new();
+    add_facts(&mut facts, "", content);
+    print::rows(streams, format, &facts)?;
+    if let Some(rules) = content["Rules"].as_str() {
+        writeln!(streams.out)?;
+        for line in rules.lines() {
+            let printable = |c: char| if c.is_control() && c != '\t' { '·' } else { c };
+            writeln!(streams.out, "{}", line.chars().map(printable).collect::<String>())?;
+        }
+    }
+    Ok(())
+}
+
+fn add_facts(facts: &mut Vec<Fact>, path: &str, object: &Value) {
+    let mut fields: Vec<_> = object.as_object().into_iter().flatten().collect();
+    fields.sort_by_key(|(name, _)| !["AccessorID", "ID", "Name"].contains(&name.as_str()));
+    for (name, value) in fields {
+        if path.is_empty() && (name == "Rules" || FOR_PROGRAMS.contains(&name.as_str())) {
+            continue;
+        }
+        if value.is_object() {
+            add_facts(facts, &format!("{path}{name}."), value);
+        } else if !matches!(text(value).as_str(), "" | "false" | "0") {
+            facts.push(Fact::new(&format!("{path}{name}"), &text(value)));
+        }
+    }
+}
+
+/// Value on one line. A link or an identity is shown by its name.
+fn text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.split_whitespace().collect::<Vec<_>>().join(" "),
+        Value::Array(list) => list.iter().map(text).collect::<Vec<_>>().join(", "),
+        Value::Object(fields) => {
+            let name = ["Name", "ServiceName", "NodeName"].into_iter().find_map(|name| fields.get(name));
+            name.map_or_else(|| value.to_string(), text)
+        }
+        Value::Bool(_) | Value::Number(_) => value.to_string(),
+    }
+}
+
+/// Object in a list.
+#[derive(Serialize)]
+#[serde(transparent, bound = "")]
+struct Listed<D>(Value, #[serde(skip)] PhantomData<D>);
+
+impl<D: Definition> Row for Listed<D> {
+    const HEADER: &'static [&'static str] = D::HEADER;
+
+    fn cells(&self) -> Vec<String> {
+        D::COLUMNS.iter().map(|pointer| self.0.pointer(pointer).map(text).unwrap_or_default()).collect()
+    }
+}

@@ -1,0 +1,194 @@
+//! `spine whoami` and `spine can`: who holds a credential, and what it allows.
+
+use clap::Args;
+use serde::Serialize;
+use spine_client::{
+    Client,
+    proto::{self as v1, explain_for_request::Holder},
+};
+use spine_core::{
+    WallTime,
+    access::{ANONYMOUS, Access, Mode, Resource},
+};
+use spine_grant::GrantToken;
+
+use super::{files::text_or_file, verdict};
+use crate::{
+    Connection, Printing, Streams,
+    exit::Failure,
+    facts::{Fact, Report, print_report},
+};
+
+/// Length of an accessor ID.
+const UUID_CHARS: usize = 36;
+
+/// Show who you are to the cluster.
+#[derive(Args, Debug)]
+pub struct Whoami {
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+#[derive(Serialize)]
+struct Identity {
+    kind: String,
+    name: String,
+    description: String,
+    auth_method: String,
+    policies: Vec<String>,
+    roles: Vec<String>,
+    expires: Option<String>,
+    rules: Vec<String>,
+}
+
+impl Whoami {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let v1::WhoAmIResponse { kind, name, description, policies, roles, auth_method, expires_ms, rules } =
+            self.connection.client(streams).await?.governance.who_am_i().await?;
+        let expires = expires_ms.map(|time| WallTime(time).to_string());
+        let identity = Identity { kind, name, description, auth_method, policies, roles, expires, rules };
+        print_report(streams, self.printing.output, &identity)
+    }
+}
+
+impl Report for Identity {
+    fn facts(&self) -> Vec<Fact> {
+        let mut facts = facts([
+            ("kind", &self.kind),
+            ("name", &self.name),
+            ("description", &self.description),
+            ("auth method", &self.auth_method),
+            ("policies", &self.policies.join(", ")),
+            ("roles", &self.roles.join(", ")),
+            ("expires", &self.expires.clone().unwrap_or_default()),
+        ]);
+        facts.extend(self.rules.iter().map(|rule| Fact::new("rule", rule)));
+        facts
+    }
+}
+
+/// Say whether a credential allows an access, and by which rule.
+#[derive(Args, Debug)]
+pub struct Can {
+    /// me, anonymous, policy:NAME, role:NAME, the accessor ID of a token, or a credential: a token's secret, a
+    /// grant or a JWT. @FILE or - reads it, so that it isn't in the list of processes
+    who: GrantToken,
+    /// Access
+    #[arg(value_parser = ["read", "list", "write"])]
+    access: String,
+    /// Kind of item
+    #[arg(value_parser = Resource::ALL.map(Resource::as_str))]
+    resource: String,
+    /// Name of the item. Leave it out for a resource without names, such as operator
+    name: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+#[derive(Serialize)]
+struct Decision {
+    allowed: bool,
+    /// Code of the refusal by the credential's rules, such as `expired`.
+    code: String,
+    reason: String,
+    /// Rule that decided.
+    rule: String,
+    /// Stored policies with that rule.
+    policies: Vec<String>,
+}
+
+impl Can {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let resource = Resource::parse(&self.resource).expect("clap has checked it");
+        let access = Access::parse(&self.access).expect("clap has checked it");
+        if resource.has_names() && self.name.is_none() {
+            return Err(Failure::Usage(format!("name the {} after its kind", self.resource)));
+        }
+        let client = self.connection.client(streams).await?;
+        let v1::ExplainForResponse { decision, policies } = self.ask(&client, streams).await?;
+        let missing = || Failure::NotFound("there is no such token, policy or role".to_owned());
+        let v1::ExplainResponse { allowed, code, explanation, rule } = decision.ok_or_else(missing)?;
+        let mut decision = Decision { allowed, code, reason: explanation, rule, policies };
+        if !allowed && let Some(waiver) = waiver(&client.governance.status().await?, access, resource) {
+            decision.allowed = true;
+            decision.reason = format!("{waiver}; otherwise {}", decision.reason);
+        }
+        print_report(streams, self.printing.output, &decision)?;
+        verdict(decision.allowed)
+    }
+
+    /// Asks what the rules of the credential say, whatever the mode is.
+    async fn ask(
+        &self,
+        client: &Client,
+        streams: &mut Streams<'_>,
+    ) -> Result<v1::ExplainForResponse, Failure> {
+        let who = text_or_file(self.who.as_str().to_owned(), streams)?;
+        let who = who.trim();
+        let name = self.name.clone().unwrap_or_default();
+        let of_sender = |decision| v1::ExplainForResponse { decision: Some(decision), policies: Vec::new() };
+        let holder = match who.split_once(':') {
+            Some(("policy", name)) => Holder::Policy(name.to_owned()),
+            Some(("role", name)) => Holder::Role(name.to_owned()),
+            _ if who.is_empty() => return Err(Failure::Usage("the credential is empty".to_owned())),
+            _ if who == "anonymous" => Holder::Token(ANONYMOUS.to_owned()),
+            _ if who == "me" => {
+                return Ok(of_sender(client.governance.explain(&self.access, &self.resource, name).await?));
+            }
+            _ => {
+                let holder = self.connection.clone().with_token(who).client(streams).await?;
+                let decision = holder.governance.explain(&self.access, &self.resource, name.clone()).await?;
+                // A secret and an accessor ID look alike, and asking about a secret needs no right.
+                if decision.code != "unknown_credential" {
+                    return Ok(of_sender(decision));
+                }
+                if who.len() != UUID_CHARS {
+                    return Ok(v1::ExplainForResponse::default());
+                }
+                Holder::Token(who.to_owned())
+            }
+        };
+        let question = v1::ExplainRequest {
+            access: self.access.clone(),
+            resource: self.resource.clone(),
+            name: name.into(),
+        };
+        let request = v1::ExplainForRequest { holder: Some(holder), question: Some(question) };
+        Ok(client.governance.explain_for(request).await?)
+    }
+}
+
+/// Reason why the cluster allows an access without asking the rules, if it does.
+fn waiver(status: &v1::GovernanceStatusResponse, access: Access, resource: Resource) -> Option<&'static str> {
+    match status.mode() {
+        v1::GovernanceMode::Open => Some("the mode open needs no rights"),
+        v1::GovernanceMode::Writes if !Mode::Writes.governs(access, resource) => {
+            Some("the mode writes needs no right for this")
+        }
+        _ => status.dry_run.then_some("a dry run refuses nothing"),
+    }
+}
+
+impl Report for Decision {
+    fn facts(&self) -> Vec<Fact> {
+        facts([
+            ("allowed", if self.allowed { "yes" } else { "no" }),
+            ("reason", &self.reason),
+            ("rule", &self.rule),
+            ("policy", &self.policies.join(", ")),
+        ])
+    }
+}
+
+/// Lines for the values that aren't empty.
+fn facts<const N: usize>(values: [(&str, &str); N]) -> Vec<Fact> {
+    values
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(what, value)| Fact::new(what, value))
+        .collect()
+}

@@ -1,0 +1,184 @@
+//! `spine apply`: makes the cluster match files.
+//!
+//! ```text
+//! files ──► document ──► item ──┐
+//!                               ├──► plan ──► diff, or write
+//!           cluster, record ────┘
+//! ```
+//!
+//! Only `files`, `cluster` and `write` do I/O. `spine config write` uses the same files and the same order of
+//! config entries.
+//!
+//! Invariants:
+//! - Nothing is written before all items are checked.
+//! - A set owns an item only while the item has the create index in the set's record. Only such items are
+//!   pruned.
+
+pub(super) mod cluster;
+pub(super) mod config_order;
+mod diff;
+pub(super) mod document;
+mod external;
+mod fields;
+pub(super) mod files;
+pub(super) mod item;
+mod plan;
+mod record;
+mod view;
+mod write;
+
+use std::{io, path::PathBuf};
+
+use clap::Args;
+use serde::Serialize;
+use serde_json::json;
+
+use self::{
+    plan::{Action, Plan, Step},
+    record::SetName,
+};
+use crate::{Connection, Format, Printing, Streams, exit::Failure, print};
+
+/// Make the cluster match files.
+#[derive(Args, Debug)]
+pub struct Apply {
+    /// Files in HCL or JSON, directories with them, or - for standard input
+    #[arg(short = 'f', long = "file", value_name = "PATH", required = true, num_args = 1..)]
+    paths: Vec<PathBuf>,
+    /// Write nothing, and show what would change. The exit code is 8 if anything would
+    #[arg(long, alias = "dry-run")]
+    diff: bool,
+    /// Name of this set of files. The cluster records which items it has created
+    #[arg(long, value_name = "NAME")]
+    set: Option<SetName>,
+    /// Remove the items that this set has created and that the files no longer have
+    #[arg(long, requires = "set")]
+    prune: bool,
+    /// Accept a path that defines nothing. With --prune, this can remove the whole set
+    #[arg(long)]
+    allow_empty: bool,
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+impl Apply {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let found = files::read(&self.paths, streams)?;
+        let mut problems = found.problems;
+        let items = item::read_all(found.documents, &mut problems);
+        refuse(streams, problems)?;
+        if let Some(path) = found.empty.first().filter(|_| !self.allow_empty) {
+            return Err(Failure::Other(format!(
+                "{path} defines nothing, so nothing was written; if that is intended, add --allow-empty"
+            )));
+        }
+
+        let client = self.connection.client(streams).await?;
+        let set = self.set.as_ref();
+        let mut problems = Vec::new();
+        let observed = cluster::observe(&client, &items, set, &mut problems).await?;
+        let plan = Plan::new(&items, &observed, self.prune, &mut problems);
+        if !self.diff {
+            problems.extend(cluster::missing_rights(&client, &plan, set).await?);
+        }
+        refuse(streams, problems)?;
+
+        // A closed pipe must neither stop the writes nor hide the exit code.
+        if plan.unpruned > 0 {
+            let count = plan.unpruned;
+            let _ = writeln!(
+                streams.err,
+                "note: the files lack {count} of this set's items; --prune removes them"
+            );
+        }
+        if self.diff {
+            let printed = self.print_diff(streams, &plan);
+            return if plan.steps.is_empty() { Ok(printed?) } else { Err(Failure::Differs) };
+        }
+        let mut done = 0;
+        let on_written = |step: &Step<'_>| {
+            done += 1;
+            if self.printing.output == Format::Table {
+                let _ = print::line(streams, &[format!("{} {}", step.action().past(), step.id)]);
+            }
+        };
+        let result = write::carry_out(&client, &plan, set, on_written).await;
+        let printed = self.print_summary(streams, &plan, done);
+        let Err(stop) = result else {
+            return Ok(printed?);
+        };
+        let _ = writeln!(
+            streams.err,
+            "{done} of {} changes are written; {}. Run the command again to finish",
+            plan.steps.len(),
+            stop.state
+        );
+        Err(stop.failure)
+    }
+
+    fn print_diff(&self, streams: &mut Streams<'_>, plan: &Plan<'_>) -> io::Result<()> {
+        if self.printing.output == Format::Table {
+            for step in &plan.steps {
+                print::line(streams, &[format!("{} {}", step.action().sign(), step.id)])?;
+                for line in diff::lines(step) {
+                    print::line(streams, &[format!("    {line}")])?;
+                }
+            }
+        }
+        self.print_summary(streams, plan, plan.steps.len())
+    }
+
+    /// Prints the totals of the first `count` steps, or for programs these steps.
+    fn print_summary(&self, streams: &mut Streams<'_>, plan: &Plan<'_>, count: usize) -> io::Result<()> {
+        let (steps, unchanged) = (&plan.steps[..count], plan.unchanged);
+        if self.printing.output != Format::Table {
+            let rows = steps.iter().map(|step| ChangeRow {
+                action: step.action().verb(),
+                kind: step.id.kind.as_str(),
+                name: &step.id.name,
+                diff: self.diff.then(|| diff::lines(step)),
+            });
+            let all = json!({"changes": rows.collect::<Vec<_>>(), "unchanged": unchanged});
+            return print::data(streams, self.printing.output, &all);
+        }
+        if count < plan.steps.len() {
+            return Ok(());
+        }
+        let totals = [Action::Create, Action::Change, Action::Remove].map(|action| {
+            let total = steps.iter().filter(|step| step.action() == action).count();
+            if self.diff {
+                format!("{total} to {}", action.verb())
+            } else {
+                format!("{total} {}", action.past())
+            }
+        });
+        writeln!(streams.out, "{}, {unchanged} unchanged", totals.join(", "))
+    }
+}
+
+#[derive(Serialize)]
+struct ChangeRow<'a> {
+    action: &'static str,
+    kind: &'static str,
+    name: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    diff: Option<Vec<String>>,
+}
+
+/// Prints the problems that a check has found, and fails if there are any.
+pub(super) fn refuse(streams: &mut Streams<'_>, problems: Vec<String>) -> Result<(), Failure> {
+    let summary = match &problems[..] {
+        [] => return Ok(()),
+        [only] => format!("{only}; nothing was written"),
+        several => format!("{} errors; nothing was written", several.len()),
+    };
+    if problems.len() > 1 {
+        for problem in problems {
+            // A closed pipe must not hide the exit code.
+            let _ = writeln!(streams.err, "error: {problem}");
+        }
+    }
+    Err(Failure::GuardFailed(summary))
+}

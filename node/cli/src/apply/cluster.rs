@@ -1,0 +1,227 @@
+//! Reads what a plan needs from the cluster, and asks it about objects and rights. Nothing is written.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value};
+use spine_client::{
+    Client, Error, KeyRange,
+    proto::{self as v1, GovernanceMode, ObjectKind},
+};
+use spine_core::{
+    ConfigEntry, ConfigKind,
+    access::{Access, NamePattern, Need, Resource},
+    limits,
+};
+use spine_server::unquoted::without_values;
+
+use super::{
+    external::instance_id,
+    item::{Content, Item, ItemId, Kind, config_kinds},
+    plan::{Observed, Plan, StoredItem},
+    record::SetName,
+    view,
+};
+use crate::exit::Failure;
+
+/// Reads the items of the files and of the set's record. An item that the cluster refuses adds a problem.
+pub(super) async fn observe(
+    client: &Client,
+    items: &[Item],
+    set: Option<&SetName>,
+    problems: &mut Vec<String>,
+) -> Result<Observed, Failure> {
+    let mut observed = Observed::default();
+    if let Some(set) = set {
+        let rows = client.kv.list(KeyRange::Prefix(set.prefix().into())).await?;
+        observed.records = rows.iter().filter_map(|row| set.decode(row)).collect();
+        let too_long = items.iter().filter(|item| set.key(&item.id).len() > limits::KEY_BYTES_MAX);
+        problems
+            .extend(too_long.map(|item| format!("{}: the name is too long for a set's record", item.place)));
+    }
+    let ids: BTreeSet<_> =
+        items.iter().map(|item| &item.id).chain(observed.records.keys()).cloned().collect();
+    for id in &ids {
+        let stored = match id.kind.object() {
+            Some(kind) => client.objects().get(kind, id.object_name()).await?.as_ref().map(object),
+            None if id.kind == Kind::Key => client.kv.get(id.name.clone()).await?.as_ref().map(key),
+            None => None,
+        };
+        observed.stored.extend(stored.map(|stored| (id.clone(), stored)));
+    }
+    let kinds: BTreeSet<_> = ids.iter().map(|id| id.kind).collect();
+    let has_chains = config_kinds().any(|kind| kind.is_in_chains() && kinds.contains(&Kind::Config(kind)));
+    for kind in config_kinds() {
+        if kinds.contains(&Kind::Config(kind)) || has_chains && kind.is_in_chains() {
+            for (entry, stored) in config_entries(client, kind).await? {
+                observed.stored.insert(ItemId::new(Kind::Config(kind), &entry.name), stored);
+                observed.config_entries.push(entry);
+            }
+        }
+    }
+    if kinds.contains(&Kind::ExternalService) {
+        read_catalog(client, items, &ids, &mut observed.stored).await?;
+    }
+    if observed.records.keys().any(|id| id.kind == Kind::AuthMethod) {
+        for rule in client.objects().list(ObjectKind::BindingRule).await? {
+            let method = object(&rule).view["AuthMethod"].as_str().unwrap_or_default().to_owned();
+            observed.binding_rules.insert(rule.id, method);
+        }
+    }
+    observed.differing_objects = check_objects(client, items, problems).await?;
+    Ok(observed)
+}
+
+/// Has the cluster check the objects. Returns the views of those that differ from the stored ones.
+async fn check_objects(
+    client: &Client,
+    items: &[Item],
+    problems: &mut Vec<String>,
+) -> Result<BTreeMap<ItemId, Value>, Failure> {
+    let mut differing = BTreeMap::new();
+    for item in items {
+        let Content::Object(kind, fields) = &item.content else {
+            continue;
+        };
+        let defined = item.references().into_iter().filter(|id| items.iter().any(|other| other.id == *id));
+        let request = v1::PutObjectRequest {
+            kind: (*kind).into(),
+            json: fields.to_string(),
+            expected_index: None,
+            check_only: true,
+            assumed: defined.map(|id| format!("{}/{}", id.kind.as_str(), id.name)).collect(),
+        };
+        match client.objects().put(request).await {
+            Ok(answer) if answer.changed => {
+                differing.insert(item.id.clone(), object(&answer.object.unwrap_or_default()).view);
+            }
+            Ok(_) => {}
+            // The error may quote a secret.
+            Err(Error::Refused(refusal)) if *kind == ObjectKind::AuthMethod => {
+                problems.push(item.place.problem(&without_values(&refusal.message)));
+            }
+            Err(Error::Refused(refusal)) => problems.push(item.place.problem(&refusal.message)),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(differing)
+}
+
+/// Reads all nodes, and the instances with these ids.
+async fn read_catalog(
+    client: &Client,
+    items: &[Item],
+    ids: &BTreeSet<ItemId>,
+    stored: &mut BTreeMap<ItemId, StoredItem>,
+) -> Result<(), Error> {
+    let nodes = nodes(client).await?;
+    let is_on_a_node = |id: &&ItemId| {
+        let mut ends = id.name.match_indices('/').map(|(at, _)| at);
+        id.kind == Kind::ExternalService
+            && ends.any(|end| nodes.contains_key(&ItemId::new(Kind::Node, &id.name[..end])))
+    };
+    let mut missing: BTreeSet<_> = ids.iter().filter(is_on_a_node).collect();
+    // Instances are listed by service. One that isn't found under its name may be stored under another.
+    let named = items.iter().filter_map(|item| match &item.content {
+        Content::Registration(request) => Some(request.service.as_ref()?.name.clone()),
+        _ => None,
+    });
+    let named: BTreeSet<_> = named.collect();
+    let mut services: Vec<_> =
+        client.catalog.services().await?.into_iter().map(|service| service.name).collect();
+    services.sort_by_key(|service| !named.contains(service));
+    for service in services {
+        if missing.is_empty() {
+            break;
+        }
+        stored.extend(instances(client, &service).await?.into_iter().filter(|(id, _)| missing.remove(id)));
+    }
+    stored.extend(nodes);
+    Ok(())
+}
+
+pub(super) async fn nodes(client: &Client) -> Result<BTreeMap<ItemId, StoredItem>, Error> {
+    let stored = client.catalog.nodes().await?.into_iter().map(|node| {
+        let v1::Node { name, definition, create_index, modify_index } = node;
+        let view = view::node(&definition.unwrap_or_default());
+        (ItemId::new(Kind::Node, &name), StoredItem { view, create_index, modify_index, instance: None })
+    });
+    Ok(stored.collect())
+}
+
+pub(super) async fn instances(client: &Client, service: &str) -> Result<BTreeMap<ItemId, StoredItem>, Error> {
+    let stored = client.catalog.instances(service).await?.into_iter().filter_map(|endpoint| {
+        let v1::Instance { node, service, create_index, modify_index } = endpoint.instance?;
+        let service = service?;
+        let checks = endpoint.checks.iter().filter_map(|check| check.definition.as_ref());
+        let view = view::instance(&service, checks.filter(|check| check.instance == service.id));
+        let id = instance_id(&node, &service.id);
+        Some((id, StoredItem { view, create_index, modify_index, instance: Some((node, service.id)) }))
+    });
+    Ok(stored.collect())
+}
+
+/// Config entries that discovery chains are compiled from.
+pub(crate) async fn chain_entries(client: &Client) -> Result<Vec<ConfigEntry>, Error> {
+    let mut all = Vec::new();
+    for kind in config_kinds().filter(|kind| kind.is_in_chains()) {
+        all.extend(config_entries(client, kind).await?.into_iter().map(|(entry, _)| entry));
+    }
+    Ok(all)
+}
+
+async fn config_entries(client: &Client, kind: ConfigKind) -> Result<Vec<(ConfigEntry, StoredItem)>, Error> {
+    let stored = client.mesh.list_config(kind.as_str()).await?.into_iter().map(|row| {
+        // An earlier release may have stored what this one refuses. It can still be replaced.
+        let entry = spine_consul::decode_config_entry(row.json.as_bytes()).unwrap_or_else(|_| {
+            let mut entry = ConfigEntry::default();
+            (entry.kind, entry.name, entry.text) = (kind, row.name.as_str().into(), row.json.as_str().into());
+            entry
+        });
+        let (view, create_index, modify_index) =
+            (view::config_entry(&entry), row.create_index, row.modify_index);
+        (entry, StoredItem { view, create_index, modify_index, instance: None })
+    });
+    Ok(stored.collect())
+}
+
+pub(super) fn object(object: &v1::Object) -> StoredItem {
+    let fields: Map<String, Value> = serde_json::from_str(&object.json).unwrap_or_default();
+    let create_index = fields.get("CreateIndex").and_then(Value::as_u64).unwrap_or_default();
+    StoredItem { view: view::object(fields), create_index, modify_index: object.modify_index, instance: None }
+}
+
+fn key(row: &v1::KeyValue) -> StoredItem {
+    let view = view::key(&row.value, row.flags);
+    StoredItem { view, create_index: row.create_index, modify_index: row.modify_index, instance: None }
+}
+
+/// Returns a problem for each step that the credential may not make, or not record.
+pub(super) async fn missing_rights(
+    client: &Client,
+    plan: &Plan<'_>,
+    set: Option<&SetName>,
+) -> Result<Vec<String>, Failure> {
+    let mut problems = Vec::new();
+    match client.governance.status().await {
+        Ok(status) if status.mode() == GovernanceMode::Open || status.dry_run => return Ok(problems),
+        Ok(_) | Err(Error::Refused(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    for step in &plan.steps {
+        let record = set.filter(|_| step.is_recorded());
+        let record = record.map(|set| Need::named(Access::Write, Resource::Key, &set.key(step.id)));
+        for need in step.needs().into_iter().chain(record) {
+            let name = match &need.names {
+                _ if !need.resource.has_names() => Vec::new(),
+                NamePattern::Exact(name) => name.to_vec(),
+                // The cluster explains one name at a time. It checks the others at the write.
+                NamePattern::Prefix(_) | NamePattern::Range(_) => continue,
+            };
+            if !client.governance.explain(need.access.as_str(), need.resource.as_str(), name).await?.allowed {
+                problems.push(step.problem(&format!("the credential lacks the right to {need}")));
+                break;
+            }
+        }
+    }
+    Ok(problems)
+}

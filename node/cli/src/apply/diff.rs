@@ -1,0 +1,124 @@
+//! Differences between two views, as lines for people. Secrets are never among them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+use spine_core::health::without_password;
+
+use super::plan::Step;
+
+/// Fields whose values aren't shown, in lower case: the secrets of auth methods, prepared queries,
+/// certificates, JWT providers and checks.
+const SECRET: [&str; 6] = ["serviceaccountjwt", "token", "privatekey", "jwks", "header", "body"];
+
+/// Value at the end of a path.
+#[derive(PartialEq)]
+struct Leaf<'a> {
+    value: &'a Value,
+    is_secret: bool,
+}
+
+/// Lines of a creation or a change, each with `+` or `-`. A removal has none.
+pub(super) fn lines(step: &Step<'_>) -> Vec<String> {
+    let Some(after) = &step.after else {
+        return Vec::new();
+    };
+    let before = step.before.map(|stored| leaves(&stored.view)).unwrap_or_default();
+    let after = leaves(&after.view);
+    let mut lines = Vec::new();
+    for path in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+        let (old, new) = (before.get(path), after.get(path));
+        // An empty field that comes or goes changes nothing for the reader.
+        let is_trivial = (old.is_none() || new.is_none()) && old.or(new).is_some_and(Leaf::is_empty);
+        if old == new || is_trivial || path == "Name" && old.is_none() {
+            continue;
+        }
+        if [old, new].into_iter().flatten().any(|leaf| leaf.text().contains('\n')) {
+            lines.push(format!("{path}:"));
+            lines.extend(changed_lines(old.map_or("", Leaf::text), new.map_or("", Leaf::text)));
+        } else {
+            lines.extend(old.map(|leaf| format!("- {path} = {}", leaf.shown())));
+            lines.extend(new.map(|leaf| format!("+ {path} = {}", leaf.shown())));
+        }
+    }
+    if lines.is_empty() && step.before.is_some() {
+        lines.push("(only hidden or empty fields differ)".to_owned());
+    }
+    lines
+}
+
+/// Checksum of a view without its secrets.
+pub(super) fn checksum(view: &Value) -> u32 {
+    let add = |sum, (path, leaf): (String, Leaf<'_>)| {
+        crc32c::crc32c_append(sum, format!("{path}={}\n", leaf.shown()).as_bytes())
+    };
+    leaves(view).into_iter().fold(0, add)
+}
+
+/// Values by their paths. A list without objects is one value.
+fn leaves(view: &Value) -> BTreeMap<String, Leaf<'_>> {
+    let mut leaves = BTreeMap::new();
+    let mut open = vec![(String::new(), view, false)];
+    while let Some((path, value, is_secret)) = open.pop() {
+        match value {
+            Value::Object(fields) if !is_secret => open.extend(fields.iter().map(|(name, inner)| {
+                let name_is_secret = SECRET.contains(&name.to_ascii_lowercase().as_str());
+                // The conditions of a route on headers are objects, and no secret.
+                let is_secret = name_is_secret && !inner[0].is_object();
+                (if path.is_empty() { name.clone() } else { format!("{path}.{name}") }, inner, is_secret)
+            })),
+            Value::Array(list) if list.iter().any(Value::is_object) => {
+                open.extend(
+                    list.iter().enumerate().map(|(at, inner)| (format!("{path}[{at}]"), inner, is_secret)),
+                );
+            }
+            Value::Null => {}
+            _ => drop(leaves.insert(path, Leaf { value, is_secret })),
+        }
+    }
+    leaves
+}
+
+impl Leaf<'_> {
+    /// Text that may be shown. Empty for a secret or another type.
+    fn text(&self) -> &str {
+        self.value.as_str().filter(|_| !self.is_secret).unwrap_or_default()
+    }
+
+    fn is_empty(&self) -> bool {
+        let value = self.value;
+        value == "" || value == false || value == 0 || value.as_array().is_some_and(Vec::is_empty)
+    }
+
+    fn shown(&self) -> String {
+        match self.value {
+            _ if self.is_secret => "(hidden)".to_owned(),
+            Value::String(url) if url.contains("://") => Value::from(without_password(url)).to_string(),
+            value => value.to_string(),
+        }
+    }
+}
+
+/// Lines that only one of two texts has.
+fn changed_lines(old: &str, new: &str) -> Vec<String> {
+    /// Number of lines that are searched for the next common one.
+    const LOOKAHEAD: usize = 64;
+
+    let (old, new): (Vec<_>, Vec<_>) =
+        (old.split_inclusive('\n').collect(), new.split_inclusive('\n').collect());
+    let (mut old, mut new) = (&old[..], &new[..]);
+    let mut lines = Vec::new();
+    while !old.is_empty() || !new.is_empty() {
+        let mut skips = (0..LOOKAHEAD).flat_map(|sum| (0..=sum).map(move |gone| (gone, sum - gone)));
+        let common =
+            skips.find(|(gone, added)| old.get(*gone).is_some_and(|line| new.get(*added) == Some(line)));
+        let (gone, added) = common.unwrap_or((old.len(), new.len()));
+        for (sign, changed) in [('-', &old[..gone]), ('+', &new[..added])] {
+            let shown = changed.iter().map(|line| line.trim_end_matches('\n').replace('\t', "    "));
+            lines.extend(shown.map(|line| format!("{sign}   {line}")));
+        }
+        old = old.get(gone + 1..).unwrap_or_default();
+        new = new.get(added + 1..).unwrap_or_default();
+    }
+    lines
+}

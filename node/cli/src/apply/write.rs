@@ -1,0 +1,210 @@
+//! Carries out a plan. Each item is written only if it is still as it was read.
+
+use spine_client::{
+    Client, Error, Guard,
+    proto::{self as v1, PutOutcome},
+};
+
+use super::{
+    cluster, diff,
+    item::{Content, ItemId, Kind},
+    plan::{Action, Plan, Repair, Step, StoredItem, WantedItem},
+    record::{Claim, SetName},
+};
+use crate::exit::Failure;
+
+/// End of a run before its last step.
+pub(super) struct Stop {
+    /// Outcome of the step at which it ended.
+    pub(super) state: String,
+    pub(super) failure: Failure,
+}
+
+/// Makes the changes in their order, up to the first failure. Reports each as soon as it is made.
+pub(super) async fn carry_out(
+    client: &Client,
+    plan: &Plan<'_>,
+    set: Option<&SetName>,
+    mut on_written: impl FnMut(&Step<'_>),
+) -> Result<(), Stop> {
+    let records = set.map(|set| Records { client, set });
+    if let Some(records) = &records {
+        for repair in &plan.repairs {
+            records.repair(repair).await.map_err(|error| Stop::at_record(repair.id, error))?;
+        }
+    }
+    for step in &plan.steps {
+        let records = records.as_ref().filter(|_| step.is_recorded());
+        let mut intention = None;
+        if let (Some(records), Some(after)) = (records, &step.after) {
+            let claim = Claim::Creating(diff::checksum(&after.view));
+            let recorded = records.put(step.id, claim, Some(Guard::Absent)).await;
+            let index = recorded.map_err(|error| Stop::at_record(step.id, error))?;
+            intention = Some((records, index.ok_or_else(|| Stop::conflict(step))?));
+        }
+        let index = match change(client, step).await {
+            Ok(Some(index)) => index,
+            Err(error) if !error.is_not_applied() => {
+                let state = format!("it is unknown whether {} is {}", step.id, step.action().past());
+                return Err(Stop { state, failure: error.into() });
+            }
+            unwritten => {
+                // The intention must not claim what somebody else has created meanwhile.
+                if let Some((records, index)) = intention {
+                    let _ = records.forget(step.id, index).await;
+                }
+                return Err(
+                    unwritten.map_or_else(|error| Stop::before(step, error.into()), |_| Stop::conflict(step))
+                );
+            }
+        };
+        on_written(step);
+        let recorded = match records {
+            Some(records) if step.action() == Action::Create => {
+                records.put(step.id, Claim::CreatedAt(index), None).await.map(drop)
+            }
+            Some(records) => records.forget_item(step).await,
+            None => Ok(()),
+        };
+        recorded.map_err(|error| Stop::at_record(step.id, error))?;
+    }
+    Ok(())
+}
+
+/// Makes one change. `None` if the item isn't as it was read. Otherwise its create index, if it is new.
+async fn change(client: &Client, step: &Step<'_>) -> Result<Option<u64>, Error> {
+    if matches!(step.id.kind, Kind::Node | Kind::ExternalService)
+        && !is_in_catalog_as_read(client, step).await?
+    {
+        return Ok(None);
+    }
+    match (&step.after, step.before) {
+        (Some(after), before) => put(client, after, before.map_or(0, |before| before.modify_index)).await,
+        (None, Some(before)) => Ok(remove(client, step.id, before).await?.then_some(0)),
+        (None, None) => Ok(None),
+    }
+}
+
+/// Writes an item if it was last changed at `expected`; 0 stands for a new one.
+async fn put(client: &Client, after: &WantedItem<'_>, expected: u64) -> Result<Option<u64>, Error> {
+    match &after.item.content {
+        Content::Object(kind, fields) => {
+            let request = v1::PutObjectRequest {
+                kind: (*kind).into(),
+                json: fields.to_string(),
+                expected_index: Some(expected),
+                ..v1::PutObjectRequest::default()
+            };
+            let answer = client.objects().put(request).await?;
+            Ok(answer.object.filter(|_| !answer.conflict).map(|object| cluster::object(&object).create_index))
+        }
+        Content::Config(_, json) => client.mesh.put_config_if(json, expected).await,
+        Content::Key { value, flags } => {
+            let guard = if expected == 0 { Guard::Absent } else { Guard::ModifyIndex(expected) };
+            put_key(client, after.item.id.name.clone(), value.clone(), *flags, Some(guard)).await
+        }
+        Content::Registration(request) => {
+            let mut request = (**request).clone();
+            if let Some(node) = &mut request.node_definition {
+                after.view["ID"].as_str().unwrap_or_default().clone_into(&mut node.id);
+            }
+            Ok(Some(client.catalog.register(request).await?.index))
+        }
+    }
+}
+
+/// Removes an item. Returns false if it has changed.
+async fn remove(client: &Client, id: &ItemId, before: &StoredItem) -> Result<bool, Error> {
+    let expected = before.modify_index;
+    if let Some(kind) = id.kind.object() {
+        let request = v1::DeleteObjectRequest {
+            kind: kind.into(),
+            name: id.object_name(),
+            expected_index: Some(expected),
+        };
+        Ok(client.objects().delete(request).await?.deleted)
+    } else if let Kind::Config(kind) = id.kind {
+        Ok(client.mesh.delete_config_if(kind.as_str(), &id.name, expected).await?.is_some())
+    } else if let Some((node, instance)) = &before.instance {
+        client.catalog.deregister(Some(node), instance).await
+    } else {
+        Ok(client.kv.delete_if(id.name.clone(), Guard::ModifyIndex(expected)).await?.deleted > 0)
+    }
+}
+
+/// The catalog's calls take no condition, so its rows are read again just before they are written.
+async fn is_in_catalog_as_read(client: &Client, step: &Step<'_>) -> Result<bool, Error> {
+    let view = step.before.map(|before| &before.view).or(step.after.as_ref().map(|after| &after.view));
+    let rows = match view.and_then(|view| view["Service"].as_str()) {
+        Some(service) => cluster::instances(client, service).await?,
+        None => cluster::nodes(client).await?,
+    };
+    Ok(match (rows.get(step.id), step.before) {
+        (Some(now), Some(before)) => now.create_index == before.create_index && now.view == before.view,
+        (now, before) => now.is_none() && before.is_none(),
+    })
+}
+
+/// Writes a key. Returns the index of the request, or `None` if the guard doesn't hold.
+async fn put_key(
+    client: &Client,
+    key: String,
+    value: Vec<u8>,
+    flags: u64,
+    guard: Option<Guard>,
+) -> Result<Option<u64>, Error> {
+    let (key, value, guard) = (key.into(), value.into(), guard.map(Into::into));
+    let answer =
+        client.kv.put_with(v1::PutRequest { key, value, flags, guard, ..v1::PutRequest::default() }).await?;
+    Ok((answer.outcome() != PutOutcome::GuardFailed).then_some(answer.index))
+}
+
+/// Writer of a set's records.
+struct Records<'a> {
+    client: &'a Client,
+    set: &'a SetName,
+}
+
+impl Records<'_> {
+    async fn put(&self, id: &ItemId, claim: Claim, guard: Option<Guard>) -> Result<Option<u64>, Error> {
+        let value = serde_json::to_vec(&claim).expect("a claim has a JSON form");
+        put_key(self.client, self.set.key(id), value, 0, guard).await
+    }
+
+    /// Removes a record, unless another run has written it since this index.
+    async fn forget(&self, id: &ItemId, index: u64) -> Result<(), Error> {
+        self.client.kv.delete_if(self.set.key(id), Guard::ModifyIndex(index)).await.map(drop)
+    }
+
+    /// Removes the record of an item that was just removed.
+    async fn forget_item(&self, step: &Step<'_>) -> Result<(), Error> {
+        let row = self.client.kv.get(self.set.key(step.id)).await?;
+        match row.and_then(|row| self.set.decode(&row)).zip(step.before) {
+            Some(((_, record), removed)) if record.covers(removed) => {
+                self.forget(step.id, record.index).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn repair(&self, Repair { id, record, created_at }: &Repair<'_>) -> Result<(), Error> {
+        let Some(index) = created_at else {
+            return self.forget(id, record.index).await;
+        };
+        self.put(id, Claim::CreatedAt(*index), Some(Guard::ModifyIndex(record.index))).await.map(drop)
+    }
+}
+
+impl Stop {
+    fn before(step: &Step<'_>, failure: Failure) -> Self {
+        Self { state: format!("{} is not {}", step.id, step.action().past()), failure }
+    }
+
+    fn conflict(step: &Step<'_>) -> Self {
+        Self::before(step, Failure::GuardFailed(format!("somebody else has just changed {}", step.id)))
+    }
+
+    fn at_record(id: &ItemId, error: Error) -> Self {
+        Self { state: format!("the set's record of {id} may be unfinished"), failure: error.into() }
+    }
+}

@@ -1,0 +1,127 @@
+//! Connection of a command to its cluster. Each setting comes from its flag, or else from its variable, or
+//! else from the context.
+
+mod options;
+mod ports;
+
+use std::{path::PathBuf, time::Duration};
+
+use spine_client::{Builder, Client, Context, Error, TlsFiles, read_token_file};
+
+use crate::{
+    Streams,
+    exit::Failure,
+    known_servers::{self, KnownServers},
+};
+
+/// Default address of the native API on this machine.
+pub(crate) const ADDR_DEFAULT: &str = "127.0.0.1:8502";
+
+/// Options for the connection to a cluster.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    pub(crate) addr: String,
+    /// Credential. At most one of it and `token_file` is set.
+    token: Option<String>,
+    token_file: Option<PathBuf>,
+    pub(crate) tls: TlsFiles,
+    pub(crate) timeout: Duration,
+    stale: bool,
+    /// Context in use. Its error waits for the first call, because some commands need no server.
+    context: Result<Option<Box<Context>>, Error>,
+    /// Set if `SPINE_ADDR` leads elsewhere than the context of `--context`.
+    is_diverted: bool,
+}
+
+impl Connection {
+    /// The same connection with another credential.
+    pub(crate) fn with_token(self, token: &str) -> Self {
+        Self { token: Some(token.to_owned()), token_file: None, ..self }
+    }
+
+    /// Returns true if the addresses are all those of a context.
+    pub(crate) fn has_addresses_of_context(&self) -> bool {
+        self.context().ok().flatten().is_some_and(|context| context.addresses() == self.addr)
+    }
+
+    /// Reads the credential, for a program other than the client.
+    pub(crate) fn credential(&self) -> Result<Option<String>, Error> {
+        let in_file = self.token_file.as_deref().map(read_token_file).transpose()?;
+        Ok(self.token.clone().or(in_file))
+    }
+
+    /// Creates a client for the given servers. If none of them can be reached, it uses other known servers of
+    /// their cluster.
+    pub(crate) async fn client(&self, streams: &mut Streams<'_>) -> Result<Client, Failure> {
+        let addresses = self.native_addresses(streams).await?;
+        let mut client = self.client_for(&addresses)?;
+        if let Some(directory) = streams.known {
+            let known = KnownServers::new(directory, &addresses);
+            if known_servers::can_connect(&client).await {
+                known.learn(&client).await;
+            } else if let Some(others) = known.others() {
+                let line = format!("can't reach {addresses}; using other servers of the cluster: {others}");
+                writeln!(streams.err, "note: {line}")?;
+                client = self.client_for(&others)?;
+            }
+        }
+        Ok(if self.stale { client.stale() } else { client })
+    }
+
+    /// Returns the given addresses, or those of the native API if they turn out to be other ports.
+    pub(crate) async fn native_addresses(&self, streams: &mut Streams<'_>) -> Result<String, Failure> {
+        if let Some(context) = self.context()?.filter(|_| self.is_diverted) {
+            let name = context.name();
+            writeln!(
+                streams.err,
+                "note: SPINE_ADDR replaces the addresses of the context {name}: {}",
+                self.addr
+            )?;
+        }
+        let Some(found) = ports::find_native(self).await else {
+            return Ok(self.addr.clone());
+        };
+        writeln!(streams.err, "note: {} is not the native API; using {found}", self.addr)?;
+        Ok(found)
+    }
+
+    /// Creates a client for these servers, with the same options. A scheme in `--addr` holds for them as
+    /// well, so that nothing is sent in plain text to servers that are learned from a cluster with TLS.
+    pub(crate) fn client_for(&self, addresses: &str) -> Result<Client, Error> {
+        self.builder_for(addresses)?.build()
+    }
+
+    /// Creates a client for a long run. It learns all servers of the cluster, and repeats a write that a lost
+    /// one didn't answer.
+    pub(crate) async fn lasting_client(&self, streams: &mut Streams<'_>) -> Result<Client, Failure> {
+        let addresses = self.native_addresses(streams).await?;
+        Ok(self.builder_for(&addresses)?.follow_members(true).exactly_once(true).build()?)
+    }
+
+    fn builder_for(&self, addresses: &str) -> Result<Builder, Error> {
+        let builder = self.anonymous_builder_for(addresses)?;
+        Ok(match (&self.token, &self.token_file) {
+            (Some(token), _) => builder.token(token),
+            (None, Some(file)) => builder.token_file(file),
+            (None, None) => builder,
+        })
+    }
+
+    fn anonymous_builder_for(&self, addresses: &str) -> Result<Builder, Error> {
+        let mut given = self.addr.split(',');
+        let scheme = given.find_map(|address| address.trim().split_once("://"));
+        let addresses = match scheme {
+            Some((scheme, _)) if !addresses.contains("://") => format!("{scheme}://{addresses}"),
+            _ => addresses.to_owned(),
+        };
+        let mut builder = Client::builder(&addresses).deadline(self.timeout).wait_for_server(false);
+        if let Some(context) = self.context()? {
+            builder = builder.context_name(context.name());
+        }
+        builder.tls_files(&self.tls)
+    }
+
+    fn context(&self) -> Result<Option<&Context>, Error> {
+        self.context.as_ref().map(Option::as_deref).map_err(Clone::clone)
+    }
+}

@@ -1,0 +1,53 @@
+//! Check of the scheduled backups.
+
+use std::time::Duration;
+
+use spine_client::proto as v1;
+
+use super::{ClusterFacts, Finding, span};
+
+const CHECK: &str = "backups";
+
+/// Checks that the leader writes backups, and that each other server would.
+pub(super) fn schedule(facts: &ClusterFacts) -> Vec<Finding> {
+    let reports: Vec<_> = facts
+        .reached()
+        .filter_map(|(name, it)| Some((name, &it.answer, it.answer.upkeep.as_ref()?)))
+        .collect();
+    let Some((leader, _, upkeep)) = reports.iter().find(|(_, answer, _)| answer.role() == v1::Role::Leader)
+    else {
+        return vec![Finding::unmeasured(CHECK, "no leader has reported them")];
+    };
+    if reports.iter().all(|(_, _, upkeep)| upkeep.backups.is_none()) {
+        return vec![Finding::ok(CHECK, "none are scheduled; --backup-to does that")];
+    }
+    let lacking = reports.iter().filter(|(_, _, upkeep)| upkeep.backups.is_none()).map(|(name, ..)| {
+        let remedy = "give all servers the same --backup-to";
+        Finding::warn(CHECK, name, "no backups are written while it leads", remedy)
+    });
+    upkeep.backups.map(|backups| of_leader(leader, backups)).into_iter().chain(lacking).collect()
+}
+
+fn of_leader(name: &str, backups: v1::BackupSchedule) -> Finding {
+    const REMEDY: &str = "read the leader's log, and check the destination (--backup-to)";
+    let every = Duration::from_millis(backups.every_ms);
+    let age = backups.age_ms.map(Duration::from_millis);
+    let newest =
+        age.map_or_else(|| "none is known".to_owned(), |age| format!("the newest is {} old", span(age)));
+    match age {
+        _ if backups.failing => {
+            Finding::fail(CHECK, name, format!("the last backup failed; {newest}"), REMEDY)
+        }
+        None => Finding::unknown(
+            CHECK,
+            name,
+            "it hasn't finished or found one since it leads",
+            "run this again in a minute; if this remains, check the destination (--backup-to)",
+        ),
+        // The second interval is for writing it.
+        Some(age) if age > every.saturating_mul(2) => {
+            Finding::warn(CHECK, name, format!("{newest}, but one is due every {}", span(every)), REMEDY)
+        }
+        Some(_) => Finding::ok(CHECK, newest),
+    }
+}

@@ -1,0 +1,93 @@
+//! Checks of the servers' certificates, and of the cluster's CA.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{ClusterFacts, Diagnosis, Finding, not_answered, or_ok, span};
+
+/// Remaining life at which a certificate that an operator must replace causes a warning.
+const EXPIRY_WARN: Duration = Duration::from_hours(14 * 24);
+
+/// Checks that no certificate of a port has expired, or will soon.
+pub(super) fn expiry(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECK: &str = "certificates";
+    let mut findings = Vec::new();
+    let mut has_any = false;
+    // Remaining lives of the certificates that don't renew themselves.
+    let mut manual = Vec::new();
+    for (name, Diagnosis { answer, .. }) in facts.reached() {
+        let Some(upkeep) = &answer.upkeep else {
+            findings.push(Finding::unmeasured(CHECK, format!("the release of {name} doesn't report them")));
+            continue;
+        };
+        // Ports usually share a certificate.
+        let mut certificates: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for it in &upkeep.certificates {
+            certificates.entry((it.expires_ms, it.renewal_margin_ms)).or_default().push(&it.port);
+        }
+        for ((expires_ms, margin_ms), ports) in certificates {
+            has_any = true;
+            let left = Duration::from_millis(expires_ms.saturating_sub(answer.wall_ms));
+            let (warn_below, remedy) = if let Some(margin_ms) = margin_ms {
+                // It is overdue once half of the time for its renewal has passed.
+                let remedy =
+                    "it should have renewed itself: read the server's log, and check its clock and its disk";
+                (Duration::from_millis(margin_ms / 2), remedy)
+            } else {
+                manual.push(left);
+                (EXPIRY_WARN, "replace the file, and send the server SIGHUP: see docs/tls.md")
+            };
+            let which = format!("the certificate for {}", ports.join(", "));
+            if left.is_zero() {
+                findings.push(Finding::fail(CHECK, name, format!("{which} has expired"), remedy));
+            } else if left < warn_below {
+                findings.push(Finding::warn(
+                    CHECK,
+                    name,
+                    format!("{which} expires in {}", span(left)),
+                    remedy,
+                ));
+            }
+        }
+    }
+    facts.conclude(findings, CHECK, || match manual.into_iter().min() {
+        Some(left) => format!("the first one expires in {}", span(left)),
+        None if has_any => "they renew themselves".to_owned(),
+        None => "no port has one".to_owned(),
+    })
+}
+
+/// Checks that the last rotation of the cluster's CA is finished, and that no former server knows a key in
+/// use. There is no finding for a cluster without a CA of its own.
+pub(super) fn cluster_ca(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECK: &str = "cluster CA";
+    let ca = match &facts.ca {
+        Ok(ca) if ca.generation == 0 => return Vec::new(),
+        Ok(ca) => ca,
+        Err(obstacle) => return not_answered(CHECK, obstacle),
+    };
+    let problems = [
+        (
+            CHECK,
+            &ca.waiting_for,
+            "the rotation isn't finished, so the old CA is still trusted; it waits for",
+            "start these servers, or remove them if they are lost",
+        ),
+        (
+            CHECK,
+            &ca.ca_key_known_to,
+            "former servers know the key of a trusted CA:",
+            "replace it: spine tls rotate",
+        ),
+        (
+            "sealing key",
+            &ca.seal_key_known_to,
+            "former servers know the sealing key:",
+            "replace it: spine seal rotate, as in docs/secrets.md",
+        ),
+    ];
+    let findings = problems.into_iter().filter(|(_, names, ..)| !names.is_empty());
+    let findings = findings.map(|(check, names, problem, remedy)| {
+        Finding::warn(check, "", format!("{problem} {}", names.join(", ")), remedy)
+    });
+    or_ok(findings.collect(), CHECK, || format!("number {}; no former server knows its key", ca.generation))
+}

@@ -1,0 +1,106 @@
+//! Checks of the replicated state, and of each server's copy.
+
+use std::collections::BTreeMap;
+
+use super::{ClusterFacts, Diagnosis, Finding, size};
+
+/// Unapplied entries that cause a warning: more than the writes of a second.
+const LAG_WARN: u64 = 20_000;
+
+/// Checks that each server has applied what is committed.
+pub(super) fn lag(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECK: &str = "lag";
+    let committed = facts.reached().map(|(_, reached)| reached.answer.committed).max();
+    let mut greatest = 0;
+    let mut findings = Vec::new();
+    for (name, Diagnosis { answer, .. }) in facts.reached() {
+        let behind = committed.unwrap_or_default().saturating_sub(answer.applied);
+        greatest = greatest.max(behind);
+        if answer.apply_stuck_ms > 0 {
+            findings.push(Finding::fail(
+                CHECK,
+                name,
+                format!("not ready: its apply loop has been stuck for {} s", answer.apply_stuck_ms / 1_000),
+                "check its processors and memory; don't restart it, which repeats the entry; report it with `spine debug`",
+            ));
+        } else if answer.leader.is_empty() {
+            findings.push(Finding::unmeasured(CHECK, format!("{name} knows no leader")));
+        } else if !answer.ready {
+            findings.push(Finding::fail(
+                CHECK,
+                name,
+                format!("not ready: {behind} entries are not applied"),
+                "wait until it has caught up; if the number doesn't fall, check its log and its disk",
+            ));
+        } else if behind > LAG_WARN {
+            findings.push(Finding::warn(
+                CHECK,
+                name,
+                format!("{behind} entries behind"),
+                "check its disk and the network to it",
+            ));
+        }
+    }
+    facts.conclude(findings, CHECK, || format!("at most {greatest} entries"))
+}
+
+/// Checks that the servers have the same state at the same index.
+pub(super) fn digests(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECK: &str = "digests";
+    const REMEDY: &str = "restart the server that differs, so that it applies its log again; keep a copy of its directory \
+                          for the investigation";
+    let mut findings = Vec::new();
+    let mut known: BTreeMap<u64, (&[u8], &str)> = BTreeMap::new();
+    for (name, Diagnosis { answer, .. }) in facts.reached() {
+        if answer.digest_mismatches > 0 {
+            let measured =
+                format!("another server's state differed from its own {} times", answer.digest_mismatches);
+            findings.push(Finding::fail(CHECK, name, measured, REMEDY));
+        }
+        for mark in &answer.marks {
+            let (digest, first) = *known.entry(mark.index).or_insert((&mark.digest, name));
+            if digest != &mark.digest[..] {
+                let measured = format!("its state at index {} differs from that of {first}", mark.index);
+                findings.push(Finding::fail(CHECK, name, measured, REMEDY));
+                break;
+            }
+        }
+    }
+    facts.conclude(findings, CHECK, || format!("{} states compared", known.len()))
+}
+
+/// Checks the size of the state.
+pub(super) fn quota(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECK: &str = "quota";
+    let mut greatest = 0;
+    let mut findings = Vec::new();
+    for (name, Diagnosis { answer, .. }) in facts.reached() {
+        let percent = answer.state_bytes.saturating_mul(100) / answer.state_bytes_max.max(1);
+        greatest = greatest.max(percent);
+        let measured = format!("{percent} % of {} of state", size(answer.state_bytes_max));
+        if percent >= 100 {
+            let remedy = "delete keys: writes that make the state grow are rejected, but deletes aren't";
+            findings.push(Finding::fail(CHECK, name, measured, remedy));
+        } else if percent >= 90 {
+            let remedy = "delete keys, or keep less history (--history-revisions): writes are slowed down";
+            findings.push(Finding::warn(CHECK, name, measured, remedy));
+        }
+    }
+    facts.conclude(findings, CHECK, || format!("{greatest} % used"))
+}
+
+/// Warns while failed instances are held.
+pub(super) fn mass_failure(facts: &ClusterFacts) -> Vec<Finding> {
+    const CHECK: &str = "mass failure";
+    let suspects = facts.reached().map(|(_, reached)| reached.answer.suspects).max();
+    match suspects {
+        None => vec![Finding::unmeasured(CHECK, "no member returned a diagnosis")],
+        Some(0) => vec![Finding::ok(CHECK, "none is held")],
+        Some(suspects) => vec![Finding::warn(
+            CHECK,
+            "",
+            format!("{suspects} instances turned critical at once and are held"),
+            "check whether the servers can reach the services; if the services are really down: spine health release",
+        )],
+    }
+}

@@ -1,0 +1,201 @@
+//! Collection of the facts about a cluster.
+
+use std::{io, time::Duration};
+
+use futures::future::join_all;
+use spine_client::{Client, Error, proto as v1};
+use spine_replica::world::{
+    clock::{Clock, OsClock},
+    net::{Net, OsNet, host_and_port},
+};
+use tokio::time::timeout;
+
+use super::{
+    RESTORE_QUORUM,
+    cluster_facts::{AdvertisedAddress, ClusterFacts, Diagnosis, ServerFacts, loopback_host},
+    obstacle::{Cause, Obstacle},
+};
+use crate::{
+    Connection, Streams,
+    exit::{Failure, is_not_serving},
+};
+
+/// Timeout for a connection. A port that takes longer counts as closed.
+const REACHED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Collects the answers of all members, and the results of connecting to their addresses.
+pub(crate) async fn gather(
+    connection: &Connection,
+    streams: &mut Streams<'_>,
+) -> Result<ClusterFacts, Failure> {
+    let given = connection.client(streams).await?.servers();
+    // A new client, because `--stale` must not hide whether there is a quorum.
+    let client = connection.client_for(&given.join(","))?;
+    let facts = gather_through(&client, connection, &given).await.map_err(explain)?;
+    let leads =
+        |server: &&ServerFacts| server.status.as_ref().is_some_and(|it| it.role() == v1::Role::Leader);
+    let Some(leader) = facts.servers.iter().find(leads).filter(|_| !facts.has_quorum) else {
+        return Ok(facts);
+    };
+    // The server that was asked is cut off from the others, or an election has just ended.
+    let client = connection.client_for(&leader.address)?;
+    Ok(gather_through(&client, connection, &given).await.unwrap_or(facts))
+}
+
+/// Collects the facts about the members that `client` lists.
+async fn gather_through(
+    client: &Client,
+    connection: &Connection,
+    given: &[String],
+) -> Result<ClusterFacts, Error> {
+    let stale = client.stale();
+    let (listed, has_quorum) = match client.members.overview().await {
+        Ok(listed) => (listed, true),
+        Err(Error::NoLeader | Error::Deadline(_) | Error::Unreachable(_)) => {
+            (stale.members.overview().await?, false)
+        }
+        Err(error) => return Err(error),
+    };
+    let cluster_id = client.members.server_status().await?.cluster_id;
+    let cluster = AskedCluster { connection, given, cluster_id };
+    let servers = join_all(listed.members.into_iter().map(|member| cluster.server(member)));
+    let identities = stale.identities();
+    let ca = async { if has_quorum { identities.ca().await } else { Err(Error::NoLeader) } };
+    let (servers, mirror, ca) = tokio::join!(servers, stale.admin.mirror(), ca);
+    Ok(ClusterFacts {
+        servers,
+        has_quorum,
+        voters: listed.voters.map(|voters| voters as usize),
+        mirror: mirror.map_err(Obstacle::from),
+        ca: ca.map_err(Obstacle::from),
+    })
+}
+
+/// Error of the command if no server lists the members.
+fn explain(error: Error) -> Failure {
+    if Obstacle::from(error.clone()).reports_no_quorum() {
+        Failure::Other(format!("{error}; name another server with --addr. Without a quorum {RESTORE_QUORUM}"))
+    } else if is_not_serving(&error) {
+        // The usual remedy would be to run this command.
+        Failure::Other(format!("{error}; wait until it serves, or name another server with --addr"))
+    } else {
+        error.into()
+    }
+}
+
+/// Cluster whose members are asked.
+struct AskedCluster<'a> {
+    connection: &'a Connection,
+    /// Addresses that the user gave.
+    given: &'a [String],
+    cluster_id: String,
+}
+
+/// Connection to a member that has confirmed who it is.
+struct Contact {
+    client: Client,
+    address: String,
+    status: v1::ServerStatusResponse,
+}
+
+impl AskedCluster<'_> {
+    async fn server(&self, member: v1::Member) -> ServerFacts {
+        let advertised = self.contact(&member, &member.grpc_address).await;
+        let grpc = AdvertisedAddress {
+            name: "gRPC",
+            address: member.grpc_address.clone(),
+            problem: advertised.as_ref().err().cloned(),
+        };
+        // A loopback port is meant for the server's own machine, and can only be judged there.
+        let own_machine = loopback_host(&member.grpc_address).filter(|_| advertised.is_ok());
+        let contact = match advertised {
+            Ok(contact) => Ok(contact),
+            Err(obstacle) => self.contact_at_given_address(&member).await.ok_or(obstacle),
+        };
+        let answer = async { diagnosis(&contact.as_ref().map_err(Clone::clone)?.client).await };
+        let (answer, mut ports) = tokio::join!(answer, http_ports(&member, own_machine.as_deref()));
+        if !grpc.address.is_empty() {
+            ports.insert(0, grpc);
+        }
+        let (address, status) = match contact {
+            Ok(contact) => (contact.address, Some(contact.status)),
+            Err(_) => (member.grpc_address.clone(), None),
+        };
+        ServerFacts { member, address, status, answer, ports }
+    }
+
+    /// Connects to an address, and checks that it leads to this member.
+    async fn contact(&self, member: &v1::Member, address: &str) -> Result<Contact, Obstacle> {
+        if address.is_empty() {
+            return Err(Obstacle::new(Cause::NoAddress, "it has no address for clients (--grpc-addr off)"));
+        }
+        let client = self.connection.client_for(address)?;
+        let status = client.members.server_status().await?;
+        let other = if status.cluster_id != self.cluster_id {
+            "a server of another cluster"
+        } else if status.name != member.name {
+            &status.name
+        } else {
+            return Ok(Contact { client, address: address.to_owned(), status });
+        };
+        Err(Obstacle::new(Cause::OtherServer, format!("{other} answers at {address}")))
+    }
+
+    async fn contact_at_given_address(&self, member: &v1::Member) -> Option<Contact> {
+        let others = self.given.iter().filter(|address| **address != member.grpc_address);
+        join_all(others.map(|address| self.contact(member, address))).await.into_iter().find_map(Result::ok)
+    }
+}
+
+/// Asks a member for its diagnosis over an open connection, and measures the round trip and its clock.
+async fn diagnosis(client: &Client) -> Result<Diagnosis, Obstacle> {
+    let began = OsClock.monotonic();
+    let answer = client.admin.diagnose().await?;
+    let took = OsClock.monotonic().saturating_sub(began);
+    let round_trip = took.saturating_sub(Duration::from_micros(answer.took_us));
+    let now = i64::try_from(OsClock.wall().0).unwrap_or(i64::MAX);
+    // The server read its clock half a round trip before the response arrived.
+    let then = now - i64::try_from((round_trip / 2).as_millis()).unwrap_or(0);
+    Ok(Diagnosis {
+        ahead_ms: i64::try_from(answer.wall_ms).unwrap_or(i64::MAX).saturating_sub(then),
+        round_trip,
+        answer,
+    })
+}
+
+/// Connects to the HTTP ports of a member. Of its loopback addresses, only those of `own_machine` are tried.
+async fn http_ports(member: &v1::Member, own_machine: Option<&str>) -> Vec<AdvertisedAddress> {
+    let is_for_this_machine = |address: &str| {
+        !address.is_empty() && loopback_host(address).is_none_or(|host| Some(host.as_str()) == own_machine)
+    };
+    let addresses = [("HTTP", Some(&member.http_address)), ("HTTPS", member.addresses.get("https"))];
+    let tried = addresses.into_iter().filter_map(|(name, address)| {
+        let address = address.filter(|address| is_for_this_machine(address))?.clone();
+        Some(async move {
+            let problem = reach(&address).await.err();
+            let problem = problem.map(|why| Obstacle::new(Cause::Closed, format!("{address}: {why}")));
+            AdvertisedAddress { name, address, problem }
+        })
+    });
+    join_all(tried.collect::<Vec<_>>()).await
+}
+
+/// Checks that something listens on the address.
+async fn reach(address: &str) -> Result<(), String> {
+    let (host, port) = host_and_port(address).ok_or_else(|| "is not HOST:PORT".to_owned())?;
+    let connecting = async {
+        let found = OsNet.resolve(host, port).await?;
+        let mut refused = io::Error::from(io::ErrorKind::NotFound);
+        for address in found {
+            match OsNet.connect(address).await {
+                Ok(_) => return Ok(()),
+                Err(error) => refused = error,
+            }
+        }
+        Err(refused)
+    };
+    match timeout(REACHED_WITHIN, connecting).await {
+        Ok(connected) => connected.map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no answer within {REACHED_WITHIN:?}")),
+    }
+}

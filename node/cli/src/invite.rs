@@ -1,0 +1,254 @@
+//! `spine invite`: makes, lists and revokes the invitations with which servers, hosts and operators join.
+
+use std::{fmt::Write as _, path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use spine_client::{Client, proto as v1};
+use spine_core::WallTime;
+use spine_identity::{Role, write_private};
+use spine_replica::world::clock::{Clock, OsClock};
+
+use crate::{
+    Connection, Format, Printing, Streams,
+    exit::Failure,
+    grant,
+    print::{self, Row},
+};
+
+/// Policy of an operator whose invitation names none.
+const MANAGEMENT: &str = "global-management";
+
+/// Invite a server, a host or an operator
+#[derive(Args, Debug)]
+pub struct Invite {
+    #[command(subcommand)]
+    command: InviteCommand,
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+#[derive(Debug, Subcommand)]
+enum InviteCommand {
+    /// Print an invitation for `spine join`
+    Server(Terms),
+    /// Print an invitation for `spine agent --join`
+    Host(Terms),
+    /// Print an invitation for `spine context add`
+    Operator(Terms),
+    /// List the invitations, with those that have ended recently
+    List,
+    /// End an invitation. Those that have joined with it stay
+    Revoke {
+        /// ID of the invitation
+        id: String,
+    },
+}
+
+#[derive(Args, Debug)]
+struct Terms {
+    /// Name that the newcomer must have, or a prefix with * at its end [default: any]
+    #[arg(long)]
+    name: Option<String>,
+    /// Policy that the newcomer gets; may be repeated [default for an operator: global-management]
+    #[arg(long = "policy", value_name = "NAME")]
+    policies: Vec<String>,
+    /// Time until it expires. For hosts with --name it may be never
+    #[arg(long, default_value = "1h", value_parser = ttl_ms, value_name = "TIME")]
+    ttl: u64,
+    /// Number of newcomers. For hosts with --name it may be unlimited
+    #[arg(long, default_value = "1", value_parser = uses, value_name = "NUMBER")]
+    uses: u32,
+    /// Let the newcomer take the name although it is in use. The one that has it loses its identity
+    #[arg(long, requires = "name")]
+    replace: bool,
+    /// Write the invitation to this file, which only you can read, instead of printing it
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+impl Invite {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let client = self.connection.client(streams).await?;
+        let format = self.printing.output;
+        match self.command {
+            InviteCommand::Server(terms) => terms.invite(Role::Server, &client, format, streams).await,
+            InviteCommand::Host(terms) => terms.invite(Role::Host, &client, format, streams).await,
+            InviteCommand::Operator(terms) => terms.invite(Role::Operator, &client, format, streams).await,
+            InviteCommand::List => {
+                let invitations = client.identities().invitations().await?;
+                let rows: Vec<_> = invitations.into_iter().map(InvitationRow::of).collect();
+                Ok(print::rows(streams, format, &rows)?)
+            }
+            InviteCommand::Revoke { id } => {
+                if spine_identity::Invitation::is_meant_by(&id) {
+                    return Err(Failure::Usage(
+                        "give the ID of the invitation, which `spine invite list` shows".into(),
+                    ));
+                }
+                client.identities().revoke_invitation(&id).await.map_err(Failure::or_not_found)?;
+                Ok(writeln!(streams.out, "revoked the invitation {id}")?)
+            }
+        }
+    }
+}
+
+impl Terms {
+    async fn invite(
+        self,
+        role: Role,
+        client: &Client,
+        format: Format,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        if let Some(out) = self.out.as_ref().filter(|out| out.is_symlink() || out.exists() && !out.is_file())
+        {
+            return Err(Failure::Usage(format!("--out: {} is no regular file", out.display())));
+        }
+        let gets_management = role == Role::Operator && self.policies.is_empty();
+        let request = v1::InviteRequest {
+            role: v1::IdentityRole::from(role).into(),
+            names: self.name.unwrap_or_default(),
+            policies: if gets_management { vec![MANAGEMENT.to_owned()] } else { self.policies },
+            ttl_ms: self.ttl,
+            uses: self.uses,
+            replace: self.replace,
+        };
+        let v1::InviteResponse { text, invitation } = client.identities().invite(request).await?;
+        let mut row = InvitationRow::of(invitation.unwrap_or_default());
+        let mut command = format!("{} INVITATION", role.command());
+        if let Some(out) = &self.out {
+            write_private(out, format!("{text}\n").as_bytes()).map_err(|error| {
+                Failure::Other(format!("{error}; the invitation is lost: spine invite revoke {}", row.id))
+            })?;
+            let program = role.command().trim_end_matches(" --join");
+            command = format!("{program} --invitation-file {}", out.display());
+        } else {
+            row.invitation = Some(text);
+        }
+        if format != Format::Table {
+            return Ok(print::data(streams, format, &row)?);
+        }
+        if let Some(text) = &row.invitation {
+            writeln!(streams.out, "{text}")?;
+        }
+        writeln!(streams.err, "{}", row.describe(role))?;
+        if gets_management {
+            writeln!(streams.err, "That policy allows everything; --policy gives others in its place.")?;
+        }
+        Ok(writeln!(streams.err, "Keep it secret. On the newcomer's machine, run:\n  {command}")?)
+    }
+}
+
+/// Parses a time to live into milliseconds. 0 is the API's word for never.
+fn ttl_ms(text: &str) -> Result<u64, String> {
+    if text == "never" {
+        return Ok(0);
+    }
+    let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).ok().filter(|millis| *millis > 0);
+    let ttl = grant::lifetime(text).ok().and_then(millis);
+    ttl.ok_or_else(|| "write a time such as 10m, 1h or 30d, or never".to_owned())
+}
+
+/// Parses a number of uses. 0 is the API's word for unlimited.
+fn uses(text: &str) -> Result<u32, &'static str> {
+    if text == "unlimited" {
+        return Ok(0);
+    }
+    text.parse().ok().filter(|uses| *uses > 0).ok_or("write a number from 1, or unlimited")
+}
+
+#[derive(Serialize)]
+struct InvitationRow {
+    /// Line with the secret. Only a new invitation has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    invitation: Option<String>,
+    id: String,
+    role: &'static str,
+    state: &'static str,
+    names: String,
+    policies: Vec<String>,
+    uses: u32,
+    uses_max: Option<u32>,
+    expires: Option<String>,
+    replace: bool,
+}
+
+impl InvitationRow {
+    fn of(invitation: v1::Invitation) -> Self {
+        let expires = Some(invitation.expires_ms).filter(|time| *time > 0);
+        let uses_max = Some(invitation.uses_max).filter(|uses| *uses > 0);
+        let state = if invitation.revoked {
+            "revoked"
+        } else if uses_max.is_some_and(|max| invitation.uses >= max) {
+            "used"
+        } else if expires.is_some_and(|time| time <= OsClock.wall().0) {
+            "expired"
+        } else if invitation.founding {
+            "founding"
+        } else {
+            "open"
+        };
+        Self {
+            invitation: None,
+            role: Role::of(invitation.role()).map_or("unknown", Role::as_str),
+            id: invitation.id,
+            state,
+            names: invitation.names,
+            policies: invitation.policies,
+            uses: invitation.uses,
+            uses_max,
+            expires: expires.map(|time| WallTime(time).to_string()),
+            replace: invitation.replace,
+        }
+    }
+
+    /// Says in sentences what the invitation allows.
+    fn describe(&self, role: Role) -> String {
+        let (word, id) = (role.as_str(), &self.id);
+        let mut text = match self.uses_max {
+            Some(1) => format!("Invitation {id} admits one {word}"),
+            Some(uses) => format!("Invitation {id} admits {uses} {word}s"),
+            None => format!("Invitation {id} admits any number of {word}s"),
+        };
+        if !self.names.is_empty() {
+            let _ = write!(text, " named {}", self.names);
+        }
+        let _ = writeln!(text, " until {}.", self.expires.as_deref().unwrap_or("it is revoked"));
+        if self.replace {
+            let _ = writeln!(text, "It replaces the {word} that has this name.");
+        }
+        let policies = self.policies.join(", ");
+        text + &match role {
+            Role::Server => "A server gets the cluster's keys, and with them every right.".to_owned(),
+            Role::Host if policies.is_empty() => "A host gets a credential for its own node.".to_owned(),
+            Role::Host => {
+                format!("A host gets a credential for its own node, and the rights of: {policies}.")
+            }
+            Role::Operator => format!("An operator gets the rights of: {policies}."),
+        }
+    }
+}
+
+impl Row for InvitationRow {
+    const HEADER: &'static [&'static str] = &["ID", "ROLE", "STATE", "NAMES", "USES", "EXPIRES", "POLICIES"];
+
+    fn cells(&self) -> Vec<String> {
+        vec![
+            self.id.clone(),
+            self.role.to_owned(),
+            self.state.to_owned(),
+            if self.names.is_empty() { "*".to_owned() } else { self.names.clone() },
+            self.uses_max.map_or_else(|| self.uses.to_string(), |max| format!("{} of {max}", self.uses)),
+            self.expires.clone().unwrap_or_else(|| "never".to_owned()),
+            self.policies.join(","),
+        ]
+    }
+
+    /// Cells aren't cut, because a part of an ID is useless.
+    fn is_cut() -> bool {
+        false
+    }
+}

@@ -1,0 +1,390 @@
+//! Contexts, invitations and addresses, as users of the program meet them.
+
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+use std::{
+    fs,
+    net::Ipv4Addr,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use spine_fixtures::cluster::own_host;
+use spine_testbed::{
+    process::{Process, keep_from_user},
+    server::is_ready,
+    wait,
+};
+use tempfile::TempDir;
+
+/// Time limit for a start, on a loaded machine.
+const PATIENCE: Duration = Duration::from_mins(2);
+const SPINE: &str = env!("CARGO_BIN_EXE_spine");
+const TOKEN: &str = "6f1c2b0e-3d4a-4c5b-8e7f-9a0b1c2d3e4f";
+
+/// User with a home directory, in which commands run.
+struct User {
+    home: TempDir,
+}
+
+/// Server on the default ports of a loopback address of its own.
+struct Server {
+    host: Ipv4Addr,
+    process: Process,
+}
+
+#[derive(Debug)]
+struct Said {
+    code: i32,
+    out: String,
+    err: String,
+}
+
+impl User {
+    fn new() -> Self {
+        // The name tries the quoting of `context env`.
+        Self { home: tempfile::Builder::new().prefix("it's $a home").tempdir().unwrap() }
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        command.env_clear().env("HOME", self.home.path()).env("USER", "ada").current_dir(self.home.path());
+        keep_from_user(&mut command, self.home.path());
+        command
+    }
+
+    /// Runs a line, whose first words may set variables as in a shell.
+    fn run(&self, line: &str) -> Said {
+        let mut command = self.command(SPINE);
+        let mut words = line.split(' ').peekable();
+        while let Some(variable) = words.next_if(|word| word.starts_with("SPINE_")) {
+            command.envs(variable.split_once('='));
+        }
+        let words: Vec<_> = words.collect();
+        let has_timeout = !["context", "grant"].contains(&words[0]) && !words.contains(&"--timeout");
+        let output = command.args(words).args(has_timeout.then_some("--timeout=30s")).output().unwrap();
+        let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        Said { code: output.status.code().unwrap(), out, err }
+    }
+
+    #[track_caller]
+    fn succeeds(&self, line: &str) -> Said {
+        let said = self.run(line);
+        assert_eq!(said.code, 0, "{line}: {said:?}");
+        said
+    }
+
+    #[track_caller]
+    fn fails(&self, line: &str, code: i32, wanted: &str) -> Said {
+        let said = self.run(line);
+        assert!(said.code == code && said.err.contains(wanted), "{line}: {said:?}");
+        said
+    }
+
+    /// Starts a server whose management token is [`TOKEN`].
+    fn serves(&self) -> Server {
+        let host = own_host();
+        let ports = [("http", 8500), ("grpc", 8502), ("etcd", 2379), ("peer", 8300)];
+        let ports = ports.map(|(name, port)| format!("--{name}-addr {host}:{port}")).join(" ");
+        self.start(host, &format!("serve --name n1 --data-dir data --governance writes {ports}"))
+    }
+
+    fn founds(&self) -> Server {
+        let host = own_host();
+        let server = self.start(host, &format!("init --name n1 --advertise {host} --etcd-addr {host}:2379"));
+        assert!(wait::until_true(PATIENCE, || self.run("tls status").code == 0));
+        server
+    }
+
+    fn start(&self, host: Ipv4Addr, line: &str) -> Server {
+        let mut process = Process::new("server", self.file("server.log"));
+        let mut command = self.command(SPINE);
+        if line.starts_with("serve") {
+            command.env("SPINE_INITIAL_MANAGEMENT_TOKEN", TOKEN);
+        }
+        process.start(command.args(line.split_whitespace())).unwrap();
+        process.await_ready(PATIENCE, || is_ready((host, 8500).into(), PATIENCE)).unwrap();
+        Server { host, process }
+    }
+
+    /// Runs a script after `eval "$(spine context env)"`. `spine` is `$0`.
+    fn in_shell(&self, script: &str) -> String {
+        let mut shell = self.command("/bin/sh");
+        shell.env("CONSUL_HTTP_TOKEN", "stale").env("SPINE_TOKEN", "stale");
+        let script = format!(r#"set -e; eval "$("$0" context env)"; {script}"#);
+        let output = shell.args(["-c", &script, SPINE]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+#[test]
+fn a_setting_comes_from_its_flag_or_its_variable_or_the_context() {
+    let user = User::new();
+    let server = user.serves();
+    let host = server.host;
+    let add = format!("context add prod --addr {host} --token {TOKEN} --url http://{host}:8500");
+    assert!(user.succeeds(&add).out.contains("it is the current context"));
+    user.succeeds("kv put a 1");
+    user.succeeds(&format!("kv put a 1 --addr {host}:8502"));
+
+    fs::write(user.file("right"), TOKEN).unwrap();
+    fs::write(user.file("wrong"), "wrong").unwrap();
+    user.fails("SPINE_TOKEN=wrong kv put a 1", 4, "no such token");
+    user.fails("SPINE_TOKEN_FILE=wrong kv put a 1", 4, "no such token");
+    user.succeeds("SPINE_TOKEN=wrong kv put a 1 --token-file right");
+    user.succeeds(&format!("SPINE_TOKEN_FILE=wrong kv put a 1 --token {TOKEN}"));
+    user.fails("kv put a 1 --token-file right --token x", 2, "cannot be used with");
+
+    let anonymous = format!("kv put a 1 --addr {host}");
+    user.fails(&format!("SPINE_CONTEXT=none {anonymous}"), 4, "no credential");
+    user.fails(&format!("SPINE_CONTEXT=./absent.env {anonymous}"), 4, "no credential");
+    user.fails(&format!("{anonymous} --context ./absent.env"), 2, "absent.env");
+    user.succeeds("SPINE_CONTEXT=none kv put a 1 --context prod");
+    user.succeeds("kv put a 1 --context .config/spine/contexts/prod/context.env");
+
+    // The credential of the current context goes to no other host; that of a named one does.
+    let other = own_host();
+    user.succeeds(&format!("context add other --addr {other} --token-file right"));
+    user.succeeds("context use other");
+    user.fails(&anonymous, 4, "no credential");
+    user.succeeds(&format!("{anonymous} --context other"));
+    let diverted = user.succeeds(&format!("SPINE_ADDR={host} kv put a 1 --context other"));
+    assert!(diverted.err.contains("SPINE_ADDR replaces the addresses of the context other"));
+    user.fails("kv get a", 1, "(context other)");
+    user.fails("watch a", 1, "(context other)");
+
+    user.succeeds("context use prod");
+    let script = r#"echo "$CONSUL_HTTP_ADDR ${CONSUL_HTTP_TOKEN-unset}"; read token <"$CONSUL_HTTP_TOKEN_FILE"
+                        echo $token; "$0" kv put a 2 --context none --timeout 30s >/dev/null"#;
+    assert_eq!(user.in_shell(script), format!("http://{host}:8500 unset\n{TOKEN}\n"));
+}
+
+#[test]
+fn contexts_are_listed_chosen_and_removed() {
+    let user = User::new();
+    let [a, b] = [own_host(), own_host()];
+    user.fails("context env", 3, "no context is in use");
+    let add = format!("context add a --addr {a} --token {TOKEN}");
+    user.succeeds(&add);
+    user.succeeds(&add);
+    user.fails(&format!("context add a --addr {b}"), 4, "the context a exists");
+    assert!(user.succeeds(&format!("context add b --addr {a},{b}")).out.contains("spine context use b"));
+    let directory = user.file(".config/spine/contexts/a");
+    assert_eq!(
+        [&directory, &directory.join("context.env"), &directory.join("token")].map(|path| mode(path)),
+        [0o700, 0o600, 0o600]
+    );
+    let listed = format!("NAME  CURRENT  SERVERS\na     yes      {a}\nb     no       {a},{b}\n");
+    assert_eq!(user.succeeds("context list").out, listed);
+    for line in ["context show", "context env"] {
+        let shown = user.succeeds(line).out;
+        assert!(shown.contains(&a.to_string()) && !shown.contains(TOKEN), "{shown}");
+    }
+    assert!(!user.succeeds("context env").out.contains("export CONSUL"), "there is no URL for the token");
+    user.fails("leave --context b", 2, "name the one that leaves");
+
+    for name in ["../a", ".a", "none"] {
+        user.fails(&format!("context add {name} --addr {a}"), 2, "the name of a context");
+        user.fails(&format!("context remove {name}"), 2, "the name of a context");
+    }
+    user.fails("context add c --addr a:port", 2, "is not an address");
+    user.fails(&format!("context add c --addr {a} --url a\nSPINE_ADDR=b"), 2, "control character");
+    user.fails("context add c --token x", 2, "--addr");
+    user.fails("context add c", 2, "spine invite operator");
+    user.fails("context use c", 3, "there is no context c");
+    user.fails("context refresh", 2, "wasn't added by an invitation");
+
+    // A damaged context stops neither a command that needs no server, nor one that names its servers.
+    fs::write(directory.join("context.env"), "nonsense").unwrap();
+    user.fails("kv get a", 2, "line 1 is not KEY=VALUE");
+    user.fails(&format!("kv get a --addr {b}"), 1, "no server answers");
+    user.succeeds("tls init");
+
+    assert!(user.succeeds("context remove a").out.contains("none is current now"));
+    assert!(!directory.exists());
+    user.fails("context remove a", 3, "there is no context a");
+    assert!(user.succeeds("SPINE_TOKEN=x context use b").err.contains("unset SPINE_TOKEN"));
+    user.succeeds("context use none");
+    user.fails("context show", 3, "no context is in use");
+}
+
+#[test]
+fn a_token_file_is_read_as_editors_write_it() {
+    let user = User::new();
+    let server = user.serves();
+    let put = format!("kv put a 1 --addr {} --token-file token", server.host);
+    let write = |bytes: &[u8]| fs::write(user.file("token"), bytes).unwrap();
+    write(format!("\u{feff}{TOKEN}\r\n").as_bytes());
+    user.succeeds(&put);
+    write(b"\r\n");
+    user.fails(&put, 2, "the token file token is empty");
+    write(&format!("\u{feff}{TOKEN}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+    user.fails(&put, 2, "it is UTF-16");
+}
+
+#[test]
+fn any_address_of_a_server_leads_to_its_native_api() {
+    let user = User::new();
+    let server = user.serves();
+    let host = server.host;
+    assert_eq!(user.succeeds(&format!("kv put a 1 --addr {host} --token {TOKEN}")).err, "");
+    for port in [8500, 8501, 8300, 2379] {
+        let said = user.succeeds(&format!("kv get a --addr {host}:{port}"));
+        assert_eq!(said.err, format!("note: {host}:{port} is not the native API; using {host}:8502\n"));
+    }
+    // A command that guesses nothing names the port.
+    for (port, problem) in [(8500, "speaks HTTP"), (8300, "serves another API"), (2379, "serves another API")]
+    {
+        let said = user.fails(&format!("leave --addr {host}:{port}"), 2, problem);
+        assert!(said.err.contains(&format!("{host}:8502")), "{said:?}");
+    }
+    user.fails(&format!("kv get a --addr https://{host}:8500"), 1, "it speaks no TLS there");
+}
+
+#[test]
+fn the_ports_of_a_cluster_with_tls_say_what_is_missing() {
+    let user = User::new();
+    let server = user.founds();
+    let host = server.host;
+    for port in [8500, 8501, 8300, 2379] {
+        let said = user.succeeds(&format!("kv put a 1 --addr {host}:{port}"));
+        assert!(said.err.ends_with(&format!("using https://{host}:8502\n")), "{said:?}");
+    }
+    assert!(user.succeeds("members").out.contains(&format!("{host}:8501")));
+    user.fails(&format!("leave --addr {host}:8501"), 1, "it speaks HTTPS and no gRPC");
+    // The current context isn't used without its TLS.
+    user.fails(&format!("leave --addr http://{host}:8501"), 2, "speaks only TLS");
+
+    let stranger = User::new();
+    stranger.fails(&format!("kv get a --addr {host}"), 4, "accepts only TLS; use a context");
+    stranger.succeeds("tls init");
+    let said = stranger.fails(&format!("kv get a --addr {host} --ca-file tls/ca.pem"), 1, "unknown CA");
+    assert!(said.err.contains("spine context add"), "{said:?}");
+}
+
+#[test]
+fn an_operator_joins_by_an_invitation_until_it_is_revoked() {
+    let (founder, ada) = (User::new(), User::new());
+    let server = founder.founds();
+    let invited = founder.succeeds("invite operator");
+    let invitation = invited.out.trim_end();
+    assert!(invited.err.contains("global-management") && !invited.err.contains(invitation), "{invited:?}");
+    assert!(
+        !ada.fails(&format!("context add {invitation}"), 2, "give the context a name")
+            .err
+            .contains(invitation)
+    );
+    for add in
+        [format!("context add prod {invitation}"), format!("SPINE_INVITATION={invitation} context add prod")]
+    {
+        assert!(ada.succeeds(&add).out.contains("you are the operator ada"));
+    }
+    ada.fails(&format!("context add again {invitation} --name bob"), 4, "used");
+    ada.succeeds("kv put a 1");
+    let grant = ada.succeeds("grant issue --subject ci --write key:b --ttl 1h").out;
+    let with_grant = format!("kv put b 1 --token {}", grant.trim_end());
+    ada.succeeds(&with_grant);
+    let host = server.host;
+    let shown = ada.in_shell("echo $CONSUL_HTTP_ADDR $ETCDCTL_ENDPOINTS; test -s \"$ETCDCTL_CACERT\"");
+    assert_eq!(shown, format!("https://{host}:8501 https://{host}:2379\n"));
+
+    let trusted = || fs::read(ada.file(".config/spine/contexts/prod/ca.pem")).unwrap();
+    let before = trusted();
+    ada.succeeds("tls rotate");
+    assert!(wait::until_true(PATIENCE, || ada.run("tls status").out.contains("none is under way")));
+    ada.succeeds("context refresh");
+    assert_ne!(trusted(), before);
+    ada.succeeds("kv put a 2");
+
+    // Another invitation doesn't overwrite the keys of a context.
+    assert_eq!(founder.succeeds("invite operator --name bob --out bob").out, "");
+    assert_eq!(mode(&founder.file("bob")), 0o600);
+    fs::copy(founder.file("bob"), ada.file("bob")).unwrap();
+    ada.fails("context add prod --invitation-file bob", 4, "the context prod exists");
+    assert!(ada.succeeds("context add bob --invitation-file bob").out.contains("the operator bob"));
+
+    founder.succeeds("identity revoke operator ada");
+    let listed = founder.succeeds("identity list").out;
+    assert!(listed.contains("ada   revoked") && listed.contains("bob   valid"), "{listed}");
+    ada.fails("kv put a 3", 4, "token");
+    ada.fails(&with_grant, 4, "");
+    ada.fails("context refresh", 4, "revoked");
+    founder.fails("identity revoke operator eve", 3, "eve");
+    founder.fails("identity revoke server n1", 2, "spine members remove n1");
+
+    // The link goes, and the server's identity stays.
+    let identity = fs::canonicalize(founder.file(".config/spine/contexts/local")).unwrap();
+    founder.succeeds("context remove local");
+    assert!(identity.join("context.env").exists());
+}
+
+#[test]
+fn invitations_are_listed_and_revoked_and_a_restore_names_the_void_ones() {
+    let (founder, ada) = (User::new(), User::new());
+    let _server = founder.founds();
+    let invite = |line: &str| {
+        let made: serde_json::Value =
+            serde_json::from_str(&founder.succeeds(&format!("invite {line} -o json")).out).unwrap();
+        ["id", "invitation"].map(|field| made[field].as_str().unwrap().to_owned())
+    };
+    let [hosts, for_hosts] = invite("host --name web* --ttl never --uses unlimited");
+    let [revoked, for_operator] = invite("operator");
+    let [open, _] = invite("server");
+    ada.fails(&format!("context add prod {for_hosts}"), 4, "spine agent --join");
+    founder.succeeds(&format!("invite revoke {revoked}"));
+    ada.fails(&format!("context add prod {for_operator}"), 4, "revoked");
+    assert_eq!(ada.succeeds("context list").out, "NAME  CURRENT  SERVERS\n");
+    founder.fails("invite revoke 000000000000", 3, "invitation");
+    founder.fails("invite host --uses 0", 2, "unlimited");
+    founder.fails("invite host --ttl 0s", 2, "never");
+    founder.fails("invite host --out .", 2, "no regular file");
+    founder.fails("invite server --ttl never", 4, "");
+
+    let listed = founder.succeeds("invite list").out;
+    let listed = listed.split_whitespace().collect::<Vec<_>>().join(" ");
+    for row in [format!("{hosts} host open web* 0 never"), format!("{revoked} operator revoked * 0 of 1")] {
+        assert!(listed.contains(&row), "{listed}");
+    }
+
+    founder.succeeds("snapshot save saved");
+    let said = founder.succeeds("snapshot restore saved --data-dir restored").err;
+    assert!(said.contains(&open) && !said.contains(&hosts) && !said.contains(&revoked), "{said}");
+}
+
+#[test]
+fn a_removed_server_is_known_to_have_the_keys_and_members_are_listed_without_a_leader() {
+    let (founder, second) = (User::new(), User::new());
+    let _first = founder.founds();
+    let join = |name: &str, user: &User| {
+        let (host, invitation) = (own_host(), founder.succeeds("invite server").out);
+        user.start(host, &format!("join {invitation} --name {name} --advertise {host}"))
+    };
+    let (third, fourth) = (User::new(), User::new());
+    let mut servers = [join("n2", &second), join("n3", &third), join("n4", &fourth)];
+    let voters = || founder.run("members").out.matches(" votes ").count();
+    assert!(wait::until_true(PATIENCE, || voters() >= 3));
+
+    let removed = founder.succeeds("members remove n4").err;
+    assert!(removed.contains("known to n4; replace it: spine tls rotate"), "{removed}");
+    assert!(removed.contains("known to n4; replace it: spine seal rotate"), "{removed}");
+    assert_eq!(founder.succeeds("tls status").err, removed);
+
+    assert!(wait::until_true(PATIENCE, || voters() == 3));
+    for server in &mut servers {
+        server.process.kill().unwrap();
+    }
+    let is_stale =
+        |said: Said| said.code == 0 && said.err.contains("may be stale") && said.out.contains("n3");
+    assert!(wait::until_true(PATIENCE, || is_stale(founder.run("members --timeout 2s"))));
+}

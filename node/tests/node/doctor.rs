@@ -1,0 +1,324 @@
+//! Verdicts of `spine doctor` on a real cluster, in one state after another.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "clients are part of the world outside; a test that can't go on fails"
+)]
+
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    os::unix::fs::PermissionsExt,
+    path::Path,
+    process::Command,
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+use spine_fixtures::cluster::own_host;
+use spine_testbed::{
+    process::Process,
+    server::{Peers, Server, ServerSettings, founders},
+    wait,
+};
+use tempfile::TempDir;
+
+/// Time limit for a start, or for a state to show, on a loaded machine.
+const PATIENCE: Duration = Duration::from_mins(2);
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const TOKEN: &str = "6f1c2a9e-3b7d-4e58-9a40-c5d8e7f01b23";
+const WITH_TOKEN: &[&str] = &["--token-file", "token"];
+const CERTIFICATE: [&str; 4] = ["--tls-cert", "tls/server.pem", "--tls-key", "tls/server.key"];
+/// Checks whose results depend on the machine of the test: its disk may be busy, or in memory.
+const OF_THE_MACHINE: [&str; 5] = ["log", "disk space", "file system", "open files", "clocks"];
+
+/// Three servers as processes.
+struct Cluster {
+    servers: Vec<Server>,
+    directory: TempDir,
+}
+
+/// Findings of one run.
+struct Findings(Vec<Value>);
+
+impl Cluster {
+    /// Prepares the servers. None runs yet.
+    fn new(governance: &'static str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let token = directory.path().join("token");
+        fs::write(&token, TOKEN).unwrap();
+        fs::set_permissions(token, fs::Permissions::from_mode(0o600)).unwrap();
+        let hosts = NAMES.map(|name| (name, own_host()));
+        let peers = Peers::Founders(founders(hosts.map(|(name, host)| (name, format!("{host}:8300")))));
+        let servers = hosts.map(|(name, host)| {
+            let settings = ServerSettings {
+                peers: peers.clone(),
+                governance,
+                ..ServerSettings::new(name, Path::new(name), (host, 8500).into(), (host, 8502).into())
+            };
+            Server::new(settings, directory.path().join(format!("{name}.log")))
+        });
+        Self { servers: servers.into(), directory }
+    }
+
+    /// Starts these servers with the options, in place of their last run, and waits until they serve.
+    fn run(&mut self, which: &[usize], options: &[&str]) {
+        for at in which {
+            self.spawn(*at, options);
+        }
+        for at in which {
+            self.servers[*at].await_ready(PATIENCE, PATIENCE).unwrap();
+        }
+    }
+
+    fn spawn(&mut self, at: usize, options: &[&str]) {
+        self.kill(at);
+        let mut command = spine(self.directory.path());
+        command.arg("serve").args(options);
+        if self.servers[at].settings.governance != "open" {
+            command.args(["--initial-management-token-file", "token"]);
+        }
+        self.servers[at].start(&mut command).unwrap();
+    }
+
+    fn kill(&mut self, at: usize) {
+        self.servers[at].process.kill().unwrap();
+    }
+
+    fn grpc(&self, at: usize) -> SocketAddr {
+        self.servers[at].settings.grpc
+    }
+
+    /// Command that asks the server `a`.
+    fn doctor(&self, options: &[&str]) -> Command {
+        let mut command = spine(self.directory.path());
+        command.args(["doctor", "--addr", &self.grpc(0).to_string()]).args(options);
+        command
+    }
+
+    #[track_caller]
+    fn shows(&self, options: &[&str], verdict: &[&str]) -> Findings {
+        await_verdict(self.doctor(options), verdict)
+    }
+}
+
+/// The program, without the settings of the user who runs the test.
+fn spine(directory: &Path) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_spine"));
+    command.env_clear().env("HOME", directory).current_dir(directory);
+    command
+}
+
+/// Runs `spine doctor` until its findings with an advice are exactly these, as "RESULT CHECK SERVER".
+#[track_caller]
+fn await_verdict(mut doctor: Command, verdict: &[&str]) -> Findings {
+    doctor.args(["--output", "json"]);
+    let mut last = String::new();
+    let found = wait::until(PATIENCE, || {
+        let output = doctor.output().unwrap();
+        last = String::from_utf8_lossy(&output.stderr).into_owned();
+        let findings = Findings(serde_json::from_slice(&output.stdout).ok()?);
+        let has_failed = findings.0.iter().any(|finding| finding["result"] == "fail");
+        assert_eq!(output.status.code(), Some(has_failed.into()), "{last}");
+        last = format!("{:#?}", findings.advised().collect::<Vec<_>>());
+        let lines: Vec<_> = findings.advised().map(headline).collect();
+        (lines == verdict).then_some(findings)
+    });
+    let Some(found) = found else { panic!("expected {verdict:?}, found {last}") };
+    found
+}
+
+fn headline(finding: &Value) -> String {
+    let [result, check, server] = ["result", "check", "server"].map(|name| field(finding, name));
+    // The finding about backups names the leader, which may be any server.
+    if server.is_empty() || check == "backups" {
+        format!("{result} {check}")
+    } else {
+        format!("{result} {check} {server}")
+    }
+}
+
+fn field<'a>(finding: &'a Value, name: &str) -> &'a str {
+    finding[name].as_str().unwrap()
+}
+
+impl Findings {
+    fn advised(&self) -> impl Iterator<Item = &Value> {
+        self.0.iter().filter(|it| it["remedy"] != "" && !OF_THE_MACHINE.contains(&field(it, "check")))
+    }
+
+    /// Checks that a finding of a check has this result, and these words in its text or its advice.
+    #[track_caller]
+    fn has(&self, check: &str, result: &str, words: &str) -> &Self {
+        let is_it = |it: &Value| {
+            let texts = [field(it, "measured"), field(it, "remedy")];
+            it["check"] == check && it["result"] == result && texts.iter().any(|text| text.contains(words))
+        };
+        assert!(self.0.iter().any(is_it), "no {check} {result} {words:?} in {:#?}", self.0);
+        self
+    }
+
+    /// Checks the verdict on a cluster that works, although not all of its servers could be asked.
+    #[track_caller]
+    fn works_unmeasured(&self) -> &Self {
+        assert!(self.0.iter().all(|it| !field(it, "remedy").contains("recover")), "{:#?}", self.0);
+        for check in ["disk space", "lag", "peers", "versions", "certificates"] {
+            self.has(check, "unknown", "not measured on");
+        }
+        self.has("members", "ok", "all 3").has("quorum", "ok", "3 of 3")
+    }
+}
+
+#[test]
+fn a_healthy_cluster_is_not_called_lost_whatever_keeps_the_doctor_from_it() {
+    let mut cluster = Cluster::new("all");
+    let made = spine(cluster.directory.path()).args(["tls", "init"]).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+    cluster.run(&[0, 1, 2], &[]);
+
+    // Nothing is wrong.
+    let healthy = cluster.shows(WITH_TOKEN, &[]);
+    healthy.has("quorum", "ok", "3 of 3").has("hosts", "ok", "none").has("backups", "ok", "none");
+    let printed = |options| String::from_utf8(cluster.doctor(options).output().unwrap().stdout).unwrap();
+    let summary = printed(WITH_TOKEN);
+    let passed: Vec<_> = summary.lines().filter(|line| line.contains("  ok  ")).collect();
+    assert!(passed.len() == 6 && passed.iter().all(|line| line.len() <= 80), "{summary}");
+    let all = printed(&["--token-file", "token", "--all"]);
+    assert!(all.contains("digests") && !summary.contains("digests"), "{all}");
+
+    // No credential is given.
+    cluster
+        .shows(&[], &["unknown diagnosis a", "unknown diagnosis b", "unknown diagnosis c"])
+        .works_unmeasured()
+        .has("diagnosis", "unknown", "give a credential");
+
+    // A port is closed.
+    let closed = SocketAddr::new(cluster.grpc(2).ip(), 8503).to_string();
+    cluster.run(&[2], &["--advertise-grpc-addr", &closed]);
+    cluster.shows(WITH_TOKEN, &["warn ports c"]).works_unmeasured().has("ports", "warn", "refused");
+
+    // One server requires TLS, and the command doesn't use it.
+    cluster.run(&[2], &[&["--grpc-tls", "require"][..], &CERTIFICATE].concat());
+    cluster.shows(WITH_TOKEN, &["warn ports c"]).works_unmeasured().has("ports", "warn", "TLS doesn't work");
+
+    // HTTP is on a loopback address that isn't reached from here, and HTTPS is open.
+    let https = SocketAddr::new(cluster.grpc(2).ip(), 8501).to_string();
+    let http = format!("{}:8500", own_host());
+    cluster
+        .run(&[2], &[&["--https-addr", &https, "--advertise-http-addr", &http][..], &CERTIFICATE].concat());
+    cluster.shows(WITH_TOKEN, &[]).has("ports", "ok", "6 can").has("certificates", "ok", "days");
+
+    // All advertise one loopback address, which here leads to the first.
+    let first = cluster.grpc(0).to_string();
+    cluster.run(&[1, 2], &["--advertise-grpc-addr", &first]);
+    cluster
+        .shows(WITH_TOKEN, &["warn ports b", "warn ports c"])
+        .works_unmeasured()
+        .has("ports", "warn", "loopback");
+
+    // All advertise a loopback address, at which nothing listens here. The one of --addr is still measured.
+    cluster.run(&[0, 1, 2], &["--advertise-grpc-addr", &format!("{}:8502", own_host())]);
+    cluster
+        .shows(WITH_TOKEN, &["warn ports a", "warn ports b", "warn ports c"])
+        .works_unmeasured()
+        .has("ports", "warn", "loopback")
+        .has("lag", "unknown", "not measured on b, c");
+}
+
+#[test]
+fn each_fault_of_a_cluster_is_named() {
+    let mut cluster = Cluster::new("open");
+    let directory = cluster.directory.path().to_owned();
+    let made = spine(&directory).args(["tls", "init", "--days", "3"]).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+
+    // Backups fail: their directory would lie within a file.
+    cluster.run(&[0, 1, 2], &["--backup-to", "token/backups"]);
+    cluster.shows(&[], &["fail backups"]).has("backups", "fail", "the last backup failed");
+
+    // Backups are written.
+    let backups = ["--backup-to", "backups"];
+    cluster.run(&[0, 1, 2], &backups);
+    cluster.shows(&[], &[]).has("backups", "ok", "s old");
+
+    // A certificate expires soon.
+    let https = SocketAddr::new(cluster.grpc(2).ip(), 8501).to_string();
+    cluster.run(&[2], &[&["--https-addr", &https][..], &CERTIFICATE, &backups].concat());
+    cluster.shows(&[], &["warn certificates c"]).has("certificates", "warn", "https expires in");
+
+    // A server is down.
+    cluster.kill(2);
+    let down = cluster.shows(&[], &["fail members c", "warn quorum", "fail peers a", "fail peers b"]);
+    down.has("members", "fail", "the leader has lost contact").has("quorum", "warn", "2 of 3");
+    cluster.run(&[2], &backups);
+
+    // A host is silent, and so many instances fail with it that they are held.
+    let agent_host = own_host();
+    let mut agent = start_agent(&directory, agent_host, cluster.servers[0].settings.http);
+    let has_all = wait::until_true(PATIENCE, || {
+        let list = ["service", "list", "--addr", &cluster.grpc(0).to_string()];
+        let listed = spine(&directory).args(list).output().unwrap().stdout;
+        String::from_utf8_lossy(&listed).matches("web-").count() >= SERVICES
+    });
+    assert!(has_all, "{}", agent.output());
+    cluster.shows(&[], &[]).has("hosts", "ok", "none is silent");
+    agent.kill().unwrap();
+    let silent = cluster.shows(&[], &["warn hosts", "warn mass failure"]);
+    silent.has("hosts", "warn", "web7").has("mass failure", "warn", "25 instances");
+
+    // The quorum is lost.
+    cluster.kill(1);
+    cluster.kill(2);
+    let members = ["fail members b", "fail members c", "fail quorum", "fail leader a"];
+    let others = ["fail peers a", "fail peers a", "warn hosts", "warn mass failure"];
+    let lost = cluster.shows(&["--timeout", "2s"], &[members, others].concat());
+    lost.has("quorum", "fail", "spine recover").has("disk space", "unknown", "not measured on b, c");
+
+    // No server runs. That says nothing about their data.
+    cluster.kill(0);
+    let output = cluster.doctor(&[]).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && !error.contains("recover"), "{error}");
+}
+
+#[test]
+fn a_cluster_from_init_is_healthy_with_certificates_of_an_hour() {
+    let directory = tempfile::tempdir().unwrap();
+    let hosts = NAMES.map(|name| (name, own_host().to_string()));
+    let all = hosts.each_ref().map(|(_, host)| host.as_str()).join(",");
+    let _servers = hosts.map(|(name, host)| {
+        let mut server = Process::new(name, directory.path().join(format!("{name}.log")));
+        let line = format!(
+            "init --name {name} --data-dir {name} --advertise {host} --servers {all} --expect 3 \
+             --certificate-lifetime 1h"
+        );
+        let mut command = spine(directory.path());
+        server.start(command.args(line.split(' ')).env("SPINE_FOUNDING_SECRET", TOKEN)).unwrap();
+        server
+    });
+    let mut doctor = spine(directory.path());
+    doctor.args(["doctor", "--context", "a/identity/context.env"]);
+    await_verdict(doctor, &[]).has("peer TLS", "ok", "only each other's certificates").has(
+        "certificates",
+        "ok",
+        "they renew themselves",
+    );
+}
+
+/// Number of the services of the host: enough for a mass failure.
+const SERVICES: usize = 25;
+
+/// Starts the agent of a host with a short lease and [`SERVICES`] services.
+fn start_agent(directory: &Path, host: Ipv4Addr, server: SocketAddr) -> Process {
+    let services: Vec<_> = (0..SERVICES).map(|n| json!({ "name": format!("web-{n}"), "port": 80 })).collect();
+    fs::create_dir(directory.join("services")).unwrap();
+    fs::write(directory.join("services/web.json"), json!({ "services": services }).to_string()).unwrap();
+    let mut agent = Process::new("web7", directory.join("web7.log"));
+    let line = format!(
+        "agent --name web7 --join {server} --data-dir web7 --config-dir services --lease 3s \
+         --advertise-addr {host} --http-addr {host}:8500 --dns-addr off --grpc-addr off"
+    );
+    agent.start(spine(directory).args(line.split(' '))).unwrap();
+    agent
+}
