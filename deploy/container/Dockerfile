@@ -14,7 +14,9 @@ COPY --from=files /root-files/ /
 COPY --from=files --chown=65532:65532 /empty/ /tmp/
 COPY --from=files --chown=65532:65532 /empty/ /var/lib/spine/
 USER 65532:65532
-EXPOSE 8500 8502 8600 8600/udp
+# The command line in `docker exec` uses the credential of a server that `spine init` has set up.
+ENV SPINE_CONTEXT=/var/lib/spine/identity/context.env
+EXPOSE 8500 8501 8502 8600 8600/udp
 ENTRYPOINT ["/usr/bin/spine"]
 # A published port doesn't reach the container's loopback address, on which `spine dev` listens by default.
 CMD ["dev", "--http-addr=0.0.0.0:8500", "--grpc-addr=0.0.0.0:8502", "--dns-addr=0.0.0.0:8600"]

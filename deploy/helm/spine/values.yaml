@@ -6,18 +6,27 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Number of servers. To change it later, set `join`.
+# Number of servers.
 replicas: 3
-# false: servers with empty volumes create a cluster. true: they join the running one.
-join: false
 
-# Requests that need a credential: open, writes or all. The last two need `tlsSecret`.
-governance: open
+# Requests that need a credential in a new cluster: writes (the default), all, or open. With `open`, the servers get no
+# certificates. With `tlsSecret`, the default is open.
+governance: ""
+# Secret whose key `founding-secret` is the file of `spine init --prepare`. By default the chart draws one. Set it with
+# `helm template` and with tools that use it, which would draw another one each time.
+foundingSecret: ""
+# Names and addresses for the servers' certificates, beside those of the Service and the pods.
+certificateNames: []
+
+# Only for a cluster that wasn't founded with a founding secret. false: servers with empty volumes create it. true: they
+# join the running one. Set it before you change `replicas`.
+join: false
 # Secret whose key `token` is the first management token.
 managementTokenSecret: ""
-# Secret with tls.crt, tls.key and ca.crt. With it, all ports but DNS require TLS, and Consul's API moves to port 8501.
+# Secret with tls.crt, tls.key and ca.crt of your own CA, in the place of a founding secret. With it, all ports but DNS
+# require TLS, and Consul's API is on port 8501.
 tlsSecret: ""
-# Secret whose key `seal.key` protects the registry's secrets.
+# Secret whose key `seal.key` protects the registry's secrets. By default that key follows from the founding secret.
 sealKeySecret: ""
 # Further variables, as in a container's `env`. `spine serve --help` lists them.
 env: []

@@ -2,10 +2,7 @@
 
 use std::{
     fs::{self, Permissions},
-    os::unix::{
-        fs::{PermissionsExt, chown},
-        net::UnixDatagram,
-    },
+    os::unix::{fs::PermissionsExt, net::UnixDatagram},
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
@@ -18,7 +15,9 @@ use spine_tests::{
 };
 use spine_x::package;
 
-use crate::{SOON, is_listed, overlay, register, repository, sealed, stripped_binary};
+use crate::{
+    SOON, is_listed, old_release, overlay, register, repository, sealed, status_of, stripped_binary,
+};
 
 const SERVER: &str = "127.0.0.1:8500";
 /// An id from the range of systemd's dynamic users.
@@ -32,7 +31,7 @@ struct System {
 impl System {
     fn shell(&self, script: &str) -> Command {
         let mut shell = Command::new("chroot");
-        shell.env_clear().env("PATH", "/usr/sbin:/usr/bin");
+        shell.env_clear().env("PATH", "/usr/sbin:/usr/bin").env("HOME", "/root");
         shell.arg(&self.root).args(["sh", "-ec", script]);
         shell
     }
@@ -51,7 +50,8 @@ impl System {
     fn start(&self, unit: &str) -> Process {
         let state = self.root.join("var/lib").join(&self.settings(unit, "StateDirectory")[0]);
         fs::create_dir_all(&state).unwrap();
-        chown(state, Some(USER), Some(USER)).unwrap();
+        // systemd does the same if the directory has another owner.
+        must(Command::new("chown").args(["--recursive", &format!("{USER}:{USER}")]).arg(state));
 
         let socket = self.root.join("run").join(unit);
         let notifications = UnixDatagram::bind(&socket).unwrap();
@@ -127,6 +127,42 @@ fn from_install_to_purge() {
         assert_eq!(system.run("find /etc /usr -name 'spine*'"), "");
         assert_ne!(system.run("ls /var/lib/spine"), "");
     });
+}
+
+#[test]
+fn after_the_installation_init_sets_up_a_secure_server() {
+    let bare = bare_debian();
+    sealed("apt::after_the_installation_init_sets_up_a_secure_server", |place| {
+        let system = System { root: overlay(&bare, &place.join("system")) };
+        package::deb(repository(), &stripped_binary(place), &system.root.join("srv")).unwrap();
+        assert!(system.run("dpkg --install /srv/spine_*.deb").contains("spine init --setup-only"));
+        assert_eq!(
+            system.run("find /var/lib /etc/systemd -maxdepth 3 -name 'spine' -o -name 'spine.service'"),
+            ""
+        );
+
+        // The namespace has no other address.
+        system.run("cd /root; spine init --setup-only --advertise 127.0.0.1; test -s spine-recovery.txt");
+        for _ in ["installed", "upgraded"] {
+            let mut server = system.start("spine");
+            assert_eq!(status_of("PUT", &format!("http://{SERVER}/v1/kv/stranger"), &[]), 403);
+            system.run("spine service register photo --port 8001");
+            assert!(system.run("spine invite server").contains("spine1-"));
+            system.run("dpkg --install /srv/spine_*.deb");
+            assert!(server.stop(SOON).unwrap().unwrap().success());
+        }
+    });
+}
+
+/// Dpkg would replace the file of a user who hasn't edited it, and interrupt the upgrade of one who has.
+#[test]
+fn the_conffiles_are_those_of_release_0_4() {
+    let place = tempfile::tempdir().unwrap();
+    let folders = [old_release::deploy(place.path()), repository().join("deploy")];
+    for file in ["debian/conffiles", "spine.toml", "systemd/spine-agent.default"] {
+        let [old, new] = folders.each_ref().map(|deploy| fs::read_to_string(deploy.join(file)).unwrap());
+        assert_eq!(new, old, "{file}");
+    }
 }
 
 /// Enables both units, and checks that systemd has nothing to say about them.

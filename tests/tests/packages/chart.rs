@@ -8,6 +8,7 @@ use std::{
     process::Command,
 };
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::Value;
 use spine_tests::{
     compat::{self, must, output},
@@ -18,7 +19,7 @@ use spine_x::package;
 use crate::{
     containers::{Container, Network, await_cluster},
     image::Image,
-    items, repository, run, sealed, strings, text, yaml,
+    items, old_release, repository, run, sealed, strings, text, yaml,
 };
 
 const HELM_VERSION: &str = "4.2.0";
@@ -42,8 +43,12 @@ fn install_helm() -> PathBuf {
 }
 
 fn helm(arguments: &[&str], values: &str) -> Command {
+    helm_in(&repository().join("deploy"), arguments, values)
+}
+
+fn helm_in(deploy: &Path, arguments: &[&str], values: &str) -> Command {
     let mut helm = Command::new(install_helm());
-    helm.args(arguments).arg(repository().join("deploy/helm/spine"));
+    helm.args(arguments).arg(deploy.join("helm/spine"));
     helm.args(["--namespace=shop", "--kube-version=1.30.0", "--set", values]);
     helm
 }
@@ -57,10 +62,37 @@ struct Release {
 
 impl Release {
     fn render(place: &Path, values: &str) -> Self {
-        Self {
-            objects: yaml(&output(&mut helm(&["template", "spine"], values))),
-            secrets: place.join("secrets"),
+        Self::of(place, &mut helm(&["template", "spine"], values))
+    }
+
+    /// Renders the chart of release 0.4.0.
+    fn render_old(place: &Path, values: &str) -> Self {
+        Self::of(place, &mut helm_in(&old_release::deploy(place), &["template", "spine"], values))
+    }
+
+    fn of(place: &Path, helm: &mut Command) -> Self {
+        Self { objects: yaml(&output(helm)), secrets: place.join("secrets") }
+    }
+
+    /// Value of a key in a Secret of the chart, or else in one of the user.
+    fn secret(&self, name: &str, key: &str) -> String {
+        let is_wanted = |object: &&Value| object["kind"] == "Secret" && object["metadata"]["name"] == name;
+        match self.objects.iter().find(is_wanted) {
+            Some(secret) => String::from_utf8(STANDARD.decode(text(&secret["data"][key])).unwrap()).unwrap(),
+            None => fs::read_to_string(self.secrets.join(name).join(key)).unwrap(),
         }
+    }
+
+    /// Name, kind and specification of each object, without the tag of the image.
+    fn specs(&self) -> Vec<Value> {
+        let spec = |object: &Value| {
+            let mut spec = object["spec"].clone();
+            if let Some(image) = spec.pointer_mut("/template/spec/containers/0/image") {
+                image.take();
+            }
+            serde_json::json!([object["metadata"]["name"], object["kind"], spec])
+        };
+        self.objects.iter().map(spec).collect()
     }
 
     fn spec(&self, kind: &str, name: &str) -> &Value {
@@ -122,11 +154,16 @@ impl Release {
                 pod.variables.insert(text(&variable["name"]).to_owned(), value);
             }
             pod.start();
-            // A server that waits for the others must not be killed.
-            pod.await_ready(|pod| self.passes("startupProbe", pod) && self.passes("livenessProbe", pod));
+            // A server that waits for the others must not be killed. `spine init` starts it only once it knows
+            // what they are, and loses nothing by a restart before that.
+            if pod.arguments == ["serve"] {
+                pod.await_ready(|pod| self.passes("startupProbe", pod) && self.passes("livenessProbe", pod));
+            }
         }
         for pod in pods {
-            pod.await_ready(|pod| self.passes("readinessProbe", pod));
+            for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
+                pod.await_ready(|pod| self.passes(probe, pod));
+            }
         }
     }
 
@@ -136,8 +173,7 @@ impl Release {
             return pod.host.clone();
         }
         if let Some(secret) = source.get("secretKeyRef") {
-            let file = self.secrets.join(text(&secret["name"])).join(text(&secret["key"]));
-            return fs::read_to_string(file).unwrap();
+            return self.secret(text(&secret["name"]), text(&secret["key"]));
         }
         let mut value = text(&variable["value"]).to_owned();
         for (name, earlier) in &pod.variables {
@@ -147,6 +183,9 @@ impl Release {
     }
 
     fn passes(&self, probe: &str, pod: &Container) -> bool {
+        if let Some(exec) = self.container()[probe].get("exec") {
+            return pod.exec().args(strings(&exec["command"])).output().unwrap().status.success();
+        }
         let get = &self.container()[probe]["httpGet"];
         let port = items(&self.container()["ports"]).find(|port| port["name"] == get["port"]);
         let port = &port.unwrap()["containerPort"];
@@ -159,7 +198,12 @@ impl Release {
 
 #[test]
 fn lint_finds_nothing_and_the_versions_are_those_of_the_release() {
-    for values in ["", SECURE, "join=true,antiAffinity=false,networkPolicy=false"] {
+    for values in [
+        "",
+        SECURE,
+        "governance=all,foundingSecret=mine,certificateNames={a,b}",
+        "join=true,antiAffinity=false,networkPolicy=false",
+    ] {
         let report = output(&mut helm(&["lint", "--strict"], values));
         assert!(!report.lines().any(|line| line.starts_with('[')), "{report}");
     }
@@ -170,9 +214,12 @@ fn lint_finds_nothing_and_the_versions_are_those_of_the_release() {
 
 #[test]
 fn wrong_values_are_refused() {
-    for (values, reason) in
-        [("governance=all", "set tlsSecret"), ("tlsSecrets=tls", "tlsSecrets"), ("replicas=0", "replicas")]
-    {
+    for (values, reason) in [
+        ("governance=all,image.tag=0.4.0", "set tlsSecret"),
+        ("governance=open,foundingSecret=mine", "no effect"),
+        ("tlsSecrets=tls", "tlsSecrets"),
+        ("replicas=0", "replicas"),
+    ] {
         let refused = helm(&["template"], values).output().unwrap();
         let message = String::from_utf8_lossy(&refused.stderr);
         assert!(!refused.status.success() && message.contains(reason), "{message}");
@@ -180,28 +227,102 @@ fn wrong_values_are_refused() {
 }
 
 #[test]
-fn the_pods_form_a_cluster_that_others_join() {
+fn values_that_choose_certificates_or_a_mode_render_as_in_release_0_4() {
+    let place = tempfile::tempdir().unwrap();
+    let place = place.path();
+    for values in [SECURE, "tlsSecret=tls,join=true", "governance=open,replicas=5", "image.tag=0.4.0"] {
+        assert_eq!(
+            Release::render(place, values).specs(),
+            Release::render_old(place, values).specs(),
+            "{values}"
+        );
+    }
+    // `helm upgrade --reuse-values` passes the old chart's defaults.
+    let defaults = old_release::deploy(place).join("helm/spine/values.yaml");
+    let reused = Release::of(place, helm(&["template", "spine"], "").arg("--values").arg(defaults));
+    assert_eq!(reused.specs(), Release::render_old(place, "").specs());
+}
+
+#[test]
+fn the_default_values_keep_each_port_and_volume_of_release_0_4() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, new) = (Release::render_old(place.path(), ""), Release::render(place.path(), ""));
+    for (kind, name, list) in [
+        ("Service", "spine", "/ports"),
+        ("Service", "spine-peers", "/ports"),
+        ("NetworkPolicy", "spine", "/ingress/0/ports"),
+        ("NetworkPolicy", "spine", "/ingress/1/ports"),
+        ("StatefulSet", "spine", "/template/spec/containers/0/ports"),
+        ("StatefulSet", "spine", "/volumeClaimTemplates"),
+    ] {
+        let [old, new] = [&old, &new].map(|release| release.spec(kind, name).pointer(list).unwrap());
+        assert!(items(old).all(|item| items(new).any(|kept| kept == item)), "{kind} {list}: {new}");
+    }
+}
+
+#[test]
+fn on_empty_volumes_the_pods_found_a_secure_cluster_that_others_join() {
     install_helm();
-    sealed("chart::the_pods_form_a_cluster_that_others_join", |place| {
+    sealed("chart::on_empty_volumes_the_pods_found_a_secure_cluster_that_others_join", |place| {
         let first = Release::render(place, "");
-        let grown = Release::render(place, "join=true,replicas=4");
+        let grown = Release::render(place, "replicas=4,foundingSecret=copy");
+        fs::create_dir_all(place.join("secrets/copy")).unwrap();
+        let secret = first.secret("spine-founding", "founding-secret");
+        fs::write(place.join("secrets/copy/founding-secret"), secret).unwrap();
         assert_eq!(first.names().len(), 3);
         let (image, network) = (Image::build(place), Network::new(place, &grown.names()));
         let mut pods = [0, 1, 2, 3].map(|ordinal| first.create(&image, &network, ordinal));
         first.start(&mut pods[..3]);
         await_cluster(&pods[..3]);
-        pods[0].await_spine("kv put color blue");
+        pods[0].await_spine("secret put db hunter2");
+        assert!(pods[1].await_spine("invite host").contains("spine1-"));
 
+        // Another run of `helm template` has drawn another secret.
+        pods[2].stop();
+        Release::render(place, "").start(&mut pods[2..3]);
         grown.start(&mut pods[3..]);
         await_cluster(&pods);
-        // One of the first pods gets the new values, and another one has also lost its volume.
-        pods[2].stop();
-        grown.start(&mut pods[2..3]);
-        pods[0].stop();
-        fs::remove_dir_all(pods[0].path(&pods[0].variables["SPINE_DATA_DIR"])).unwrap();
+        pods[0].lose_data();
         grown.start(&mut pods[..1]);
         await_cluster(&pods);
-        assert_eq!(pods[0].await_spine("kv get color").trim(), "blue");
+        for pod in &pods {
+            assert_eq!(pod.await_spine("secret get db").trim(), "hunter2");
+            pod.assert_secure("spine.shop.svc");
+        }
+    });
+}
+
+#[test]
+fn the_pods_of_release_0_4_stay_open_and_empty_ones_join_them() {
+    install_helm();
+    let old_binary = old_release::binary();
+    sealed("chart::the_pods_of_release_0_4_stay_open_and_empty_ones_join_them", |place| {
+        let (old, unchanged) = (Release::render_old(place, ""), Release::render(place, ""));
+        let grown = Release::render(place, "join=true,replicas=4");
+        let (image, network) = (Image::build(place), Network::new(place, &grown.names()));
+        let mut pods = [0, 1, 2, 3].map(|ordinal| old.create(&image, &network, ordinal));
+        for pod in &pods[..3] {
+            pod.downgrade(&old_binary);
+        }
+        old.start(&mut pods[..3]);
+        pods[0].await_spine("kv put color blue");
+
+        // Kubernetes replaces the last pod first. The new pod meets servers of both releases.
+        pods[2].upgrade();
+        unchanged.start(&mut pods[2..3]);
+        grown.start(&mut pods[3..]);
+        await_cluster(&pods);
+        for ordinal in [1, 0] {
+            pods[ordinal].upgrade();
+            unchanged.start(&mut pods[ordinal..=ordinal]);
+        }
+        pods[0].lose_data();
+        grown.start(&mut pods[..1]);
+        await_cluster(&pods);
+        for pod in &pods {
+            assert_eq!(pod.await_spine("kv get color").trim(), "blue");
+            pod.assert_open();
+        }
     });
 }
 

@@ -13,7 +13,7 @@ use std::{
 use spine_testbed::process::Process;
 use spine_tests::{compat::must, wait};
 
-use crate::{SOON, image::Image, overlay, run, strings, text};
+use crate::{SOON, image::Image, overlay, run, status_of, strings, text};
 
 /// Bridge with a DNS server, and a network namespace for each host.
 pub(crate) struct Network {
@@ -62,6 +62,7 @@ pub(crate) struct Container {
     pub(crate) address: Ipv4Addr,
     pub(crate) arguments: Vec<String>,
     pub(crate) variables: BTreeMap<String, String>,
+    image_variables: BTreeMap<String, String>,
     entrypoint: Vec<String>,
     user: String,
     root: PathBuf,
@@ -82,6 +83,11 @@ impl Container {
             address: network.address(host),
             arguments: strings(&image.config["Cmd"]),
             variables: BTreeMap::new(),
+            image_variables: strings(&image.config["Env"])
+                .iter()
+                .map(|variable| variable.split_once('=').unwrap())
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
             entrypoint: strings(&image.config["Entrypoint"]),
             user: text(&image.config["User"]).to_owned(),
             root,
@@ -100,6 +106,50 @@ impl Container {
         fs::create_dir_all(&path).unwrap();
         must(Command::new("mount").arg("--bind").args([&path, &path]));
         path
+    }
+
+    /// Mounts a file or a directory that the container can't change.
+    pub(crate) fn mount_read_only(&self, outside: &Path, inside: &str) {
+        must(Command::new("mount").args(["--bind", "-o", "ro"]).arg(outside).arg(self.path(inside)));
+    }
+
+    /// Runs `binary` in the place of the image's, until [`upgrade`](Self::upgrade).
+    pub(crate) fn downgrade(&self, binary: &Path) {
+        self.mount_read_only(binary, &self.entrypoint[0]);
+    }
+
+    /// Stops the container, and gives it the image's binary back.
+    pub(crate) fn upgrade(&mut self) {
+        self.stop();
+        must(Command::new("umount").arg(self.path(&self.entrypoint[0])));
+    }
+
+    /// Stops the container, and empties its data directory.
+    pub(crate) fn lose_data(&mut self) {
+        self.stop();
+        must(Command::new("find").arg(self.data()).args(["-mindepth", "1", "-delete"]));
+    }
+
+    fn data(&self) -> PathBuf {
+        self.path(&self.variables["SPINE_DATA_DIR"])
+    }
+
+    /// Checks that other hosts reach only HTTPS, with a certificate for `name`, and can't write there.
+    pub(crate) fn assert_secure(&self, name: &str) {
+        let ca = self.data().join("identity/ca.pem");
+        let route = format!("{name}:8501:{}", self.address);
+        let options = ["--cacert", ca.to_str().unwrap(), "--resolve", &route];
+        assert_eq!(status_of("PUT", &format!("https://{name}:8501/v1/kv/stranger"), &options), 403);
+        assert!(TcpStream::connect((self.address, 8500)).is_err());
+    }
+
+    /// Checks that the server has no certificate, and that other hosts write without TLS and credential.
+    pub(crate) fn assert_open(&self) {
+        let url = format!("http://{}:8500/v1/kv/stranger", self.address);
+        wait::until_true("a write without a credential", SOON, || status_of("PUT", &url, &[]) == 200);
+        self.await_spine(&format!("kv put stranger 1 --addr {}:8502", self.address));
+        assert!(TcpStream::connect((self.address, 8501)).is_err());
+        assert!(!self.data().join("identity").exists());
     }
 
     /// Makes everything but the volumes read-only.
@@ -128,7 +178,11 @@ impl Container {
     /// Command that runs its further arguments in the container.
     pub(crate) fn exec(&self) -> Command {
         let mut command = Command::new("ip");
-        command.env_clear().env("PATH", "/usr/sbin:/usr/bin").envs(&self.variables);
+        command
+            .env_clear()
+            .envs(&self.image_variables)
+            .env("PATH", "/usr/sbin:/usr/bin")
+            .envs(&self.variables);
         command.args(["netns", "exec", &self.host, "unshare", "--uts"]);
         command.args(["sh", "-ec", "hostname $0; exec \"$@\"", &self.host]);
         command.args(["chroot", "--userspec", &self.user]).arg(&self.root);

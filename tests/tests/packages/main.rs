@@ -10,6 +10,7 @@ mod chart;
 mod compose;
 mod containers;
 mod image;
+mod old_release;
 mod static_link;
 mod wheel;
 
@@ -89,6 +90,14 @@ fn register(address: &str, service: &str) {
     let url = format!("http://{address}/v1/agent/service/register");
     let response = http::put(&url, &format!(r#"{{"Name": "{service}", "Port": 80}}"#));
     assert_eq!(response.unwrap().status(), 200);
+}
+
+/// Sends a request without a credential, and returns the status: 0 if there is no response.
+fn status_of(method: &str, url: &str, options: &[&str]) -> u16 {
+    let mut curl = Command::new("curl");
+    curl.args(["--noproxy", "*", "--max-time", "10", "--output", "/dev/null", "--write-out", "%{http_code}"]);
+    let ended = curl.args(["--request", method, url]).args(options).output().unwrap();
+    String::from_utf8(ended.stdout).unwrap().parse().unwrap()
 }
 
 fn is_listed(address: &str, service: &str) -> bool {

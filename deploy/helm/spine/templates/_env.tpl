@@ -1,24 +1,53 @@
 {{/* Settings of a server, as the variables of its container. */}}
 {{- define "spine.env" -}}
 {{- $domain := include "spine.domain" . -}}
+{{- $init := include "spine.init" . -}}
+{{- $governance := .Values.governance | default (ternary "open" "" (empty $init)) -}}
+{{- $hosts := list -}}
 {{- $addresses := list -}}
 {{- $members := list -}}
 {{- range until (int .Values.replicas) -}}
   {{- $pod := printf "%s-%d" (include "spine.name" $) . -}}
-  {{- $addresses = append $addresses (printf "%s.%s:8300" $pod $domain) -}}
+  {{- $hosts = append $hosts (printf "%s.%s" $pod $domain) -}}
+  {{- $addresses = append $addresses (printf "%s:8300" (last $hosts)) -}}
   {{- $members = append $members (printf "%s=%s" $pod (last $addresses)) -}}
 {{- end -}}
 - name: SPINE_NAME
   valueFrom: { fieldRef: { fieldPath: metadata.name } }
 - { name: SPINE_DATA_DIR, value: /var/lib/spine/data }
-- { name: SPINE_GOVERNANCE, value: {{ .Values.governance }} }
+{{- with $governance }}
+- { name: SPINE_GOVERNANCE, value: {{ . }} }
+{{- end }}
 - { name: SPINE_LOG_FORMAT, value: json }
 - { name: SPINE_DNS_ADDR, value: "0.0.0.0:8600" }
 - { name: SPINE_GRPC_ADDR, value: "0.0.0.0:8502" }
 - { name: SPINE_PEER_ADDR, value: "0.0.0.0:8300" }
 - { name: SPINE_ADVERTISE_GRPC_ADDR, value: "$(SPINE_NAME).{{ $domain }}:8502" }
 - { name: SPINE_ADVERTISE_PEER_ADDR, value: "$(SPINE_NAME).{{ $domain }}:8300" }
-{{- if .Values.join }}
+{{- if $init }}
+{{- $service := printf "%s.%s" (include "spine.name" .) .Release.Namespace }}
+{{- $names := list (include "spine.name" .) $service (print $service ".svc") (print $service ".svc." .Values.clusterDomain) }}
+- { name: SPINE_ADVERTISE, value: "$(SPINE_NAME).{{ $domain }}" }
+- { name: SPINE_SERVERS, value: {{ join "," $hosts | quote }} }
+- { name: SPINE_EXPECT, value: {{ len $hosts | quote }} }
+- { name: SPINE_CERTIFICATE_NAMES, value: {{ concat $names (.Values.certificateNames | default list) | join "," | quote }} }
+- name: SPINE_FOUNDING_SECRET
+  valueFrom: { secretKeyRef: { name: {{ include "spine.foundingSecret" . | quote }}, key: founding-secret } }
+# For a cluster without an identity, as release 0.4.0 created it.
+- name: SPINE_FALLBACK_SETTINGS
+  value: |
+    governance = "open"
+    http-addr = "0.0.0.0:8500"
+    {{- if .Values.join }}
+    join = {{ toJson $addresses }}
+    {{- else }}
+    initial-cluster = {{ toJson $members }}
+    {{- end }}
+# For the command line in `kubectl exec`.
+- { name: SPINE_CONTEXT, value: /var/lib/spine/data/identity/context.env }
+{{- else if .Values.foundingSecret }}
+  {{- fail "foundingSecret has no effect with tlsSecret, governance=open or an image before 0.5.0: remove one of them" }}
+{{- else if .Values.join }}
 - { name: SPINE_JOIN, value: {{ join "," $addresses | quote }} }
 {{- else }}
 - { name: SPINE_INITIAL_CLUSTER, value: {{ join "," $members | quote }} }
@@ -36,10 +65,10 @@
 # For the command line in `kubectl exec`.
 - { name: SPINE_CA_FILE, value: /etc/spine/tls/ca.crt }
 - { name: SPINE_TLS_SERVER_NAME, value: {{ include "spine.name" . }}.{{ .Release.Namespace }}.svc }
-{{- else if eq .Values.governance "open" }}
+{{- else if eq $governance "open" }}
 - { name: SPINE_HTTP_ADDR, value: "0.0.0.0:8500" }
-{{- else }}
-  {{- fail "credentials would travel in plain text: set tlsSecret, or governance=open" }}
+{{- else if not $init }}
+  {{- fail "credentials would travel in plain text: set tlsSecret, governance=open, or an image from 0.5.0 on" }}
 {{- end }}
 {{- if .Values.sealKeySecret }}
 - { name: SPINE_SEAL_KEY, value: /etc/spine/seal/seal.key }

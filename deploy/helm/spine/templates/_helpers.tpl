@@ -21,11 +21,36 @@ labels:
 {{ include "spine.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
-{{/* Scheme of Consul's API, and name of its port. */}}
-{{- define "spine.scheme" -}}
-{{ if .Values.tlsSecret }}https{{ else }}http{{ end }}
+{{/*
+Not empty if the pods run `spine init`. They run `spine serve` if the values choose the certificates or the mode `open`,
+or an image that has no `spine init`.
+
+The chart can't know whether the volumes are empty, because `helm template` sees no cluster. So `spine init` decides at
+each start, and the ports and probes fit both a cluster with an identity and one of release 0.4.0.
+*/}}
+{{- define "spine.init" -}}
+{{- $isOldImage := regexMatch "^v?0\\.[0-4](\\.|-|@|$)" (toString .Values.image.tag) -}}
+{{- if not (or .Values.tlsSecret (eq .Values.governance "open") $isOldImage) }}true{{ end -}}
 {{- end -}}
 
-{{- define "spine.httpPort" -}}
-{{ if .Values.tlsSecret }}8501{{ else }}8500{{ end }}
+{{/* Ports of Consul's API, as a JSON object from each scheme to its number. */}}
+{{- define "spine.httpPorts" -}}
+{{- if .Values.tlsSecret }}{"https": 8501}
+{{- else if include "spine.init" . }}{"http": 8500, "https": 8501}
+{{- else }}{"http": 8500}
+{{- end }}
+{{- end -}}
+
+{{/* Action of a probe. Takes a list of the chart's context and the path. */}}
+{{- define "spine.probe" -}}
+{{- if include "spine.init" (first .) -}}
+exec: { command: [/usr/bin/spine, probe, "http://127.0.0.1:8500{{ last . }}"] }
+{{- else -}}
+{{- $scheme := ternary "http" "https" (empty (first .).Values.tlsSecret) -}}
+httpGet: { path: {{ last . }}, port: {{ $scheme }}, scheme: {{ upper $scheme }} }
+{{- end -}}
+{{- end -}}
+
+{{- define "spine.foundingSecret" -}}
+{{ .Values.foundingSecret | default (print (include "spine.name" .) "-founding") }}
 {{- end -}}

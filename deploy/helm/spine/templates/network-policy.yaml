@@ -11,7 +11,9 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports:
-        - { port: {{ include "spine.httpPort" . }} }
+        {{- range $scheme, $port := include "spine.httpPorts" . | fromJson }}
+        - { port: {{ $port }} }
+        {{- end }}
         - { port: 8502 }
         - { port: 8600 }
         - { port: 8600, protocol: UDP }

@@ -8,7 +8,9 @@ spec:
   selector:
     {{- include "spine.selector" . | nindent 4 }}
   ports:
-    - { name: {{ include "spine.scheme" . }}, port: {{ include "spine.httpPort" . }} }
+    {{- range $scheme, $port := include "spine.httpPorts" . | fromJson }}
+    - { name: {{ $scheme }}, port: {{ $port }} }
+    {{- end }}
     - { name: grpc, port: 8502 }
     - { name: dns-tcp, port: 8600 }
     - { name: dns-udp, port: 8600, protocol: UDP }

@@ -1,4 +1,4 @@
-{{- $scheme := include "spine.scheme" . -}}
+{{- $init := include "spine.init" . -}}
 {{- $secrets := dict "tls" .Values.tlsSecret "seal" .Values.sealKeySecret -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -44,26 +44,34 @@ spec:
         - name: spine
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [serve]
+          args: [{{ if $init }}init{{ else }}serve{{ end }}]
           env:
             {{- include "spine.env" . | nindent 12 }}
           ports:
-            - { name: {{ $scheme }}, containerPort: {{ include "spine.httpPort" . }} }
+            {{- range $scheme, $port := include "spine.httpPorts" . | fromJson }}
+            - { name: {{ $scheme }}, containerPort: {{ $port }} }
+            {{- end }}
             - { name: grpc, containerPort: 8502 }
             - { name: peer, containerPort: 8300 }
             - { name: dns-tcp, containerPort: 8600 }
             - { name: dns-udp, containerPort: 8600, protocol: UDP }
           # A start applies the log after the last checkpoint, and gets ten minutes.
           startupProbe:
-            httpGet: { path: /livez, port: {{ $scheme }}, scheme: {{ upper $scheme }} }
+            {{- include "spine.probe" (list . "/livez") | nindent 12 }}
             periodSeconds: 2
+            {{- if $init }}
+            timeoutSeconds: 5
+            {{- end }}
             failureThreshold: 300
           livenessProbe:
-            httpGet: { path: /livez, port: {{ $scheme }}, scheme: {{ upper $scheme }} }
+            {{- include "spine.probe" (list . "/livez") | nindent 12 }}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: { path: /readyz, port: {{ $scheme }}, scheme: {{ upper $scheme }} }
+            {{- include "spine.probe" (list . "/readyz") | nindent 12 }}
             periodSeconds: 2
+            {{- if $init }}
+            timeoutSeconds: 5
+            {{- end }}
           resources: {{ toJson .Values.resources }}
           securityContext:
             allowPrivilegeEscalation: false

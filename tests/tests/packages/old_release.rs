@@ -1,0 +1,38 @@
+//! Release 0.4.0, whose installations an upgrade must not change. It is the last one without `spine init`.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use spine_tests::{
+    compat::must,
+    release::{self, Release},
+};
+
+use crate::repository;
+
+fn release() -> Release {
+    release::all().into_iter().find(|release| release.version == "0.4.0").unwrap()
+}
+
+/// Its binary. The first call builds it, which needs the network.
+pub(crate) fn binary() -> PathBuf {
+    release().binary()
+}
+
+/// Extracts its folder `deploy` below `place`, and returns the path.
+pub(crate) fn deploy(place: &Path) -> PathBuf {
+    let (tree, archive) = (place.join("old"), place.join("old.tar"));
+    fs::create_dir_all(&tree).unwrap();
+    let mut git = Command::new("git");
+    must(
+        git.current_dir(repository())
+            .args(["archive", "-o"])
+            .arg(&archive)
+            .args([&release().commit, "deploy"]),
+    );
+    must(Command::new("tar").arg("-xf").arg(archive).current_dir(&tree));
+    tree.join("deploy")
+}
