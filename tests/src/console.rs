@@ -134,13 +134,16 @@ impl Step {
     }
 }
 
-/// Splits `n1# COMMAND` and `$ COMMAND`.
+/// Splits `n1# COMMAND`, `web7# COMMAND`, `laptop$ COMMAND` and `$ COMMAND`.
 fn prompt(line: &str) -> Option<(&str, &str)> {
     if let Some(command) = line.strip_prefix("$ ") {
         return Some(("$", command));
     }
+    if let Some(command) = line.strip_prefix("laptop$ ") {
+        return Some(("laptop", command));
+    }
     line.split_once("# ").filter(|(name, _)| {
-        let number = name.strip_prefix('n');
+        let number = name.strip_prefix('n').or(name.strip_prefix("web"));
         number.is_some_and(|number| number.parse::<u8>().is_ok())
     })
 }

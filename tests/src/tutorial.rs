@@ -1,7 +1,9 @@
 //! Tutorials as programs: their fenced code blocks, read from the text when a test runs.
 //!
 //! `tests/compat/tutorials/` has the only copy of each text, byte for byte. No code block is repeated
-//! elsewhere. A [`ReaderSession`] runs them.
+//! elsewhere. A [`ReaderSession`] runs them, and [`scenarios`] has the steps.
+
+pub mod scenarios;
 
 use std::{
     fs::{self, File},

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    path::{Path, PathBuf},
+    path::{self, Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     thread,
     time::{Duration, Instant},
@@ -42,7 +42,8 @@ impl Process {
         self.error_log = Some(error_log);
     }
 
-    /// Starts the program with this command.
+    /// Starts the program with this command. It is [kept from the user's files](keep_from_user), by a
+    /// directory beside its log.
     ///
     /// # Errors
     /// It runs already or can't be started, or its output can't be written.
@@ -54,6 +55,7 @@ impl Process {
         let mut log = append(&self.log)?;
         writeln!(log, "--- {} is started", self.name)?;
         let errors = self.error_log.as_deref().map_or_else(|| log.try_clone(), append)?;
+        keep_from_user(command, &path::absolute(self.log.with_extension("home"))?);
         command.stdin(Stdio::null()).stdout(log).stderr(errors);
         self.child = Some(command.spawn()?);
         Ok(())
@@ -170,6 +172,23 @@ impl Drop for Process {
         if thread::panicking() {
             let _ = writeln!(io::stderr(), "---- {} ----\n{}", self.name, self.last_output());
         }
+    }
+}
+
+/// Keeps a program from the contexts and the data of the user who runs the test: it gets directories in
+/// `home`, or in its own `HOME`. Variables that the command sets already stay.
+pub fn keep_from_user(command: &mut Command, home: &Path) {
+    let given = |command: &Command, name: &str| {
+        command.get_envs().find(|(key, _)| *key == name).map(|(_, value)| value.map(PathBuf::from))
+    };
+    let home = given(command, "HOME").flatten().unwrap_or_else(|| home.to_owned());
+    for (name, directory) in [("XDG_CONFIG_HOME", ".config"), ("XDG_STATE_HOME", ".local/state")] {
+        if given(command, name).is_none() {
+            command.env(name, home.join(directory));
+        }
+    }
+    if given(command, "SPINE_CONTEXT").is_none() {
+        command.env_remove("SPINE_CONTEXT");
     }
 }
 

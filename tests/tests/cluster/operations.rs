@@ -62,10 +62,10 @@ fn the_doctor_finds_a_healthy_cluster_well_and_names_the_server_that_is_down() {
         let (_, found, said) = doctor(&cluster, 0);
         last = said;
         let clusters = found.iter().filter(|[check, _, _]| !of_the_machine.contains(&check.as_str()));
-        clusters.clone().count() == 12 && clusters.into_iter().all(|[_, _, result]| result == "ok")
+        clusters.clone().count() == 15 && clusters.into_iter().all(|[_, _, result]| result == "ok")
     });
     let table = run(&["doctor", "--addr", &cluster.grpc(1).to_string()]);
-    assert!(text(&table.stdout).starts_with("CHECK"), "{}", text(&table.stdout));
+    assert!(text(&table.stdout).contains("3 of 3 voters"), "{}", text(&table.stdout));
 
     let down = (cluster.leader() + 1) % 3;
     let name = format!("n{}", down + 1);
@@ -77,7 +77,7 @@ fn the_doctor_finds_a_healthy_cluster_well_and_names_the_server_that_is_down() {
         code == Some(1)
             && has(&found, "members", &name, "fail")
             && has(&found, "quorum", "", "warn")
-            && has(&found, "ports", &name, "fail")
+            && has(&found, "ports", "", "unknown")
             && others.iter().all(|other| has(&found, "peers", other, "fail"))
     });
 }

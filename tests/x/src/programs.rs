@@ -52,6 +52,7 @@ const PROGRAMS: &[Program] = &[
     program("host_agent", Compat, Some(Clients1)),
     program("tenants", Compat, Some(Alone)),
     program("tutorial", Compat, Some(Clients1)),
+    program("secure_cluster", Compat, Some(Alone)),
     program("demo", Compat, Some(Clients1)),
     program("etcd_compat", Compat, Some(Alone)),
     program("consul_compat", Compat, Some(Clients2)),

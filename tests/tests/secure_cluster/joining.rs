@@ -1,0 +1,133 @@
+//! Ways in which an agent finds its cluster, and its refusals.
+
+use std::{fs, os::unix::fs::MetadataExt};
+
+use spine_tests::namespace;
+
+use crate::{
+    setup::PATIENT,
+    site::{HOST, Site},
+};
+
+#[test]
+fn an_agent_waits_for_a_server_and_ends_at_a_refusal() {
+    namespace::sealed("joining::an_agent_waits_for_a_server_and_ends_at_a_refusal", || {
+        let mut site = Site::new();
+        site.found("n1", "");
+        let [invitation, of_server] = ["host", "server"].map(|role| site.invite("n1", role, ""));
+        let secret = &invitation["spine1-host-".len()..invitation.find('@').unwrap()];
+        for (line, problem) in [
+            (of_server.as_str(), "`spine join` takes"),
+            (&invitation[3..], "cut or mistyped"),
+            (&invitation[..invitation.find('@').unwrap()], "cut or mistyped"),
+        ] {
+            let said = site.ends_with(2, HOST, &format!("spine agent --join {line}"));
+            assert!(said.contains(problem) && !said.contains(secret), "{said}");
+        }
+        let help = site.must(HOST, &format!("SPINE_AGENT_JOIN={invitation} spine agent --help"));
+        assert!(!help.contains(secret));
+
+        // It ends at a signal while it waits.
+        site.stop("n1");
+        let waits = "the agent waits for a server that takes its invitation";
+        site.start(HOST, &format!("SPINE_JOIN={invitation} spine agent"));
+        site.until_logged(HOST, waits);
+        site.stop(HOST);
+        site.start(HOST, &format!("spine agent --log-level trace --join {invitation}"));
+        site.until_logged(HOST, waits);
+        site.start("n1", &format!("spine init {PATIENT}"));
+        site.until_logged(HOST, "this host is registered");
+        let token = fs::read_to_string(site.identity_file(HOST, "token")).unwrap();
+        assert!(!site.log(HOST).contains(secret) && !site.log(HOST).contains(token.trim()));
+
+        let used = site.ends_with(4, "n3", &format!("spine agent --join {invitation}"));
+        assert!(used.contains("used"), "{used}");
+        site.stop(HOST);
+        site.found("n2", "");
+        let foreign = site.invite("n2", "host", "");
+        let said = site.ends_with(4, HOST, &format!("spine agent --join {foreign}"));
+        assert!(said.contains("of another cluster"), "{said}");
+    });
+}
+
+#[test]
+fn a_host_keeps_its_identity_until_it_is_revoked() {
+    namespace::sealed("joining::a_host_keeps_its_identity_until_it_is_revoked", || {
+        let mut site = Site::new();
+        site.found("n1", "");
+        let invitation = site.invite("n1", "host", "");
+        // As systemd leaves the directory for the agent's user, and as an editor of Windows saves the file.
+        site.must(HOST, "install -d -o 61000 /var/lib/spine-agent");
+        site.must(HOST, &format!(r"printf '\xef\xbb\xbf%s\r\n' {invitation} > invitation"));
+        for _ in 0..2 {
+            site.must(HOST, "spine agent --invitation-file invitation --setup-only");
+        }
+        for file in ["", "key.pem", "token"] {
+            let file = fs::metadata(site.identity_file(HOST, file)).unwrap();
+            assert_eq!((file.uid(), file.mode() & 0o077), (61_000, 0));
+        }
+
+        // Programs don't get the host's token, which may remove the node.
+        site.start_agent("");
+        let removal = r#"curl -X PUT localhost:8500/v1/catalog/deregister -d '{"Node": "web7"}'"#;
+        for command in [removal, "curl -X PUT localhost:8500/v1/agent/leave"] {
+            let said = site.must(HOST, command);
+            assert!(said.contains("anonymous token lacks permission 'node:write'"), "{said}");
+        }
+        let token = "token=$(cat /var/lib/spine-agent/identity/token)";
+        site.must(HOST, &format!("curl -f -X PUT localhost:8500/v1/agent/leave?{token} && wait $!"));
+        assert!(!site.must("n1", "spine nodes").contains(HOST));
+
+        let renamed = site.ends_with(2, HOST, "spine agent --name web8");
+        assert!(renamed.contains("has joined as web7") && renamed.contains("new invitation"), "{renamed}");
+        site.must(HOST, "hostname web8; rm invitation");
+        site.start_agent("--invitation-file invitation --lease 3s");
+        assert!(site.log(HOST).contains("this machine is called web8, and its node stays web7"));
+        assert!(site.must("n1", "spine nodes").contains(HOST));
+
+        site.must("n1", "spine identity revoke host web7");
+        site.until_printed(HOST, "curl -i localhost:8500/readyz", "503 Service Unavailable");
+        assert!(site.must(HOST, "curl localhost:8500/readyz").contains("revoked"));
+        assert_eq!(site.log(HOST).matches("refuses the identity of this host").count(), 1);
+
+        site.stop(HOST);
+        site.must(HOST, "rm -r /var/lib/spine-agent/identity");
+        let again = site.invite("n1", "host", "--name web7 --replace");
+        site.start_agent(&format!("--join {again}"));
+        site.must(HOST, "curl -f localhost:8500/readyz");
+    });
+}
+
+#[test]
+fn any_default_port_of_a_server_is_enough_and_tls_stays_tls() {
+    namespace::sealed("joining::any_default_port_of_a_server_is_enough_and_tls_stays_tls", || {
+        let mut site = Site::new();
+        site.found("n1", "");
+        let invitation = site.invite("n1", "host", "");
+        site.must(HOST, &format!("spine agent --join {invitation} --setup-only"));
+        for address in ["10.0.0.1", "10.0.0.1:8300", "http://10.0.0.1:8500", "10.0.0.1:8501", "10.0.0.1:8502"]
+        {
+            site.start_agent(&format!("--join {address}"));
+            site.stop(HOST);
+        }
+
+        let plain = "--http-addr 10.0.0.2:8500 --grpc-addr 10.0.0.2:8502 --peer-addr 10.0.0.2:8300";
+        site.start("n2", &format!("spine serve --governance open --data-dir data {plain}"));
+        site.until_logged("n2", "· ready");
+        site.start(HOST, "spine agent --data-dir other --join https://10.0.0.2");
+        site.until_logged(HOST, "no server answers; --join takes");
+        site.stop(HOST);
+        site.assert_no_plain_text();
+        for address in ["10.0.0.2", "10.0.0.2:8300", "10.0.0.2:8501", "10.0.0.2:8502"] {
+            site.start_agent(&format!("--data-dir other --join {address}"));
+            site.stop(HOST);
+        }
+
+        // The port that was found is remembered. Without an identity, the agent says what it lacks.
+        site.start_agent("--data-dir other --join 10.0.0.2:8502");
+        assert!(!site.log(HOST).contains("another port"));
+        site.stop(HOST);
+        site.start(HOST, "spine agent --data-dir third --join 10.0.0.1");
+        site.until_logged(HOST, "join with an invitation of its cluster, or name its CA with --tls-ca");
+    });
+}

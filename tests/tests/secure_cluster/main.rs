@@ -1,0 +1,17 @@
+//! A cluster from `spine init` and invitations, on five machines: three servers, a host and an operator.
+//!
+//! Each machine is a network namespace, so this needs root. Run by `cargo x compat`.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `SPINE_CERTIFICATE_SECONDS=120` | lifetime of the certificates that renew under load; 10 by default |
+
+#![expect(clippy::unwrap_used, clippy::print_stderr, reason = "all of this is tests")]
+
+mod capture;
+mod joining;
+mod page;
+mod renewal;
+mod setup;
+mod site;
+mod tutorials;
