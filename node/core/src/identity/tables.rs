@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterCa, Identity, IdentityRole, Invitation};
+use super::{ClusterCa, Identity, IdentityRole, Invitation, KeyHash};
 use crate::{
     access::{GovernanceRow, GovernanceTable},
     id::Index,
@@ -40,14 +40,15 @@ tagged_fields! {
         /// Former servers that know the key of a CA that is still trusted.
         ca_known_to: Vec<FormerServer> => CaKnownTo,
         /// Former servers that know the sealing key.
-        seal_known_to: Vec<Arc<str>> => SealKnownTo,
+        seal_known_to: Vec<FormerServer> => SealKnownTo,
     }
 }
 
-/// Server that was removed or replaced.
+/// Server that was removed or replaced, or hasn't come back after a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FormerServer {
     name: Arc<str>,
+    key: KeyHash,
     /// Generation of the newest CA that it knows.
     generation: u32,
 }
@@ -73,6 +74,14 @@ impl Identities {
         self.invitations.get(&id.into()).map(|row| &row.content)
     }
 
+    /// True if the server of this name is revoked, and no other one has used an invitation for the name.
+    pub fn refuses_server(&self, name: &str) -> bool {
+        self.get(IdentityRole::Server, name).filter(|row| row.is_revoked).is_some_and(|row| {
+            let mut admitted = self.invitations().flat_map(|invitation| &invitation.servers);
+            !admitted.any(|(other, key)| other.eq_ignore_ascii_case(name) && *key != row.key)
+        })
+    }
+
     /// CA of the cluster. `None` if it has none.
     pub fn ca(&self) -> Option<&ClusterCa> {
         self.keys.get(&())?.content.ca.as_ref()
@@ -80,12 +89,12 @@ impl Identities {
 
     /// Former servers that have known the key of a CA that is still trusted.
     pub fn ca_key_known_to(&self) -> Vec<Arc<str>> {
-        self.cluster_keys().ca_known_to.into_iter().map(|server| server.name).collect()
+        names(self.cluster_keys().ca_known_to)
     }
 
     /// Former servers that have known the sealing key in use.
     pub fn seal_key_known_to(&self) -> Vec<Arc<str>> {
-        self.cluster_keys().seal_known_to
+        names(self.cluster_keys().seal_known_to)
     }
 
     /// Generation of the CA. 0 if there is none.
@@ -203,10 +212,16 @@ impl ClusterKeys {
     /// Records that a server has left with the keys that it knows.
     pub(crate) fn add_former(&mut self, server: &Identity) {
         let generation = self.ca.as_ref().map_or(0, |ca| ca.generation).max(server.ca_generation);
-        self.ca_known_to.retain(|former| former.name != server.name);
-        push_bounded(&mut self.ca_known_to, FormerServer { name: server.name.clone(), generation });
-        self.seal_known_to.retain(|name| *name != server.name);
-        push_bounded(&mut self.seal_known_to, server.name.clone());
+        let former = FormerServer { name: server.name.clone(), key: server.key, generation };
+        self.remove_former(server.key);
+        push_bounded(&mut self.ca_known_to, former.clone());
+        push_bounded(&mut self.seal_known_to, former);
+    }
+
+    /// Takes a server off the lists. Earlier machines with its name stay.
+    pub(crate) fn remove_former(&mut self, key: KeyHash) {
+        self.ca_known_to.retain(|former| former.key != key);
+        self.seal_known_to.retain(|former| former.key != key);
     }
 
     /// Forgets the servers that know only earlier CAs. Those are trusted no more once a rotation is finished.
@@ -217,11 +232,22 @@ impl ClusterKeys {
 }
 
 /// Appends a former server. The oldest one makes room: the newer ones keep the warning up at least as long.
-fn push_bounded<T>(servers: &mut Vec<T>, server: T) {
+fn push_bounded(servers: &mut Vec<FormerServer>, server: FormerServer) {
     if servers.len() >= limits::FORMER_SERVERS_MAX {
         servers.remove(0);
     }
     servers.push(server);
+}
+
+/// Names of former servers, each once.
+fn names(servers: Vec<FormerServer>) -> Vec<Arc<str>> {
+    let mut names = Vec::new();
+    for server in servers {
+        if !names.contains(&server.name) {
+            names.push(server.name);
+        }
+    }
+    names
 }
 
 fn key(role: IdentityRole, name: &str) -> IdentityKey {

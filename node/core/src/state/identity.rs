@@ -84,7 +84,8 @@ impl State {
         }
     }
 
-    /// Revokes the invitations that a restore voids, and forgets the servers, which register again.
+    /// Revokes the invitations that a restore voids, and forgets the servers. Each counts as a former
+    /// one until it registers again.
     pub(super) fn resume_identities(&mut self) {
         let mut draft = Draft::new(self, self.index);
         for invitation in self.identities().invitations().filter(|row| row.ends_with_restore()) {
@@ -92,6 +93,10 @@ impl State {
         }
         for server in self.identities().servers() {
             draft.forget(server);
+            // A removed one was listed at its removal, and the keys may have been rotated since.
+            if !server.is_revoked || self.has_member_called(&server.name) {
+                draft.change_keys(|keys| keys.add_former(server));
+            }
         }
         (self.governance, _) = draft.finish();
     }

@@ -86,8 +86,8 @@ fn newcomer(args: &mut ArgumentConsumer<'_>) -> Result<Newcomer, Box<dyn Error>>
     })
 }
 
-/// Answers `identities`, `invitations`, `cluster_ca`, `credentials` and `check_identity CHANGE …`. Returns
-/// `None` for other questions.
+/// Answers `identities`, `invitations`, `cluster_ca`, `credentials`, `refuses_server NAME` and
+/// `check_identity CHANGE …`. Returns `None` for other questions.
 pub(super) fn ask(
     state: &State,
     question: &str,
@@ -103,6 +103,7 @@ pub(super) fn ask(
                 (&view.waiting_for, &view.ca_key_known_to, &view.seal_key_known_to);
             format!("{ca} waits for {waiting:?}, known to {ca_key:?}, sealing key known to {seal_key:?}")
         }),
+        "refuses_server" => state.identities().refuses_server(pos(args)?).to_string(),
         "credentials" => credentials(state),
         "check_identity" => match state.check_identity_change(&change(args)?) {
             Ok(()) => "would be applied".into(),

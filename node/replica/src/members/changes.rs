@@ -139,8 +139,14 @@ impl Members {
         if let Err(why) = release.check_supports(in_force, &peer.name) {
             return Joined::Refused(why);
         }
+        // A removed server still has a valid certificate.
+        let is_revoked = self.consensus.applied().borrow().state.identities().refuses_server(&peer.name);
         let asked = Instant::now();
         let decide_join = |seen: &MembersView| match decide::join(seen, node, &peer, asked.elapsed()) {
+            JoinDecision::Admit(_) if is_revoked => Err(JoinDecision::Refused(format!(
+                "the identity of the server {:?} is revoked; empty its data directory, and join with a new invitation",
+                peer.name
+            ))),
             JoinDecision::Admit(change) => Ok(change),
             decided => Err(decided),
         };

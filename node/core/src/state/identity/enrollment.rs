@@ -95,10 +95,17 @@ impl<'a> Draft<'a> {
 
     pub(super) fn register_server(&mut self, server: &Newcomer, ca_generation: u32) -> Result<(), Rejection> {
         let identities = self.state.identities();
-        if let Some(own) = self.own_identity(server)? {
-            if own.ca_generation != ca_generation {
-                self.put_identity(Identity { ca_generation, ..own.clone() });
+        // A member whose token was deleted reports its CA, too. Otherwise a rotation would never end.
+        if let Some(own) = identities.get(server.role, &server.name)
+            && own.key == server.key
+            && own.ca_generation != ca_generation
+        {
+            self.put_identity(Identity { ca_generation, ..own.clone() });
+            if own.is_revoked {
+                return Ok(());
             }
+        }
+        if let Some(own) = self.own_identity(server)? {
             return self.keep_token(own, server);
         }
         self.check_secret(server, None)?;
@@ -115,6 +122,7 @@ impl<'a> Draft<'a> {
         };
         self.create_token(&identity, server)?;
         self.put_identity(identity);
+        self.change_keys(|keys| keys.remove_former(server.key));
         self.governance.close_bootstrap(self.index);
         Ok(())
     }
