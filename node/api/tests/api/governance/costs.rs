@@ -75,8 +75,9 @@ async fn no_large_message_is_decoded_for_a_sender_who_may_do_nothing() {
         let response = routes.clone().oneshot(request.unwrap()).await.unwrap();
         Status::from_header_map(response.headers()).unwrap().code()
     };
-    // The service `Proxies` belongs to the xDS server.
-    for call in calls().iter().filter(|call| !call.starts_with("Proxies/")) {
+    // `Proxies` belongs to the xDS server. The server adds the other two, which take no large message at all.
+    let elsewhere = ["Proxies/", "Enrollment/", "Identities/"];
+    for call in calls().iter().filter(|call| !elsewhere.iter().any(|service| call.starts_with(service))) {
         for token in POWERLESS {
             let code = code(call, token).await;
             let is_refused = matches!(code, Code::Unauthenticated | Code::PermissionDenied);
