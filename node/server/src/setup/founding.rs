@@ -120,10 +120,18 @@ impl Founding {
         }
     }
 
-    /// Refuses to make a new secret for a server that has peers. Each of them would make a CA of its own.
+    /// Refuses to make a new secret for a backup, whose keys are others, and for a server that has peers. Each
+    /// of them would make a CA of its own.
     fn check_alone(&self, draft: &Draft) -> Result<(), ConfigError> {
         let has_peers =
             !self.servers.is_empty() || draft.given.initial_cluster.is_some() || draft.given.join.is_some();
+        let is_restored =
+            draft.prepared.flags.data_dir.as_ref().is_some_and(|it| it.join("checkpoint").exists());
+        if is_restored && !draft.has_cluster {
+            let problem = "the data directory holds a restored backup, which needs the keys of its cluster; name \
+                           the recovery file of that cluster";
+            return Err(invalid("--founding-secret-file", problem));
+        }
         let reason = match (draft.has_cluster, has_peers) {
             (true, _) => {
                 "the data directory has a cluster without identities, and all its servers need the same secret"
