@@ -32,7 +32,7 @@ pub(super) async fn join(settings: &Settings) -> Result<Option<Enrolled>, AgentE
         return Ok(Some(enroll(&directory, invitation, name).await?));
     };
     if let Some(invitation) = &settings.invitation
-        && !is_of_same_cluster(&directory, invitation).await?
+        && !may_be_of_same_cluster(&directory, invitation).await?
     {
         return Err(AgentError::Identity(Error::OtherCluster(format!(
             "the invitation is of another cluster than the one that this host has joined; start without it, or \
@@ -80,15 +80,23 @@ async fn enroll(
     }
 }
 
-async fn is_of_same_cluster(directory: &IdentityDirectory, invitation: &Invitation) -> Result<bool, Error> {
+/// Returns false only if the servers have shown that the invitation is of another cluster.
+async fn may_be_of_same_cluster(
+    directory: &IdentityDirectory,
+    invitation: &Invitation,
+) -> Result<bool, Error> {
     if knows(directory, invitation.fingerprint)? {
         return Ok(true);
     }
     // The CA may have been rotated while this host was off.
-    if let Err(error) = spine_identity::renew(directory, &invitation.servers).await {
-        tracing::warn!(%error, "can't ask for the present CA of this host's cluster");
+    match spine_identity::renew(directory, &invitation.servers).await {
+        // The host's programs need the agent also while its servers are away.
+        Err(error) if error.is_temporary() => {
+            tracing::warn!(%error, "the invitation names an unknown CA, and is ignored");
+            Ok(true)
+        }
+        Ok(_) | Err(_) => knows(directory, invitation.fingerprint),
     }
-    knows(directory, invitation.fingerprint)
 }
 
 /// Returns true if this is a present or an earlier CA of the host's cluster.

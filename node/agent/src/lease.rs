@@ -86,6 +86,8 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration) {
                 REFUSED_DELAY.min(duration / 3)
             }
             Renewal::Failed(reason) => {
+                // The watchdog has logged the reason of each server. Here they would differ at each attempt.
+                let reason = if host.servers.are_lost() { "no server answers".to_owned() } else { reason };
                 waiting.because("the agent waits, because it can't renew the lease of this host", reason);
                 RETRY_DELAY.min(duration / 10)
             }

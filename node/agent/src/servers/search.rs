@@ -27,7 +27,8 @@ impl Servers {
             match self.best_health() {
                 Health::Ready | Health::NotReady => return,
                 Health::Untried => sleep(Duration::from_millis(50)).await,
-                Health::Silent => match self.try_other_ports().await {
+                Health::Silent => match self.try_ports().await {
+                    Ok(found) if self.joined().contains(&found) => return self.recheck.notify_one(),
                     Ok(found) => {
                         tracing::info!(%found, "--join names another port of this server");
                         *self.found.lock() = Some(found.clone());
@@ -44,9 +45,11 @@ impl Servers {
         }
     }
 
-    /// First of the other addresses at which a server answers, or the reasons of all.
-    async fn try_other_ports(&self) -> Result<ServerAddress, String> {
-        let mut addresses: Vec<_> = self.joined().iter().flat_map(other_ports).collect();
+    /// First address at which a server answers, or the reasons of all.
+    async fn try_ports(&self) -> Result<ServerAddress, String> {
+        // The given ones come first: a server that has just started answers at all its ports.
+        let mut addresses = self.joined();
+        addresses.extend(self.joined().iter().flat_map(other_ports));
         addresses.retain(|address| !self.is_own(address));
         let request = &ServerRequest::own(Method::GET, "/readyz", "");
         let ask = async |address: ServerAddress| match Server::new(address.clone())
