@@ -47,6 +47,11 @@ fn an_agent_waits_for_a_server_and_ends_at_a_refusal() {
         let foreign = site.invite("n2", "host", "");
         let said = site.ends_with(4, HOST, &format!("spine agent --join {foreign}"));
         assert!(said.contains("of another cluster"), "{said}");
+
+        // It may be of the host's cluster after a rotation of the CA, and no server is there to tell.
+        site.stop("n1");
+        site.start(HOST, &format!("spine agent --join {foreign}"));
+        site.until_logged(HOST, "agent of web7 · waits for a server");
     });
 }
 
@@ -117,7 +122,11 @@ fn any_default_port_of_a_server_is_enough_and_tls_stays_tls() {
         site.start(HOST, "spine agent --data-dir other --join https://10.0.0.2");
         site.until_logged(HOST, "no server answers; --join takes");
         site.stop(HOST);
-        site.assert_no_plain_text();
+        // Only the server speaks plain text, when it refuses a handshake.
+        let plain = site.capture().plain_text();
+        let is_refusal =
+            |text: &String| text.starts_with("10.0.0.2:8500 to") && text.contains("400 Bad Request");
+        assert!(plain.iter().all(is_refusal), "{plain:#?}");
         for address in ["10.0.0.2", "10.0.0.2:8300", "10.0.0.2:8501", "10.0.0.2:8502"] {
             site.start_agent(&format!("--data-dir other --join {address}"));
             site.stop(HOST);

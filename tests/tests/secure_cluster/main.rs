@@ -9,6 +9,7 @@
 #![expect(clippy::unwrap_used, clippy::print_stderr, reason = "all of this is tests")]
 
 mod capture;
+mod founding;
 mod joining;
 mod page;
 mod renewal;

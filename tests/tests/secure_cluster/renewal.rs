@@ -49,7 +49,9 @@ fn certificates_renew_ten_times_under_load_without_a_failed_request() {
             drop(end_writers);
             writers.into_iter().map(|writer| writer.join().unwrap()).sum()
         });
-        eprintln!("{requests} requests and {commands} commands succeeded, with certificates of {seconds} s");
+        let renewals = seen.map(|seen| seen.len() - 1);
+        eprintln!("certificates of {seconds} s were renewed {renewals:?} times on {machines:?}");
+        eprintln!("{requests} requests and {commands} commands succeeded, and none failed");
         assert!(requests > RENEWALS * 10);
         site.assert_no_plain_text();
     });
@@ -133,8 +135,12 @@ fn a_host_returns_after_a_restore_of_a_backup_from_before_it_joined() {
             site.stop(server);
             site.must(server, "rm -r /var/lib/spine");
         }
+        site.until_logged(HOST, "reason=\"no server answers\"");
         site.must("n1", "spine snapshot restore old.snapshot --data-dir /var/lib/spine");
-        site.start("n1", &format!("spine init {PATIENT}"));
+        site.must("n1", "mv spine-recovery.txt kept");
+        let said = site.ends_with(2, "n1", "spine init");
+        assert!(said.contains("name the recovery file of that cluster"), "{said}");
+        site.start("n1", &format!("spine init --founding-secret-file kept {PATIENT}"));
         site.until_logged("n1", "· ready");
         site.add_servers("");
 

@@ -162,7 +162,7 @@ impl Drop for Site {
 /// Starts the shell of a machine, in the network namespace of this thread.
 fn log_in(name: &str, bin: &Path, home: &Path) -> Shell {
     fs::create_dir_all(home.join("lib")).unwrap();
-    let mut shell = Shell::new(bin, &[("HOME", home.display().to_string())]);
+    let mut shell = Shell::new(bin, &[("HOME", home.display().to_string()), ("USER", "ann".to_owned())]);
     let steps = [
         "exec unshare --uts --mount bash --norc --noprofile",
         "unset ${!SPINE_@} ${!XDG_@} {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY",
