@@ -2,7 +2,10 @@
 
 use std::{
     fs::{self, Permissions},
-    os::unix::{fs::PermissionsExt, net::UnixDatagram},
+    os::unix::{
+        fs::{MetadataExt, PermissionsExt},
+        net::UnixDatagram,
+    },
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
@@ -50,8 +53,10 @@ impl System {
     fn start(&self, unit: &str) -> Process {
         let state = self.root.join("var/lib").join(&self.settings(unit, "StateDirectory")[0]);
         fs::create_dir_all(&state).unwrap();
-        // systemd does the same if the directory has another owner.
-        must(Command::new("chown").args(["--recursive", &format!("{USER}:{USER}")]).arg(state));
+        // systemd too looks only at the owner of the directory itself.
+        if state.metadata().unwrap().uid() != USER {
+            must(Command::new("chown").args(["--recursive", &format!("{USER}:{USER}")]).arg(state));
+        }
 
         let socket = self.root.join("run").join(unit);
         let notifications = UnixDatagram::bind(&socket).unwrap();
@@ -151,6 +156,8 @@ fn after_the_installation_init_sets_up_a_secure_server() {
             system.run("dpkg --install /srv/spine_*.deb");
             assert!(server.stop(SOON).unwrap().unwrap().success());
         }
+        let _server = system.start("spine");
+        agent_joins_by_an_invitation(&system);
     });
 }
 
@@ -174,6 +181,21 @@ fn verify_units(root: &Path) {
     verify.args(["verify", "--recursive-errors=no", "--root"]).arg(root);
     let verified = verify.args(units).output().unwrap();
     assert!(verified.status.success() && verified.stderr.is_empty(), "{verified:?}");
+}
+
+fn agent_joins_by_an_invitation(system: &System) {
+    system.run("spine invite host | grep -o 'spine1-[^ ]*' | head -1 > /root/invitation");
+    let join = "spine agent --join $(cat /root/invitation) --setup-only";
+    system.run(&format!("{join} --name web7"));
+    // The server has the default port. `SPINE_AGENT_JOIN` stays empty, as it is packaged.
+    system.run("echo SPINE_HTTP_ADDR=127.0.0.1:8510 >> /etc/default/spine-agent");
+    let _agent = system.start("spine-agent");
+    wait::until_true("the agent's node", SOON, || system.run("spine nodes").contains("web7"));
+
+    // A used invitation stays used, so systemd must not try it again each second.
+    let refused = system.shell(&format!("{join} --name web8 --data-dir /tmp/web8")).output().unwrap();
+    assert_eq!(refused.status.code(), Some(4), "{refused:?}");
+    assert_eq!(system.settings("spine-agent", "RestartPreventExitStatus"), ["2 4"]);
 }
 
 fn agent_registers_a_definition(system: &System) {

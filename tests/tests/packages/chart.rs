@@ -154,16 +154,11 @@ impl Release {
                 pod.variables.insert(text(&variable["name"]).to_owned(), value);
             }
             pod.start();
-            // A server that waits for the others must not be killed. `spine init` starts it only once it knows
-            // what they are, and loses nothing by a restart before that.
-            if pod.arguments == ["serve"] {
-                pod.await_ready(|pod| self.passes("startupProbe", pod) && self.passes("livenessProbe", pod));
-            }
+            // A server that waits for the others must not be killed.
+            pod.await_ready(|pod| self.passes("startupProbe", pod) && self.passes("livenessProbe", pod));
         }
         for pod in pods {
-            for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
-                pod.await_ready(|pod| self.passes(probe, pod));
-            }
+            pod.await_ready(|pod| self.passes("readinessProbe", pod));
         }
     }
 

@@ -38,6 +38,7 @@ spec:
       securityContext:
         runAsNonRoot: true
         fsGroup: 65532
+        # The default would open the identity's keys to the group at each start, and a server refuses such keys.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       containers:
