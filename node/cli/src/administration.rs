@@ -11,11 +11,14 @@ mod rights;
 use clap::Subcommand;
 
 use self::objects::Objects;
-pub(crate) use self::{files::SecretFile, habits::converted};
+pub(crate) use self::{files::SecretFile, habits::converted, maint::OF_INSTANCE as MAINTENANCE_CHECK};
 use crate::{
     Streams,
     exit::{Exit, Failure},
 };
+
+/// Length of an ID, and of an accessor ID.
+const UUID_CHARS: usize = 36;
 
 /// Command of the administration.
 #[derive(Debug, Subcommand)]

@@ -30,7 +30,10 @@ const HINTS: &[(&str, &str)] = &[
     ("agent", "`spine agent` runs the agent of a host; start a server with `spine serve`"),
     ("server", "start a server with `spine serve`, or one for development with `spine dev`"),
     ("txn", "transactions are in the APIs: `PUT /v1/txn`, or `KV.Txn` over gRPC"),
-    ("acl", "see `spine policy`, `spine role`, `spine token`, `spine auth-method` and `spine binding-rule`"),
+    (
+        "acl",
+        "see `spine policy`, `spine role`, `spine token`, `spine auth-method` and `spine binding-rule`; `consul acl bootstrap` works with Spine, too",
+    ),
     (
         "auth",
         "`spine governance` enables access control, and `spine grant` issues credentials; `etcdctl auth` works with Spine, too",
@@ -202,6 +205,10 @@ mod tests {
             ("kv put key -recurse --flags 7", "kv put key -recurse --flags 7"),
             ("kv put -flags 7 key -recurse", "kv put --flags 7 key -recurse"),
             ("lock job -- sh -recurse", "lock job -- sh -recurse"),
+            ("acl role list -http-addr a:1 -format=json", "role list --addr a:1 --output=json"),
+            ("maint -o json", "maint list -o json"),
+            ("maint --addr a:1 write web", "maint --addr a:1 write web"),
+            ("maint --help", "maint --help"),
             ("watch -stale", "watch --stale"),
             ("members -o json", "members -o json"),
             ("", ""),

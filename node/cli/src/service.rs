@@ -314,13 +314,20 @@ async fn heartbeat(
         Status::Warning => (v1::Status::Warning, "warning"),
         Status::Critical => (v1::Status::Critical, "critical"),
     };
-    let request = v1::UpdateCheckRequest {
-        node: node.unwrap_or_default(),
-        check: id.clone(),
-        status: status.into(),
-        output: note.unwrap_or_default(),
+    let report = async |check| {
+        let (node, output) = (node.clone().unwrap_or_default(), note.clone().unwrap_or_default());
+        let request = v1::UpdateCheckRequest { node, check, status: status.into(), output };
+        match client.health.report_with(request).await {
+            Err(spine_client::Error::Refused(refusal)) if refusal.code == "unknown_check" => Ok(false),
+            answer => answer.map(|_| true),
+        }
     };
-    client.health.report_with(request).await?;
+    // The only check of an instance is called `service:ID`, unless it was given another id.
+    if !report(format!("service:{id}")).await? && !report(id.clone()).await? {
+        return Err(Failure::NotFound(format!(
+            "there is no check {id:?} or \"service:{id}\"; give the ID of the check, and --node unless it is on a server"
+        )));
+    }
     match format {
         Format::Json | Format::Yaml => print::data(streams, format, &json!({ "id": id, "status": word }))?,
         Format::Table => writeln!(streams.out, "{id} reported as {word}")?,

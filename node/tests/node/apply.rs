@@ -54,6 +54,7 @@ impl<F: FnMut(&str)> Write for WatchedOutput<F> {
 impl Site {
     fn start() -> Self {
         let (root, host) = (tempfile::tempdir().unwrap(), own_host());
+        fs::create_dir(root.path().join("data")).unwrap();
         let variables = [("SPINE_INITIAL_MANAGEMENT_TOKEN", TOKEN)];
         let hosts = BTreeMap::from([("a", host)]);
         let mut server = ServerProcess::start(root.path(), &hosts, "a", "writes", &[], &variables);
@@ -228,10 +229,11 @@ created service-splitter web
     );
     assert_eq!(site.spine("audit -o json"), audit);
 
+    // The resolver has to wait for the entries that name its subsets.
     let expected = "removed service-splitter web
 removed service-router web
-removed service-resolver web
 removed service-defaults web
+removed service-resolver web
 removed key web/settings
 removed key web/colour
 removed prepared-query db
@@ -306,6 +308,23 @@ exit 8
 }
 
 #[test]
+fn a_maintenance_is_no_difference_and_outlasts_a_change() {
+    let site = Site::start();
+    site.write("db.json", DATABASE);
+    site.spine("apply -f ./db.json");
+    site.spine("maint write pg1 --reason disk");
+    let listed = site.spine("maint list");
+    assert!(listed.contains("pg1") && listed.contains("disk"), "{listed}");
+    assert_eq!(
+        site.spine("apply -f ./db.json --diff"),
+        "0 to create, 0 to change, 0 to remove, 2 unchanged\n"
+    );
+    site.write("db.json", DATABASE.replace("5432", "5433"));
+    assert!(site.spine("apply -f ./db.json").starts_with("changed external-service billing/pg1\n"));
+    assert_eq!(site.spine("maint list"), listed);
+}
+
+#[test]
 fn every_error_is_named_before_anything_is_written() {
     let site = Site::start();
     site.write("git/good.hcl", "key \"a\" { value = \"1\" }");
@@ -362,7 +381,7 @@ exit 4
     assert!(
         narrow("apply -f ./git/good.hcl --set s").contains("the right to write key \"spine/apply/s/key/a\"")
     );
-    assert_eq!(site.keys(""), Value::Null);
+    assert_eq!(site.keys(""), json!([]));
 }
 
 #[test]
@@ -422,8 +441,8 @@ fn pruning_takes_no_binding_rule_of_others_and_makes_way_for_config_entries() {
     let said = site.spine("apply -f ./tcp.hcl --set s --prune");
     let expected = "removed service-splitter web
 removed service-router web
-removed service-resolver web
 changed service-defaults web
+removed service-resolver web
 ";
     assert!(said.contains(expected) && said.ends_with("1 changed, 12 removed, 0 unchanged\n"), "{said}");
 }
@@ -482,7 +501,7 @@ fn a_set_keeps_its_items_through_a_crash_after_each_write() {
     };
     assert_eq!(crashes("apply -f ./git --set s"), 14);
     assert_eq!(crashes("apply -f - --set s --prune --allow-empty"), 13);
-    assert_eq!(site.keys(""), Value::Null);
+    assert_eq!(site.keys(""), json!([]));
 
     // The item of an unfinished record isn't the set's if somebody has made another in its place.
     site.write("key.hcl", "key \"k\" { value = \"1\" }");
@@ -527,6 +546,15 @@ fn config_write_reads_hcl_and_several_entries() {
     let expected = "KIND NAME,service-defaults api,service-defaults web,service-resolver web,service-router web,\
                     service-splitter web";
     assert_eq!(rows.join(","), expected);
+}
+
+#[test]
+fn a_write_by_id_replaces_the_object_with_that_id() {
+    let site = Site::start();
+    let policy = site.http("PUT /v1/acl/policy", r#"{"Name": "web"}"#);
+    let line = format!("policy write {} --rules acl=\"read\"", policy["ID"].as_str().unwrap());
+    assert_eq!(site.spine(&line), "policy web changed\n");
+    assert_eq!(site.http("GET /v1/acl/policy/name/web", "")["Rules"], "acl=\"read\"");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::{
 use clap::Args;
 use serde_json::{Map, Value, json};
 use spine_client::proto::ObjectKind;
+use spine_grant::GrantToken;
 
 use super::{
     files::{read_text, text_or_file},
@@ -43,6 +44,12 @@ impl Definition for Policy {
             Some(file) => Some(read_text(&file, streams)?),
             None => self.rules.map(|rules| text_or_file(rules, streams)).transpose()?,
         };
+        // A failed command before a pipe, or a variable that isn't set, must not take all rights away.
+        if rules.as_ref().is_some_and(|rules| rules.trim().is_empty()) {
+            return Err(Failure::Usage(
+                "the rules are empty; for a policy without rules, give a comment such as '# none'".to_owned(),
+            ));
+        }
         Ok(json!({ "Rules": rules, "Description": self.description, "Datacenters": self.valid_datacenter }))
     }
 }
@@ -108,6 +115,8 @@ pub(super) struct Token {
     out: Option<PathBuf>,
     #[arg(long, hide = true)]
     local: bool,
+    #[arg(long, hide = true, conflicts_with = "merge")]
+    secret: Option<GrantToken>,
 }
 
 impl Definition for Token {
@@ -124,6 +133,7 @@ impl Definition for Token {
         fields["Roles"] = self.roles.into();
         fields["ExpirationTTL"] = self.ttl.map(go_duration).into();
         fields["Local"] = self.local.then_some(true).into();
+        fields["SecretID"] = self.secret.as_ref().map(GrantToken::as_str).into();
         Ok(fields)
     }
 

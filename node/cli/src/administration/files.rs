@@ -55,7 +55,11 @@ impl SecretFile {
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         // It has the mode 0600. The library's error would name the temporary file.
         let new = NamedTempFile::new_in(directory.unwrap_or(Path::new(".")));
-        Ok(Self { path: path.to_owned(), new: new.map_err(|error| unwritable(path, &error.kind().into()))? })
+        let reason = |error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => io::Error::other("its directory doesn't exist"),
+            kind => kind.into(),
+        };
+        Ok(Self { path: path.to_owned(), new: new.map_err(|error| unwritable(path, &reason(error)))? })
     }
 
     pub(crate) fn write(self, secret: &str) -> Result<(), Failure> {

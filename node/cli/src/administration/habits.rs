@@ -4,6 +4,8 @@
 use std::ffi::OsString;
 
 const KINDS: [&str; 5] = ["policy", "role", "token", "auth-method", "binding-rule"];
+/// Words by which a command line of `maint` is Spine's own.
+const OWN_WORDS: [&str; 7] = ["list", "show", "write", "delete", "help", "--help", "-h"];
 
 /// Spine's words for the command, and the words after them. `None` if it is none of these commands.
 pub(crate) fn converted(command: &[OsString]) -> Option<(Vec<OsString>, Vec<OsString>)> {
@@ -32,18 +34,20 @@ pub(crate) fn converted(command: &[OsString]) -> Option<(Vec<OsString>, Vec<OsSt
         }
         ("maint", ..) => {
             let mut options = after(1);
+            let is_own = |word: &OsString| OWN_WORDS.iter().any(|own| word == own);
             let verb = match word(1) {
-                "" => "list",
-                "list" | "show" | "write" | "delete" => return None,
+                own if OWN_WORDS.contains(&own) => return None,
                 _ if options.take("enable") => "write",
                 _ if options.take("disable") => "delete",
+                _ if command.iter().any(is_own) => return None,
+                first if first.is_empty() || first.starts_with('-') => "list",
                 _ => return None,
             };
             (vec!["maint", verb], options)
         }
         _ => return None,
     };
-    Some((spine.into_iter().map(OsString::from).collect(), options.with_output()))
+    Some((spine.into_iter().map(OsString::from).collect(), options.renamed()))
 }
 
 /// Words after a command.
@@ -57,8 +61,8 @@ impl Options {
         self.0.len() < before
     }
 
-    /// The words, with `--output` in the place of `-format`.
-    fn with_output(self) -> Vec<OsString> {
+    /// The words, with `--output` in the place of `-format`, and `--addr` in that of `-http-addr`.
+    fn renamed(self) -> Vec<OsString> {
         let output = |format: &str| format!("--output={}", if format == "pretty" { "table" } else { format });
         let mut words = self.0.into_iter();
         let mut converted = Vec::new();
@@ -66,6 +70,8 @@ impl Options {
             converted.push(match option(&word).map(|name| name.split_once('=').ok_or(name)) {
                 Some(Ok(("format", format))) => output(format).into(),
                 Some(Err("format")) => output(&words.next().unwrap_or_default().to_string_lossy()).into(),
+                Some(Ok(("http-addr", address))) => format!("--addr={address}").into(),
+                Some(Err("http-addr")) => "--addr".into(),
                 _ => word,
             });
         }

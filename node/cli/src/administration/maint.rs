@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Beginning of the check's ID for an instance, whose ID follows.
-const OF_INSTANCE: &str = "_service_maintenance:";
+pub(crate) const OF_INSTANCE: &str = "_service_maintenance:";
 /// ID of the check for a node.
 const OF_NODE: &str = "_node_maintenance";
 

@@ -15,7 +15,10 @@ use spine_client::{
 };
 use spine_core::access::ANONYMOUS;
 
-use super::files::{SecretFile, read_text};
+use super::{
+    UUID_CHARS,
+    files::{SecretFile, read_text},
+};
 use crate::{
     Connection, Format, Printing, Streams,
     exit::Failure,
@@ -84,7 +87,7 @@ struct Target {
     target: Option<String>,
     #[arg(long, hide = true, conflicts_with = "target")]
     name: Option<String>,
-    #[arg(long, alias = "accessor-id", hide = true, conflicts_with = "target")]
+    #[arg(long, aliases = ["accessor-id", "accessor"], hide = true, conflicts_with = "target")]
     id: Option<String>,
 }
 
@@ -160,7 +163,10 @@ impl<D: Definition> Write<D> {
         let is_new = request.expected_index == Some(0);
         let done = client.objects().put(request).await?;
         let Some(object) = done.object else {
-            return Err(Failure::GuardFailed(if is_new {
+            return Err(Failure::GuardFailed(if out.is_some() {
+                "the token exists already, and its secret isn't stored; leave out --out to change it"
+                    .to_owned()
+            } else if is_new {
                 format!("the {0} exists already; spine {0} write replaces it", D::COMMAND)
             } else {
                 format!("somebody else has just changed the {}; run the command again", D::COMMAND)
@@ -218,7 +224,18 @@ impl<D: Definition> Write<D> {
         } else if target.id.is_some() && D::NAME == "Name" {
             json!({ "ID": target.id, "Name": target.name })
         } else {
-            json!({ D::NAME: target.given::<D>() })
+            let name = target.given::<D>();
+            let stored = match &name {
+                Some(id) if D::NAME == "Name" && id.len() == UUID_CHARS => {
+                    client.objects().get(D::KIND, id).await?
+                }
+                _ => None,
+            };
+            // An ID stands for its object, and isn't the name of a new one.
+            match stored.filter(|stored| stored.id != stored.name) {
+                Some(stored) => json!({ "ID": stored.id, "Name": stored.name }),
+                None => json!({ D::NAME: name }),
+            }
         };
         if let Some(path) = &json {
             let invalid = |error| Failure::Other(format!("{} holds no JSON object: {error}", path.display()));

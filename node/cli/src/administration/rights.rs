@@ -1,6 +1,9 @@
 //! `spine whoami` and `spine can`: who holds a credential, and what it allows.
 
-use clap::Args;
+use clap::{
+    Args,
+    builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
+};
 use serde::Serialize;
 use spine_client::{
     Client,
@@ -12,15 +15,12 @@ use spine_core::{
 };
 use spine_grant::GrantToken;
 
-use super::{files::text_or_file, verdict};
+use super::{UUID_CHARS, files::text_or_file, verdict};
 use crate::{
     Connection, Printing, Streams,
     exit::Failure,
     facts::{Fact, Report, print_report},
 };
-
-/// Length of an accessor ID.
-const UUID_CHARS: usize = 36;
 
 /// Show who you are to the cluster.
 #[derive(Args, Debug)]
@@ -79,7 +79,7 @@ pub struct Can {
     #[arg(value_parser = ["read", "list", "write"])]
     access: String,
     /// Kind of item
-    #[arg(value_parser = Resource::ALL.map(Resource::as_str))]
+    #[arg(value_parser = resource_parser())]
     resource: String,
     /// Name of the item. Leave it out for a resource without names, such as operator
     name: Option<String>,
@@ -87,6 +87,13 @@ pub struct Can {
     connection: Connection,
     #[command(flatten)]
     printing: Printing,
+}
+
+/// Also takes `acl`, which is the word of policies for the resource `governance`.
+fn resource_parser() -> impl TypedValueParser<Value = String> {
+    let known = Resource::ALL.map(|resource| PossibleValue::new(resource.as_str()));
+    let words = PossibleValuesParser::new(known.into_iter().chain([PossibleValue::new("acl").hide(true)]));
+    words.map(|word| if word == "acl" { Resource::Governance.as_str().to_owned() } else { word })
 }
 
 #[derive(Serialize)]

@@ -17,11 +17,11 @@ use spine_server::unquoted::without_values;
 use super::{
     external::instance_id,
     item::{Content, Item, ItemId, Kind, config_kinds},
-    plan::{Observed, Plan, StoredItem},
+    plan::{Observed, Plan, StoredInstance, StoredItem},
     record::SetName,
     view,
 };
-use crate::exit::Failure;
+use crate::{administration::MAINTENANCE_CHECK, exit::Failure};
 
 /// Reads the items of the files and of the set's record. An item that the cluster refuses adds a problem.
 pub(super) async fn observe(
@@ -152,10 +152,13 @@ pub(super) async fn instances(client: &Client, service: &str) -> Result<BTreeMap
     let stored = client.catalog.instances(service).await?.into_iter().filter_map(|endpoint| {
         let v1::Instance { node, service, create_index, modify_index } = endpoint.instance?;
         let service = service?;
-        let checks = endpoint.checks.iter().filter_map(|check| check.definition.as_ref());
-        let view = view::instance(&service, checks.filter(|check| check.instance == service.id));
-        let id = instance_id(&node, &service.id);
-        Some((id, StoredItem { view, create_index, modify_index, instance: Some((node, service.id)) }))
+        let checks = endpoint.checks.into_iter().filter_map(|check| check.definition);
+        let (mut maintenance, checks): (Vec<_>, Vec<_>) = checks
+            .filter(|check| check.instance == service.id)
+            .partition(|check| check.id.strip_prefix(MAINTENANCE_CHECK) == Some(&service.id));
+        let (id, view) = (instance_id(&node, &service.id), view::instance(&service, &checks));
+        let instance = Some(StoredInstance { node, id: service.id, maintenance: maintenance.pop() });
+        Some((id, StoredItem { view, create_index, modify_index, instance }))
     });
     Ok(stored.collect())
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use spine_client::proto as v1;
 use spine_core::{
     ConfigEntry,
     access::{Access, Need, Resource},
@@ -69,8 +70,16 @@ pub(super) struct StoredItem {
     pub(super) view: Value,
     pub(super) create_index: u64,
     pub(super) modify_index: u64,
-    /// Node and id, if it is an instance.
-    pub(super) instance: Option<(String, String)>,
+    pub(super) instance: Option<StoredInstance>,
+}
+
+/// Facts about an instance that aren't part of its view.
+#[derive(PartialEq)]
+pub(super) struct StoredInstance {
+    pub(super) node: String,
+    pub(super) id: String,
+    /// Check of a maintenance. It belongs to the operator who began that, and not to the files.
+    pub(super) maintenance: Option<v1::CheckDefinition>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

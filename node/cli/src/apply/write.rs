@@ -79,14 +79,19 @@ async fn change(client: &Client, step: &Step<'_>) -> Result<Option<u64>, Error> 
         return Ok(None);
     }
     match (&step.after, step.before) {
-        (Some(after), before) => put(client, after, before.map_or(0, |before| before.modify_index)).await,
+        (Some(after), before) => put(client, after, before).await,
         (None, Some(before)) => Ok(remove(client, step.id, before).await?.then_some(0)),
         (None, None) => Ok(None),
     }
 }
 
-/// Writes an item if it was last changed at `expected`; 0 stands for a new one.
-async fn put(client: &Client, after: &WantedItem<'_>, expected: u64) -> Result<Option<u64>, Error> {
+/// Writes an item if it is still as it was read.
+async fn put(
+    client: &Client,
+    after: &WantedItem<'_>,
+    before: Option<&StoredItem>,
+) -> Result<Option<u64>, Error> {
+    let expected = before.map_or(0, |before| before.modify_index);
     match &after.item.content {
         Content::Object(kind, fields) => {
             let request = v1::PutObjectRequest {
@@ -108,6 +113,10 @@ async fn put(client: &Client, after: &WantedItem<'_>, expected: u64) -> Result<O
             if let Some(node) = &mut request.node_definition {
                 after.view["ID"].as_str().unwrap_or_default().clone_into(&mut node.id);
             }
+            // The request replaces all checks, and must not end a maintenance.
+            let maintenance = before.and_then(|before| before.instance.as_ref()?.maintenance.clone());
+            let critical = |check| v1::CheckDefinition { status: v1::Status::Critical.into(), ..check };
+            request.checks.extend(maintenance.map(critical));
             Ok(Some(client.catalog.register(request).await?.index))
         }
     }
@@ -125,8 +134,8 @@ async fn remove(client: &Client, id: &ItemId, before: &StoredItem) -> Result<boo
         Ok(client.objects().delete(request).await?.deleted)
     } else if let Kind::Config(kind) = id.kind {
         Ok(client.mesh.delete_config_if(kind.as_str(), &id.name, expected).await?.is_some())
-    } else if let Some((node, instance)) = &before.instance {
-        client.catalog.deregister(Some(node), instance).await
+    } else if let Some(instance) = &before.instance {
+        client.catalog.deregister(Some(&instance.node), &instance.id).await
     } else {
         Ok(client.kv.delete_if(id.name.clone(), Guard::ModifyIndex(expected)).await?.deleted > 0)
     }
@@ -140,7 +149,11 @@ async fn is_in_catalog_as_read(client: &Client, step: &Step<'_>) -> Result<bool,
         None => cluster::nodes(client).await?,
     };
     Ok(match (rows.get(step.id), step.before) {
-        (Some(now), Some(before)) => now.create_index == before.create_index && now.view == before.view,
+        (Some(now), Some(before)) => {
+            now.create_index == before.create_index
+                && now.view == before.view
+                && now.instance == before.instance
+        }
         (now, before) => now.is_none() && before.is_none(),
     })
 }
