@@ -13,6 +13,7 @@ import http.client
 import socket
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 
 from .credential import TOKEN_HEADER, Credential
 from .exceptions import SpineError
@@ -122,7 +123,9 @@ def _send(server: Server, request: Request, headers: Mapping[str, str], timeout:
             connection.default_port = http.client.HTTPS_PORT
         connection.sock.settimeout(timeout)
         line.attach(connection.sock)
-        connection.request(request.method, server.prefix + request.target, body=request.body, headers=headers)
+        # A server refuses a body that is too large without reading it. Its response has the reason.
+        with suppress(BrokenPipeError, ConnectionResetError):
+            connection.request(request.method, server.prefix + request.target, body=request.body, headers=headers)
         response = connection.getresponse()
         return answer_of(response, _read_body(server, response), has_token=TOKEN_HEADER in headers)
     finally:

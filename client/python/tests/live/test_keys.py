@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from hms_spine import Conflict, Entry, Unavailable
+from hms_spine import Conflict, Entry, Spine, SpineError, Unavailable
 
 from ..conftest import AnySpine
 from .conftest import FREE_PORTS, Server, running
@@ -29,6 +29,11 @@ def test_a_key_is_written_listed_and_deleted(spine: AnySpine, key: str) -> None:
     spine.delete(key)
     spine.delete(key)
     assert list(spine.list_keys()) == ["other"]
+
+
+def test_a_value_that_is_too_large_is_refused_while_it_is_sent(server: Server) -> None:
+    with pytest.raises(SpineError, match="413 .* too large"):
+        Spine(server.url).put("large", bytes(32 * 1024 * 1024))
 
 
 def test_a_stale_index_changes_nothing(spine: AnySpine) -> None:
