@@ -44,9 +44,10 @@ mod tls;
 mod txn;
 mod watch;
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 pub use spine_proto::v1 as proto;
+use tonic::transport::{Channel, Endpoint};
 
 pub use self::{
     admin::{Admin, SnapshotStream},
@@ -74,7 +75,7 @@ pub use self::{
 };
 use self::{
     credential::TokenSource,
-    pool::{Caller, Pool, Settings},
+    pool::{Caller, Connector, Pool, Settings},
     tls::Tls,
 };
 
@@ -125,6 +126,7 @@ impl Client {
         let addresses = addresses.split(',').map(|address| address.trim().to_owned());
         Builder(Settings {
             addresses: addresses.collect(),
+            in_process: None,
             context: None,
             tls: Tls::default(),
             token: None,
@@ -212,6 +214,15 @@ impl Client {
 pub struct Builder(Settings);
 
 impl Builder {
+    /// Creates a builder for a client of a server in this process, to which `connect` opens connections.
+    /// Programs get one from `Server::client_builder` of `spine-node`.
+    #[doc(hidden)]
+    pub fn in_process(connect: impl Fn(&Endpoint) -> Channel + Send + Sync + 'static) -> Self {
+        let Self(settings) = Client::builder(pool::IN_PROCESS);
+        // A server that has stopped doesn't come back.
+        Self(Settings { in_process: Some(Connector(Arc::new(connect))), wait_for_server: false, ..settings })
+    }
+
     /// Sets the token that the client authenticates with.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {

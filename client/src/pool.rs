@@ -34,10 +34,13 @@ use tokio::{
 };
 use tonic::{Request, Status, transport::Channel};
 
-pub(crate) use self::rotation::{OpenStream, ServerRotation};
 use self::{
     exchange::{Call, Exchange},
     servers::{List, Servers},
+};
+pub(crate) use self::{
+    rotation::{OpenStream, ServerRotation},
+    servers::{Connector, IN_PROCESS},
 };
 pub(crate) use crate::limits::MESSAGE_BYTES_MAX;
 use crate::{
@@ -85,6 +88,8 @@ impl Caller {
 #[expect(clippy::struct_excessive_bools, reason = "independent options of the client builder")]
 pub(crate) struct Settings {
     pub(crate) addresses: Vec<String>,
+    /// Way to a server in this process. It is the only server then, and is reached without TLS.
+    pub(crate) in_process: Option<Connector>,
     /// Name of the context that the settings come from.
     pub(crate) context: Option<String>,
     pub(crate) tls: Tls,
@@ -118,7 +123,10 @@ impl Pool {
     pub(crate) fn new(settings: &Settings) -> Result<Self> {
         let authorization = settings.token.as_ref().map(Authorization::new);
         let shared = Arc::new(Shared {
-            servers: Servers::new(&settings.addresses, &settings.tls)?,
+            servers: match &settings.in_process {
+                Some(connector) => Servers::in_process(connector.clone()),
+                None => Servers::new(&settings.addresses, &settings.tls)?,
+            },
             context: settings.context.clone(),
             lost: Arc::default(),
             authorization: authorization.transpose()?,
@@ -126,7 +134,8 @@ impl Pool {
             prefer_leader: settings.prefer_leader,
             sessions: settings.sessions.then(Sessions::default),
         });
-        if settings.follow_members {
+        // A client in a server's process would send its credential to the others in plain text.
+        if settings.follow_members && settings.in_process.is_none() {
             tokio::spawn(follow::follow(Arc::downgrade(&shared)));
         }
         Ok(Self { shared, deadline: settings.deadline.min(DURATION_MAX) })

@@ -1,8 +1,19 @@
 //! Spine as a library: a replicated registry in your program.
 //!
-//! A program may embed a registry, without the binary and without a port for clients. It depends on this
-//! crate with `default-features = false`, and starts one node or several. `examples/embedded` in the
-//! repository is such a program.
+//! # A server
+//! With the default features, a program carries what the binary has: TLS, governance, and the APIs that it
+//! chooses to serve. `examples/secure_node.rs` in the repository is such a program.
+//!
+//! | to | use |
+//! |---|---|
+//! | found a cluster, or join one | `setup::Setup`, with `Options` for the name, the directory and the ports |
+//! | start and stop the server | `Server::start` with `Prepared::config` and [`World::real`]; `Server::stop` |
+//! | invite further servers | `Server::invite_servers` |
+//! | register, read, write, watch | `Server::client`, which has all calls of `spine_client` |
+//!
+//! # A node alone
+//! A program may also embed just the registry, without a port for clients. It depends on this crate with
+//! `default-features = false`, and starts one node or several. `examples/embedded` is such a program.
 //!
 //! | to | use |
 //! |---|---|
@@ -23,6 +34,8 @@
 mod unused_limits;
 
 pub use spine_api;
+#[cfg(feature = "server")]
+pub use spine_client;
 pub use spine_core;
 #[doc(inline)]
 pub use spine_replica::{
@@ -35,6 +48,13 @@ pub use spine_replica::{
 pub use spine_replica::{
     condition, digests, forward, leader, members, metrics_sink, node, peer, probe, raft, registry, startup,
     trace, world,
+};
+#[cfg(feature = "server")]
+#[doc(inline)]
+pub use spine_server::{
+    config::{Config, ConfigError, HostPort, Options, OrOff},
+    server::{ServeError, Server},
+    setup,
 };
 #[cfg(feature = "server")]
 #[doc(hidden)]

@@ -110,10 +110,9 @@ pub fn binary() -> &'static Path {
     })
 }
 
-/// Path of an example of this workspace. Cargo builds all of them once, in the profile of the test.
+/// Path of an example of this workspace. Cargo builds it in the profile of the test.
 pub fn example(name: &str) -> PathBuf {
-    static EXAMPLES: OnceLock<PathBuf> = OnceLock::new();
-    EXAMPLES.get_or_init(|| build(&["--examples"]).join("examples")).join(name)
+    build(&["--example", name]).join("examples").join(name)
 }
 
 /// Builds these targets in the profile of the test, and returns the directory of that profile.

@@ -1,8 +1,11 @@
 //! Servers that a pool uses: the configured ones, and the members of the cluster if it follows them.
 
-use std::sync::{
-    Arc, Mutex, PoisonError, RwLock,
-    atomic::{AtomicBool, AtomicUsize, Ordering},
+use std::{
+    fmt,
+    sync::{
+        Arc, Mutex, PoisonError, RwLock,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
 };
 
 use tonic::{
@@ -23,6 +26,8 @@ use crate::{
 const NO_LEADER: usize = usize::MAX;
 /// Metadata key of a response: address of the leader's native API.
 const LEADER: &str = "spine-leader";
+/// Name in place of the address of a server in this process.
+pub(crate) const IN_PROCESS: &str = "in-process";
 
 /// List of servers, which can be replaced.
 #[derive(Debug)]
@@ -56,11 +61,22 @@ pub(super) struct Server {
 #[derive(Debug)]
 struct Connections {
     endpoint: Endpoint,
+    connector: Connector,
     /// Open connections. Each user holds a clone of the `Arc`, so its count is the number of users plus one.
     open: Mutex<Vec<Arc<Channel>>>,
     /// Set once the server has answered a call, so that it is known to speak gRPC.
     has_answered: AtomicBool,
     uses_tls: bool,
+}
+
+/// Function that opens a connection, once a call needs it.
+#[derive(Clone)]
+pub(crate) struct Connector(pub(crate) Arc<dyn Fn(&Endpoint) -> Channel + Send + Sync>);
+
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connector").finish_non_exhaustive()
+    }
 }
 
 impl Connections {
@@ -74,7 +90,7 @@ impl Connections {
         if let Some(connection) = free {
             return connection.clone();
         }
-        let connection = Arc::new(self.endpoint.connect_lazy());
+        let connection = Arc::new((self.connector.0)(&self.endpoint));
         open.push(connection.clone());
         connection
     }
@@ -86,6 +102,23 @@ impl Servers {
         let tls = tls.config_for(addresses)?;
         let named =
             addresses.iter().map(|address| Server::new(address, tls.as_ref())).collect::<Result<Vec<_>>>()?;
+        Ok(Self::of(named, tls))
+    }
+
+    /// Creates a list with one server, which runs in this process.
+    pub(super) fn in_process(connector: Connector) -> Self {
+        let connections = Connections {
+            endpoint: Endpoint::from_static("http://in-process"),
+            connector,
+            open: Mutex::default(),
+            // It has no port that could be the wrong one.
+            has_answered: AtomicBool::new(true),
+            uses_tls: false,
+        };
+        Self::of(vec![Server { address: IN_PROCESS.into(), connections: Arc::new(connections) }], None)
+    }
+
+    fn of(named: Vec<Server>, tls: Option<ClientTlsConfig>) -> Self {
         // Clients that start together begin with different servers.
         let first = usize::try_from(random() % named.len() as u64).unwrap_or_default();
         let list = List {
@@ -93,7 +126,7 @@ impl Servers {
             preferred: AtomicUsize::new(first),
             leader: AtomicUsize::new(NO_LEADER),
         };
-        Ok(Self { named, list: RwLock::new(Arc::new(list)), tls })
+        Self { named, list: RwLock::new(Arc::new(list)), tls }
     }
 
     /// Current list.
@@ -223,6 +256,7 @@ impl Server {
             address: address.into(),
             connections: Arc::new(Connections {
                 endpoint,
+                connector: Connector(Arc::new(Endpoint::connect_lazy)),
                 open: Mutex::default(),
                 has_answered: AtomicBool::new(false),
                 uses_tls: tls.is_some(),

@@ -22,6 +22,7 @@ mod dns;
 mod etcd;
 mod host;
 mod identity;
+mod in_process;
 mod listen;
 mod login;
 mod node_meta;
@@ -61,7 +62,8 @@ use self::{
     clients::ClientConnections,
     dns::ConnectionLimits,
     identity::RunningIdentity,
-    listen::Listeners,
+    in_process::{PipeConnector, PipeListener},
+    listen::{ClientListener, Listeners},
     login::LoginClient,
     ops::ServerHandles,
     port::{BoundPort, Protocol},
@@ -184,6 +186,7 @@ pub struct Server {
     stopping: watch::Sender<bool>,
     certificates: Certificates,
     identity: RunningIdentity,
+    in_process: PipeConnector,
     locations: ServerLocations,
     drain: Duration,
     definitions: definitions::ServerFiles,
@@ -285,7 +288,9 @@ impl Server {
         starting.0.get_or_init(|| certificates.clone());
         let identity = RunningIdentity::start(keeper, &settings, &world, &certificates)?;
         let dns = Arc::new(dns::Parts::new(&config.dns.recursors, &world, &metrics));
-        let ports = Ports { listeners, routers: &routers, dns: &dns, enrollment: &identity.enrollment };
+        let (in_process, pipes) = PipeConnector::new(&config);
+        let enrollment = &identity.enrollment;
+        let ports = Ports { listeners, pipes, routers: &routers, dns: &dns, enrollment };
         let ports = ports.serve(&wait_status, &config, &metrics, &stop);
 
         identity.find_cluster(&mut settings, &certificates, &wait_status).await?;
@@ -298,7 +303,7 @@ impl Server {
         let registry = node.registry();
         let hint = peer_address_hint(&config);
         wait_until_ready(&node, &*registry, &wait_status, hint.as_deref()).await?;
-        report_mode(governance, &registry.hub().newest());
+        report_mode(governance, config.identity.is_some(), &registry.hub().newest());
         let keeping_meta = Task::spawn(node_meta::keep(registry.clone(), host, config.node_meta.clone()));
         ca::ensure_root(&*registry, &world).await?;
         tokio::select! {
@@ -345,6 +350,7 @@ impl Server {
             stopping,
             certificates,
             identity,
+            in_process,
             locations,
             _exporting: exporting,
             definitions,
@@ -478,6 +484,7 @@ impl Server {
 /// Ports for clients, and what answers on them.
 struct Ports<'a> {
     listeners: Listeners,
+    pipes: PipeListener,
     routers: &'a PortRouters,
     dns: &'a Arc<dns::Parts>,
     enrollment: &'a Enrollment,
@@ -492,7 +499,7 @@ impl Ports<'_> {
         metrics: &Arc<Metrics>,
         stop: &watch::Receiver<bool>,
     ) -> Vec<port::RunningPort> {
-        let Self { listeners, routers, dns, enrollment } = self;
+        let Self { listeners, pipes, routers, dns, enrollment } = self;
         let http = routers.http(wait_status);
         let grpc = routers.grpc(wait_status, enrollment);
         let clients = ClientConnections::new(config.client_limits.connections);
@@ -502,6 +509,7 @@ impl Ports<'_> {
             ("https", listeners.https, Protocol::Http1, &http),
             ("unix", listeners.socket, Protocol::Http1, &http),
             ("grpc", listeners.grpc, Protocol::Http2, &grpc),
+            ("in-process", Some(ClientListener::InProcess(pipes)), Protocol::Http2, &grpc),
             ("etcd", listeners.etcd, Protocol::Etcd, &routers.etcd()),
         ];
         let ports = ports.into_iter().filter_map(|(name, listener, protocol, router)| {
@@ -599,8 +607,9 @@ async fn wait_until_ready(
     }
 }
 
-/// Logs a difference between the mode that this server is configured with and that of its cluster.
-fn report_mode(configured: ConfiguredGovernance, state: &State) {
+/// Logs a difference between the mode that this server is configured with and that of its cluster. An identity
+/// stores the mode in which it began, so a stricter one is nothing to report.
+fn report_mode(configured: ConfiguredGovernance, has_identity: bool, state: &State) {
     if state.index().0 == 0 {
         // The first entry of a new cluster sets its mode, and isn't applied yet.
         return;
@@ -608,7 +617,7 @@ fn report_mode(configured: ConfiguredGovernance, state: &State) {
     let in_force = &state.governance().settings().content;
     if let Some(objection) = configured.objection(state) {
         tracing::error!("writes of clients are refused: {objection}");
-    } else if configured.is_laxer_than(in_force) {
+    } else if configured.is_laxer_than(in_force) && !has_identity {
         tracing::warn!(
             "the cluster is in the mode {}, which holds here too, although --governance says {}",
             in_force.mode.as_str(),

@@ -17,7 +17,10 @@ use spine_replica::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use super::{ServeError, ServerLocations, TlsError, dns::DnsListener, socket::SocketFile, tls::Acceptor};
+use super::{
+    ServeError, ServerLocations, TlsError, dns::DnsListener, in_process::PipeListener, socket::SocketFile,
+    tls::Acceptor,
+};
 use crate::config::{Config, DnsConfig, Endpoint, GrpcTls, HostPort};
 
 /// All listeners of a server: bound, but not answering yet.
@@ -103,6 +106,8 @@ pub(super) enum ClientListener {
     Tls(Arc<dyn Listener>, PortSecurity),
     /// A Unix socket.
     Unix(SocketFile),
+    /// Pipes from clients in this process.
+    InProcess(PipeListener),
 }
 
 /// TLS of a port.
@@ -133,11 +138,11 @@ impl ClientListener {
         }
     }
 
-    /// Address of a TCP port. `None` for a Unix socket.
+    /// Address of a TCP port. `None` for other listeners.
     pub(super) fn address(&self) -> Option<SocketAddr> {
         match self {
             Self::Tcp(listener) | Self::Tls(listener, _) => listener.address().ok(),
-            Self::Unix(_) => None,
+            Self::Unix(_) | Self::InProcess(_) => None,
         }
     }
 
@@ -145,14 +150,14 @@ impl ClientListener {
     pub(super) fn acceptor(&self) -> Option<Acceptor> {
         match self {
             Self::Tls(_, security) => Some(security.acceptor.clone()),
-            Self::Tcp(_) | Self::Unix(_) => None,
+            Self::Tcp(_) | Self::Unix(_) | Self::InProcess(_) => None,
         }
     }
 
-    /// Path of a Unix socket. `None` for a TCP port.
+    /// Path of a Unix socket. `None` for other listeners.
     pub(super) fn path(&self) -> Option<&Path> {
         match self {
-            Self::Tcp(_) | Self::Tls(..) => None,
+            Self::Tcp(_) | Self::Tls(..) | Self::InProcess(_) => None,
             Self::Unix(socket) => Some(socket.path()),
         }
     }
@@ -169,6 +174,7 @@ impl ClientListener {
                 (stream, ClientAddress::Address(peer), Some((acceptor.current(), *plain)))
             }
             Self::Unix(socket) => (socket.accept().await?, ClientAddress::Unix, None),
+            Self::InProcess(pipes) => (pipes.accept().await, ClientAddress::InProcess, None),
         };
         Ok(AcceptedConnection { stream, peer, tls })
     }
@@ -236,6 +242,8 @@ pub(super) enum ClientAddress {
     Address(SocketAddr),
     /// A process on this machine that connected to the Unix socket.
     Unix,
+    /// The program that carries this server.
+    InProcess,
 }
 
 impl ClientAddress {
@@ -246,7 +254,7 @@ impl ClientAddress {
     pub(super) fn ip(self) -> Option<IpAddr> {
         match self {
             Self::Address(address) => Some(address.ip()),
-            Self::Unix => None,
+            Self::Unix | Self::InProcess => None,
         }
     }
 }
@@ -256,6 +264,7 @@ impl fmt::Display for ClientAddress {
         match self {
             Self::Address(address) => address.fmt(f),
             Self::Unix => f.write_str(Self::UNIX),
+            Self::InProcess => f.write_str("in-process"),
         }
     }
 }

@@ -307,6 +307,7 @@ fn answer(
         ClientAddress::Unix => {
             extensions.insert(ConnectInfo(ClientAddress::UNIX));
         }
+        ClientAddress::InProcess => {}
     }
     let request = match request.version() {
         // A gRPC call may be silent for long. Pings detect a dead client, and the dialect limits the time for
