@@ -23,7 +23,16 @@ async fn more_watches_than_a_connection_carries_leave_room_for_calls() {
     let put = client.kv.put("k", "v");
     let put = timeout(PATIENCE, put).await.unwrap().unwrap();
     for watch in &mut watches {
-        let batch = timeout(PATIENCE, watch.next()).await.unwrap().unwrap();
-        assert_eq!(batch.index, put.index);
+        // On a slow machine, the first watches have reported their progress before the write.
+        let changed = async {
+            loop {
+                let batch = watch.next().await.unwrap();
+                if !batch.events.is_empty() {
+                    break batch;
+                }
+            }
+        };
+        let batch = timeout(PATIENCE, changed).await.unwrap();
+        assert_eq!((batch.index, batch.events.len()), (put.index, 1));
     }
 }
