@@ -64,7 +64,8 @@ impl TokenFile {
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         if newest.1.elapsed() >= READ_EVERY {
             newest.1 = Instant::now();
-            if let Ok(value) = read_token_file(&self.path).and_then(|token| bearer(&token)) {
+            let token = read_token_file(&self.path).ok().filter(|token| !token.is_empty());
+            if let Some(value) = token.and_then(|token| bearer(&token).ok()) {
                 newest.0 = value;
             }
         }
@@ -72,18 +73,16 @@ impl TokenFile {
     }
 }
 
-/// Reads the token in a file. A byte-order mark, blanks and line ends around it are ignored.
+/// Reads the token in a file. A byte-order mark, blanks and line ends around it are ignored. An empty file
+/// is no error, because another program may fill it later.
 ///
 /// # Errors
-/// [`Error::Config`] if the file can't be read, is empty, or is no text in UTF-8.
+/// [`Error::Config`] if the file can't be read, or is no text in UTF-8.
 pub fn read_token_file(path: &Path) -> Result<String> {
     let file = path.display();
     let text = text_file::read(path)
         .map_err(|error| Error::Config(format!("can't read the token file {file}: {error}")))?;
-    match text.trim() {
-        "" => Err(Error::Config(format!("the token file {file} is empty"))),
-        token => Ok(token.to_owned()),
-    }
+    Ok(text.trim().to_owned())
 }
 
 fn bearer(token: &str) -> Result<MetadataValue<Ascii>> {
@@ -114,8 +113,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_replaced_token_file_is_read_again() {
         let file = std::env::temp_dir().join(format!("spine-token-{}", std::process::id()));
-        fs::write(&file, "first\n").unwrap();
+        fs::write(&file, "").unwrap();
         let authorization = Authorization::new(&TokenSource::File(file.clone())).unwrap();
+        fs::write(&file, "first\n").unwrap();
+        tokio::time::advance(READ_EVERY).await;
         assert_eq!(authorization.value(), "Bearer first");
         fs::write(&file, "second\n").unwrap();
         tokio::time::advance(READ_EVERY).await;

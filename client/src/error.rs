@@ -250,12 +250,14 @@ impl Failure {
     }
 
     /// Compares the failures of two servers: returns true if this one tells the caller more. An unknown
-    /// outcome says more than "no leader", and that says more than "connection refused".
+    /// outcome says more than "no leader", that more than "starting", and that more than "connection refused".
     pub(crate) fn says_more_than(&self, other: &Self) -> bool {
-        let rank = |failure: &Self| match failure.retry {
-            Retry::IfNumbered => 2,
-            Retry::Safe if matches!(failure.error, Error::Unreachable(_)) => 0,
-            Retry::Never | Retry::Safe | Retry::InNewSession => 1,
+        let rank = |failure: &Self| match (&failure.retry, &failure.error) {
+            (Retry::IfNumbered, _) => 3,
+            (Retry::Safe, Error::Unreachable(reason)) => {
+                u8::from(reason.status().is_some_and(|status| text(status, "spine-code").is_some()))
+            }
+            (Retry::Never | Retry::Safe | Retry::InNewSession, _) => 2,
         };
         rank(self) > rank(other)
     }

@@ -29,14 +29,19 @@ pub struct Connection {
     stale: bool,
     /// Context in use. Its error waits for the first call, because some commands need no server.
     context: Result<Option<Box<Context>>, Error>,
-    /// Set if `SPINE_ADDR` leads elsewhere than the context of `--context`.
-    is_diverted: bool,
+    /// Set if the variables aren't used, because `SPINE_ADDR` has other addresses than `--context`.
+    ignores_variables: bool,
 }
 
 impl Connection {
     /// The same connection with another credential.
     pub(crate) fn with_token(self, token: &str) -> Self {
         Self { token: Some(token.to_owned()), token_file: None, ..self }
+    }
+
+    /// The same connection without `--stale`.
+    pub(crate) fn consistent(self) -> Self {
+        Self { stale: false, ..self }
     }
 
     /// Returns true if the addresses are all those of a context.
@@ -70,12 +75,11 @@ impl Connection {
 
     /// Returns the given addresses, or those of the native API if they turn out to be other ports.
     pub(crate) async fn native_addresses(&self, streams: &mut Streams<'_>) -> Result<String, Failure> {
-        if let Some(context) = self.context()?.filter(|_| self.is_diverted) {
+        if let Some(context) = self.context()?.filter(|_| self.ignores_variables) {
             let name = context.name();
             writeln!(
                 streams.err,
-                "note: SPINE_ADDR replaces the addresses of the context {name}: {}",
-                self.addr
+                "note: --context {name} overrides SPINE_ADDR, and the variables for its credential and TLS"
             )?;
         }
         let Some(found) = ports::find_native(self).await else {
@@ -115,7 +119,8 @@ impl Connection {
             _ => addresses.to_owned(),
         };
         let mut builder = Client::builder(&addresses).deadline(self.timeout).wait_for_server(false);
-        if let Some(context) = self.context()? {
+        // An error names the context as the source of the addresses, so not for those learned from a cluster.
+        if let Some(context) = self.context()?.filter(|_| addresses == self.addr) {
             builder = builder.context_name(context.name());
         }
         builder.tls_files(&self.tls)

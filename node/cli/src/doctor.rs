@@ -19,7 +19,7 @@ mod local;
 mod obstacle;
 mod report;
 
-use std::path::PathBuf;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use clap::Args;
 
@@ -69,11 +69,11 @@ impl Doctor {
                 }
             }
         }
-        let failed = findings.iter().filter(|finding| finding.result == Verdict::Fail).count();
-        match failed {
+        let failed = findings.iter().filter(|finding| finding.result == Verdict::Fail);
+        match failed.map(|finding| finding.check).collect::<BTreeSet<_>>().len() {
             0 => Ok(()),
             1 => Err(Failure::Other("1 check failed: see above".to_owned())),
-            _ => Err(Failure::Other(format!("{failed} checks failed: see above"))),
+            failed => Err(Failure::Other(format!("{failed} checks failed: see above"))),
         }
     }
 }

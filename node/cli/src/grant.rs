@@ -50,8 +50,9 @@ enum Command {
 
 #[derive(Args, Debug)]
 struct Issue {
-    /// File with the signing key, which `spine governance init` makes [default: that of the context]
-    #[arg(long, env = "SPINE_AUTHORITY", value_name = "KEYFILE")]
+    /// File with the signing key, which `spine governance init` makes [default: `SPINE_AUTHORITY`, or that of
+    /// the context]
+    #[arg(long, value_name = "KEYFILE")]
     authority: Option<PathBuf>,
     /// Context whose signing key is used [default: SPINE_CONTEXT, or the current one]
     #[arg(long, value_name = "NAME")]
@@ -189,8 +190,12 @@ impl HeldGrant {
     }
 }
 
-/// File with the signing key of a context.
+/// File with the signing key. `--context` overrides the variable, which may be that of another cluster.
 fn signing_key(context: Option<&str>) -> Result<PathBuf, Failure> {
+    let in_variable = std::env::var_os("SPINE_AUTHORITY").filter(|file| !file.is_empty());
+    if let (None, Some(file)) = (context, in_variable) {
+        return Ok(file.into());
+    }
     let missing = "name the signing key with --authority, or use a context of an operator, which has one";
     Context::find(context)?
         .and_then(|context| context.signing_key())

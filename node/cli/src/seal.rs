@@ -11,8 +11,11 @@ use super::{
 };
 
 /// Warning after a rotation.
-const RECOVERY_FILE: &str = "the recovery file doesn't have this key, which a restore of later snapshots needs; copy the \
-                             sealing keys from the directory `identity` in a server's data directory, and keep them with it";
+const RECOVERY_FILE: &str =
+    "the recovery file doesn't have this key, which a restore of later snapshots needs; keep a copy with it";
+/// Remedy after a rotation to the key that was in use already.
+const NEW_KEY_FIRST: &str =
+    "first give all servers a new one: see \"Replace the sealing key\" in docs/secrets.md";
 
 /// Show which servers have which sealing keys, or seal everything with the newest one.
 #[derive(Args, Debug)]
@@ -59,7 +62,13 @@ impl Seal {
                     )?,
                 }
                 // Only a cluster with a CA of its own has a recovery file.
-                if client.identities().ca().await.is_ok_and(|ca| ca.generation > 0) {
+                let Some(ca) = client.identities().ca().await.ok().filter(|ca| ca.generation > 0) else {
+                    return Ok(());
+                };
+                if !ca.seal_key_known_to.is_empty() {
+                    let servers = ca.seal_key_known_to.join(", ");
+                    writeln!(streams.err, "warning: this key is known to {servers}; {NEW_KEY_FIRST}")?;
+                } else if done.resealed > 0 {
                     writeln!(streams.err, "warning: {RECOVERY_FILE}")?;
                 }
                 Ok(())

@@ -8,13 +8,14 @@ use std::{
 
 use clap::Args;
 use spine_client::Context;
-use spine_replica::World;
+use spine_replica::{World, startup::StartError};
 use spine_server::{
     Exit,
     config::{Config, HostPort, Mode, Secret, defaults},
     server::Server,
     setup::{self, Founding, Invitation, Prepared, Setup, SetupError, unit},
 };
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::{fail, on_one_thread, server::serve};
 
@@ -98,15 +99,14 @@ fn join_by_addresses(words: &[Secret], setup: Setup) -> Exit {
 }
 
 /// Sets a server up, and runs it unless that is left to systemd.
-fn set_up(mut setup: Setup, step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>) -> Exit {
+fn set_up(setup: Setup, step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>) -> Exit {
     let is_for_unit = setup.setup_only;
     let mut prepared = None;
     let exit = on_one_thread(async {
+        // A reload must not end a server that still waits for its cluster. It reads its settings afterwards.
+        let _hangup = (!is_for_unit).then(|| signal(SignalKind::hangup()));
         let steps = async {
-            if is_for_unit {
-                use_file_of_unit(&mut setup)?;
-            }
-            let found = step(setup).await?;
+            let found = if is_for_unit { for_unit(setup, step).await? } else { step(setup).await? };
             if let Some(file) = &found.recovery_file {
                 print_recovery(file);
             }
@@ -135,16 +135,30 @@ fn set_up(mut setup: Setup, step: impl AsyncFnOnce(Setup) -> Result<Prepared, Se
     )
 }
 
-/// Makes the server's configuration that of the systemd unit, if the machine has one.
-fn use_file_of_unit(setup: &mut Setup) -> Result<(), SetupError> {
+/// Sets a server up with the configuration file of the systemd unit, if the machine has one.
+async fn for_unit(
+    mut setup: Setup,
+    step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>,
+) -> Result<Prepared, SetupError> {
     setup.config =
-        setup.config.take().or_else(|| Some(unit::CONFIG_FILE.into()).filter(|file: &PathBuf| file.exists()));
-    if let Some(file) = setup.config.as_ref().filter(|_| !setup.has_data()) {
-        for line in unit::leave_to_identity(file)? {
-            println!("{}: `{line}` is a comment now", file.display());
+        setup.config.or_else(|| Some(unit::CONFIG_FILE.into()).filter(|file: &PathBuf| file.exists()));
+    // The lines of a running cluster are its operator's.
+    let file = setup.config.as_deref().filter(|_| !setup.has_data());
+    let edited = file.map(unit::EditedFile::edit).transpose()?.flatten();
+    let prepared = match step(setup).await {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            edited.map(unit::EditedFile::undo).transpose()?;
+            return Err(error);
         }
+    };
+    if let Some(unit::EditedFile { path, lines, .. }) = edited {
+        println!("{}: these lines are comments now: {}", path.display(), lines.join("; "));
     }
-    Ok(())
+    if let Config { data_dir: Some(path), identity: Some(_), .. } = prepared.config()? {
+        unit::hand_over(&path).map_err(|source| StartError::Directory { directory: path, source })?;
+    }
+    Ok(prepared)
 }
 
 /// Lets the user's command line use the server's management token. A container has no home directory for that.

@@ -2,127 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use std::{
-    fs,
-    net::Ipv4Addr,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
-};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use spine_fixtures::cluster::own_host;
-use spine_testbed::{
-    process::{Process, keep_from_user},
-    server::is_ready,
-    wait,
-};
-use tempfile::TempDir;
+use spine_testbed::wait;
 
-/// Time limit for a start, on a loaded machine.
-const PATIENCE: Duration = Duration::from_mins(2);
-const SPINE: &str = env!("CARGO_BIN_EXE_spine");
-const TOKEN: &str = "6f1c2b0e-3d4a-4c5b-8e7f-9a0b1c2d3e4f";
-
-/// User with a home directory, in which commands run.
-struct User {
-    home: TempDir,
-}
-
-/// Server on the default ports of a loopback address of its own.
-struct Server {
-    host: Ipv4Addr,
-    process: Process,
-}
-
-#[derive(Debug)]
-struct Said {
-    code: i32,
-    out: String,
-    err: String,
-}
-
-impl User {
-    fn new() -> Self {
-        // The name tries the quoting of `context env`.
-        Self { home: tempfile::Builder::new().prefix("it's $a home").tempdir().unwrap() }
-    }
-
-    fn file(&self, name: &str) -> PathBuf {
-        self.home.path().join(name)
-    }
-
-    fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(program);
-        command.env_clear().env("HOME", self.home.path()).env("USER", "ada").current_dir(self.home.path());
-        keep_from_user(&mut command, self.home.path());
-        command
-    }
-
-    /// Runs a line, whose first words may set variables as in a shell.
-    fn run(&self, line: &str) -> Said {
-        let mut command = self.command(SPINE);
-        let mut words = line.split(' ').peekable();
-        while let Some(variable) = words.next_if(|word| word.starts_with("SPINE_")) {
-            command.envs(variable.split_once('='));
-        }
-        let words: Vec<_> = words.collect();
-        let has_timeout = !["context", "grant"].contains(&words[0]) && !words.contains(&"--timeout");
-        let output = command.args(words).args(has_timeout.then_some("--timeout=30s")).output().unwrap();
-        let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-        Said { code: output.status.code().unwrap(), out, err }
-    }
-
-    #[track_caller]
-    fn succeeds(&self, line: &str) -> Said {
-        let said = self.run(line);
-        assert_eq!(said.code, 0, "{line}: {said:?}");
-        said
-    }
-
-    #[track_caller]
-    fn fails(&self, line: &str, code: i32, wanted: &str) -> Said {
-        let said = self.run(line);
-        assert!(said.code == code && said.err.contains(wanted), "{line}: {said:?}");
-        said
-    }
-
-    /// Starts a server whose management token is [`TOKEN`].
-    fn serves(&self) -> Server {
-        let host = own_host();
-        let ports = [("http", 8500), ("grpc", 8502), ("etcd", 2379), ("peer", 8300)];
-        let ports = ports.map(|(name, port)| format!("--{name}-addr {host}:{port}")).join(" ");
-        self.start(host, &format!("serve --name n1 --data-dir data --governance writes {ports}"))
-    }
-
-    fn founds(&self) -> Server {
-        let host = own_host();
-        let server = self.start(host, &format!("init --name n1 --advertise {host} --etcd-addr {host}:2379"));
-        assert!(wait::until_true(PATIENCE, || self.run("tls status").code == 0));
-        server
-    }
-
-    fn start(&self, host: Ipv4Addr, line: &str) -> Server {
-        let mut process = Process::new("server", self.file("server.log"));
-        let mut command = self.command(SPINE);
-        if line.starts_with("serve") {
-            command.env("SPINE_INITIAL_MANAGEMENT_TOKEN", TOKEN);
-        }
-        process.start(command.args(line.split_whitespace())).unwrap();
-        process.await_ready(PATIENCE, || is_ready((host, 8500).into(), PATIENCE)).unwrap();
-        Server { host, process }
-    }
-
-    /// Runs a script after `eval "$(spine context env)"`. `spine` is `$0`.
-    fn in_shell(&self, script: &str) -> String {
-        let mut shell = self.command("/bin/sh");
-        shell.env("CONSUL_HTTP_TOKEN", "stale").env("SPINE_TOKEN", "stale");
-        let script = format!(r#"set -e; eval "$("$0" context env)"; {script}"#);
-        let output = shell.args(["-c", &script, SPINE]).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    }
-}
+use crate::support::user::{PATIENCE, Said, TOKEN, User};
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
@@ -159,8 +44,10 @@ fn a_setting_comes_from_its_flag_or_its_variable_or_the_context() {
     user.succeeds("context use other");
     user.fails(&anonymous, 4, "no credential");
     user.succeeds(&format!("{anonymous} --context other"));
-    let diverted = user.succeeds(&format!("SPINE_ADDR={host} kv put a 1 --context other"));
-    assert!(diverted.err.contains("SPINE_ADDR replaces the addresses of the context other"));
+    // The variables of another cluster don't divert a command that names its context.
+    let named = user.succeeds(&format!("SPINE_ADDR={other} SPINE_TOKEN=wrong kv put a 1 --context prod"));
+    assert!(named.err.contains("--context prod overrides SPINE_ADDR"), "{named:?}");
+    user.fails(&format!("SPINE_ADDR={host} SPINE_TOKEN=wrong kv put a 1 --context prod"), 4, "no such token");
     user.fails("kv get a", 1, "(context other)");
     user.fails("watch a", 1, "(context other)");
 
@@ -228,7 +115,7 @@ fn a_token_file_is_read_as_editors_write_it() {
     write(format!("\u{feff}{TOKEN}\r\n").as_bytes());
     user.succeeds(&put);
     write(b"\r\n");
-    user.fails(&put, 2, "the token file token is empty");
+    user.fails(&put, 4, "no such token");
     write(&format!("\u{feff}{TOKEN}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
     user.fails(&put, 2, "it is UTF-16");
 }
@@ -292,7 +179,10 @@ fn an_operator_joins_by_an_invitation_until_it_is_revoked() {
     }
     ada.fails(&format!("context add again {invitation} --name bob"), 4, "used");
     ada.succeeds("kv put a 1");
-    let grant = ada.succeeds("grant issue --subject ci --write key:b --ttl 1h").out;
+    let issue = "grant issue --subject ci --write key:b --ttl 1h";
+    assert!(ada.run(&format!("SPINE_AUTHORITY=other.key {issue}")).err.contains("other.key"));
+    ada.succeeds(&format!("SPINE_AUTHORITY=other.key {issue} --context prod"));
+    let grant = ada.succeeds(issue).out;
     let with_grant = format!("kv put b 1 --token {}", grant.trim_end());
     ada.succeeds(&with_grant);
     let host = server.host;
@@ -368,7 +258,7 @@ fn a_removed_server_is_known_to_have_the_keys_and_members_are_listed_without_a_l
     let _first = founder.founds();
     let join = |name: &str, user: &User| {
         let (host, invitation) = (own_host(), founder.succeeds("invite server").out);
-        user.start(host, &format!("join {invitation} --name {name} --advertise {host}"))
+        user.start(host, &format!("join {invitation} --name {name} --data-dir data --advertise {host}"))
     };
     let (third, fourth) = (User::new(), User::new());
     let mut servers = [join("n2", &second), join("n3", &third), join("n4", &fourth)];
@@ -379,6 +269,8 @@ fn a_removed_server_is_known_to_have_the_keys_and_members_are_listed_without_a_l
     assert!(removed.contains("known to n4; replace it: spine tls rotate"), "{removed}");
     assert!(removed.contains("known to n4; replace it: spine seal rotate"), "{removed}");
     assert_eq!(founder.succeeds("tls status").err, removed);
+    let unchanged = founder.succeeds("seal rotate").err;
+    assert!(unchanged.contains("known to n4; first give all servers a new one"), "{unchanged}");
 
     assert!(wait::until_true(PATIENCE, || voters() == 3));
     for server in &mut servers {

@@ -6,14 +6,7 @@
     reason = "clients are part of the world outside; a test that can't go on fails"
 )]
 
-use std::{
-    fs,
-    net::{Ipv4Addr, SocketAddr},
-    os::unix::fs::PermissionsExt,
-    path::Path,
-    process::Command,
-    time::Duration,
-};
+use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt, path::Path, process::Command, time::Duration};
 
 use serde_json::{Value, json};
 use spine_fixtures::cluster::own_host;
@@ -185,7 +178,7 @@ fn a_healthy_cluster_is_not_called_lost_whatever_keeps_the_doctor_from_it() {
     let passed: Vec<_> = summary.lines().filter(|line| line.contains("  ok  ")).collect();
     assert!(passed.len() == 6 && passed.iter().all(|line| line.len() <= 80), "{summary}");
     let all = printed(&["--token-file", "token", "--all"]);
-    assert!(all.contains("digests") && !summary.contains("digests"), "{all}");
+    assert!(all.contains("quota") && !summary.contains("quota"), "{all}");
 
     // No credential is given.
     cluster
@@ -253,19 +246,21 @@ fn each_fault_of_a_cluster_is_named() {
     down.has("members", "fail", "the leader has lost contact").has("quorum", "warn", "2 of 3");
     cluster.run(&[2], &backups);
 
-    // A host is silent, and so many instances fail with it that they are held.
-    let agent_host = own_host();
-    let mut agent = start_agent(&directory, agent_host, cluster.servers[0].settings.http);
+    // Two hosts are silent, and so many instances fail with them that they are held. One alone never is.
+    let mut agents =
+        ["web7", "web8"].map(|name| start_agent(&directory, name, cluster.servers[0].settings.http));
     let has_all = wait::until_true(PATIENCE, || {
         let list = ["service", "list", "--addr", &cluster.grpc(0).to_string()];
         let listed = spine(&directory).args(list).output().unwrap().stdout;
-        String::from_utf8_lossy(&listed).matches("web-").count() >= SERVICES
+        String::from_utf8_lossy(&listed).matches("-app").count() >= 2 * SERVICES
     });
-    assert!(has_all, "{}", agent.output());
+    assert!(has_all, "{:?}", agents.each_ref().map(Process::output));
     cluster.shows(&[], &[]).has("hosts", "ok", "none is silent");
-    agent.kill().unwrap();
+    for agent in &mut agents {
+        agent.kill().unwrap();
+    }
     let silent = cluster.shows(&[], &["warn hosts", "warn mass failure"]);
-    silent.has("hosts", "warn", "web7").has("mass failure", "warn", "25 instances");
+    silent.has("hosts", "warn", "web7, web8").has("mass failure", "warn", "24 instances");
 
     // The quorum is lost.
     cluster.kill(1);
@@ -280,6 +275,17 @@ fn each_fault_of_a_cluster_is_named() {
     let output = cluster.doctor(&[]).output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(1) && !error.contains("recover"), "{error}");
+
+    // One server starts, and lacks the others. Its words count more than their closed ports.
+    cluster.spawn(0, &[]);
+    let all = [0, 1, 2].map(|at| cluster.grpc(at).to_string()).join(",");
+    let mut error = String::new();
+    let is_advised = wait::until_true(PATIENCE, || {
+        let output = spine(&directory).args(["doctor", "--addr", &all]).output().unwrap();
+        error = String::from_utf8_lossy(&output.stderr).into_owned();
+        error.contains("waiting to be recognized") && error.contains("spine recover")
+    });
+    assert!(is_advised, "{error}");
 }
 
 #[test]
@@ -306,17 +312,20 @@ fn a_cluster_from_init_is_healthy_with_certificates_of_an_hour() {
     );
 }
 
-/// Number of the services of the host: enough for a mass failure.
-const SERVICES: usize = 25;
+/// Number of the services of a host. Those of two hosts are enough for a mass failure.
+const SERVICES: usize = 12;
 
 /// Starts the agent of a host with a short lease and [`SERVICES`] services.
-fn start_agent(directory: &Path, host: Ipv4Addr, server: SocketAddr) -> Process {
-    let services: Vec<_> = (0..SERVICES).map(|n| json!({ "name": format!("web-{n}"), "port": 80 })).collect();
-    fs::create_dir(directory.join("services")).unwrap();
-    fs::write(directory.join("services/web.json"), json!({ "services": services }).to_string()).unwrap();
-    let mut agent = Process::new("web7", directory.join("web7.log"));
+fn start_agent(directory: &Path, name: &str, server: SocketAddr) -> Process {
+    let service = |n| json!({ "name": format!("{name}-app{n}"), "port": 80 });
+    let services = json!({ "services": Vec::from_iter((0..SERVICES).map(service)) });
+    let definitions = directory.join(format!("{name}.d"));
+    fs::create_dir(&definitions).unwrap();
+    fs::write(definitions.join("apps.json"), services.to_string()).unwrap();
+    let mut agent = Process::new(name, directory.join(format!("{name}.log")));
+    let host = own_host();
     let line = format!(
-        "agent --name web7 --join {server} --data-dir web7 --config-dir services --lease 3s \
+        "agent --name {name} --join {server} --data-dir {name} --config-dir {name}.d --lease 10s \
          --advertise-addr {host} --http-addr {host}:8500 --dns-addr off --grpc-addr off"
     );
     agent.start(spine(directory).args(line.split(' '))).unwrap();

@@ -10,6 +10,7 @@ use std::{
     fs, io::Write, net::TcpStream, os::unix::net::UnixDatagram, path::Path, process::Command, time::Duration,
 };
 
+use spine_fixtures::cluster::own_host;
 use spine_testbed::{
     process::{Process, Signal},
     wait,
@@ -93,6 +94,26 @@ fn a_hangup_reads_the_settings_again_and_ends_nothing() {
     assert!(server.err_line("what was there stays").contains("spine.toml"));
     server.signal(Signal::TERM);
     server.err_line("stopping");
+    assert!(server.process.await_end(PATIENCE).unwrap().unwrap().success());
+}
+
+#[test]
+fn a_server_that_waits_at_its_start_reads_a_hangup() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("spine.toml");
+    fs::write(&file, "governance = \"open\"\n").unwrap();
+    let [a, b] = [own_host(), own_host()];
+    let line = format!(
+        "serve --config spine.toml --data-dir data --peer-addr {a}:8300 --initial-cluster a={a}:8300,b={b}:8300"
+    );
+    let mut server = Server::start(directory.path(), &Vec::from_iter(line.split(' ')), &[]);
+    server.err_line("missing b");
+    server.signal(Signal::HUP);
+    server.err_line("were read again");
+    fs::write(&file, "log-level = \"loud\"\n").unwrap();
+    server.signal(Signal::HUP);
+    assert!(server.err_line("what was there stays").contains("spine.toml"));
+    server.signal(Signal::TERM);
     assert!(server.process.await_end(PATIENCE).unwrap().unwrap().success());
 }
 

@@ -44,6 +44,29 @@ struct ConnectionOptions {
     stale: bool,
 }
 
+impl ConnectionOptions {
+    /// Forgets the addresses, credentials and settings for TLS that are no flags.
+    fn keep_only(&mut self, is_flag: impl Fn(&str) -> bool) {
+        let texts = [
+            ("addr", &mut self.addr),
+            ("token", &mut self.token),
+            ("tls_server_name", &mut self.tls_server_name),
+        ];
+        for (id, text) in texts {
+            text.take_if(|_| !is_flag(id));
+        }
+        let files = [
+            ("token_file", &mut self.token_file),
+            ("ca_file", &mut self.ca_file),
+            ("client_cert", &mut self.client_cert),
+            ("client_key", &mut self.client_key),
+        ];
+        for (id, file) in files {
+            file.take_if(|_| !is_flag(id));
+        }
+    }
+}
+
 impl Args for Connection {
     fn augment_args(command: Command) -> Command {
         ConnectionOptions::augment_args(command)
@@ -57,7 +80,7 @@ impl Args for Connection {
 /// Not derived, because the precedence depends on where a value came from.
 impl FromArgMatches for Connection {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let options = ConnectionOptions::from_arg_matches(matches)?;
+        let mut options = ConnectionOptions::from_arg_matches(matches)?;
         let is_flag = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
         let is_variable = |id: &str| matches.value_source(id) == Some(ValueSource::EnvVariable);
         if is_flag("token") && is_flag("token_file") {
@@ -66,10 +89,17 @@ impl FromArgMatches for Connection {
         }
         // The client reads the variable itself, whose file may be missing.
         let name = options.context.as_deref().filter(|_| !is_variable("context"));
-        let given = options.addr.as_deref();
-        let context = Context::find_for(name, given).map(|context| context.map(Box::new));
+        let context = Context::find_for(name, options.addr.as_deref()).map(|context| context.map(Box::new));
         let found = context.as_ref().ok().and_then(Option::as_deref);
+        // After `spine context env`, the variables would send a command with `--context` to the wrong cluster.
+        let ignores_variables = is_flag("context")
+            && is_variable("addr")
+            && found.is_some_and(|context| options.addr.as_deref() != Some(context.addresses()));
+        if ignores_variables {
+            options.keep_only(is_flag);
+        }
 
+        let given = options.addr.as_deref();
         let token = options.token.filter(|_| !is_flag("token_file"));
         let token_file = options.token_file.or_else(|| found?.token_file()).filter(|_| token.is_none());
         let tls = TlsFiles {
@@ -82,10 +112,8 @@ impl FromArgMatches for Connection {
             Some(context) => (context.complete_addresses(given), context.complete_tls(tls)),
             None => (given.unwrap_or(ADDR_DEFAULT).to_owned(), tls),
         };
-        let is_diverted =
-            is_flag("context") && is_variable("addr") && found.is_some_and(|context| !context.covers(&addr));
         let ConnectionOptions { timeout, stale, .. } = options;
-        Ok(Self { addr, token, token_file, tls, timeout, stale, context, is_diverted })
+        Ok(Self { addr, token, token_file, tls, timeout, stale, context, ignores_variables })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

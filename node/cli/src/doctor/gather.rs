@@ -28,9 +28,9 @@ pub(crate) async fn gather(
     connection: &Connection,
     streams: &mut Streams<'_>,
 ) -> Result<ClusterFacts, Failure> {
-    let given = connection.client(streams).await?.servers();
-    // A new client, because `--stale` must not hide whether there is a quorum.
-    let client = connection.client_for(&given.join(","))?;
+    // `--stale` must not hide whether there is a quorum.
+    let client = connection.clone().consistent().client(streams).await?;
+    let given = client.servers();
     let facts = gather_through(&client, connection, &given).await.map_err(explain)?;
     let leads =
         |server: &&ServerFacts| server.status.as_ref().is_some_and(|it| it.role() == v1::Role::Leader);

@@ -45,7 +45,7 @@ pub(super) fn summary(findings: &[Finding], width: Option<usize>) -> Vec<String>
     match checks(Verdict::Ok).len() {
         0 => {}
         count => {
-            all.push(Paragraph::of_others(Verdict::Ok, format!("{count} more; --all shows every check")))
+            all.push(Paragraph::of_others(Verdict::Ok, format!("{count} more; --all shows every check")));
         }
     }
     all.sort_by_key(|paragraph| Reverse(paragraph.result));

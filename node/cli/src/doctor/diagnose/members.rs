@@ -122,7 +122,7 @@ pub(super) fn quorum(facts: &ClusterFacts) -> Vec<Finding> {
     let measured = format!("{alive} of {voters} voters are alive, {needed} needed");
     let mut findings = Vec::new();
     if alive == needed {
-        let remedy = if voters == 1 {
+        let remedy = if alive == voters {
             "run three servers, which survive the loss of one"
         } else {
             "start the other voters"

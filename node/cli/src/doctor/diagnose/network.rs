@@ -80,7 +80,8 @@ pub(super) fn peers(facts: &ClusterFacts) -> Vec<Finding> {
     let mut slowest = Duration::ZERO;
     for (name, Diagnosis { answer, .. }) in facts.reached() {
         for peer in &answer.peers {
-            if is_silent(peer) {
+            // A server goes on asking a removed member for a moment.
+            if is_silent(peer) && all.contains(&peer.id) {
                 let why = if peer.failure.is_empty() { "it doesn't answer" } else { &peer.failure };
                 findings.push(Finding::fail(
                     CHECK,

@@ -1,8 +1,9 @@
 //! Checks of the replicated state, and of each server's copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterFacts, Diagnosis, Finding, size};
+use crate::doctor::finding::Verdict;
 
 /// Unapplied entries that cause a warning: more than the writes of a second.
 const LAG_WARN: u64 = 20_000;
@@ -44,13 +45,15 @@ pub(super) fn lag(facts: &ClusterFacts) -> Vec<Finding> {
     facts.conclude(findings, CHECK, || format!("at most {greatest} entries"))
 }
 
-/// Checks that the servers have the same state at the same index.
+/// Checks that the servers have the same state at the same index. There is no finding while no two of them
+/// have a digest of the same index, as in a new cluster.
 pub(super) fn digests(facts: &ClusterFacts) -> Vec<Finding> {
     const CHECK: &str = "digests";
     const REMEDY: &str = "restart the server that differs, so that it applies its log again; keep a copy of its directory \
                           for the investigation";
     let mut findings = Vec::new();
     let mut known: BTreeMap<u64, (&[u8], &str)> = BTreeMap::new();
+    let mut compared = BTreeSet::new();
     for (name, Diagnosis { answer, .. }) in facts.reached() {
         if answer.digest_mismatches > 0 {
             let measured =
@@ -59,6 +62,9 @@ pub(super) fn digests(facts: &ClusterFacts) -> Vec<Finding> {
         }
         for mark in &answer.marks {
             let (digest, first) = *known.entry(mark.index).or_insert((&mark.digest, name));
+            if first != name {
+                compared.insert(mark.index);
+            }
             if digest != &mark.digest[..] {
                 let measured = format!("its state at index {} differs from that of {first}", mark.index);
                 findings.push(Finding::fail(CHECK, name, measured, REMEDY));
@@ -66,7 +72,9 @@ pub(super) fn digests(facts: &ClusterFacts) -> Vec<Finding> {
             }
         }
     }
-    facts.conclude(findings, CHECK, || format!("{} states compared", known.len()))
+    let mut findings = facts.conclude(findings, CHECK, || format!("{} states compared", compared.len()));
+    findings.retain(|finding| finding.result != Verdict::Ok || !compared.is_empty());
+    findings
 }
 
 /// Checks the size of the state.

@@ -226,6 +226,19 @@ fn nothing_is_ok_that_was_not_measured() {
     facts.ca = Err(Obstacle::new(Cause::Credential, "no credential"));
     assert_eq!(passed(&facts), ["members", "quorum"]);
     assert!(diagnose(&facts).iter().all(|finding| finding.result != Fail));
+
+    let mut facts = three();
+    facts.servers[1..].iter_mut().for_each(|server| answer(|answer| answer.marks.clear())(server));
+    assert!(!passed(&facts).contains(&"digests"), "there is nothing to compare");
+}
+
+#[test]
+fn a_removed_member_fails_nothing_while_the_others_still_ask_it() {
+    let mut facts = three();
+    facts.servers.pop();
+    answer(|answer| answer.peers[1].failure = "refused".to_owned())(&mut facts.servers[0]);
+    let findings = diagnose(&facts);
+    assert!(findings.iter().all(|it| it.result != Fail && !it.remedy.starts_with("start")), "{findings:#?}");
 }
 
 #[test]
