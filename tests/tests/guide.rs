@@ -122,7 +122,9 @@ fn code(page: &str) -> Vec<String> {
         if line.starts_with("```") {
             inside = !inside;
         } else if inside {
-            code.extend(line.split_once("spine ").map(|(_, rest)| format!("spine {rest}")));
+            // A command may contain the output of another one.
+            let commands = line.split_once("spine ").into_iter().flat_map(|(_, rest)| rest.split("$(spine "));
+            code.extend(commands.map(|rest| format!("spine {rest}")));
         } else {
             code.extend(line.split('`').skip(1).step_by(2).map(str::to_owned));
         }
@@ -147,7 +149,7 @@ fn commands_and_options_in_the_pages_exist() {
             let words: Vec<String> = code.split_whitespace().skip(1).map(str::to_owned).collect();
             let command = (1..=words.len()).rev().find_map(|length| helps.get(&words[..length]));
             for option in code.split_whitespace().filter(|word| word.starts_with("--")) {
-                let option = option.split(['=', ',', '.', ')']).next().unwrap_or_default();
+                let option = option.split(['=', ',', '.', ';', ')']).next().unwrap_or_default();
                 // An option alone, or behind a command's name in `consul` or `etcdctl`, may belong to any
                 // command.
                 let is_known = match command {
