@@ -157,8 +157,13 @@ fn spine_with_governance() {
         let other = session.blocks.file("register.py").replace("\"photo\"", "\"tax\"");
         session.write_text("other.py", &other);
         let refused = session.run(&format!("SPINE_TOKEN={grant} python other.py"));
-        assert!(refused.stderr.contains("lacks permission 'service:write' on \"tax\""), "{}", refused.stderr);
+        assert!(refused.stderr.contains("'key:write' on \"services/tax\""), "{}", refused.stderr);
         registry.refuses_key(&grant, "services/tax");
+        // With the key alone, the registration fails and takes the key back.
+        let with_key = registry.grant(&[&rights[..], &["key:services/tax"]].concat());
+        let refused = session.run(&format!("SPINE_TOKEN={with_key} python other.py"));
+        assert!(refused.stderr.contains("lacks permission 'service:write' on \"tax\""), "{}", refused.stderr);
+        assert_eq!(http::get("http://127.0.0.1:8500/v1/kv/services/tax").unwrap().status(), 404);
         assert_eq!(registry.services(), ["consul", "identity", "photo"]);
 
         // 7: the printed class writes keys, and ignores the refusal.

@@ -79,6 +79,18 @@ fn a_host_keeps_its_identity_until_it_is_revoked() {
             let said = site.must(HOST, command);
             assert!(said.contains("anonymous token lacks permission 'node:write'"), "{said}");
         }
+        // Nor does that token govern identities.
+        for command in [
+            "invite host",
+            "invite list",
+            "invite revoke 0123456789ab",
+            "identity list",
+            "identity revoke host web7",
+            "tls rotate",
+        ] {
+            let command = format!("spine {command} --token-file /var/lib/spine-agent/identity/token");
+            site.until_printed(HOST, &format!("! {command}"), "no rule of the credential allows the access");
+        }
         let token = "token=$(cat /var/lib/spine-agent/identity/token)";
         site.must(HOST, &format!("curl -f -X PUT localhost:8500/v1/agent/leave?{token} && wait $!"));
         assert!(!site.must("n1", "spine nodes").contains(HOST));
