@@ -1,8 +1,7 @@
 //! Joining a cluster with an invitation, and the settings that follow from the host's identity.
 
-use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+use std::path::Path;
 
-use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid};
 use sha2::{Digest, Sha256};
 use spine_identity::{Enrolled, Error, Fingerprint, IdentityDirectory, Invitation};
 use spine_replica::tls::PemFile;
@@ -142,21 +141,4 @@ pub(super) fn complete(settings: &mut Settings, enrolled: &Enrolled) -> Result<(
 pub(super) fn addresses(enrolled: &Enrolled) -> Vec<ServerAddress> {
     let addresses = enrolled.https_addresses.iter().filter_map(|address| address.parse().ok());
     addresses.map(|at| ServerAddress { tls: true, at }).collect()
-}
-
-/// Gives the identity to the owner of the data directory. Root sets a host up, and its agent has another user.
-pub(super) fn hand_over(data_dir: &Path) -> io::Result<()> {
-    if !rustix::process::geteuid().is_root() {
-        return Ok(());
-    }
-    let owner = fs::metadata(data_dir)?;
-    let (user, group) = (Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())));
-    let directory = IdentityDirectory::within(data_dir);
-    // No link is followed, because that user could make one lead to any file of root.
-    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let opened = rustix::fs::open(directory.path(), flags, Mode::empty())?;
-    for entry in fs::read_dir(directory.path())? {
-        rustix::fs::chownat(&opened, entry?.file_name(), user, group, AtFlags::SYMLINK_NOFOLLOW)?;
-    }
-    Ok(rustix::fs::fchown(&opened, user, group)?)
 }

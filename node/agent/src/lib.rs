@@ -165,7 +165,8 @@ impl Agent {
     pub async fn set_up(settings: Settings) -> Result<(), AgentError> {
         joining::join(&settings).await?;
         let directory = settings.data_dir;
-        joining::hand_over(&directory).map_err(|source| AgentError::DataDir { directory, source })
+        spine_server::setup::unit::hand_over(&directory)
+            .map_err(|source| AgentError::DataDir { directory, source })
     }
 
     /// Starts an agent, and waits until a server has registered the host. If none answers, the agent runs all

@@ -35,6 +35,7 @@ const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Options of the agent on a host.
 #[derive(clap::Args, Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command")]
 pub struct Options {
     /// Invitation from `spine invite host`, or addresses of servers. `https://` stands for TLS. The agent learns
     /// the other servers from these [default: the cluster that it has joined, else `retry_join` of the files in

@@ -107,7 +107,7 @@ async fn write(
     for item in &items {
         match &item.content {
             Content::Config(entry, json) => {
-                changes.push(((item, json), ConfigChange::Set((**entry).clone())))
+                changes.push(((item, json), ConfigChange::Set((**entry).clone())));
             }
             _ => problems
                 .push(format!("{}: {} is no config entry; spine apply writes it", item.place, item.id)),

@@ -55,6 +55,7 @@ struct Issue {
     #[arg(long, value_name = "KEYFILE")]
     authority: Option<PathBuf>,
     /// Context whose signing key is used [default: SPINE_CONTEXT, or the current one]
+    #[expect(clippy::doc_markdown, reason = "this is the text of --help")]
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
     /// Name of the holder in audit records, such as a team or a pipeline

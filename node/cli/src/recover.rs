@@ -299,7 +299,7 @@ impl Report for RecoveryReport {
             Fact::new(
                 "other servers",
                 &format!(
-                    "move their data directories away, then run `spine join` with the peer address of {}",
+                    "move their data directories away, then run `spine join` with an invitation, or the peer address of {}",
                     self.server
                 ),
             ),

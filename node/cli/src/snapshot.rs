@@ -225,10 +225,17 @@ struct RestoreReport {
     /// Index at which the new cluster begins.
     index: u64,
     revision: u64,
+    #[serde(skip)]
+    has_identities: bool,
 }
 
 impl Report for RestoreReport {
     fn facts(&self) -> Vec<Fact> {
+        let next = if self.has_identities {
+            format!("spine init --data-dir {} --founding-secret-file RECOVERY-FILE", self.data_dir)
+        } else {
+            format!("spine serve --data-dir {} …, without --initial-cluster", self.data_dir)
+        };
         vec![
             Fact::new("data directory", &self.data_dir),
             Fact::new("cluster", &self.cluster),
@@ -237,10 +244,7 @@ impl Report for RestoreReport {
             Fact::new("saved revision", &self.saved_revision),
             Fact::new("index", &self.index),
             Fact::new("revision", &self.revision),
-            Fact::new(
-                "next",
-                &format!("spine serve --data-dir {} …, without --initial-cluster", self.data_dir),
-            ),
+            Fact::new("next", &next),
         ]
     }
 }
@@ -291,6 +295,7 @@ fn restore(
         saved_revision: loaded.header.revision.0,
         index: restored.index.0,
         revision: restored.revision.0,
+        has_identities: loaded.state.identities().ca().is_some(),
     })
 }
 

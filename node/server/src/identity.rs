@@ -50,7 +50,7 @@ impl ServerIdentity {
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, Error> {
         let directory = IdentityDirectory::within(data_dir);
         // A data directory that can't be entered is reported when the node starts.
-        if !directory.path().exists() {
+        if !directory.path().is_dir() {
             return Ok(None);
         }
         let settings = directory.read(&settings_file(&directory), |text| toml::from_str(text).ok())?;

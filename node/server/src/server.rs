@@ -77,7 +77,7 @@ use crate::{
     config::{Config, Endpoint, HostPort, shown_path},
     control::{ProcessControl, ReloadRequest},
     definitions::DefinitionError,
-    identity::{context, enrollment::Enrollment, keeper::Keeper},
+    identity::{context, enrollment::Enrollment},
     limits::UNSENT_BYTES_MAX,
     seal::{self, SealKeyError},
     telemetry::{
@@ -266,8 +266,7 @@ impl Server {
 
     async fn begin(config: Config, world: World, starting: &Starting) -> Result<Self, ServeError> {
         let mut seal_keys = seal::keys_of(&config, world.rng.clone())?;
-        let keeper =
-            config.identity.clone().map(|identity| Keeper::open(identity, &config, &world)).transpose()?;
+        let keeper = identity::open(&config, &world)?;
         let listeners = Listeners::open(&world, &config).await?;
         let (data_dir, temporary) = data_dir(&config)?;
         let files = definitions::FilesAtStart::read(&config, &data_dir, &world)?;

@@ -18,7 +18,10 @@ use spine_identity::IdentityDirectory;
 pub use spine_identity::{FoundingSecret, Invitation};
 use spine_replica::{
     World,
-    startup::{StartError, data_directory::has_cluster},
+    startup::{
+        StartError,
+        data_directory::{check_unused, has_cluster},
+    },
 };
 use spine_storage::log::LogOptions;
 
@@ -130,7 +133,19 @@ impl Draft {
         } = setup;
         let given = config::combined(flags.clone(), file.as_deref())?;
         let data_dir = given.data_dir.clone().map_or_else(default_data_dir, Ok)?;
+        check_unused(world, &data_dir)?;
+        let log = LogOptions { engine: given.log_engine.unwrap_or_default(), ..LogOptions::default() };
+        let has_cluster = has_cluster(world, &data_dir, log)?;
         let found = ServerIdentity::read(&data_dir)?;
+        let stored_name = found.as_ref().and_then(|found| found.settings.options.name.as_ref());
+        if let Some((stored, name)) =
+            stored_name.zip(given.name.as_ref()).filter(|(stored, name)| has_cluster && stored != name)
+        {
+            let problem = format!(
+                "{name:?}, but the data directory is that of {stored:?}; give each server its own --data-dir"
+            );
+            return Err(invalid("--name", problem).into());
+        }
         let is_new = found.is_none();
         let mut identity = found.unwrap_or_else(|| ServerIdentity {
             directory: IdentityDirectory::within(&data_dir),
@@ -158,8 +173,6 @@ impl Draft {
         {
             return Err(invalid("--certificate-lifetime", "give between 10s and 10y").into());
         }
-        let log = LogOptions { engine: given.log_engine.unwrap_or_default(), ..LogOptions::default() };
-        let has_cluster = has_cluster(world, &data_dir, log)?;
         flags.data_dir = Some(data_dir);
         let prepared = Prepared { flags, file, fallback: None, recovery_file: None };
         Ok(Self { identity, is_new, has_cluster, given, prepared })

@@ -170,7 +170,7 @@ fn link_context(config: &Config) {
     match Context::link(CONTEXT, identity.path()) {
         Ok(true) => {}
         Ok(false) => {
-            println!("Another context is current. For this server, run: spine context use {CONTEXT}")
+            println!("Another context is current. For this server, run: spine context use {CONTEXT}");
         }
         Err(error) => eprintln!(
             "warning: this user gets no context ({error}); give commands --context {}",
@@ -192,7 +192,7 @@ async fn print_invitation(server: &Server) {
     }
     match server.invite_servers(2, Duration::from_hours(1)).await {
         Ok(invitation) => {
-            println!("\nWithin an hour, run this on two more servers:\n  spine join {invitation}\n")
+            println!("\nWithin an hour, run this on two more servers:\n  spine join {invitation}\n");
         }
         Err(error) => eprintln!("warning: there is no invitation ({error}); `spine invite server` makes one"),
     }

@@ -1,10 +1,6 @@
 //! Verdicts of `spine doctor` on a real cluster, in one state after another.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "clients are part of the world outside; a test that can't go on fails"
-)]
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt, path::Path, process::Command, time::Duration};
 
@@ -318,7 +314,7 @@ const SERVICES: usize = 12;
 /// Starts the agent of a host with a short lease and [`SERVICES`] services.
 fn start_agent(directory: &Path, name: &str, server: SocketAddr) -> Process {
     let service = |n| json!({ "name": format!("{name}-app{n}"), "port": 80 });
-    let services = json!({ "services": Vec::from_iter((0..SERVICES).map(service)) });
+    let services = json!({ "services": (0..SERVICES).map(service).collect::<Vec<_>>() });
     let definitions = directory.join(format!("{name}.d"));
     fs::create_dir(&definitions).unwrap();
     fs::write(definitions.join("apps.json"), services.to_string()).unwrap();

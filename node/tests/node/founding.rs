@@ -1,1 +1,140 @@
-//! Placeholder.
+//! `spine init` and `spine join` on one machine. The test program `secure_cluster` has them on several.
+
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+use std::{fs, net::Ipv4Addr};
+
+use spine_fixtures::cluster::own_host;
+use spine_testbed::{process::Process, server::is_ready, wait};
+
+use crate::support::user::{PATIENCE, SPINE, Server, User};
+
+const SECRET: &str = "--founding-secret 0123456789abcdef0123456789abcdef";
+
+fn stop(mut server: Server) {
+    assert!(server.process.stop(PATIENCE).unwrap().unwrap().success());
+}
+
+#[test]
+fn a_wrong_option_is_named_and_leaves_nothing_behind() {
+    let user = User::new();
+    let cases = [
+        ("--advertise 10.0.0.1:8300".to_owned(), "without a port"),
+        ("--advertise 0.0.0.0".into(), "no DNS name or address of one machine"),
+        ("--certificate-lifetime 9s".into(), "between 10s and 10y"),
+        ("--certificate-lifetime 11y".into(), "between 10s and 10y"),
+        ("--servers a,b,c --expect 3".into(), "spine init --prepare"),
+        (format!("{SECRET} --servers a,b,c"), "--expect"),
+        (format!("{SECRET} --expect 3"), "--servers"),
+        ("--founding-secret hunter2".into(), "no founding secret"),
+        ("--advertise 10.0.0.1 --http-addr 0.0.0.0:8500".into(), "without TLS (--http-addr)"),
+        ("--setup-only --log-level debug".into(), "configuration file"),
+    ];
+    for (options, wanted) in cases {
+        user.fails(&format!("init --data-dir data {options}"), 2, wanted);
+    }
+    user.fails("join --data-dir data", 2, "spine invite server");
+    user.fails("join spine1-server-AAAA@127.0.0.1:1 --data-dir data", 2, "cut or mistyped");
+    assert!(!user.file("data").exists() && !user.file("spine-recovery.txt").exists());
+}
+
+#[test]
+fn no_recovery_file_is_ever_replaced() {
+    let user = User::new();
+    let read = || ["founding-secret", "spine-recovery.txt"].map(|name| fs::read(user.file(name)).unwrap());
+    user.succeeds("init --prepare");
+    let first = read();
+    user.succeeds("init --prepare");
+    user.fails("init --data-dir data --advertise 127.0.0.1", 2, "spine-recovery.txt exists");
+    assert_eq!(read(), first);
+}
+
+#[test]
+fn setting_up_for_systemd_edits_the_packaged_file_only_if_it_succeeds() {
+    let user = User::new();
+    let packaged = include_str!("../../../deploy/spine.toml");
+    fs::write(user.file("spine.toml"), packaged).unwrap();
+    let options = "--setup-only --config spine.toml --data-dir data --advertise 127.0.0.1";
+    user.fails(&format!("join {options}"), 2, "--invitation-file");
+    assert_eq!(fs::read_to_string(user.file("spine.toml")).unwrap(), packaged);
+    user.succeeds(&format!("init {options}"));
+    let edited = fs::read_to_string(user.file("spine.toml")).unwrap();
+    let changed: Vec<_> = edited.lines().filter(|line| !packaged.lines().any(|old| old == *line)).collect();
+    assert_eq!(changed, [r#"# grpc-addr = "127.0.0.1:8502""#, r#"# governance = "open""#]);
+}
+
+#[test]
+fn a_server_keeps_no_signing_key_logs_no_invitation_and_starts_again_as_it_was() {
+    let user = User::new();
+    let server = user.founds();
+    let host = server.host;
+    user.succeeds("kv put a 1");
+    user.succeeds(&format!("probe http://{host}:8500/readyz"));
+    let log = server.process.output();
+    assert!(log.contains("`spine invite server`") && !log.contains("spine1-"), "{log}");
+    let settings = || fs::read_to_string(user.file("data/identity/settings.toml")).unwrap();
+    let before = settings();
+    user.fails("init --data-dir data --advertise 127.0.0.1", 1, "in use");
+    stop(server);
+    user.fails("init --data-dir data --name n2", 2, "its own --data-dir");
+    assert_eq!(settings(), before);
+    user.fails(&format!("probe http://{host}:8500/readyz"), 1, "refused");
+
+    let recovery = fs::read_to_string(user.file("spine-recovery.txt")).unwrap();
+    let key = recovery.lines().skip_while(|line| !line.contains("BEGIN")).nth(1).unwrap();
+    for file in fs::read_dir(user.file("data/identity")).unwrap() {
+        assert!(!String::from_utf8_lossy(&fs::read(file.unwrap().path()).unwrap()).contains(key));
+    }
+    for command in ["init", "join", "serve"] {
+        let server = user.start(host, &format!("{command} --data-dir data"));
+        let grant =
+            user.succeeds("grant issue --authority spine-recovery.txt --subject s --write key:a --ttl 1h");
+        user.succeeds(&format!("SPINE_TOKEN={} kv put a {command}", grant.out.trim()));
+        user.fails(
+            &format!("kv put a stranger --context none --addr {host} --ca-file data/identity/ca.pem"),
+            4,
+            "no credential",
+        );
+        stop(server);
+    }
+}
+
+#[test]
+fn an_open_cluster_switches_server_by_server_and_takes_writes_throughout() {
+    let user = User::new();
+    let hosts = [own_host(), own_host(), own_host()];
+    let founders: Vec<_> = hosts.iter().enumerate().map(|(n, host)| format!("n{n}={host}:8300")).collect();
+    let start = |n: usize, line: String| {
+        let mut process = Process::new("server", user.file(&format!("n{n}.log")));
+        let line = format!("{line} --name n{n} --data-dir n{n} --peer-round-trip 300ms");
+        process.start(user.command(SPINE).args(line.split(' '))).unwrap();
+        process
+    };
+    let until_ready = |process: &mut Process, host: Ipv4Addr| {
+        process.await_ready(PATIENCE, || is_ready((host, 8500).into(), PATIENCE)).unwrap();
+    };
+    let write_through = |host: Ipv4Addr| user.succeeds(&format!("kv put a 1 --context none --addr {host}"));
+    let mut servers = [0, 1, 2].map(|n| {
+        let ports = format!("--http-addr {0}:8500 --grpc-addr {0}:8502", hosts[n]);
+        start(n, format!("serve --governance open {ports} --initial-cluster {}", founders.join(",")))
+    });
+    servers.iter_mut().zip(hosts).for_each(|(server, host)| until_ready(server, host));
+
+    for (n, host) in hosts.into_iter().enumerate() {
+        servers[n].stop(PATIENCE).unwrap();
+        write_through(hosts[(n + 1) % 3]);
+        user.fails(&format!("init --data-dir n{n}"), 2, "all its servers need the same secret");
+        servers[n] = start(n, format!("init {SECRET} --advertise {host} --grpc-tls prefer"));
+        until_ready(&mut servers[n], host);
+        write_through(host);
+    }
+    for server in &servers {
+        assert!(wait::until_true(PATIENCE, || server.output().contains("every member speaks TLS")));
+    }
+    assert!(wait::until_true(PATIENCE, || user.run("identity list").out.matches(" valid ").count() == 3));
+    user.fails(&format!("invite server --context none --addr {}", hosts[0]), 4, "management token");
+    user.succeeds("invite server");
+    user.succeeds("governance mode writes");
+    user.fails(&format!("kv put a 2 --context none --addr {}", hosts[2]), 4, "no credential");
+    user.succeeds("kv put a 2");
+}

@@ -106,7 +106,7 @@ fn a_server_that_waits_at_its_start_reads_a_hangup() {
     let line = format!(
         "serve --config spine.toml --data-dir data --peer-addr {a}:8300 --initial-cluster a={a}:8300,b={b}:8300"
     );
-    let mut server = Server::start(directory.path(), &Vec::from_iter(line.split(' ')), &[]);
+    let mut server = Server::start(directory.path(), &line.split(' ').collect::<Vec<_>>(), &[]);
     server.err_line("missing b");
     server.signal(Signal::HUP);
     server.err_line("were read again");

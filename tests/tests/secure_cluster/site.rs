@@ -72,7 +72,7 @@ impl Site {
             devices.insert(address(name), device);
         }
         let (devices, capture) = (Arc::new(devices), Arc::<Mutex<Capture>>::default());
-        for from in devices.keys().copied() {
+        for &from in devices.keys() {
             let (devices, capture) = (devices.clone(), capture.clone());
             // It ends with the namespaces of the test.
             thread::spawn(move || forward(&devices[&from], &devices, &capture));

@@ -22,6 +22,7 @@ pub(super) struct Policy {
     /// File with the rules, in HCL or JSON; - is the standard input
     file: Option<PathBuf>,
     /// The rules themselves, such as 'key_prefix "app/" { policy = "write" }', or @FILE
+    #[expect(clippy::doc_markdown, reason = "this is the text of --help")]
     #[arg(long, conflicts_with = "file")]
     rules: Option<String>,
     /// Description, for people

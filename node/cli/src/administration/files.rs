@@ -46,7 +46,6 @@ pub(crate) struct SecretFile {
     new: NamedTempFile,
 }
 
-#[expect(clippy::disallowed_methods, reason = "a file of the user's")]
 impl SecretFile {
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {

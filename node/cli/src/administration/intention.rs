@@ -96,7 +96,7 @@ impl Intention {
                 match format {
                     Format::Table => writeln!(streams.out, "{}", if allowed { "allowed" } else { "denied" })?,
                     Format::Json | Format::Yaml => {
-                        print::data(streams, format, &json!({ "allowed": allowed }))?
+                        print::data(streams, format, &json!({ "allowed": allowed }))?;
                     }
                 }
                 return verdict(allowed);

@@ -84,10 +84,10 @@ enum Command<D: Definition> {
 struct Target {
     /// Name or ID; for a token its accessor ID, or anonymous
     #[arg(value_name = "NAME")]
-    target: Option<String>,
-    #[arg(long, hide = true, conflicts_with = "target")]
+    name_or_id: Option<String>,
+    #[arg(long, hide = true, conflicts_with = "name_or_id")]
     name: Option<String>,
-    #[arg(long, aliases = ["accessor-id", "accessor"], hide = true, conflicts_with = "target")]
+    #[arg(long, aliases = ["accessor-id", "accessor"], hide = true, conflicts_with = "name_or_id")]
     id: Option<String>,
 }
 
@@ -145,7 +145,7 @@ impl<D: Definition> Objects<D> {
 
 impl Target {
     fn given<D: Definition>(self) -> Option<String> {
-        let name = self.target.or(self.id).or(self.name)?;
+        let name = self.name_or_id.or(self.id).or(self.name)?;
         Some(if D::KIND == ObjectKind::Token && name == "anonymous" { ANONYMOUS.to_owned() } else { name })
     }
 

@@ -102,7 +102,7 @@ impl<'a> Plan<'a> {
             let before = cluster.stored.get(&item.id);
             match differing_view(item, cluster) {
                 Some(view) => {
-                    plan.steps.push(Step { id: &item.id, before, after: Some(WantedItem { item, view }) })
+                    plan.steps.push(Step { id: &item.id, before, after: Some(WantedItem { item, view }) });
                 }
                 None => plan.unchanged += 1,
             }

@@ -117,6 +117,17 @@ pub fn has_cluster(world: &World, directory: &Path, options: LogOptions) -> Resu
         || LogDirectory::new(world, directory, options, LogHooks::fatal(|_| {})).exists()?)
 }
 
+/// Refuses a directory that a running node has locked, for those who write there before they start one.
+pub fn check_unused(world: &World, directory: &Path) -> Result<(), StartError> {
+    match world.locks.lock(directory) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(StartError::InUse(directory.to_owned()))
+        }
+        // Other errors are reported when the node starts.
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 /// Opens the node in `directory`, or performs its first start. Blocks on the disk.
 pub fn open(
     world: &World,

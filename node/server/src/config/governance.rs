@@ -175,8 +175,10 @@ impl Config {
 /// True if a server with this data directory has never run.
 fn is_new(data_dir: Option<&Path>) -> bool {
     let Some(data_dir) = data_dir else { return true };
+    let identity = spine_identity::IdentityDirectory::within(data_dir);
     match fs::read_dir(data_dir) {
-        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "identity")),
+        Ok(mut entries) => entries
+            .all(|entry| entry.is_ok_and(|entry| entry.path() == identity.path() && entry.path().is_dir())),
         Err(_) => !data_dir.exists(),
     }
 }

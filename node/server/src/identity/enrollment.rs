@@ -1,7 +1,7 @@
 //! Service `spine.v1.Enrollment`: the calls of newcomers, and the renewals of hosts and operators.
 //!
 //! They come without a credential. So a request is compared with the state first, and proposed only if it
-//! would change something.
+//! would be accepted.
 
 use std::sync::{
     Arc, OnceLock,
@@ -11,7 +11,7 @@ use std::sync::{
 use async_trait::async_trait;
 use spine_core::{
     Command, Dialect, Rejection, State,
-    access::SecretHash,
+    access::{Mode, SecretHash},
     identity::{Identity, IdentityChange, IdentityRejection, IdentityRole, Newcomer},
 };
 use spine_identity::{HostCertificate, InvitationSecret, verify_proof};
@@ -177,6 +177,7 @@ impl Call<'_> {
                 state.members().filter_map(|member| state.addresses_of(&member.name).remove(kind));
             addresses.map(|address| address.to_string()).collect()
         };
+        let access = &state.governance().settings().content;
         let mut response = v1::EnrollResponse {
             datacenter: self.newcomer.datacenter.to_string(),
             ca_certificates: authority.roots(!state.members_with_old_ca().is_empty()),
@@ -184,7 +185,8 @@ impl Call<'_> {
             https_addresses: further("https"),
             etcd_urls: further(spine_etcd::ADDRESS_NAME),
             peer_addresses: state.members().map(|member| member.peer_address.to_string()).collect(),
-            mode: state.governance().settings().content.mode.as_str().to_owned(),
+            // A server that is stricter than its cluster takes no writes, and a dry run checks nothing.
+            mode: if access.dry_run { Mode::Open } else { access.mode }.as_str().to_owned(),
             ..v1::EnrollResponse::default()
         };
         match self.newcomer.role {

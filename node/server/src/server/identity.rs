@@ -7,17 +7,30 @@ use spine_registry::Registry;
 use spine_replica::{
     NodeSettings, Task, World,
     raft::Peer,
-    startup::{WaitStatus, data_directory::has_cluster},
+    startup::{
+        WaitStatus,
+        data_directory::{check_unused, has_cluster},
+    },
 };
 use tonic::service::Routes;
 
 use super::{ServeError, certificates::Certificates};
+use crate::config::Config;
 use crate::identity::{
     administration::Administration,
     discovery::{self, Found},
     enrollment::Enrollment,
     keeper::Keeper,
 };
+
+/// Reads the identity, if there is one, and writes a certificate for the ports.
+pub(super) fn open(config: &Config, world: &World) -> Result<Option<Keeper>, ServeError> {
+    let Some((identity, data_dir)) = config.identity.clone().zip(config.data_dir.as_ref()) else {
+        return Ok(None);
+    };
+    check_unused(world, data_dir)?;
+    Ok(Some(Keeper::open(identity, config, world)?))
+}
 
 /// Identity of a server that starts or runs.
 pub(super) struct RunningIdentity {

@@ -48,16 +48,15 @@ impl Setup {
         draft.identity.settings.options.governance.get_or_insert_with(|| mode.to_owned());
         draft.find_address(None)?;
         draft.config()?;
-        let secret = match secret {
-            None if draft.is_new => {
-                let file = founding.recovery_file.clone().unwrap_or_else(|| RECOVERY_FILE.into());
-                Some(create_secret(draft.prepared.recovery_file.insert(file))?)
-            }
-            given => given,
-        };
         if let Some(secret) = secret {
-            draft.identity.store_founding(&secret)?;
-            draft.identity.settings.root = secret.root().map(|root| hex::encode(root.to_bytes()));
+            draft.store_founding(&secret)?;
+        } else if draft.is_new {
+            let file = founding.recovery_file.clone().unwrap_or_else(|| RECOVERY_FILE.into());
+            let (secret, recovery) = create_secret(&file)?;
+            // First the data directory. If it is unusable, a recovery file would be in the way of the next attempt.
+            draft.store_founding(&secret)?;
+            write_private(&file, recovery.as_bytes())?;
+            draft.prepared.recovery_file = Some(file);
         }
         draft.save()
     }
@@ -74,13 +73,15 @@ pub fn prepare(directory: &Path, recovery_file: Option<PathBuf>) -> Result<[Path
     if secret_file.exists() {
         FoundingSecret::read(&secret_file)?;
     } else {
-        let secret = create_secret(&recovery_file)?;
+        let (secret, recovery) = create_secret(&recovery_file)?;
+        write_private(&recovery_file, recovery.as_bytes())?;
         write_private(&secret_file, format!("{}\n", secret.expose()).as_bytes())?;
     }
     Ok([secret_file, recovery_file])
 }
 
-fn create_secret(recovery_file: &Path) -> Result<FoundingSecret, SetupError> {
+/// Creates a secret with the text of its recovery file, unless that file exists.
+fn create_secret(recovery_file: &Path) -> Result<(FoundingSecret, String), SetupError> {
     if recovery_file.symlink_metadata().is_ok() {
         let problem = format!(
             "{} exists, and may hold the only keys of another cluster; move it away, or name another file",
@@ -88,9 +89,14 @@ fn create_secret(recovery_file: &Path) -> Result<FoundingSecret, SetupError> {
         );
         return Err(invalid("--recovery-file", problem).into());
     }
-    let (secret, recovery) = FoundingSecret::create();
-    write_private(recovery_file, recovery.as_bytes())?;
-    Ok(secret)
+    Ok(FoundingSecret::create())
+}
+
+impl Draft {
+    fn store_founding(&mut self, secret: &FoundingSecret) -> Result<(), spine_identity::Error> {
+        self.identity.settings.root = secret.root().map(|root| hex::encode(root.to_bytes()));
+        self.identity.store_founding(secret)
+    }
 }
 
 impl Founding {

@@ -65,7 +65,7 @@ async fn enroll(
     loop {
         match enroll_server(directory, invitation, name).await {
             Err(error) if error.is_temporary() && tokio::time::Instant::now() < end => {
-                tokio::time::sleep(PAUSE).await
+                tokio::time::sleep(PAUSE).await;
             }
             answer => return answer,
         }

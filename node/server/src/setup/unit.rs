@@ -1,35 +1,80 @@
-//! Configuration file of the systemd unit. As packaged, it describes an open server on the loopback interface,
-//! and it takes precedence over an identity. The package can't change that, because an upgrade would replace the
-//! file of every server whose operator hasn't edited it.
+//! What `--setup-only` does for a systemd unit.
 
-use std::{fs, path::Path};
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
 
-use spine_identity::Error;
+use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid};
+use spine_identity::{Error, IdentityDirectory};
 
-/// Path of the file.
+/// Path of the server's configuration file.
 pub const CONFIG_FILE: &str = "/etc/spine/spine.toml";
 
-/// Packaged lines that would undo an identity.
+/// Lines of the packaged file that would undo an identity. The package can't leave them out, because an upgrade
+/// would replace the file of every server whose operator hasn't edited it.
 const OPEN_SERVER: [&str; 2] = [r#"grpc-addr = "127.0.0.1:8502""#, r#"governance = "open""#];
 
-/// Turns those lines into comments. Returns the lines that it has changed.
+/// Configuration file in which those lines have become comments.
+#[derive(Debug)]
+pub struct EditedFile {
+    /// Path of the file.
+    pub path: PathBuf,
+    /// Lines that were changed.
+    pub lines: Vec<&'static str>,
+    before: String,
+}
+
+impl EditedFile {
+    /// Edits a file. `None` if it has none of the lines.
+    ///
+    /// # Errors
+    /// The file can't be read or written.
+    pub fn edit(path: &Path) -> Result<Option<Self>, Error> {
+        let failed = |source| Error::File { path: path.to_owned(), source };
+        let before = crate::definitions::encoding::read(path).map_err(failed)?;
+        let (mut text, mut lines) = (String::new(), Vec::new());
+        for line in before.split_inclusive('\n') {
+            if let Some(packaged) = OPEN_SERVER.into_iter().find(|packaged| *packaged == line.trim()) {
+                text.push_str("# ");
+                lines.push(packaged);
+            }
+            text.push_str(line);
+        }
+        if lines.is_empty() {
+            return Ok(None);
+        }
+        // In place, so that the file keeps its owner and its mode.
+        fs::write(path, text).map_err(failed)?;
+        Ok(Some(Self { path: path.to_owned(), lines, before }))
+    }
+
+    /// Puts the lines back.
+    ///
+    /// # Errors
+    /// The file can't be written.
+    pub fn undo(self) -> Result<(), Error> {
+        fs::write(&self.path, self.before).map_err(|source| Error::File { path: self.path, source })
+    }
+}
+
+/// Gives the identity to the owner of the data directory. Root sets a machine up, and the unit has another user.
 ///
 /// # Errors
-/// The file can't be read or written.
-#[expect(clippy::disallowed_methods, reason = "no node runs yet")]
-pub fn leave_to_identity(file: &Path) -> Result<Vec<&'static str>, Error> {
-    let failed = |source| Error::File { path: file.to_owned(), source };
-    let (mut text, mut changed) = (String::new(), Vec::new());
-    for line in crate::definitions::encoding::read(file).map_err(failed)?.split_inclusive('\n') {
-        if let Some(packaged) = OPEN_SERVER.into_iter().find(|packaged| *packaged == line.trim()) {
-            text.push_str("# ");
-            changed.push(packaged);
-        }
-        text.push_str(line);
+/// A file can't be given away.
+pub fn hand_over(data_dir: &Path) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
     }
-    if !changed.is_empty() {
-        // In place, so that the file keeps its owner and its mode.
-        fs::write(file, text).map_err(failed)?;
+    let owner = fs::metadata(data_dir)?;
+    let (user, group) = (Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())));
+    let directory = IdentityDirectory::within(data_dir);
+    // No link is followed, because that user could make one lead to any file of root.
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = rustix::fs::open(directory.path(), flags, Mode::empty())?;
+    for entry in fs::read_dir(directory.path())? {
+        rustix::fs::chownat(&opened, entry?.file_name(), user, group, AtFlags::SYMLINK_NOFOLLOW)?;
     }
-    Ok(changed)
+    Ok(rustix::fs::fchown(&opened, user, group)?)
 }

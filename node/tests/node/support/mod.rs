@@ -4,3 +4,4 @@
 
 pub mod process;
 pub mod screen;
+pub mod user;
