@@ -17,6 +17,8 @@ use tokio::{net::TcpStream, time::timeout};
 const AGE_MAX: Duration = Duration::from_hours(24);
 /// Age after which a cache file is refreshed.
 const REFRESH_AFTER: Duration = Duration::from_hours(1);
+/// The same if no other server is known. The first server of a cluster is soon joined by others.
+const REFRESH_EMPTY_AFTER: Duration = Duration::from_secs(10);
 /// Length limit of the part of a file name that stands for the addresses.
 const NAME_CHARS_MAX: usize = 200;
 /// Timeout for a connection to a server, and for its list of members.
@@ -45,7 +47,8 @@ impl KnownServers {
 
     /// Refreshes the cache if it is old. Errors are ignored, because no command depends on it.
     pub(super) async fn learn(&self, client: &Client) {
-        if age(&self.file).is_some_and(|age| age < REFRESH_AFTER) {
+        let fresh_for = if self.others().is_some() { REFRESH_AFTER } else { REFRESH_EMPTY_AFTER };
+        if age(&self.file).is_some_and(|age| age < fresh_for) {
             return;
         }
         let Ok(members) = client.within(TIMEOUT).stale().members.list().await else {

@@ -5,7 +5,8 @@ use serde::Serialize;
 use spine_client::{Client, Error, proto as v1};
 
 use super::{
-    Connection, Format, Printing, Streams, cluster_ca,
+    Connection, Format, Printing, Streams,
+    cluster_ca::ClusterKeys,
     exit::Failure,
     print::{self, Row},
     rows::MemberRow,
@@ -136,24 +137,24 @@ async fn list(client: &Client, format: Format, streams: &mut Streams<'_>) -> Res
 
 /// State of the cluster's own CA, if it has one and the user may read it. It is read before a removal, which
 /// may end the only server that the client knows.
-async fn own_ca(client: &Client) -> Option<v1::GetClusterCaResponse> {
-    client.identities().ca().await.ok().filter(|ca| ca.generation > 0)
+async fn own_ca(client: &Client) -> Option<ClusterKeys> {
+    ClusterKeys::read(client).await.ok().filter(|keys| keys.ca.generation > 0)
 }
 
 /// Says that a removed server has known the keys, as those that were removed before it may have.
 fn warn_of_keys(
-    before: Option<v1::GetClusterCaResponse>,
+    before: Option<ClusterKeys>,
     removed: &str,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let Some(mut ca) = before else {
+    let Some(mut keys) = before else {
         return Ok(());
     };
-    for servers in [&mut ca.ca_key_known_to, &mut ca.seal_key_known_to] {
+    for servers in [&mut keys.ca.ca_key_known_to, &mut keys.ca.seal_key_known_to] {
         servers.retain(|name| name != removed);
         servers.push(removed.to_owned());
     }
-    cluster_ca::warn_of_former_servers(&ca, streams)
+    keys.warn_of_former_servers(streams)
 }
 
 /// Member of a cluster with HTTPS.

@@ -108,9 +108,12 @@ impl ServerIdentity {
         self.directory.read(&self.founding_file(), parse)
     }
 
-    fn forget_founding_invitation(&self) -> Result<(), Error> {
+    pub(crate) fn forget_founding_invitation(&self) -> Result<(), Error> {
         let path = self.founding_file();
-        fs::remove_file(&path).map_err(|source| Error::File { path, source })
+        match fs::remove_file(&path) {
+            Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(Error::File { path, source }),
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 
     /// Files with the sealing keys, the newest first. The cluster may have sent an older key after the

@@ -266,11 +266,14 @@ fn a_removed_server_is_known_to_have_the_keys_and_members_are_listed_without_a_l
     assert!(wait::until_true(PATIENCE, || voters() >= 3));
 
     let removed = founder.succeeds("members remove n4").err;
-    assert!(removed.contains("known to n4; replace it: spine tls rotate"), "{removed}");
-    assert!(removed.contains("known to n4; replace it: spine seal rotate"), "{removed}");
+    let steps =
+        ["spine invite revoke", "n4; replace it: spine seal rotate", "n4; replace it: spine tls rotate"];
+    assert!(steps.map(|step| removed.find(step).expect(&removed)).is_sorted(), "{removed}");
     assert_eq!(founder.succeeds("tls status").err, removed);
     let unchanged = founder.succeeds("seal rotate").err;
     assert!(unchanged.contains("known to n4; first give all servers a new one"), "{unchanged}");
+    let early = founder.succeeds("tls rotate").err;
+    assert_eq!(early.matches("then rotate the CA again").count(), 2, "{early}");
 
     assert!(wait::until_true(PATIENCE, || voters() == 3));
     for server in &mut servers {

@@ -138,3 +138,18 @@ fn an_open_cluster_switches_server_by_server_and_takes_writes_throughout() {
     user.fails(&format!("kv put a 2 --context none --addr {}", hosts[2]), 4, "no credential");
     user.succeeds("kv put a 2");
 }
+
+#[test]
+fn a_founder_that_has_found_no_cluster_takes_an_invitation() {
+    let (founder, second) = (User::new(), User::new());
+    let (first, host) = (founder.founds(), own_host());
+    let options = format!("--name n2 --data-dir data --advertise {host}");
+    second.succeeds(&format!(
+        "init {SECRET} --servers {} --expect 3 {options} --setup-only --config /dev/null",
+        first.host
+    ));
+    let invitation = founder.succeeds("invite server").out;
+    let _joined = second.start(host, &format!("join {invitation} {options}"));
+    assert!(founder.succeeds("identity list").out.contains("n2"));
+    assert_eq!(founder.succeeds("invite list").out.matches(" founding ").count(), 1);
+}

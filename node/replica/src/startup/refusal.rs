@@ -92,7 +92,7 @@ pub enum StartRefusal {
     #[error(
         "{name} was removed from cluster {cluster}, whose members are {members}: the data in this directory is not part \
          of it any more; to bring this server back, move the directory away and let an empty one join: `spine join` \
-         with the peer address of one of them"
+         with an invitation, or the peer address of one of them"
     )]
     Removed {
         /// Name of this server.

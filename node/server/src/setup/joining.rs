@@ -21,7 +21,9 @@ impl Setup {
     pub async fn join(self, invitation: Option<Invitation>, world: &World) -> Result<Prepared, SetupError> {
         let invitation = invitation.map(|invitation| invitation.expect_role(Role::Server)).transpose()?;
         let mut draft = Draft::open(self, world)?;
-        if !draft.is_new {
+        // A founder that its cluster has refused still needs an invitation.
+        let is_unsettled = !draft.has_cluster && draft.identity.settings.options.join.is_empty();
+        if !draft.is_new && (invitation.is_none() || !is_unsettled) {
             return draft.save();
         }
         let missing = "give the line that `spine invite server` prints, as an argument or in this file";
@@ -48,6 +50,9 @@ impl Setup {
             return Err(invalid("--datacenter", problem).into());
         }
         draft.identity.store_enrollment(&response)?;
+        draft.identity.forget_founding_invitation()?;
+        draft.identity.settings.servers.clear();
+        draft.identity.settings.root = None;
         let stored = &mut draft.identity.settings.options;
         stored.datacenter = Some(response.datacenter);
         stored.governance = Some(response.mode);

@@ -76,7 +76,7 @@ pub(super) fn cluster_ca(facts: &ClusterFacts) -> Vec<Finding> {
             CHECK,
             &ca.ca_key_known_to,
             "former servers know the key of a trusted CA:",
-            "replace it: spine tls rotate",
+            "replace it last, by spine tls rotate; spine tls status lists the steps before",
         ),
         (
             "sealing key",
