@@ -133,7 +133,7 @@ impl Draft {
         } = setup;
         let given = config::combined(flags.clone(), file.as_deref())?;
         let data_dir = given.data_dir.clone().map_or_else(default_data_dir, Ok)?;
-        check_unused(world, &data_dir)?;
+        check_unused(&data_dir)?;
         let log = LogOptions { engine: given.log_engine.unwrap_or_default(), ..LogOptions::default() };
         let has_cluster = has_cluster(world, &data_dir, log)?;
         let found = ServerIdentity::read(&data_dir)?;

@@ -58,7 +58,9 @@ pub(crate) fn init(arguments: InitArgs) -> Exit {
             Ok([secret, recovery]) => {
                 println!("Start each server with the secret in {}:", secret.display());
                 println!("  spine init --founding-secret-file FILE --servers HOST,HOST,HOST --expect 3");
-                print_recovery(&recovery);
+                if recovery.exists() {
+                    print_recovery(&recovery);
+                }
                 Exit::Ok
             }
             Err(error) => fail(error.exit(), &error),
@@ -80,12 +82,11 @@ pub(crate) fn join(arguments: JoinArgs) -> Exit {
 
 /// Runs `spine serve --join`.
 fn join_by_addresses(words: &[Secret], setup: Setup) -> Exit {
-    let Setup { config, mut options, setup_only, .. } = setup;
-    if setup_only {
-        return fail(
-            Exit::Usage,
-            &"--setup-only needs an invitation; for addresses, set `join` in the configuration file",
-        );
+    let Setup { config, mut options, setup_only, advertise, certificate_names, certificate_lifetime } = setup;
+    if setup_only || advertise.is_some() || !certificate_names.is_empty() || certificate_lifetime.is_some() {
+        let problem = "--setup-only, --advertise and --certificate-… need an invitation; with addresses of servers, \
+                       give --advertise-peer-addr and the other options of `spine serve`";
+        return fail(Exit::Usage, &problem);
     }
     for word in words.iter().flat_map(|word| word.expose().split(',')) {
         let address = word.parse::<HostPort>().or_else(|_| format!("{word}:{}", defaults::PEER_PORT).parse());

@@ -7,7 +7,9 @@ use std::{
     path::Path,
 };
 
-use rustix::fs::FlockOperation;
+use rustix::fs::{FlockOperation, Mode, OFlags};
+
+const FILE: &str = "lock";
 
 /// Lock of a data directory. Dropping it releases the directory.
 pub trait DirLock: Send + Sync + Debug {}
@@ -22,6 +24,18 @@ pub trait DirLocks: Send + Sync + Debug {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsDirLocks;
 
+impl OsDirLocks {
+    /// Returns true if a process is seen to hold the lock. It writes nothing, because root may ask about the
+    /// directory of another user.
+    pub fn is_locked(self, directory: &Path) -> bool {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        rustix::fs::open(directory.join(FILE), flags, Mode::empty()).is_ok_and(|file| {
+            rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared)
+                == Err(rustix::io::Errno::WOULDBLOCK)
+        })
+    }
+}
+
 impl DirLocks for OsDirLocks {
     #[expect(clippy::disallowed_methods, reason = "a lock is no data and needn't be durable")]
     fn lock(&self, directory: &Path) -> io::Result<Box<dyn DirLock>> {
@@ -30,7 +44,7 @@ impl DirLocks for OsDirLocks {
             .truncate(false)
             .read(true)
             .write(true)
-            .open(directory.join("lock"))?;
+            .open(directory.join(FILE))?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         // The process id is only for people. Nothing reads it.
         file.set_len(0)?;

@@ -269,7 +269,8 @@ fn a_removed_server_is_known_to_have_the_keys_and_members_are_listed_without_a_l
     let steps =
         ["spine invite revoke", "n4; replace it: spine seal rotate", "n4; replace it: spine tls rotate"];
     assert!(steps.map(|step| removed.find(step).expect(&removed)).is_sorted(), "{removed}");
-    assert_eq!(founder.succeeds("tls status").err, removed);
+    // The leader records the removal a moment after the member has lost its vote.
+    assert!(wait::until_true(PATIENCE, || founder.succeeds("tls status").err == removed));
     let unchanged = founder.succeeds("seal rotate").err;
     assert!(unchanged.contains("known to n4; first give all servers a new one"), "{unchanged}");
     let early = founder.succeeds("tls rotate").err;

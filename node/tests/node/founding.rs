@@ -18,6 +18,7 @@ fn stop(mut server: Server) {
 #[test]
 fn a_wrong_option_is_named_and_leaves_nothing_behind() {
     let user = User::new();
+    fs::create_dir(user.file("data")).unwrap();
     let cases = [
         ("--advertise 10.0.0.1:8300".to_owned(), "without a port"),
         ("--advertise 0.0.0.0".into(), "no DNS name or address of one machine"),
@@ -35,7 +36,9 @@ fn a_wrong_option_is_named_and_leaves_nothing_behind() {
     }
     user.fails("join --data-dir data", 2, "spine invite server");
     user.fails("join spine1-server-AAAA@127.0.0.1:1 --data-dir data", 2, "cut or mistyped");
-    assert!(!user.file("data").exists() && !user.file("spine-recovery.txt").exists());
+    user.fails("join 127.0.0.1:1 --data-dir data --advertise 127.0.0.1", 2, "need an invitation");
+    assert_eq!(fs::read_dir(user.file("data")).unwrap().count(), 0);
+    assert!(!user.file("spine-recovery.txt").exists());
 }
 
 #[test]
@@ -132,7 +135,9 @@ fn an_open_cluster_switches_server_by_server_and_takes_writes_throughout() {
         assert!(wait::until_true(PATIENCE, || server.output().contains("every member speaks TLS")));
     }
     assert!(wait::until_true(PATIENCE, || user.run("identity list").out.matches(" valid ").count() == 3));
-    user.fails(&format!("invite server --context none --addr {}", hosts[0]), 4, "management token");
+    for role in ["server", "host", "operator"] {
+        user.fails(&format!("invite {role} --context none --addr {}", hosts[0]), 4, "management token");
+    }
     user.succeeds("invite server");
     user.succeeds("governance mode writes");
     user.fails(&format!("kv put a 2 --context none --addr {}", hosts[2]), 4, "no credential");

@@ -17,7 +17,7 @@ use std::{fmt, io, path::Path, sync::Arc};
 use spine_core::{Index, State};
 use spine_storage::{
     checkpoint::{CheckpointError, Generation},
-    lock::DirLock,
+    lock::{DirLock, OsDirLocks},
     log::{LogHooks, LogOptions, LogStore},
 };
 
@@ -118,14 +118,8 @@ pub fn has_cluster(world: &World, directory: &Path, options: LogOptions) -> Resu
 }
 
 /// Refuses a directory that a running node has locked, for those who write there before they start one.
-pub fn check_unused(world: &World, directory: &Path) -> Result<(), StartError> {
-    match world.locks.lock(directory) {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(StartError::InUse(directory.to_owned()))
-        }
-        // Other errors are reported when the node starts.
-        Ok(_) | Err(_) => Ok(()),
-    }
+pub fn check_unused(directory: &Path) -> Result<(), StartError> {
+    if OsDirLocks.is_locked(directory) { Err(StartError::InUse(directory.to_owned())) } else { Ok(()) }
 }
 
 /// Opens the node in `directory`, or performs its first start. Blocks on the disk.

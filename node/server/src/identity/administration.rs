@@ -87,16 +87,19 @@ impl Administration {
 impl v1::identities_server::Identities for Administration {
     async fn invite(&self, request: Request<v1::InviteRequest>) -> Answer<v1::InviteResponse> {
         let (cx, request) = (context_of(&request), request.into_inner());
-        // A server gets the cluster's keys, which outlast the mode `open` and a dry run.
-        if request.role() == v1::IdentityRole::Server && self.keeper.is_some() {
+        // What a newcomer gets outlasts the mode `open` and a dry run: a credential, or the cluster's keys.
+        if self.keeper.is_some() {
             let view = self.registry.consistent_view(&cx).await?;
-            let needs = [Resource::Governance, Resource::Operator]
-                .map(|resource| Need::unnamed(Access::Write, resource));
-            needs.iter().try_for_each(|need| view.require(need.clone()))?;
-            if !needs.iter().all(|need| view.explain(need).allowed) {
-                let reason =
-                    "inviting a server needs a management token in every mode; run the command on a server";
-                return Err(Status::permission_denied(reason));
+            let for_server = (request.role() == v1::IdentityRole::Server).then_some(Resource::Operator);
+            for resource in [Resource::Governance].into_iter().chain(for_server) {
+                let need = Need::unnamed(Access::Write, resource);
+                let is_allowed = view.explain(&need).allowed;
+                view.require(need)?;
+                if !is_allowed {
+                    let reason =
+                        "inviting needs a management token in every mode; run the command on a server";
+                    return Err(Status::permission_denied(reason));
+                }
             }
         }
         Ok(Response::new(self.create_invitation(&cx, request).await?))

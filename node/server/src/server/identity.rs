@@ -28,7 +28,7 @@ pub(super) fn open(config: &Config, world: &World) -> Result<Option<Keeper>, Ser
     let Some((identity, data_dir)) = config.identity.clone().zip(config.data_dir.as_ref()) else {
         return Ok(None);
     };
-    check_unused(world, data_dir)?;
+    check_unused(data_dir)?;
     Ok(Some(Keeper::open(identity, config, world)?))
 }
 

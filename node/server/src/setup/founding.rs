@@ -135,7 +135,7 @@ impl Founding {
             draft.prepared.flags.data_dir.as_ref().is_some_and(|it| it.join("checkpoint").exists());
         if is_restored && !draft.has_cluster {
             let problem = "the data directory holds a restored backup, which needs the keys of its cluster; name \
-                           the recovery file of that cluster";
+                           the recovery file of that cluster. If it had none, use `spine serve`";
             return Err(invalid("--founding-secret-file", problem));
         }
         let reason = match (draft.has_cluster, has_peers) {
