@@ -60,7 +60,11 @@ async fn check_enabled(call: &Call) -> Result<(), Failure> {
 /// Fails unless the sender may change the governance tables. Nothing of a change is decoded before this
 /// check.
 pub(super) async fn check_writer(call: &Call) -> Result<(), Failure> {
-    check_enabled(call).await?;
+    if check_enabled(call).await.is_err() {
+        // The mode may just have been set through another server.
+        call.registry().consistent_view(&call.context(Consistency::Linearizable)).await?;
+        check_enabled(call).await?;
+    }
     let need = Need::unnamed(Access::Write, Resource::Governance);
     call.precheck(&Demand::Right(need)).await
 }
