@@ -4,7 +4,12 @@
 //! Needs root, because each page gets a network namespace. Run by `cargo x compat`.
 
 use std::{
-    collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path, process::Command, time::Duration,
+    collections::BTreeMap,
+    fs,
+    os::{fd::AsRawFd, unix::fs::PermissionsExt},
+    path::Path,
+    process::Command,
+    time::Duration,
 };
 
 use spine_tests::{
@@ -37,18 +42,22 @@ fn run_page(page: &str) {
     run_page_with(page, Vec::new());
 }
 
-/// Mounts an empty `/tmp`, in which the examples store their data. A repository below `/tmp` stays visible.
+/// Mounts an empty `/tmp`, in which the examples store their data. The repository and the build stay visible.
 fn mount_own_tmp() {
     let mount = |arguments: &[&str], at: &Path| {
         let mounted = Command::new("mount").args(arguments).arg(at).status();
         assert!(mounted.is_ok_and(|status| status.success()), "root may mount");
     };
-    let repository = fs::canonicalize("..").expect("a test runs in the folder of its crate");
+    let build = Path::new(env!("CARGO_TARGET_TMPDIR")).join("..");
+    let kept =
+        [Path::new(".."), &build].map(|path| fs::canonicalize(path).expect("the test comes from there"));
+    let kept = kept.map(|path| (fs::File::open(&path).expect("a directory"), path));
     mount(&["-t", "tmpfs", "tmpfs"], Path::new("/tmp"));
-    if repository.starts_with("/tmp") {
-        fs::create_dir_all(&repository).expect("an empty directory");
-        // The working directory is still in the hidden tree.
-        mount(&["--no-canonicalize", "--bind", ".."], &repository);
+    for (opened, path) in kept.iter().filter(|(_, path)| path.starts_with("/tmp")) {
+        fs::create_dir_all(path).expect("an empty directory");
+        // The descriptor still leads into the hidden tree.
+        let hidden = format!("/proc/{}/fd/{}", std::process::id(), opened.as_raw_fd());
+        mount(&["--no-canonicalize", "--bind", &hidden], path);
     }
 }
 

@@ -31,6 +31,13 @@ struct Cluster {
 /// Findings of one run.
 struct Findings(Vec<Value>);
 
+/// Findings with an expected verdict, and the command that gets newer ones.
+struct Verdict {
+    doctor: Command,
+    expected: Vec<String>,
+    findings: Findings,
+}
+
 impl Cluster {
     /// Prepares the servers. None runs yet.
     fn new(governance: &'static str) -> Self {
@@ -87,7 +94,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn shows(&self, options: &[&str], verdict: &[&str]) -> Findings {
+    fn shows(&self, options: &[&str], verdict: &[&str]) -> Verdict {
         await_verdict(self.doctor(options), verdict)
     }
 }
@@ -101,8 +108,15 @@ fn spine(directory: &Path) -> Command {
 
 /// Runs `spine doctor` until its findings with an advice are exactly these, as "RESULT CHECK SERVER".
 #[track_caller]
-fn await_verdict(mut doctor: Command, verdict: &[&str]) -> Findings {
+fn await_verdict(mut doctor: Command, verdict: &[&str]) -> Verdict {
     doctor.args(["--output", "json"]);
+    let expected: Vec<_> = verdict.iter().map(ToString::to_string).collect();
+    let findings = await_findings(&mut doctor, &expected);
+    Verdict { doctor, expected, findings }
+}
+
+#[track_caller]
+fn await_findings(doctor: &mut Command, verdict: &[String]) -> Findings {
     let mut last = String::new();
     let found = wait::until(PATIENCE, || {
         let output = doctor.output().unwrap();
@@ -136,24 +150,33 @@ impl Findings {
     fn advised(&self) -> impl Iterator<Item = &Value> {
         self.0.iter().filter(|it| it["remedy"] != "" && !OF_THE_MACHINE.contains(&field(it, "check")))
     }
+}
 
-    /// Checks that a finding of a check has this result, and these words in its text or its advice.
+impl Verdict {
+    /// Waits until a finding of a check has this result, and these words in its text or its advice. The state
+    /// before may have had the same verdict.
     #[track_caller]
-    fn has(&self, check: &str, result: &str, words: &str) -> &Self {
+    fn has(mut self, check: &str, result: &str, words: &str) -> Self {
         let is_it = |it: &Value| {
             let texts = [field(it, "measured"), field(it, "remedy")];
             it["check"] == check && it["result"] == result && texts.iter().any(|text| text.contains(words))
         };
-        assert!(self.0.iter().any(is_it), "no {check} {result} {words:?} in {:#?}", self.0);
+        let is_found = self.findings.0.iter().any(is_it)
+            || wait::until_true(PATIENCE, || {
+                self.findings = await_findings(&mut self.doctor, &self.expected);
+                self.findings.0.iter().any(is_it)
+            });
+        assert!(is_found, "no {check} {result} {words:?} in {:#?}", self.findings.0);
         self
     }
 
     /// Checks the verdict on a cluster that works, although not all of its servers could be asked.
     #[track_caller]
-    fn works_unmeasured(&self) -> &Self {
-        assert!(self.0.iter().all(|it| !field(it, "remedy").contains("recover")), "{:#?}", self.0);
+    fn works_unmeasured(mut self) -> Self {
+        let found = &self.findings.0;
+        assert!(found.iter().all(|it| !field(it, "remedy").contains("recover")), "{found:#?}");
         for check in ["disk space", "lag", "peers", "versions", "certificates"] {
-            self.has(check, "unknown", "not measured on");
+            self = self.has(check, "unknown", "not measured on");
         }
         self.has("members", "ok", "all 3").has("quorum", "ok", "3 of 3")
     }
