@@ -114,7 +114,7 @@ impl Host {
             // The host has the row, so the catalog has lost it, or doesn't have it yet.
             Ok(answer)
                 if answer.status == StatusCode::NOT_FOUND
-                    && (may_defer && self.is_offered(&write) || self.removes_refused(&write)) =>
+                    && (may_defer && self.is_offered(&write) || self.withdraws(&write, &source)) =>
             {
                 return self.defer(&write, &source).await;
             }
@@ -179,19 +179,25 @@ impl Host {
         }
     }
 
-    /// True for the removal of an offer that no server has ever accepted, and that one has refused. Its token
-    /// may have ended, and nobody else could remove it.
-    fn removes_refused(&self, write: &HostWrite) -> bool {
+    /// True for the removal of an offer that the catalog lacks, if it needs no known right. The token that has
+    /// made an offer may end it; otherwise the service would return later. So may anybody if no server has ever
+    /// accepted it, and one has refused it: its token may have ended, and nobody else could remove it.
+    fn withdraws(&self, write: &HostWrite, sender: &Source) -> bool {
         let row = match write {
             HostWrite::RemoveService(id) => Row::Service(id.clone()),
-            HostWrite::RemoveCheck(id) => Row::Check(id.clone()),
+            HostWrite::RemoveCheck(id) | HostWrite::EndMaintenance { check: id, .. } => {
+                Row::Check(id.clone())
+            }
             _ => return false,
         };
-        let is_unauthorized = |(offered, source): (Row, &Source)| {
-            offered == row && source.origin == Origin::Api && !source.is_authorized()
-        };
-        self.pauses.lock().refusals().any(|refused| *refused == row)
-            && self.store.get().offers.sources().any(is_unauthorized)
+        let is_refused = !matches!(write, HostWrite::EndMaintenance { .. })
+            && self.pauses.lock().refusals().any(|refused| *refused == row);
+        self.store.get().offers.sources().any(|(offered, source)| {
+            let is_own = source.token.is_some() && source.token == sender.token;
+            offered == row
+                && source.origin == Origin::Api
+                && (is_own || is_refused && !source.is_authorized())
+        })
     }
 
     async fn defer(&self, write: &HostWrite, source: &Source) -> Response<Body> {

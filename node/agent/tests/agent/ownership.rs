@@ -214,6 +214,33 @@ async fn a_narrow_token_runs_checks_and_an_ended_one_is_shown_until_the_operator
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_program_withdraws_its_service_while_the_catalog_lacks_it() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, root) = governed_server().await;
+    let (address, narrow) = (http(&server), node_token(&server, &root).await);
+    let agent = agent(data.path(), "web7", address, &["--token", &narrow, "--lease", "3s"]).await;
+    let (local, token) = (agent.http.unwrap(), web_token(&server, &root).await);
+    let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| token[field].as_str().unwrap());
+    let register = format!("{REGISTER}?token={secret}");
+    put(local, &register, r#"{"Name": "web"}"#).await;
+
+    // As after a wipe: the token and the service are gone, and a refusal makes the agent forget the token's rights.
+    ask(address, &format!("DELETE /v1/acl/token/{accessor}?token={root}"), "").await;
+    assert_eq!(ask(local, &format!("PUT {register}"), r#"{"Name": "web"}"#).await.status, 403);
+    put(address, &format!("/v1/catalog/deregister?token={root}"), r#"{"Node": "web7"}"#).await;
+    read_until(address, &format!("{CHECKS}?token={root}"), |answer| answer.body.contains("refuses 1 of its"))
+        .await;
+    put(address, &format!("/v1/acl/token?token={root}"), &json!({"SecretID": secret}).to_string()).await;
+
+    let deregister = async |token: &str| {
+        ask(local, &format!("PUT /v1/agent/service/deregister/web?token={token}"), "").await.status
+    };
+    assert_eq!([deregister("").await, deregister(secret).await], [403, 200]);
+    let offered = ask(local, &format!("GET /v1/agent/services?token={root}"), "").await.json();
+    assert_eq!(offered, json!({}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_reload_has_acted_when_it_answers_and_a_refused_one_changes_nothing() {
     let data = tempfile::tempdir().unwrap();
     let (server, root) = governed_server().await;
