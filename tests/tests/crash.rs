@@ -186,6 +186,7 @@ fn restores_are_whole(disk: &Ext4, file: &Path) {
             let refused = ServerRun::start(disk.path(), Flushes::Real, SEGMENT).await_ready();
             let said = refused.expect_err("no server starts on a half").to_string();
             assert!(said.contains("run `spine snapshot restore` again"), "{said}");
+            assert!(!has("definition-files.json"), "the refused server has written a file");
         } else {
             nothing += 1;
         }

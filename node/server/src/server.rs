@@ -52,7 +52,7 @@ use spine_replica::{
     Node, Task, World,
     leader::ConfiguredGovernance,
     probe::{Guard, NetProber, Probes},
-    startup::{StartError, WaitStatus},
+    startup::{StartError, WaitStatus, data_directory::RESTORING},
 };
 use tokio::sync::{mpsc, watch};
 
@@ -567,6 +567,10 @@ fn start_probes(
 
 fn data_dir(config: &Config) -> Result<(PathBuf, Option<tempfile::TempDir>), ServeError> {
     if let Some(data_dir) = &config.data_dir {
+        // Before any file is written there, which would make the next restore refuse the directory.
+        if data_dir.join(RESTORING).exists() {
+            return Err(StartError::HalfRestored(data_dir.clone()).into());
+        }
         return Ok((data_dir.clone(), None));
     }
     let temporary = tempfile::Builder::new().prefix("spine-dev-").tempdir().map_err(ServeError::Temporary)?;
