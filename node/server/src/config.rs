@@ -14,6 +14,7 @@ mod node_meta;
 mod options;
 mod shown;
 mod tls;
+mod values;
 
 use std::{
     collections::BTreeMap,
@@ -39,8 +40,9 @@ pub use self::{
     dns::{DnsConfig, Recursor, ServiceTtl},
     etcd::EtcdConfig,
     governance::{GovernanceConfig, Secret},
-    options::{Founder, HostPort, Listen, LogFormat, LogLevel, Options, OrAlways, OrOff, Span},
+    options::Options,
     tls::{ClientAuth, ClientCertificates, GrpcTls, Https, PortTls},
+    values::{Founder, HostPort, Listen, LogFormat, LogLevel, OrAlways, OrOff, Span},
 };
 pub use crate::identity::ServerIdentity;
 use crate::unquoted::{toml_error, without_values};
