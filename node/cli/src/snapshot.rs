@@ -2,6 +2,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 
+mod etcd;
+
 use std::{
     fs::File,
     io::{self, BufReader, BufWriter},
@@ -12,15 +14,15 @@ use std::{
 use clap::{Args, Subcommand, value_parser};
 use serde::Serialize;
 use spine_client::{SnapshotStream, proto::save_snapshot_response::Part};
-use spine_core::{WallTime, identity::IdentityRole};
+use spine_core::{State, WallTime, identity::IdentityRole};
 use spine_replica::{
     World,
     raft::{checkpoint::Step, recovery::NUMBERS_SKIPPED},
 };
 use spine_server::backup::{
-    self, LoadedSnapshot, RestoreError, SnapshotReadError,
+    self, LoadedSnapshot, RestoreError, Restored, SnapshotReadError,
     draft::Draft,
-    file::{Head, Totals, Writer},
+    file::{FileError, Head, Totals, Writer},
 };
 
 use super::{
@@ -61,28 +63,51 @@ enum SnapshotCommand {
     /// The new cluster skips enough indexes and revisions that it never reuses a number of the old one, such
     /// as the fencing number of a lock. Watches from the old cluster get an error and must start again. Old
     /// versions of keys are not restored. Leases and TTLs start with their full time.
-    Restore {
-        /// Path of the file
-        file: PathBuf,
-        /// Directory to create; it must be empty or not exist. It may be a mount point
-        #[arg(long, value_name = "DIR")]
-        data_dir: PathBuf,
-        /// Number of indexes and revisions to skip. If another cluster that was restored from this file has
-        /// been in use, add a thousand million to the number that it was given, so that its numbers aren't
-        /// reused either
-        #[arg(long, value_name = "N", default_value_t = NUMBERS_SKIPPED,
-              value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=NUMBERS_SKIPPED_MAX))]
-        skip_numbers: u64,
-        /// Refuse all grants that were issued before this time, such as 2026-12-24T08:00:00Z. Revocations
-        /// that were made after the snapshot are missing in it, so revoked grants would be valid again
-        #[arg(long, value_parser = grant::time, value_name = "TIME")]
-        refuse_grants_before: Option<WallTime>,
-    },
-    /// Verify a file and show its content
+    ///
+    /// From a file of etcd, the new cluster gets the keys with their revisions, the leases, the users and the
+    /// roles. If etcd had authentication enabled, its mode is all.
+    Restore(Restore),
+    /// Verify a file of Spine or of etcd, and show its content
     Inspect {
         /// Path of the file
         file: PathBuf,
     },
+}
+
+#[derive(Args, Debug)]
+struct Restore {
+    /// Path of the file: one of Spine, or one that `etcdctl snapshot save` got from etcd 3.4 to 3.7
+    file: PathBuf,
+    /// Directory to create; it must be empty or not exist. It may be a mount point
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Number of indexes and revisions to skip. If another cluster that was restored from this file has
+    /// been in use, add a thousand million to the number that it was given, so that its numbers aren't
+    /// reused either
+    #[arg(long, value_name = "N", default_value_t = NUMBERS_SKIPPED,
+          value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=NUMBERS_SKIPPED_MAX))]
+    skip_numbers: u64,
+    /// Refuse all grants that were issued before this time, such as 2026-12-24T08:00:00Z. Revocations
+    /// that were made after the snapshot are missing in it, so revoked grants would be valid again
+    #[arg(long, value_parser = grant::time, value_name = "TIME")]
+    refuse_grants_before: Option<WallTime>,
+    /// For a file of etcd: skip no revisions and keep the history, so that watchers go on where they were.
+    /// Only if all writers were stopped before the save. Otherwise revisions that clients have seen are given
+    /// again, and watchers miss changes
+    #[arg(long, conflicts_with = "skip_numbers")]
+    continue_revisions: bool,
+    /// For a file of etcd: accept one without a hash at its end, such as member/snap/db of a stopped etcd.
+    /// Damage within keys and values goes unnoticed then
+    #[arg(long)]
+    without_hash: bool,
+}
+
+/// Content of a file.
+enum Opened {
+    /// A file of Spine, read to its end.
+    Spine(Box<LoadedSnapshot>),
+    /// A file of etcd, of which only the beginning was read.
+    Etcd(File),
 }
 
 impl Snapshot {
@@ -96,14 +121,25 @@ impl Snapshot {
                 }
                 print_report(streams, self.printing.output, &report)
             }
-            SnapshotCommand::Restore { file, data_dir, skip_numbers, refuse_grants_before } => {
-                let report = restore(&file, (skip_numbers, refuse_grants_before), &data_dir, streams)?;
-                print_report(streams, self.printing.output, &report)
-            }
-            SnapshotCommand::Inspect { file } => {
-                let report = InspectReport::of(&file, &load(&file, streams)?);
-                print_report(streams, self.printing.output, &report)
-            }
+            SnapshotCommand::Restore(options) => match open(&options.file, streams)? {
+                Opened::Spine(loaded) => {
+                    let report = restore(&options, *loaded, streams)?;
+                    print_report(streams, self.printing.output, &report)
+                }
+                Opened::Etcd(file) => {
+                    let report = etcd::restore(&options, &file, streams)?;
+                    print_report(streams, self.printing.output, &report)
+                }
+            },
+            SnapshotCommand::Inspect { file: path } => match open(&path, streams)? {
+                Opened::Spine(loaded) => {
+                    print_report(streams, self.printing.output, &InspectReport::of(&path, &loaded))
+                }
+                Opened::Etcd(file) => {
+                    let report = etcd::inspect(&path, &file, streams)?;
+                    print_report(streams, self.printing.output, &report)
+                }
+            },
         }
     }
 }
@@ -249,33 +285,26 @@ impl Report for RestoreReport {
     }
 }
 
-/// Restores a file into a directory. Skips a number of indexes and revisions, and refuses grants from before
-/// a time.
+/// Restores a file of Spine.
 fn restore(
-    file: &Path,
-    (skipped, refuse_grants_before): (u64, Option<WallTime>),
-    directory: &Path,
+    options: &Restore,
+    mut loaded: LoadedSnapshot,
     streams: &mut Streams<'_>,
 ) -> Result<RestoreReport, Failure> {
-    let mut loaded = load(file, streams)?;
-    if let Some(time) = refuse_grants_before {
-        loaded.state = loaded.state.refusing_grants_before(time);
+    let Restore { file, data_dir: directory, refuse_grants_before, .. } = options;
+    if options.continue_revisions || options.without_hash {
+        return Err(Failure::Usage(format!(
+            "--continue-revisions and --without-hash are for files that etcd has written, and {} is one of Spine",
+            file.display()
+        )));
     }
-    let bar = ByteProgress::new(streams, loaded.totals.state_bytes);
-    let progress = |step, bytes| {
-        let what = match step {
-            Step::Written => "writing",
-            Step::Checked => "checking",
-        };
-        bar.set(what, bytes);
-    };
-    let restored = backup::restore(&World::real(), &loaded.state, skipped, directory, &progress);
-    let restored = restored.map_err(|error| match error {
-        RestoreError::NotEmpty(_) | RestoreError::InUse(_) => Failure::GuardFailed(error.to_string()),
-        other => Failure::Other(other.to_string()),
-    })?;
+    if let Some(time) = refuse_grants_before {
+        loaded.state = loaded.state.refusing_grants_before(*time);
+    }
+    let resumed = loaded.state.resumed(options.skip_numbers);
+    let restored = write_directory(&resumed, loaded.totals.state_bytes, directory, streams)?;
     if loaded.state.has_credentials() {
-        writeln!(streams.err, "warning: {}", missing_revocations(refuse_grants_before))?;
+        writeln!(streams.err, "warning: {}", missing_revocations(*refuse_grants_before))?;
     }
     let void = loaded.state.identities().invitations().filter(|invitation| {
         let is_used = invitation.uses_max.is_some_and(|max| invitation.uses >= max);
@@ -296,6 +325,27 @@ fn restore(
         index: restored.index.0,
         revision: restored.revision.0,
         has_identities: loaded.state.identities().ca().is_some(),
+    })
+}
+
+/// Creates the data directory of a new cluster. `bytes` is about the size of the state's chunks.
+fn write_directory(
+    state: &State,
+    bytes: u64,
+    directory: &Path,
+    streams: &Streams<'_>,
+) -> Result<Restored, Failure> {
+    let bar = ByteProgress::new(streams, bytes);
+    let progress = |step, bytes| {
+        let what = match step {
+            Step::Written => "writing",
+            Step::Checked => "checking",
+        };
+        bar.set(what, bytes);
+    };
+    backup::create_directory(&World::real(), state, directory, &progress).map_err(|error| match error {
+        RestoreError::NotEmpty(_) | RestoreError::InUse(_) => Failure::GuardFailed(error.to_string()),
+        other => Failure::Other(other.to_string()),
     })
 }
 
@@ -388,7 +438,7 @@ impl Report for InspectReport {
     }
 }
 
-fn load(path: &Path, streams: &Streams<'_>) -> Result<LoadedSnapshot, Failure> {
+fn open(path: &Path, streams: &Streams<'_>) -> Result<Opened, Failure> {
     let open = || {
         let file = File::open(path)?;
         let length = file.metadata()?.len();
@@ -396,11 +446,12 @@ fn load(path: &Path, streams: &Streams<'_>) -> Result<LoadedSnapshot, Failure> {
     };
     let (file, length) = open().map_err(|error| io_failure("read", path, &error))?;
     let bar = ByteProgress::new(streams, length);
-    let loaded = backup::read(BufReader::new(file), &mut |bytes| bar.set("reading", bytes));
-    loaded.map_err(|error| match error {
-        SnapshotReadError::File(backup::file::FileError::Io(error)) => io_failure("read", path, &error),
-        other => Failure::Other(format!("{}: {other}", path.display())),
-    })
+    match backup::read(BufReader::new(&file), &mut |bytes| bar.set("reading", bytes)) {
+        Ok(loaded) => Ok(Opened::Spine(Box::new(loaded))),
+        Err(SnapshotReadError::File(FileError::Etcd)) => Ok(Opened::Etcd(file)),
+        Err(SnapshotReadError::File(FileError::Io(error))) => Err(io_failure("read", path, &error)),
+        Err(other) => Err(Failure::Other(format!("{}: {other}", path.display()))),
+    }
 }
 
 fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {

@@ -280,7 +280,11 @@ pub const MIRROR_PREFIXES_MAX: usize = bound(256, 2);
 pub const MIRROR_UPDATE_BYTES_MAX: usize = bound(64 << 10, 64);
 /// Greatest size of all safeguards of the mirror, in bytes.
 pub const MIRROR_SAFEGUARDS_BYTES_MAX: usize = bound(1 << 20, 64);
-/// Greatest size of a value that a nested transaction writes, in bytes. Limit of etcd for a whole request.
+/// Greatest index or revision of a mirrored registry. However often they are skipped, the cluster's own
+/// numbers stay far below 2^53, up to which every reader of JSON keeps them exact.
+pub const MIRROR_POSITION_MAX: u64 = 1 << 50;
+/// Greatest size of a value that a nested transaction or the mirror writes, in bytes. Limit of etcd for a
+/// whole request.
 pub const LARGE_VALUE_BYTES_MAX: usize = 1_536 << 10;
 /// Greatest number of operations that a nested transaction executes and of rows that it compares, sorts or
 /// returns.
@@ -301,6 +305,10 @@ pub const CHANGES_SCANNED_MAX: usize = bound(10_000, 4);
 pub const LONG_LEASE_TTL_MAX: Ttl = Ttl::seconds(9_000_000_000);
 /// Greatest encoded size of an update of etcd's API, such as the addresses of a member, in bytes.
 pub const ETCD_UPDATE_BYTES_MAX: usize = bound(4 << 10, 64);
+/// Greatest revision of an etcd that is imported. It leaves room to count on. It is no rule.
+pub const IMPORTED_REVISION_MAX: u64 = 1 << 62;
+/// Greatest number of obstacles, and of warnings, that an import names. It counts the rest. It is no rule.
+pub const IMPORT_REMARKS_MAX: usize = 20;
 /// Greatest number of alarms that operators have raised.
 pub const ALARMS_MAX: usize = bound(128, 2);
 /// Greatest number of invitations. Those that have ended make room for new ones.

@@ -9,8 +9,10 @@ mod audit;
 mod ca;
 mod catalog_txn;
 mod client;
+mod compaction;
 mod deregister;
 mod etcd;
+pub mod etcd_import;
 mod expire;
 mod governance;
 mod hold;
@@ -32,6 +34,7 @@ mod secret;
 mod session;
 mod settings;
 mod sidecar;
+mod skip;
 mod stored;
 mod tables;
 mod takeover;
@@ -268,7 +271,7 @@ impl State {
         match command {
             Command::Put(put) => self.put(w, put),
             Command::Delete(delete) => Ok(self.kv.delete(w, delete)),
-            Command::Compact(revision) => self.kv.compact(*revision),
+            Command::Compact(revision) => self.compact(author, *revision),
             Command::Register(register) => self.register_for_client(w, Register::clone(register).into()),
             Command::Registration(registration) => {
                 self.register_for_client(w, Registration::clone(registration))
@@ -283,6 +286,7 @@ impl State {
             Command::MemberUp(member) => self.member_up(w, member),
             Command::Txn(txn) => self.txn(w, txn),
             Command::LeaseOpen(open) => self.open_lease(w, open),
+            Command::SpelledLeaseOpen(spelled) => self.open_spelled_lease(w, spelled),
             Command::CaRootInitial(_) if !self.ca_roots.is_empty() => Ok(Outcome::CaRootExists),
             Command::CaRootSet(root) | Command::CaRootInitial(root) => self.set_ca_root(w, root),
             Command::RulesRaise(level) => self.raise_level(*level),
@@ -487,7 +491,7 @@ impl State {
 
     /// Index of the last change of a topic.
     pub fn newest(&self, topic: &Topic) -> Index {
-        match topic {
+        let changed = match topic {
             Topic::Keys(range) => self.kv.newest(range),
             Topic::All => self.index,
             // After a restore the floor is above all indexes that clients may have.
@@ -496,6 +500,7 @@ impl State {
             Topic::Endpoints(service) => self.newest_endpoint(service),
             Topic::ConfigEntry(_) | Topic::ConfigKind(_) => self.newest_config(topic),
             other => self.touched.newest(&self.topic_key(other.clone())),
-        }
+        };
+        changed.max(self.index_floor())
     }
 }

@@ -11,11 +11,15 @@
 //! [further on](spine_replica::raft::recovery::NUMBERS_SKIPPED), a watch from before gets the error that the
 //! events in between are gone, and every lease and TTL starts with its full time.
 //!
+//! A file of etcd has [its own reader](etcd_file). Its state is resumed likewise, unless the operator knows
+//! that etcd accepted nothing after the save.
+//!
 //! The leader can write such files on a [`schedule`].
 
 pub mod draft;
 mod names;
 pub(crate) mod schedule;
+mod series;
 mod store;
 
 use std::{
@@ -25,6 +29,7 @@ use std::{
 };
 
 use spine_core::{Index, Revision, State};
+pub use spine_etcd::snapshot_file as etcd_file;
 pub use spine_registry::snapshot_file::{self as file, LoadedSnapshot, SnapshotReadError, read};
 use spine_replica::{
     raft::checkpoint::{Checkpoints, Progress},
@@ -102,16 +107,29 @@ pub struct Restored {
 /// after a recovery, or more if another cluster that began with the same state has given out numbers already.
 /// The new cluster uses the newest feature level, like every cluster that this release creates.
 ///
+/// # Errors
+/// As for [`create_directory`].
+pub fn restore(
+    world: &World,
+    saved: &State,
+    skipped: u64,
+    directory: &Path,
+    progress: Progress<'_>,
+) -> Result<Restored, RestoreError> {
+    create_directory(world, &saved.resumed(skipped), directory, progress)
+}
+
+/// Creates the data directory of a new cluster with one server, which continues the numbers of `state`.
+///
 /// The directory may be a mount point, so all work is done within it. A marker file exists from before the
 /// first byte until everything is durable. While it exists, no server starts there, and another restore
 /// begins from scratch. `progress` is called with the current step and its bytes.
 ///
 /// # Errors
 /// [`RestoreError`]. Nothing is restored then, and the call can be repeated.
-pub fn restore(
+pub fn create_directory(
     world: &World,
-    saved: &State,
-    skipped: u64,
+    state: &State,
     directory: &Path,
     progress: Progress<'_>,
 ) -> Result<Restored, RestoreError> {
@@ -126,7 +144,7 @@ pub fn restore(
         _ => RestoreError::io("locking the data directory")(error),
     })?;
     check_empty(world, directory)?;
-    let state = saved.resumed(skipped).with_newest_rules();
+    let state = state.clone().with_newest_rules();
     let identity = write(world, &state, directory, progress).inspect_err(|_| {
         // Files that can't be removed now, as after a crash, are removed by the next attempt. The marker file
         // permits it.

@@ -6,6 +6,7 @@
 mod auth;
 mod authorities;
 mod identities;
+mod import;
 mod logins;
 mod root;
 mod tokens;
@@ -150,7 +151,8 @@ impl Governance {
         self.revision = index;
     }
 
-    /// Index at which the first management token was created. `None` if there was none yet.
+    /// Index at which the first management token was created. `None` if there was none yet, and anybody may
+    /// create it.
     pub fn bootstrapped(&self) -> Option<Index> {
         self.bootstrapped
     }

@@ -2,6 +2,7 @@
 
 mod changes;
 mod deletion;
+mod import;
 mod mvcc;
 mod past;
 mod past_index;

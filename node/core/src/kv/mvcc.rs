@@ -64,7 +64,7 @@ pub struct Kv {
     pub(crate) compacted: Revision,
     /// Position in `revisions` at which the sweep of compacted versions continues.
     pub(crate) swept: (Revision, u32),
-    by_lease: Tree<(LeaseId, Key), ()>,
+    pub(super) by_lease: Tree<(LeaseId, Key), ()>,
     /// Fencing number of each locked key: the index at which the lock was acquired.
     pub(crate) fences: Table<Key, Index>,
     by_lock: Tree<(LeaseId, Key), ()>,

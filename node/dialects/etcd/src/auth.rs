@@ -5,7 +5,7 @@
 //! credential.
 
 mod jwt;
-mod passwords;
+pub(crate) mod passwords;
 pub(crate) mod roles;
 mod tokens;
 pub(crate) mod users;
@@ -13,11 +13,11 @@ pub(crate) mod users;
 use std::sync::Arc;
 
 use spine_core::{
-    Command, GovernanceChange, GovernanceStatus, GovernanceTables, GovernanceUpdate,
-    access::{AuthChange, Governance, Mode, User, UserLogin},
+    Command, Dialect, GovernanceChange, GovernanceStatus, GovernanceTables, GovernanceUpdate, Guard,
+    access::{AuthChange, Governance, GovernanceRow, Mode, User, UserLogin},
 };
 use spine_etcd_proto::etcdserverpb as pb;
-use spine_registry::{access::check_protection, caller::Caller};
+use spine_registry::{Context, access::check_protection, caller::Caller};
 
 pub(crate) use self::tokens::identify;
 pub use self::tokens::{TokenSettings, token_of};
@@ -90,10 +90,29 @@ pub(crate) async fn authenticate(
     // If the password changes from here on, the login is void, because it names this revision.
     let tables = api.own(&GovernanceTables);
     let verified_at = Some(tables.auth_revision());
-    let hash = tables.users().get(&user).and_then(|row| row.content.password.clone());
-    if !api.logins.hasher.verify(request.password, hash).await? {
+    let row = tables.users().get(&user);
+    let hash = row.and_then(|row| row.content.password.clone());
+    if !api.logins.hasher.verify(request.password.clone(), hash.clone()).await? {
         return Err(status::invalid("authentication failed, invalid user ID or password"));
+    }
+    if let Some((row, hash)) = row.zip(hash)
+        && passwords::is_replaceable(&hash, &request.password)
+    {
+        // The login doesn't depend on it. After a failure the next one tries again.
+        let _ = replace_hash(api, row, request.password).await;
     }
     let token = tokens::issue(&call, UserLogin { user, verified_at }).await?;
     Ok(pb::AuthenticateResponse { header: call.header(), token })
+}
+
+/// Stores a new hash of the same password, unless the user has changed meanwhile. The auth revision stays, so
+/// no token becomes void.
+async fn replace_hash(api: &Api, row: &GovernanceRow<User>, password: String) -> Result<()> {
+    let mut user = row.content.clone();
+    user.password = Some(api.logins.hasher.hash(password, api.host.random_bits()).await?);
+    let guard = Guard::ModifyIndex(row.modify_index);
+    let update = GovernanceUpdate { change: GovernanceChange::SetUser(user), guard };
+    let command = Command::Governance(Box::new(update));
+    api.registry.propose(&Context::new(Dialect::Internal), command).await?.result?;
+    Ok(())
 }

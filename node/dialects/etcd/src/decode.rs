@@ -38,7 +38,7 @@ pub(crate) fn lease_id(id: i64) -> LeaseId {
 }
 
 /// Lease of a key. 0 means none.
-fn lease(id: i64) -> Option<LeaseId> {
+pub(crate) fn lease(id: i64) -> Option<LeaseId> {
     (id != 0).then(|| lease_id(id))
 }
 

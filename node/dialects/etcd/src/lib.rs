@@ -9,6 +9,7 @@
 //!
 //! Both transports pass encoded messages to one table of methods. A method decodes, asks the registry and
 //! encodes; the semantics are in [`spine_core::etcd`]. `status.rs` has the code and text of every error.
+//! [`snapshot_file`] reads the files that etcd itself has written.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, on etcd's messages, and on nothing that implements
 //! the registry.
@@ -22,6 +23,7 @@ mod encode;
 mod encoding;
 mod gateway;
 mod grpc;
+mod hash;
 mod kv;
 mod lease;
 pub mod limits;
@@ -31,6 +33,7 @@ mod methods;
 mod metrics;
 mod probes;
 mod settings;
+pub mod snapshot_file;
 mod status;
 mod stream_login;
 mod watch;
@@ -53,7 +56,7 @@ pub use self::{
 };
 
 /// Name under which a server tells the others its URL for etcd's clients.
-pub const ADDRESS_NAME: &str = "etcd";
+pub const ADDRESS_NAME: &str = spine_core::etcd::ADDRESS_NAME;
 
 /// Service for all requests of etcd's port. Each should have a [`ClientConnection`] among its extensions.
 #[derive(Clone)]
@@ -63,6 +66,16 @@ impl EtcdService {
     /// Creates the service of a server that is ready.
     pub fn new(registry: Arc<dyn Registry>, host: Arc<dyn Host>, settings: Settings) -> Self {
         Self(Arc::new(Api::new(registry, host, settings)))
+    }
+
+    /// Answers `/health`, `/livez`, `/readyz`, `/version` and `/metrics`. Every other path is not found.
+    pub async fn answer_probe(&self, head: http::request::Parts) -> Response {
+        probes::answer(&self.0, head).await
+    }
+
+    /// Metrics under etcd's names, in the text form of OpenMetrics.
+    pub fn metrics(&self) -> String {
+        metrics::text(&self.0)
     }
 }
 

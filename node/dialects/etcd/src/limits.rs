@@ -28,3 +28,10 @@ pub const WATCHERS_MAX: usize = 1_000_000;
 pub const RENEWALS_PENDING_MAX: usize = 4_096;
 /// Passwords that wait to be hashed. A server hashes one at a time, which takes 19 MiB.
 pub const PASSWORDS_WAITING_MAX: usize = 256;
+/// Cost of a bcrypt hash that comes from etcd, whose default is 10. Each step doubles the time of a login,
+/// which is about a second with this one.
+pub const BCRYPT_COST_MAX: u32 = 14;
+/// Levels of a tree in a snapshot file of etcd. Each level at least doubles the number of rows.
+pub const BOLT_DEPTH_MAX: usize = 64;
+/// Size of a page of such a file with its overflow, in bytes. A page has at most four large values.
+pub const BOLT_PAGE_BYTES_MAX: usize = 256 << 20;

@@ -63,15 +63,17 @@ impl ConfiguredGovernance {
     /// deleted isn't created again.
     pub(super) fn first_token(self, state: &State, now: WallTime) -> Option<Command> {
         let ManagementToken { secret, accessor } = self.management?;
-        if state.governance().bootstrapped().is_some() {
+        if !state.governance().lacks_first_token() {
             return None;
         }
+        // A cluster that began with etcd's users lets no client create it.
+        let reset = state.governance().bootstrapped();
         let mut token = Token::default();
         token.accessor = Uuid::from_u128(accessor).to_string().into();
         token.secret = secret;
         token.description = "Initial Management Token".into();
         token.created = now;
-        let command = update(GovernanceChange::Bootstrap(AccessBootstrap { token, reset: None }));
+        let command = update(GovernanceChange::Bootstrap(AccessBootstrap { token, reset }));
         state.admits(&command).is_ok().then_some(command)
     }
 

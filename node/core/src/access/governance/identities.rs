@@ -28,7 +28,7 @@ impl Governance {
 
     /// Ends the creation of the first management token without a credential, because there is one now.
     pub(crate) fn close_bootstrap(&mut self, index: Index) {
-        if self.bootstrapped.is_none() {
+        if self.lacks_first_token() {
             self.bootstrapped = Some(index);
             self.revision = index;
         }

@@ -54,7 +54,7 @@ impl Governance {
         self.store_user_role(index, role)
     }
 
-    pub(super) fn store_user_role(&mut self, index: Index, role: UserRole) -> Result<(), Rejection> {
+    pub(crate) fn store_user_role(&mut self, index: Index, role: UserRole) -> Result<(), Rejection> {
         check_name("role name", &role.name)?;
         if role.permissions.len() > limits::RULES_MAX {
             return Err(Rejection::too_many("permissions of one role", limits::RULES_MAX));

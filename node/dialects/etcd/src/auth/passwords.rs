@@ -1,4 +1,5 @@
-//! Hashes of passwords, with Argon2id.
+//! Hashes of passwords, with Argon2id. A user from a snapshot of etcd has a hash of bcrypt until its next
+//! login.
 
 use std::sync::Arc;
 
@@ -10,6 +11,11 @@ use crate::{
     limits,
     status::{self, Result},
 };
+
+/// Bytes of a password that bcrypt looks at.
+const BCRYPT_PASSWORD_BYTES: usize = 72;
+/// Lowest cost that bcrypt has.
+const BCRYPT_COST_MIN: u32 = 4;
 
 /// Hashes one password at a time on another thread, so that a flood of logins takes one core at most.
 pub(super) struct Hasher {
@@ -34,6 +40,9 @@ impl Hasher {
     /// True if the hash is that of the password. Without a hash it takes as long, so that nobody learns which
     /// users exist.
     pub(super) async fn verify(&self, password: String, hash: Option<Arc<str>>) -> Result<bool> {
+        if let Some(hash) = hash.clone().filter(|hash| check_bcrypt(hash).is_ok()) {
+            return self.run(move || bcrypt::verify(password, &hash).unwrap_or(false)).await;
+        }
         let Some(hash) = hash.and_then(|hash| PasswordHash::new(&hash).ok()) else {
             return self.hash(password, 0).await.map(|_| false);
         };
@@ -47,6 +56,26 @@ impl Hasher {
         let working = tokio::task::spawn_blocking(move || (work(), turn).0);
         Ok(working.await.map_err(|_| Error::ShuttingDown)?)
     }
+}
+
+/// Checks that a hash is one of bcrypt that a server verifies. The error continues a sentence about the
+/// password.
+pub(crate) fn check_bcrypt(hash: &str) -> std::result::Result<(), String> {
+    let limit = limits::BCRYPT_COST_MAX;
+    match hash.parse::<bcrypt::HashParts>().map(|parts| parts.get_cost()) {
+        Ok(cost) if cost > limit => {
+            Err(format!("has the bcrypt cost {cost}, and at most {limit} is allowed"))
+        }
+        Ok(BCRYPT_COST_MIN..) => Ok(()),
+        Ok(_) | Err(_) => Err("has no valid hash of bcrypt".into()),
+    }
+}
+
+/// True if a hash that matched this password should be replaced. For bcrypt, passwords are equal if they
+/// begin with the same 72 bytes, or repeat each other with zero bytes in between. A new hash of one of them
+/// would lock out the clients that send another.
+pub(super) fn is_replaceable(hash: &str, password: &str) -> bool {
+    check_bcrypt(hash).is_ok() && password.len() < BCRYPT_PASSWORD_BYTES && !password.contains('\0')
 }
 
 #[cfg(test)]

@@ -38,14 +38,11 @@ pub(crate) async fn grant(
     request: pb::AuthRoleGrantPermissionRequest,
 ) -> Result<pb::AuthRoleGrantPermissionResponse> {
     let permission = request.perm.ok_or_else(|| status::invalid("permission not given"))?;
-    let grant = RoleChange::Grant(Permission {
-        kind: match Type::try_from(permission.perm_type).map_err(|_| EtcdRejection::InvalidAuthManagement)? {
-            Type::Read => PermissionKind::Read,
-            Type::Write => PermissionKind::Write,
-            Type::Readwrite => PermissionKind::ReadWrite,
-        },
-        keys: decode::interval(permission.key, permission.range_end),
-    });
+    // A key that was forgotten must not grant all keys. Those begin at the zero byte.
+    if permission.key.is_empty() {
+        return Err(EtcdRejection::InvalidAuthManagement.into());
+    }
+    let grant = RoleChange::Grant(decoded(permission).ok_or(EtcdRejection::InvalidAuthManagement)?);
     let header = change(&call, AuthChange::Role(request.name.into(), grant)).await?;
     Ok(pb::AuthRoleGrantPermissionResponse { header })
 }
@@ -73,6 +70,16 @@ pub(crate) async fn list(call: Call, _: pb::AuthRoleListRequest) -> Result<pb::A
     let (tables, _) = call.read(GovernanceTables).await?;
     let roles = tables.user_roles().iter().map(|(name, _)| name.to_string()).collect();
     Ok(pb::AuthRoleListResponse { header: call.header(), roles })
+}
+
+/// A permission, unless its kind is unknown.
+pub(crate) fn decoded(permission: authpb::Permission) -> Option<Permission> {
+    let kind = match Type::try_from(permission.perm_type).ok()? {
+        Type::Read => PermissionKind::Read,
+        Type::Write => PermissionKind::Write,
+        Type::Readwrite => PermissionKind::ReadWrite,
+    };
+    Some(Permission { kind, keys: decode::interval(permission.key, permission.range_end) })
 }
 
 fn encoded(Permission { kind, keys }: &Permission) -> authpb::Permission {
