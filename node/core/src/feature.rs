@@ -122,6 +122,25 @@ pub enum Feature {
     Identities,
     /// Changes of prepared queries with a condition on their index.
     GuardedQueryChanges,
+    /// A proxy names its service also when it connects to a named port. The sidecars of a server of release
+    /// 0.4.0 would refuse that.
+    CallersNamedAtAllPorts,
+    /// A member can be announced while servers have failed.
+    AnnouncementsIgnoreFailures,
+    /// Conditions of a nested transaction order leases by their ids in etcd's API, which are signed.
+    NestedTxnsOrderLeasesSigned,
+    /// Templated policies of tokens, roles and binding rules.
+    TemplatedPolicies,
+    /// The TTL of a lease and the accessor id of a token are also stored as the client wrote them.
+    SpellingsKept,
+    /// The time of the last compaction by a client is recorded.
+    ClientCompactionsRecorded,
+    /// The mirror can make the index or the revision skip those of the old registry.
+    MirrorSkipsNumbers,
+    /// The mirror copies [large values](Self::LargeValues).
+    MirrorCopiesLargeValues,
+    /// Consul's API sends snapshots within Consul's archive. Release 0.4.0 can't read that form.
+    SnapshotsInArchives,
 }
 
 impl Feature {
@@ -182,6 +201,15 @@ impl Feature {
             | Self::HostsKeepTheirNodes
             | Self::Identities
             | Self::GuardedQueryChanges
+            | Self::CallersNamedAtAllPorts
+            | Self::AnnouncementsIgnoreFailures
+            | Self::NestedTxnsOrderLeasesSigned
+            | Self::TemplatedPolicies
+            | Self::SpellingsKept
+            | Self::ClientCompactionsRecorded
+            | Self::MirrorSkipsNumbers
+            | Self::MirrorCopiesLargeValues
+            | Self::SnapshotsInArchives
             | Self::MirrorKeepsSafeguards => 8,
         }
     }

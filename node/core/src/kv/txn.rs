@@ -242,14 +242,24 @@ impl TxnBudget {
 impl Kv {
     /// Evaluates a condition.
     pub(crate) fn holds(&self, compare: &Compare, budget: &mut TxnBudget) -> Result<bool, Rejection> {
+        self.holds_by(Compare::meets, compare, budget)
+    }
+
+    /// Evaluates a condition with the given test of one row.
+    pub(crate) fn holds_by(
+        &self,
+        meets: impl Fn(&Compare, Option<&KvRow>) -> bool,
+        compare: &Compare,
+        budget: &mut TxnBudget,
+    ) -> Result<bool, Rejection> {
         let mut rows = self.rows.range(compare.range.bounds()).map(|(_, row)| row).peekable();
         if rows.peek().is_none() {
             budget.rows(1)?;
-            return Ok(compare.meets(None));
+            return Ok(meets(compare, None));
         }
         for row in rows {
             budget.rows(1)?;
-            if !compare.meets(Some(row)) {
+            if !meets(compare, Some(row)) {
                 return Ok(false);
             }
         }
@@ -394,6 +404,15 @@ impl Unmet {
 }
 
 impl Compare {
+    /// Like [`meets`](Self::meets), but leases have the order of the ids that etcd's API shows: signed
+    /// numbers of 64 bits, with 0 for none.
+    pub(crate) fn meets_with_signed_leases(&self, row: Option<&KvRow>) -> bool {
+        let Operand::Lease(asked) = self.operand else { return self.meets(row) };
+        #[expect(clippy::cast_possible_truncation, reason = "the whole id decides if these bits are equal")]
+        let signed = |lease: Option<LeaseId>| (lease.map_or(0, |id| (id.0 as u64).cast_signed()), lease);
+        self.relation.holds(&signed(row.and_then(|row| row.lease)), &signed(asked))
+    }
+
     fn meets(&self, row: Option<&KvRow>) -> bool {
         let number = |of: fn(&KvRow) -> u64| row.map_or(0, of);
         match &self.operand {

@@ -9,6 +9,7 @@ use crate::{
     deadline::DeadlineKey,
     etcd::{AlarmKind, Announcement, EtcdCluster, EtcdRejection, EtcdUpdate},
     event::{Change, Delta, Event},
+    feature::Feature,
     limits,
     outcome::{Outcome, Rejection},
     time::Time,
@@ -98,8 +99,11 @@ impl State {
         if is_learner && announced.values().any(|other| other.is_learner) {
             return Err(EtcdRejection::TooManyLearners.into());
         }
+        // An announcement can't cost the quorum: the server gets its vote only once it has caught up.
         let mut statuses = self.members().map(|member| self.liveness_of(&member.name).status);
-        if statuses.any(|status| status == MemberStatus::Failed) {
+        if !self.has(Feature::AnnouncementsIgnoreFailures)
+            && statuses.any(|status| status == MemberStatus::Failed)
+        {
             return Err(EtcdRejection::Unhealthy.into());
         }
         Ok(())

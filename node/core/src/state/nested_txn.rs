@@ -7,8 +7,9 @@ use crate::{
     codec,
     command::{Guard, Put, Repeat},
     etcd::{EtcdRejection, KeyDelete, KeyOp, KeyOpResult, KeyPut, LeaseChoice, NestedTxn, TxnResult},
+    feature::Feature,
     id::Key,
-    kv::{Kv, KvRow, OpenRevision, PastIndex, RangeRead, Selection, TxnBudget},
+    kv::{Compare, Kv, KvRow, OpenRevision, PastIndex, RangeRead, Selection, TxnBudget},
     limits,
     outcome::Rejection,
     time::WallTime,
@@ -79,7 +80,12 @@ impl Execution<'_> {
         let before = self.before.as_ref().unwrap_or(&self.state.kv);
         let mut held = true;
         for compare in &txn.when {
-            held = held && before.holds(compare, &mut self.budget)?;
+            held = held
+                && if self.state.has(Feature::NestedTxnsOrderLeasesSigned) {
+                    before.holds_by(Compare::meets_with_signed_leases, compare, &mut self.budget)?
+                } else {
+                    before.holds(compare, &mut self.budget)?
+                };
         }
         let ops = if held { &txn.then } else { &txn.otherwise };
         if ops.len() > 1 && self.before.is_none() {

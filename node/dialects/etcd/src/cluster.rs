@@ -8,6 +8,7 @@ use spine_core::{
 };
 use spine_etcd_proto::etcdserverpb as pb;
 use spine_registry::{AdminCommand, AdminOutcome, Error, Role, registry::ServerReport};
+use tonic::Code;
 
 use crate::{
     ADDRESS_NAME,
@@ -23,6 +24,7 @@ fn listed(api: &Api) -> Vec<ListedMember> {
     let cluster = api.store().cluster;
     let votes = api.registry.votes();
     let texts = |urls: &[Arc<str>]| urls.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let scheme = if api.host.has_peer_tls() { "https" } else { "http" };
     let mut members = Vec::new();
     for view in api.own(&Members) {
         // The row of a removed server stays for a moment.
@@ -31,7 +33,7 @@ fn listed(api: &Api) -> Vec<ListedMember> {
         };
         let id = cluster.member_id(view.member.id);
         let announced = cluster.announced.get(&id).map(|announced| texts(&announced.peer_urls));
-        let own = || vec![format!("http://{}", view.member.peer_address)];
+        let own = || vec![format!("{scheme}://{}", view.member.peer_address)];
         let member = pb::Member {
             id,
             name: view.member.name.to_string(),
@@ -119,6 +121,10 @@ pub(crate) async fn remove(call: Call, request: pb::MemberRemoveRequest) -> Resu
             let is_self = request.id == call.api.member_id();
             let command = if is_self { AdminCommand::Leave } else { AdminCommand::RemoveServer { id } };
             match call.api.registry.admin(&call.cx, command).await {
+                Err(Error::Unsafe(_)) if is_only_voter(&call.api, id) => {
+                    let text = "re-configuration failed due to not enough started members";
+                    return Err(status::etcd(Code::Unknown, text).into());
+                }
                 Err(Error::Unsafe(_)) => return Err(EtcdRejection::Unhealthy.into()),
                 removed => drop(removed?),
             }
@@ -127,6 +133,10 @@ pub(crate) async fn remove(call: Call, request: pb::MemberRemoveRequest) -> Resu
     let (header, mut members) = listing(&call);
     members.retain(|member| member.id != request.id);
     Ok(pb::MemberRemoveResponse { header, members })
+}
+
+fn is_only_voter(api: &Api, node: u64) -> bool {
+    api.registry.votes().iter().all(|(id, votes)| *votes == (*id == node))
 }
 
 pub(crate) async fn promote(

@@ -112,8 +112,10 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Respo
 
 pub(crate) async fn range_stream(call: Call, request: pb::RangeRequest, mut out: Outbox) -> Result<()> {
     let is_local = decode::is_local(&request, || call.newest().revision());
+    // For etcd, a sort target without a direction is no custom order.
+    let has_direction = request.sort_order() != pb::range_request::SortOrder::None;
     let read = decode::range(request)?;
-    if read.order != SortOrder::default() {
+    if has_direction && read.order != SortOrder::default() {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders").into());
     }
     if read.has_filters() {

@@ -1,12 +1,10 @@
-//! The service `Maintenance`: status, alarms, hashes and snapshots.
+//! The service `Maintenance`: status, alarms and snapshots.
 
 use std::collections::BTreeSet;
 
-use prost::Message;
 use spine_core::{
-    Command, KeyRange, WholeState,
+    Command, WholeState,
     etcd::{Alarm, AlarmKind, EtcdUpdate},
-    kv::RangeRead,
 };
 use spine_etcd_proto::etcdserverpb::{
     self as pb, AlarmType, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
@@ -16,8 +14,6 @@ use spine_registry::snapshot_file::{Head, Writer};
 use crate::{
     ApiVersion,
     call::{Api, Call},
-    decode,
-    kv::RangePieces,
     messages::Outbox,
     status::{self, Result},
 };
@@ -92,36 +88,6 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
 pub(crate) async fn defragment(call: Call, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse> {
     call.require_operator()?;
     Ok(pb::DefragmentResponse { header: call.header() })
-}
-
-/// Hashes the keys of this server as they were at a revision.
-pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
-    call.require_operator()?;
-    let revision = decode::revision(request.revision).unwrap_or(call.newest().revision());
-    let mut read = RangeRead::of(KeyRange::all());
-    read.revision = Some(revision);
-    let mut response = pb::HashKvResponse {
-        compact_revision: match call.api.store().compacted.0 {
-            0 => -1,
-            compacted => compacted.cast_signed(),
-        },
-        hash_revision: revision.0.cast_signed(),
-        ..Default::default()
-    };
-    let api = call.api.clone();
-    let mut pieces = RangePieces::read(call, true, read).await?;
-    let encode = |mut piece: pb::RangeResponse| (piece.header.take(), piece.encode_to_vec());
-    while let Some(((header, bytes), rest)) = pieces.next_in_turn(&api, encode).await {
-        pieces = rest;
-        response.header = header;
-        response.hash = crc32c::crc32c_append(response.hash, &bytes);
-    }
-    Ok(response)
-}
-
-pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashResponse> {
-    let pb::HashKvResponse { header, hash, .. } = hash_kv(call, pb::HashKvRequest::default()).await?;
-    Ok(pb::HashResponse { header, hash })
 }
 
 /// Sends the state of this server as a snapshot file of Spine, and then its SHA-256. It needs no leader, as

@@ -18,7 +18,7 @@ use crate::{
     call::{Api, Call},
     cluster, election,
     encoding::Encoding,
-    kv, lease, maintenance,
+    hash, kv, lease, maintenance,
     messages::{Requests, Responses},
     probes,
     status::Result,
@@ -129,8 +129,8 @@ pub(crate) static METHODS: &[Method] = methods! {
     "/etcdserverpb.Maintenance/Alarm" unary maintenance::alarm, Voters, ["maintenance/alarm"];
     "/etcdserverpb.Maintenance/Status" unary maintenance::status, Learners, ["maintenance/status"];
     "/etcdserverpb.Maintenance/Defragment" unary maintenance::defragment, Voters, ["maintenance/defragment"];
-    "/etcdserverpb.Maintenance/Hash" unary maintenance::hash, Voters, ["maintenance/hash"];
-    "/etcdserverpb.Maintenance/HashKV" unary maintenance::hash_kv, Voters, ["maintenance/hashkv"];
+    "/etcdserverpb.Maintenance/Hash" unary hash::hash, Voters, ["maintenance/hash"];
+    "/etcdserverpb.Maintenance/HashKV" unary hash::hash_kv, Voters, ["maintenance/hashkv"];
     "/etcdserverpb.Maintenance/Snapshot" stream maintenance::snapshot, Learners, ["maintenance/snapshot"];
     "/etcdserverpb.Maintenance/MoveLeader" unary cluster::move_leader, Voters, ["maintenance/transfer-leadership"];
     "/etcdserverpb.Maintenance/Downgrade" unary maintenance::downgrade, Voters, ["maintenance/downgrade"];
@@ -219,6 +219,7 @@ impl MethodId {
         let Method { served, handle, shape, .. } = self.method();
         let responses = async {
             let mut call = Call::new(api, self, headers, connection, encoding)?;
+            call.require_leader().await?;
             if *served == Served::Voters {
                 call.require_voter()?;
             }

@@ -115,14 +115,18 @@ impl Counters {
 }
 
 pub(crate) fn response(api: &Api) -> Response {
+    let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    ([(http::header::CONTENT_TYPE, media_type)], text(api)).into_response()
+}
+
+pub(crate) fn text(api: &Api) -> String {
     let mut registry = Registry::default();
     api.counters.register(&mut registry);
     register_gauges(api, &mut registry);
     api.host.register_metrics(&mut registry);
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry).expect("a string takes every text");
-    let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(http::header::CONTENT_TYPE, media_type)], text).into_response()
+    text
 }
 
 fn register_gauges(api: &Api, registry: &mut Registry) {
@@ -158,7 +162,7 @@ fn register_gauges(api: &Api, registry: &mut Registry) {
     for (name, label, value) in [
         ("etcd_server_id", "server_id", format!("{:x}", api.member_id())),
         ("etcd_server_version", "server_version", version.to_string()),
-        ("etcd_cluster_version", "cluster_version", version.of_cluster().to_string()),
+        ("etcd_cluster_version", "cluster_version", version.without_patch()),
     ] {
         let gauge = Labelled::<Gauge>::default();
         gauge.get_or_create(&vec![(label, value)]).set(1);

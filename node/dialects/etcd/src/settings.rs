@@ -21,7 +21,8 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             version: ApiVersion { minor: 6, patch: 0 },
-            progress_interval: Duration::from_mins(10),
+            // Kubernetes' apiserver resumes a watch from its last notice, which must not be compacted by then.
+            progress_interval: Duration::from_secs(5),
             tokens: TokenSettings::default(),
         }
     }
@@ -38,6 +39,11 @@ impl ApiVersion {
     /// Version of the cluster and its storage, which has no patch level.
     pub(crate) fn of_cluster(self) -> Self {
         Self { patch: 0, ..self }
+    }
+
+    /// Major and minor number, such as `3.6`.
+    pub(crate) fn without_patch(self) -> String {
+        format!("3.{}", self.minor)
     }
 }
 
@@ -67,6 +73,11 @@ pub trait Host: Send + Sync + 'static {
 
     /// True if this server can't apply writes, because its disk or its apply loop is stuck.
     fn is_stuck(&self) -> bool {
+        false
+    }
+
+    /// True if this server speaks TLS with the other servers.
+    fn has_peer_tls(&self) -> bool {
         false
     }
 

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod hashes;
 mod limits;
 mod ranges;
 mod scripts;

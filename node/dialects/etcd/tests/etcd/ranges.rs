@@ -45,11 +45,23 @@ async fn the_pieces_of_a_stream_equal_the_range_at_one_revision() {
 #[tokio::test]
 async fn a_stream_is_neither_sorted_nor_filtered() {
     let server = TestServer::new().await;
-    for (sort_target, min_mod_revision) in [(1, 0), (0, 1)] {
-        let request = pb::RangeRequest { sort_target, min_mod_revision, ..everything() };
+    for (sort_target, sort_order, min_mod_revision) in [(1, 1, 0), (0, 2, 0), (0, 0, 1)] {
+        let request = pb::RangeRequest { sort_target, sort_order, min_mod_revision, ..everything() };
         let mut stream = server.kv().range_stream(request).await.unwrap().into_inner();
         assert_eq!(stream.message().await.unwrap_err().code(), Code::Unimplemented);
     }
+}
+
+#[tokio::test]
+async fn a_stream_with_a_sort_target_but_no_direction_equals_the_range() {
+    let server = TestServer::new().await;
+    server.put("b", 1).await;
+    server.put("a", 1).await;
+    let request =
+        pb::RangeRequest { sort_target: pb::range_request::SortTarget::Create.into(), ..everything() };
+    let whole = server.kv().range(request.clone()).await.unwrap().into_inner();
+    let mut stream = server.kv().range_stream(request).await.unwrap().into_inner();
+    assert_eq!(stream.message().await.unwrap().unwrap().range_response, Some(whole));
 }
 
 #[tokio::test]
