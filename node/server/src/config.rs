@@ -5,11 +5,13 @@
 //! An option that this release doesn't support is an error here, before anything is opened. A server never
 //! runs with only a part of its configuration.
 
+mod addresses;
 mod backups;
 mod clients;
 mod dns;
 mod etcd;
 mod governance;
+mod history;
 mod node_meta;
 mod options;
 mod shown;
@@ -24,24 +26,26 @@ use std::{
     time::Duration,
 };
 
-use spine_core::{Command, NodeName, Ttl, limits::STATE_BYTES_MAX};
+use spine_core::{Command, NodeName, Ttl};
 pub use spine_replica::Malformed;
 use spine_replica::{
-    leader::{HISTORY_BYTES_MIN, HistoryKept, Quota, REVISIONS_MIN, RulesHold},
+    leader::{HistoryCeiling, HistoryKept, Quota, RulesHold},
     peer::PeerTlsSettings,
     raft::{Peer, Timing},
     startup::founders::Founders,
 };
 use spine_storage::log::LogEngine;
 
+use self::addresses::{advertised, endpoint};
 pub use self::{
+    addresses::Endpoint,
     backups::{BackupTo, Backups},
     clients::ClientLimits,
     dns::{DnsConfig, Recursor, ServiceTtl},
     etcd::EtcdConfig,
     governance::{GovernanceConfig, Secret},
     options::Options,
-    tls::{ClientAuth, ClientCertificates, GrpcTls, Https, PortTls},
+    tls::{ClientAuth, ClientCertificates, GrpcTls, Https, PortTls, TlsVersion},
     values::{Founder, HostPort, Listen, LogFormat, LogLevel, OrAlways, OrOff, Span},
 };
 pub use crate::identity::ServerIdentity;
@@ -78,8 +82,10 @@ pub mod defaults {
     pub const HISTORY_AGE_MIN: Duration = Duration::from_mins(1);
     /// Open connections on each port. A blocking query holds one, and each takes about 20 KiB.
     pub const CONNECTIONS_MAX: usize = 16_384;
-    /// Time limit for the requests in flight when the server stops. systemd kills a service after 90 s.
-    pub const DRAIN: Duration = Duration::from_secs(10);
+    /// Time limit of a stop, unless the servers are far apart.
+    pub const STOP_WITHIN: Duration = Duration::from_secs(2);
+    /// Part of that time for the requests in flight.
+    pub const DRAIN: Duration = super::drain(STOP_WITHIN);
 }
 
 /// Command that started the server.
@@ -113,6 +119,8 @@ pub struct Config {
     pub https: Option<Https>,
     /// Path of a Unix socket with the same services.
     pub http_socket: Option<PathBuf>,
+    /// Address for metrics and health alone.
+    pub metrics: Option<Endpoint>,
     /// Address for the native gRPC API.
     pub grpc: Option<Endpoint>,
     /// TLS on that address. `None`: plain text only.
@@ -139,6 +147,8 @@ pub struct Config {
     pub default_service_ttl: Option<Ttl>,
     /// History of the keys that this server keeps while it leads.
     pub history: HistoryKept,
+    /// Limits up to which it keeps more for clients of etcd's API.
+    pub history_ceiling: HistoryCeiling,
     /// Time that a newer feature level waits before this server enables it as leader.
     pub rules_hold: RulesHold,
     /// Size limit of the state that this server enforces while it leads.
@@ -157,6 +167,8 @@ pub struct Config {
     pub client_limits: ClientLimits,
     /// Time limit for the requests in flight when the server stops.
     pub drain: Duration,
+    /// Time limit of the whole stop.
+    pub stop_within: Duration,
     /// Lowest level that is logged.
     pub log_level: LogLevel,
     /// Format of the log.
@@ -171,28 +183,6 @@ pub struct Config {
     pub otlp_endpoint: Option<url::Url>,
     /// Identity that `spine init` or `spine join` has left in the data directory.
     pub identity: Option<ServerIdentity>,
-}
-
-/// An address to listen on, and the one that others should use.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint {
-    /// Address to listen on.
-    pub bind: HostPort,
-    /// Address for clients and other servers, if it differs.
-    pub advertise: Option<HostPort>,
-}
-
-impl Endpoint {
-    /// Returns true if only this machine can connect.
-    pub fn is_loopback(&self) -> bool {
-        self.bind.is_loopback()
-    }
-
-    /// Host under which other machines reach it, if the addresses name one.
-    pub(crate) fn reachable_host(&self) -> Option<&str> {
-        let address = self.advertise.as_ref().unwrap_or(&self.bind);
-        (!address.is_loopback() && !address.is_unspecified()).then_some(&address.host)
-    }
 }
 
 /// Error in the configuration. The command ends with exit code 2.
@@ -284,6 +274,7 @@ impl Config {
         options: Options,
         identity: Option<ServerIdentity>,
     ) -> Result<Self, ConfigError> {
+        let options = options.with_address_lists();
         let options = match &identity {
             Some(identity) => {
                 identity.complete(options).map_err(|error| invalid("--data-dir", error.to_string()))?
@@ -301,6 +292,9 @@ impl Config {
         let peer_tls = tls::peers(&options, &datacenter)?;
         let client_ports = tls::client_ports(&options)?;
         let client_limits = ClientLimits::of(&options)?;
+        let (history, history_ceiling) = history::resolve(&options)?;
+        let timing = timing(options.peer_round_trip)?;
+        let stop_within = stop_within(options.stop_within, timing)?;
         let dns = DnsConfig::resolve(mode, &options)?;
         let config = Self {
             mode,
@@ -309,30 +303,22 @@ impl Config {
             etcd: EtcdConfig::resolve(mode, &options, client_ports.etcd)?,
             data_dir: data_dir(mode, &options)?,
             log_engine: options.log_engine.unwrap_or_default(),
-            http: endpoint(
-                options.http_addr,
-                options.advertise_http_addr,
-                defaults::HTTP_PORT,
-                "--advertise-http-addr",
-            )?,
+            http: http(&options)?,
+            grpc: grpc(&options)?,
+            metrics: endpoint("--metrics-addr", options.metrics_addr.as_deref(), None)?,
             https: client_ports.https,
             http_socket: http_socket(options.http_socket)?,
             grpc_tls: client_ports.grpc,
-            grpc: endpoint(
-                options.grpc_addr,
-                options.advertise_grpc_addr,
-                defaults::GRPC_PORT,
-                "--advertise-grpc-addr",
-            )?,
             dns,
             peer: peer(&name, &founders, &join, options.peer_addr, options.advertise_peer_addr.as_ref())?,
             peer_tls,
-            timing: timing(options.peer_round_trip)?,
+            timing,
             founders,
             join,
             replace,
             default_service_ttl: service_ttl(mode, options.default_service_ttl)?,
-            history: history(options.history_revisions, options.history_age, options.history_bytes)?,
+            history,
+            history_ceiling,
             rules_hold: rules_hold(options.rules_hold),
             quota: quota(options.state_quota_bytes)?,
             backups,
@@ -345,7 +331,8 @@ impl Config {
                 options.connections_max,
                 defaults::CONNECTIONS_MAX,
             )?,
-            drain: defaults::DRAIN,
+            drain: drain(stop_within),
+            stop_within,
             log_level: options.log_level.unwrap_or_default(),
             log_format: options.log_format.unwrap_or_default(),
             core_dumps: options.core_dumps.unwrap_or_default(),
@@ -475,20 +462,14 @@ fn data_dir(mode: Mode, options: &Options) -> Result<Option<PathBuf>, ConfigErro
     }
 }
 
-fn endpoint(
-    listen: Option<Listen>,
-    advertise: Option<HostPort>,
-    port: u16,
-    advertise_option: &'static str,
-) -> Result<Option<Endpoint>, ConfigError> {
-    let listen = listen.unwrap_or_else(|| OrOff::On(HostPort::new(defaults::BIND_HOST, port)));
-    match (listen, advertise) {
-        (OrOff::Off, Some(_)) => {
-            Err(invalid(advertise_option, "the listener is off, so there is no address to advertise"))
-        }
-        (OrOff::Off, None) => Ok(None),
-        (OrOff::On(bind), advertise) => Ok(Some(Endpoint { bind, advertise })),
-    }
+fn http(options: &Options) -> Result<Option<Endpoint>, ConfigError> {
+    let endpoint = endpoint("--http-addr", options.http_addrs.as_deref(), Some(defaults::HTTP_PORT))?;
+    advertised(endpoint, "--advertise-http-addr", options.advertise_http_addr.as_ref())
+}
+
+fn grpc(options: &Options) -> Result<Option<Endpoint>, ConfigError> {
+    let endpoint = endpoint("--grpc-addr", options.grpc_addrs.as_deref(), Some(defaults::GRPC_PORT))?;
+    advertised(endpoint, "--advertise-grpc-addr", options.advertise_grpc_addr.as_ref())
 }
 
 fn http_socket(given: Option<PathBuf>) -> Result<Option<PathBuf>, ConfigError> {
@@ -562,7 +543,7 @@ fn peer(
     };
     match (bind, listed.or(advertise.cloned())) {
         (Some(bind), advertise) => {
-            let peer = Endpoint { bind, advertise };
+            let peer = Endpoint { advertise, ..Endpoint::at(bind) };
             check_reachable(&peer, join)?;
             Ok(Some(peer))
         }
@@ -604,32 +585,17 @@ fn service_ttl(mode: Mode, given: Option<OrOff<Span>>) -> Result<Option<Ttl>, Co
     }
 }
 
-fn history(
-    revisions: Option<u64>,
-    age: Option<OrOff<Span>>,
-    bytes: Option<u64>,
-) -> Result<HistoryKept, ConfigError> {
-    let default = HistoryKept::default();
-    let revisions = revisions.unwrap_or(default.revisions);
-    if revisions < REVISIONS_MIN {
-        let problem =
-            format!("{revisions} are too few: clients that resume a watch need the last {REVISIONS_MIN}");
-        return Err(invalid("--history-revisions", problem));
+fn stop_within(given: Option<Span>, timing: Timing) -> Result<Duration, ConfigError> {
+    match given {
+        // A transfer of leadership takes up to three round trips, and gets three tenths of the time.
+        None => Ok(defaults::STOP_WITHIN.max(timing.round_trip() * 10)),
+        Some(Span(time)) if (defaults::STOP_WITHIN..=Duration::from_hours(1)).contains(&time) => Ok(time),
+        Some(_) => Err(invalid("--stop-within", "it must be from 2s to 1h")),
     }
-    let age = age.map_or(default.age, |given| given.on().map(|Span(age)| age));
-    if let Some(age) = age.filter(|age| *age < defaults::HISTORY_AGE_MIN) {
-        let problem = format!("{age:?} is too short; the least is 1m");
-        return Err(invalid("--history-age", problem));
-    }
-    let bytes = bytes.unwrap_or(default.bytes);
-    if !(HISTORY_BYTES_MIN..=STATE_BYTES_MAX).contains(&bytes) {
-        let problem = format!(
-            "{bytes} is out of range: give at least {HISTORY_BYTES_MIN}, so that clients can resume their watches, and at \
-             most {STATE_BYTES_MAX}, the size limit of the state"
-        );
-        return Err(invalid("--history-bytes", problem));
-    }
-    Ok(HistoryKept { revisions, age, bytes })
+}
+
+const fn drain(stop_within: Duration) -> Duration {
+    stop_within.saturating_mul(7).checked_div(20).expect("not divided by 0")
 }
 
 fn timing(round_trip: Option<Span>) -> Result<Timing, ConfigError> {

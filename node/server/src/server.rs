@@ -8,10 +8,10 @@
 //! 4. Start the health probes and the backups.
 //! 5. Answer requests.
 //!
-//! [`Server::stop`] takes no new connections, answers the requests in flight, ends blocking queries and
-//! watches with an error, and writes a checkpoint.
+//! `stop.rs` has the steps of [`Server::stop`].
 
 mod authority;
+mod bind;
 pub(crate) mod certificates;
 mod clients;
 mod corked;
@@ -25,12 +25,15 @@ mod identity;
 mod in_process;
 mod listen;
 mod login;
+mod metrics_port;
 mod node_meta;
 mod ops;
 mod port;
+mod refusals;
 mod router;
 mod settings;
 mod socket;
+mod stop;
 pub mod systemd;
 mod tls;
 pub mod unsent;
@@ -189,6 +192,7 @@ pub struct Server {
     in_process: PipeConnector,
     locations: ServerLocations,
     drain: Duration,
+    stop_within: Duration,
     definitions: definitions::ServerFiles,
     _exporting: Option<Task>,
     /// Data directory of a `dev` server. It is removed when the server has stopped.
@@ -239,12 +243,16 @@ pub struct ServerLocations {
     pub https: Option<SocketAddr>,
     /// The same services on a Unix socket.
     pub http_socket: Option<PathBuf>,
+    /// Port for metrics and health alone.
+    pub metrics: Option<SocketAddr>,
     /// Port for the native gRPC API.
     pub grpc: Option<SocketAddr>,
     /// Port for etcd's API.
     pub etcd: Option<SocketAddr>,
     /// Port for DNS.
     pub dns: Option<SocketAddr>,
+    /// Other addresses of the ports above, each with its option.
+    pub further: Vec<(&'static str, SocketAddr)>,
     /// Port for the other servers.
     pub peer: Option<SocketAddr>,
     /// Data directory.
@@ -296,7 +304,9 @@ impl Server {
         if let Some(keeper) = identity.keeper() {
             seal_keys = seal::read_keys(&keeper.seal_keys(), world.rng.clone())?;
         }
-        let node = Node::start_waiting(settings, world.clone(), metrics.clone(), &wait_status).await?;
+        let ceiling = config.history_ceiling;
+        let node =
+            Node::start_with_ceiling(settings, ceiling, world.clone(), metrics.clone(), &wait_status).await?;
         identity.enrollment.set_member();
         node.condition().set_seal_keys(seal_keys);
         let registry = node.registry();
@@ -320,6 +330,7 @@ impl Server {
         let process = ProcessControl::new(locations.data_dir.clone(), clock.clone());
         dns.set_ready(&config.dns, &config.datacenter, registry.clone());
         let handles = ServerHandles {
+            listeners: settings::listeners(&config, &locations),
             dns,
             process: Arc::new(process),
             registry: registry.clone(),
@@ -354,6 +365,7 @@ impl Server {
             _exporting: exporting,
             definitions,
             drain: config.drain,
+            stop_within: config.stop_within,
             temporary,
             _replacing_root: replacing_root,
             _keeping_meta: keeping_meta,
@@ -449,35 +461,6 @@ impl Server {
     pub async fn left(&self) {
         self.node.left().await;
     }
-
-    /// Stops the server in order: it takes no new connections, answers the requests in flight, ends blocking
-    /// queries and watches, and writes a checkpoint.
-    ///
-    /// # Errors
-    /// The log could not be closed in order. Acknowledged writes are durable all the same.
-    pub fn stop(self) -> BoxFuture<'static, Result<(), ServeError>> {
-        self.end().boxed()
-    }
-
-    async fn end(self) -> Result<(), ServeError> {
-        self.stopping.send_replace(true);
-        // Otherwise blocking queries would keep their connections open until they time out.
-        self.node.registry().hub().close();
-        let drained = async {
-            for port in self.ports {
-                port.drained().await;
-            }
-        };
-        if tokio::time::timeout(self.drain, drained).await.is_err() {
-            tracing::warn!(within = ?self.drain, "not all connections were closed in time");
-        }
-        self.probes.ended().await;
-        self.node.stop().await?;
-        if let Some(temporary) = self.temporary {
-            temporary.close().map_err(ServeError::Temporary)?;
-        }
-        Ok(())
-    }
 }
 
 /// Ports for clients, and what answers on them.
@@ -507,6 +490,7 @@ impl Ports<'_> {
             ("http", listeners.http, Protocol::Http1, &http),
             ("https", listeners.https, Protocol::Http1, &http),
             ("unix", listeners.socket, Protocol::Http1, &http),
+            ("metrics", listeners.metrics, Protocol::Http1, &routers.metrics()),
             ("grpc", listeners.grpc, Protocol::Http2, &grpc),
             ("in-process", Some(ClientListener::InProcess(pipes)), Protocol::Http2, &grpc),
             ("etcd", listeners.etcd, Protocol::Etcd, &routers.etcd()),
@@ -554,10 +538,12 @@ fn start_probes(
     world: &World,
     metrics: Arc<Metrics>,
 ) -> Probes {
-    let own_ports = [locations.http, locations.https, locations.grpc, locations.etcd, locations.dns]
+    let ServerLocations { http, https, metrics: monitoring, grpc, etcd, dns, further, .. } = locations;
+    let own_ports = [http, https, monitoring, grpc, etcd, dns]
         .into_iter()
         .flatten()
-        .map(|address| address.port());
+        .chain(further.iter().map(|(_, address)| address))
+        .map(SocketAddr::port);
     let guard = Guard::new(config.probe_allow.clone(), own_ports);
     let prober = Arc::new(NetProber::new(world.net.clone(), guard));
     let peer_probes = node.peer_probes();
@@ -632,7 +618,7 @@ fn report_mode(configured: ConfiguredGovernance, has_identity: bool, state: &Sta
 /// Hint for a server that no other server can reach: it advertises another address than the one it listens
 /// on.
 fn peer_address_hint(config: &Config) -> Option<String> {
-    let Endpoint { bind, advertise } = config.peer.as_ref()?;
+    let Endpoint { bind, advertise, .. } = config.peer.as_ref()?;
     let advertised = advertise.as_ref().filter(|advertised| *advertised != bind)?;
     (!bind.is_unspecified() || advertised.port != bind.port).then(|| {
         format!(

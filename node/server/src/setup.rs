@@ -184,12 +184,7 @@ impl Draft {
             return Ok(());
         }
         let listening = self.given.peer_addr.clone().and_then(config::OrOff::on);
-        let peer = self
-            .given
-            .advertise_peer_addr
-            .clone()
-            .or(listening)
-            .map(|bind| Endpoint { bind, advertise: None });
+        let peer = self.given.advertise_peer_addr.clone().or(listening).map(Endpoint::at);
         let named = peer.as_ref().and_then(Endpoint::reachable_host).map(str::to_owned);
         let routed = || {
             let by_default = || own_address::by_default_route(Ipv4Addr::UNSPECIFIED.into());

@@ -21,6 +21,9 @@ pub(super) fn print(config: &Config, server: &Server) {
     if let Some(socket) = &locations.http_socket {
         println!("  Unix socket      unix://{}", socket.display());
     }
+    if let Some(metrics) = locations.metrics {
+        println!("  metrics alone    http://{metrics}/metrics  /health  /readyz  /livez");
+    }
     if let Some(grpc) = locations.grpc {
         println!("  native gRPC      {grpc}");
     }
@@ -29,6 +32,9 @@ pub(super) fn print(config: &Config, server: &Server) {
     }
     if let Some(dns) = locations.dns {
         println!("  DNS              {dns}, for names such as web.service.consul");
+    }
+    for (option, address) in &locations.further {
+        println!("  also             {address} ({option})");
     }
     if let Some(peer) = locations.peer {
         println!("  other servers    {peer}");

@@ -67,6 +67,20 @@ fn setting_up_for_systemd_edits_the_packaged_file_only_if_it_succeeds() {
 }
 
 #[test]
+fn setting_up_stores_all_addresses_of_a_port() {
+    let user = User::new();
+    let (host, second) = (own_host(), own_host());
+    let addresses = format!("--metrics-addr {host}:2381 --metrics-addr {second}:2381");
+    user.succeeds(&format!(
+        "init --setup-only --config /dev/null --data-dir data --advertise {host} {addresses}"
+    ));
+    let server = user.start(host, "init --data-dir data");
+    user.succeeds(&format!("probe http://{host}:2381/readyz"));
+    user.succeeds(&format!("probe http://{second}:2381/readyz"));
+    stop(server);
+}
+
+#[test]
 fn a_server_keeps_no_signing_key_logs_no_invitation_and_starts_again_as_it_was() {
     let user = User::new();
     let server = user.founds();

@@ -3,12 +3,12 @@
 use std::fs;
 
 use serde_json::json;
-use spine_tests::compat;
+use spine_tests::{compat, wait};
 use tempfile::TempDir;
 
 use crate::{
     program::{passes, python},
-    servers::Servers,
+    servers::{SOON, Servers},
     tools::{Etcdctl, command, curl, curl_command, curl_json, outcome},
 };
 
@@ -84,6 +84,48 @@ fn revoked_foreign_and_missing_certificates_are_refused() {
     }
     health(&https, &valid).unwrap();
     accepted.prints("get foo", "foo valid");
+}
+
+#[test]
+fn each_reason_for_a_refused_certificate_is_logged_but_not_each_refusal() {
+    const ATTEMPTS: usize = 5;
+    let authority = Authority::new();
+    let servers = authority.serve_certified_clients(&[]);
+    let health = |name: &str| {
+        let (path, trust, https) = (authority.path(name), authority.trust(), https(&servers));
+        outcome(&mut curl_command(&format!(
+            "--fail {trust} --cert {path}.pem --key {path}.key {https}/health"
+        )))
+    };
+    let sign = |name: &str, extensions: &str, options: &str| {
+        fs::write(authority.path("extensions"), extensions).unwrap();
+        authority.openssl(&format!(
+            "req -newkey rsa:2048 -noenc -subj /CN={name} -keyout {name}.key -out request"
+        ));
+        let signer = "-CA ca.pem -CAkey ca.key -extfile extensions";
+        authority.openssl(&format!("x509 -req -in request {signer} -out {name}.pem {options}"));
+    };
+    let of_kubeadm = "keyUsage=critical,digitalSignature,keyEncipherment\nextendedKeyUsage=clientAuth\n\
+                      basicConstraints=critical,CA:FALSE";
+    sign("kubeadm", of_kubeadm, "");
+    health("kubeadm").unwrap();
+
+    sign("expired", of_kubeadm, "-days -1");
+    sign("of-a-server", "extendedKeyUsage=serverAuth", "");
+    sign("critical", "1.2.3.4=critical,ASN1:NULL", "");
+    for (name, reason) in [
+        ("ca", "is that of a CA"),
+        ("expired", "has expired"),
+        ("of-a-server", "isn't for clients"),
+        ("critical", "has an unknown extension"),
+    ] {
+        for _ in 0..ATTEMPTS {
+            health(name).expect_err(name);
+        }
+        let line = format!("refused a client: its certificate {reason}");
+        let logged = || Some(servers.cluster.output(0).matches(&line).count()).filter(|count| *count > 0);
+        assert!(wait::until(&line, SOON, logged) < ATTEMPTS, "{line}");
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use spine_dns::{Domain, ServiceTtls};
 use spine_replica::owner_only;
 
 use super::{
-    ConfigError, Endpoint, Malformed, Mode, Options, OrOff, Secret, Span, defaults, endpoint, invalid,
+    ConfigError, Endpoint, Malformed, Mode, Options, Secret, Span, advertised, defaults, endpoint, invalid,
     shown_path,
 };
 
@@ -47,14 +47,10 @@ pub struct DnsConfig {
 
 impl DnsConfig {
     pub(super) fn resolve(mode: Mode, options: &Options) -> Result<Self, ConfigError> {
-        let listen = match (mode, &options.dns_addr) {
-            (_, Some(given)) => Some(given.clone()),
-            (Mode::Dev, None) => None,
-            // Several servers may run on one machine, and not every one is to serve DNS.
-            (Mode::Serve, None) => Some(OrOff::Off),
-        };
-        let advertise = options.advertise_dns_addr.clone();
-        let endpoint = endpoint(listen, advertise, defaults::DNS_PORT, "--advertise-dns-addr")?;
+        // Several servers may run on one machine, and not every one is to serve DNS.
+        let default_port = (mode == Mode::Dev).then_some(defaults::DNS_PORT);
+        let endpoint = endpoint("--dns-addr", options.dns_addrs.as_deref(), default_port)?;
+        let endpoint = advertised(endpoint, "--advertise-dns-addr", options.advertise_dns_addr.as_ref())?;
         let domains = match &options.dns_domain {
             None => defaults::DNS_DOMAINS.map(str::to_owned).into(),
             Some(given) => given.clone(),
@@ -71,7 +67,7 @@ impl DnsConfig {
             .map(|ServiceTtl { service, ttl }| Ok((service.clone(), checked("--dns-service-ttl", *ttl)?)));
         Ok(Self {
             endpoint,
-            is_optional: options.dns_addr.is_none(),
+            is_optional: options.dns_addrs.is_none(),
             domains,
             recursors: recursors.map(|Recursor(address)| *address).collect(),
             service_ttls: service_ttls.collect::<Result<_, ConfigError>>()?,
@@ -146,7 +142,7 @@ impl FromStr for ServiceTtl {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::config::{Config, OrOff};
 
     fn dns(mode: Mode, options: Options) -> Result<DnsConfig, String> {
         let options =

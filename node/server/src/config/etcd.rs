@@ -6,7 +6,7 @@ use spine_etcd::{Settings, TokenSettings};
 use spine_replica::owner_only;
 
 use super::{
-    ConfigError, Endpoint, GrpcTls, Mode, Options, OrOff, Span, at_home, defaults, endpoint, invalid,
+    ConfigError, Endpoint, GrpcTls, Mode, Options, Span, advertised, at_home, defaults, endpoint, invalid,
     shown_path,
 };
 
@@ -25,9 +25,9 @@ pub struct EtcdConfig {
 
 impl EtcdConfig {
     pub(super) fn resolve(mode: Mode, options: &Options, tls: Option<GrpcTls>) -> Result<Self, ConfigError> {
-        let listen = options.etcd_addr.clone().or((mode == Mode::Serve).then_some(OrOff::Off));
-        let advertise = options.advertise_etcd_addr.clone();
-        let endpoint = endpoint(listen, advertise, defaults::ETCD_PORT, "--advertise-etcd-addr")?;
+        let default_port = (mode == Mode::Dev).then_some(defaults::ETCD_PORT);
+        let endpoint = endpoint("--etcd-addr", options.etcd_addrs.as_deref(), default_port)?;
+        let endpoint = advertised(endpoint, "--advertise-etcd-addr", options.advertise_etcd_addr.as_ref())?;
         let settings = settings(options)?;
         if endpoint.is_none() && (tls.is_some() || settings != Settings::default()) {
             return Err(invalid(
@@ -35,7 +35,7 @@ impl EtcdConfig {
                 "there are options for etcd's API, but it is off; give an address",
             ));
         }
-        Ok(Self { endpoint, is_optional: options.etcd_addr.is_none(), tls, settings })
+        Ok(Self { endpoint, is_optional: options.etcd_addrs.is_none(), tls, settings })
     }
 }
 

@@ -9,7 +9,8 @@ use spine_storage::log::LogEngine;
 
 use super::{
     BackupTo, ClientAuth, Founder, HostPort, Listen, LogFormat, LogLevel, OrAlways, OrOff, Recursor, Secret,
-    ServiceTtl, Span,
+    ServiceTtl, Span, TlsVersion,
+    addresses::addresses_in_file,
     values::{network, parse_string, size, size_in_file},
 };
 
@@ -39,13 +40,40 @@ pub struct Options {
     #[serde(default, deserialize_with = "parse_string")]
     pub log_engine: Option<LogEngine>,
 
-    /// Address for Consul's HTTP API, the web UI, metrics and readiness [default: 127.0.0.1:8500]
-    #[arg(long, env = "SPINE_HTTP_ADDR", value_name = "HOST:PORT|off")]
+    /// Addresses for Consul's HTTP API, the web UI, metrics and readiness [default: 127.0.0.1:8500]
+    #[arg(
+        long = "http-addr",
+        env = "SPINE_HTTP_ADDR",
+        value_name = "HOST:PORT,…|off",
+        value_delimiter = ','
+    )]
+    #[serde(rename = "http-addr", default, deserialize_with = "addresses_in_file")]
+    pub http_addrs: Option<Vec<Listen>>,
+
+    /// One address in place of that list, for programs.
+    #[arg(skip)]
+    #[serde(skip)]
     pub http_addr: Option<Listen>,
 
-    /// Address for the same services over TLS; needs --tls-cert and --tls-key [default: off]
-    #[arg(long, env = "SPINE_HTTPS_ADDR", value_name = "HOST:PORT|off")]
+    /// Addresses for the same services over TLS; needs --tls-cert and --tls-key [default: off]
+    #[arg(
+        long = "https-addr",
+        env = "SPINE_HTTPS_ADDR",
+        value_name = "HOST:PORT,…|off",
+        value_delimiter = ','
+    )]
+    #[serde(rename = "https-addr", default, deserialize_with = "addresses_in_file")]
+    pub https_addrs: Option<Vec<Listen>>,
+
+    /// One address in place of that list, for programs.
+    #[arg(skip)]
+    #[serde(skip)]
     pub https_addr: Option<Listen>,
+
+    /// Addresses for metrics and health alone, without TLS and without credentials [default: off]
+    #[arg(long, env = "SPINE_METRICS_ADDR", value_name = "HOST:PORT,…|off", value_delimiter = ',')]
+    #[serde(default, deserialize_with = "addresses_in_file")]
+    pub metrics_addr: Option<Vec<Listen>>,
 
     /// Certificate of the HTTPS port, and of the gRPC port with --grpc-tls, in PEM form, followed by its
     /// chain towards the root
@@ -69,6 +97,11 @@ pub struct Options {
     #[arg(long, env = "SPINE_TLS_CLIENT_AUTH", value_name = "optional|require")]
     pub tls_client_auth: Option<ClientAuth>,
 
+    /// Lowest version of TLS on the ports for clients. Between servers it is always 1.3 [default: 1.2]
+    #[arg(long, env = "SPINE_TLS_MIN_VERSION", value_name = "1.2|1.3")]
+    #[serde(default, deserialize_with = "parse_string")]
+    pub tls_min_version: Option<TlsVersion>,
+
     /// Unix socket with the same services as the HTTP port, for local users in the server's group [default:
     /// none]
     #[arg(long, env = "SPINE_HTTP_SOCKET", value_name = "PATH")]
@@ -78,8 +111,19 @@ pub struct Options {
     #[arg(long, env = "SPINE_ADVERTISE_HTTP_ADDR", value_name = "HOST:PORT")]
     pub advertise_http_addr: Option<HostPort>,
 
-    /// Address for the native gRPC API [default: 127.0.0.1:8502]
-    #[arg(long, env = "SPINE_GRPC_ADDR", value_name = "HOST:PORT|off")]
+    /// Addresses for the native gRPC API [default: 127.0.0.1:8502]
+    #[arg(
+        long = "grpc-addr",
+        env = "SPINE_GRPC_ADDR",
+        value_name = "HOST:PORT,…|off",
+        value_delimiter = ','
+    )]
+    #[serde(rename = "grpc-addr", default, deserialize_with = "addresses_in_file")]
+    pub grpc_addrs: Option<Vec<Listen>>,
+
+    /// One address in place of that list, for programs.
+    #[arg(skip)]
+    #[serde(skip)]
     pub grpc_addr: Option<Listen>,
 
     /// TLS on the port of the native API, with the certificate of --tls-cert. `prefer`: also accepts plain
@@ -91,9 +135,20 @@ pub struct Options {
     #[arg(long, env = "SPINE_ADVERTISE_GRPC_ADDR", value_name = "HOST:PORT")]
     pub advertise_grpc_addr: Option<HostPort>,
 
-    /// Address for etcd's API. If another process uses the default one, the server starts without it
+    /// Addresses for etcd's API. If another process uses the default one, the server starts without it
     /// [default: dev 127.0.0.1:2379, serve off]
-    #[arg(long, env = "SPINE_ETCD_ADDR", value_name = "HOST:PORT|off")]
+    #[arg(
+        long = "etcd-addr",
+        env = "SPINE_ETCD_ADDR",
+        value_name = "HOST:PORT,…|off",
+        value_delimiter = ','
+    )]
+    #[serde(rename = "etcd-addr", default, deserialize_with = "addresses_in_file")]
+    pub etcd_addrs: Option<Vec<Listen>>,
+
+    /// One address in place of that list, for programs.
+    #[arg(skip)]
+    #[serde(skip)]
     pub etcd_addr: Option<Listen>,
 
     /// Address that clients use for etcd's API, if it differs from the one bound
@@ -108,7 +163,7 @@ pub struct Options {
     #[arg(long, env = "SPINE_ETCD_VERSION", value_name = "VERSION")]
     pub etcd_version: Option<String>,
 
-    /// Interval between the progress notices of an idle watcher of etcd's API [default: 10m]
+    /// Interval between the progress notices of an idle watcher of etcd's API [default: 5s]
     #[arg(long, env = "SPINE_ETCD_PROGRESS_INTERVAL", value_name = "DURATION")]
     pub etcd_progress_interval: Option<Span>,
 
@@ -116,9 +171,15 @@ pub struct Options {
     #[arg(long, env = "SPINE_ETCD_AUTH_TOKEN", value_name = "KIND")]
     pub etcd_auth_token: Option<String>,
 
-    /// Address for DNS, over UDP and TCP. If another process uses the default one, the server starts without
-    /// DNS [default: dev 127.0.0.1:8600, serve off]
-    #[arg(long, env = "SPINE_DNS_ADDR", value_name = "HOST:PORT|off")]
+    /// Addresses for DNS, over UDP and TCP. If another process uses the default one, the server starts
+    /// without DNS [default: dev 127.0.0.1:8600, serve off]
+    #[arg(long = "dns-addr", env = "SPINE_DNS_ADDR", value_name = "HOST:PORT,…|off", value_delimiter = ',')]
+    #[serde(rename = "dns-addr", default, deserialize_with = "addresses_in_file")]
+    pub dns_addrs: Option<Vec<Listen>>,
+
+    /// One address in place of that list, for programs.
+    #[arg(skip)]
+    #[serde(skip)]
     pub dns_addr: Option<Listen>,
 
     /// Address that clients use for DNS, if it differs from the one bound
@@ -264,7 +325,8 @@ pub struct Options {
     #[arg(long, env = "SPINE_DEFAULT_SERVICE_TTL", value_name = "DURATION|off")]
     pub default_service_ttl: Option<OrOff<Span>>,
 
-    /// Revisions of the keys' history that this server keeps while it leads [default: 100000]
+    /// Revisions of the keys' history that this server keeps while it leads [default: 100000, and more while
+    /// clients of etcd's API may need them]
     #[arg(long, env = "SPINE_HISTORY_REVISIONS", value_name = "NUMBER")]
     pub history_revisions: Option<u64>,
 
@@ -273,10 +335,16 @@ pub struct Options {
     pub history_age: Option<OrOff<Span>>,
 
     /// Bytes of old key versions that this server keeps at most while it leads, even if that means fewer
-    /// revisions; at least 16MiB [default: 128MiB]
+    /// revisions; at least 16MiB [default: 128MiB, and more while clients of etcd's API may need them; at most
+    /// an eighth of the memory]
     #[arg(long, env = "SPINE_HISTORY_BYTES", value_name = "SIZE", value_parser = size)]
     #[serde(default, deserialize_with = "size_in_file")]
     pub history_bytes: Option<u64>,
+
+    /// Time within which the server ends after SIGTERM. A longer one lets slow requests and the checkpoint of
+    /// a large state finish [default: 2s, or ten times --peer-round-trip if that is longer]
+    #[arg(long, env = "SPINE_STOP_WITHIN", value_name = "DURATION")]
+    pub stop_within: Option<Span>,
 
     /// Time that all servers must have run a newer release before the upgrade becomes final. After that, no
     /// server can go back to the older release. `always`: only `spine upgrade finalize` makes it final. The
@@ -381,18 +449,24 @@ impl Options {
             node_meta: self.node_meta.or(other.node_meta),
             data_dir: self.data_dir.or(other.data_dir),
             log_engine: self.log_engine.or(other.log_engine),
-            http_addr: self.http_addr.or(other.http_addr),
-            https_addr: self.https_addr.or(other.https_addr),
+            http_addr: self.http_addr.or(other.http_addr.filter(|_| self.http_addrs.is_none())),
+            http_addrs: self.http_addrs.or(other.http_addrs),
+            https_addr: self.https_addr.or(other.https_addr.filter(|_| self.https_addrs.is_none())),
+            https_addrs: self.https_addrs.or(other.https_addrs),
+            metrics_addr: self.metrics_addr.or(other.metrics_addr),
+            tls_min_version: self.tls_min_version.or(other.tls_min_version),
             tls_cert: self.tls_cert.or(other.tls_cert),
             tls_key: self.tls_key.or(other.tls_key),
             tls_client_ca: self.tls_client_ca.or(other.tls_client_ca),
             tls_client_auth: self.tls_client_auth.or(other.tls_client_auth),
             http_socket: self.http_socket.or(other.http_socket),
             advertise_http_addr: self.advertise_http_addr.or(other.advertise_http_addr),
-            grpc_addr: self.grpc_addr.or(other.grpc_addr),
+            grpc_addr: self.grpc_addr.or(other.grpc_addr.filter(|_| self.grpc_addrs.is_none())),
+            grpc_addrs: self.grpc_addrs.or(other.grpc_addrs),
             grpc_tls: self.grpc_tls.or(other.grpc_tls),
             advertise_grpc_addr: self.advertise_grpc_addr.or(other.advertise_grpc_addr),
-            etcd_addr: self.etcd_addr.or(other.etcd_addr),
+            etcd_addr: self.etcd_addr.or(other.etcd_addr.filter(|_| self.etcd_addrs.is_none())),
+            etcd_addrs: self.etcd_addrs.or(other.etcd_addrs),
             advertise_etcd_addr: self.advertise_etcd_addr.or(other.advertise_etcd_addr),
             etcd_tls: self.etcd_tls.or(other.etcd_tls),
             etcd_version: self.etcd_version.or(other.etcd_version),
@@ -400,7 +474,8 @@ impl Options {
             etcd_auth_token: self.etcd_auth_token.or(other.etcd_auth_token),
             tls_crl: self.tls_crl.or(other.tls_crl),
             peer_tls_crl: self.peer_tls_crl.or(other.peer_tls_crl),
-            dns_addr: self.dns_addr.or(other.dns_addr),
+            dns_addr: self.dns_addr.or(other.dns_addr.filter(|_| self.dns_addrs.is_none())),
+            dns_addrs: self.dns_addrs.or(other.dns_addrs),
             advertise_dns_addr: self.advertise_dns_addr.or(other.advertise_dns_addr),
             dns_domain: self.dns_domain.or(other.dns_domain),
             dns_recursors: self.dns_recursors.or(other.dns_recursors),
@@ -433,6 +508,7 @@ impl Options {
             history_revisions: self.history_revisions.or(other.history_revisions),
             history_age: self.history_age.or(other.history_age),
             history_bytes: self.history_bytes.or(other.history_bytes),
+            stop_within: self.stop_within.or(other.stop_within),
             rules_hold: self.rules_hold.or(other.rules_hold),
             state_quota_bytes: self.state_quota_bytes.or(other.state_quota_bytes),
             backup_to: self.backup_to.or(other.backup_to),

@@ -27,6 +27,7 @@ impl Config {
             http,
             https,
             http_socket,
+            metrics,
             grpc,
             grpc_tls,
             etcd,
@@ -39,6 +40,7 @@ impl Config {
             replace,
             default_service_ttl,
             history: HistoryKept { revisions, age, bytes },
+            history_ceiling,
             rules_hold,
             quota: Quota(quota),
             backups,
@@ -48,6 +50,7 @@ impl Config {
             connections_max,
             client_limits,
             drain,
+            stop_within,
             log_level,
             log_format,
             core_dumps,
@@ -69,6 +72,8 @@ impl Config {
             ("log-engine", log_engine.to_string()),
             ("http-addr", endpoint(http.as_ref())),
             ("https-addr", endpoint(https_endpoint)),
+            ("metrics-addr", endpoint(metrics.as_ref())),
+            ("tls-min-version", port_tls.map(|tls| tls.min_version).unwrap_or_default().name().to_owned()),
             ("tls-cert", is_set(port_tls.is_some())),
             ("tls-key", is_set(port_tls.is_some())),
             ("http-socket", is_set(http_socket.is_some())),
@@ -87,6 +92,7 @@ impl Config {
             ("history-revisions", revisions.to_string()),
             ("history-age", age.map_or_else(|| "off".to_owned(), |age: Duration| format!("{age:?}"))),
             ("history-bytes", bytes.to_string()),
+            ("history-bytes-for-etcd", history_ceiling.bytes.to_string()),
             ("rules-hold", held(*rules_hold)),
             ("state-quota-bytes", quota.to_string()),
             ("backups", backup_schedule(backups.as_ref())),
@@ -98,6 +104,7 @@ impl Config {
             ("otlp-endpoint", is_set(otlp_endpoint.is_some())),
             ("probe-allow", is_set(probe_allow.is_some())),
             ("drain", format!("{drain:?}")),
+            ("stop-within", format!("{stop_within:?}")),
             ("log-level", log_level.name().to_owned()),
             ("log-format", format!("{log_format:?}").to_lowercase()),
         ];
@@ -203,10 +210,11 @@ fn is_set(set: bool) -> String {
 }
 
 fn endpoint(endpoint: Option<&Endpoint>) -> String {
-    match endpoint {
-        None => "off".to_owned(),
-        Some(Endpoint { bind, advertise: None }) => bind.to_string(),
-        Some(Endpoint { bind, advertise: Some(advertise) }) => format!("{bind}, advertised as {advertise}"),
+    let Some(endpoint) = endpoint else { return "off".to_owned() };
+    let binds = listed(endpoint.binds().map(ToString::to_string));
+    match &endpoint.advertise {
+        None => binds,
+        Some(advertise) => format!("{binds}, advertised as {advertise}"),
     }
 }
 

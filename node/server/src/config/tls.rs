@@ -1,6 +1,6 @@
 //! Options of TLS: certificates of the ports for clients, and TLS between servers.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, str::FromStr};
 
 use serde::Deserialize;
 use spine_replica::{
@@ -8,7 +8,7 @@ use spine_replica::{
     tls::{TlsMode, server_name},
 };
 
-use super::{Config, ConfigError, Endpoint, Options, OrOff, invalid};
+use super::{Config, ConfigError, Endpoint, Malformed, Options, OrOff, endpoint, invalid};
 
 /// An address to listen on with TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +37,41 @@ pub struct PortTls {
     pub key: PathBuf,
     /// Certificates that clients show. `None`: the port asks for none.
     pub clients: Option<ClientCertificates>,
+    /// Lowest version that a client may use.
+    pub min_version: TlsVersion,
+}
+
+/// Version of TLS.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TlsVersion {
+    /// TLS 1.2.
+    #[default]
+    Tls12,
+    /// TLS 1.3.
+    Tls13,
+}
+
+impl TlsVersion {
+    /// Number of the version, as the option has it.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Tls12 => "1.2",
+            Self::Tls13 => "1.3",
+        }
+    }
+}
+
+impl FromStr for TlsVersion {
+    type Err = Malformed;
+
+    fn from_str(text: &str) -> Result<Self, Malformed> {
+        // etcd's option has the prefix.
+        match text.strip_prefix("TLS").unwrap_or(text) {
+            "1.2" => Ok(Self::Tls12),
+            "1.3" => Ok(Self::Tls13),
+            _ => Err(Malformed::new(text, "1.2 or 1.3")),
+        }
+    }
 }
 
 /// Certificates of clients.
@@ -89,11 +124,10 @@ pub(super) struct ClientPorts {
 }
 
 pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError> {
-    let https = &options.https_addr;
+    let https = endpoint("--https-addr", options.https_addrs.as_deref(), None)?;
     let grpc = options.grpc_tls;
-    let is_https = matches!(https, Some(OrOff::On(_)));
     let is_grpc = matches!(grpc, Some(OrOff::On(_)));
-    if is_grpc && options.grpc_addr == Some(OrOff::Off) {
+    if is_grpc && options.grpc_addrs.as_deref() == Some(&[OrOff::Off]) {
         return Err(invalid("--grpc-tls", "the gRPC port is off, so there is nothing to encrypt"));
     }
     if options.tls_crl.is_some() && options.tls_client_ca.is_none() {
@@ -103,7 +137,7 @@ pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError
         (Some(_), None) => {
             return Err(invalid("--tls-key", "the certificate of --tls-cert needs its key"));
         }
-        (None, _) if is_https => {
+        (None, _) if https.is_some() => {
             return Err(invalid("--tls-cert", "--https-addr needs a certificate and its key (--tls-key)"));
         }
         (None, Some(_)) => {
@@ -116,7 +150,7 @@ pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError
             return Err(invalid("--tls-cert", "--etcd-tls needs a certificate and its key (--tls-key)"));
         }
         // A certificate that no port uses is probably a mistake. With `off` it is intended.
-        (Some(_), Some(_)) if https.is_none() && grpc.or(options.etcd_tls).is_none() => {
+        (Some(_), Some(_)) if options.https_addrs.is_none() && grpc.or(options.etcd_tls).is_none() => {
             return Err(invalid(
                 "--https-addr",
                 "--tls-cert gives a certificate, but no address uses it; give an address, or `off`, or --grpc-tls",
@@ -127,14 +161,10 @@ pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError
             certificate: certificate.clone(),
             key: key.clone(),
             clients: client_certificates(options)?,
+            min_version: options.tls_min_version.unwrap_or_default(),
         }),
     };
-    let https = match (https, &tls) {
-        (Some(OrOff::On(bind)), Some(tls)) => {
-            Some(Https { endpoint: Endpoint { bind: bind.clone(), advertise: None }, tls: tls.clone() })
-        }
-        (_, _) => None,
-    };
+    let https = https.zip(tls.clone()).map(|(endpoint, tls)| Https { endpoint, tls });
     let [grpc, etcd] =
         [grpc, options.etcd_tls].map(|mode| Some(GrpcTls { mode: mode?.on()?, tls: tls.clone()? }));
     Ok(ClientPorts { https, grpc, etcd })

@@ -325,8 +325,7 @@ pub(super) fn open_ca(
 fn hosts(identity: &ServerIdentity, config: &Config) -> Vec<String> {
     let https = config.https.as_ref().map(|https| &https.endpoint);
     let endpoints = [https, config.grpc.as_ref(), config.etcd.endpoint.as_ref(), config.peer.as_ref()];
-    let addresses =
-        endpoints.into_iter().flatten().flat_map(|it| [Some(&it.bind), it.advertise.as_ref()]).flatten();
+    let addresses = endpoints.into_iter().flatten().flat_map(|it| it.binds().chain(&it.advertise));
     let mut hosts: Vec<_> = addresses
         .filter(|address| !address.is_unspecified())
         .map(|address| address.host.clone())

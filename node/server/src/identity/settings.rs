@@ -43,11 +43,13 @@ pub(crate) struct StoredOptions {
     peer_addr: Option<String>,
     etcd_addr: Option<String>,
     dns_addr: Option<String>,
+    metrics_addr: Option<String>,
 }
 
 impl StoredOptions {
     /// Stores what it can of the given options, and returns the others.
-    pub(crate) fn take(&mut self, mut given: Options) -> Options {
+    pub(crate) fn take(&mut self, given: Options) -> Options {
+        let mut given = given.with_address_lists();
         let texts = [
             (&mut self.name, given.name.take()),
             (&mut self.datacenter, given.datacenter.take()),
@@ -57,16 +59,18 @@ impl StoredOptions {
             *stored = given.or(stored.take());
         }
         let addresses = [
-            (&mut self.http_addr, given.http_addr.take()),
-            (&mut self.https_addr, given.https_addr.take()),
-            (&mut self.grpc_addr, given.grpc_addr.take()),
-            (&mut self.peer_addr, given.peer_addr.take()),
-            (&mut self.etcd_addr, given.etcd_addr.take()),
-            (&mut self.dns_addr, given.dns_addr.take()),
+            (&mut self.http_addr, given.http_addrs.take()),
+            (&mut self.https_addr, given.https_addrs.take()),
+            (&mut self.grpc_addr, given.grpc_addrs.take()),
+            (&mut self.peer_addr, given.peer_addr.take().map(|one| vec![one])),
+            (&mut self.etcd_addr, given.etcd_addrs.take()),
+            (&mut self.dns_addr, given.dns_addrs.take()),
+            (&mut self.metrics_addr, given.metrics_addr.take()),
         ];
+        let text = |one: Listen| one.on().map_or_else(|| "off".to_owned(), |address| address.to_string());
         for (stored, given) in addresses {
             if let Some(given) = given {
-                *stored = Some(given.on().map_or_else(|| "off".to_owned(), |address| address.to_string()));
+                *stored = Some(given.into_iter().map(text).collect::<Vec<_>>().join(","));
             }
         }
         given
@@ -94,31 +98,35 @@ impl Settings {
 }
 
 impl ServerIdentity {
-    /// Completes the given options with those of this identity.
+    /// Completes the given options, whose addresses are in their lists, with those of this identity.
     ///
     /// # Errors
     /// A stored address is malformed.
     pub(crate) fn complete(&self, given: Options) -> Result<Options, crate::config::Malformed> {
         let stored = &self.settings.options;
         let (plain, secure) = self.settings.bind_hosts();
-        let listen = |stored: &Option<String>| stored.as_deref().map(str::parse::<Listen>).transpose();
-        let on = |host: &str, port| Some(OrOff::On(HostPort::new(host, port)));
+        let list = |stored: &Option<String>| -> Result<Option<Vec<Listen>>, _> {
+            stored.as_deref().map(|text| text.split(',').map(str::parse).collect()).transpose()
+        };
+        let on = |host: &str, port| Some(vec![OrOff::On(HostPort::new(host, port))]);
         let join: Vec<HostPort> =
             stored.join.iter().map(|address| address.parse()).collect::<Result<_, _>>()?;
         // A list of founders has this server's address already.
-        let peer_addr = on(secure, defaults::PEER_PORT).filter(|_| given.initial_cluster.is_none());
+        let peer_addr =
+            given.initial_cluster.is_none().then(|| OrOff::On(HostPort::new(secure, defaults::PEER_PORT)));
         let has_seal_key = given.ca_seal_key.is_some();
         let options = given.or(Options {
             name: stored.name.clone(),
             datacenter: stored.datacenter.clone(),
             governance: stored.governance.clone(),
             join: Some(join).filter(|join| !join.is_empty()),
-            http_addr: listen(&stored.http_addr)?.or(on(plain, defaults::HTTP_PORT)),
-            https_addr: listen(&stored.https_addr)?.or(on(secure, defaults::HTTPS_PORT)),
-            grpc_addr: listen(&stored.grpc_addr)?.or(on(secure, defaults::GRPC_PORT)),
-            peer_addr: listen(&stored.peer_addr)?.or(peer_addr),
-            etcd_addr: listen(&stored.etcd_addr)?,
-            dns_addr: listen(&stored.dns_addr)?,
+            http_addrs: list(&stored.http_addr)?.or(on(plain, defaults::HTTP_PORT)),
+            https_addrs: list(&stored.https_addr)?.or(on(secure, defaults::HTTPS_PORT)),
+            grpc_addrs: list(&stored.grpc_addr)?.or(on(secure, defaults::GRPC_PORT)),
+            peer_addr: stored.peer_addr.as_deref().map(str::parse).transpose()?.or(peer_addr),
+            etcd_addrs: list(&stored.etcd_addr)?,
+            dns_addrs: list(&stored.dns_addr)?,
+            metrics_addr: list(&stored.metrics_addr)?,
             tls_cert: Some(self.directory.certificate_file()),
             tls_key: Some(self.directory.key_file()),
             peer_tls: Some(OrOff::On(TlsMode::Require)),
@@ -129,9 +137,10 @@ impl ServerIdentity {
             ..Options::default()
         });
         let require = |is_needed: bool| is_needed.then_some(OrOff::On(TlsMode::Require));
-        let is_etcd_reachable = matches!(&options.etcd_addr, Some(OrOff::On(bind)) if !bind.is_loopback());
+        let is_reachable = |address: &Listen| matches!(address, OrOff::On(bind) if !bind.is_loopback());
+        let is_etcd_reachable = options.etcd_addrs.iter().flatten().any(is_reachable);
         Ok(Options {
-            grpc_tls: options.grpc_tls.or(require(options.grpc_addr != Some(OrOff::Off))),
+            grpc_tls: options.grpc_tls.or(require(options.grpc_addrs.as_deref() != Some(&[OrOff::Off]))),
             etcd_tls: options.etcd_tls.or(require(is_etcd_reachable)),
             ..options
         })

@@ -14,6 +14,7 @@ use super::{
     clients::ClientRequests,
     etcd::EtcdHost,
     host::Host,
+    metrics_port,
     ops::ServerHandles,
     router::{PortService, ReadyRouters},
 };
@@ -31,11 +32,14 @@ pub(super) fn routers(
         Host::new(node, config, handles.data_dir.clone(), handles.metrics.clone(), handles.clock.clone());
     let consul = consul_service(config, handles);
     let http = http_router(consul.clone(), handles, &requests);
+    let etcd = etcd_service(node, config, handles);
+    let metrics = metrics_port::router(handles.clone(), etcd.clone(), config.etcd.endpoint.is_some());
     let ready = ReadyRouters {
+        metrics: metrics.layer(Count::new(handles.metrics.clone(), |_| "ops")),
         http: handles.traced(http.clone()),
         consul: port_service(Either::Left(consul), handles, &requests),
         grpc: handles.traced(grpc_router(config, handles, host, &requests, identities)),
-        etcd: port_service(Either::Right(etcd_service(node, config, handles)), handles, &requests),
+        etcd: port_service(Either::Right(etcd), handles, &requests),
     };
     (ready, http)
 }

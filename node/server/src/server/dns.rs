@@ -25,36 +25,51 @@ use tokio::{
 };
 
 use self::recursor::Recursors;
-use super::{clients::ClientConnections, datagram::DatagramSocket, port::RunningPort};
-use crate::{config::DnsConfig, telemetry::metrics::Metrics};
+use super::{
+    ServeError,
+    bind::{self, PortListener},
+    clients::ClientConnections,
+    datagram::DatagramSocket,
+    port::RunningPort,
+};
+use crate::{
+    config::{DnsConfig, Endpoint},
+    telemetry::metrics::Metrics,
+};
 
 /// Attempts to find a port that is free for both protocols, if any will do.
 const PORT_ATTEMPTS: usize = 16;
 
 /// Sockets of the port, bound but not answering yet.
 pub(super) struct DnsListener {
-    udp: DatagramSocket,
-    tcp: Arc<dyn Listener>,
+    udp: Vec<DatagramSocket>,
+    tcp: PortListener,
 }
 
 impl DnsListener {
-    /// Binds the address for both protocols.
-    pub(super) async fn bind(world: &World, address: SocketAddr) -> io::Result<Self> {
-        for attempt in 1.. {
-            let tcp = world.net.listen(address).await?;
-            match DatagramSocket::bind(tcp.address()?) {
-                Ok(udp) => return Ok(Self { udp, tcp }),
-                // The system chose a port for connections alone.
-                Err(_) if address.port() == 0 && attempt < PORT_ATTEMPTS => {}
-                Err(error) => return Err(error),
-            }
-        }
-        unreachable!("the loop ends with a result")
+    /// Binds all addresses for both protocols.
+    pub(super) async fn bind(world: &World, endpoint: &Endpoint) -> Result<Self, ServeError> {
+        let bound = bind::each("--dns-addr", endpoint, |address| bind_both(world, address)).await?;
+        let (udp, tcp) = bound.into_iter().unzip();
+        Ok(Self { udp, tcp: PortListener::new(tcp) })
     }
 
-    pub(super) fn address(&self) -> Option<SocketAddr> {
-        self.udp.local_addr().ok()
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        self.tcp.addresses()
     }
+}
+
+async fn bind_both(world: &World, address: SocketAddr) -> io::Result<(DatagramSocket, Arc<dyn Listener>)> {
+    for attempt in 1.. {
+        let tcp = world.net.listen(address).await?;
+        match DatagramSocket::bind(tcp.address()?) {
+            Ok(udp) => return Ok((udp, tcp)),
+            // The system chose a port for connections alone.
+            Err(_) if address.port() == 0 && attempt < PORT_ATTEMPTS => {}
+            Err(error) => return Err(error),
+        }
+    }
+    unreachable!("the loop ends with a result")
 }
 
 /// Creates the DNS interface.
@@ -95,8 +110,8 @@ pub(super) fn serve(
     stop: &watch::Receiver<bool>,
 ) -> RunningPort {
     let DnsListener { udp, tcp } = listener;
-    let udp = udp::serve(port.clone(), udp, stop.clone());
-    let tcp = tcp::serve(port, tcp, limits, stop.clone());
+    let udp = join_all(udp.into_iter().map(|socket| udp::serve(port.clone(), socket, stop.clone())));
+    let tcp = tcp::serve(port, Arc::new(tcp), limits, stop.clone());
     RunningPort(tokio::spawn(async {
         tokio::join!(udp, tcp);
     }))

@@ -19,6 +19,7 @@ pub(super) struct EtcdHost {
     leader: watch::Receiver<Option<Leader>>,
     handles: ServerHandles,
     unprotected_ports: Vec<String>,
+    has_peer_tls: bool,
 }
 
 impl EtcdHost {
@@ -28,6 +29,7 @@ impl EtcdHost {
             leader: node.leader(),
             handles: handles.clone(),
             unprotected_ports: config.unprotected_ports().into_iter().map(str::to_owned).collect(),
+            has_peer_tls: config.peer_tls.is_some(),
         }
     }
 }
@@ -44,6 +46,10 @@ impl spine_etcd::Host for EtcdHost {
 
     fn is_stuck(&self) -> bool {
         self.handles.condition.obstacle().is_some()
+    }
+
+    fn has_peer_tls(&self) -> bool {
+        self.has_peer_tls
     }
 
     fn cluster_time(&self) -> Time {

@@ -18,10 +18,14 @@ use spine_replica::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    ServeError, ServerLocations, TlsError, dns::DnsListener, in_process::PipeListener, socket::SocketFile,
+    ServeError, ServerLocations, TlsError,
+    bind::{self, PortListener},
+    dns::DnsListener,
+    in_process::PipeListener,
+    socket::SocketFile,
     tls::Acceptor,
 };
-use crate::config::{Config, DnsConfig, Endpoint, GrpcTls, HostPort};
+use crate::config::{Config, DnsConfig, Endpoint, GrpcTls};
 
 /// All listeners of a server: bound, but not answering yet.
 pub(super) struct Listeners {
@@ -31,6 +35,8 @@ pub(super) struct Listeners {
     pub(super) https: Option<ClientListener>,
     /// The same services on a Unix socket.
     pub(super) socket: Option<ClientListener>,
+    /// Metrics and health alone.
+    pub(super) metrics: Option<ClientListener>,
     /// The native gRPC API.
     pub(super) grpc: Option<ClientListener>,
     /// etcd's API.
@@ -63,6 +69,7 @@ impl Listeners {
             }
             bound => bound?,
         };
+        let metrics = bind(world, "--metrics-addr", config.metrics.as_ref()).await?;
         let dns = bind_dns(world, &config.dns).await?;
         let socket = match &config.http_socket {
             Some(path) => Some(SocketFile::bind(path).await?),
@@ -77,21 +84,32 @@ impl Listeners {
             socket: socket.map(ClientListener::Unix),
             grpc: grpc.map(|listener| ClientListener::new(listener, grpc_tls)),
             etcd: etcd.map(|listener| ClientListener::new(listener, etcd_tls)),
+            metrics: metrics.map(ClientListener::Tcp),
             dns,
-            peer,
+            peer: peer.map(|listener| Arc::new(listener) as _),
         })
     }
 
     /// Addresses of the listeners, with the data directory of their server.
     pub(super) fn locations(&self, data_dir: PathBuf) -> ServerLocations {
-        let address = |listener: &Option<ClientListener>| listener.as_ref().and_then(ClientListener::address);
+        let [http, https, metrics, grpc, etcd] =
+            [&self.http, &self.https, &self.metrics, &self.grpc, &self.etcd]
+                .map(|listener| listener.as_ref().map(ClientListener::addresses).unwrap_or_default());
+        let dns = self.dns.as_ref().map(DnsListener::addresses).unwrap_or_default();
+        let mut further = Vec::new();
+        let mut first = |option, addresses: Vec<SocketAddr>| {
+            further.extend(addresses.iter().skip(1).map(|address| (option, *address)));
+            addresses.first().copied()
+        };
         ServerLocations {
-            http: address(&self.http),
-            https: address(&self.https),
+            http: first("--http-addr", http),
+            https: first("--https-addr", https),
             http_socket: self.socket.as_ref().and_then(ClientListener::path).map(Into::into),
-            grpc: address(&self.grpc),
-            etcd: address(&self.etcd),
-            dns: self.dns.as_ref().and_then(DnsListener::address),
+            metrics: first("--metrics-addr", metrics),
+            grpc: first("--grpc-addr", grpc),
+            etcd: first("--etcd-addr", etcd),
+            dns: first("--dns-addr", dns),
+            further,
             peer: self.peer.as_ref().and_then(|peer| peer.address().ok()),
             data_dir,
         }
@@ -101,9 +119,9 @@ impl Listeners {
 /// A listener for clients.
 pub(super) enum ClientListener {
     /// A TCP port without encryption.
-    Tcp(Arc<dyn Listener>),
+    Tcp(PortListener),
     /// A TCP port with TLS.
-    Tls(Arc<dyn Listener>, PortSecurity),
+    Tls(PortListener, PortSecurity),
     /// A Unix socket.
     Unix(SocketFile),
     /// Pipes from clients in this process.
@@ -131,18 +149,18 @@ impl PortSecurity {
 }
 
 impl ClientListener {
-    fn new(listener: Arc<dyn Listener>, security: Option<PortSecurity>) -> Self {
+    fn new(listener: PortListener, security: Option<PortSecurity>) -> Self {
         match security {
             Some(security) => Self::Tls(listener, security),
             None => Self::Tcp(listener),
         }
     }
 
-    /// Address of a TCP port. `None` for other listeners.
-    pub(super) fn address(&self) -> Option<SocketAddr> {
+    /// Addresses of a TCP port. Other listeners have none.
+    fn addresses(&self) -> Vec<SocketAddr> {
         match self {
-            Self::Tcp(listener) | Self::Tls(listener, _) => listener.address().ok(),
-            Self::Unix(_) | Self::InProcess(_) => None,
+            Self::Tcp(listener) | Self::Tls(listener, _) => listener.addresses(),
+            Self::Unix(_) | Self::InProcess(_) => Vec::new(),
         }
     }
 
@@ -273,52 +291,29 @@ async fn bind(
     world: &World,
     option: &'static str,
     endpoint: Option<&Endpoint>,
-) -> Result<Option<Arc<dyn Listener>>, ServeError> {
-    let Some(Endpoint { bind, .. }) = endpoint else {
-        return Ok(None);
-    };
-    let bound = async { world.net.listen(resolve(bind).await?).await };
-    bound.await.map(Some).map_err(|source| bind_error(option, bind, source))
+) -> Result<Option<PortListener>, ServeError> {
+    let Some(endpoint) = endpoint else { return Ok(None) };
+    let listeners = bind::each(option, endpoint, |address| world.net.listen(address)).await?;
+    Ok(Some(PortListener::new(listeners)))
 }
 
 async fn bind_dns(world: &World, config: &DnsConfig) -> Result<Option<DnsListener>, ServeError> {
-    let Some(Endpoint { bind, .. }) = &config.endpoint else {
-        return Ok(None);
-    };
-    let bound = async { DnsListener::bind(world, resolve(bind).await?).await };
-    match bound.await {
-        Ok(listener) => Ok(Some(listener)),
-        Err(error) if config.is_optional && error.kind() == io::ErrorKind::AddrInUse => {
+    let Some(endpoint) = &config.endpoint else { return Ok(None) };
+    match DnsListener::bind(world, endpoint).await {
+        Err(ServeError::InUse { address, .. }) if config.is_optional => {
             tracing::warn!(
-                "another process uses {bind}, so there is no DNS; choose another address with --dns-addr"
+                "another process uses {address}, so there is no DNS; choose another address with --dns-addr"
             );
             Ok(None)
         }
-        Err(error) => Err(bind_error("--dns-addr", bind, error)),
-    }
-}
-
-/// Resolves an address to listen on.
-async fn resolve(bind: &HostPort) -> io::Result<SocketAddr> {
-    let found = tokio::net::lookup_host((bind.host.as_str(), bind.port)).await?;
-    // "localhost" may resolve to two addresses. IPv4 is preferred, because every client tries it.
-    let found: Vec<_> = found.collect();
-    let address = found.iter().find(|address| address.is_ipv4()).or(found.first());
-    address.copied().ok_or_else(|| io::ErrorKind::NotFound.into())
-}
-
-fn bind_error(option: &'static str, address: &HostPort, source: io::Error) -> ServeError {
-    let address = address.clone();
-    match source.kind() {
-        io::ErrorKind::AddrInUse => ServeError::InUse { option, address },
-        _ => ServeError::Listen { option, address, source },
+        bound => bound.map(Some),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Mode, Options, OrOff};
+    use crate::config::{HostPort, Mode, Options, OrOff};
 
     #[tokio::test]
     async fn a_server_goes_without_dns_if_only_the_default_address_is_in_use() {

@@ -32,6 +32,7 @@ pub(super) struct ServerHandles {
     pub(super) data_dir: PathBuf,
     pub(super) process: Arc<ProcessControl>,
     pub(super) dns: Arc<dns::Parts>,
+    pub(super) listeners: spine_consul::Listeners,
 }
 
 /// File in the data directory with the number that allows another first management token. Its name is that of
@@ -56,7 +57,7 @@ impl ServerHandles {
             .with_state(self.clone())
     }
 
-    fn metrics_text(&self) -> String {
+    pub(super) fn metrics_text(&self) -> String {
         let hub = self.registry.hub();
         self.metrics.hold(hub.newest().hold());
         self.metrics.text(&self.registry.status(), hub.waiting())
@@ -103,6 +104,10 @@ impl spine_consul::Host for ServerHandles {
         Some(self.process.clone())
     }
 
+    fn listeners(&self) -> spine_consul::Listeners {
+        self.listeners
+    }
+
     fn answer_dns(&self, question: HostQuestion) -> Option<BoxFuture<'static, Option<Vec<u8>>>> {
         Some(self.dns.clone().answer_host(question).boxed())
     }
@@ -137,6 +142,10 @@ pub(super) fn missing(status: &NodeStatus) -> String {
 }
 
 async fn metrics(State(handles): State<ServerHandles>) -> Response {
+    metrics_response(handles.metrics_text())
+}
+
+pub(super) fn metrics_response(text: String) -> Response {
     let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(header::CONTENT_TYPE, media_type)], handles.metrics_text()).into_response()
+    ([(header::CONTENT_TYPE, media_type)], text).into_response()
 }

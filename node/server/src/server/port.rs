@@ -30,6 +30,7 @@ use super::{
     clients::{Admission, ClientConnection, ClientConnections},
     corked::Corked,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
+    refusals::RefusalLog,
     router::{PortRouter, PortService, tls_required},
     unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
 };
@@ -68,6 +69,7 @@ pub(super) struct BoundPort {
 struct Client {
     router: PortRouter,
     counted: Arc<ClientConnection>,
+    refusals: Arc<RefusalLog>,
     metrics: Arc<Metrics>,
 }
 
@@ -98,6 +100,7 @@ impl BoundPort {
         let server = Arc::new(self.server());
         let protocol = self.protocol;
         let graceful = GracefulShutdown::new();
+        let refusals = Arc::new(RefusalLog::new(self.name));
         let mut connections = JoinSet::new();
         loop {
             let accepted = tokio::select! {
@@ -125,8 +128,12 @@ impl BoundPort {
             let metrics = self.metrics.clone();
             let watcher = graceful.watcher();
             let server = server.clone();
-            let client =
-                Client { router: self.router.clone(), counted: counted.clone(), metrics: metrics.clone() };
+            let client = Client {
+                router: self.router.clone(),
+                counted: counted.clone(),
+                refusals: refusals.clone(),
+                metrics: metrics.clone(),
+            };
             let stop = stop.clone();
             let serve = move |backlog| connection(server, protocol, client, accepted, stop, watcher, backlog);
             let unsent = self.unsent.clone();
@@ -198,7 +205,7 @@ async fn connection(
     watcher: hyper_util::server::graceful::Watcher,
     backlog: Arc<Backlog>,
 ) {
-    let Client { router, counted, metrics } = client;
+    let Client { router, counted, refusals, metrics } = client;
     let peer = accepted.peer;
     let stream = tokio::select! {
         biased;
@@ -211,6 +218,7 @@ async fn connection(
         Ok(ClientStream::TlsRequired(stream)) => (stream, None, Some(tls_required(protocol))),
         Err(error) => {
             tracing::debug!(%peer, %error, "a handshake failed");
+            refusals.record(peer, &error, metrics.now());
             return;
         }
     };

@@ -32,6 +32,7 @@ pub(super) struct ReadyRouters {
     pub(super) consul: PortService,
     pub(super) grpc: Router,
     pub(super) etcd: PortService,
+    pub(super) metrics: Router,
 }
 
 /// Routers of the client ports. All ports become ready at the same moment: a client that sees one port ready
@@ -57,8 +58,12 @@ impl PortRouters {
 
     /// Router of the port for etcd's API.
     pub(super) fn etcd(&self) -> PortRouter {
-        let starting = Router::new().fallback(async |request: Request| spine_etcd::not_ready(&request));
-        self.port(starting, |ready, _| ready.etcd.clone())
+        self.port(etcd_not_ready(), |ready, _| ready.etcd.clone())
+    }
+
+    /// Router of the port for metrics and health.
+    pub(super) fn metrics(&self) -> PortRouter {
+        self.port(etcd_not_ready(), |ready, _| Either::Left(ready.metrics.clone()))
     }
 
     fn port(&self, starting: Router, choose: fn(&ReadyRouters, path: &str) -> PortService) -> PortRouter {
@@ -93,6 +98,10 @@ impl PortRouter {
             None => Either::Left(self.starting.clone()),
         }
     }
+}
+
+fn etcd_not_ready() -> Router {
+    Router::new().fallback(async |request: Request| spine_etcd::not_ready(&request))
 }
 
 /// Router for a client that connects without TLS, although the port requires it.

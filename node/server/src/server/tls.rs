@@ -6,6 +6,7 @@ use parking_lot::RwLock;
 use rustls::{
     ServerConfig,
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    version::{TLS12, TLS13},
 };
 use spine_identity::x509;
 use spine_replica::{
@@ -15,7 +16,7 @@ use spine_replica::{
 use time::OffsetDateTime;
 use tokio_rustls::TlsAcceptor;
 
-use crate::config::{ClientAuth, ClientCertificates, PortTls};
+use crate::config::{ClientAuth, ClientCertificates, PortTls, TlsVersion};
 
 /// TLS acceptor with the newest certificates that were read. Clones share it.
 #[derive(Clone)]
@@ -65,8 +66,12 @@ fn load(tls: &PortTls, protocols: &[&str]) -> Result<LoadedCertificates, TlsErro
         None => WebPkiClientVerifier::no_client_auth(),
         Some(clients) => client_verifier(clients)?,
     };
+    let versions: &[_] = match tls.min_version {
+        TlsVersion::Tls12 => &[&TLS13, &TLS12],
+        TlsVersion::Tls13 => &[&TLS13],
+    };
     let builder = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(versions)
         .expect("ring has the ciphers of TLS 1.2 and 1.3")
         .with_client_cert_verifier(clients);
     let mut config = builder.with_single_cert(chain, secret).map_err(|source| TlsError::Unusable {

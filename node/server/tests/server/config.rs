@@ -7,7 +7,7 @@ use std::{io::Write, path::Path, time::Duration};
 use spine_core::{Ttl, access};
 use spine_replica::{
     World,
-    leader::{HistoryKept, Quota, RulesHold},
+    leader::{HistoryCeiling, HistoryKept, Quota, RulesHold},
     tls::TlsMode,
 };
 use spine_server::{
@@ -155,6 +155,15 @@ fn the_log_and_the_history_are_kept_as_told() {
     let config = dev("").unwrap();
     assert_eq!(config.log_engine, LogEngine::Segment);
     assert_eq!(config.history, HistoryKept::default());
+    assert!(
+        config.history_ceiling.revisions.is_none() && config.history_ceiling.bytes >= config.history.bytes
+    );
+    let given = dev("--history-revisions 100000 --history-bytes 128MiB").unwrap();
+    assert_eq!(
+        given.history_ceiling,
+        HistoryCeiling::from(config.history),
+        "also values that equal the defaults"
+    );
     let file = r#"
         log-engine = "sled"
         history-age = "1d"
@@ -176,6 +185,16 @@ fn the_log_and_the_history_are_kept_as_told() {
     assert_eq!(with_file("--history-age off", file).unwrap().history.age, None);
     let refused = refusal(with_file("", "log-engine = \"rocks\""));
     assert!(refused.contains("\"...\" is no log engine: segment or sled is wanted"), "{refused}");
+}
+
+#[test]
+fn a_stop_takes_two_seconds_unless_the_servers_are_far_apart() {
+    let seconds = |line| dev(line).unwrap().stop_within.as_secs();
+    assert_eq!(["", "--peer-round-trip 500ms", "--stop-within 1m"].map(seconds), [2, 5, 60]);
+    assert_eq!(dev("").unwrap().drain, defaults::DRAIN);
+    for wrong in ["1s", "2h"] {
+        assert!(refusal(dev(&format!("--stop-within {wrong}"))).contains("from 2s to 1h"));
+    }
 }
 
 #[test]
@@ -300,6 +319,36 @@ fn ports_that_others_reach_in_plain_text_are_known() {
     let secured = format!("{ALL} {FILES} --grpc-tls require --peer-tls require");
     assert_eq!(plain(&secured), ["--http-addr"]);
     assert_eq!(plain(&secured.replace("0.0.0.0:8500", "localhost:8500")), [""; 0]);
+}
+
+#[test]
+fn a_port_takes_several_addresses_and_prefers_one_that_others_reach() {
+    let shown = |config: Result<Config, ConfigError>| config.unwrap().shown().remove("etcd-addr").unwrap();
+    for config in [
+        dev("--etcd-addr 127.0.0.1:1,10.0.0.1:1,[::1]:2"),
+        dev("--etcd-addr 127.0.0.1:1 --etcd-addr 10.0.0.1:1,[::1]:2"),
+        with_file("", "etcd-addr = '127.0.0.1:1, 10.0.0.1:1,[::1]:2'"),
+        with_file("", "etcd-addr = ['127.0.0.1:1', '10.0.0.1:1', '[::1]:2']"),
+    ] {
+        assert_eq!(config.as_ref().unwrap().plain_ports(), ["--etcd-addr"]);
+        assert_eq!(shown(config), "10.0.0.1:1,127.0.0.1:1,[::1]:2");
+    }
+    assert_eq!(shown(with_file("--etcd-addr c:1", "etcd-addr = ['a:1', 'b:1']")), "c:1");
+    let one = Options { etcd_addr: Some("c:1".parse().unwrap()), ..Options::default() };
+    let list = flags("--etcd-addr a:1,b:1");
+    assert_eq!(shown(Config::resolve(Mode::Dev, one.clone().or(list.clone()), None)), "c:1");
+    assert_eq!(shown(Config::resolve(Mode::Dev, list.or(one), None)), "a:1,b:1");
+
+    for (refused, text) in [
+        (dev("--http-addr off,a:1"), "--http-addr: `off` is one of several values"),
+        (with_file("", "metrics-addr = []"), "--metrics-addr: the list is empty"),
+        (with_file("", "dns-addr = ['a:1', '53']"), "is not HOST:PORT"),
+        (with_file("", "tls-min-version = '1.1'"), "is not 1.2 or 1.3"),
+        (dev("--governance all --etcd-addr 127.0.0.1:1,10.0.0.1:1"), "without TLS (--etcd-addr)"),
+    ] {
+        let refused = refusal(refused);
+        assert!(refused.contains(text), "{refused}");
+    }
 }
 
 #[test]

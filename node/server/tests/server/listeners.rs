@@ -14,11 +14,11 @@ use std::{
     time::Duration,
 };
 
-use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName};
+use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName, version::TLS12};
 use spine_fixtures::wait::until_true;
 use spine_replica::{World, limits::HANDSHAKE_TIME_MAX};
 use spine_server::{
-    config::{Config, HostPort, Mode, Options, OrOff},
+    config::{Config, HostPort, Mode, Options, OrOff, TlsVersion},
     server::{ServeError, Server, SocketError},
 };
 use tokio::{
@@ -185,6 +185,28 @@ async fn a_new_certificate_serves_without_a_restart() {
     assert!(first.ask(&server, "GET /livez").await.is_err());
     assert!(ask(kept, "GET /livez").await.starts_with("HTTP/1.1 200"));
     server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tls_1_2_is_accepted_unless_the_lowest_version_is_1_3() {
+    let certified = TestCertificates::new();
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = builder.with_protocol_versions(&[&TLS12]).unwrap();
+    let old = Arc::new(builder.with_root_certificates(certified.roots.clone()).with_no_client_auth());
+    for (tls_min_version, is_accepted) in [(None, true), (Some(TlsVersion::Tls13), false)] {
+        let require = Some(OrOff::On(spine_replica::tls::TlsMode::Require));
+        let tls = Options { grpc_tls: require, etcd_tls: require, tls_min_version, ..certified.options() };
+        let server = start(Options { etcd_addr: Some(free()), ..tls }).await;
+        let ports = server.locations();
+        for port in [ports.https, ports.grpc, ports.etcd] {
+            let stream = TcpStream::connect(port.unwrap()).await.unwrap();
+            let name = ServerName::try_from("localhost").unwrap();
+            let connected = TlsConnector::from(old.clone()).connect(name, stream).await;
+            assert_eq!(connected.is_ok(), is_accepted, "{port:?}: {connected:?}");
+        }
+        certified.ask(&server, "GET /livez").await.unwrap();
+        server.stop().await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -504,6 +526,19 @@ async fn dns_on_all_addresses_answers_from_the_one_that_was_asked() {
         client.connect((asked, server.locations().dns.unwrap().port())).await.unwrap();
         client.send(&question(7, "none.service.consul")).await.unwrap();
         assert_eq!(id_and_code(&receive(&client).await), (7, NO_SUCH_NAME));
+    }
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dns_answers_on_each_of_its_addresses() {
+    let server = start(Options { dns_addrs: Some(vec![free(), free()]), ..options() }).await;
+    let [("--dns-addr", second)] = server.locations().further[..] else { panic!("one further address") };
+    for address in [server.locations().dns.unwrap(), second] {
+        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        client.send_to(&question(7, "none.service.consul"), address).await.unwrap();
+        assert_eq!(id_and_code(&receive(&client).await), (7, NO_SUCH_NAME));
+        TcpStream::connect(address).await.unwrap();
     }
     server.stop().await.unwrap();
 }

@@ -1,5 +1,6 @@
 //! Tests of a server in this process: its settings, its ports and its backups.
 
+mod addresses;
 mod backup;
 mod backup_schedule;
 mod client_tls;
