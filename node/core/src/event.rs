@@ -177,6 +177,9 @@ pub enum Topic {
     /// tokens. The state doesn't store an index for this topic: it is that of
     /// [`Governance`](Self::Governance).
     Rights(Arc<str>),
+    /// Proxies that have one service as an upstream. The state doesn't store an index for this topic: it is
+    /// that of [`Instances`](Self::Instances).
+    Callers(ServiceName),
 }
 
 impl Topic {
@@ -190,6 +193,7 @@ impl Topic {
             Self::Service(service) => Self::Service(service.folded()),
             Self::Endpoints(service) => Self::Endpoints(service.folded()),
             Self::Proxies(service) => Self::Proxies(service.folded()),
+            Self::Callers(service) => Self::Callers(service.folded()),
             Self::Keys(_)
             | Self::Nodes
             | Self::Services
@@ -334,7 +338,7 @@ impl State {
             matches!(topic, Topic::Audit | Topic::ConfigEntry(_) | Topic::ConfigKind(_))
                 && self.newest(topic) > since
         };
-        if interest.iter().any(has_risen) {
+        if since < self.index_floor() || interest.iter().any(has_risen) {
             return false;
         }
         let log = self.changes();
@@ -356,6 +360,9 @@ fn instance_topics(key: &InstanceKey, delta: &Delta<Arc<Instance>>) -> Vec<Topic
     }
     let rows = delta.before.iter().chain(&delta.after);
     topics.extend(rows.filter_map(|row| row.proxied_service()).map(Topic::Proxies));
+    let calls = |row: &Option<Arc<Instance>>| row.iter().flat_map(|row| row.calls()).collect::<BTreeSet<_>>();
+    let (old, new) = (calls(&delta.before), calls(&delta.after));
+    topics.extend(old.symmetric_difference(&new).map(|call| Topic::Callers(call.upstream.clone())));
     let moved = before != after;
     topics.extend(before.into_iter().map(Topic::Service));
     if moved {

@@ -26,10 +26,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::Txn,
+    command::{Txn, TxnOp},
     feature::Feature,
-    id::{Key, LeaseId},
+    id::{Index, Key, LeaseId, Revision},
     kv::KeyRange,
+    limits,
     time::WallTime,
 };
 
@@ -211,6 +212,31 @@ pub enum MirrorUpdate {
     },
     /// Ask the running mirror for a cutover that completes even if keys are missing or held.
     ForceCutover(Cutover),
+    /// Continue far above a counter of the old registry, unless this cluster does so already.
+    Skip {
+        /// Lease that holds the lock.
+        lease: LeaseId,
+        /// Present value of that counter.
+        position: OldPosition,
+    },
+}
+
+/// Newest number that clients may have from the old registry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OldPosition {
+    /// Index of Consul.
+    Index(Index),
+    /// Revision of etcd.
+    Revision(Revision),
+}
+
+impl OldPosition {
+    /// Value of the counter.
+    pub const fn number(self) -> u64 {
+        match self {
+            Self::Index(Index(number)) | Self::Revision(Revision(number)) => number,
+        }
+    }
 }
 
 /// Start of a mirror.
@@ -229,8 +255,12 @@ pub struct MirrorStart {
 
 impl MirrorUpdate {
     /// Newest feature that the request needs.
-    pub(crate) const fn feature(&self) -> Feature {
+    pub(crate) fn feature(&self) -> Feature {
+        let is_large =
+            |op: &TxnOp| matches!(op, TxnOp::Put(put) if put.value.len() > limits::VALUE_BYTES_MAX);
         match self {
+            Self::Copy { txn, .. } if txn.ops().any(is_large) => Feature::MirrorCopiesLargeValues,
+            Self::Skip { .. } => Feature::MirrorSkipsNumbers,
             Self::Start(_)
             | Self::Copy { .. }
             | Self::Report { .. }
@@ -254,7 +284,7 @@ impl MirrorUpdate {
                 Subject::Keys(prefix) => std::slice::from_ref(prefix),
                 Subject::Cluster | Subject::Catalog => &[],
             },
-            Self::Copy { .. } | Self::Report { .. } | Self::End => &[],
+            Self::Copy { .. } | Self::Report { .. } | Self::End | Self::Skip { .. } => &[],
         }
     }
 
@@ -264,8 +294,8 @@ impl MirrorUpdate {
         matches!(self, Self::Copy { txn, .. } if txn.grows())
     }
 
-    /// True if the request changes who holds the lock or may write, or confirms deletions, which the audit
-    /// trail records.
+    /// True if the request changes who holds the lock or may write, confirms deletions or skips numbers,
+    /// which the audit trail records.
     pub(crate) fn changes_ownership(&self) -> bool {
         !matches!(self, Self::Copy { .. } | Self::Report { .. } | Self::Remember { .. })
     }

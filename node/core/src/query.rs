@@ -8,6 +8,7 @@
 
 mod addresses;
 mod audit;
+mod callers;
 mod checks;
 mod cluster;
 mod config_entries;
@@ -39,6 +40,7 @@ use std::{
 pub use self::{
     addresses::{AddressHolder, AddressHolders, HasOnlyIpv4},
     audit::{AuditFilter, AuditPage, AuditRecords},
+    callers::{CallersView, DefaultIntention, RegisteredCallers},
     checks::{AllChecks, CheckView, NodeChecks, OneCheck, ServiceChecks},
     cluster::{
         AutopilotSettings, CaRootView, CaRoots, MassFailure, MassFailureView, MemberView, Members, OneMember,
@@ -55,7 +57,7 @@ pub use self::{
         CountKeys, FirstKeysAt, FolderListing, GetKey, KeyHistory, KeyNames, KeysAndFolders, ListKeys,
         ListKeysAt,
     },
-    leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease},
+    leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease, TtlTexts, WithTtlTexts},
     mesh::{IntentionsFor, MatchingIntentions, MayCall, MeshCa, MeshEndpoints},
     mirror::{MirrorSafeguards, MirrorStatus, MirrorView, SafeguardsView},
     newest::{NewestAuditRecords, NewestEvents, NewestRows},
@@ -416,7 +418,7 @@ fn newest_index_in_log(
     };
     let mut newest = state.changes().newest().take(EVENTS_SCANNED_MAX);
     let found = newest.find(|event| event.change.topics().iter().any(concerns));
-    found.map(|event| event.index)
+    found.map(|event| event.index.max(state.index_floor()))
 }
 
 /// All instances with their nodes and checks, by service.

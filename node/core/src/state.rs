@@ -497,6 +497,7 @@ impl State {
             // After a restore the floor is above all indexes that clients may have.
             Topic::Audit => self.audit.newest().max(self.touched.gone.floor),
             Topic::Rights(_) => self.newest(&Topic::Governance),
+            Topic::Callers(_) => self.newest(&Topic::Instances),
             Topic::Endpoints(service) => self.newest_endpoint(service),
             Topic::ConfigEntry(_) | Topic::ConfigKind(_) => self.newest_config(topic),
             other => self.touched.newest(&self.topic_key(other.clone())),

@@ -81,6 +81,10 @@ impl Command {
             Self::Txn(txn) => check_txn(txn),
             Self::CatalogTxn(txn) => check_catalog_txn(txn),
             Self::LeaseOpen(open) => check_lease(open),
+            Self::SpelledLeaseOpen(spelled) => {
+                check_size("text of a TTL", spelled.ttl_text.len() as u64, limits::NAME_BYTES_MAX)?;
+                check_lease(&spelled.open)
+            }
             Self::QuotaSet(bytes) => check_quota(*bytes),
             Self::HoldLimitSet(limit) => check_hold_limit(*limit),
             Self::Governance(update) => check_governance(update),
@@ -154,7 +158,23 @@ fn check_keys_restore(KeysRestore { range, keys }: &KeysRestore) -> Result<(), R
 
 fn check_mirror(update: &MirrorUpdate) -> Result<(), Rejection> {
     if let MirrorUpdate::Copy { txn, .. } = update {
-        return check_txn(txn);
+        check_txn_size(txn)?;
+        return txn.ops().try_for_each(|op| match op {
+            TxnOp::Put(put) => {
+                check_key(&put.key)?;
+                check_size("value", put.value.len() as u64, limits::LARGE_VALUE_BYTES_MAX)
+            }
+            other => check_op(other),
+        });
+    }
+    if let MirrorUpdate::Skip { position, .. } = update
+        && position.number() > limits::MIRROR_POSITION_MAX
+    {
+        return Err(Rejection::invalid(format!(
+            "the old registry's index or revision is {}, and may be at most {}",
+            position.number(),
+            limits::MIRROR_POSITION_MAX
+        )));
     }
     let prefixes = update.prefixes();
     check_count("mirrored prefixes", prefixes.len(), limits::MIRROR_PREFIXES_MAX)?;
@@ -274,12 +294,16 @@ fn check_delete(delete: &Delete) -> Result<(), Rejection> {
 }
 
 fn check_txn(txn: &Txn) -> Result<(), Rejection> {
+    check_txn_size(txn)?;
+    txn.ops().try_for_each(check_op)
+}
+
+fn check_txn_size(txn: &Txn) -> Result<(), Rejection> {
     let of = |count, what| check_count(what, count, limits::TXN_OPS_MAX);
     of(txn.when.len(), "conditions of one transaction")?;
     of(txn.then.len(), "operations of one transaction")?;
     of(txn.otherwise.len(), "operations of one transaction")?;
-    check_size("transaction", codec::encoded_len(txn), limits::TXN_BYTES_MAX)?;
-    txn.ops().try_for_each(check_op)
+    check_size("transaction", codec::encoded_len(txn), limits::TXN_BYTES_MAX)
 }
 
 fn check_op(op: &TxnOp) -> Result<(), Rejection> {

@@ -125,6 +125,10 @@ impl Hub {
             // Locked until the marks are set; see `Ticket::quiet_through`.
             let waiters = self.waiters.lock();
             let before = std::mem::replace(&mut *self.newest.write(), state.clone());
+            if state.has_skipped_since(&before) {
+                let first = before.index().next();
+                waiters.all().for_each(|mark| woken.touch(mark, first));
+            }
             if let Some(first) = events.first() {
                 waiters.mark(first.index, events, &state, &mut woken);
             }

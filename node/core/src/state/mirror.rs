@@ -75,6 +75,11 @@ impl State {
                 return self.remember(subject, safeguard);
             }
             MirrorUpdate::Confirm { subject, plan } => return self.confirm(subject, plan),
+            MirrorUpdate::Skip { lease, position } => {
+                self.mirror_of(*lease)?;
+                self.skip(w, *position);
+                return Ok(Outcome::MirrorUpdated);
+            }
         };
         if next.as_ref().is_some_and(|next| next.ownership.owners.len() > limits::MIRROR_PREFIXES_MAX) {
             return Err(Rejection::too_many("mirrored prefixes", limits::MIRROR_PREFIXES_MAX));

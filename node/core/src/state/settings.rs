@@ -6,7 +6,7 @@ use super::hold::HeldService;
 use crate::{
     command::{Addresses, StoredAutopilot},
     etcd::EtcdCluster,
-    id::{Index, NodeName},
+    id::{Index, NodeName, Revision},
     mesh::CaState,
     mirror::{Mirror, Safeguards},
     tagged::tagged_fields,
@@ -37,5 +37,11 @@ tagged_fields! {
         held_service: Option<HeldService> => HeldService,
         /// Safeguards of the mirror.
         mirror_safeguards: Arc<Safeguards> => MirrorSafeguards,
+        /// Index at which the indexes of a mirrored registry were last skipped. Since level 8.
+        index_floor: Index => IndexFloor,
+        /// Revision at which the revisions of a mirrored registry were last skipped. Since level 8.
+        revision_floor: Revision => RevisionFloor,
+        /// Time of the last compaction that a client asked for. Since level 8.
+        client_compacted: Option<Time> => ClientCompacted,
     }
 }

@@ -4,14 +4,15 @@ use std::error::Error;
 
 use goldenscript::ArgumentConsumer;
 use spine_core::{
-    LeaseId, MirrorView, SafeguardsView,
-    mirror::{Cutover, MirrorStart, MirrorUpdate, Safeguard, Side, Subject},
+    Index, LeaseId, MirrorView, Revision, SafeguardsView,
+    mirror::{Cutover, MirrorStart, MirrorUpdate, OldPosition, Safeguard, Side, Subject},
 };
 
 use super::parse::pos;
 
 /// Parses `start PREFIX…`, `copy OPERATION…`, `report`, `begin PREFIX`, `force PREFIX`, `finish PREFIX`,
-/// `end`, `remember SUBJECT` or `confirm SUBJECT PLAN`. The lease is 1 unless `by` names another one.
+/// `end`, `remember SUBJECT`, `confirm SUBJECT PLAN`, `skip-index NUMBER` or `skip-revision NUMBER`. The lease
+/// is 1 unless `by` names another one.
 pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<MirrorUpdate, Box<dyn Error>> {
     let lease = LeaseId(args.take_key("by").unwrap_or("1").parse()?);
     let notes = args.take_key("note").map(Into::into).into_iter().collect();
@@ -39,6 +40,12 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<MirrorUpdate, Bo
             },
         },
         "confirm" => MirrorUpdate::Confirm { subject: subject(pos(args)?), plan: pos(args)?.into() },
+        "skip-index" => {
+            MirrorUpdate::Skip { lease, position: OldPosition::Index(Index(pos(args)?.parse()?)) }
+        }
+        "skip-revision" => {
+            MirrorUpdate::Skip { lease, position: OldPosition::Revision(Revision(pos(args)?.parse()?)) }
+        }
         other => return Err(format!("a mirror has no request {other:?}").into()),
     })
 }

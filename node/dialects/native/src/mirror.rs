@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use spine_core::{
-    Command, Key, MirrorSafeguards, MirrorStatus, MirrorView, Outcome, SafeguardsView, WallTime,
+    Command, Index, Key, MirrorSafeguards, MirrorStatus, MirrorView, Outcome, Revision, SafeguardsView,
+    WallTime,
     access::{Access, Need, Resource},
-    mirror::{Cutover, MirrorStart, MirrorUpdate, Safeguard, Safeguards, Side, Subject},
+    mirror::{Cutover, MirrorStart, MirrorUpdate, OldPosition, Safeguard, Safeguards, Side, Subject},
 };
 use spine_proto::v1::{self, mirror_safeguard, mirror_server::Mirror, update_mirror_request::Update};
 use spine_registry::{Error, read::Read};
@@ -95,6 +96,12 @@ fn update(wire: v1::UpdateMirrorRequest) -> Decoded<MirrorUpdate> {
             MirrorUpdate::Confirm { subject: subject(wire.subject)?, plan: wire.plan.into() }
         }
         Some(Update::ForceCutover(wire)) => MirrorUpdate::ForceCutover(cutover(wire)),
+        Some(Update::SkipIndex(number)) => {
+            MirrorUpdate::Skip { lease: lease?, position: OldPosition::Index(Index(number)) }
+        }
+        Some(Update::SkipRevision(number)) => {
+            MirrorUpdate::Skip { lease: lease?, position: OldPosition::Revision(Revision(number)) }
+        }
     })
 }
 
