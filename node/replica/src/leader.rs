@@ -18,7 +18,7 @@ use spine_core::{Command, GovernanceChange, Index, MemberName, MemberStatus, Sta
 
 pub use self::{
     governance::{ConfiguredGovernance, ManagementToken},
-    history::{HISTORY_BYTES_MIN, HistoryKept, REVISIONS_MIN},
+    history::{HISTORY_BYTES_MIN, HistoryCeiling, HistoryKept, REVISIONS_MIN},
     liveness::LastContacts,
     quota::Quota,
     rules::{RulesHold, Servers},
@@ -56,6 +56,10 @@ const TIME_PER_PULSE: Duration = Duration::from_millis(6);
 pub struct Policy {
     /// Part of the keys' history that is kept.
     pub history: HistoryKept,
+    /// Limits up to which more is kept for clients of etcd's API. `None`: no more is kept.
+    pub history_ceiling: Option<HistoryCeiling>,
+    /// True if this server serves etcd's API.
+    pub serves_etcd: bool,
     /// Time for which a newer feature level is held back.
     pub rules_hold: RulesHold,
     /// Newest feature level that all founders of the cluster know; 0 if unknown.
@@ -133,7 +137,7 @@ impl Duties {
     pub fn new(node: u64, policy: Policy, now: Duration) -> Self {
         Self {
             entry_made: now,
-            compaction: Compaction::new(policy.history, now),
+            compaction: Compaction::new(&policy, now),
             pulsed: None,
             awaited_renewals: None,
             command_pending: false,
@@ -214,7 +218,7 @@ impl Duties {
             self.awaited_renewals = None;
             return Some(Command::Pulse);
         }
-        self.compaction.due(view.state, view.now).map(Command::Compact)
+        self.compaction.due(view.state, view.time, view.now).map(Command::Compact)
     }
 
     /// Adds the mode of a new cluster to its first command, so that no client writes before it is in force.

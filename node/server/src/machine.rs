@@ -1,5 +1,7 @@
 //! Facts about this machine and this process. Facts that the system doesn't provide are left out.
 
+pub(crate) mod memory;
+
 use std::{collections::BTreeMap, fs, io, os::unix::fs::FileExt, path::Path, time::Duration};
 
 use rustix::fs::{StatVfs, statvfs};

@@ -26,6 +26,8 @@ use crate::{
 
 /// First feature level with the commands of etcd's API.
 pub const ETCD_RULES: u32 = Feature::Etcd.level();
+/// Name of the URL of etcd's API among the further addresses of a member.
+pub const ADDRESS_NAME: &str = "etcd";
 
 /// Change that only etcd's API asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -21,7 +21,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             version: ApiVersion { minor: 6, patch: 0 },
-            // Kubernetes' apiserver resumes a watch from its last notice, which must not be compacted by then.
+            // An apiserver resumes a watch from its last notice, which must not be compacted by then.
             progress_interval: Duration::from_secs(5),
             tokens: TokenSettings::default(),
         }

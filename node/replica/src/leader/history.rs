@@ -5,14 +5,21 @@
 //! too many bytes, the older half of the revisions is removed, again and again until there are few enough.
 //! History is removed by a log entry, so on all servers alike. The entries after it delete the rows.
 //!
+//! In a cluster that serves etcd's API, the default limits spare what [its clients](clients) may need. The
+//! [`HistoryCeiling`] and the quota spare nothing.
+//!
 //! A leader knows the age of a revision only if it was leading when the revision was made. So after an
 //! election history may be kept for up to twice the configured age, and never for less.
 
-use std::{collections::VecDeque, time::Duration};
+mod ages;
+mod clients;
 
-use spine_core::{Revision, State, limits};
+use std::time::Duration;
 
-use super::Quota;
+use spine_core::{Revision, State, Time, limits};
+
+use self::{ages::RevisionAges, clients::ClientNeeds};
+use super::{Policy, Quota};
 
 /// Newest revisions that are spared when history is removed early, because watchers need them. They are not
 /// spared once growth is slowed down, because all that was deleted may lie in the last of them, nor if they
@@ -24,8 +31,8 @@ pub const HISTORY_BYTES_MIN: u64 = 32 * limits::VALUE_BYTES_MAX as u64;
 const LOOK_EVERY: Duration = Duration::from_mins(1);
 /// Interval between two checks while the state is near its quota.
 const LOOK_EVERY_WHEN_TIGHT: Duration = Duration::from_secs(1);
-/// Samples of the newest revision that are remembered within the greatest age.
-const AGE_SAMPLES: u32 = 256;
+/// Shortest time between two warnings that the ceiling has removed what a client may need.
+const WARN_EVERY: Duration = Duration::from_mins(30);
 
 /// Part of the keys' history that is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,48 +53,114 @@ impl Default for HistoryKept {
     }
 }
 
+/// Limits that hold even for history which a client of etcd's API may need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HistoryCeiling {
+    /// Number of revisions; `None` for no limit.
+    pub revisions: Option<u64>,
+    /// Bytes of old versions.
+    pub bytes: u64,
+}
+
+impl From<HistoryKept> for HistoryCeiling {
+    /// Ceiling that leaves no room above the limits.
+    fn from(kept: HistoryKept) -> Self {
+        Self { revisions: Some(kept.revisions), bytes: kept.bytes }
+    }
+}
+
 /// Decides which history is removed.
 #[derive(Clone, Debug)]
 pub(super) struct Compaction {
     kept: HistoryKept,
+    ceiling: HistoryCeiling,
+    clients: ClientNeeds,
     next_check: Duration,
     /// Set while history is removed early. Operators have been warned.
     tight: bool,
-    /// Newest revision at earlier times, oldest first.
-    samples: VecDeque<(Duration, Revision)>,
+    next_warning: Duration,
+    /// `None` if the age has no limit.
+    ages: Option<RevisionAges>,
 }
 
 impl Compaction {
     /// Creates the compaction of a leader that begins at `now` of the monotonic clock.
-    pub(super) fn new(kept: HistoryKept, now: Duration) -> Self {
-        Self { kept, next_check: now + look_every(kept), tight: false, samples: VecDeque::new() }
+    pub(super) fn new(policy: &Policy, now: Duration) -> Self {
+        let kept = policy.history;
+        Self {
+            kept,
+            ceiling: policy.history_ceiling.unwrap_or(kept.into()),
+            clients: ClientNeeds::new(policy.serves_etcd),
+            next_check: now + look_every(kept),
+            tight: false,
+            next_warning: now,
+            ages: kept.age.map(RevisionAges::new),
+        }
     }
 
     /// Returns the revision to compact to, if a check is due and there is enough to remove for an entry.
-    pub(super) fn due(&mut self, state: &State, now: Duration) -> Option<Revision> {
+    /// `time` is cluster time, and `now` the monotonic clock.
+    pub(super) fn due(&mut self, state: &State, time: Time, now: Duration) -> Option<Revision> {
         let quota = Quota(state.quota());
         let used = state.bytes();
         // The state may come near its quota within seconds. That doesn't wait for the next check.
         let becomes_tight = !self.tight && quota.is_tight(used);
-        let by_bytes = beyond_bytes(self.kept.bytes, state);
         if now < self.next_check && !becomes_tight {
-            return by_bytes.map(Revision);
+            return self.by_bytes(state, time, now).map(Revision);
         }
         let tight = self.is_tight(quota, used);
         self.next_check = now + if tight { LOOK_EVERY_WHEN_TIGHT } else { look_every(self.kept) };
-        self.remember(state.revision(), now);
         let newest = state.revision().0;
         let oldest = state.kv().compacted().0;
-        let by_count = newest.saturating_sub(self.kept.revisions);
-        // Small steps cost entries. So a step is a hundredth of the revisions that are kept, or one sample of
-        // the age.
-        let worth = (self.kept.revisions / 100).max(1);
-        let by_count = (by_count >= oldest + worth).then_some(by_count);
-        let by_age = self.older_than_kept(now).filter(|floor| *floor > oldest);
+        self.clients.record(newest, now);
+        let by_age = self.ages.as_mut().map(|ages| ages.record(newest, now)).filter(|floor| *floor > oldest);
         let spared = if quota.is_alarming(used) { 0 } else { REVISIONS_MIN };
         let by_space = tight.then(|| middle_revision(oldest, newest, spared)).flatten();
-        let floor = [by_count, by_age, by_space, by_bytes].into_iter().flatten().max();
-        floor.map(Revision)
+        let floors = [self.by_count(state, time), by_age, by_space, self.by_bytes(state, time, now)];
+        floors.into_iter().flatten().max().map(Revision)
+    }
+
+    fn by_count(&self, state: &State, time: Time) -> Option<u64> {
+        let keeping = |revisions| state.revision().0.saturating_sub(revisions);
+        let unneeded = keeping(self.kept.revisions).min(self.clients.oldest_needed(state, time));
+        let floor = unneeded.max(self.ceiling.revisions.map_or(0, keeping));
+        // Small steps cost entries. So a step is a hundredth of the revisions that are kept.
+        let worth = (self.kept.revisions / 100).max(1);
+        (floor >= state.kv().compacted().0 + worth).then_some(floor)
+    }
+
+    /// Middle of the history, or less if clients need it, once the old versions have too many bytes.
+    fn by_bytes(&mut self, state: &State, time: Time, now: Duration) -> Option<u64> {
+        let kv = state.kv();
+        let bytes = kv.history_bytes();
+        // Old versions count until they are deleted.
+        if bytes <= self.kept.bytes.min(self.ceiling.bytes) || !kv.is_swept() {
+            return None;
+        }
+        let oldest = kv.compacted().0;
+        let middle = middle_revision(oldest, state.revision().0, 0)?;
+        let needed = self.clients.oldest_needed(state, time);
+        let limit = self.ceiling_bytes(state);
+        if bytes <= limit {
+            return Some(middle.min(needed)).filter(|floor| *floor > oldest);
+        }
+        if middle > needed && now >= self.next_warning {
+            self.next_warning = now + WARN_EVERY;
+            tracing::warn!(
+                limit,
+                "old versions of keys exceed their limit in bytes: some are removed that clients of etcd's API may \
+                 still need; raise --history-bytes if the memory allows it"
+            );
+        }
+        Some(middle)
+    }
+
+    /// Bytes of old versions beyond which nothing is spared. What is kept for clients alone takes at most
+    /// half of the room that the rest of the state leaves, so that it never brings the state near its quota.
+    fn ceiling_bytes(&self, state: &State) -> u64 {
+        let rest = state.bytes().saturating_sub(state.kv().history_bytes());
+        let room = Quota(state.quota()).tight_from().saturating_sub(rest);
+        (room / 2).max(self.kept.bytes).min(self.ceiling.bytes)
     }
 
     /// Returns whether the state is near its quota. Logs it when that has changed.
@@ -106,32 +179,6 @@ impl Compaction {
         self.tight = tight;
         tight
     }
-
-    fn remember(&mut self, newest: Revision, now: Duration) {
-        let Some(age) = self.kept.age else { return };
-        let apart = age / AGE_SAMPLES;
-        if self.samples.back().is_none_or(|(at, _)| now >= *at + apart) {
-            self.samples.push_back((now, newest));
-        }
-    }
-
-    /// Newest revision that existed before the greatest age.
-    fn older_than_kept(&mut self, now: Duration) -> Option<u64> {
-        let before = now.checked_sub(self.kept.age?)?;
-        let mut floor = None;
-        while let Some((_, revision)) = self.samples.pop_front_if(|(at, _)| *at <= before) {
-            floor = Some(revision.0);
-        }
-        floor
-    }
-}
-
-/// Middle of the history, if its old versions have too many bytes. `None` while some of them are being
-/// deleted, because they count until they are gone.
-fn beyond_bytes(bytes_max: u64, state: &State) -> Option<u64> {
-    let kv = state.kv();
-    let is_beyond = kv.history_bytes() > bytes_max && kv.is_swept();
-    is_beyond.then(|| middle_revision(kv.compacted().0, state.revision().0, 0)).flatten()
 }
 
 /// Middle of the history, as long as there are more revisions than `spared`.
@@ -168,6 +215,10 @@ mod tests {
         }
     }
 
+    fn compaction_of(history: HistoryKept) -> Compaction {
+        Compaction::new(&Policy { history, ..Policy::default() }, Duration::ZERO)
+    }
+
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
@@ -175,12 +226,12 @@ mod tests {
         let kept =
             HistoryKept { revisions: 1_000, age: Some(Duration::from_mins(10)), ..HistoryKept::default() };
         let mut state = State::new();
-        let mut compaction = Compaction::new(kept, Duration::ZERO);
+        let mut compaction = compaction_of(kept);
         let mut forgotten = Vec::new();
         // One revision a second, for half an hour.
         for second in 1..=1800 {
             write(&mut state, 1);
-            if let Some(floor) = compaction.due(&state, SECOND * second) {
+            if let Some(floor) = compaction.due(&state, Time(0), SECOND * second) {
                 forgotten.push((second, floor.0));
                 apply(&mut state, Command::Compact(floor));
             }
@@ -195,7 +246,7 @@ mod tests {
         // While nothing is written, the rest of it becomes older as well, but the newest state always stays.
         let mut last = None;
         for second in 1801..=3600 {
-            if let Some(floor) = compaction.due(&state, SECOND * second) {
+            if let Some(floor) = compaction.due(&state, Time(0), SECOND * second) {
                 apply(&mut state, Command::Compact(floor));
                 last = Some(floor);
             }
@@ -207,12 +258,12 @@ mod tests {
     fn without_an_age_only_the_count_matters() {
         let kept = HistoryKept { revisions: 100, ..HistoryKept::default() };
         let mut state = State::new();
-        let mut compaction = Compaction::new(kept, Duration::ZERO);
+        let mut compaction = compaction_of(kept);
         write(&mut state, 99);
-        assert_eq!(compaction.due(&state, SECOND * 600), None);
+        assert_eq!(compaction.due(&state, Time(0), SECOND * 600), None);
         write(&mut state, 50);
-        assert_eq!(compaction.due(&state, SECOND * 601), None, "it was looked a second ago");
-        assert_eq!(compaction.due(&state, SECOND * 660), Some(Revision(state.revision().0 - 100)));
+        assert_eq!(compaction.due(&state, Time(0), SECOND * 601), None, "it was looked a second ago");
+        assert_eq!(compaction.due(&state, Time(0), SECOND * 660), Some(Revision(state.revision().0 - 100)));
     }
 
     #[test]
@@ -236,7 +287,7 @@ mod tests {
     fn old_versions_stay_within_their_limit_of_bytes() {
         let kept = HistoryKept { bytes: HISTORY_BYTES_MIN, ..HistoryKept::default() };
         let mut state = State::new();
-        let mut compaction = Compaction::new(kept, Duration::ZERO);
+        let mut compaction = compaction_of(kept);
         let (mut most, mut least) = (0, u64::MAX);
         for number in 0..150 {
             let put = Command::Put(Put {
@@ -250,7 +301,7 @@ mod tests {
             apply(&mut state, put);
             most = most.max(state.kv().history_bytes());
             // No check is due, but too many bytes are noticed at once.
-            if let Some(floor) = compaction.due(&state, SECOND) {
+            if let Some(floor) = compaction.due(&state, Time(0), SECOND) {
                 apply(&mut state, Command::Compact(floor));
             }
             if number > 40 {
@@ -284,9 +335,9 @@ mod tests {
         let delete = Command::Delete(Delete { range: KeyRange::prefix("k".into()), guard: Guard::Always });
         apply(&mut state, delete);
         assert!(Quota(quota).is_alarming(state.bytes()), "{}", state.bytes());
-        let mut compaction = Compaction::new(HistoryKept::default(), Duration::ZERO);
+        let mut compaction = compaction_of(HistoryKept::default());
         for second in 1..10 {
-            if let Some(floor) = compaction.due(&state, SECOND * second) {
+            if let Some(floor) = compaction.due(&state, Time(0), SECOND * second) {
                 apply(&mut state, Command::Compact(floor));
             }
         }

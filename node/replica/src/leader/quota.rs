@@ -31,7 +31,11 @@ impl Default for Quota {
 impl Quota {
     /// Returns whether history is removed early in a state of `used` bytes.
     pub fn is_tight(self, used: u64) -> bool {
-        used >= self.0 / 4 * 3
+        used >= self.tight_from()
+    }
+
+    pub(super) fn tight_from(self) -> u64 {
+        self.0 / 4 * 3
     }
 
     /// Returns whether the alarm is on. Growth is slowed down then, and no history is spared.

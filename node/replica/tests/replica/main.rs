@@ -8,6 +8,7 @@ mod distance;
 mod forward;
 mod governance;
 mod grants;
+mod history;
 mod members;
 mod node;
 mod node_end;

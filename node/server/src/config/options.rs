@@ -335,8 +335,8 @@ pub struct Options {
     pub history_age: Option<OrOff<Span>>,
 
     /// Bytes of old key versions that this server keeps at most while it leads, even if that means fewer
-    /// revisions; at least 16MiB [default: 128MiB, and more while clients of etcd's API may need them; at most
-    /// an eighth of the memory]
+    /// revisions; at least 16MiB [default: 128MiB, and more while clients of etcd's API may need them;
+    /// at most an eighth of the memory]
     #[arg(long, env = "SPINE_HISTORY_BYTES", value_name = "SIZE", value_parser = size)]
     #[serde(default, deserialize_with = "size_in_file")]
     pub history_bytes: Option<u64>,

@@ -1,0 +1,82 @@
+//! Memory that this process may use: that of the machine, or less in a container or a unit of systemd.
+
+use std::{fs, path::Path};
+
+/// Bytes of memory that this process may use. `None` if the system doesn't tell.
+pub(crate) fn limit() -> Option<u64> {
+    limit_in(&|path| fs::read_to_string(path).ok())
+}
+
+/// Least of the machine's memory and the limits of the process's control groups. `read` reads a file.
+fn limit_in(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
+    let machine = read(Path::new("/proc/meminfo")).and_then(|text| {
+        let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+        line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1_024)
+    });
+    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    groups.lines().filter_map(|line| group_limit(line, read)).chain(machine).min()
+}
+
+/// Limit of the group in a line `NUMBER:CONTROLLERS:PATH`.
+fn group_limit(line: &str, read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
+    let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+    let (mount, names): (_, &[_]) = if controllers.is_empty() {
+        // Version 2. Beyond `memory.high` the kernel slows a process down.
+        ("/sys/fs/cgroup", &["memory.max", "memory.high"])
+    } else if controllers.split(',').any(|controller| controller == "memory") {
+        ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+    } else {
+        return None;
+    };
+    // The limits of the groups above hold too. A container may see its own group in the place of the root.
+    let groups = Path::new(group.trim_start_matches('/')).ancestors();
+    let files =
+        groups.flat_map(|group| names.iter().map(move |name| Path::new(mount).join(group).join(name)));
+    // Without a limit the file has the word `max`, or a number beyond any machine.
+    files.filter_map(|file| read(&file)?.trim().parse().ok()).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MACHINE: Option<u64> = Some(8 << 30);
+
+    /// Limit on a machine with 8 GiB, with these files below `/sys/fs/cgroup`.
+    fn limit_with(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
+        limit_in(&|path| match path.to_str()? {
+            "/proc/meminfo" => Some("MemTotal:  8388608 kB\nMemFree:  100 kB\n".to_owned()),
+            "/proc/self/cgroup" => Some(groups.to_owned()),
+            path => {
+                let name = path.strip_prefix("/sys/fs/cgroup/")?;
+                files.iter().find(|(file, _)| *file == name).map(|(_, text)| format!("{text}\n"))
+            }
+        })
+    }
+
+    #[test]
+    fn the_least_limit_of_version_2_counts() {
+        assert_eq!(limit_with("0::/", &[("memory.max", "1000")]), Some(1_000));
+        assert_eq!(limit_with("0::/", &[("memory.max", "max")]), MACHINE);
+        assert_eq!(limit_with("0::/a/b", &[("a/b/memory.max", "max"), ("a/memory.max", "900")]), Some(900));
+        assert_eq!(
+            limit_with("0::/a:b", &[("a:b/memory.max", "900"), ("a:b/memory.high", "800")]),
+            Some(800)
+        );
+    }
+
+    #[test]
+    fn the_least_limit_of_version_1_counts() {
+        let limit = |file, text| limit_with("5:cpu:/other\n4:blkio,memory:/docker/1\n0::/", &[(file, text)]);
+        assert_eq!(limit("memory/docker/1/memory.limit_in_bytes", "1000"), Some(1_000));
+        assert_eq!(limit("memory/memory.limit_in_bytes", "900"), Some(900));
+        assert_eq!(limit("memory/memory.limit_in_bytes", "9223372036854771712"), MACHINE);
+        assert_eq!(limit("memory/other/memory.limit_in_bytes", "900"), MACHINE);
+    }
+
+    #[test]
+    fn files_that_are_missing_or_unreadable_set_no_limit() {
+        assert_eq!(limit_with("nonsense", &[]), MACHINE);
+        assert_eq!(limit_in(&|_| None), None);
+    }
+}
