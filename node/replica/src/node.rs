@@ -3,20 +3,20 @@
 //! It has no listeners for clients. Those belong to the [`server`](crate), and an embedder needs none.
 //! Several nodes may run in one process; nothing here is global.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+mod stop;
+
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use futures::{FutureExt, future::BoxFuture};
-use spine_core::{Addresses, Member, NodeName, RULES_KNOWN, limits};
+use spine_core::{Addresses, Member, NodeName, RULES_KNOWN, etcd, limits};
 use spine_registry::{Registry, hub::Hub};
 use spine_storage::{
     lock::DirLock,
     log::{LogOptions, LogStore},
 };
-use tokio::{
-    sync::{mpsc, oneshot, watch},
-    time::timeout,
-};
+use tokio::sync::{mpsc, oneshot, watch};
 
+pub use self::stop::StopLimits;
 use crate::{
     condition::{self, PeerStatus, ReleaseRun},
     digests::{
@@ -27,7 +27,7 @@ use crate::{
         link::LeaderConnection,
         service::{ForwardHandler, ForwardService},
     },
-    leader::{ConfiguredGovernance, HistoryKept, Policy, Quota, RulesHold},
+    leader::{ConfiguredGovernance, HistoryCeiling, HistoryKept, Policy, Quota, RulesHold},
     limits::CHECKPOINT_ASKS_MAX,
     members::{
         self,
@@ -58,10 +58,6 @@ use crate::{
 
 /// States received from other nodes that may wait to be made durable. They arrive one at a time.
 const STATES_RECEIVED_MAX: usize = 1;
-/// Time that requests in progress get to be answered at a stop.
-const DRAIN_WITHIN: Duration = Duration::from_secs(5);
-/// Time that the last checkpoint gets to be written at a stop.
-const LAST_CHECKPOINT_WITHIN: Duration = Duration::from_mins(1);
 
 /// Settings of a node that has peers.
 #[derive(Clone, Debug)]
@@ -169,13 +165,15 @@ impl NodeSettings {
         replaced
     }
 
-    fn registry_settings(&self, opened: &OpenedNode) -> RegistrySettings {
+    fn registry_settings(&self, history_ceiling: HistoryCeiling, opened: &OpenedNode) -> RegistrySettings {
         RegistrySettings {
             name: self.name.clone(),
             datacenter: self.datacenter.clone(),
             identity: opened.identity,
             policy: Policy {
                 history: self.history,
+                history_ceiling: Some(history_ceiling),
+                serves_etcd: self.addresses.contains_key(etcd::ADDRESS_NAME),
                 rules_hold: self.rules_hold,
                 founded_with: founded_with(opened),
                 quota: self.quota,
@@ -306,19 +304,36 @@ impl Node {
     ///
     /// # Errors
     /// The same as for [`start`](Self::start).
-    // Boxed, like `stop`, so that this crate holds the machine code: an async function is compiled where it
-    // is awaited, which is once for each program and test.
     pub fn start_waiting(
         settings: NodeSettings,
         world: World,
         metrics: Arc<dyn NodeMetrics>,
         wait_status: &WaitStatus,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::open(settings, world, metrics, wait_status.clone()).boxed()
+        let ceiling = settings.history.into();
+        Self::start_with_ceiling(settings, ceiling, world, metrics, wait_status)
+    }
+
+    /// Starts a node like [`start_waiting`](Self::start_waiting). If its cluster serves etcd's API, it keeps
+    /// more history than its settings say while clients may need it, up to `ceiling`.
+    ///
+    /// # Errors
+    /// The same as for [`start`](Self::start).
+    // Boxed, like `stop`, so that this crate holds the machine code: an async function is compiled where it
+    // is awaited, which is once for each program and test.
+    pub fn start_with_ceiling(
+        settings: NodeSettings,
+        ceiling: HistoryCeiling,
+        world: World,
+        metrics: Arc<dyn NodeMetrics>,
+        wait_status: &WaitStatus,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::open(settings, ceiling, world, metrics, wait_status.clone()).boxed()
     }
 
     async fn open(
         settings: NodeSettings,
+        ceiling: HistoryCeiling,
         world: World,
         metrics: Arc<dyn NodeMetrics>,
         wait_status: WaitStatus,
@@ -338,7 +353,7 @@ impl Node {
         let replaced = settings.replaced(&prepared.opened);
         let recorder = settings.report_release(&prepared.opened, &world, &condition);
         let transition = prepared.tls_transition.take();
-        let begun = Self::begin(prepared, &settings, world, metrics, condition, fatal);
+        let begun = Self::begin(prepared, &settings, ceiling, world, metrics, condition, fatal);
         let mut node = Box::pin(begun).await?;
         let replacing = replaced.map(|replaced| node.replace_member(replaced));
         let recording = recorder.map(|recorder| {
@@ -361,6 +376,7 @@ impl Node {
     async fn begin(
         prepared: PreparedNode,
         settings: &NodeSettings,
+        ceiling: HistoryCeiling,
         world: World,
         metrics: Arc<dyn NodeMetrics>,
         condition: Arc<PeerStatus>,
@@ -369,7 +385,7 @@ impl Node {
         let PreparedNode { opened, links, services, gate, raft_runtime, .. } = prepared;
         let boot_number = opened.boots.current().number;
         let first_voters = first_voters(&opened, settings.peer());
-        let registry_settings = settings.registry_settings(&opened);
+        let registry_settings = settings.registry_settings(ceiling, &opened);
         let marks = Arc::new(Marks::default());
         let OpenedNode { identity, log, loaded, .. } = opened;
 
@@ -581,65 +597,6 @@ impl Node {
     pub async fn left(&self) {
         self.members.departure().left().await;
     }
-
-    /// Stops the node in order: hands leadership over, answers requests in progress, writes a checkpoint if
-    /// that is worth it, and closes the log.
-    ///
-    /// # Errors
-    /// The log could not be closed in order. Acknowledged writes are durable all the same.
-    pub fn stop(self) -> BoxFuture<'static, Result<(), StartError>> {
-        self.end().boxed()
-    }
-
-    async fn end(mut self) -> Result<(), StartError> {
-        drop(self.tasks.announcing.take());
-        // Requests still arrive meanwhile. Those that are not proposed yet are forwarded to the next leader.
-        match self.hand_over().await {
-            Ok(leader) => tracing::info!(leader = leader.name, "another node leads now"),
-            Err(TransferError::NotLeader | TransferError::Alone) => {}
-            Err(error) => tracing::info!(%error, "leadership was not handed over"),
-        }
-        self.shared.registry.close();
-        if timeout(DRAIN_WITHIN, self.submitting.finished()).await.is_err() {
-            tracing::warn!("requests in progress were not answered in time");
-        }
-        let _ = self.stop_keeping.send(());
-        if timeout(LAST_CHECKPOINT_WITHIN, self.keeping.finished()).await.is_err() {
-            tracing::warn!(
-                "the last checkpoint was not written in time; nothing is lost, because the log holds the same"
-            );
-        }
-        drop(self.tasks);
-        drop(self.port);
-        close(&self.consensus, self.raft_runtime, self.log).await
-    }
-
-    /// Stops the node at once, as a crash would: no more requests are answered, and no checkpoint is begun.
-    /// Unlike after a crash, the directory can be used again when this returns. If a checkpoint is being
-    /// written, the directory is free only after that write. A write can't be aborted, so this doesn't wait
-    /// for it. The next start does, for a few seconds.
-    ///
-    /// # Errors
-    /// The same as for [`stop`](Self::stop).
-    pub async fn halt(self) -> Result<(), StartError> {
-        drop((self.tasks, self.read_tasks));
-        self.submitting.end().await;
-        self.keeping.end().await;
-        drop((self.port, self.shared));
-        close(&self.consensus, self.raft_runtime, self.log).await
-    }
-}
-
-async fn close(
-    consensus: &Consensus,
-    raft_runtime: RaftRuntime,
-    log: Arc<dyn LogStore>,
-) -> Result<(), StartError> {
-    consensus.stop().await;
-    let home = raft_runtime.home();
-    raft_runtime.end().await;
-    let closed = home.blocking(move || log.close()).await;
-    closed.map_err(|error| StartError::Io { what: "closing the log", source: error })?.map_err(Into::into)
 }
 
 /// Newest feature level that all founders of this node's cluster know. 0: unknown, or the node joined the

@@ -1,5 +1,7 @@
 //! Life of a server process: its start, its reloads and its end.
 
+use std::{mem::ManuallyDrop, time::Duration};
+
 use spine_replica::World;
 use spine_server::{
     Exit,
@@ -10,6 +12,9 @@ use spine_server::{
 };
 
 use super::{fail, raise_open_files, signals, summary};
+
+/// Time for the tasks of a stopped server to end. A checkpoint that is still being written isn't awaited.
+const TASKS_END_WITHIN: Duration = Duration::from_millis(100);
 
 /// Runs a server until a signal stops it. `resolve` reads its configuration, at the start and at each reload.
 pub(crate) fn serve(
@@ -35,7 +40,11 @@ pub(crate) fn serve(
     // Listeners, dialects and probes share this runtime. Raft has its own, so that it never waits for them.
     let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("spine").enable_all().build();
     match runtime {
-        Ok(runtime) => runtime.block_on(run(config, resolve, when_ready)),
+        Ok(runtime) => {
+            let exit = runtime.block_on(run(config, resolve, when_ready));
+            runtime.shutdown_timeout(TASKS_END_WITHIN);
+            exit
+        }
         Err(error) => fail(Exit::Error, &error),
     }
 }
@@ -97,9 +106,11 @@ async fn run(
     tracing::info!("stopping");
     systemd::stopping();
     watchdog.abort();
+    // Freeing a large state row by row takes seconds. The end of the process frees it at once.
+    let _state = ManuallyDrop::new(server.registry().hub().newest());
     // A second signal ends the process without waiting.
     let stopped = tokio::select! {
-        stopped = server.stop() => stopped,
+        stopped = server.stop_before_exit() => stopped,
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
     };

@@ -8,6 +8,7 @@
 mod commands;
 mod curl;
 mod faults;
+mod history;
 mod libraries;
 mod maintenance;
 mod members;
@@ -16,6 +17,8 @@ mod pings;
 mod program;
 mod quorum;
 mod servers;
+mod snapshots;
+mod stops;
 mod tls;
 mod tokens;
 mod tools;

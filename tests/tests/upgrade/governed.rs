@@ -16,7 +16,7 @@ use spine_core::RULES_KNOWN;
 use spine_tests::{cluster::Cluster, release, spine_process};
 use tokio::runtime::Runtime;
 
-use super::{restart, run, spine};
+use super::{PATIENT_STOP, restart, run, spine};
 
 /// Secret of the first management token.
 const ROOT: &str = "5ec2e700-0000-4000-8000-000000000001";
@@ -126,7 +126,8 @@ impl Governed {
 
     fn crash_and_run(&mut self, binary: &Path) {
         self.cluster.kill(0);
-        self.cluster.set_binary(0, binary, &[]);
+        let options: &[_] = if binary == spine_process::binary() { &[PATIENT_STOP] } else { &[] };
+        self.cluster.set_binary(0, binary, options);
         self.cluster.start_all();
     }
 

@@ -284,6 +284,9 @@ fn an_older_release_does_not_come_back(cluster: &mut Cluster, at: usize, old: &P
 }
 
 /// A server whose next log entry is purged installs a snapshot, whichever releases it and the leader run.
+/// Option with which this release writes its last checkpoint on a busy machine, too, as older ones do.
+const PATIENT_STOP: &str = "--stop-within=1m";
+
 #[test]
 fn a_state_is_sent_from_one_release_to_the_other_both_ways() {
     let old = release::all().pop().expect("there is one").binary();
@@ -303,7 +306,7 @@ fn a_state_is_sent_from_one_release_to_the_other_both_ways() {
     // A new leader, and a follower that returns with the old release.
     cluster.kill(late);
     for at in (0..SERVERS).filter(|at| *at != late) {
-        cluster.set_binary(at, new, &[]);
+        cluster.set_binary(at, new, &[PATIENT_STOP]);
     }
     outrun(&mut cluster, late, &mut keys);
     cluster.set_binary(late, &old, &[]);

@@ -138,9 +138,6 @@ impl Call {
         }
         let wish = headers.get("hasleader").or_else(|| headers.get("grpc-metadata-hasleader"));
         let needs_leader = wish.is_some_and(|wish| wish == "true");
-        if needs_leader && (api.host.raft().leader.is_none() || !*api.registry.ready().borrow()) {
-            return Err(status::no_leader().into());
-        }
         let mut cx = Context::new(Dialect::Etcd);
         cx.peer.clone_from(&connection.address);
         Ok(Self { api, cx, token: token_of(headers), method, encoding, needs_leader })
@@ -149,6 +146,24 @@ impl Call {
     /// Caller whose token isn't accepted as that of a user. The authorizer decides about it.
     pub(crate) fn unverified_caller(&self) -> Caller {
         self.token.clone().map_or(Caller::Anonymous, Caller::Secret)
+    }
+
+    /// Refuses a call that needs a leader on a server that is cut off. During an election or a transfer of
+    /// leadership the call waits instead, because clients don't repeat a watch that was told "no leader".
+    pub(crate) async fn require_leader(&self) -> Result<()> {
+        let has_leader = |api: &Api| api.host.raft().leader.is_some() && *api.registry.ready().borrow();
+        if !self.needs_leader || has_leader(&self.api) {
+            return Ok(());
+        }
+        // Boxed, so that the usual call isn't larger for it.
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                error = self.interrupted() => Err(error),
+                found = self.poll_until(has_leader) => found.map_err(|_| status::no_leader().into()),
+            }
+        })
+        .await
     }
 
     /// Refuses the call on a server without a vote.
@@ -218,6 +233,8 @@ impl Call {
     /// Waits until a stream must end, and returns its error.
     pub(crate) async fn interrupted(&self) -> CallError {
         tokio::select! {
+            // A client that hears of the stop goes on with another server.
+            biased;
             () = self.api.registry.stopping() => Error::ShuttingDown.into(),
             () = self.api.registry.cut_off(), if self.needs_leader => Error::NoLeader.into(),
         }

@@ -19,7 +19,10 @@ use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
 use prost::Message;
 use spine_proto::internal::v1::{self as proto, raft_server};
-use tokio::{runtime::Handle, sync::mpsc};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, oneshot},
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, codec::CompressionEncoding};
 
@@ -100,15 +103,19 @@ impl RaftHandler {
         let raft = &self.0.raft;
         // The order matters: the vote must be read after openraft has received the heartbeat.
         let appended = std::pin::pin!(raft.append_entries(request));
-        let looked = std::pin::pin!(raft.with_raft_state(|state| *state.vote_ref()));
+        let looked = std::pin::pin!(async {
+            // `with_raft_state` would log an error for each heartbeat that the leader has given up.
+            let (sender, current) = oneshot::channel();
+            let look = raft.external_request(move |state| {
+                let _ = sender.send(*state.vote_ref());
+            });
+            look.await.ok()?;
+            current.await.ok()
+        });
         let answer = match future::select(appended, looked).await {
-            future::Either::Right((Ok(current), _)) if current == vote => return Ok(Ok(matching)),
+            future::Either::Right((Some(current), _)) if current == vote => return Ok(Ok(matching)),
             future::Either::Right((_, appended)) => appended.await,
-            future::Either::Left((answer, looked)) => {
-                // openraft reads the vote next. It would log an error if nothing received the result.
-                let _ = looked.await;
-                answer
-            }
+            future::Either::Left((answer, _)) => answer,
         };
         Ok(answer.map_err(ended)?.into_stream_result(matching, matching))
     }

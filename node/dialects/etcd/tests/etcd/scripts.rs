@@ -76,6 +76,7 @@ impl Script {
                 tokio::time::advance(time).await;
             }
             "leaderless" => server.local.set_leaderless(first.parse()?),
+            "electing" => server.host.is_electing.store(first.parse()?, Ordering::Relaxed),
             "learner" => server.host.is_learner.store(first.parse()?, Ordering::Relaxed),
             "join" => {
                 server.join(first.parse()?, args.next_pos() == Some("voter")).await;

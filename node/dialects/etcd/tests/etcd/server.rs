@@ -20,6 +20,8 @@ use tower::ServiceExt;
 pub(crate) struct TestHost {
     local: Arc<Local>,
     pub(crate) is_learner: AtomicBool,
+    /// Set while the server is ready, but knows no leader.
+    pub(crate) is_electing: AtomicBool,
     drawn: AtomicU64,
 }
 
@@ -27,7 +29,7 @@ impl Host for TestHost {
     fn raft(&self) -> RaftPosition {
         RaftPosition {
             term: 1,
-            leader: self.local.ready().borrow().then_some(1),
+            leader: (*self.local.ready().borrow() && !self.is_electing.load(Relaxed)).then_some(1),
             is_learner: self.is_learner.load(Relaxed),
         }
     }
@@ -62,7 +64,12 @@ impl TestServer {
 
     pub(crate) async fn with(settings: Settings) -> Self {
         let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
-        let host = Arc::new(TestHost { local: local.clone(), is_learner: false.into(), drawn: 100.into() });
+        let host = Arc::new(TestHost {
+            local: local.clone(),
+            is_learner: false.into(),
+            is_electing: false.into(),
+            drawn: 100.into(),
+        });
         let router = Router::new().fallback_service(spine_etcd::EtcdService::new(
             local.clone(),
             host.clone(),
