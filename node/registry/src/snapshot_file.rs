@@ -11,6 +11,10 @@
 //! A frame's checksum covers its kind, its number and its body. So a lost, duplicated or swapped frame is
 //! detected. Nothing follows the end frame, except a [trailer for etcd's tools](Writer::finish_for_etcd). All
 //! numbers are little-endian.
+//!
+//! Consul's API sends the file within an [archive](ArchiveWriter). [`read`] takes both forms.
+
+mod archive;
 
 use std::io::{self, Read, Write};
 
@@ -23,10 +27,15 @@ use spine_core::{
     snapshot::{self, CHUNK_BYTES},
 };
 
+pub use self::archive::{ArchiveMeta, ArchiveWriter};
+use crate::limits::ARCHIVE_STATE_BYTES_MAX;
+
 /// Format that this release writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
 
 const MAGIC: &[u8; 8] = b"SPINESNP";
+/// Beginning of etcd's own files: the header of page 0, a meta page without elements.
+const ETCD_BEGINNING: [u8; 12] = [0, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0];
 const FRAME_HEADER_BYTES: usize = 9;
 /// Length limit of a frame's body in bytes. Only chunks come near it.
 const BODY_BYTES_MAX: usize = CHUNK_BYTES;
@@ -74,6 +83,28 @@ pub enum FileError {
     /// The file is no snapshot file.
     #[error("this is no snapshot file of Spine")]
     Foreign,
+    /// The file is an archive with a state of Consul.
+    #[error(
+        "this is a snapshot of Consul, which Spine can't restore: copy the data from a running Consul with \
+         `spine mirror`"
+    )]
+    OfConsul,
+    /// The file was compressed after it was saved.
+    #[error("this snapshot file was compressed with gzip: unpack it first")]
+    Compressed,
+    /// The file is an archive that holds too much.
+    #[error("the archive unpacks to {bytes} bytes, and at most {limit} are accepted")]
+    TooLarge {
+        /// Size of the state in the archive, in bytes.
+        bytes: u64,
+        /// The limit, in bytes.
+        limit: u64,
+    },
+    /// The file begins like a snapshot of etcd, which has a reader of its own.
+    #[error(
+        "this is a snapshot file of etcd, which can only begin a new cluster: use `spine snapshot restore FILE --data-dir DIR`"
+    )]
+    Etcd,
     /// The file was written by a newer release.
     #[error("the file has format {found}, and this release reads up to {FORMAT}: use a newer release")]
     Newer {
@@ -205,7 +236,7 @@ impl Writer<Vec<u8>> {
     }
 }
 
-/// Reads a snapshot file.
+/// Reads a snapshot file that isn't within an archive.
 pub struct Reader<R> {
     input: R,
     sha256: Sha256,
@@ -244,6 +275,9 @@ impl<R: Read> Reader<R> {
             FileError::CutOff(_) => FileError::Foreign,
             other => other,
         })?;
+        if beginning == ETCD_BEGINNING {
+            return Err(FileError::Etcd);
+        }
         if &beginning[..MAGIC.len()] != MAGIC {
             return Err(FileError::Foreign);
         }
@@ -388,11 +422,36 @@ pub enum SnapshotReadError {
     State(#[from] snapshot::RestoreError),
 }
 
-/// Reads a snapshot file to its end. Calls `progress` with the number of bytes read so far.
+/// Reads a snapshot file, or an archive with one, to its end. Calls `progress` with the number of bytes read
+/// so far.
 ///
 /// # Errors
 /// [`SnapshotReadError`].
 pub fn read(input: impl Read, progress: &mut dyn FnMut(u64)) -> Result<LoadedSnapshot, SnapshotReadError> {
+    read_within(input, ARCHIVE_STATE_BYTES_MAX, progress)
+}
+
+/// Like [`read`], but refuses an archive that unpacks to more than `bytes_max`.
+///
+/// # Errors
+/// [`SnapshotReadError`].
+pub fn read_within(
+    mut input: impl Read,
+    bytes_max: u64,
+    progress: &mut dyn FnMut(u64),
+) -> Result<LoadedSnapshot, SnapshotReadError> {
+    let mut beginning = Vec::new();
+    let length = archive::GZIP_MAGIC.len() as u64;
+    input.by_ref().take(length).read_to_end(&mut beginning).map_err(FileError::Io)?;
+    let input = Read::chain(&beginning[..], input);
+    if beginning == archive::GZIP_MAGIC {
+        archive::read(input, bytes_max, progress)
+    } else {
+        read_plain(input, progress)
+    }
+}
+
+fn read_plain(input: impl Read, progress: &mut dyn FnMut(u64)) -> Result<LoadedSnapshot, SnapshotReadError> {
     let mut reader = Reader::new(input)?;
     let header = snapshot::Header::decode(&reader.head().state)?;
     let mut restore = snapshot::Restore::new(header)?;

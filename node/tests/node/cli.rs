@@ -398,6 +398,12 @@ impl Runner for Script {
                 flip(file, byte.parse()?)?;
                 Ok(String::new())
             }
+            ("etcd_file", [version, file]) => {
+                let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("dialects/etcd/tests/snapshots");
+                let packed = File::open(folder.join(format!("{version}.db.gz")))?;
+                std::io::copy(&mut flate2::read::GzDecoder::new(packed), &mut File::create(file)?)?;
+                Ok(String::new())
+            }
             ("cut", [file, length]) => {
                 let file = File::options().write(true).open(file)?;
                 file.set_len(length.parse()?)?;

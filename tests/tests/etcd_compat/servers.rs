@@ -1,6 +1,10 @@
 //! Clusters that serve etcd's API.
 
-use std::{path::PathBuf, process::Command, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use spine_testbed::process::Process;
 use spine_tests::{cluster::Cluster, wait};
@@ -27,8 +31,15 @@ impl Servers {
     }
 
     pub(crate) fn one_with(flags: &[&str]) -> Self {
+        Self::one_prepared(flags, |_| {})
+    }
+
+    /// One server, whose data directory is passed to `prepare` before its first start.
+    pub(crate) fn one_prepared(flags: &[&str], prepare: impl FnOnce(&Path)) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        Self::start(Cluster::single(directory.path()), directory, flags)
+        let cluster = Cluster::single(directory.path());
+        prepare(&cluster.data(0));
+        Self::start(cluster, directory, flags)
     }
 
     pub(crate) fn three() -> Self {

@@ -7,6 +7,7 @@ mod script;
 mod access;
 mod audit;
 mod effects;
+mod etcd_import;
 mod fuzz;
 mod host_model;
 mod hosts;

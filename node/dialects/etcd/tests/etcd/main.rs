@@ -4,9 +4,11 @@
 
 mod hashes;
 mod limits;
+mod passwords;
 mod ranges;
 mod scripts;
 mod server;
+mod snapshot_files;
 mod tokens;
 mod watches;
 mod workers;
