@@ -44,7 +44,7 @@ use crate::{
 };
 pub use crate::{
     kv::{Compare, Locking, Operand, ReadKeys, Relation, Txn, TxnOp},
-    lease::{LeaseEnd, LeaseOpen, LeaseTerms},
+    lease::{LeaseEnd, LeaseOpen, LeaseTerms, SpelledLeaseOpen},
     member::{Addresses, Member, MemberAddresses, MemberName, MemberReport, MemberStatus},
     stored::{ConfigUpdate, PreparedQueryUpdate, UserEvent},
 };
@@ -220,6 +220,8 @@ pub enum Command {
     Operation(Operation),
     /// Change an invitation, an identity or the cluster's CA.
     Identity(Box<IdentityChange>),
+    /// Create a lease with terms, and keep the text of its time to live.
+    SpelledLeaseOpen(Box<SpelledLeaseOpen>),
 }
 
 /// Store a value under a key.

@@ -85,7 +85,11 @@ cases! { f:
     CheckUpdate => reports(f),
     LeaseGrant => [f.many("new", grant)],
     LeaseRevoke => [f.case("most locks", with_locks(f), [Command::LeaseRevoke(LeaseId(1))])],
-    LeaseOpen => [sessions(f)],
+    LeaseOpen => [sessions(f, |open| Command::LeaseOpen(open.into()))],
+    SpelledLeaseOpen => [sessions(f, |open| {
+        let ttl_text = "0".repeat(limits::NAME_BYTES_MAX).into();
+        Command::SpelledLeaseOpen(spine_core::SpelledLeaseOpen { open, ttl_text }.into())
+    })],
     Renew => [renewals(f)],
     Pulse => [expiry(f)],
     OpenSession => [f.many("new", |_| Command::OpenSession)],
@@ -288,7 +292,7 @@ fn with_locks(f: &Fixture) -> State {
     f.after([grant(0)].into_iter().chain((0..f.scaled(limits::LEASE_KEYS_MAX)).map(lock)))
 }
 
-fn sessions(f: &Fixture) -> Case {
+fn sessions(f: &Fixture, command: fn(LeaseOpen) -> Command) -> Case {
     let checks = limits::LEASE_CHECKS_MAX;
     let state = f.after([Command::Register(register(CROWDED, 1, checks).into())]);
     let open = |n| {
@@ -298,7 +302,7 @@ fn sessions(f: &Fixture) -> Case {
             ..LeaseTerms::default()
         };
         let (id, ttl) = (lease(n), None);
-        Command::LeaseOpen(LeaseOpen { id, ttl, terms }.into())
+        command(LeaseOpen { id, ttl, terms })
     };
     f.case("most checks", state, (0..).map(open))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, LoginSecret, NamePattern, Resource, Rule, RuleSet, TokenOrigin};
+use super::{Access, LoginSecret, NamePattern, Resource, Rule, RuleSet, TemplatedPolicy, TokenOrigin};
 use crate::{kv::KeyRange, tagged::tagged_fields, time::WallTime};
 
 /// Id of the built-in policy `global-management`, which allows everything. It has no row.
@@ -48,6 +48,8 @@ tagged_fields! {
         services: Vec<ServiceIdentity> => Services,
         /// Nodes as which the holder may register.
         nodes: Vec<NodeIdentity> => Nodes,
+        /// Templated policies. Since level 8.
+        templates: Vec<TemplatedPolicy> => Templates,
     }
 }
 
@@ -88,6 +90,8 @@ tagged_fields! {
         origin: Option<TokenOrigin> => Origin,
         /// Secrets of the logins that share the token.
         logins: Vec<LoginSecret> => Logins,
+        /// Accessor id as its author wrote it, if that has capital letters. For display. Since level 8.
+        spelled_accessor: Option<Arc<str>> => SpelledAccessor,
     }
 }
 
@@ -175,6 +179,6 @@ pub(super) fn derived_rules(rules: &[Rule]) -> Vec<Rule> {
     derived.flat_map(|resource| operator.clone().map(move |rule| Rule { resource, ..rule.clone() })).collect()
 }
 
-fn for_all(resource: Resource, access: Access) -> Rule {
+pub(super) fn for_all(resource: Resource, access: Access) -> Rule {
     Rule { resource, names: NamePattern::ALL, access }
 }

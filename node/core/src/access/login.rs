@@ -60,8 +60,10 @@ tagged_fields! {
         /// Kind of the right.
         kind: BindingKind => Kind,
         /// Name of the service, node, role or policy. It may contain values of the credential, as in
-        /// `${value.team}`.
+        /// `${value.team}`. For a templated policy it is the name of the template, without such values.
         name: Arc<str> => BindName,
+        /// Name for which a templated policy is made. It may contain values of the credential. Since level 8.
+        template_variable: Arc<str> => TemplateVariable,
     }
 }
 
@@ -77,6 +79,8 @@ pub enum BindingKind {
     Role,
     /// Policy.
     Policy,
+    /// Templated policy. Since level 8.
+    Template,
 }
 
 /// Origin of a token that was created by a login.
@@ -143,6 +147,7 @@ impl Token {
             links: self.links.clone(),
             roles: self.roles.clone(),
             origin: self.origin.clone(),
+            spelled_accessor: self.spelled_accessor.clone(),
             ..*self
         }
     }

@@ -37,6 +37,7 @@ mod rule_set;
 mod rules_origin;
 mod stale;
 mod steps;
+mod template;
 
 pub(crate) use self::owner::Owner;
 pub use self::{
@@ -66,4 +67,5 @@ pub use self::{
     rule_set::{RuleSet, Verdict},
     rules_origin::RulesOrigin,
     stale::Stale,
+    template::{PolicyTemplate, TemplatedPolicy},
 };

@@ -132,6 +132,7 @@ impl<'a> Needs<'a> {
             Command::Deregister(deregister) => self.add_deregistration(deregister),
             Command::CheckUpdate(update) => self.add_report(update),
             Command::LeaseOpen(open) => self.add_new_lease(open),
+            Command::SpelledLeaseOpen(spelled) => self.add_new_lease(&spelled.open),
             Command::LeaseRevoke(id) => self.add_lease(*id),
             // Creating the first management token needs no right: see `needs_no_credential`. Whoever has the
             // secret of a login may end it.

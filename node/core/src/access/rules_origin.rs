@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, NodeIdentity, Permission, ROOT, Reason, Rule, RuleSet,
-    ServiceIdentity, Token, User,
+    GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, NodeIdentity, Permission, PolicyTemplate, ROOT, Reason,
+    Rule, RuleSet, ServiceIdentity, Token, User,
     consul::{default_rules, derived_rules, is_builtin_policy, management_rules, read_only_rules},
 };
 use crate::id::Index;
@@ -17,6 +17,7 @@ pub struct RulesOrigin {
     policies: BTreeSet<Arc<str>>,
     services: BTreeSet<Arc<str>>,
     nodes: BTreeSet<Arc<str>>,
+    templates: BTreeSet<(PolicyTemplate, Arc<str>)>,
     user_roles: BTreeSet<Arc<str>>,
     /// Index of the last change of these policies and user roles.
     changed: Index,
@@ -49,6 +50,8 @@ impl Governance {
             origin.services.extend(services.map(|identity| identity.service.clone()));
             let nodes = links.nodes.iter().filter(|identity| *identity.datacenter == *datacenter);
             origin.nodes.extend(nodes.map(|identity| identity.node.clone()));
+            let templates = links.templates.iter().filter(|policy| is_here(&policy.datacenters));
+            origin.templates.extend(templates.map(|policy| (policy.template, policy.name.clone())));
         }
         origin
     }
@@ -92,6 +95,7 @@ impl Governance {
             let datacenter = "".into();
             rules.extend(NodeIdentity { node, datacenter }.rules());
         }
+        rules.extend(origin.templates.iter().flat_map(|(template, name)| template.rules(name)));
         let roles = origin.user_roles.iter().filter_map(|name| self.user_roles().get(name));
         let permissions = roles.flat_map(|role| &role.content.permissions);
         rules.extend(permissions.map(Permission::rule));

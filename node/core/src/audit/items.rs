@@ -77,6 +77,7 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         | Command::CheckUpdate(_)
         | Command::LeaseGrant(_)
         | Command::LeaseOpen(_)
+        | Command::SpelledLeaseOpen(_)
         | Command::LeaseRevoke(_)
         | Command::Renew(_)
         | Command::Pulse

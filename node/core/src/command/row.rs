@@ -64,6 +64,7 @@ impl Command {
             Self::CaRootInitial(_) => ("ca_root_initial", Base, Always, None),
             Self::Txn(txn) => ("txn", Base, Growth::of(txn.grows()), None),
             Self::LeaseOpen(_) => ("lease_open", Base, Always, None),
+            Self::SpelledLeaseOpen(_) => ("lease_open", Feature::SpellingsKept, Always, None),
             Self::MemberRemove(_) => ("member_remove", Base, Never, None),
             Self::CatalogTxn(txn) => ("catalog_txn", txn.feature(), Growth::of(txn.grows()), None),
             Self::QuotaSet(_) => ("quota_set", Feature::Quota, Never, None),

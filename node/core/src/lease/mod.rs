@@ -7,8 +7,8 @@ use std::{ops::Bound, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::terms::StoredTerms;
-pub use self::terms::{LeaseEnd, LeaseOpen, LeaseTerms};
+pub use self::terms::{LeaseEnd, LeaseOpen, LeaseTerms, SpelledLeaseOpen};
+pub(crate) use self::terms::{StoredTerms, TtlText};
 use crate::{
     access::Owner,
     id::{CheckId, CheckKey, Index, LeaseId, NodeName},
@@ -61,6 +61,8 @@ pub struct Leases {
     pub(crate) terms: Table<LeaseId, Arc<StoredTerms>>,
     /// Creators of the leases that were created with a credential, since level 8.
     pub(crate) creators: Table<LeaseId, LeaseCreator>,
+    /// Texts of the times to live of the leases that were created with one, since level 8.
+    pub(crate) ttl_texts: Table<LeaseId, TtlText>,
     by_node: Tree<(NodeName, LeaseId), ()>,
     by_check: Tree<(CheckKey, LeaseId), ()>,
 }
@@ -151,6 +153,7 @@ impl Leases {
     pub(crate) fn remove(&mut self, id: LeaseId) -> Option<LeaseTerms> {
         self.rows.remove(&id)?;
         self.creators.remove(&id);
+        self.ttl_texts.remove(&id);
         let Some(row) = self.terms.remove(&id) else {
             return Some(LeaseTerms::default());
         };

@@ -21,6 +21,15 @@ pub struct LeaseOpen {
     pub terms: LeaseTerms,
 }
 
+/// Create a lease with terms, and keep the text in which the client wrote its time to live.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpelledLeaseOpen {
+    /// Lease to create.
+    pub open: LeaseOpen,
+    /// Time to live as text, such as `10m`. For display.
+    pub ttl_text: Arc<str>,
+}
+
 /// Properties of a lease beside its time to live.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTerms {
@@ -59,6 +68,16 @@ pub(crate) struct StoredTerms {
 }
 
 impl Stamped for StoredTerms {
+    fn index(&self) -> Index {
+        Index(0)
+    }
+}
+
+/// Stored text of a time to live.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TtlText(pub(crate) Arc<str>);
+
+impl Stamped for TtlText {
     fn index(&self) -> Index {
         Index(0)
     }

@@ -2,12 +2,14 @@
 
 use super::{Answer, LARGE_ROWS, Query, has_many_rows};
 use crate::{
-    access::{Access, Need, Reader, Resource},
+    access::{Access, Need, Reader, Resource, Secrecy},
     command::LeaseTerms,
     event::Topic,
     id::{Index, Key, LeaseId, NodeName},
     kv::KeyRange,
+    lease::TtlText,
     state::State,
+    table::Table,
     time::Ttl,
 };
 
@@ -157,5 +159,48 @@ impl Query for AllLeases {
             reader.sees(reader.may_read(Resource::Session, node.as_bytes()))
         });
         Ok(leases)
+    }
+}
+
+/// Query on leases, with the texts in which clients wrote their times to live.
+#[derive(Clone, Copy, Debug)]
+pub struct WithTtlTexts<Q>(pub Q);
+
+/// Texts of times to live, for the leases of an answer.
+#[derive(Clone, Debug)]
+pub struct TtlTexts(Table<LeaseId, TtlText>);
+
+impl TtlTexts {
+    /// Text of a lease's time to live. `None` if it was created without one.
+    pub fn of(&self, lease: &LeaseView) -> Option<&str> {
+        self.0.get(&lease.id).map(|text| &*text.0)
+    }
+}
+
+impl<Q: Query> Query for WithTtlTexts<Q> {
+    type Value = (Q::Value, TtlTexts);
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let Answer { value, index, interest, is_restricted } = self.0.ask(state);
+        // The clone shares all rows.
+        let texts = TtlTexts(state.leases().ttl_texts.clone());
+        Answer { value: (value, texts), index, interest, is_restricted }
+    }
+
+    fn head(&self, state: &State) -> Answer<()> {
+        self.0.head(state)
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        self.0.is_large(state)
+    }
+
+    // A text is found only through a lease that the reader has got.
+    fn restrict(&self, (leases, texts): Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        Ok((self.0.restrict(leases, reader)?, texts))
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        self.0.secrecy()
     }
 }

@@ -5,13 +5,13 @@
 use super::State;
 use crate::{
     access::{Owner, RequestAuthor},
-    command::{LeaseEnd, LeaseGrant, LeaseOpen, LeaseTerms, MemberStatus, Request, Status},
+    command::{LeaseEnd, LeaseGrant, LeaseOpen, LeaseTerms, MemberStatus, Request, SpelledLeaseOpen, Status},
     deadline::DeadlineKey,
     event::{Change, Delta, Event},
     feature::Feature,
     id::{CheckKey, LeaseId, NodeName},
     kv::OpenRevision,
-    lease::{Lease, LeaseCreator, StoredTerms},
+    lease::{Lease, LeaseCreator, StoredTerms, TtlText},
     limits,
     outcome::{Outcome, Rejection},
     time::Ttl,
@@ -59,6 +59,16 @@ impl State {
             self.set_orphans_deadline(w, node);
         }
         Ok(Outcome::LeaseGranted { id: *id, ttl: ttl.unwrap_or_default() })
+    }
+
+    pub(super) fn open_spelled_lease(
+        &mut self,
+        w: &mut Writer,
+        SpelledLeaseOpen { open, ttl_text }: &SpelledLeaseOpen,
+    ) -> Result<Outcome, Rejection> {
+        let outcome = self.open_lease(w, open)?;
+        self.leases.ttl_texts.put(open.id, TtlText(ttl_text.clone()));
+        Ok(outcome)
     }
 
     fn check_new_lease(&self, id: LeaseId) -> Result<(), Rejection> {

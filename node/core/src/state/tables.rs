@@ -179,4 +179,5 @@ tables! { state:
         |key, row| state.load_identity(key, row);
     Invitations = 52, Some(38), Some("invitations"), state.governance.identities.invitations;
     ClusterKeys = 53, Some(39), None, state.governance.identities.keys;
+    LeaseTtlTexts = 54, Some(40), None, state.leases.ttl_texts;
 }

@@ -125,6 +125,7 @@ impl<'a> WorkCounter<'a> {
             Command::CheckUpdate(CheckUpdate { node, check, .. }) => check_change(state, node, check),
             Command::LeaseRevoke(id) => end_of_lease(state, *id),
             Command::LeaseOpen(open) => ROW_WRITE * (1 + open.terms.checks().count() as u64),
+            Command::SpelledLeaseOpen(lease) => ROW_WRITE * (2 + lease.open.terms.checks().count() as u64),
             Command::Renew(renewals) => ROW_WRITE * renewals.len() as u64,
             Command::Governance(update) => governance(state, &update.change),
             Command::Identity(change) => identity(state, change),

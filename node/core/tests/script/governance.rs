@@ -6,9 +6,9 @@ use goldenscript::ArgumentConsumer;
 use spine_core::{
     AccessBootstrap, GovernanceChange, GovernanceUpdate, GrantRevocation, Index, KeyRange,
     access::{
-        AuthMethod, AuthMethodKind, Authority, BindingRule, Governance, Login, Mode, NodeIdentity,
-        Permission, PermissionKind, Policy, PolicyLinks, Role, RuleSet, ServiceIdentity, Token, TokenOrigin,
-        User, UserRole,
+        AuthMethod, AuthMethodKind, Authority, BindingKind, BindingRule, Governance, Login, Mode,
+        NodeIdentity, Permission, PermissionKind, Policy, PolicyLinks, PolicyTemplate, Role, RuleSet,
+        ServiceIdentity, TemplatedPolicy, Token, TokenOrigin, User, UserRole,
     },
 };
 
@@ -96,7 +96,7 @@ fn policy(args: &mut ArgumentConsumer<'_>) -> Result<Policy, Box<dyn Error>> {
     }))
 }
 
-/// `policies=A,B services=NAME,NAME@DATACENTER nodes=NAME,NAME@DATACENTER`
+/// `policies=A,B services=NAME,NAME@DATACENTER nodes=NAME,NAME@DATACENTER templates=dns,node:NAME@DATACENTER`
 fn links(args: &mut ArgumentConsumer<'_>) -> PolicyLinks {
     let place = |text: &Arc<str>| {
         let (name, datacenter) = text.split_once('@').unwrap_or((text, ""));
@@ -112,10 +112,17 @@ fn links(args: &mut ArgumentConsumer<'_>) -> PolicyLinks {
         let datacenter = if datacenter.is_empty() { DATACENTER.into() } else { datacenter };
         NodeIdentity { node, datacenter }
     };
+    let templated = |text: &Arc<str>| {
+        let ServiceIdentity { service: text, datacenters } = service(text);
+        let (template, name) = text.split_once(':').unwrap_or((&text, ""));
+        let template = PolicyTemplate::parse(&format!("builtin/{template}")).expect("a template");
+        TemplatedPolicy { template, name: name.into(), datacenters }
+    };
     with(|links: &mut PolicyLinks| {
         links.policies = list(args.take_key("policies"));
         links.services = list(args.take_key("services")).iter().map(service).collect();
         links.nodes = list(args.take_key("nodes")).iter().map(node).collect();
+        links.templates = list(args.take_key("templates")).iter().map(templated).collect();
     })
 }
 
@@ -133,6 +140,7 @@ fn token(args: &mut ArgumentConsumer<'_>) -> Result<Token, Box<dyn Error>> {
     Ok(with(|token: &mut Token| {
         (token.accessor, token.expires) = (id.into(), expires);
         token.secret = secret(args.take_key("secret").unwrap_or(id));
+        token.spelled_accessor = args.take_key("spelled").map(Arc::from);
         (token.links, token.roles) = (links(args), list(args.take_key("roles")));
     }))
 }
@@ -199,12 +207,16 @@ fn auth_method(args: &mut ArgumentConsumer<'_>) -> Result<AuthMethod, Box<dyn Er
     }))
 }
 
-/// `binding_rule ID method=NAME`
+/// `binding_rule ID method=NAME [template=NAME] [variable=TEXT]`
 fn binding_rule(args: &mut ArgumentConsumer<'_>) -> Result<BindingRule, Box<dyn Error>> {
     let id = pos(args)?;
     let method = args.take_key("method").unwrap_or_default();
     Ok(with(|rule: &mut BindingRule| {
         (rule.id, rule.method) = (id.into(), method.into());
+        if let Some(template) = args.take_key("template") {
+            (rule.kind, rule.name) = (BindingKind::Template, template.into());
+        }
+        rule.template_variable = args.take_key("variable").unwrap_or_default().into();
     }))
 }
 

@@ -99,7 +99,13 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "lease_grant" => {
             Command::LeaseGrant(LeaseGrant { id: LeaseId(pos(args)?.parse()?), ttl: ttl(pos(args)?)? })
         }
-        "lease_open" => Command::LeaseOpen(Box::new(lease_open(args)?)),
+        "lease_open" => match (lease_open(args)?, args.take_key("spelled")) {
+            (open, Some(text)) => {
+                let ttl_text = expand(text).into();
+                Command::SpelledLeaseOpen(Box::new(spine_core::SpelledLeaseOpen { open, ttl_text }))
+            }
+            (open, None) => Command::LeaseOpen(Box::new(open)),
+        },
         "txn" => Command::Txn(super::txn::txn(args)?),
         "catalog_txn" => Command::CatalogTxn(super::catalog_txn::txn(args)?),
         "lease_revoke" => Command::LeaseRevoke(LeaseId(pos(args)?.parse()?)),

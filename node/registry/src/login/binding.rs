@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 use spine_core::{
     access::{
         AuthMethodKind, BindingKind, BindingRule, BoundIdentity, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY,
-        Governance, NodeIdentity, PolicyLinks, ServiceIdentity, TokenOrigin,
+        Governance, NodeIdentity, PolicyLinks, PolicyTemplate, ServiceIdentity, TemplatedPolicy, TokenOrigin,
     },
     codec,
 };
@@ -53,6 +53,11 @@ pub(super) fn bind(
                 if let Some(id) = policy(governance, &name) {
                     add(&mut links.policies, id);
                 }
+            }
+            BindingKind::Template => {
+                let template = template(rule)?;
+                let policy = TemplatedPolicy { template, name: name.into(), datacenters: Vec::new() };
+                add(&mut links.templates, policy);
             }
         }
     }
@@ -112,8 +117,17 @@ fn selects(rule: &BindingRule, identity: &Identity, kind: AuthMethodKind, notati
         || (notation.selector)(&rule.selector, kind).is_ok_and(|selects| selects(&identity.fields))
 }
 
-/// Name of the service, node, role or policy, with the values of the credential. `None` if the credential
-/// lacks one of them: the rest of `admin${value.team}` names somebody else's role.
+/// Template that a rule names. It takes no values of the credential, whose holder could else choose it.
+fn template(rule: &BindingRule) -> Result<PolicyTemplate, IdentityError> {
+    PolicyTemplate::parse(&rule.name).ok_or_else(|| {
+        let text = format!("Invalid Binding Rule: invalid BindName: no templated policy is {:?}", rule.name);
+        IdentityError::Configuration(text)
+    })
+}
+
+/// Name of the service, node, role or policy, or the name for which a templated policy is made, with the
+/// values of the credential. `None` if the credential lacks one of them: the rest of `admin${value.team}`
+/// names somebody else's role.
 ///
 /// # Errors
 /// The name is invalid. As in Consul, that holds also for the rest of a name.
@@ -121,12 +135,17 @@ fn name(
     rule: &BindingRule,
     variables: &HashMap<String, Option<String>>,
 ) -> Result<Option<String>, IdentityError> {
-    let invalid = |text: String| {
-        IdentityError::Configuration(format!("Invalid Binding Rule: invalid BindName: {text}"))
+    let (field, mut rest) = match rule.kind {
+        BindingKind::Template if !template(rule)?.needs_name() => return Ok(Some(String::new())),
+        BindingKind::Template => ("BindVars.Name", &*rule.template_variable),
+        BindingKind::Service | BindingKind::Node | BindingKind::Role | BindingKind::Policy => {
+            ("BindName", &*rule.name)
+        }
     };
+    let invalid =
+        |text: String| IdentityError::Configuration(format!("Invalid Binding Rule: invalid {field}: {text}"));
     let mut name = String::new();
     let mut is_complete = true;
-    let mut rest = &*rule.name;
     while let Some((before, opened)) = rest.split_once("${") {
         let (variable, after) = opened.split_once('}').ok_or_else(|| invalid("a '}' is missing".into()))?;
         let value = variables.get(variable.trim());
@@ -138,7 +157,7 @@ fn name(
     }
     name.push_str(rest);
     let is_valid = match rule.kind {
-        BindingKind::Service | BindingKind::Node => is_identity_name(&name),
+        BindingKind::Service | BindingKind::Node | BindingKind::Template => is_identity_name(&name),
         BindingKind::Role | BindingKind::Policy => is_link_name(&name),
     };
     if is_valid { Ok(is_complete.then_some(name)) } else { Err(invalid(format!("{name:?}"))) }

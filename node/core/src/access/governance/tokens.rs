@@ -107,6 +107,9 @@ impl Governance {
     /// A limit is exceeded, another token has the secret, or a linked policy or role doesn't exist.
     pub fn set_token(&mut self, index: Index, token: &Token) -> Result<(), Rejection> {
         check_name("accessor ID", &token.accessor)?;
+        if token.spelled_accessor.as_ref().is_some_and(|text| !text.eq_ignore_ascii_case(&token.accessor)) {
+            return Err(Rejection::invalid("the spelling of an accessor ID may differ only in its case"));
+        }
         let is_login = |token: &Token| token.origin.is_some() || !token.logins.is_empty();
         let before = self.tokens.get(&token.accessor).cloned();
         if is_login(token) || before.as_ref().is_some_and(|row| is_login(&row.content)) {
@@ -215,6 +218,10 @@ impl Governance {
         }
         for identity in &links.nodes {
             check_name("node name", &identity.node)?;
+        }
+        check_count("templated policies", links.templates.len())?;
+        for policy in links.templates.iter().filter(|policy| policy.template.needs_name()) {
+            check_name("name of a templated policy", &policy.name)?;
         }
         Ok(())
     }

@@ -99,6 +99,7 @@ generators! {
     CaRootInitial: 1, Cluster, "ca_root_initial r1 value=pem";
     Txn: 10, Client, "txn( \"when version <key> eq 0\")?( \"<key op>\"){1,2}( else \"<key op>\")?<number>";
     LeaseOpen: 4, Client, "lease_open <lease>( ttl=(5s|60s))?( node=<node>( service-check='<check id>')?)?( end=delete)?( delay=5s)?";
+    SpelledLeaseOpen: 1, Client, "lease_open <lease> ttl=60s spelled=1m( node=<node>)?";
     MemberRemove: 1, Client, "member_remove <server>";
     CatalogTxn: 10, Client, format!("catalog_txn(( \"<catalog op>\"){{1,3}}|( \"<catalog op>\"){{1,3}}|{})", many_instances());
     QuotaSet: 1, Client, "quota_set 1073741824";
@@ -122,7 +123,7 @@ generators! {
     AutopilotSet: 1, Client, "autopilot_set replaces-lost=yes";
     KeysRestore: 1, Client, "keys_restore prefix=b/ 'b/1:x'";
     Ca: 1, Client, "ca (leaf-ttl 7200s|retire)";
-    Mirror: 1, Client, "mirror (start shared by=<lease> overwrite=yes|copy \"put <key> value=3\" by=<lease>|end)";
+    Mirror: 1, Client, "mirror (start shared by=<lease> overwrite=yes|copy \"put <key> value=3\" by=<lease>|skip-revision 9 by=<lease>|end)";
     NestedTxn: 4, Client, "nested_txn( \"<plain op>\"){1,2}";
     Etcd: 2, Client, "etcd (lease <lease> 60s|add 7 'http://h:1'|alarm 1|token 1 60s)";
     Operation: 1, Client, "operation (remove s1|agent_leave s1|transfer|rotate_seal)";

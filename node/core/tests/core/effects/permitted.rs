@@ -63,7 +63,7 @@ impl Effect<'_> {
             NODES | 18 => self.node(&row.read()),
             INSTANCES | 9 | 49 => self.instance(&row.read()),
             CHECKS => self.health_check(&row.read()),
-            LEASES | 19 | 46 => self.lease(row.read()),
+            LEASES | 19 | 46 | 54 => self.lease(row.read()),
             10 => self.deadline(&row.read()),
             11 | 17 | 44 | 45 => self.session(row.read()),
             // The services that a hold affects are checked by their answers.

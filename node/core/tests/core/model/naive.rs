@@ -134,6 +134,7 @@ impl Model {
             },
             Command::Txn(txn) => self.txn(txn),
             Command::LeaseOpen(open) => self.open(open),
+            Command::SpelledLeaseOpen(spelled) => self.open(&spelled.open),
             Command::Delete(delete) => self.keys.delete(Index(self.index), delete),
             Command::Compact(at) => self.keys.compact(at.0),
             Command::Register(register) => {
