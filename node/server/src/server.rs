@@ -297,7 +297,8 @@ impl Server {
         let dns = Arc::new(dns::Parts::new(&config.dns.recursors, &world, &metrics));
         let (in_process, pipes) = PipeConnector::new(&config);
         let enrollment = &identity.enrollment;
-        let ports = Ports { listeners, pipes, routers: &routers, dns: &dns, enrollment };
+        let described = settings::starting(&config, &locations, &settings);
+        let ports = Ports { listeners, pipes, routers: &routers, dns: &dns, enrollment, described };
         let ports = ports.serve(&wait_status, &config, &metrics, &stop);
 
         identity.find_cluster(&mut settings, &certificates, &wait_status).await?;
@@ -330,6 +331,7 @@ impl Server {
         let process = ProcessControl::new(locations.data_dir.clone(), clock.clone());
         dns.set_ready(&config.dns, &config.datacenter, registry.clone());
         let handles = ServerHandles {
+            tokens: watch::Sender::default(),
             listeners: settings::listeners(&config, &locations),
             dns,
             process: Arc::new(process),
@@ -351,7 +353,8 @@ impl Server {
         }
         let (ready, http) = dialects::routers(&node, &config, &handles, identity.services(registry.clone()));
         routers.set_ready(ready);
-        let definitions = files.register(config.name.clone(), registry.clone(), http);
+        let definitions =
+            files.register(config.name.clone(), registry.clone(), http, handles.tokens.subscribe());
         Ok(Self {
             ports,
             node,
@@ -470,6 +473,7 @@ struct Ports<'a> {
     routers: &'a PortRouters,
     dns: &'a Arc<dns::Parts>,
     enrollment: &'a Enrollment,
+    described: spine_consul::StartingServer,
 }
 
 impl Ports<'_> {
@@ -481,8 +485,8 @@ impl Ports<'_> {
         metrics: &Arc<Metrics>,
         stop: &watch::Receiver<bool>,
     ) -> Vec<port::RunningPort> {
-        let Self { listeners, pipes, routers, dns, enrollment } = self;
-        let http = routers.http(wait_status);
+        let Self { listeners, pipes, routers, dns, enrollment, described } = self;
+        let http = routers.http(wait_status, described);
         let grpc = routers.grpc(wait_status, enrollment);
         let clients = ClientConnections::new(config.client_limits.connections);
         let unsent = Arc::new(UnsentResponses::new(UNSENT_BYTES_MAX));

@@ -77,7 +77,8 @@ impl Definition for Role {
     const NAME: &'static str = "Name";
     const HEADER: &'static [&'static str] = &["NAME", "POLICIES", "SERVICES", "DESCRIPTION"];
     const COLUMNS: &'static [&'static str] = &["/Name", "/Policies", "/ServiceIdentities", "/Description"];
-    const CONTENT: &'static [&'static str] = &["Policies", "ServiceIdentities", "NodeIdentities"];
+    const CONTENT: &'static [&'static str] =
+        &["Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
 
     fn fields(self, _: &mut Streams<'_>) -> Result<Value, Failure> {
         let services = self.services.iter().map(|text| match text.split_once(':') {
@@ -127,7 +128,8 @@ impl Definition for Token {
     const HEADER: &'static [&'static str] = &["ACCESSOR", "POLICIES", "ROLES", "EXPIRES", "DESCRIPTION"];
     const COLUMNS: &'static [&'static str] =
         &["/AccessorID", "/Policies", "/Roles", "/ExpirationTime", "/Description"];
-    const CONTENT: &'static [&'static str] = &["Policies", "Roles", "ServiceIdentities", "NodeIdentities"];
+    const CONTENT: &'static [&'static str] =
+        &["Policies", "Roles", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
 
     fn fields(self, streams: &mut Streams<'_>) -> Result<Value, Failure> {
         let mut fields = self.links.fields(streams)?;

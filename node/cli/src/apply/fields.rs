@@ -27,9 +27,19 @@ static ROLE: Keys = Keys(&[
     ("Policies", Blocks(&Keys(&[("ID Name", Text)]))),
     ("ServiceIdentities", Blocks(&Keys(&[("ServiceName", Text), ("Datacenters", Plain)]))),
     ("NodeIdentities", Blocks(&Keys(&[("NodeName Datacenter", Text)]))),
+    (
+        "TemplatedPolicies",
+        Blocks(&Keys(&[
+            ("TemplateName TemplateID", Text),
+            ("TemplateVariables", Block(&TEMPLATE_VARIABLES)),
+            ("Datacenters", Plain),
+        ])),
+    ),
     (ASSIGNED, Plain),
     ("Namespace Partition", Tenancy),
 ]);
+
+static TEMPLATE_VARIABLES: Keys = Keys(&[("Name", Text)]);
 
 static AUTH_METHOD: Keys = Keys(&[
     ("Name Type DisplayName Description TokenLocality", Text),
@@ -51,6 +61,7 @@ static AUTH_METHOD_CONFIG: Keys = Keys(&[
 
 static BINDING_RULE: Keys = Keys(&[
     ("ID Name Description AuthMethod Selector BindType BindName", Text),
+    ("BindVars", Block(&TEMPLATE_VARIABLES)),
     (ASSIGNED, Plain),
     ("Namespace Partition", Tenancy),
 ]);

@@ -75,11 +75,16 @@ impl Call {
             return Context { consistency, ..Context::clone(origin) };
         }
         Context {
-            credential: credential(&self.params, &self.headers),
+            credential: self.sent_token().map_or_else(|| self.default_token(), as_credential),
             peer: self.peer.clone(),
             consistency,
             ..Context::new(spine_core::Dialect::Consul)
         }
+    }
+
+    /// Token as the client sent it.
+    pub(crate) fn sent_token(&self) -> Option<&str> {
+        sent_token(&self.params, &self.headers)
     }
 
     /// Runs a query on the current state of this server, leader or not, like the local state of a Consul
@@ -128,8 +133,7 @@ impl Call {
 
     /// Response with a value as JSON, and another status code.
     pub(crate) fn json_with(&self, status: StatusCode, value: &impl Serialize) -> Reply {
-        let pretty = self.params.first("pretty").is_some_and(|value| !matches!(value, "0" | "false"));
-        Reply::json(status, value, pretty)
+        Reply::json(status, value, self.params.is_pretty())
     }
 }
 
@@ -146,17 +150,25 @@ impl ElementFilter {
 /// Secret that Consul shows for the anonymous token, which has none. Clients send it to ask without a token.
 pub(crate) const NO_SECRET: &str = "anonymous";
 
-/// Token of the request. If there are several, the first of query parameter, `X-Consul-Token` and
-/// `Authorization` is used.
+/// Credential of a request.
 pub(super) fn credential(params: &Params, headers: &HeaderMap) -> Option<Credential> {
+    sent_token(params, headers).and_then(as_credential)
+}
+
+fn as_credential(token: &str) -> Option<Credential> {
+    (token != NO_SECRET).then(|| Credential(token.into()))
+}
+
+/// Token of a request. If there are several, the first of query parameter, `X-Consul-Token` and
+/// `Authorization` is used.
+fn sent_token<'a>(params: &'a Params, headers: &'a HeaderMap) -> Option<&'a str> {
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let bearer = || {
         let (scheme, token) = header(header::AUTHORIZATION.as_str())?.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
     };
     let places = [params.text("token"), header("x-consul-token"), bearer()];
-    let token = places.into_iter().flatten().find(|token| !token.is_empty())?;
-    (token != NO_SECRET).then(|| Credential(token.into()))
+    places.into_iter().flatten().find(|token| !token.is_empty())
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 pub(super) mod body;
 mod chain;
 mod names;
+mod shown;
 
 use std::sync::Arc;
 
@@ -48,7 +49,7 @@ impl<'a> ConfigEntryWire<'a> {
         Self {
             kind: row.content.kind.as_str(),
             name: &row.content.name,
-            fields: fields(&row.content),
+            fields: shown::fields(&row.content),
             create_index: row.create_index.0,
             modify_index: row.modify_index.0,
         }

@@ -5,10 +5,8 @@ mod intentions;
 mod leaf;
 mod roots;
 
+use self::intentions::by_id;
 use super::routes::{Route, route_table};
-
-/// Older form of intentions, which Consul has deprecated.
-pub(super) const INTENTIONS_BY_ID: &str = "intentions by ID; use /v1/connect/intentions/exact";
 
 pub(super) static ROUTES: &[Route] = route_table! {
     "/v1/agent/connect/authorize" POST intentions::authorize;
@@ -16,7 +14,7 @@ pub(super) static ROUTES: &[Route] = route_table! {
     "/v1/agent/connect/ca/roots" GET roots::roots;
     "/v1/connect/ca/configuration" GET configuration::get, PUT configuration::put;
     "/v1/connect/ca/roots" GET roots::roots;
-    "/v1/connect/intentions" GET intentions::list, POST intentions::create;
+    "/v1/connect/intentions/" GET by_id::get, POST by_id::create, PUT by_id::update, DELETE by_id::delete;
     "/v1/connect/intentions/check" GET intentions::check;
     "/v1/connect/intentions/exact" GET intentions::get, PUT intentions::put, DELETE intentions::delete;
     "/v1/connect/intentions/match" GET intentions::matching;

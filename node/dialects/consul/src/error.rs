@@ -169,11 +169,11 @@ pub(crate) enum Failure {
     /// The rules of a policy are invalid. The status is 500, as in Consul.
     #[error("Failed to parse ACL rules: {0}")]
     Rules(#[from] RulesError),
-    /// There is no such token, policy or role.
+    /// There is no such policy, role, auth method or binding rule.
     #[error("Requested {0} does not exist: ACL not found")]
     NoAclRow(&'static str),
-    /// There is no token with the secret of the request.
-    #[error("Supplied token does not exist")]
+    /// There is no token with this accessor id or secret. The status is 403, as in Consul.
+    #[error("token does not exist: ACL not found")]
     NoSuchToken,
     /// The token, policy or role to delete doesn't exist.
     #[error("Cannot find {0} to delete")]
@@ -190,6 +190,12 @@ pub(crate) enum Failure {
     /// Consul has removed this endpoint.
     #[error("Endpoint {0} for the legacy ACL system was removed in Consul 1.11.")]
     LegacyAcl(String),
+    /// There is no such intention.
+    #[error("Intention not found")]
+    NoIntention,
+    /// Agents have no token of this kind.
+    #[error("Token {0:?} is unknown")]
+    NoTokenKind(String),
     /// There is no such prepared query.
     #[error("Query not found")]
     QueryNotFound,
@@ -248,8 +254,9 @@ impl Failure {
             | Self::NoServiceForCheck(_)
             | Self::Ambiguous { .. }
             | Self::NoAclRow(_)
-            | Self::NoSuchToken
             | Self::NothingToDelete(_)
+            | Self::NoIntention
+            | Self::NoTokenKind(_)
             | Self::QueryNotFound => StatusCode::NOT_FOUND,
             Self::BodyTooLarge { .. } | Self::TooManyOps(_) => StatusCode::PAYLOAD_TOO_LARGE,
             Self::PathEncoding
@@ -285,6 +292,7 @@ impl Failure {
             }
             Self::Forbidden(_)
             | Self::NotBootstrapped
+            | Self::NoSuchToken
             | Self::NotAgent(_)
             | Self::AlreadyBootstrapped(_)
             | Self::LoginRefused(_)

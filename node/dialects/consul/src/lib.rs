@@ -68,6 +68,7 @@ use std::{
 
 use axum::{Router, extract::Request, response::Response};
 use futures::{FutureExt, future::BoxFuture};
+use parking_lot::RwLock;
 use spine_core::{LeaseId, NodeName, Ttl, WallTime};
 use spine_registry::{
     draw::LeaseIdGenerator, duration, mesh::ca::Leaves, objects::ObjectStore, registry::Registry,
@@ -78,7 +79,10 @@ pub use self::{
     acl::NOTATION,
     agent::{
         control::{DiskSpace, Machine, Memory, OperatingSystem, Process, Processor},
+        listeners::{HOST_LISTENERS, Listeners},
         sender::{AGENT_TOKEN, HOST, PROBE},
+        starting::StartingServer,
+        token::ServerTokens,
     },
     config_entry::decode_config_entry,
     host_dns::HostQuestion,
@@ -137,6 +141,14 @@ pub trait Host: Send + Sync {
         None
     }
 
+    /// Addresses on which the process serves DNS and gRPC.
+    fn listeners(&self) -> Listeners {
+        Listeners::default()
+    }
+
+    /// Reports that an operator has replaced a token of this server. It must not wait.
+    fn use_tokens(&self, _tokens: &ServerTokens) {}
+
     /// Answers a DNS question of a host. `None` if this process has no DNS. The future gives `None` if the
     /// message is no question.
     fn answer_dns(&self, _question: HostQuestion) -> Option<BoxFuture<'static, Option<Vec<u8>>>> {
@@ -189,6 +201,7 @@ impl ConsulService {
             leases: LeaseIdGenerator::default(),
             leaves: Leaves::default(),
             snapshots: SnapshotPermits::default(),
+            tokens: RwLock::default(),
         }))
     }
 
@@ -232,6 +245,7 @@ struct Dialect {
     leases: LeaseIdGenerator,
     leaves: Leaves,
     snapshots: SnapshotPermits,
+    tokens: RwLock<ServerTokens>,
 }
 
 impl Dialect {

@@ -29,6 +29,11 @@ impl Params {
         self.filter.as_deref().is_some_and(RequestFilter::is_costly)
     }
 
+    /// True if the client wants indented JSON.
+    pub(crate) fn is_pretty(&self) -> bool {
+        self.first("pretty").is_some_and(|value| !matches!(value, "0" | "false"))
+    }
+
     /// Removes a parameter.
     pub(crate) fn ignore(&mut self, name: &str) {
         self.pairs.retain(|(there, _)| there != name);

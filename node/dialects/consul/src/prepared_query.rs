@@ -62,7 +62,7 @@ async fn get(call: Call) -> HandlerResult {
 
 async fn list(call: &Call) -> HandlerResult {
     let found = call.query(&AllPreparedQueries).await?;
-    let queries: Vec<_> = found.value.iter().map(|row| PreparedQueryWire::from(&**row)).collect();
+    let queries: Vec<_> = found.value.iter().map(|row| PreparedQueryWire::shown(row)).collect();
     Ok(call.json(&queries).with_all(found.headers))
 }
 
@@ -72,7 +72,7 @@ async fn read(call: &Call, id: &str) -> HandlerResult {
     let Some(row) = found.value else {
         return Ok(not_found(found.headers));
     };
-    Ok(call.json(&[PreparedQueryWire::from(&*row)]).with_all(found.headers))
+    Ok(call.json(&[PreparedQueryWire::shown(&row)]).with_all(found.headers))
 }
 
 /// Finds the instances of a prepared query that clients should use, in the order in which they should try
@@ -125,7 +125,7 @@ async fn explain(call: &Call, name: &str) -> HandlerResult {
     let Some(row) = found.value else {
         return check_name(name).map(|()| not_found(found.headers));
     };
-    let explanation = ExplanationWire { query: PreparedQueryWire::from(&row) };
+    let explanation = ExplanationWire { query: PreparedQueryWire::shown(&row) };
     Ok(call.json(&explanation).with_all(found.headers))
 }
 

@@ -108,6 +108,7 @@ static ROUTES: &[Route] = route_table! {
     "/v1/agent/self" GET agent::server::itself;
     "/v1/agent/members" GET agent::server::members;
     "/v1/agent/version" GET agent::server::version;
+    "/v1/agent/token/" PUT agent::token::set;
     "/v1/agent/metrics" GET metrics::all;
 
     "/v1/session/create" PUT session::create;
@@ -128,6 +129,9 @@ static ROUTES: &[Route] = route_table! {
     "/v1/acl/role/" GET acl::role::read, PUT acl::role::write, DELETE acl::role::delete;
     "/v1/acl/role/name/" GET acl::role::named;
     "/v1/acl/roles" GET acl::role::list;
+    "/v1/acl/templated-policy/name/" GET acl::template::named;
+    "/v1/acl/templated-policy/preview/" POST acl::template::preview;
+    "/v1/acl/templated-policies" GET acl::template::list;
     "/v1/acl/auth-method/" GET acl::auth_method::read, PUT acl::auth_method::write, DELETE acl::auth_method::delete;
     "/v1/acl/auth-methods" GET acl::auth_method::list;
     "/v1/acl/binding-rule/" GET acl::binding_rule::read, PUT acl::binding_rule::write, DELETE acl::binding_rule::delete;
@@ -202,6 +206,8 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
     let Some((_, handler)) = handler else {
         return Err(Failure::MethodNotAllowed { method: parts.method.clone(), allow: route.allow() });
     };
+    // Without the rest of the path: whoever follows the log may have no right to the names in it.
+    tracing::debug!(method = %parts.method, route = route.path, "request");
     let params = Params::parse(parts.uri.query().unwrap_or_default());
     check_realm(&dialect.settings.datacenter, &params)?;
     let limit = match encoding {

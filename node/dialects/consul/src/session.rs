@@ -6,10 +6,10 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use spine_core::{
-    AllLeases, CheckId, Command, LeaseEnd, LeaseId, LeaseOpen, LeaseTerms, LeaseView, NodeName, OneLease,
-    Outcome, Rejection, Renewal, Renewed, Ttl, limits,
+    AllLeases, CheckId, Command, Feature, LeaseEnd, LeaseId, LeaseOpen, LeaseTerms, LeaseView, NodeName,
+    OneLease, Outcome, Rejection, Renewal, Renewed, SpelledLeaseOpen, Ttl, TtlTexts, WithTtlTexts, limits,
 };
-use spine_registry::{draw::LEASE_ID_ATTEMPTS, registry::Consistency};
+use spine_registry::{draw::LEASE_ID_ATTEMPTS, read::Read, registry::Consistency};
 
 use super::{
     body,
@@ -59,6 +59,8 @@ pub(crate) async fn create(call: Call) -> HandlerResult {
     let body: SessionBody =
         if call.body.is_empty() { SessionBody::default() } else { body::decode(&call.body)? };
     let ttl = ttl(&body.ttl)?;
+    let is_kept = body.ttl != in_seconds(ttl) && call.registry().rules() >= Feature::SpellingsKept.level();
+    let ttl_text = is_kept.then(|| Arc::<str>::from(body.ttl.as_str()));
     let names_node = !body.node.is_empty();
     let mut terms = terms(&call, body)?;
     if !names_node && let Some(node) = node_of_checks(&call, &terms).await? {
@@ -67,12 +69,11 @@ pub(crate) async fn create(call: Call) -> HandlerResult {
     for _ in 0..LEASE_ID_ATTEMPTS {
         let id = call.dialect.draw_lease();
         let open = LeaseOpen { id, ttl, terms: terms.clone() };
-        match call
-            .registry()
-            .propose(&call.context(Consistency::Linearizable), Command::LeaseOpen(Box::new(open)))
-            .await?
-            .result
-        {
+        let command = match ttl_text.clone() {
+            Some(ttl_text) => Command::SpelledLeaseOpen(Box::new(SpelledLeaseOpen { open, ttl_text })),
+            None => Command::LeaseOpen(Box::new(open)),
+        };
+        match call.registry().propose(&call.context(Consistency::Linearizable), command).await?.result {
             Ok(_) => return Ok(call.json(&Created { id: session_text(id) })),
             Err(Rejection::LeaseExists(_)) => {}
             Err(rejection) => return Err(refused(rejection)),
@@ -201,8 +202,8 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
         Renewed::StaleAuthorization(stale) => return Err(Rejection::StaleAuthorization(stale).into()),
     }
     // This server has applied the renewal, so its state contains the session.
-    let found = call.query_local(&OneLease(id)).await?;
-    let session = found.as_ref().and_then(SessionWire::of).ok_or_else(gone)?;
+    let (found, texts) = call.query_local(&WithTtlTexts(OneLease(id))).await?;
+    let session = found.and_then(|view| SessionWire::of(&view, &texts)).ok_or_else(gone)?;
     Ok(call.json(&[session]))
 }
 
@@ -212,8 +213,9 @@ pub(crate) async fn info(call: Call) -> HandlerResult {
     // An invalid UUID is replaced by an unused ID, so that the result, its index and blocking queries work as
     // for a missing session.
     let id = parse(&name).unwrap_or(LeaseId(0));
-    let found = call.query(&OneLease(id)).await?;
-    let sessions: Vec<_> = found.value.iter().filter_map(SessionWire::of).collect();
+    let found = call.query(&WithTtlTexts(OneLease(id))).await?;
+    let (leases, texts) = &found.value;
+    let sessions: Vec<_> = leases.iter().filter_map(|view| SessionWire::of(view, texts)).collect();
     Ok(call.json(&sessions).with_all(found.headers))
 }
 
@@ -221,17 +223,18 @@ pub(crate) async fn info(call: Call) -> HandlerResult {
 pub(crate) async fn node(call: Call) -> HandlerResult {
     let node = NodeName::parse(&call.name_or(Failure::MissingNodeName)?)?;
     let query = AllLeases { node: Some(node), ..AllLeases::default() };
-    listed(&call, &query).await
+    listed(&call, query).await
 }
 
 /// Lists all sessions.
 pub(crate) async fn list(call: Call) -> HandlerResult {
-    listed(&call, &AllLeases::default()).await
+    listed(&call, AllLeases::default()).await
 }
 
-async fn listed(call: &Call, query: &AllLeases) -> HandlerResult {
-    let found = call.query(query).await?;
-    let sessions: Vec<_> = found.value.iter().filter_map(SessionWire::of).collect();
+async fn listed(call: &Call, query: AllLeases) -> HandlerResult {
+    let found = call.query(&WithTtlTexts(query)).await?;
+    let (leases, texts) = &found.value;
+    let sessions: Vec<_> = leases.iter().filter_map(|view| SessionWire::of(view, texts)).collect();
     let reply: Reply = call.json_with(StatusCode::OK, &sessions);
     Ok(reply.with_all(found.headers))
 }
@@ -261,7 +264,7 @@ struct SessionWire {
     #[serde(rename = "TTL")]
     ttl: String,
     node_checks: Vec<CheckId>,
-    service_checks: Vec<ServiceCheckWire>,
+    service_checks: Option<Vec<ServiceCheckWire>>,
     create_index: u64,
     modify_index: u64,
 }
@@ -276,7 +279,7 @@ struct ServiceCheckWire {
 
 impl SessionWire {
     /// Converts a lease; `None` if it has no node and so isn't a session.
-    fn of(view: &LeaseView) -> Option<Self> {
+    fn of(view: &LeaseView, texts: &TtlTexts) -> Option<Self> {
         let terms = view.terms.as_ref()?;
         let service_check = |id: &CheckId| ServiceCheckWire { id: id.clone(), namespace: "" };
         Some(Self {
@@ -288,19 +291,19 @@ impl SessionWire {
                 LeaseEnd::Release => "release",
                 LeaseEnd::Delete => "delete",
             },
-            ttl: view.ttl.map(in_seconds).unwrap_or_default(),
+            ttl: texts.of(view).map_or_else(|| in_seconds(view.ttl), str::to_owned),
             node_checks: terms.node_checks.clone(),
-            service_checks: terms.service_checks.iter().map(service_check).collect(),
+            service_checks: (!terms.service_checks.is_empty())
+                .then(|| terms.service_checks.iter().map(service_check).collect()),
             create_index: view.create_index.0,
             modify_index: view.create_index.0,
         })
     }
 }
 
-/// Writes a TTL in seconds. Consul repeats the client's text, which isn't stored here; most clients send
-/// seconds.
-fn in_seconds(ttl: Ttl) -> String {
-    format!("{}s", std::time::Duration::from_millis(ttl.0).as_secs_f64())
+/// Writes a TTL in seconds, as most clients do. Only another text is stored.
+fn in_seconds(ttl: Option<Ttl>) -> String {
+    ttl.map(|ttl| format!("{}s", std::time::Duration::from_millis(ttl.0).as_secs_f64())).unwrap_or_default()
 }
 
 #[cfg(test)]

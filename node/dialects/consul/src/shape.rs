@@ -25,11 +25,17 @@ const fn flat(names: &'static str) -> Shape {
 }
 
 const LINK: Shape = flat("ID Name");
+const TEMPLATED_POLICY: Shape = Shape {
+    names: "TemplateName TemplateVariables Datacenters",
+    read_only: "TemplateID",
+    nested: &[("TemplateVariables", &flat("Name"))],
+};
 const LINKS: &[(&str, &Shape)] = &[
     ("Policies", &LINK),
     ("Roles", &LINK),
     ("ServiceIdentities", &flat("ServiceName Datacenters")),
     ("NodeIdentities", &flat("NodeName Datacenter")),
+    ("TemplatedPolicies", &TEMPLATED_POLICY),
 ];
 
 pub(crate) const POLICY: Shape = Shape {
@@ -65,9 +71,9 @@ pub(crate) const AUTH_METHOD: Shape = Shape {
 };
 
 pub(crate) const BINDING_RULE: Shape = Shape {
-    names: "ID Description AuthMethod Selector BindType BindName",
+    names: "ID Description AuthMethod Selector BindType BindName BindVars",
     read_only: "CreateIndex ModifyIndex",
-    nested: &[],
+    nested: &[("BindVars", &flat("Name"))],
 };
 
 const FAILOVER: Shape = Shape {

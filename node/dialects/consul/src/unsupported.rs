@@ -37,10 +37,8 @@ const TABLE: &[(&str, Absence)] = &[
     ("/v1/peerings", Absence::Never("cluster peering")),
     ("/v1/coordinate", Absence::Coordinates),
     ("/v1/operator/usage", Absence::Later("operator endpoints")),
-    ("/v1/connect/intentions", Absence::Later(super::connect::INTENTIONS_BY_ID)),
     ("/v1/catalog/gateway-services", Absence::Later("lists of a gateway's services")),
     ("/v1/agent/metrics/stream", Absence::Later("metric streaming")),
-    ("/v1/agent/token", Absence::Later("agent tokens")),
 ];
 
 /// Responds to a path without a route.

@@ -273,20 +273,23 @@ pub(crate) struct AgentServiceWire<'a> {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct ServiceFields<'a> {
-    kind: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kind: Option<&'a str>,
     #[serde(rename = "ID")]
     id: &'a str,
     service: &'a str,
     tags: &'a [Arc<str>],
     address: &'a str,
-    tagged_addresses: BTreeMap<&'a str, AddressWire<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tagged_addresses: Option<BTreeMap<&'a str, AddressWire<'a>>>,
     meta: &'a TextMap,
     port: u16,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     ports: Vec<PortWire<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     locality: Option<LocalityWire<'a>>,
-    socket_path: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    socket_path: Option<&'a str>,
     weights: WeightsWire,
     enable_tag_override: bool,
 }
@@ -295,17 +298,17 @@ impl<'a> ServiceFields<'a> {
     fn of(instance: &'a Instance) -> Self {
         let service = &instance.service;
         Self {
-            kind: &service.kind,
+            kind: Some(&service.kind),
             id: service.id.as_str(),
             service: service.name.as_str(),
             tags: &service.tags,
             address: &service.address,
-            tagged_addresses: tagged(&service.tagged_addresses),
+            tagged_addresses: Some(tagged(&service.tagged_addresses)),
             meta: &service.meta,
             port: service.port,
             ports: ports(&instance.details),
             locality: LocalityWire::of(&instance.details.locality),
-            socket_path: &service.socket_path,
+            socket_path: Some(&service.socket_path),
             weights: service.weights.into(),
             enable_tag_override: service.enable_tag_override,
         }
@@ -326,6 +329,19 @@ impl<'a> ServiceWire<'a> {
 
 impl<'a> AgentServiceWire<'a> {
     pub(crate) fn of(instance: &'a Instance, datacenter: &'a str) -> Self {
+        Self::with_empty_fields(instance, datacenter).shortened()
+    }
+
+    /// Leaves out the fields that Consul leaves out if they are empty.
+    pub(crate) fn shortened(mut self) -> Self {
+        self.common.kind.take_if(|kind| kind.is_empty());
+        self.common.tagged_addresses.take_if(|addresses| addresses.is_empty());
+        self.common.socket_path.take_if(|path| path.is_empty());
+        self
+    }
+
+    /// Form for filters, which find services with `Kind == ""`.
+    pub(crate) fn with_empty_fields(instance: &'a Instance, datacenter: &'a str) -> Self {
         Self {
             common: ServiceFields::of(instance),
             datacenter,

@@ -36,6 +36,7 @@ use hickory_proto::{
     op::{Message, ResponseCode},
     rr::{Name, RecordType},
 };
+use parking_lot::RwLock;
 use spine_core::{Dialect, NodeName, Rejection};
 use spine_registry::{
     compiling,
@@ -64,6 +65,8 @@ pub struct Dns {
     settings: Settings,
     /// Number of answers so far. Each one has another order of its records.
     answered: AtomicU64,
+    /// Credential in use. At first it is that of the settings.
+    credential: RwLock<Option<Credential>>,
 }
 
 /// Protocol that carried a message. It limits the size of the answer.
@@ -112,7 +115,14 @@ pub enum Reply {
 impl Dns {
     /// Creates the DNS interface of a registry.
     pub fn new(registry: Arc<dyn Registry>, settings: Settings) -> Self {
-        Self { node: registry.status().name, registry, settings, answered: AtomicU64::new(0) }
+        let credential = RwLock::new(settings.credential.clone());
+        Self { node: registry.status().name, registry, settings, answered: AtomicU64::new(0), credential }
+    }
+
+    /// Reads the registry with the first that there is of `preferred`, [`Settings::credential`] and
+    /// `fallback`.
+    pub fn use_credential(&self, preferred: Option<&Credential>, fallback: Option<&Credential>) {
+        *self.credential.write() = preferred.or(self.settings.credential.as_ref()).or(fallback).cloned();
     }
 
     /// Answers a message. Takes any bytes. It may compile the template of a prepared query, so a thread that
@@ -239,7 +249,8 @@ impl Dns {
     /// Looks a name up with the credential of the asking host. If that finds nothing, the host gets what this
     /// server's port for DNS would tell it.
     fn look_up(&self, question: &Question, inquiry: Inquiry<'_>) -> Result<Found, Error> {
-        let with_own = || self.look_up_with(self.settings.credential.as_ref(), question, inquiry);
+        let own = self.credential.read().clone();
+        let with_own = || self.look_up_with(own.as_ref(), question, inquiry);
         let credential = inquiry.host.and_then(|host| host.credential.as_ref());
         let Some(Ok(found)) = credential.map(|hosts| self.look_up_with(Some(hosts), question, inquiry))
         else {

@@ -15,14 +15,14 @@ use axum::{
     extract::ConnectInfo,
 };
 use http::{Request, StatusCode};
-use spine_consul::offer::Put;
+use spine_consul::{ServerTokens, offer::Put};
 use spine_core::{
     Dialect, InstanceHealth, InstanceId, InstanceKey, Members, NodeChecks, NodeName, NodeServices, Service,
 };
 use spine_registry::{Context, Error, Registry, read::Read};
 use spine_replica::{Task, World};
 use tokio::{
-    sync::{Notify, mpsc, oneshot},
+    sync::{Notify, mpsc, oneshot, watch},
     time::sleep,
 };
 use tower::ServiceExt;
@@ -68,15 +68,22 @@ impl FilesAtStart {
     }
 
     /// Begins to keep the definitions registered on this server's node.
-    pub(super) fn register(self, name: NodeName, registry: Arc<dyn Registry>, http: Router) -> ServerFiles {
+    pub(super) fn register(
+        self,
+        name: NodeName,
+        registry: Arc<dyn Registry>,
+        http: Router,
+        tokens: watch::Receiver<ServerTokens>,
+    ) -> ServerFiles {
         let Self { files, definitions, data_dir, is_used } = self;
         if is_used {
             accept(&files, &definitions);
         }
-        let registrar = Registrar::new(ServerNode { name, registry, http }, &data_dir, &definitions, is_used);
+        let node = ServerNode { name, registry, http, tokens: tokens.clone() };
+        let registrar = Registrar::new(node, &data_dir, &definitions, is_used);
         let (requests, received) = mpsc::channel(1);
         let changed = Arc::new(Notify::new());
-        let task = Task::spawn(keep_registered(files.clone(), registrar, received, changed.clone()));
+        let task = Task::spawn(keep_registered(files.clone(), registrar, received, changed.clone(), tokens));
         ServerFiles { files, requests, changed, _task: task }
     }
 }
@@ -113,6 +120,7 @@ async fn keep_registered(
     mut registrar: Registrar<ServerNode>,
     mut requests: mpsc::Receiver<Reloaded>,
     changed: Arc<Notify>,
+    mut tokens: watch::Receiver<ServerTokens>,
 ) {
     loop {
         let is_settled = registrar.settle().await;
@@ -125,6 +133,7 @@ async fn keep_registered(
                     tracing::error!("the definitions stay as they were: {error}");
                 }
             }
+            Ok(()) = tokens.changed(), if is_settled => registrar.repair().await,
             () = sleep(RETRY_DELAY), if !is_settled => {}
             () = sleep(REPAIR_INTERVAL), if is_settled => registrar.repair().await,
         }
@@ -155,6 +164,7 @@ struct ServerNode {
     name: NodeName,
     registry: Arc<dyn Registry>,
     http: Router,
+    tokens: watch::Receiver<ServerTokens>,
 }
 
 impl ServerNode {
@@ -204,6 +214,8 @@ impl OwnNode for ServerNode {
     }
 
     async fn put(&self, put: &Put, token: Option<&str>) -> (StatusCode, String) {
+        let for_files = self.tokens.borrow().registration.clone();
+        let token = token.or(for_files.as_ref().map(|credential| &*credential.0));
         let request = Request::put(&put.target)
             .header("x-consul-token", token.unwrap_or_default())
             .extension(ConnectInfo("definition file"));

@@ -15,7 +15,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use spine_consul::HostQuestion;
+use spine_consul::{HostQuestion, ServerTokens};
 use spine_dns::{Allowance, AskingHost, Dns, Reply, Transport, Unresolved, limits::DNS_TARGET_TIME_MAX};
 use spine_registry::{Registry, registry::Credential};
 use spine_replica::{World, world::net::Listener};
@@ -131,6 +131,13 @@ impl Parts {
     pub(super) fn set_ready(&self, config: &DnsConfig, datacenter: &str, registry: Arc<dyn Registry>) {
         let is_first = self.dns.set(interface(config, datacenter, registry)).is_ok();
         debug_assert!(is_first, "a server becomes ready once");
+    }
+
+    /// Reads the registry with the tokens that an operator has set.
+    pub(super) fn use_tokens(&self, tokens: &ServerTokens) {
+        if let Some(dns) = self.dns.get() {
+            dns.use_credential(tokens.dns.as_ref(), tokens.default.as_ref());
+        }
     }
 
     /// Answers a message that the agent of a host passes on. `None` if it is no question.

@@ -10,13 +10,14 @@ use axum::{
     routing::get,
 };
 use futures::{FutureExt, future::BoxFuture};
-use spine_consul::HostQuestion;
+use spine_consul::{HostQuestion, ServerTokens};
 use spine_core::WallTime;
 use spine_registry::{NodeStatus, Registry};
 use spine_replica::{
     condition::PeerStatus,
     world::{clock::Clock, rng::Rng},
 };
+use tokio::sync::watch;
 
 use super::dns;
 use crate::{control::ProcessControl, machine::Disk, telemetry::metrics::Metrics};
@@ -32,6 +33,7 @@ pub(super) struct ServerHandles {
     pub(super) data_dir: PathBuf,
     pub(super) process: Arc<ProcessControl>,
     pub(super) dns: Arc<dns::Parts>,
+    pub(super) tokens: watch::Sender<ServerTokens>,
     pub(super) listeners: spine_consul::Listeners,
 }
 
@@ -106,6 +108,11 @@ impl spine_consul::Host for ServerHandles {
 
     fn listeners(&self) -> spine_consul::Listeners {
         self.listeners
+    }
+
+    fn use_tokens(&self, tokens: &ServerTokens) {
+        self.dns.use_tokens(tokens);
+        self.tokens.send_replace(tokens.clone());
     }
 
     fn answer_dns(&self, question: HostQuestion) -> Option<BoxFuture<'static, Option<Vec<u8>>>> {

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use spine_consul::ConsulService;
+use spine_consul::{ConsulService, StartingServer};
 use spine_etcd::EtcdService;
 use spine_replica::startup::WaitStatus;
 use tokio::sync::SetOnce;
@@ -42,8 +42,8 @@ pub(super) struct PortRouters(Arc<SetOnce<ReadyRouters>>);
 
 impl PortRouters {
     /// Router of the HTTP ports.
-    pub(super) fn http(&self, wait_status: &WaitStatus) -> PortRouter {
-        self.port(NotReady(wait_status.clone()).http(), |ready, path| {
+    pub(super) fn http(&self, wait_status: &WaitStatus, starting: StartingServer) -> PortRouter {
+        self.port(NotReady(wait_status.clone()).http(starting), |ready, path| {
             if path.starts_with("/v1/") { ready.consul.clone() } else { Either::Left(ready.http.clone()) }
         })
     }
@@ -126,12 +126,12 @@ impl NotReady {
 
     /// Router for the HTTP port: alive, but not ready. Consul's API responds as if there were no leader, so
     /// that its clients retry.
-    fn http(self) -> Router {
+    fn http(self, consul: StartingServer) -> Router {
         Router::new()
             .route("/livez", get(|| async { "alive\n" }))
-            .fallback(async |State(this): State<Self>, request: Request| -> Response {
+            .fallback(async move |State(this): State<Self>, request: Request| -> Response {
                 if request.uri().path().starts_with("/v1/") {
-                    return (StatusCode::INTERNAL_SERVER_ERROR, "No cluster leader").into_response();
+                    return consul.answer(&request);
                 }
                 let text = format!("{}\n", this.text());
                 (StatusCode::SERVICE_UNAVAILABLE, text).into_response()

@@ -5,6 +5,8 @@ use std::{
     sync::Arc,
 };
 
+use spine_consul::StartingServer;
+use spine_core::{Liveness, Member, MemberView, RULES_KNOWN};
 use spine_replica::{
     NodeSettings,
     leader::ConfiguredGovernance,
@@ -18,6 +20,38 @@ use crate::{
     config::{Config, Endpoint, HostPort, defaults},
     own_address,
 };
+
+/// Ports that Consul's API names when the server describes itself.
+pub(super) fn listeners(config: &Config, locations: &ServerLocations) -> spine_consul::Listeners {
+    let tls = config.grpc_tls.as_ref().map(|tls| tls.mode);
+    spine_consul::Listeners {
+        dns: locations.dns,
+        grpc: locations.grpc.filter(|_| tls != Some(spine_replica::tls::TlsMode::Require)),
+        grpc_tls: locations.grpc.filter(|_| tls.is_some()),
+    }
+}
+
+/// Description that Consul's API gives of the server until it is ready.
+pub(super) fn starting(config: &Config, locations: &ServerLocations, node: &NodeSettings) -> StartingServer {
+    let member = Member {
+        name: node.name.clone(),
+        id: 0,
+        node_uuid: "".into(),
+        host: node.host.clone(),
+        peer_address: node.peer_address.clone(),
+        http_address: node.http_address.clone(),
+        grpc_address: node.grpc_address.clone(),
+        version: env!("CARGO_PKG_VERSION").into(),
+        rules: RULES_KNOWN,
+    };
+    let addresses = node.addresses.clone();
+    StartingServer {
+        own: MemberView { member: member.into(), liveness: Liveness::default(), addresses },
+        datacenter: node.datacenter.clone(),
+        listeners: listeners(config, locations),
+        mode: config.governance.mode,
+    }
+}
 
 /// Settings of the node, once the server's ports are bound.
 pub(super) fn of_node(

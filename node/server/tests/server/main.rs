@@ -5,6 +5,7 @@ mod backup;
 mod backup_schedule;
 mod client_tls;
 mod config;
+mod consul_agent;
 mod definition_files;
 mod definitions;
 mod fair_use;

@@ -190,8 +190,35 @@ func aclErrors(c *api.Client) {
 	refused(err, "No such ACL policy with name \"none\"")
 	_, err = c.ACL().TokenDelete("00000000-0000-0000-0000-000000000002", nil)
 	refused(err, "Delete operation not permitted on the anonymous token")
-	_, _, err = c.ACL().TemplatedPolicyList(nil)
-	refused(err, "not supported by this Spine release: templated policies")
+	refused(errorOf(c.ACL().TokenRead("11111111-2222-4333-8444-555555555555", nil)), "403 (token does not exist: ACL not found")
+}
+
+func aclTemplates(c *api.Client) {
+	acl := c.ACL()
+	all := result(acl.TemplatedPolicyList(nil))
+	equal(len(all), 6)
+	equal(*result(acl.TemplatedPolicyReadByName(api.ACLTemplatedPolicyDNSName, nil)), all[api.ACLTemplatedPolicyDNSName])
+	dns := &api.ACLTemplatedPolicy{TemplateName: api.ACLTemplatedPolicyDNSName}
+	equal(result(acl.TemplatedPolicyPreview(dns, nil)).Rules, all[api.ACLTemplatedPolicyDNSName].Template)
+	policies := []*api.ACLTemplatedPolicy{dns, {
+		TemplateName:      api.ACLTemplatedPolicyServiceName,
+		TemplateVariables: &api.ACLTemplatedPolicyVariables{Name: "photo"},
+	}}
+	token := result(acl.TokenCreate(&api.ACLToken{TemplatedPolicies: policies}, nil))
+	equal(token.TemplatedPolicies, policies)
+	must(as(token).Agent().ServiceRegister(&api.AgentServiceRegistration{Name: "photo", Port: 80}))
+	refused(as(token).Agent().ServiceRegister(&api.AgentServiceRegistration{Name: "video"}), "lacks permission 'service:write'")
+}
+
+// aclServerTokens gives a server a default token, and takes it away.
+func aclServerTokens(c *api.Client) {
+	nobody := connect(&api.Config{Address: address})
+	secret := appToken(c, time.Hour).SecretID
+	value(c.Agent().UpdateAgentACLToken(secret, nil))
+	value(c.Agent().UpdateDefaultACLToken(secret, nil))
+	must(put(nobody, "app/a"))
+	value(c.Agent().UpdateDefaultACLToken("", nil))
+	refused(put(nobody, "app/a"), "anonymous token lacks permission")
 }
 
 // aclLogin exchanges a JWT for a token, as a job does.
@@ -303,6 +330,7 @@ func aclAnonymous(c *api.Client) {
 	token.Policies = []*api.ACLLink{{Name: "app"}}
 	result(c.ACL().TokenUpdate(token, nil))
 	must(put(nobody, "app/a"))
+	equal(result(as(token).ACL().TokenReadSelf(nil)).AccessorID, token.AccessorID)
 }
 
 // hostTokens replaces the tokens of an agent. The default one counts for clients that send none.

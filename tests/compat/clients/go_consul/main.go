@@ -109,6 +109,8 @@ var aclChecks = []check{
 	{"acl/role", aclRole},
 	{"acl/identity", aclIdentity},
 	{"acl/errors", aclErrors},
+	{"acl/templates", aclTemplates},
+	{"acl/server-tokens", aclServerTokens},
 	{"acl/login", aclLogin},
 	{"acl/login-rules", aclLoginRules},
 	{"acl/filtered", aclFiltered},

@@ -79,9 +79,18 @@ func intentions(c *api.Client) {
 // intentionsByID uses the calls that Consul has deprecated.
 func intentionsByID(c *api.Client) {
 	intention := &api.Intention{SourceName: "shop", DestinationName: "old", Action: api.IntentionActionDeny}
-	refused(errorOf(c.Connect().IntentionCreate(intention, nil)), later)
-	intention.ID = "11111111-2222-4333-8444-555555555555"
-	refused(errorOf(c.Connect().IntentionUpdate(intention, nil)), later)
-	refused(errorOf(c.Connect().IntentionGet(intention.ID, nil)), "501: not supported")
-	refused(errorOf(c.Connect().IntentionDelete(intention.ID, nil)), later)
+	mesh := c.Connect()
+	intention.Meta = map[string]string{"Team": "shop"}
+	id := result(mesh.IntentionCreate(intention, nil))
+	refused(errorOf(mesh.IntentionCreate(intention, nil)), "duplicate intention found")
+	read := result(mesh.IntentionGet(id, nil))
+	equal(read.Meta, intention.Meta)
+	read.SourceName, read.Action = "web", api.IntentionActionAllow
+	value(mesh.IntentionUpdate(read, nil))
+	changed := result(mesh.IntentionGetExact("web", "old", nil))
+	equal([]any{changed.ID, changed.CreatedAt, changed.String()}, []any{id, read.CreatedAt, "web => old (allow)"})
+	entry := result(c.ConfigEntries().Get(api.ServiceIntentions, "old", nil))
+	equal(entry.(*api.ServiceIntentionsConfigEntry).Sources[0].LegacyID, id)
+	value(mesh.IntentionDelete(id, nil))
+	that("the intention is gone", result(mesh.IntentionGet(id, nil)) == nil)
 }

@@ -14,7 +14,7 @@ const (
 
 func unsupportedLater(c *api.Client) {
 	refused(errorOf(c.Agent().MetricsStream(context.Background())), later)
-	refused(errorOf(c.Agent().UpdateDefaultACLToken("a", nil)), later)
+	refused(errorOf(c.Agent().UpdateDefaultACLToken("a", nil)), "401 (ACL support disabled)")
 	refused(errorOf(c.Operator().Usage(nil)), later)
 	refused(errorOf(c.Catalog().GatewayServices("gateway", nil)), later)
 	refused(errorOf(c.Coordinate().Update(&api.CoordinateEntry{Node: nodeName(c)}, nil)), "401 (Coordinate support disabled)")
@@ -74,8 +74,6 @@ func unsupportedOthers(c *api.Client) {
 func unsupportedACL(c *api.Client) {
 	const removed = "for the legacy ACL system was removed"
 	acl := c.ACL()
-	refused(errorOf(acl.TemplatedPolicyReadByName("builtin/dns", nil)), later)
-	refused(errorOf(acl.TemplatedPolicyPreview(&api.ACLTemplatedPolicy{TemplateName: "builtin/dns"}, nil)), later)
 	refused(errorOf(acl.OIDCAuthURL(&api.ACLOIDCAuthURLParams{AuthMethod: "a"}, nil)), later)
 	refused(errorOf(acl.OIDCCallback(&api.ACLOIDCCallbackParams{AuthMethod: "a"}, nil)), later)
 	refused(errorOf(acl.Create(&api.ACLEntry{}, nil)), removed)

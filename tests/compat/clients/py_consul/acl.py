@@ -32,7 +32,7 @@ def run(report: Report, connect: Callable[..., Consul]) -> None:
     report.check("acl/token", partial(acl_token, management, connect))
     report.check("acl/role", partial(acl_role, management, connect))
     report.check("acl/login", partial(acl_login, management, connect))
-    report.check("acl/unsupported", partial(acl_unsupported, management))
+    report.check("acl/templates", partial(acl_templates, management))
 
 
 def acl_policy(c: Consul) -> None:
@@ -101,11 +101,15 @@ def acl_login(c: Consul, connect: Callable[[str], Consul]) -> None:
     assert methods.delete("ci") and methods.list() == []
 
 
-def acl_unsupported(c: Consul) -> None:
-    text = "501 not supported by this Spine release: templated policies"
-    raises(ConsulException, text, c.acl.templated_policy.list)
-    raises(ConsulException, text, lambda: c.acl.templated_policy.read("builtin/dns"))
-    raises(ConsulException, text, lambda: c.acl.templated_policy.preview("builtin/service", {"Name": "a"}))
+def acl_templates(c: Consul) -> None:
+    templates = c.acl.templated_policy
+    assert templates.list()["builtin/dns"] == templates.read("builtin/dns")
+    assert 'service "a"' in templates.preview("builtin/service", {"Name": "a"})["Rules"]
+    token = c.acl.token.create(templated_policies=[{"builtin/service": {"Name": "a"}}])
+    assert token["TemplatedPolicies"] == [{"TemplateName": "builtin/service", "TemplateVariables": {"name": "a"}}]
+    assert c.acl.token.delete(token["AccessorID"])
+    raises(ACLPermissionDenied, "ACL not found", lambda: c.acl.token.read(token["AccessorID"]))
+    raises(ConsulException, "must be a UUID", lambda: c.acl.token.read("unknown"))
 
 
 def host_tokens(connect: Callable[..., Consul], secret: str) -> None:

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use spine_core::{
     GovernanceChange,
-    access::{BindingKind, BindingRule, Governance, GovernanceRow},
+    access::{BindingKind, BindingRule, Governance, GovernanceRow, PolicyTemplate},
 };
 use spine_registry::access::IdentityError;
 
@@ -14,11 +14,11 @@ use super::{
         call::{Call, HandlerResult},
         error::Failure,
         filter::RequestFilter,
-        unsupported,
     },
     body::BindingRuleBody,
     change, check_enabled, check_writer, decode, id_to_set, identities, new_id, only_found, read_tables,
     stored,
+    template::Variables,
 };
 use crate::limits::BIND_NAME_BYTES_MAX;
 
@@ -33,6 +33,8 @@ pub(super) struct BindingRuleWire<'a> {
     selector: &'a str,
     bind_type: &'static str,
     bind_name: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bind_vars: Option<Variables>,
     create_index: u64,
     modify_index: u64,
 }
@@ -50,8 +52,10 @@ impl<'a> BindingRuleWire<'a> {
                 BindingKind::Node => "node",
                 BindingKind::Role => "role",
                 BindingKind::Policy => "policy",
+                BindingKind::Template => "templated-policy",
             },
             bind_name: &rule.name,
+            bind_vars: Variables::of(&rule.template_variable),
             create_index: row.create_index.0,
             modify_index: row.modify_index.0,
         }
@@ -116,6 +120,13 @@ pub(super) fn rule(tables: &Governance, id: &str, body: &BindingRuleBody) -> Res
     rule.description = body.description.as_str().into();
     rule.selector = body.selector.as_str().into();
     rule.name = body.bindname.as_str().into();
+    rule.template_variable = body.bindvars.name.clone();
+    let takes_name = rule.kind == BindingKind::Template
+        && PolicyTemplate::parse(&rule.name).is_none_or(PolicyTemplate::needs_name);
+    if !takes_name && !rule.template_variable.is_empty() {
+        let text = "Invalid Binding Rule: BindVars are only for a templated policy that has variables";
+        return Err(Failure::Acl(text.into()));
+    }
     Ok(rule)
 }
 
@@ -130,8 +141,12 @@ pub(super) fn set(call: &Call, tables: &Governance, rule: BindingRule) -> Result
 /// Checks the limits for new rules. Stored rules may exceed them.
 pub(super) async fn check_limits(call: &Call, body: &BindingRuleBody) -> Result<(), Failure> {
     let invalid = |text| Err(IdentityError::Configuration(text).into());
-    if body.bindname.len() > BIND_NAME_BYTES_MAX {
-        return invalid(format!("Invalid Binding Rule: BindName is longer than {BIND_NAME_BYTES_MAX} bytes"));
+    for (field, text) in [("BindName", &*body.bindname), ("BindVars.Name", &*body.bindvars.name)] {
+        if text.len() > BIND_NAME_BYTES_MAX {
+            return invalid(format!(
+                "Invalid Binding Rule: {field} is longer than {BIND_NAME_BYTES_MAX} bytes"
+            ));
+        }
     }
     match RequestFilter::prepare(call, &body.selector).await?.error() {
         Some(error) => invalid(format!("invalid Binding Rule: Selector is invalid: {error}")),
@@ -145,7 +160,7 @@ fn kind(name: &str) -> Result<BindingKind, Failure> {
         "node" => BindingKind::Node,
         "role" => BindingKind::Role,
         "policy" => BindingKind::Policy,
-        "templated-policy" => return Err(unsupported::error("templated policies")),
+        "templated-policy" => BindingKind::Template,
         _ => {
             return Err(Failure::Acl(format!("Invalid Binding Rule: unknown BindType {name:?}")));
         }

@@ -7,13 +7,14 @@ use std::{
     sync::Arc,
 };
 
-use serde::{Deserialize, de::IgnoredAny};
+use serde::Deserialize;
 use spine_core::access::{Governance, NodeIdentity, PolicyLinks, ServiceIdentity};
 use spine_registry::login::is_identity_name;
 
 use super::{
-    super::{duration::GoDuration, error::Failure, unsupported},
+    super::{duration::GoDuration, error::Failure},
     builtin,
+    template::{TemplatedBody, Variables},
 };
 
 /// Body of `acl/bootstrap`.
@@ -84,6 +85,7 @@ pub(super) struct BindingRuleBody {
     pub(super) selector: String,
     pub(super) bindtype: String,
     pub(super) bindname: String,
+    pub(super) bindvars: Variables,
 }
 
 /// Body of `acl/login`.
@@ -114,7 +116,7 @@ pub(super) struct LinksBody {
     policies: Vec<LinkBody>,
     serviceidentities: Vec<ServiceBody>,
     nodeidentities: Vec<NodeBody>,
-    templatedpolicies: Vec<IgnoredAny>,
+    templatedpolicies: Vec<TemplatedBody>,
 }
 
 /// Link to a policy or a role. If it has an id, the name has no effect.
@@ -164,9 +166,6 @@ impl LinkBody {
 impl LinksBody {
     /// Converts the links. `owner` is the kind of the row that has them.
     pub(super) fn links(&self, tables: &Governance, owner: &str) -> Result<PolicyLinks, Failure> {
-        if !self.templatedpolicies.is_empty() {
-            return Err(unsupported::error("templated policies"));
-        }
         let mut links = PolicyLinks::default();
         links.policies = LinkBody::ids(
             &self.policies,
@@ -176,6 +175,12 @@ impl LinksBody {
         )?;
         links.services = self.services(owner)?;
         links.nodes = self.nodes(owner)?;
+        for body in &self.templatedpolicies {
+            let policy = body.policy()?;
+            if !links.templates.contains(&policy) {
+                links.templates.push(policy);
+            }
+        }
         Ok(links)
     }
 

@@ -7,7 +7,7 @@ use spine_core::{
     Index, TokenWithLinks,
     access::{
         ANONYMOUS, Access, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, GovernanceRow, NamePattern,
-        Policy, PolicyLinks, Resource, Rule, Token, read_only_rules,
+        Policy, PolicyLinks, Resource, Rule, TemplatedPolicy, Token, read_only_rules,
     },
 };
 
@@ -82,7 +82,8 @@ pub(super) fn policy_of<'a>(view: &'a TokenWithLinks, id: &str) -> Option<&'a Ar
     stored.or_else(|| builtin_policy(id))
 }
 
-/// Policies of a token and of its roles. Identities are shown as policies with the same rules.
+/// Policies of a token and of its roles. Identities and templated policies are shown as policies with the
+/// same rules.
 pub(super) fn all_policies(view: &TokenWithLinks) -> Vec<Arc<GovernanceRow<Policy>>> {
     let roles = view.roles.iter().map(|row| &row.content.links);
     let links: Vec<_> = std::iter::once(&view.token.content.links).chain(roles).collect();
@@ -92,7 +93,8 @@ pub(super) fn all_policies(view: &TokenWithLinks) -> Vec<Arc<GovernanceRow<Polic
             policies.extend(builtin_policy(id).cloned());
         }
     }
-    for PolicyLinks { services, nodes, .. } in links {
+    for PolicyLinks { services, nodes, templates, .. } in links {
+        policies.extend(templates.iter().map(of_template));
         policies.extend(services.iter().map(|identity| {
             let name = &identity.service;
             synthetic("service", name, &identity.rules(), identity.datacenters.clone())
@@ -103,6 +105,20 @@ pub(super) fn all_policies(view: &TokenWithLinks) -> Vec<Arc<GovernanceRow<Polic
         }));
     }
     policies
+}
+
+/// Policy with the rules of a templated one.
+pub(super) fn of_template(templated: &TemplatedPolicy) -> Arc<GovernanceRow<Policy>> {
+    let TemplatedPolicy { template, name, datacenters } = templated;
+    let mut policy = Policy::default();
+    let id = format!("{}-{name}", template.as_str().replace('/', "-"));
+    policy.id = id.trim_end_matches('-').into();
+    policy.name = format!("synthetic-policy-{}", policy.id).into();
+    policy.description =
+        format!("synthetic policy generated from templated policy: {}", template.as_str()).into();
+    policy.text = rules::write(&template.rules(name)).into();
+    policy.datacenters.clone_from(datacenters);
+    unchanged(policy)
 }
 
 fn synthetic(

@@ -37,7 +37,10 @@ pub(crate) async fn login(call: Call) -> HandlerResult {
 /// Ends the login whose token the request presents.
 pub(crate) async fn logout(call: Call) -> HandlerResult {
     check_enabled(&call).await?;
-    log_out(call.registry(), &call.context(Consistency::Linearizable)).await?;
+    // A client without a token must not end the server's default token.
+    let mut cx = call.context(Consistency::Linearizable);
+    cx.credential = cx.credential.filter(|_| call.sent_token().is_some());
+    log_out(call.registry(), &cx).await?;
     Ok(call.json(&true))
 }
 

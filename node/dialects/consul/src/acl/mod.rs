@@ -15,6 +15,7 @@ pub(super) mod objects;
 pub(super) mod policy;
 pub(super) mod role;
 mod rules;
+pub(super) mod template;
 pub(super) mod token;
 mod wire;
 
@@ -50,7 +51,7 @@ const CHANGE_ATTEMPTS: usize = 10;
 const RESERVED_IDS: &str = "00000000-0000-0000-0000-0000000000";
 
 /// Fails if the cluster requires no credentials.
-async fn check_enabled(call: &Call) -> Result<(), Failure> {
+pub(super) async fn check_enabled(call: &Call) -> Result<(), Failure> {
     match call.query_local(&GovernanceStatus).await?.settings.mode {
         Mode::Open => Err(Failure::AclDisabled),
         Mode::Writes | Mode::All => Ok(()),
@@ -142,7 +143,7 @@ fn id_to_set(in_path: &str, in_body: &str, mismatch: &str) -> Result<String, Fai
 }
 
 /// Id for a new row: 122 random bits, so that it also serves as a secret.
-fn new_id(call: &Call) -> String {
+pub(super) fn new_id(call: &Call) -> String {
     let bits = call.settings().host.random_bits();
     uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string()
 }
@@ -150,6 +151,14 @@ fn new_id(call: &Call) -> String {
 /// True if a text is a UUID in the form that Consul accepts.
 pub(super) fn is_uuid(text: &str) -> bool {
     text.len() == uuid::fmt::Hyphenated::LENGTH && Uuid::try_parse(text).is_ok()
+}
+
+/// Error for an id that no row has, if it isn't a UUID either. Then it is rather a name or a mistake.
+fn check_missing_id(what: &str, id: &str) -> Result<(), Failure> {
+    if is_uuid(id) {
+        return Ok(());
+    }
+    Err(Failure::Acl(format!("failed acl {what} lookup: the ID must be a UUID of 36 characters")))
 }
 
 /// Reports that no tables are replicated from another datacenter.
@@ -164,7 +173,6 @@ pub(crate) async fn other(call: Call) -> HandlerResult {
     let word = call.rest.split('/').next().unwrap_or_default();
     Err(match word {
         "oidc" => unsupported::error("login through a browser (OIDC)"),
-        "templated-policy" | "templated-policies" => unsupported::error("templated policies"),
         "create" | "update" | "destroy" | "info" | "clone" | "list" | "rules" => {
             Failure::LegacyAcl(call.path.clone())
         }

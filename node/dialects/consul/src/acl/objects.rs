@@ -64,7 +64,7 @@ pub(crate) async fn put(call: &Call, kind: Kind, put: &ObjectPut) -> Result<PutO
         }
         assumed.add_to(call, &mut rows);
         let id = before.as_ref().map(|object| object.id.as_str());
-        let Planned { change, id, secret } = draft.plan(call, &rows, id, &assumed)?;
+        let Planned { change, id, secret } = draft.plan(call, &rows, id, &assumed, put.imported)?;
         if let Some(object) = before.filter(|_| rows.has(&change)) {
             return Ok(PutOutcome::Unchanged(object));
         }
@@ -294,9 +294,15 @@ impl Draft {
         rows: &Rows,
         stored: Option<&str>,
         assumed: &Assumed<'_>,
+        is_imported: bool,
     ) -> Result<Planned, Failure> {
         let tables = &rows.tables;
-        let mut id = stored.map_or_else(|| new_id(call), str::to_owned);
+        let mut id = match (stored, self) {
+            (Some(id), _) => id.to_owned(),
+            (None, Self::Policy(policy)) if is_imported => imported_id(&policy.id)?,
+            (None, Self::Role(body)) if is_imported => imported_id(&body.id)?,
+            (None, _) => new_id(call),
+        };
         let mut secret = String::new();
         let change = match self {
             Self::Policy(draft) => {
@@ -307,7 +313,8 @@ impl Draft {
             Self::Role(body) => role::set(tables, &id, body)?,
             Self::Token(body) if stored.is_some() => token::replacement(tables, &id, body, rows.now)?,
             Self::Token(body) => {
-                let ids = TokenIds::chosen(call, body)?;
+                let ids =
+                    if is_imported { imported_token_ids(call, body) } else { TokenIds::chosen(call, body) }?;
                 let change = ids.addition(tables, token::new_token(tables, body, rows.now)?)?;
                 (id, secret) = (ids.accessor, ids.secret);
                 change
@@ -331,6 +338,25 @@ impl Draft {
         };
         Ok(Planned { change, id, secret })
     }
+}
+
+/// Checks the id that an imported object brings.
+pub(crate) fn imported_id(id: &str) -> Result<String, Failure> {
+    if !is_uuid(id) || id.starts_with(super::RESERVED_IDS) {
+        return Err(Failure::bad_request("the ID of an imported object must be a UUID that isn't reserved"));
+    }
+    Ok(id.to_ascii_lowercase())
+}
+
+/// Consul's configuration and its legacy API take any text as a secret.
+fn imported_token_ids(call: &Call, body: &TokenBody) -> Result<TokenIds, Failure> {
+    let secret = &body.secretid;
+    let is_placeholder = ["", super::wire::HIDDEN, crate::call::NO_SECRET].contains(&secret.as_str());
+    if is_placeholder || secret.starts_with(super::RESERVED_IDS) {
+        return Err(Failure::bad_request("an imported token needs a SecretID of its own"));
+    }
+    imported_id(&body.accessorid)?;
+    Ok(TokenIds::new(call, &body.accessorid, secret.clone()))
 }
 
 /// Checks that the selector of a rule suits some type of auth method. Its own method isn't known yet.

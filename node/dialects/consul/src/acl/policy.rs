@@ -34,6 +34,9 @@ pub(crate) async fn read(call: Call) -> HandlerResult {
     let id = call.name_or(Failure::bad_request("Missing policy ID"))?;
     let found = read_tables(&call).await?;
     let policy = builtin::policy(&found.value, &id).map(|row| PolicyWire::of(row));
+    if policy.is_none() {
+        super::check_missing_id("policy", &id)?;
+    }
     Ok(only_found(&call, policy, &Failure::NoAclRow("policy")).with_all(found.headers))
 }
 

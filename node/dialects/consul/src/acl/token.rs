@@ -6,23 +6,23 @@
 use std::sync::Arc;
 
 use spine_core::{
-    AccessBootstrap, Command, GovernanceChange, GovernanceStatus, GovernanceUpdate, Index, TokenBySecret,
-    TokenWithLinks, WallTime,
+    AccessBootstrap, Command, Feature, GovernanceChange, GovernanceStatus, GovernanceTables,
+    GovernanceUpdate, Index, TokenBySecret, TokenWithLinks, WallTime,
     access::{ANONYMOUS, GLOBAL_MANAGEMENT, Governance, SecretHash, Token},
 };
-use spine_registry::registry::Consistency;
+use spine_registry::{read::Read, registry::Consistency};
 
 use super::{
     super::{
-        call::{Call, HandlerResult},
+        call::{Call, HandlerResult, NO_SECRET},
         duration::GoDuration,
         error::Failure,
         moment,
     },
     RESERVED_IDS,
     body::{BootstrapBody, LinkBody, TokenBody},
-    builtin, change, check_enabled, check_writer, decode, hash_secret, id_to_set, is_uuid, new_id,
-    only_found, read_tables, role, stored,
+    builtin, change, check_enabled, check_missing_id, check_writer, decode, hash_secret, id_to_set, is_uuid,
+    new_id, only_found, read_tables, role, stored,
     wire::{BootstrapWire, ExpandedWire, HIDDEN, PolicyWire, RoleWire, TokenWire, shown_secret},
 };
 
@@ -53,7 +53,7 @@ pub(crate) async fn bootstrap(call: Call) -> HandlerResult {
     )
 }
 
-/// Lists the tokens, with parameters those of an auth method, or that are linked to a policy, a role or a
+/// Lists the tokens, with one parameter those of an auth method, or that are linked to a policy, a role or a
 /// service.
 pub(crate) async fn list(call: Call) -> HandlerResult {
     let found = read_tables(&call).await?;
@@ -62,6 +62,10 @@ pub(crate) async fn list(call: Call) -> HandlerResult {
     let role = call.params.text("role");
     let service = call.params.text("servicename");
     let method = call.params.text("authmethod");
+    if [policy, role, service, method].iter().flatten().count() > 1 {
+        let text = "can only filter by one of policy, role, serviceName, or methodName at a time";
+        return Err(Failure::Acl(text.into()));
+    }
     let is_listed = |token: &Token| {
         let policies = &token.links.policies;
         let services = &token.links.services;
@@ -85,7 +89,10 @@ pub(crate) async fn read(call: Call) -> HandlerResult {
     let now = call.settings().host.wall();
     let token = builtin::token(&found.value, &accessor).filter(|row| is_live(&row.content, now));
     let view = token.map(|row| TokenWithLinks::of(&found.value, row));
-    let reply = response(&call, view.as_ref(), Failure::NoAclRow("token")).await?;
+    if view.is_none() {
+        check_missing_id("token", &accessor)?;
+    }
+    let reply = response(&call, view.as_ref()).await?;
     Ok(reply.with_all(found.headers))
 }
 
@@ -94,15 +101,22 @@ pub(crate) async fn read_self(call: Call) -> HandlerResult {
     check_enabled(&call).await?;
     let found = call.query(&TokenBySecret(hash_secret(&credential(&call)))).await?;
     let now = call.settings().host.wall();
-    let view = found.value.as_ref().filter(|view| is_live(&view.token.content, now));
-    let reply = response(&call, view, Failure::NoSuchToken).await?;
+    let view = if call.sent_token() == Some(NO_SECRET) { anonymous(&call)? } else { found.value };
+    let reply = response(&call, view.filter(|view| is_live(&view.token.content, now)).as_ref()).await?;
     Ok(reply.with_all(found.headers))
 }
 
+/// Anonymous token. Everybody holds it, so everybody may read it.
+fn anonymous(call: &Call) -> Result<Option<TokenWithLinks>, Failure> {
+    let tables = call.unrestricted_view().ask(&GovernanceTables)?.value;
+    Ok(builtin::token(&tables, ANONYMOUS).map(|row| TokenWithLinks::of(&tables, row)))
+}
+
 /// Response with a token, with `?expanded` also with the policies and roles that it refers to.
-async fn response(call: &Call, view: Option<&TokenWithLinks>, missing: Failure) -> HandlerResult {
-    let credential = credential(call);
-    let wire = |view| TokenWire::of(view, &credential);
+async fn response(call: &Call, view: Option<&TokenWithLinks>) -> HandlerResult {
+    let missing = Failure::NoSuchToken;
+    // The secret of the server's default token stays hidden from those who use it.
+    let wire = |view| TokenWire::of(view, call.sent_token().unwrap_or_default());
     if !call.params.has("expanded") {
         return Ok(only_found(call, view.map(wire), &missing));
     }
@@ -142,16 +156,23 @@ async fn create(call: &Call, body: &TokenBody) -> HandlerResult {
 /// Accessor id and secret of a new token.
 pub(super) struct TokenIds {
     pub(super) accessor: String,
+    /// Accessor id as the client wrote it, if that differs and the cluster can store it.
+    spelled_accessor: Option<Arc<str>>,
     pub(super) secret: String,
 }
 
 impl TokenIds {
     /// Those that a body has chosen, or new ones.
     pub(super) fn chosen(call: &Call, body: &TokenBody) -> Result<Self, Failure> {
-        Ok(Self {
-            accessor: chosen_or_new(call, &body.accessorid, "AccessorID")?.to_ascii_lowercase(),
-            secret: chosen_or_new(call, &body.secretid, "SecretID")?,
-        })
+        let accessor = chosen_or_new(call, &body.accessorid, "AccessorID")?;
+        Ok(Self::new(call, &accessor, chosen_or_new(call, &body.secretid, "SecretID")?))
+    }
+
+    /// Ids that were checked. The accessor id may be in any case.
+    pub(super) fn new(call: &Call, spelled: &str, secret: String) -> Self {
+        let accessor = spelled.to_ascii_lowercase();
+        let is_kept = spelled != accessor && call.registry().rules() >= Feature::SpellingsKept.level();
+        Self { accessor, spelled_accessor: is_kept.then(|| spelled.into()), secret }
     }
 
     /// Change that adds a token with these ids, unless they are in use.
@@ -167,6 +188,7 @@ impl TokenIds {
             }
         }
         token.accessor = self.accessor.as_str().into();
+        token.spelled_accessor.clone_from(&self.spelled_accessor);
         token.secret = hash_secret(&self.secret);
         Ok(GovernanceChange::SetToken(token))
     }
@@ -188,10 +210,13 @@ pub(super) fn new_token(tables: &Governance, body: &TokenBody, created: WallTime
 
 async fn copy(call: &Call, original: &str, body: &TokenBody) -> HandlerResult {
     let created = call.settings().host.wall();
-    let ids = TokenIds { accessor: new_id(call), secret: new_id(call) };
+    let ids = TokenIds::new(call, &new_id(call), new_id(call));
     add(call, &ids, |tables| {
-        let original = builtin::token(tables, original).filter(|row| is_live(&row.content, created));
-        let mut token = original.ok_or(Failure::NoAclRow("token"))?.content.clone();
+        let Some(row) = builtin::token(tables, original).filter(|row| is_live(&row.content, created)) else {
+            check_missing_id("token", original)?;
+            return Err(Failure::NoSuchToken);
+        };
+        let mut token = row.content.clone();
         if token.origin.is_some() {
             let text = "Cannot clone a token created from an auth method";
             return Err(Failure::Acl(text.into()));
@@ -278,7 +303,7 @@ fn respond(call: &Call, tables: &Governance, accessor: &str, secret: &str) -> Ha
 
 /// Removes a token.
 pub(crate) async fn delete(call: Call) -> HandlerResult {
-    check_enabled(&call).await?;
+    check_writer(&call).await?;
     let accessor = call.name_or(Failure::bad_request("Missing token AccessorID"))?;
     if !is_uuid(&accessor) {
         let text = "Accessor ID is missing or an invalid UUID";

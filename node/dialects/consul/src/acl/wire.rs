@@ -14,6 +14,7 @@ use spine_core::{
 use super::{
     super::moment::{self, rfc3339},
     builtin, hash_secret,
+    template::TemplatedWire,
 };
 
 /// Text in place of a secret. Consul shows it to clients that may read tokens and not write them.
@@ -123,7 +124,7 @@ impl<'a> TokenWire<'a> {
         let TokenWithLinks { token: row, roles, .. } = view;
         let token = &row.content;
         Self {
-            accessor: &token.accessor,
+            accessor: token.spelled_accessor.as_ref().unwrap_or(&token.accessor),
             secret: shown_secret(token, secret),
             description: &token.description,
             links: LinksWire::of(&token.links, |id| builtin::policy_of(view, id)),
@@ -198,6 +199,8 @@ struct LinksWire<'a> {
     service_identities: Vec<ServiceWire<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     node_identities: Vec<NodeWire<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    templated_policies: Vec<TemplatedWire<'a>>,
 }
 
 impl<'a> LinksWire<'a> {
@@ -216,6 +219,7 @@ impl<'a> LinksWire<'a> {
             policies: policies.map(|row| LinkWire { id: &row.content.id, name: &row.content.name }).collect(),
             service_identities: services.collect(),
             node_identities: nodes.collect(),
+            templated_policies: links.templates.iter().map(TemplatedWire::of).collect(),
         }
     }
 }

@@ -14,11 +14,14 @@ pub(super) mod control;
 mod elsewhere;
 pub(super) mod health;
 pub(super) mod host;
+pub(super) mod listeners;
 pub(super) mod maintenance;
 mod monitor;
 pub(super) mod sender;
 pub(super) mod server;
 pub(super) mod service;
+pub(super) mod starting;
+pub(super) mod token;
 
 use spine_core::{CheckId, InstanceId};
 

@@ -102,7 +102,7 @@ impl Call {
     }
 
     /// View for decisions of this server. The sender must not see what is read from it.
-    pub(super) fn unrestricted_view(&self) -> View {
+    pub(crate) fn unrestricted_view(&self) -> View {
         self.registry().newest_view(&Context::new(Dialect::Internal))
     }
 

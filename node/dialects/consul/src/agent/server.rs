@@ -10,10 +10,13 @@ use spine_registry::{
     registry::{Context, NodeStatus, Role},
 };
 
+use super::listeners::Listeners;
 use crate::{
     CONSUL_VERSION, HOST,
     call::{Call, HandlerResult},
+    error::Failure,
     forbidden,
+    params::Params,
 };
 
 /// Describes this server. Clients depend on `Config.Version`, so it is the supported Consul release.
@@ -38,25 +41,38 @@ async fn describe(call: &Call) -> HandlerResult {
     let status = call.registry().status();
     let name = &call.settings().node;
     let own = members.iter().find(|view| view.member.name == *name);
-    let advertised = own.map_or("", |view| &view.member.peer_address);
     // The right to read the agent covers the metadata of its node.
     let view = call.registry().newest_view(&Context::new(Dialect::Internal));
     let node = view.ask(&NodeServices { node: name.as_str().into() })?.value;
     let meta = node.map(|found| found.node.definition.meta.clone()).unwrap_or_default();
-    let wire = json!({
+    let mut wire = description(name, own, call.datacenter(), &call.settings().version);
+    wire["Stats"] = stats(&status, &members);
+    wire["Meta"] = json!(meta);
+    Ok(call.json(&call.settings().host.listeners().add_to(wire)))
+}
+
+/// Part of a server's description that follows from its row among the members.
+pub(super) fn description(
+    name: &NodeName,
+    own: Option<&MemberView>,
+    datacenter: &str,
+    version: &str,
+) -> serde_json::Value {
+    let advertised = own.map_or("", |view| &view.member.peer_address);
+    json!({
         "Config": {
-            "Datacenter": call.datacenter(),
-            "PrimaryDatacenter": call.datacenter(),
+            "Datacenter": datacenter,
+            "PrimaryDatacenter": datacenter,
             "NodeName": name.as_str(),
             "NodeID": own.map_or("", |view| &view.member.node_uuid),
             "Revision": "",
             "Server": true,
             "Version": CONSUL_VERSION,
             "BuildDate": BUILD_DATE,
-            "SpineVersion": &*call.settings().version,
+            "SpineVersion": version,
         },
         "DebugConfig": {
-            "Datacenter": call.datacenter(),
+            "Datacenter": datacenter,
             "NodeName": name.as_str(),
             "ServerMode": true,
             "SerfAdvertiseAddrLAN": format!("tcp://{advertised}"),
@@ -65,12 +81,8 @@ async fn describe(call: &Call) -> HandlerResult {
             "HTTPAddrs": own.iter().map(|view| format!("tcp://{}", view.member.http_address)).collect::<Vec<_>>(),
         },
         "Coord": null,
-        "Member": own.map(|view| MemberWire::of(view, call.datacenter())),
-        "Stats": stats(&status, &members),
-        "Meta": meta,
-        "xDS": null,
-    });
-    Ok(call.json(&wire))
+        "Member": own.map(|view| MemberWire::of(view, datacenter)),
+    })
 }
 
 /// Describes the host whose agent sent the request.
@@ -103,9 +115,8 @@ async fn itself_as_host(call: &Call, host: &NodeName, servers: usize) -> Handler
         "Member": member,
         "Stats": { "consul": { "server": "false", "known_servers": servers.to_string() } },
         "Meta": node.as_ref().map(|node| &node.definition.meta),
-        "xDS": null,
     });
-    Ok(call.json(&wire))
+    Ok(call.json(&Listeners::of_host(call).add_to(wire)))
 }
 
 /// Fixed build date. Real dates would make builds irreproducible.
@@ -141,7 +152,7 @@ fn stats(status: &NodeStatus, servers: &[MemberView]) -> serde_json::Value {
 /// Server of the cluster.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct MemberWire<'a> {
+pub(super) struct MemberWire<'a> {
     name: Cow<'a, str>,
     addr: &'a str,
     port: u16,
@@ -170,6 +181,7 @@ impl<'a> MemberWire<'a> {
             ("role", "node".to_owned()),
             ("dc", datacenter.to_owned()),
             ("id", id.to_owned()),
+            ("segment", String::new()),
             ("build", format!("{CONSUL_VERSION}:")),
         ];
         Self {
@@ -195,6 +207,7 @@ impl<'a> MemberWire<'a> {
             ("dc", datacenter.to_owned()),
             ("id", member.node_uuid.to_string()),
             ("port", port.to_string()),
+            ("segment", String::new()),
             ("build", format!("{CONSUL_VERSION}:")),
             ("vsn", "2".to_owned()),
             ("raft_vsn", "3".to_owned()),
@@ -219,13 +232,22 @@ impl<'a> MemberWire<'a> {
 /// Lists the servers of the cluster.
 pub(crate) async fn members(call: Call) -> HandlerResult {
     let members = call.query_local(&Members).await?;
-    let mut wire: Vec<_> = members.iter().map(|view| MemberWire::of(view, call.datacenter())).collect();
-    if call.params.switch("wan")?.unwrap_or(false) {
+    Ok(call.json(&listed(&members, call.datacenter(), &call.params)?))
+}
+
+/// Servers as a request lists them. With `?wan`, their names end with the datacenter.
+pub(super) fn listed<'a>(
+    members: &'a [MemberView],
+    datacenter: &str,
+    params: &Params,
+) -> Result<Vec<MemberWire<'a>>, Failure> {
+    let mut wire: Vec<_> = members.iter().map(|view| MemberWire::of(view, datacenter)).collect();
+    if params.switch("wan")?.unwrap_or(false) {
         for member in &mut wire {
-            member.name = format!("{}.{}", member.name, call.datacenter()).into();
+            member.name = format!("{}.{datacenter}", member.name).into();
         }
     }
-    Ok(call.json(&wire))
+    Ok(wire)
 }
 
 /// Returns the release.

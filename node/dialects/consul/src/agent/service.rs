@@ -173,8 +173,11 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
     instances.sort_by(|a, b| a.service.id.cmp(&b.service.id));
     let registered_here = instances.iter().filter(|instance| !is_clusters_service(&instance.service.id));
     let services = registered_here
-        .map(|instance| (instance.service.id.as_str(), AgentServiceWire::of(instance, call.datacenter())))
+        .map(|instance| {
+            (instance.service.id.as_str(), AgentServiceWire::with_empty_fields(instance, call.datacenter()))
+        })
         .filter(|(_, service)| keep.holds(service))
+        .map(|(id, service)| (id, service.shortened()))
         .collect();
     Ok(call.json(&InOrder(services)).with_all(found.headers))
 }

@@ -48,13 +48,18 @@ fn fixed() -> Value {
     json!({"PrivateKeyType": "ec", "PrivateKeyBits": 256})
 }
 
+/// Duration without zeros at its end: `72h`. Consul repeats the operator's text, which has that form.
+fn short_text(duration: GoDuration) -> String {
+    duration.to_string().replace("h0m0s", "h").replace("m0s", "m")
+}
+
 /// Reads the settings.
 pub(super) async fn get(call: Call) -> HandlerResult {
     let requested = call.requested_view(&|view| view.head(&MeshCa)).await?;
     requested.view.require(Need::unnamed(Access::Read, Resource::Operator))?;
     let found = requested.view.ask(&MeshCa)?;
     let mut config = fixed();
-    config["LeafCertTTL"] = GoDuration::from(found.value.leaf_ttl).to_string().into();
+    config["LeafCertTTL"] = short_text(found.value.leaf_ttl.into()).into();
     let index = found.index.0;
     let wire = json!({"Provider": PROVIDER, "Config": config, "CreateIndex": index, "ModifyIndex": index});
     Ok(call.json(&wire).with_all(requested.headers(found.index, &call.registry().status())))

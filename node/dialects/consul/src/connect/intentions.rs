@@ -1,9 +1,10 @@
 //! `/v1/connect/intentions`: single intentions. Each is a source in the config entry `service-intentions` of
 //! its destination.
 
+pub(super) mod by_id;
+
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use http::StatusCode;
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -20,7 +21,6 @@ use crate::{
     call::{Call, HandlerResult},
     config_entry,
     error::Failure,
-    reply::Reply,
     unsupported,
 };
 
@@ -29,6 +29,8 @@ const KIND: ConfigKind = ConfigKind::ServiceIntentions;
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct IntentionWire<'a> {
+    #[serde(flatten)]
+    record: by_id::Record,
     #[serde(skip_serializing_if = "body::says_nothing")]
     description: Value,
     #[serde(rename = "SourceNS")]
@@ -38,7 +40,10 @@ struct IntentionWire<'a> {
     destination_namespace: &'static str,
     destination_name: &'a str,
     source_type: &'static str,
-    action: &'static str,
+    #[serde(skip_serializing_if = "body::says_nothing")]
+    action: Value,
+    #[serde(skip_serializing_if = "body::says_nothing")]
+    permissions: Value,
     precedence: u8,
     create_index: u64,
     modify_index: u64,
@@ -68,13 +73,15 @@ fn intentions(rows: &[Arc<StoredRow<ConfigEntry>>]) -> Vec<IntentionWire<'_>> {
         let text = Value::from(config_entry::fields(&row.content));
         for (position, intention) in entry.intentions.iter().enumerate() {
             all.push(IntentionWire {
+                record: by_id::Record::of(&entry.name, &text["Sources"][position]),
                 description: text["Sources"][position]["Description"].clone(),
                 source_namespace: "default",
                 source_name: &intention.source,
                 destination_namespace: "default",
                 destination_name: &entry.name,
                 source_type: "consul",
-                action: if intention.allows { "allow" } else { "deny" },
+                action: text["Sources"][position]["Action"].clone(),
+                permissions: text["Sources"][position]["Permissions"].clone(),
                 precedence: intention.precedence(&entry.name),
                 create_index: row.create_index.0,
                 modify_index: row.modify_index.0,
@@ -92,7 +99,7 @@ fn service<'a>(call: &'a Call, parameter: &str) -> Result<&'a str, Failure> {
 }
 
 /// Lists all intentions.
-pub(super) async fn list(call: Call) -> HandlerResult {
+async fn list(call: Call) -> HandlerResult {
     if call.params.has("filter") {
         return Err(unsupported::error("filters for intentions"));
     }
@@ -168,14 +175,9 @@ pub(super) async fn get(call: Call) -> HandlerResult {
     let all = intentions(found.value.as_slice());
     let reply = match all.iter().find(|wire| wire.source_name.eq_ignore_ascii_case(source)) {
         Some(wire) => call.json(wire),
-        None => Reply::text(StatusCode::NOT_FOUND, "Intention not found".to_owned()),
+        None => Failure::NoIntention.reply(),
     };
     Ok(reply.with_all(found.headers))
-}
-
-/// Refuses to create an intention with an id.
-pub(super) async fn create(_: Call) -> HandlerResult {
-    Err(unsupported::error(super::INTENTIONS_BY_ID))
 }
 
 /// Creates or replaces the intention between a source and a destination.
@@ -193,11 +195,28 @@ pub(super) async fn delete(call: Call) -> HandlerResult {
     replace_source(&call, None).await
 }
 
-/// Replaces one source in the entry of a destination. If others write the entry in between, it tries again
-/// until the deadline.
+/// Replaces one source in the entry of a destination. The intention keeps its ID.
 async fn replace_source(call: &Call, replacement: Option<&Value>) -> HandlerResult {
-    let source = service(call, "source")?;
-    let destination = service(call, "destination")?;
+    let name = service(call, "source")?;
+    let change = |sources: &mut Vec<Value>| {
+        let before = sources.iter().position(|source| is_named(source, name)).map(|at| sources.remove(at));
+        sources.extend(replacement.map(|source| by_id::succeeding(source.clone(), before.as_ref())));
+        Ok(())
+    };
+    change_sources(call, service(call, "destination")?, change).await?;
+    Ok(call.json(&true))
+}
+
+fn is_named(source: &Value, name: &str) -> bool {
+    source["Name"].as_str().is_some_and(|own| own.eq_ignore_ascii_case(name))
+}
+
+/// Changes the sources in the entry of a destination. If others write the entry in between, it tries again
+/// until the deadline.
+async fn change_sources<C>(call: &Call, destination: &str, change: C) -> Result<(), Failure>
+where
+    C: Fn(&mut Vec<Value>) -> Result<(), Failure> + Send + Sync,
+{
     let registry = call.registry();
     let cx = call.context(Consistency::Linearizable);
     let query = OneConfigEntry(ConfigKey::new(KIND, destination));
@@ -206,10 +225,8 @@ async fn replace_source(call: &Call, replacement: Option<&Value>) -> HandlerResu
             Some(row) => (Guard::ModifyIndex(row.modify_index), config_entry::fields(&row.content).into()),
             None => (Guard::Absent, json!({})),
         };
-        let is_other =
-            |other: &&Value| !other["Name"].as_str().is_some_and(|name| name.eq_ignore_ascii_case(source));
-        let others = text["Sources"].as_array().into_iter().flatten().filter(is_other);
-        let sources: Vec<_> = others.chain(replacement).cloned().collect();
+        let mut sources = text["Sources"].as_array().cloned().unwrap_or_default();
+        change(&mut sources)?;
         let change = if sources.is_empty() {
             ConfigChange::Remove(query.0.clone())
         } else {
@@ -220,7 +237,7 @@ async fn replace_source(call: &Call, replacement: Option<&Value>) -> HandlerResu
         };
         let command = Command::ConfigEntry(Box::new(ConfigUpdate { change, guard }));
         if registry.propose(&cx, command).await?.result? != Outcome::Stored(StoredDone::GuardFailed) {
-            return Ok(call.json(&true));
+            return Ok(());
         }
     }
 }

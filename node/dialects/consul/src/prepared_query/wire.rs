@@ -61,11 +61,11 @@ struct ServiceWire {
     failover: FailoverWire,
     only_passing: bool,
     #[serde(rename = "IgnoreCheckIDs")]
-    ignore_check_ids: Vec<String>,
+    ignore_check_ids: Option<Vec<String>>,
     near: String,
-    tags: Vec<Arc<str>>,
-    node_meta: BTreeMap<Arc<str>, Arc<str>>,
-    service_meta: BTreeMap<Arc<str>, Arc<str>>,
+    tags: Option<Vec<Arc<str>>>,
+    node_meta: Option<BTreeMap<Arc<str>, Arc<str>>>,
+    service_meta: Option<BTreeMap<Arc<str>, Arc<str>>>,
     connect: bool,
 }
 
@@ -73,8 +73,8 @@ struct ServiceWire {
 #[serde(rename_all = "PascalCase", default)]
 struct FailoverWire {
     nearest_n: i64,
-    datacenters: Vec<Arc<str>>,
-    targets: Vec<TargetWire>,
+    datacenters: Option<Vec<Arc<str>>>,
+    targets: Option<Vec<TargetWire>>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -100,6 +100,19 @@ impl DnsWire {
 impl PreparedQueryWire {
     pub(super) fn parse(body: &[u8]) -> Result<Self, Failure> {
         FieldNames::read(NAMES.parse(body)?)
+    }
+
+    /// Query as Consul shows it: with `null` for empty lists and maps.
+    pub(super) fn shown(row: &StoredRow<PreparedQuery>) -> Self {
+        let mut wire = Self::from(row);
+        let service = &mut wire.service;
+        service.ignore_check_ids.take_if(|ids| ids.is_empty());
+        service.tags.take_if(|tags| tags.is_empty());
+        service.node_meta.take_if(|meta| meta.is_empty());
+        service.service_meta.take_if(|meta| meta.is_empty());
+        service.failover.datacenters.take_if(|names| names.is_empty());
+        service.failover.targets.take_if(|targets| targets.is_empty());
+        wire
     }
 
     /// Name under which the query is found and protected. A template may have the empty name.
@@ -152,11 +165,11 @@ impl ServiceWire {
         let mut target = QueryTarget::default();
         target.service = self.service.into();
         target.near = self.near.into();
-        target.tags = self.tags;
-        target.node_meta = self.node_meta;
-        target.service_meta = self.service_meta;
+        target.tags = self.tags.unwrap_or_default();
+        target.node_meta = self.node_meta.unwrap_or_default();
+        target.service_meta = self.service_meta.unwrap_or_default();
         target.only_passing = self.only_passing;
-        let ids = self.ignore_check_ids.iter();
+        let ids = self.ignore_check_ids.iter().flatten();
         target.ignored_checks = ids.map(|id| CheckId::parse(id)).collect::<Result<_, _>>()?;
         target.failover = self.failover.definition()?;
         Ok(target)
@@ -168,11 +181,12 @@ impl FailoverWire {
         let mut failover = QueryFailover::default();
         failover.nearest = u32::try_from(self.nearest_n)
             .map_err(|_| Failure::bad_request(format!("Bad NearestN '{}', must be >= 0", self.nearest_n)))?;
-        if !self.targets.is_empty() && (failover.nearest > 0 || !self.datacenters.is_empty()) {
+        failover.datacenters = self.datacenters.unwrap_or_default();
+        let targets = self.targets.unwrap_or_default();
+        if !targets.is_empty() && (failover.nearest > 0 || !failover.datacenters.is_empty()) {
             return Err(Failure::bad_request("Targets cannot be populated with NearestN or Datacenters"));
         }
-        failover.datacenters = self.datacenters;
-        let targets = self.targets.into_iter();
+        let targets = targets.into_iter();
         let targets = targets.map(|TargetWire { peer, datacenter }| FailoverTarget { datacenter, peer });
         failover.targets = targets.collect();
         Ok(failover)
@@ -218,15 +232,15 @@ impl From<&QueryTarget> for ServiceWire {
             service: target.service.to_string(),
             failover: FailoverWire {
                 nearest_n: failover.nearest.into(),
-                datacenters: failover.datacenters.clone(),
-                targets: targets.collect(),
+                datacenters: Some(failover.datacenters.clone()),
+                targets: Some(targets.collect()),
             },
             only_passing: target.only_passing,
-            ignore_check_ids: target.ignored_checks.iter().map(ToString::to_string).collect(),
+            ignore_check_ids: Some(target.ignored_checks.iter().map(ToString::to_string).collect()),
             near: target.near.to_string(),
-            tags: target.tags.clone(),
-            node_meta: target.node_meta.clone(),
-            service_meta: target.service_meta.clone(),
+            tags: Some(target.tags.clone()),
+            node_meta: Some(target.node_meta.clone()),
+            service_meta: Some(target.service_meta.clone()),
             ..Self::default()
         }
     }

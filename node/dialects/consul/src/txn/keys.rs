@@ -111,6 +111,10 @@ fn op(kv: &KvBody, value: &Bytes) -> Result<(KeyVerb, TxnOp), String> {
         KeyVerb::Set => put(Guard::Always),
         KeyVerb::Cas if kv.index == 0 => put(Guard::Absent),
         KeyVerb::Cas => put(Guard::ModifyIndex(Index(kv.index))),
+        // It fails as a condition does, so that the errors of the other operations are reported too.
+        KeyVerb::Lock | KeyVerb::Unlock if kv.session.is_empty() => {
+            check(Operand::ModifyIndex(Index(u64::MAX)))
+        }
         KeyVerb::Lock => TxnOp::Lock(locking(lease()?)),
         KeyVerb::Unlock => TxnOp::Unlock(locking(lease()?)),
         KeyVerb::Get => read(one, true),
@@ -179,6 +183,7 @@ impl RequestedKey {
         let key = &self.key;
         let holder = |id: &LeaseId| session_text(*id);
         match (self.verb, why) {
+            (KeyVerb::Lock | KeyVerb::Unlock, _) if self.session.is_empty() => "missing session".to_owned(),
             (_, Unmet::LockDelay) => format!("failed to lock key {key:?} due to lock delay"),
             (KeyVerb::Lock, _) => format!("failed to lock key {key:?}, lock is already held"),
             (KeyVerb::Unlock, _) => {

@@ -198,6 +198,8 @@ const ACL_PATHS: &[&str] = &[
     "/v1/acl/token/",
     "/v1/acl/token/self",
     "/v1/acl/tokens",
+    "/v1/acl/templated-policy/name/",
+    "/v1/acl/templated-policy/preview/",
     "/v1/acl/",
 ];
 

@@ -116,12 +116,15 @@ fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
                 .map(|role| format!("role {}", role.content.name));
             let services = links.services.iter().map(|identity| format!("service {}", identity.service));
             let nodes = links.nodes.iter().map(|identity| format!("node {}", identity.node));
+            let templates = links.templates.iter();
+            let templates =
+                templates.map(|it| format!("{} {}", it.template.as_str(), it.name).trim_end().to_owned());
             cells![
                 validity(visit, false, token.expires),
                 code(&token.accessor),
                 text(&token.description),
                 token.expires.map(quiet),
-                first_tags(policies.chain(roles).chain(services).chain(nodes)),
+                first_tags(policies.chain(roles).chain(services).chain(nodes).chain(templates)),
             ]
         },
     );
