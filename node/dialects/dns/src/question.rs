@@ -51,12 +51,14 @@ impl Question {
                 subject: Subject::Reverse(address),
             });
         };
-        let below = usize::from(name.num_labels() - domain.num_labels());
+        // `num_labels` leaves out a first label `*`.
+        let domain_labels = domain.iter().count();
+        let below = name.iter().count() - domain_labels;
         let labels: Option<Vec<&str>> =
             name.iter().take(below).map(|label| str::from_utf8(label).ok()).collect();
         Some(Self {
             name: name.clone(),
-            domain: name.trim_to(domain.num_labels().into()),
+            domain: name.trim_to(domain_labels),
             subject: labels.map_or(Subject::Nothing, |labels| subject(&labels, &settings.datacenter)),
         })
     }
