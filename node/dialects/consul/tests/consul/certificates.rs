@@ -117,6 +117,16 @@ async fn a_name_cannot_pose_as_another_identity() {
 }
 
 #[tokio::test]
+async fn no_identity_ends_with_a_relative_segment() {
+    let mesh = Mesh::start().await;
+    for service in [".", ".."] {
+        let refusal = mesh.leaves.get(&*mesh.local, &mesh.view(), service).unwrap_err();
+        assert!(refusal.to_string().contains("give the service another name"), "{refusal}");
+    }
+    assert!(mesh.leaf("a..b").uri.ends_with("/svc/a..b"));
+}
+
+#[tokio::test]
 async fn the_number_of_kept_leaves_is_bounded() {
     let mesh = Mesh::start().await;
     let leaves = (0..=limits::LEAVES_KEPT_MAX).map(|number| Arc::downgrade(&mesh.leaf(&number.to_string())));

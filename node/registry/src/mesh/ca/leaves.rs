@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use parking_lot::Mutex;
 use spine_core::{
-    MeshCa, ServiceName, WallTime,
+    MeshCa, Rejection, ServiceName, WallTime,
     access::{Access, Need, Resource},
     mesh::{CaView, spiffe_id},
 };
@@ -82,9 +82,15 @@ impl Leaves {
     /// Returns the certificate of a service for the present term. The first call of a term signs it.
     ///
     /// # Errors
-    /// The sender may not write the service, or this server can't sign ([`Error::NoSealKey`]).
+    /// The service can't have a SPIFFE ID, the sender may not write it, or this server can't sign
+    /// ([`Error::NoSealKey`]).
     pub fn get(&self, registry: &dyn Registry, view: &View, service: &str) -> Result<Arc<Leaf>, Error> {
         let name = ServiceName::parse(service)?.folded();
+        // A verifier that normalizes the path would see an ID that names no service.
+        if matches!(service, "." | "..") {
+            let text = format!("a SPIFFE ID can't end with {service:?}; give the service another name");
+            return Err(Rejection::Invalid(text.into()).into());
+        }
         view.require(Need::named(Access::Write, Resource::Service, service))?;
         let ca = view.ask(&MeshCa)?.value;
         let now = view.wall();
