@@ -24,6 +24,7 @@ struct TokenReview {
 struct ReviewStatus {
     authenticated: bool,
     user: User,
+    audiences: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -69,7 +70,7 @@ pub(super) async fn verify(
     let review = json!({
         "apiVersion": "authentication.k8s.io/v1",
         "kind": "TokenReview",
-        "spec": { "token": token },
+        "spec": { "token": token, "audiences": config.audiences },
     });
     let url = below(&config.host, &["apis", "authentication.k8s.io", "v1", "tokenreviews"]);
     let answer = send(url, Some(review.to_string().into())).await.map_err(|error| unavailable(&error))?;
@@ -78,6 +79,10 @@ pub(super) async fn verify(
     if !status.authenticated {
         // The status has a text of Kubernetes, which may quote the token.
         return Err(IdentityError::Unacceptable("Kubernetes says that it isn't valid".into()));
+    }
+    // An authenticator that knows no audiences accepts the token for the Kubernetes API, and names none.
+    if !config.audiences.is_empty() && !status.audiences.iter().any(|one| config.audiences.contains(one)) {
+        return Err(IdentityError::Unacceptable("it has none of the auth method's audiences".into()));
     }
     let User { username, uid } = status.user;
     let account = username.strip_prefix("system:serviceaccount:").and_then(|name| name.split_once(':'));

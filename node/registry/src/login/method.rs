@@ -69,6 +69,8 @@ pub(super) struct KeyAddress {
 pub(super) struct KubernetesConfig {
     pub(super) host: Url,
     pub(super) ca: Arc<str>,
+    /// Audiences of which a token must have one. Empty for that of the Kubernetes API.
+    pub(super) audiences: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -94,6 +96,7 @@ struct JwtFields {
 struct KubernetesFields {
     host: String,
     cacert: Arc<str>,
+    boundaudiences: Vec<String>,
     serviceaccountjwt: String,
 }
 
@@ -231,7 +234,11 @@ impl KubernetesConfig {
             return Err(invalid("Config.CACert is required"));
         }
         let host = if fields.host.contains("://") { fields.host } else { format!("https://{}", fields.host) };
-        Ok(Self { host: address("Host", &host)?, ca: certificates("CACert", &fields.cacert)? })
+        Ok(Self {
+            host: address("Host", &host)?,
+            ca: certificates("CACert", &fields.cacert)?,
+            audiences: fields.boundaudiences,
+        })
     }
 }
 

@@ -247,6 +247,31 @@ async fn kubernetes_verifies_its_service_accounts() {
 }
 
 #[tokio::test]
+async fn kubernetes_must_confirm_a_bound_audience() {
+    let registered = Registered::start().await;
+    *registered.host.kubernetes_token.lock() = Some("reviewer".into());
+    let config = json!({ "Host": "k8s.example", "CACert": "-----BEGIN CERTIFICATE-----",
+                         "BoundAudiences": ["spine", "registry"] });
+    let method = json!({ "Name": "k8s", "Type": "kubernetes", "Config": config });
+    registered.must_put("auth-method", &method).await;
+    let rule = json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "web" });
+    registered.must_put("binding-rule", &rule).await;
+    registered.answer("https://k8s.example/api/v1/namespaces/shop/serviceaccounts/web", json!({}));
+
+    for (confirmed, is_accepted) in [(vec![], false), (vec!["vault"], false), (vec!["registry"], true)] {
+        let user = json!({ "username": "system:serviceaccount:shop:web" });
+        let review = json!({ "status": { "authenticated": true, "user": user, "audiences": confirmed } });
+        registered.answer("https://k8s.example/apis/authentication.k8s.io/v1/tokenreviews", review);
+        let state = registered.local.hub().newest();
+        let login = registered.identities.log_in(state.governance(), "k8s", "the.pod's.token").await;
+        assert_eq!(login.is_ok(), is_accepted, "{confirmed:?}: {login:?}");
+    }
+    let requests = registered.host.requests.lock();
+    let review: Value = serde_json::from_slice(requests[0].2.as_ref().unwrap()).unwrap();
+    assert_eq!(review["spec"]["audiences"], json!(["spine", "registry"]));
+}
+
+#[tokio::test]
 async fn a_selector_that_does_not_parse_is_refused_when_it_is_set() {
     let registered = Registered::start().await;
     for (selector, name, expected) in [
