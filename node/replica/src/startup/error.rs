@@ -97,8 +97,8 @@ pub enum StartError {
     },
     /// A restored directory was started together with other founders, which don't have its state.
     #[error(
-        "{}: this directory was restored from a snapshot, which the other servers of --initial-cluster don't have: start it \
-         alone, without --initial-cluster; the others come with empty directories once it runs", .0.display()
+        "{}: this directory was restored from a snapshot, which the other servers don't have: start it alone, without \
+         --initial-cluster and --join; the others come with empty directories once it runs", .0.display()
     )]
     RestoredAmongOthers(PathBuf),
     /// An interrupted restore has left the directory incomplete.

@@ -219,7 +219,10 @@ impl StartSequence<'_> {
             let reports = PeerReports::open(world.files.clone(), &directory);
             let reports = reports.map_err(StartError::io("reading what is known of the peers"))?;
             let reports = reports.with_lock(content.lock());
-            let is_new = matches!(content, DirectoryContent::Empty(_));
+            let is_new = match &content {
+                DirectoryContent::Empty(_) => true,
+                DirectoryContent::Node(opened) => opened.is_just_restored(),
+            };
             let settled = tls_record.settle(tls.as_deref(), is_new);
             settled.map_err(StartError::io("reading whether TLS between servers is required"))?;
             Ok((content, reports))
