@@ -14,7 +14,7 @@ use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName};
 use spine_fixtures::{
     certificates::{Certificates, KeyFiles},
     clock::ManualClock,
-    cluster::{Cluster, Writer},
+    cluster::{Cluster, Writer, patient_timing},
     wait::until_true,
 };
 use spine_proto::internal::v1::{
@@ -217,7 +217,7 @@ async fn roll(cluster: &mut Cluster, writer: &Writer, certificates: &Certificate
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_cluster_goes_over_to_tls_and_back_without_a_lost_write() {
     let certificates = Certificates::new();
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with(|settings| settings.timing = patient_timing()).await;
     // A node that doesn't restart while its clients write.
     cluster.join().await;
     cluster.set_tls(3, None);

@@ -12,7 +12,7 @@ use std::{
 
 use async_trait::async_trait;
 use spine_fixtures::{
-    cluster::Cluster,
+    cluster::{Cluster, patient_timing},
     node::{cx, write},
     stall::Stall,
 };
@@ -33,7 +33,14 @@ use tokio::{
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_is_too_far_behind_gets_the_state() {
     const STATE: u64 = 15 << 20;
-    let mut cluster = Cluster::start_with(|settings| settings.log_kept_for_members = 8 << 20).await;
+    // Each of the many attempts encodes the state up to where the last one ended, beside the checkpoints.
+    const SENT_WITHIN: Duration = Duration::from_mins(5);
+    let mut cluster = Cluster::start_with(|settings| {
+        settings.log_kept_for_members = 8 << 20;
+        // Another leader would begin the transfer anew.
+        settings.timing = patient_timing();
+    })
+    .await;
     let (leader, away) = leave_behind(&mut cluster).await;
 
     let registry = cluster.registry(leader);
@@ -48,7 +55,8 @@ async fn a_follower_that_is_too_far_behind_gets_the_state() {
         }
     });
     cluster.revive_in(away, brittle_world(1 << 20)).await;
-    cluster.until_state(away, |state| state.bytes() > STATE).await;
+    let mut applied = cluster.node(away).applied();
+    timeout(SENT_WITHIN, applied.wait_for(|applied| applied.state.bytes() > STATE)).await.unwrap().unwrap();
     load.abort();
     cluster.until_equal(&[0, 1, 2]).await;
     assert_eq!(cluster.installed(away), 1, "it was sent a state once");
