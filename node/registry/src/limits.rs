@@ -47,6 +47,11 @@ pub const SNAPSHOTS_SENT_MAX: usize = 4;
 pub const RESTORE_RETRIES_TIME_MAX: Duration = Duration::from_secs(30);
 /// Longest time for which a client may read nothing of a snapshot before it is disconnected.
 pub const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Size in bytes to which the state in a snapshot's archive may unpack. Beside the largest quota it has room
+/// for events and the audit trail.
+pub const ARCHIVE_STATE_BYTES_MAX: u64 = 2 * spine_core::limits::STATE_BYTES_MAX;
+/// Size in bytes to which each other part of that archive may unpack: description, checksums and padding.
+pub const ARCHIVE_EXTRA_BYTES_MAX: usize = 64 << 10;
 
 /// Credentials of which a server keeps the merged rules.
 pub const PRINCIPALS_CACHED_MAX: usize = 16_384;

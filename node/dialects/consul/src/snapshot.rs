@@ -1,7 +1,7 @@
 //! `/v1/snapshot`: saving and restoring the state.
 //!
-//! The file is the same that `spine snapshot save` makes. It has everything that the cluster stores, so both
-//! directions need management rights.
+//! The file is the same that `spine snapshot save` makes, within the archive that Consul's command verifies.
+//! It has everything that the cluster stores, so both directions need management rights.
 
 mod upload;
 
@@ -12,18 +12,19 @@ use bytes::Bytes;
 use futures::{SinkExt, channel::mpsc};
 use http::StatusCode;
 use spine_core::{
-    Answer, Index, StateSnapshot, WholeState,
+    Answer, Feature, Index, StateSnapshot, WholeState,
     access::{Access, Need, Resource},
 };
 use spine_registry::{
     read::Read,
     registry::{Consistency, Error},
     restore,
-    snapshot_file::{Head, Writer},
+    snapshot_file::{ArchiveMeta, ArchiveWriter, Head, Writer},
     view::View,
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
+    task::{spawn_blocking, yield_now},
     time::timeout,
 };
 
@@ -90,34 +91,89 @@ async fn save(call: Call) -> HandlerResult {
         release: call.settings().version.to_string(),
     };
     let headers = requested.headers(header.index, &status);
-    let (parts, sent) = mpsc::channel(PARTS_AHEAD);
+    // Until the upgrade is final, a server of the earlier release must be able to restore the file.
+    let form = if header.rules >= Feature::SnapshotsInArchives.level() { Form::Archive } else { Form::Plain };
+    let (mut parts, sent) = mpsc::channel(PARTS_AHEAD);
     // The task ends with the snapshot, with the connection, or after a timeout. Nothing waits for it.
     tokio::spawn(async move {
         let _permit = permit;
-        send(&call, &state, &head, parts).await;
+        // A client that stops reading or loses its right gets a broken response, so that it doesn't take the
+        // file for complete.
+        if let Err(error) = send(&call, state.into(), &head, form, &mut parts).await {
+            // The channel may be full, but each sender has one guaranteed slot, and a clone is a new sender.
+            let _ = parts.clone().try_send(Err(error));
+        }
     });
-    Ok(Reply::stream("application/octet-stream", sent).with_all(headers))
+    Ok(Reply::stream(form.content_type(), sent).with_all(headers))
 }
 
-/// Sends all parts. A client that stops reading or loses its right gets a broken response, so that it doesn't
-/// take the file for complete.
-async fn send(call: &Call, state: &StateSnapshot, head: &Head, mut parts: Parts) {
-    if let Err(error) = send_all(call, state, head, &mut parts).await {
-        // The channel may be full, but each sender has one guaranteed slot, and a clone is a new sender.
-        let _ = parts.clone().try_send(Err(error));
+/// Form in which a snapshot file is sent.
+#[derive(Clone, Copy)]
+enum Form {
+    Plain,
+    Archive,
+}
+
+impl Form {
+    fn content_type(self) -> &'static str {
+        match self {
+            Self::Plain => "application/octet-stream",
+            Self::Archive => "application/x-gzip",
+        }
     }
 }
 
-async fn send_all(call: &Call, state: &StateSnapshot, head: &Head, parts: &mut Parts) -> io::Result<()> {
-    let mut writer = Writer::new(Vec::new(), head)?;
+async fn send(
+    call: &Call,
+    state: Arc<StateSnapshot>,
+    head: &Head,
+    form: Form,
+    parts: &mut Parts,
+) -> io::Result<()> {
+    let rest = match form {
+        Form::Plain => {
+            let mut writer = Writer::new(Vec::new(), head)?;
+            send_chunks(call, &state, parts, |chunk| writer.chunk(chunk).map(|()| writer.take())).await?;
+            writer.finish()?.1
+        }
+        Form::Archive => {
+            let mut writer = ArchiveWriter::new(head, &describe(call, state.clone()).await?)?;
+            send_chunks(call, &state, parts, |chunk| writer.chunk(chunk)).await?;
+            writer.finish()?
+        }
+    };
+    send_part(parts, rest).await
+}
+
+/// Describes a state for its archive. The state is encoded once more for this, so that no copy of it is kept.
+async fn describe(call: &Call, state: Arc<StateSnapshot>) -> io::Result<ArchiveMeta> {
+    let (term, wall) = (call.registry().status().term, call.settings().host.wall());
+    let mut meta = ArchiveMeta { index: state.header().index, term, wall, chunks: 0, state_bytes: 0 };
+    let measure = move || {
+        for chunk in state.chunks() {
+            meta.chunks += 1;
+            meta.state_bytes += chunk.len() as u64;
+        }
+        meta
+    };
+    Ok(spawn_blocking(measure).await?)
+}
+
+/// Sends each chunk as `encode` returns it, as long as the client may read the state.
+async fn send_chunks(
+    call: &Call,
+    state: &StateSnapshot,
+    parts: &mut Parts,
+    mut encode: impl FnMut(&[u8]) -> io::Result<Vec<u8>>,
+) -> io::Result<()> {
     let cx = call.context(Consistency::Stale);
     for chunk in state.chunks() {
         call.registry().newest_view(&cx).ask(&WholeState).map_err(io::Error::other)?;
-        writer.chunk(&chunk)?;
-        send_part(parts, writer.take()).await?;
+        send_part(parts, encode(&chunk)?).await?;
+        // A fast client never makes this task wait.
+        yield_now().await;
     }
-    let (_, rest) = writer.finish()?;
-    send_part(parts, rest).await
+    Ok(())
 }
 
 async fn send_part(parts: &mut Parts, part: Vec<u8>) -> io::Result<()> {

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use http_body_util::BodyExt;
 use spine_registry::{
     registry::Error,
-    snapshot_file::{self, FileError, LoadedSnapshot, SnapshotReadError},
+    snapshot_file::{self, LoadedSnapshot},
 };
 use tokio::{sync::mpsc, time::timeout};
 
@@ -16,12 +16,12 @@ use crate::{error::Failure, limits};
 /// Pieces of a body that wait to be read.
 const PIECES_AHEAD: usize = 4;
 
-/// Reads a snapshot file from a body of at most `bytes_max`, and verifies it.
+/// Reads a snapshot file from a body, and verifies it. `bytes_max` bounds the body, and what it unpacks to.
 pub(super) async fn read(mut body: Body, bytes_max: u64) -> Result<LoadedSnapshot, Failure> {
     let (pieces, received) = mpsc::channel(PIECES_AHEAD);
     let loading = tokio::task::spawn_blocking(move || {
         let input = PiecesReader { received, piece: Bytes::new() };
-        snapshot_file::read(input, &mut |_| {})
+        snapshot_file::read_within(input, bytes_max, &mut |_| {})
     });
     let mut size = 0;
     let received = loop {
@@ -42,16 +42,7 @@ pub(super) async fn read(mut body: Body, bytes_max: u64) -> Result<LoadedSnapsho
     drop(pieces);
     let loaded = loading.await.map_err(|_| Error::ShuttingDown)?;
     received?;
-    loaded.map_err(|error| Failure::bad_request(explained(&error)))
-}
-
-fn explained(error: &SnapshotReadError) -> String {
-    match error {
-        SnapshotReadError::File(FileError::Foreign) => format!(
-            "{error}; Consul's own snapshots can't be restored here: copy its keys with `consul kv export` and `consul kv import`"
-        ),
-        error => error.to_string(),
-    }
+    loaded.map_err(|error| Failure::bad_request(error.to_string()))
 }
 
 /// Pieces of a body as a file.
@@ -87,8 +78,7 @@ mod tests {
     async fn a_file_that_is_too_long_or_foreign_is_refused() {
         let too_long = refusal(vec![0; 11], 5).await;
         assert_eq!(too_long, "Request body(11 bytes) too large, max size: 10 bytes");
-        // Consul's files are compressed with gzip.
         let foreign = refusal(vec![0x1f; 64 << 10], 1 << 20).await;
-        assert!(foreign.contains("consul kv export"), "{foreign}");
+        assert!(foreign.contains("no snapshot file"), "{foreign}");
     }
 }

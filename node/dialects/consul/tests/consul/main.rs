@@ -4,5 +4,6 @@ mod any_server;
 mod bounds;
 mod certificates;
 mod scripts;
+mod snapshots;
 mod strangers;
 mod watchers;
