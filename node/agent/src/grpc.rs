@@ -3,21 +3,30 @@
 //! The agent reads nothing of a connection. If its server falls silent, the connection is closed, and the
 //! client opens a new one, which leads to another server.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 
 use spine_replica::world::net::{Listener, Stream};
 use spine_server::config::{HostPort, defaults};
 use tokio::{io::copy_bidirectional, sync::Mutex, task::JoinSet};
 
 use super::{
+    host::Host,
     listen::{accept, bind},
     servers::{Dialer, Servers},
 };
 use crate::limits::AGENT_GRPC_CONNECTIONS_MAX;
 
+/// Address for gRPC if the options name none.
+pub(super) const DEFAULT_ADDRESS: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), defaults::GRPC_PORT);
+
 /// Takes the default port once it is known that no server on this machine wants it, and serves it.
-pub(super) async fn serve_default(servers: Arc<Servers>, dialer: Dialer, own_address: Arc<str>) {
-    let at = HostPort::new(defaults::BIND_HOST, defaults::GRPC_PORT);
+pub(super) async fn serve_default(host: Arc<Host>, dialer: Dialer) {
+    let (servers, own_address) = (host.servers.clone(), host.node.address.clone());
+    let at = HostPort::new(DEFAULT_ADDRESS.ip().to_string(), DEFAULT_ADDRESS.port());
     let mut members = servers.members.subscribe();
     let Ok(members) = members.wait_for(|members| !members.is_empty()).await.map(|members| members.clone())
     else {
@@ -39,7 +48,10 @@ pub(super) async fn serve_default(servers: Arc<Servers>, dialer: Dialer, own_add
     }
     match bind(&*dialer.net, &at).await {
         Ok(listener) => serve(listener, servers, dialer).await,
-        Err(error) => tracing::warn!(%at, %error, "gRPC doesn't pass through this agent; see --grpc-addr"),
+        Err(error) => {
+            host.listeners.lock().grpc = None;
+            tracing::warn!(%at, %error, "gRPC doesn't pass through this agent; see --grpc-addr");
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use parking_lot::Mutex;
-use spine_consul::{AGENT_TOKEN, HOST, offer::Put};
+use spine_consul::{AGENT_TOKEN, HOST, Listeners, offer::Put};
 use spine_core::{NodeDefinition, NodeName};
 use spine_server::definitions::{DefinitionFiles, Definitions};
 use tokio::sync::{Notify, RwLock, watch};
@@ -33,6 +33,8 @@ pub(super) struct Host {
     pub(super) name: NodeName,
     /// Id, address and metadata of its node.
     pub(super) node: NodeDefinition,
+    /// Addresses on which the agent serves DNS and gRPC.
+    pub(super) listeners: Mutex<Listeners>,
     pub(super) servers: Arc<Servers>,
     pub(super) tokens: Tokens,
     pub(super) renewal: RenewalState,

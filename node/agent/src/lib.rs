@@ -52,6 +52,7 @@ mod tokens;
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use http::StatusCode;
+use spine_consul::Listeners;
 use spine_core::{NodeDefinition, NodeName};
 use spine_identity::IdentityDirectory;
 use spine_replica::{
@@ -236,11 +237,14 @@ impl Agent {
         let prober = Arc::new(NetProber::new(world.net.clone(), guard));
         tasks.spawn(HostChecks { host: host.clone(), prober, rng: world.rng.clone() }.run());
 
+        let dns_address = dns.as_ref().and_then(|dns| dns.address().ok());
+        // Nomad asks only once, so the default port is named before it is known who serves it.
+        let expected_grpc = grpc_address.or(settings.grpc.is_none().then_some(grpc::DEFAULT_ADDRESS));
+        *host.listeners.lock() = Listeners { dns: dns_address, grpc: expected_grpc, grpc_tls: None };
         let http_address = http.as_ref().and_then(|http| http.address().ok());
         if let Some(listener) = http {
             tasks.spawn(listen::serve(listener, Arc::new(Proxy::new(host.clone(), memory.clone()))));
         }
-        let dns_address = dns.as_ref().and_then(|dns| dns.address().ok());
         if let Some(ports) = dns {
             tasks.spawn(Arc::new(DnsRelay::new(host.clone(), memory.clone(), settings.dns)).serve(ports));
         }
@@ -248,7 +252,7 @@ impl Agent {
         if let Some(listener) = grpc {
             tasks.spawn(grpc::serve(listener, host.servers.clone(), dialer));
         } else if settings.grpc.is_none() {
-            tasks.spawn(grpc::serve_default(host.servers.clone(), dialer, host.node.address.clone()));
+            tasks.spawn(grpc::serve_default(host.clone(), dialer));
         }
         Ok(Self {
             name: settings.name,
@@ -356,6 +360,7 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
     Ok(Host {
         name: settings.name.clone(),
         node,
+        listeners: parking_lot::Mutex::default(),
         servers: servers.into(),
         tokens: Tokens::new(settings),
         renewal: RenewalState::default(),

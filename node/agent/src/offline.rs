@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::{HeaderValue, Request, Response, request::Parts};
-use spine_consul::offer::{self, HostDescription};
+use spine_consul::{
+    HOST_LISTENERS,
+    offer::{self, HostDescription},
+};
 use spine_core::{Check, CheckKind, Index, Instance, InstanceId, Status, access::Mode};
 use tokio::time::Instant;
 
@@ -77,6 +80,7 @@ impl Host {
         let mut own = Request::get(request.uri.clone()).body(Body::empty()).ok()?;
         own.headers_mut()
             .extend(request.headers.get(http::header::ACCEPT).map(|it| (http::header::ACCEPT, it.clone())));
+        own.headers_mut().insert(HOST_LISTENERS, self.listeners.lock().header());
         let mut response = offer::answer(description, own).await;
         response.headers_mut().remove("x-consul-default-acl-policy");
         response.headers_mut().insert("x-consul-knownleader", HeaderValue::from_static("false"));

@@ -18,7 +18,7 @@ use http::{
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
-use spine_consul::{AGENT_TOKEN, HOST, PROBE, offer::HostWrite};
+use spine_consul::{AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE, offer::HostWrite};
 use spine_replica::probe::USER_AGENT;
 use spine_server::limits::BODY_PAUSE_MAX;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -259,6 +259,9 @@ impl Proxy {
             headers.insert(X_CONSUL_TOKEN, token);
         }
         headers.insert(HOST, self.host.name_header());
+        if parts.uri.path() == "/v1/agent/self" {
+            headers.insert(HOST_LISTENERS, self.host.listeners.lock().header());
+        }
         // The token may be in a file, which other requests needn't wait for.
         if acts_on_node(parts) {
             headers.insert(AGENT_TOKEN, self.host.tokens.proof());

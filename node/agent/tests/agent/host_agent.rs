@@ -327,3 +327,26 @@ async fn an_operator_sets_the_token_for_programs_that_have_none() {
     assert_eq!(status(&set, r#"{"Token": ""}"#).await, 200);
     assert_eq!(status("GET /v1/kv/a", "").await, 403);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_names_its_own_ports_also_without_a_server() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let with_grpc = agent(data.path(), "web7", http(&server), &["--grpc-addr", "127.0.0.1:0"]).await;
+    let without = agent(data.path(), "web8", http(&server), &["--grpc-addr", "off"]).await;
+    let check = async || {
+        for agent in [&with_grpc, &without] {
+            let itself = ask(agent.http.unwrap(), "GET /v1/agent/self", "").await.json();
+            let (config, dns) = (&itself["DebugConfig"], agent.dns.unwrap());
+            assert_eq!(
+                config["DNSAddrs"],
+                serde_json::json!([format!("tcp://{dns}"), format!("udp://{dns}")])
+            );
+            assert_eq!(config["GRPCPort"], agent.grpc.map_or(-1, |at| i32::from(at.port())));
+            assert_eq!(itself["xDS"].is_null(), agent.grpc.is_none());
+        }
+    };
+    check().await;
+    server.stop().await.unwrap();
+    check().await;
+}

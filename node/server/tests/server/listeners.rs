@@ -691,3 +691,20 @@ async fn the_anonymous_token_sees_the_folders_that_lead_to_its_keys() {
     }
     server.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_names_its_port_for_grpc_as_plain_or_with_tls() {
+    use spine_replica::tls::TlsMode::{Prefer, Require};
+    let certified = TestCertificates::new();
+    for (mode, is_plain, has_tls) in
+        [(OrOff::Off, true, false), (OrOff::On(Prefer), true, true), (OrOff::On(Require), false, true)]
+    {
+        let server = start(Options { grpc_tls: Some(mode), ..certified.options() }).await;
+        let itself = certified.ask(&server, "GET /v1/agent/self").await.unwrap();
+        for (field, is_named) in [("GRPCPort", is_plain), ("GRPCTLSPort", has_tls)] {
+            let port = if is_named { i32::from(server.locations().grpc.unwrap().port()) } else { -1 };
+            assert!(itself.contains(&format!("\"{field}\":{port}")), "{field}: {itself}");
+        }
+        server.stop().await.unwrap();
+    }
+}
