@@ -23,7 +23,7 @@ const READY_WITHIN: Duration = Duration::from_secs(30);
 /// them, so that clients meet the defaults of a development server.
 #[derive(Debug)]
 pub struct SpineProcess {
-    _process: Process,
+    process: Process,
     http: SocketAddr,
     grpc: SocketAddr,
     _place: TempDir,
@@ -68,7 +68,12 @@ impl SpineProcess {
         if let Err(error) = process.await_ready(READY_WITHIN, || server::is_ready(http, http::TIMEOUT)) {
             panic!("{error}");
         }
-        Self { _process: process, http, grpc, _place: place }
+        Self { process, http, grpc, _place: place }
+    }
+
+    /// Its log so far.
+    pub fn output(&self) -> String {
+        self.process.output()
     }
 
     /// Address of the native API.

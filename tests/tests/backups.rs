@@ -1,12 +1,14 @@
 //! Backups to an S3 bucket of a moto server. Run by `cargo x compat`.
 
 use std::{
+    fs,
     net::SocketAddr,
     path::Path,
     process::{Child, Command, Stdio},
     time::Duration,
 };
 
+use serde_json::json;
 use spine_tests::{
     compat, http,
     spine_process::{SpineProcess, free_address},
@@ -22,7 +24,8 @@ struct Moto {
 }
 
 impl Moto {
-    fn start() -> Self {
+    /// Starts it, with the bucket `backups`.
+    fn with_bucket() -> Self {
         let requirements = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/clients/moto/requirements.txt");
         let environment = compat::python_environment("moto", &requirements);
         let address = free_address();
@@ -32,7 +35,33 @@ impl Moto {
         let process = process.expect("it is installed just above");
         let moto = Self { process, address };
         wait::until_true("moto answers", PATIENCE, || moto.get("").is_some());
+        moto.put("backups", "");
         moto
+    }
+
+    /// Starts a server that writes its backups below `of/spine/`.
+    fn server(&self, environment: &[(&str, String)], options: &[&str]) -> SpineProcess {
+        let usual = [
+            ("AWS_ENDPOINT_URL", self.url("")),
+            ("AWS_REGION", "eu-central-1".to_owned()),
+            ("AWS_ACCESS_KEY_ID", "nobody".to_owned()),
+            ("AWS_SECRET_ACCESS_KEY", "nothing".to_owned()),
+        ];
+        let options = [&["--backup-to", "s3://backups/of/spine/"], options].concat();
+        SpineProcess::dev_in(&[&usual, environment].concat(), &options)
+    }
+
+    /// Names of all objects, in order.
+    fn keys(&self) -> Vec<String> {
+        let listed = String::from_utf8(self.get("backups?list-type=2").expect("moto answers"));
+        let listed = listed.expect("XML is text");
+        let keys = listed.split("<Key>").skip(1).filter_map(|rest| rest.split_once("</Key>"));
+        keys.map(|(key, _)| key.to_owned()).collect()
+    }
+
+    fn put(&self, path: &str, body: &str) {
+        let answer = http::put(&self.url(path), body).expect("moto answers");
+        assert!(answer.status().is_success(), "{path}: {answer:?}");
     }
 
     fn url(&self, path: &str) -> String {
@@ -54,22 +83,56 @@ impl Drop for Moto {
 
 #[test]
 fn a_server_writes_its_backups_to_a_bucket() {
-    let moto = Moto::start();
-    let made = http::put(&moto.url("backups"), "").expect("moto answers");
-    assert!(made.status().is_success(), "{made:?}");
+    let moto = Moto::with_bucket();
+    let spine = moto.server(&[("AWS_PROFILE", "work".to_owned())], &[]);
+    await_backup(&spine);
+    assert_eq!(moto.keys().len(), 1);
+    assert!(spine.output().contains("backups ignore AWS_PROFILE"), "{}", spine.output());
+}
 
-    let environment = [
-        ("AWS_ENDPOINT_URL", moto.url("")),
-        ("AWS_ALLOW_HTTP", "true".to_owned()),
-        ("AWS_REGION", "eu-central-1".to_owned()),
-        ("AWS_ACCESS_KEY_ID", "nobody".to_owned()),
-        ("AWS_SECRET_ACCESS_KEY", "nothing".to_owned()),
-    ];
-    let spine = SpineProcess::dev_in(&environment, &["--backup-to", "s3://backups/of/spine/"]);
+#[test]
+fn an_endpoint_without_tls_can_be_forbidden() {
+    let moto = Moto::with_bucket();
+    let spine = moto.server(&[("AWS_ALLOW_HTTP", "false".to_owned())], &[]);
+    wait::until_true("the reason is logged", PATIENCE, || spine.output().contains("AWS_ALLOW_HTTP is false"));
+    assert_eq!(moto.keys(), [""; 0]);
+}
+
+#[test]
+fn a_backup_that_may_not_be_read_is_kept() {
+    let moto = Moto::with_bucket();
+    let denial = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::backups/*"});
+    moto.put("backups?policy", &json!({"Version": "2012-10-17", "Statement": [denial]}).to_string());
+    let spine = moto.server(&[], &[]);
+    let metric = |name| http::metric(spine.http_addr(), name);
+    wait::until_true("the backup fails", PATIENCE, || metric("spine_backup_failures_total") > Some(0.0));
+    assert_eq!(moto.keys().len(), 1);
+    assert!(spine.output().contains("is kept, but can't be read back"), "{}", spine.output());
+    assert!(metric("spine_backup_age_seconds").is_some_and(f64::is_nan));
+}
+
+#[test]
+fn copies_in_a_folder_of_the_bucket_do_not_count() {
+    let (moto, data) = (Moto::with_bucket(), tempfile::tempdir().unwrap());
+    let [directory, elsewhere] = ["data", "backups"].map(|name| data.path().join(name).display().to_string());
+    // The name of a backup has the id of the cluster.
+    await_backup(&SpineProcess::dev_with(&["--data-dir", &directory, "--backup-to", &elsewhere]));
+    let first = fs::read_dir(elsewhere).unwrap().next().unwrap().unwrap().file_name();
+    let cluster = first.to_str().and_then(|name| name.split('.').next()).unwrap();
+    let old = |folder, day| format!("of/spine/{folder}{cluster}.{:020}.2001-01-0{day}T00-00-00Z.snapshot", 1);
+    for key in [old("", 1), old("", 2), old("", 3), old("archive/", 3), old("archive/", 4)] {
+        moto.put(&format!("backups/{key}"), "old");
+    }
+
+    await_backup(&moto.server(&[], &["--data-dir", &directory, "--backup-keep", "3"]));
+    let mut keys = moto.keys();
+    keys.pop().expect("the new backup");
+    assert_eq!(keys, [old("archive/", 3), old("archive/", 4), old("", 2), old("", 3)]);
+}
+
+/// Waits until a backup was written and read back, and older ones were removed.
+fn await_backup(spine: &SpineProcess) {
     wait::until_true("a backup was written and read back", PATIENCE, || {
         http::metric(spine.http_addr(), "spine_backup_age_seconds").is_some_and(f64::is_finite)
     });
-    let listed = moto.get("backups?list-type=2&prefix=of/spine/spine-");
-    let listed = String::from_utf8(listed.expect("moto answers")).expect("XML is text");
-    assert_eq!(listed.matches("<Key>").count(), 1, "{listed}");
 }

@@ -19,8 +19,9 @@ use tokio::{
 };
 
 use super::{
-    file::{Head, Next, Reader, Totals, Writer},
-    names::{BackupName, of_cluster, to_remove, unfinished},
+    file::{Head, Writer},
+    names::BackupName,
+    series::{Plan, Series, Written},
     store::{self, BackupStore},
 };
 use crate::{config::Backups, telemetry::metrics::Metrics};
@@ -56,22 +57,22 @@ impl Schedule {
     }
 
     fn run(self, runtime: &Arc<Runtime>, mut stop: watch::Receiver<bool>) {
-        // Newest backup. `None` until this server leads and has listed the backups.
-        let mut newest = None;
+        store::warn_of_ignored_settings(&self.backups.to);
+        let mut series = Series::default();
         loop {
             let node = self.registry.status();
             let mut rest = CHECK_INTERVAL;
             if !node.ready || node.role != Role::Leader {
-                newest = None;
+                series = Series::default();
                 self.metrics.backup_settled();
-            } else if let Err(error) = self.back_up_if_due(&node, &mut newest, runtime) {
+            } else if let Err(error) = self.back_up_if_due(&node, &mut series, runtime) {
                 tracing::error!(%error, to = %self.backups.to, "the backup failed; next attempt in a minute");
                 self.metrics.backup_failed();
                 rest = RETRY_DELAY;
             } else {
                 self.metrics.backup_settled();
             }
-            self.metrics.newest_backup(newest.as_ref().map(|name: &BackupName| self.age(name)));
+            self.metrics.newest_backup(series.newest.as_ref().map(|name| self.age(name)));
             let stopped = runtime.block_on(async { timeout(rest, stop.wait_for(|stop| *stop)).await });
             if stopped.is_ok() {
                 return;
@@ -83,40 +84,22 @@ impl Schedule {
     fn back_up_if_due(
         &self,
         node: &NodeStatus,
-        newest: &mut Option<BackupName>,
+        series: &mut Series,
         runtime: &Arc<Runtime>,
     ) -> io::Result<()> {
-        let is_due =
-            |newest: Option<&BackupName>| newest.is_none_or(|newest| self.age(newest) >= self.backups.every);
-        if !is_due(newest.as_ref()) {
+        let is_old = |name: &BackupName| self.age(name) >= self.backups.every;
+        let plan = Plan { cluster: &node.cluster_id, keep: self.backups.keep, is_old: &is_old };
+        if !series.has_work(&plan) {
             return Ok(());
         }
         let store = store::open(&self.backups.to, runtime)?;
-        let files = store.files()?;
-        let files = || files.iter().map(String::as_str);
-        let names = of_cluster(files(), &node.cluster_id);
-        // Another leader may have written one in the meantime.
-        *newest = names.last().cloned();
-        if !is_due(newest.as_ref()) {
-            return Ok(());
-        }
-        for file in unfinished(files(), &node.cluster_id) {
-            store.remove(file)?;
-        }
-        let written = self.write(node, &*store)?;
-        for old in to_remove(&names, &written, self.backups.keep) {
-            store.remove(&old.to_string())?;
-        }
-        *newest = Some(written);
-        Ok(())
+        series.advance(&*store, &plan, || self.write(node, &*store))
     }
 
-    /// Writes a backup, reads it back and compares the two.
-    fn write(&self, node: &NodeStatus, store: &dyn BackupStore) -> io::Result<BackupName> {
+    fn write(&self, node: &NodeStatus, store: &dyn BackupStore) -> io::Result<Written> {
         let state = self.registry.hub().newest();
         let name =
             BackupName::new(&node.cluster_id, state.index().0, Duration::from_millis(self.clock.wall().0));
-        let file = name.to_string();
         let head = Head {
             state: snapshot::Header::of(&state).encode().into(),
             cluster: node.cluster_id.to_string(),
@@ -124,7 +107,7 @@ impl Schedule {
             release: env!("CARGO_PKG_VERSION").to_owned(),
         };
         let mut written = None;
-        store.write(&file, &mut |out| {
+        store.write(&name.to_string(), &mut |out| {
             let mut writer = Writer::new(out, &head)?;
             for chunk in snapshot::chunks(&state) {
                 writer.chunk(&chunk)?;
@@ -132,16 +115,7 @@ impl Schedule {
             written = Some(writer.finish()?.0);
             Ok(())
         })?;
-        let read = read_back(store, &file);
-        if read.as_ref().ok() != written.as_ref() {
-            // Otherwise it would count as the newest backup.
-            store.remove(&file)?;
-            let why = read.map_or_else(|error| error.to_string(), |_| "its content differs".to_owned());
-            return Err(io::Error::other(format!("{file} was written and can't be read back: {why}")));
-        }
-        let bytes = written.map_or(0, |totals| totals.file_bytes);
-        tracing::info!(file, bytes, "a backup was written and read back");
-        Ok(name)
+        Ok(Written { name, totals: written.expect("a file that is written was filled") })
     }
 
     fn age(&self, name: &BackupName) -> Duration {
@@ -157,15 +131,6 @@ fn age(at: SystemTime, now: SystemTime, every: Duration) -> Duration {
         Ok(age) => age,
         Err(ahead) if ahead.duration() < every => Duration::ZERO,
         Err(_) => every,
-    }
-}
-
-fn read_back(store: &dyn BackupStore, file: &str) -> io::Result<Totals> {
-    let mut reader = Reader::new(store.read(file)?).map_err(io::Error::other)?;
-    loop {
-        if let Next::End(totals) = reader.read_on().map_err(io::Error::other)? {
-            return Ok(totals);
-        }
     }
 }
 

@@ -15,7 +15,7 @@ mod directory;
 
 /// Storage for backups.
 pub(super) trait BackupStore {
-    /// Lists the names of all files.
+    /// Lists the names of all files, without those in folders.
     fn files(&self) -> io::Result<Vec<String>>;
 
     /// Writes a file with the content that `fill` produces. The file appears under its name once all of it is
@@ -27,6 +27,14 @@ pub(super) trait BackupStore {
 
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
+}
+
+/// Logs the settings in the environment that other tools would follow, and this storage doesn't.
+pub(super) fn warn_of_ignored_settings(to: &BackupTo) {
+    match to {
+        BackupTo::Directory(_) => {}
+        BackupTo::Bucket { .. } => bucket::warn_of_ignored_settings(),
+    }
 }
 
 /// Opens the storage. `runtime` runs its network requests.

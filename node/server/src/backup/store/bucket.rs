@@ -1,15 +1,16 @@
 //! Backups in a bucket of S3 or a compatible service.
 
 use std::{
+    env,
     io::{self, Read, Write},
     sync::Arc,
 };
 
 use bytes::{Buf, Bytes};
-use futures::{StreamExt, TryStreamExt, stream::BoxStream};
+use futures::{StreamExt, stream::BoxStream};
 use object_store::{
     ObjectMeta, ObjectStore, ObjectStoreExt,
-    aws::{AmazonS3, AmazonS3Builder},
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey},
     buffered::BufWriter,
     path::Path,
 };
@@ -20,7 +21,10 @@ use super::BackupStore;
 /// Parts of an upload that are sent at the same time. Each has 10 MiB.
 const PARTS_MAX: usize = 2;
 
-/// The objects below a prefix of a bucket.
+/// Variables with which AWS's tools find their settings in files. No such file is read here.
+const FILE_VARIABLES: [&str; 3] = ["AWS_PROFILE", "AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"];
+
+/// The objects directly below a prefix of a bucket.
 pub(super) struct Bucket {
     store: Arc<AmazonS3>,
     prefix: Path,
@@ -33,7 +37,14 @@ impl Bucket {
     pub(super) fn open(bucket: &str, prefix: &str, runtime: Arc<Runtime>) -> io::Result<Self> {
         // This fails if the process has a provider already, which works as well.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build()?;
+        let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+        if endpoint(&builder).is_some_and(|url| url.to_ascii_lowercase().starts_with("http://")) {
+            if env::var_os("AWS_ALLOW_HTTP").is_some_and(|value| value.eq_ignore_ascii_case("false")) {
+                return Err(io::Error::other("the endpoint of S3 has no TLS, and AWS_ALLOW_HTTP is false"));
+            }
+            builder = builder.with_allow_http(true);
+        }
+        let store = builder.build()?;
         Ok(Self { store: Arc::new(store), prefix: Path::parse(prefix).map_err(io::Error::other)?, runtime })
     }
 
@@ -42,11 +53,31 @@ impl Bucket {
     }
 }
 
+/// URL of a service other than AWS's own.
+fn endpoint(builder: &AmazonS3Builder) -> Option<String> {
+    let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
+    keys.iter().find_map(|key| builder.get_config_value(key))
+}
+
+/// Logs the variables that have no effect, and a region that nobody chose.
+pub(super) fn warn_of_ignored_settings() {
+    for variable in FILE_VARIABLES.into_iter().filter(|variable| env::var_os(variable).is_some()) {
+        tracing::warn!(
+            "backups ignore {variable} and the files in ~/.aws: set AWS_ACCESS_KEY_ID and \
+             AWS_SECRET_ACCESS_KEY, or give the machine a role"
+        );
+    }
+    let builder = AmazonS3Builder::from_env();
+    if endpoint(&builder).is_none() && builder.get_config_value(&AmazonS3ConfigKey::Region).is_none() {
+        tracing::warn!("backups look for their bucket in us-east-1: set AWS_REGION");
+    }
+}
+
 impl BackupStore for Bucket {
     fn files(&self) -> io::Result<Vec<String>> {
         let name = |object: ObjectMeta| object.location.filename().unwrap_or_default().to_owned();
-        let listed = self.store.list(Some(&self.prefix)).map_ok(name);
-        Ok(self.runtime.block_on(listed.try_collect())?)
+        let listed = self.runtime.block_on(self.store.list_with_delimiter(Some(&self.prefix)))?;
+        Ok(listed.objects.into_iter().map(name).collect())
     }
 
     fn write(&self, name: &str, fill: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
