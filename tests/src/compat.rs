@@ -21,7 +21,10 @@ pub fn client_folder(client: &str) -> PathBuf {
 pub fn python_environment(name: &str, requirements: &Path) -> PathBuf {
     installed(name, &[requirements], &version_of("python3"), |directory| {
         must(Command::new("python3").args(["-m", "venv"]).arg(directory));
-        must(pip(directory).args(["install", "--no-deps", "--requirement"]).arg(requirements));
+        // Python compiles the few files that it uses. Ansible has thousands.
+        must(
+            pip(directory).args(["install", "--no-deps", "--no-compile", "--requirement"]).arg(requirements),
+        );
     })
 }
 
@@ -125,6 +128,13 @@ pub fn output(program: &mut Command) -> String {
     let said = String::from_utf8_lossy(&stdout);
     assert!(status.success(), "{program:?}: {status}\n{said}{}", String::from_utf8_lossy(&stderr));
     said.into_owned()
+}
+
+/// Documents of a text in YAML.
+pub fn yaml(text: &str) -> Vec<serde_json::Value> {
+    let convert = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.argv[1]))))";
+    let json = output(Command::new("/usr/bin/python3").args(["-c", convert, text]));
+    serde_json::from_str(&json).expect("Python writes JSON")
 }
 
 fn version_of(program: &str) -> String {

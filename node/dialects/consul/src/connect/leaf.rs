@@ -1,6 +1,6 @@
 //! `/v1/agent/connect/ca/leaf/`: the certificate of a service.
 
-use std::time::Duration;
+use std::{sync::Once, time::Duration};
 
 use serde_json::json;
 use spine_core::{Index, MeshCa, Topic};
@@ -25,7 +25,8 @@ pub(super) async fn get(call: Call) -> HandlerResult {
     let registry = call.registry();
     let cx = call.context(Consistency::Stale);
     let mut view = registry.consistent_view(&cx).await?;
-    let mut leaf = call.dialect.leaves.get(registry, &view, &service)?;
+    let leaf = call.dialect.leaves.get(registry, &view, &service);
+    let mut leaf = leaf.inspect_err(|error| log_missing_key(error, &service))?;
     if let Some((known, wait)) = call.wait()? {
         let renewal = Duration::from_millis(leaf.term.renew_at.0.saturating_sub(view.wall().0));
         let until = Instant::now() + call.spread(wait).min(renewal);
@@ -50,6 +51,15 @@ pub(super) async fn get(call: Call) -> HandlerResult {
     }));
     let source = Source::Server;
     Ok(reply.with_all(RequestedView { view, source }.headers(index, &registry.status())))
+}
+
+/// Logs the first request that fails for want of a sealing key. Some clients hide the error: Traefik just
+/// waits for its certificate, and routes nothing.
+fn log_missing_key(error: &Error, service: &str) {
+    static LOGGED: Once = Once::new();
+    if let Error::NoSealKey(_) = error {
+        LOGGED.call_once(|| tracing::warn!(service, "a service gets no certificate: {error}"));
+    }
 }
 
 /// Number that changes with the certificate, and is the same on every server. A renewal writes nothing, so no
