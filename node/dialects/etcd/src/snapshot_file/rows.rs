@@ -96,8 +96,9 @@ pub(super) fn import(
     database: &mut Database<'_>,
     history: ImportedHistory,
 ) -> Result<Imported, EtcdFileError> {
-    let mut import = EtcdImport::new(compacted(database)?, history);
-    database.scan(b"key", |key, value| add_change(&mut import, key, value))?;
+    let compacted = compacted(database)?;
+    let mut import = EtcdImport::new(compacted, history);
+    database.scan(b"key", |key, value| add_change(&mut import, compacted, key, value))?;
     database.scan(b"lease", |key, value| add_lease(&mut import, key, value))?;
     database.scan(b"authRoles", |key, value| add_role(&mut import, key, value))?;
     database.scan(b"authUsers", |key, value| add_user(&mut import, key, value))?;
@@ -139,8 +140,12 @@ fn position(bytes: &[u8]) -> Result<(Revision, &[u8]), Damage> {
     }
 }
 
-fn add_change(import: &mut EtcdImport, key: &[u8], value: &[u8]) -> Result<(), Damage> {
+fn add_change(import: &mut EtcdImport, compacted: Revision, key: &[u8], value: &[u8]) -> Result<(), Damage> {
     let (revision, mark) = position(key)?;
+    // `etcdutl snapshot restore --bump-revision` leaves an empty row, and compacts at its revision.
+    if value.is_empty() && mark.is_empty() && revision <= compacted {
+        return Ok(());
+    }
     // Decoded from a slice, the key and the value are copies, and don't keep their page in memory.
     let row = KeyValue::decode(value).map_err(|_| "a key can't be decoded")?;
     let after = match mark {

@@ -275,6 +275,22 @@ fn a_scheduled_compaction_counts_even_if_it_has_dropped_the_last_change() {
     assert_eq!((state.revision(), state.kv().compacted(), state.kv().len()), (Revision(9), Revision(9), 1));
 }
 
+/// `etcdutl snapshot restore --bump-revision --mark-compacted` writes these rows.
+#[test]
+fn an_etcd_whose_revision_was_bumped_is_read() {
+    let bumped = |compacted| {
+        file_of(&[
+            ("key", &position(2), &put_at(2)),
+            ("key", &position(1_002), b""),
+            ("meta", b"scheduledCompactRev", &position(compacted)),
+        ])
+    };
+    let state = state_of(&bumped(1_002));
+    assert_eq!((state.revision(), state.kv().compacted()), (Revision(1_002), Revision(1_002)));
+    assert_eq!(state.kv().len(), 1);
+    assert!(refusal(&bumped(1_001)).ends_with("a key is stored under another revision than its own"));
+}
+
 #[test]
 fn passwords_that_are_not_verified_and_unknown_content_are_named() {
     let user = |name: &str, hash: &str| {
