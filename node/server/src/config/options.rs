@@ -50,7 +50,7 @@ pub struct Options {
     #[serde(rename = "http-addr", default, deserialize_with = "addresses_in_file")]
     pub http_addrs: Option<Vec<Listen>>,
 
-    /// One address in place of that list, for programs.
+    /// One address that a program sets. It wins over that list. Parsing fills only the list.
     #[arg(skip)]
     #[serde(skip)]
     pub http_addr: Option<Listen>,
@@ -65,7 +65,7 @@ pub struct Options {
     #[serde(rename = "https-addr", default, deserialize_with = "addresses_in_file")]
     pub https_addrs: Option<Vec<Listen>>,
 
-    /// One address in place of that list, for programs.
+    /// One address that a program sets. It wins over that list. Parsing fills only the list.
     #[arg(skip)]
     #[serde(skip)]
     pub https_addr: Option<Listen>,
@@ -121,7 +121,7 @@ pub struct Options {
     #[serde(rename = "grpc-addr", default, deserialize_with = "addresses_in_file")]
     pub grpc_addrs: Option<Vec<Listen>>,
 
-    /// One address in place of that list, for programs.
+    /// One address that a program sets. It wins over that list. Parsing fills only the list.
     #[arg(skip)]
     #[serde(skip)]
     pub grpc_addr: Option<Listen>,
@@ -146,7 +146,7 @@ pub struct Options {
     #[serde(rename = "etcd-addr", default, deserialize_with = "addresses_in_file")]
     pub etcd_addrs: Option<Vec<Listen>>,
 
-    /// One address in place of that list, for programs.
+    /// One address that a program sets. It wins over that list. Parsing fills only the list.
     #[arg(skip)]
     #[serde(skip)]
     pub etcd_addr: Option<Listen>,
@@ -177,7 +177,7 @@ pub struct Options {
     #[serde(rename = "dns-addr", default, deserialize_with = "addresses_in_file")]
     pub dns_addrs: Option<Vec<Listen>>,
 
-    /// One address in place of that list, for programs.
+    /// One address that a program sets. It wins over that list. Parsing fills only the list.
     #[arg(skip)]
     #[serde(skip)]
     pub dns_addr: Option<Listen>,

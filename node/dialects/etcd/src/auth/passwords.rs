@@ -37,8 +37,8 @@ impl Hasher {
         Ok(hash.await?.expect("salt and password have valid lengths").to_string().into())
     }
 
-    /// True if the hash is that of the password. Without a hash it takes as long, so that nobody learns which
-    /// users exist.
+    /// True if the hash is that of the password. Without a hash it takes as long as with one of Argon2id, so
+    /// that nobody learns which users exist. Only those with a hash of bcrypt stand out.
     pub(super) async fn verify(&self, password: String, hash: Option<Arc<str>>) -> Result<bool> {
         if let Some(hash) = hash.clone().filter(|hash| check_bcrypt(hash).is_ok()) {
             return self.run(move || bcrypt::verify(password, &hash).unwrap_or(false)).await;
