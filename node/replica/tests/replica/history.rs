@@ -175,7 +175,7 @@ fn given_limits_hold_although_a_client_compacts() {
         let mut play = Play { value_bytes: 32 << 10, ..Play::new(policy, RULES_KNOWN) };
         play.write();
         play.send(Dialect::Etcd, Command::Compact(Revision(2)));
-        play.run(10);
+        (1..10 * WRITES_PER_MINUTE).for_each(|_| play.write());
         play
     };
     assert_eq!(play(serving(ROOMY)).compacted(), Revision(2));
