@@ -3,6 +3,10 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+#[path = "mirror/import.rs"]
+mod import;
+#[path = "mirror/numbers.rs"]
+mod numbers;
 #[path = "mirror/safeguards.rs"]
 mod safeguards;
 
@@ -30,6 +34,15 @@ fn two_registries(place: &Path) -> (Server, Server, Operator) {
     let (old, new) = (server(place, "old"), server(place, "new"));
     let operator = Operator { spine: new.grpc, old: format!("consul {}", old.http) };
     (old, new, operator)
+}
+
+/// Command that runs etcd, and its URL.
+fn etcd_command(place: &Path) -> (Command, String) {
+    let [url, peer] = [(); 2].map(|()| format!("http://{}", free_address()));
+    let mut command = Command::new("etcd");
+    command.current_dir(place).args(["--bcrypt-cost", "4", "--listen-peer-urls", &peer]);
+    command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+    (command, url)
 }
 
 fn await_key(server: &Server, key: &str, value: Option<&str>) {
@@ -228,10 +241,7 @@ fn a_cutover_makes_consul_refuse_writes() {
 #[test]
 fn keys_move_from_etcd_and_back() {
     let place = tempfile::tempdir().unwrap();
-    let [url, peer] = [(); 2].map(|()| format!("http://{}", free_address()));
-    let mut command = Command::new("etcd");
-    command.current_dir(place.path()).args(["--bcrypt-cost", "4", "--listen-peer-urls", &peer]);
-    command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+    let (mut command, url) = etcd_command(place.path());
     let mut etcd = Process::new("etcd", place.path().join("etcd.log"));
     let mut restart = || {
         etcd.kill().unwrap();

@@ -1,5 +1,6 @@
 //! `spine mirror`: moves from Consul or etcd while both run. The crate `spine-mirror` does the work.
 
+mod import;
 mod old;
 
 use std::{path::PathBuf, time::Duration};
@@ -70,6 +71,9 @@ enum MirrorCommand {
         #[command(flatten)]
         old: OldOptions,
     },
+    /// Copy once what the mirror doesn't: Consul's access rules, config entries and prepared queries. The
+    /// exit code is 1 if something is left out
+    Import(import::Import),
     /// After the move: let clients write all keys in Spine, and remove the copies of services
     End {
         /// Kind of the old registry, if the keys are to be compared, and the copies there to be removed, too
@@ -140,6 +144,7 @@ impl Mirror {
             MirrorCommand::Compare { kind, url, old } => {
                 compare(connection.client(streams).await?, old.open(kind, url)?, format, streams).await
             }
+            MirrorCommand::Import(import) => import.run(&connection, format, streams).await,
             MirrorCommand::End { kind, url, force, old } => {
                 let old = kind.map(|kind| old.open(kind, url)).transpose()?;
                 let end = if force { spine_mirror::force_end } else { spine_mirror::end };

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use reqwest::{Method, Response, StatusCode};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
-use spine_core::{Key, KeyRange};
+use spine_core::{Key, KeyRange, Revision, mirror::OldPosition};
 use tokio::time::timeout;
 
 use crate::{
@@ -140,7 +140,8 @@ impl KeyStore for Etcd {
     }
 
     fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>> {
-        let watch = Watch { etcd: self, prefix, position, response: None, buffer: Vec::new() };
+        let progress = Progress::at(position);
+        let watch = Watch { etcd: self, prefix, progress, response: None, buffer: Vec::new() };
         stream::try_unfold(watch, |mut watch| async move { Ok(Some((watch.next().await?, watch))) }).boxed()
     }
 
@@ -171,6 +172,11 @@ impl OldKeyStore for Etcd {
     async fn position(&self, prefix: &Key) -> Result<u64> {
         let found = self.range(&json!({"key": to_base64(&probe(prefix))})).await?;
         Ok(found.header.revision)
+    }
+
+    async fn newest(&self, _: &[Key]) -> Result<OldPosition> {
+        let answer: RangeWire = http::json(self.post("/v3/kv/txn", &json!({})).await?).await?;
+        Ok(OldPosition::Revision(Revision(answer.header.revision)))
     }
 
     async fn allow_writes(&self, prefix: &Key, is_allowed: bool) -> Result<bool> {
@@ -209,8 +215,7 @@ impl OldKeyStore for Etcd {
 struct Watch<'a> {
     etcd: &'a Etcd,
     prefix: &'a Key,
-    /// Revision up to which all changes were returned.
-    position: u64,
+    progress: Progress,
     response: Option<Response>,
     /// Beginning of the next line.
     buffer: Vec<u8>,
@@ -221,12 +226,13 @@ impl Watch<'_> {
         loop {
             let Some(response) = &mut self.response else {
                 let mut request = interval(self.prefix);
-                request["start_revision"] = (self.position + 1).into();
+                request["start_revision"] = (self.progress.position + 1).into();
                 self.buffer.clear();
                 self.response = Some(self.etcd.post("/v3/watch", &json!({"create_request": request})).await?);
                 continue;
             };
             let Ok(chunk) = timeout(WATCH_TIME, response.chunk()).await else {
+                self.progress.silent(self.buffer.is_empty());
                 self.response = None;
                 continue;
             };
@@ -234,32 +240,86 @@ impl Watch<'_> {
             self.buffer.extend(&chunk);
             if let Some(rest) = chunk.iter().rev().position(|byte| *byte == b'\n') {
                 let lines: Vec<_> = self.buffer.drain(..self.buffer.len() - rest).collect();
-                return self.decode(&lines);
+                return match self.decode(&lines)? {
+                    Some(update) => Ok(update),
+                    None => self.list_again().await,
+                };
             }
         }
     }
 
-    fn decode(&mut self, lines: &[u8]) -> Result<Update> {
+    /// Continues after a compaction that has overtaken the watch. That is no fault of either side.
+    async fn list_again(&mut self) -> Result<Update> {
+        tracing::debug!(
+            "etcd has compacted its history, so the keys under {} are listed",
+            quoted(self.prefix)
+        );
+        let Listing { keys, position } = self.etcd.list(self.prefix).await?;
+        self.progress = Progress::at(position);
+        self.response = None;
+        Ok(Update::All(keys))
+    }
+
+    /// Returns `None` if the revisions that the watch needs are compacted.
+    fn decode(&mut self, lines: &[u8]) -> Result<Option<Update>> {
         let mut changes = crate::keys::Changes::new();
         for message in serde_json::Deserializer::from_slice(lines).into_iter::<WatchWire>() {
             let result = match message?.result {
+                Some(result) if result.compact_revision > 0 => return Ok(None),
                 Some(result) if !result.canceled => result,
                 ended => {
                     let reason = ended.map(|result| http::message(&result.cancel_reason));
                     let reason = reason.filter(|reason| !reason.is_empty());
                     return Err(Error::Unusable(format!(
                         "it has cancelled the watch: {}",
-                        reason.as_deref().unwrap_or("it has compacted its history or lost its leader")
+                        reason.as_deref().unwrap_or("it has lost its leader")
                     )));
                 }
             };
+            if result.created {
+                self.progress.created = result.header.map(|header| header.revision);
+            }
             for EventWire { kind, kv } in result.events {
-                self.position = kv.mod_revision;
+                self.progress.position = kv.mod_revision;
                 let (key, entry) = kv.decode();
                 changes.insert(key, (kind != "DELETE").then_some(entry));
             }
         }
-        Ok(Update::Changed(changes))
+        Ok(Some(Update::Changed(changes)))
+    }
+}
+
+/// Revision from which a watch is renewed. It must advance without changes, too, or a compaction overtakes
+/// it.
+///
+/// etcd sends progress notices only every ten minutes, and before 3.4.25 the answer to a progress request
+/// may overtake events. But it names its revision when it creates a watch, and then sends all older events
+/// within a moment. So if two watches in a row have fallen silent, nothing is owed up to the revision of the
+/// first. One isn't enough, because its server may have hung just after the creation.
+#[derive(Debug)]
+struct Progress {
+    /// Revision up to which all changes were returned.
+    position: u64,
+    /// Revision at which the present watch was created.
+    created: Option<u64>,
+    /// The same for the watch before it.
+    created_before: Option<u64>,
+}
+
+impl Progress {
+    fn at(position: u64) -> Self {
+        Self { position, created: None, created_before: None }
+    }
+
+    /// Records that the present watch has been silent for [`WATCH_TIME`]. `is_whole` is false if that began
+    /// within a message.
+    fn silent(&mut self, is_whole: bool) {
+        let created = self.created.take().filter(|_| is_whole);
+        // The second server may lag behind the first.
+        if let Some((first, second)) = self.created_before.zip(created) {
+            self.position = self.position.max(first.min(second));
+        }
+        self.created_before = created;
     }
 }
 
@@ -281,7 +341,8 @@ struct RangeWire {
 
 #[derive(Deserialize)]
 struct HeaderWire {
-    #[serde(deserialize_with = "number")]
+    /// Missing in the message about a compaction.
+    #[serde(default, deserialize_with = "number")]
     revision: u64,
 }
 
@@ -310,7 +371,11 @@ struct WatchWire {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct WatchResultWire {
+    header: Option<HeaderWire>,
+    created: bool,
     canceled: bool,
+    #[serde(deserialize_with = "number")]
+    compact_revision: u64,
     cancel_reason: String,
     events: Vec<EventWire>,
 }
@@ -325,4 +390,24 @@ struct EventWire {
 /// Decodes a number of 64 bits, which the gateway sends as text.
 fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quiet_watch_advances_after_two_that_were_created_and_silent() {
+        let mut progress = Progress::at(5);
+        let mut after = |created, is_whole| {
+            progress.created = created;
+            progress.silent(is_whole);
+            progress.position
+        };
+        assert_eq!([after(Some(10), true), after(Some(20), true), after(Some(30), true)], [5, 10, 20]);
+        // A server hangs before the creation, and one within a message.
+        assert_eq!([after(None, true), after(Some(40), true), after(Some(50), false)], [20, 20, 20]);
+        // A server lags.
+        assert_eq!([after(Some(70), true), after(Some(60), true)], [20, 60]);
+    }
 }

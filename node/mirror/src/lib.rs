@@ -25,6 +25,7 @@ mod http;
 mod identity;
 mod inspector;
 mod keys;
+mod numbers;
 mod operate;
 mod pair;
 mod record;
@@ -34,7 +35,8 @@ mod spine;
 
 use std::{path::PathBuf, sync::Arc};
 
-use spine_core::{Key, mirror::Subject};
+use futures::{FutureExt, future::BoxFuture};
+use spine_core::{ConfigKind, Key, mirror::Subject};
 
 use self::{
     consul::Consul,
@@ -47,6 +49,7 @@ use self::{
     spine::Spine,
 };
 pub use self::{
+    consul::{Definitions, Unread},
     error::{Error, Result},
     http::TlsPem,
     operate::{
@@ -63,6 +66,8 @@ pub struct OldRegistry {
     keys: Arc<dyn OldKeyStore>,
     /// `None` for etcd, which has only keys.
     catalog: Option<Arc<dyn Catalog>>,
+    /// `None` for etcd.
+    consul: Option<Arc<Consul>>,
     /// Name of a cluster that may replace the one from which the copies are.
     accepted: Option<String>,
     export_dir: Option<PathBuf>,
@@ -77,7 +82,14 @@ impl OldRegistry {
         let http = Http::new(url, 8500, tls)?;
         let origin = format!("consul {}", http.base());
         let consul = Arc::new(Consul { http, token, reduced: consul::ReducedCopies::default() });
-        Ok(Self { origin, keys: consul.clone(), catalog: Some(consul), accepted: None, export_dir: None })
+        Ok(Self {
+            origin,
+            keys: consul.clone(),
+            catalog: Some(consul.clone()),
+            consul: Some(consul),
+            accepted: None,
+            export_dir: None,
+        })
     }
 
     /// Creates a client of etcd's JSON gateway. `user` is `NAME:PASSWORD`.
@@ -90,6 +102,7 @@ impl OldRegistry {
             origin: format!("etcd {}", http.base()),
             keys: Arc::new(Etcd::new(http, user)?),
             catalog: None,
+            consul: None,
             accepted: None,
             export_dir: None,
         })
@@ -108,6 +121,19 @@ impl OldRegistry {
     /// Sets the directory for exports of the keys. `None`: the current one, or else the temporary one.
     pub fn exporting_to(self, export_dir: Option<PathBuf>) -> Self {
         Self { export_dir, ..self }
+    }
+
+    /// Reads Consul's access rules, its prepared queries, and its config entries of these kinds.
+    ///
+    /// # Errors
+    /// The registry is etcd, or can't be used.
+    pub fn definitions(self, kinds: Vec<ConfigKind>) -> BoxFuture<'static, Result<Definitions>> {
+        let reading = async move {
+            let consul =
+                self.consul.ok_or_else(|| Error::Usage("only Consul has something to import".into()))?;
+            consul.definitions(&kinds).await
+        };
+        reading.boxed()
     }
 
     /// Checks that both credentials read all that is mirrored, and that this is the cluster of the record.

@@ -23,7 +23,7 @@ use crate::{
     Error, OldRegistry, Result,
     keys::{
         KeyStore,
-        copier::LATE_WRITES,
+        copier::{FORCE_HINT, LATE_WRITES, REFUSED},
         plan::{KnownKeys, Verdict},
         quoted,
     },
@@ -292,11 +292,14 @@ fn unfinished_work(status: &v1::MirrorStatus) -> Vec<String> {
     held.chain(cutover).collect()
 }
 
-/// Problems in the last report. A late write is none: it was undone, or is held.
+/// Problems in the last report. A late write is none: it was undone, or is held. A refused cutover may have
+/// found more, because the mirror may have stopped before its next report.
 fn reported_problems(status: &v1::MirrorStatus) -> Vec<String> {
     let notes = status.notes.iter().filter(|note| !note.contains(&format!(": {LATE_WRITES}: ")));
     let incomplete = status.age_ms.is_none().then(|| "the first copy isn't complete".to_owned());
-    notes.cloned().chain(incomplete).collect()
+    let refused = status.cutover_notes.iter().filter(|note| note.starts_with(REFUSED));
+    let refused = refused.map(|note| format!("the last cutover was {}", note.trim_end_matches(FORCE_HINT)));
+    notes.cloned().chain(incomplete).chain(refused).collect()
 }
 
 async fn remove_copies(catalog: &dyn Catalog, side: Side) -> Result<usize> {

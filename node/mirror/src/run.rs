@@ -28,6 +28,7 @@ use crate::{
         export::ExportDirectory,
         quoted,
     },
+    numbers::Skipper,
     record::{Record, RecordStore},
     services::{self, Catalogs},
     spine::{self, Spine},
@@ -95,7 +96,7 @@ async fn keep_running(
     old.check(&Spine::without_lock(client.clone()), &roots, &before).await?;
     let condition = Condition::new("lock".to_owned());
     loop {
-        let error = match take_lock(client, &start).await {
+        let error = match take_lock(client, old, &start).await {
             Ok((held, spine, earlier_roots)) => tokio::select! {
                 _ = lease.insert(held).lost() => spine_client::Error::LeaseLost.into(),
                 error = copy(&spine, old, &earlier_roots) => error,
@@ -109,10 +110,15 @@ async fn keep_running(
 }
 
 /// Takes the lock. Also returns the roots that were mirrored before.
-async fn take_lock(client: &Client, start: &v1::MirrorStart) -> Result<(Lease, Spine, Vec<Key>)> {
+async fn take_lock(
+    client: &Client,
+    old: &OldRegistry,
+    start: &v1::MirrorStart,
+) -> Result<(Lease, Spine, Vec<Key>)> {
     let earlier_roots = check_lock_is_free(client).await?;
     let lease = client.lease.grant(LOCK_TTL).await?;
-    let spine = Spine::new(client.clone(), lease.id().into());
+    let mut spine = Spine::new(client.clone(), lease.id().into());
+    spine.has_etcds_clients = old.consul.is_none();
     if let Err(error) = spine.update(Update::Start(start.clone())).await {
         check_lock_is_free(client).await?;
         return Err(error);
@@ -137,6 +143,7 @@ async fn copy(spine: &Spine, old: &OldRegistry, earlier_roots: &[Key]) -> Error 
         Err(error) => return error,
     };
     let roots = record.ownership.roots();
+    let skipper = Skipper::start(&*old.keys, spine, &roots).await;
     let inspector = &Inspector::new(&*old.keys, spine, &record, old.accepted.as_deref());
     let stores =
         Stores { old: &*old.keys, spine, inspector, exports: &ExportDirectory(old.export_dir.clone()) };
@@ -160,6 +167,7 @@ async fn copy(spine: &Spine, old: &OldRegistry, earlier_roots: &[Key]) -> Error 
     }
     tokio::select! {
         error = keep_record(spine, &conditions, &requests) => error,
+        never = skipper.run() => match never {},
         // Copiers never end, so there are none.
         _ = join_all(copiers) => Error::Usage("neither keys nor services are selected".into()),
     }

@@ -82,6 +82,8 @@ pub struct ObjectPut {
     pub check_only: bool,
     /// Objects that count as existing in a check: `policy/NAME`, `role/NAME` or `auth-method/NAME`.
     pub assumed: Vec<String>,
+    /// True for an object of another cluster. A new one keeps its id, and a token's secret needn't be a UUID.
+    pub imported: bool,
 }
 
 /// Result of writing an object.

@@ -106,15 +106,16 @@ fn lose_rights(place: &Path, token: &Token, acl: &str) {
     assert!(!mirror.output().contains("deleted"), "{}", mirror.output());
 }
 
-/// Starts Consul 1.7, which never says that it has filtered a list.
-fn consul(place: &Path) -> (Process, SocketAddr) {
+/// Starts Consul 1.7, which never says that it has filtered a list. `root` is the secret of a management
+/// token, or empty.
+pub(super) fn consul(place: &Path, root: &str) -> (Process, SocketAddr) {
     let [address, serf, rpc] = [(); 3].map(|()| free_address());
     let settings = json!({
         "disable_update_check": true,
         "bind_addr": "127.0.0.1",
         "client_addr": address.ip(),
         "ports": {"http": address.port(), "serf_lan": serf.port(), "server": rpc.port(), "serf_wan": -1, "dns": -1, "grpc": -1},
-        "acl": {"enabled": true, "default_policy": "deny"},
+        "acl": {"enabled": true, "default_policy": "deny", "tokens": {"master": root}},
     });
     let file = place.join("consul.json");
     fs::write(&file, settings.to_string()).unwrap();
@@ -128,7 +129,7 @@ fn consul(place: &Path) -> (Process, SocketAddr) {
 #[test]
 fn rows_that_consul_hides_are_not_deleted() {
     let place = tempfile::tempdir().unwrap();
-    let (_consul, address) = consul(place.path());
+    let (_consul, address) = consul(place.path(), "");
     let token = Token::new(address, "");
     for acl in [r#"acl = "read""#, ""] {
         lose_rights(tempfile::tempdir().unwrap().path(), &token, acl);

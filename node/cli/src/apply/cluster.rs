@@ -89,6 +89,7 @@ async fn check_objects(
             expected_index: None,
             check_only: true,
             assumed: defined.map(|id| format!("{}/{}", id.kind.as_str(), id.name)).collect(),
+            imported: false,
         };
         match client.objects().put(request).await {
             Ok(answer) if answer.changed => {

@@ -49,6 +49,7 @@ impl Objects for Api {
             expected_index: request.expected_index.map(Index),
             check_only: request.check_only,
             assumed: request.assumed,
+            imported: request.imported,
         };
         let (changed, object) = match self.objects()?.put(&cx, put).await? {
             PutOutcome::Changed(object) => (true, Some(encoded(object))),

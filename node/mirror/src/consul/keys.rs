@@ -6,8 +6,9 @@ use futures::{StreamExt, stream::BoxStream};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use spine_core::{
-    Key, KeyRange,
-    access::{Access, Need},
+    Index, Key, KeyRange,
+    access::{Access, NamePattern, Need},
+    mirror::OldPosition,
 };
 
 use super::{Answer, Consul, escaped};
@@ -15,7 +16,9 @@ use crate::{
     Error, Result,
     http::{from_base64, to_base64},
     identity::Identity,
-    keys::{Content, Entry, KeyStore, Keys, Listing, OldKeyStore, Update, Write, probe, quoted, rule_name},
+    keys::{
+        Content, Entry, KeyStore, Keys, Listing, OldKeyStore, PROBE, Update, Write, probe, quoted, rule_name,
+    },
 };
 
 #[derive(Deserialize)]
@@ -116,6 +119,23 @@ impl OldKeyStore for Consul {
         Ok(self.read::<Vec<KeyWire>>(&path).await?.index)
     }
 
+    async fn newest(&self, prefixes: &[Key]) -> Result<OldPosition> {
+        // No answer has the index of Consul's log, and each has that of its tables. No node has this
+        // metadata, so the lists are empty.
+        let mut newest = 0;
+        for list in ["catalog/nodes", "catalog/services", "health/state/critical"] {
+            match self.read::<Value>(&format!("/v1/{list}?node-meta={PROBE}:yes")).await {
+                // A proxy may pass on only requests for keys.
+                Err(Error::Refused { status, .. }) if matches!(status.as_u16(), 403 | 404) => {}
+                answer => newest = newest.max(answer?.index),
+            }
+        }
+        if let Some(prefix) = prefixes.first() {
+            newest = newest.max(self.position(prefix).await?);
+        }
+        Ok(OldPosition::Index(Index(newest)))
+    }
+
     async fn allow_writes(&self, prefix: &Key, is_allowed: bool) -> Result<bool> {
         match self.switch_policy(prefix, is_allowed).await {
             // Consul has no access control, or the token may not manage it.
@@ -148,7 +168,6 @@ impl Consul {
         };
         let path = format!("/v1/acl/policy/{}", found.id);
         let mut policy: Value = self.fetch(&path).await?;
-        let compact = |rules: &str| rules.split_whitespace().collect::<String>();
         let present = compact(policy["Rules"].as_str().unwrap_or_default());
         if present != compact(&rules(prefix, !is_allowed)) {
             return Ok(present == compact(&rules(prefix, is_allowed)));
@@ -157,6 +176,19 @@ impl Consul {
         self.put(&path, policy.to_string()).await?;
         Ok(true)
     }
+}
+
+/// Rules with which a policy allows writes, if it is one that a cutover has switched to read.
+pub(super) fn before_cutover(name: &str, text: &str) -> Option<String> {
+    let NamePattern::Prefix(prefix) = super::policy::rules(text)?.pop()?.names else {
+        return None;
+    };
+    let is_switched = name == rule_name(&prefix) && compact(text) == compact(&rules(&prefix, false));
+    is_switched.then(|| rules(&prefix, true))
+}
+
+pub(super) fn compact(rules: &str) -> String {
+    rules.split_whitespace().collect()
 }
 
 fn rules(prefix: &Key, is_allowed: bool) -> String {

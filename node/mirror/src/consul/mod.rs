@@ -1,6 +1,7 @@
 //! Consul as the old registry, through its HTTP API. This file has the requests and the blocking queries.
 
 mod catalog;
+mod definitions;
 mod keys;
 mod policy;
 mod reduced;
@@ -17,6 +18,7 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
+pub use self::definitions::{Definitions, Unread};
 pub(crate) use self::reduced::ReducedCopies;
 use crate::{
     Error, Result,

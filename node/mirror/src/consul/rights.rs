@@ -87,6 +87,23 @@ impl Consul {
         Ok(rules)
     }
 
+    /// True if the token is known to read all services with their intentions.
+    pub(super) async fn reads_all_intentions(&self) -> Result<bool> {
+        match self.check_needs(&[Need::all(Access::Read, Resource::Service)]).await {
+            Ok(TokenRules::Unneeded) => Ok(true),
+            Ok(TokenRules::Unknown) | Err(Error::Unusable(_)) => Ok(false),
+            Ok(TokenRules::Known(_)) => {
+                // Whoever reads a service reads its intentions, unless a rule denies that.
+                let denies = |policy: &PolicyWire| {
+                    let text = super::keys::compact(&policy.rules).to_ascii_lowercase().replace('"', "");
+                    text.contains("intentions=deny") || text.contains("intentions:deny")
+                };
+                Ok(!self.policies().await?.iter().any(denies))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     fn refusal(&self, need: &Need, rules: &TokenRules) -> Error {
         Error::Unusable(if self.token.is_none() {
             format!(

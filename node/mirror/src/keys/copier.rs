@@ -43,6 +43,10 @@ const REQUESTS_AT_ONCE: usize = 8;
 const REVISION_LAG: u64 = 1_000;
 /// Beginning of the note about late writes.
 pub(crate) const LATE_WRITES: &str = "late writes in the old registry";
+/// Beginning of the note about a cutover that was given up.
+pub(crate) const REFUSED: &str = "refused: ";
+/// End of that note.
+pub(crate) const FORCE_HINT: &str = ". --force changes the owner anyway";
 
 /// Everything that the copiers of keys share.
 #[derive(Clone, Copy)]

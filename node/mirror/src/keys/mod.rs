@@ -10,7 +10,10 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use spine_core::{Key, mirror::Cutover};
+use spine_core::{
+    Key,
+    mirror::{Cutover, OldPosition},
+};
 
 use crate::{Result, identity::Identity, record::RecordStore};
 
@@ -48,6 +51,9 @@ pub(crate) trait OldKeyStore: KeyStore {
     /// Reads a number that never falls while the cluster keeps its data, with the right to read a prefix.
     async fn position(&self, prefix: &Key) -> Result<u64>;
 
+    /// Reads the newest number that clients may have, with the right to read these prefixes.
+    async fn newest(&self, prefixes: &[Key]) -> Result<OldPosition>;
+
     /// Sets the [access rule](rule_name) of a prefix to write or to read. Returns false if the operator has
     /// created none.
     async fn allow_writes(&self, prefix: &Key, is_allowed: bool) -> Result<bool>;
@@ -67,6 +73,10 @@ pub(crate) trait SpineKeyStore: KeyStore + RecordStore {
 
     /// True if a key existed at a revision. False if that revision is compacted.
     async fn had(&self, key: &Key, revision: u64) -> Result<bool>;
+
+    /// Makes Spine continue above a number of the old registry. Returns false if it can't, because its
+    /// upgrade isn't final.
+    async fn skip(&self, position: OldPosition) -> Result<bool>;
 
     /// Completes a cutover, or gives it up.
     async fn finish_cutover(&self, cutover: &Cutover, completes: bool, notes: Vec<String>) -> Result<()>;

@@ -7,7 +7,10 @@ use spine_client::{
     Batch, KeyRange, Topic, WatchStream,
     proto::{self as v1, event::Change, txn_op::Op, update_mirror_request},
 };
-use spine_core::{Key, limits, mirror::Cutover};
+use spine_core::{
+    Key, limits,
+    mirror::{Cutover, OldPosition},
+};
 
 use super::{Spine, encode};
 use crate::{
@@ -47,8 +50,20 @@ impl KeyStore for Spine {
     }
 
     fn objection(&self, key: &Key, content: &Content) -> Option<&'static str> {
-        let is_too_large = key.len() > limits::KEY_BYTES_MAX || content.value.len() > limits::VALUE_BYTES_MAX;
-        is_too_large.then_some("Spine stores keys of up to 4 KiB and values of up to 512 KiB")
+        let (value_bytes_max, reason) = match (self.has_etcds_clients, self.is_upgraded()) {
+            (false, _) => {
+                (limits::VALUE_BYTES_MAX, "Spine stores keys of up to 4 KiB and values of up to 512 KiB")
+            }
+            (true, false) => (
+                limits::VALUE_BYTES_MAX,
+                "Spine stores keys of up to 4 KiB, and values of up to 512 KiB until `spine upgrade finalize`",
+            ),
+            (true, true) => (
+                limits::LARGE_VALUE_BYTES_MAX,
+                "Spine stores keys of up to 4 KiB and values of up to 1.5 MiB",
+            ),
+        };
+        (key.len() > limits::KEY_BYTES_MAX || content.value.len() > value_bytes_max).then_some(reason)
     }
 
     async fn write(&self, batch: &[Write]) -> Result<()> {
@@ -82,6 +97,17 @@ impl SpineKeyStore for Spine {
             }
             found => Ok(found?.kv.is_some()),
         }
+    }
+
+    async fn skip(&self, position: OldPosition) -> Result<bool> {
+        if !self.is_upgraded() {
+            return Ok(false);
+        }
+        let request = match position {
+            OldPosition::Index(index) => update_mirror_request::Update::SkipIndex(index.0),
+            OldPosition::Revision(revision) => update_mirror_request::Update::SkipRevision(revision.0),
+        };
+        self.update(request).await.map(|()| true)
     }
 
     async fn finish_cutover(&self, cutover: &Cutover, completes: bool, notes: Vec<String>) -> Result<()> {

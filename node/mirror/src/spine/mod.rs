@@ -25,7 +25,10 @@ pub(crate) struct Spine {
     pub(crate) client: Client,
     /// Lease with which this process holds the mirror's lock. Empty for the operator's commands.
     lease: Bytes,
-    /// True once a read of the record has said that the cluster can store safeguards.
+    /// True if the old registry is etcd. Only through etcd's API can clients write large values.
+    pub(crate) has_etcds_clients: bool,
+    /// True once a read of the record has said that the cluster can store safeguards. The same feature level
+    /// brings skips and copies of large values.
     keeps_safeguards: AtomicBool,
     /// Greatest cluster time that was read, in milliseconds, and the moment of that read.
     clock: Mutex<(u64, Instant)>,
@@ -36,6 +39,7 @@ impl Spine {
         Self {
             client,
             lease,
+            has_etcds_clients: false,
             keeps_safeguards: AtomicBool::new(false),
             clock: Mutex::new((0, Instant::now())),
         }
@@ -62,6 +66,10 @@ impl Spine {
         Ok(status)
     }
 
+    fn is_upgraded(&self) -> bool {
+        self.keeps_safeguards.load(Ordering::Relaxed)
+    }
+
     pub(crate) async fn begin_cutover(&self, cutover: &Cutover, force: bool) -> Result<()> {
         let request = if force { Update::ForceCutover } else { Update::BeginCutover };
         self.update(request(encode(cutover))).await
@@ -76,7 +84,7 @@ impl RecordStore for Spine {
 
     async fn remember(&self, subject: &Subject, safeguard: &Safeguard) -> Result<bool> {
         // A server of release 0.4.0 couldn't even decode the request.
-        if !self.keeps_safeguards.load(Ordering::Relaxed) {
+        if !self.is_upgraded() {
             return Ok(false);
         }
         let wire = v1::MirrorSafeguard {

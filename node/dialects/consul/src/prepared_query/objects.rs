@@ -43,7 +43,11 @@ pub(crate) async fn put(call: &Call, put: &ObjectPut) -> Result<PutOutcome, Fail
     if conflicts(put.expected_index, before.as_ref().map(|row| row.modify_index)) {
         return Ok(PutOutcome::Conflict);
     }
-    let id = before.as_ref().map_or_else(|| new_id(call), |row| row.content.id.to_string());
+    let id = match &before {
+        Some(row) => row.content.id.to_string(),
+        None if put.imported => crate::acl::objects::imported_id(&body.id)?,
+        None => new_id(call),
+    };
     let query = definition(call, &id, body).await?;
     if let Some(row) = &before {
         check_writer(call, row.content.governed_name().map(|name| &**name)).await?;

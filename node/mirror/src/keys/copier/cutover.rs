@@ -5,11 +5,12 @@ use spine_core::{
     mirror::{Cutover, Side},
 };
 
-use super::KeyCopier;
+use super::{FORCE_HINT, KeyCopier, REFUSED};
 use crate::{
     Error, Result,
     inspector::Age,
     keys::{quoted, rule_name},
+    numbers::{self, Skip},
 };
 
 /// Comparisons after which a cutover is given up, if each has found new changes.
@@ -26,7 +27,7 @@ impl KeyCopier<'_> {
             notes.push(if is_forced {
                 format!("forced, although: {error}")
             } else {
-                format!("{error}. --force changes the owner anyway")
+                format!("{REFUSED}{error}{FORCE_HINT}")
             });
         }
         let completes = prepared.is_ok() || is_forced;
@@ -59,6 +60,12 @@ impl KeyCopier<'_> {
                 "can't make the old registry refuse writes, so late ones are reported, and undone or held. To refuse them, {}",
                 self.stores.old.rule_advice(prefix)
             ),
+        });
+        notes.push(match to {
+            Side::Old => numbers::WAY_BACK.to_owned(),
+            Side::Spine => Skip::attempt(self.stores.old, self.stores.spine, std::slice::from_ref(self.root))
+                .await?
+                .note(),
         });
         if !self.is_complete {
             self.catch_up(self.root).await?;

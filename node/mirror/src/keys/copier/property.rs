@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use futures::{executor::block_on, stream::BoxStream};
 use parking_lot::Mutex;
 use proptest::prelude::*;
-use spine_core::mirror::Safeguard;
+use spine_core::mirror::{OldPosition, Safeguard};
 
 use super::*;
 use crate::{
@@ -252,6 +252,10 @@ impl OldKeyStore for Registry<'_> {
         Ok(if world.fault == Fault::Older { world.backup.1 } else { world.positions.old })
     }
 
+    async fn newest(&self, _: &[Key]) -> Result<OldPosition> {
+        Ok(OldPosition::Index(spine_core::Index(self.1.lock().positions.old)))
+    }
+
     async fn allow_writes(&self, _: &Key, _: bool) -> Result<bool> {
         Ok(false)
     }
@@ -274,6 +278,12 @@ impl SpineKeyStore for Registry<'_> {
     async fn had(&self, key: &Key, revision: u64) -> Result<bool> {
         let world = self.1.lock();
         Ok(world.history.get(key).into_iter().flatten().filter(|at| **at <= revision).count() % 2 == 1)
+    }
+
+    async fn skip(&self, _: OldPosition) -> Result<bool> {
+        let mut world = self.1.lock();
+        world.request()?;
+        Ok(world.keeps_safeguards)
     }
 
     async fn finish_cutover(&self, cutover: &Cutover, completes: bool, _: Vec<String>) -> Result<()> {

@@ -1,0 +1,160 @@
+//! `spine mirror import`: copies Consul's access rules, config entries and prepared queries once.
+//!
+//! ```text
+//!  Consul's JSON ──► items ──► plan ◄── checks by the cluster
+//!                               └─────► writes, in the plan's order
+//! ```
+//!
+//! Invariant: nothing is written while something that restricts it is left out, because a missing deny widens
+//! rights. `item.rs`, `intentions.rs` and `plan.rs` decide that without I/O.
+
+mod cluster;
+mod intentions;
+mod item;
+mod plan;
+
+use clap::Args;
+use serde::Serialize;
+use spine_client::proto::GovernanceMode;
+
+use self::plan::{Plan, Verdict};
+use super::old::{OldKind, OldOptions};
+use crate::{
+    Connection, Format, Streams,
+    apply::item::config_kinds,
+    exit::Failure,
+    print::{self, Row},
+    progress,
+};
+
+#[derive(Args, Debug)]
+pub(super) struct Import {
+    /// Kind of the old registry. Only Consul has something to import
+    kind: OldKind,
+    /// Address of the old registry [default: the one in the variables of its own command line]
+    url: Option<String>,
+    /// Show what would be imported, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Replace what Spine has under the same name or id with other content
+    #[arg(long)]
+    overwrite: bool,
+    #[command(flatten)]
+    old: OldOptions,
+}
+
+/// Output of the command.
+#[derive(Serialize)]
+struct ImportReport {
+    dry_run: bool,
+    items: Vec<ItemRow>,
+    notes: Vec<&'static str>,
+}
+
+#[derive(Serialize)]
+struct ItemRow {
+    kind: String,
+    name: String,
+    /// `new`, `replaced`, `unchanged` or `left out`.
+    state: &'static str,
+    reason: Option<String>,
+}
+
+impl Import {
+    pub(super) async fn run(
+        self,
+        connection: &Connection,
+        format: Format,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        if self.kind == OldKind::Etcd {
+            let text =
+                "only Consul has something to import; `spine snapshot restore` takes etcd's users and roles";
+            return Err(Failure::Usage(text.into()));
+        }
+        if self.old.no_services {
+            return Err(Failure::Usage("an import copies no services: leave out --no-services".into()));
+        }
+        let reading = self.old.open(self.kind, self.url)?.definitions(config_kinds().collect());
+        let client = connection.lasting_client(streams).await?;
+        let definitions = progress::during(streams, "reading Consul", reading).await?;
+        let governance = client.governance.status().await?;
+        let is_open = governance.mode() == GovernanceMode::Open || governance.dry_run;
+        let mut notes = Vec::from_iter(default_policy_note(definitions.allows_by_default, is_open));
+        if definitions.auth_methods.iter().any(|method| method["Type"] == "kubernetes") {
+            notes.push("no ServiceAccountJWT is imported: start the servers with --kubernetes-token-file");
+        }
+        let datacenter = client.members.server_status().await?.datacenter;
+        let mut plan = Plan::new(item::all(definitions, &datacenter));
+        progress::during(streams, "checking", cluster::check(&client, &mut plan, self.overwrite)).await?;
+        if !self.dry_run {
+            progress::during(streams, "importing", cluster::write(&client, &mut plan)).await?;
+        }
+        ImportReport { dry_run: self.dry_run, items: rows(&plan), notes }.print(format, streams)
+    }
+}
+
+/// Warning if the registries decide differently where no rule matches. That is a setting, so it isn't
+/// imported.
+fn default_policy_note(consul_allows: Option<bool>, spine_allows: bool) -> Option<&'static str> {
+    match (consul_allows?, spine_allows) {
+        (true, false) => Some("Consul allows what no rule or intention names, and Spine denies it"),
+        (false, true) => Some(
+            "Consul denies what no rule or intention names, and Spine allows it until `spine governance mode all`",
+        ),
+        (true, true) | (false, false) => None,
+    }
+}
+
+fn rows(plan: &Plan) -> Vec<ItemRow> {
+    let rows = plan.all().map(|(item, verdict)| {
+        let (state, reason) = match verdict {
+            Verdict::Unchecked | Verdict::New(_) => ("new", None),
+            Verdict::Replaces(_) => ("replaced", None),
+            Verdict::Unchanged => ("unchanged", None),
+            Verdict::LeftOut(reason) => ("left out", Some(item.without_secrets(reason))),
+        };
+        ItemRow { kind: item.id.kind.as_str().to_owned(), name: item.label(), state, reason }
+    });
+    rows.collect()
+}
+
+impl ImportReport {
+    fn print(&self, format: Format, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let count = |state| self.items.iter().filter(|item| item.state == state).count();
+        if format == Format::Table {
+            if !self.items.is_empty() {
+                print::rows(streams, format, &self.items)?;
+            }
+            for note in &self.notes {
+                writeln!(streams.out, "{note}")?;
+            }
+            let counts = ["new", "replaced", "unchanged", "left out"]
+                .map(|state| format!("{state}: {}", count(state)));
+            let dry_run = if self.dry_run { "; a dry run, so nothing was written" } else { "" };
+            writeln!(streams.out, "{}{dry_run}", counts.join(", "))?;
+        } else {
+            print::data(streams, format, self)?;
+        }
+        if count("left out") > 0 {
+            return Err(Failure::Other("not everything can be imported: see what is left out".into()));
+        }
+        Ok(())
+    }
+}
+
+impl Row for ItemRow {
+    const HEADER: &'static [&'static str] = &["KIND", "NAME", "STATE"];
+
+    fn cells(&self) -> Vec<String> {
+        let state = match &self.reason {
+            Some(reason) => format!("{}: {reason}", self.state),
+            None => self.state.to_owned(),
+        };
+        vec![self.kind.clone(), self.name.clone(), state]
+    }
+
+    fn is_cut() -> bool {
+        false
+    }
+}

@@ -1,0 +1,162 @@
+//! Asks the cluster about the items of a plan, and writes them. Each is written only if its counterpart is
+//! still as it was checked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+use spine_client::{
+    Client, Error,
+    proto::{self as v1, ObjectKind},
+};
+use spine_consul::decode_config_entry;
+use spine_core::{ConfigEntry, access::ANONYMOUS, stored::ConfigChange};
+
+use super::{
+    item::{self, Item, Kind},
+    plan::{Counterpart, Plan, Verdict},
+};
+use crate::apply::{cluster::chain_entries, config_order};
+
+/// Decides on each item, and writes nothing.
+pub(super) async fn check(client: &Client, plan: &mut Plan, overwrite: bool) -> Result<(), Error> {
+    for position in plan.positions() {
+        if *plan.verdict(position) != Verdict::Unchecked {
+            continue;
+        }
+        let item = plan.item(position);
+        let counterpart = match item.id.kind {
+            Kind::Object(kind) => check_object(client, plan, kind, item).await.map(Ok),
+            Kind::Config(_) => match decode(item) {
+                Ok(entry) => compare_entry(client, &entry).await.map(Ok),
+                Err(reason) => Ok(Err(reason)),
+            },
+        };
+        match counterpart {
+            Ok(Ok(counterpart)) => plan.decide(position, counterpart, overwrite),
+            Ok(Err(reason)) => plan.leave_out(position, reason),
+            Err(Error::Refused(refusal)) => plan.leave_out(position, refusal.message),
+            Err(error) => return Err(error),
+        }
+    }
+    config_sequence(client, plan).await.map(drop)
+}
+
+async fn check_object(
+    client: &Client,
+    plan: &Plan,
+    kind: ObjectKind,
+    item: &Item,
+) -> Result<Counterpart, Error> {
+    let mut body = item.body.clone();
+    let mut assumed = Vec::new();
+    let mut has_new_token = false;
+    for need in &item.needs {
+        let is_new = plan.position(need).is_some_and(|at| matches!(plan.verdict(at), Verdict::New(_)));
+        match need.kind {
+            // The cluster can't assume a token.
+            Kind::TOKEN => has_new_token = is_new && item::take(&mut body, "Token").is_some(),
+            Kind::BINDING_RULE => {}
+            // A stored auth method checks its rules better than an assumed one.
+            Kind::AUTH_METHOD if !is_new => {}
+            _ => assumed.push(format!("{}/{}", need.kind.as_str(), need.name)),
+        }
+    }
+    let request = v1::PutObjectRequest { check_only: true, assumed, ..request(kind, &body) };
+    let answer = client.objects().put(request).await?;
+    let index = answer.object.map_or(0, |object| object.modify_index);
+    Ok(if !answer.changed && !has_new_token {
+        Counterpart::Equal
+    } else if index == 0 {
+        Counterpart::Missing
+    } else if kind == ObjectKind::Token && item.id.name == ANONYMOUS && is_anonymous_blank(client).await? {
+        Counterpart::Blank(index)
+    } else {
+        Counterpart::Different(index)
+    })
+}
+
+async fn is_anonymous_blank(client: &Client) -> Result<bool, Error> {
+    let stored = client.objects().get(ObjectKind::Token, ANONYMOUS).await?.unwrap_or_default();
+    let fields: BTreeMap<String, Value> = serde_json::from_str(&stored.json).unwrap_or_default();
+    // All links are lists.
+    Ok(fields.values().all(|field| item::list(field).is_empty()))
+}
+
+async fn compare_entry(client: &Client, entry: &ConfigEntry) -> Result<Counterpart, Error> {
+    let Some(stored) = client.mesh.get_config(entry.kind.as_str(), &entry.name).await? else {
+        return Ok(Counterpart::Missing);
+    };
+    let is_equal = decode_config_entry(stored.json.as_bytes()).is_ok_and(|stored| stored == *entry);
+    Ok(if is_equal { Counterpart::Equal } else { Counterpart::Different(stored.modify_index) })
+}
+
+fn decode(item: &Item) -> Result<ConfigEntry, String> {
+    decode_config_entry(item.body.to_string().as_bytes()).map_err(|error| error.to_string())
+}
+
+/// Positions of the config entries to write, in an order that the cluster accepts. Leaves out those for which
+/// there is none.
+async fn config_sequence(client: &Client, plan: &mut Plan) -> Result<Vec<usize>, Error> {
+    let existing = chain_entries(client).await?;
+    loop {
+        let wanted = plan.positions().filter(|position| {
+            matches!(plan.item(*position).id.kind, Kind::Config(_))
+                && plan.expected_index(*position).is_some()
+        });
+        let changes = wanted.filter_map(|at| Some((at, ConfigChange::Set(decode(plan.item(at)).ok()?))));
+        match config_order::order(&existing, changes.collect()) {
+            Ok(mut ordered) => {
+                // Intentions come last, and keep their order: the wildcard needs the others.
+                ordered.sort_by_key(|at| (plan.item(*at).id.kind == Kind::INTENTIONS).then_some(*at));
+                return Ok(ordered);
+            }
+            Err(refused) => refused.into_iter().for_each(|(at, reason)| plan.leave_out(at, reason)),
+        }
+    }
+}
+
+/// Writes the checked items. One that is refused after all is left out with those that need it.
+pub(super) async fn write(client: &Client, plan: &mut Plan) -> Result<(), Error> {
+    let objects = plan.positions().filter(|at| matches!(plan.item(*at).id.kind, Kind::Object(_)));
+    let mut sequence: Vec<_> = objects.collect();
+    sequence.extend(config_sequence(client, plan).await?);
+    let mut new_methods = BTreeSet::new();
+    for position in sequence {
+        let Some(expected) = plan.expected_index(position) else { continue };
+        let item = plan.item(position);
+        let reason = match put(client, item, expected).await {
+            Ok(true) => {
+                if item.id.kind == Kind::AUTH_METHOD && expected == 0 {
+                    new_methods.insert(item.id.clone());
+                }
+                continue;
+            }
+            Ok(false) => "somebody else has just changed it in Spine: repeat the import".to_owned(),
+            Err(Error::Refused(refusal)) => refusal.message,
+            Err(error) => return Err(error),
+        };
+        // An auth method had to be written before its rules. Those that it has by now go with it.
+        for method in item.needs.iter().filter(|need| new_methods.contains(need)) {
+            let (kind, name) = (ObjectKind::AuthMethod.into(), method.name.clone());
+            client.objects().delete(v1::DeleteObjectRequest { kind, name, expected_index: None }).await?;
+        }
+        plan.leave_out(position, reason);
+    }
+    Ok(())
+}
+
+/// Returns false if the counterpart has another index than the expected one.
+async fn put(client: &Client, item: &Item, expected: u64) -> Result<bool, Error> {
+    Ok(match item.id.kind {
+        Kind::Object(kind) => {
+            let request =
+                v1::PutObjectRequest { expected_index: Some(expected), ..request(kind, &item.body) };
+            !client.objects().put(request).await?.conflict
+        }
+        Kind::Config(_) => client.mesh.put_config_if(item.body.to_string(), expected).await?.is_some(),
+    })
+}
+
+fn request(kind: ObjectKind, body: &Value) -> v1::PutObjectRequest {
+    v1::PutObjectRequest { kind: kind.into(), json: body.to_string(), imported: true, ..Default::default() }
+}

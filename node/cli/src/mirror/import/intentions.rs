@@ -1,0 +1,62 @@
+//! Intentions as items: one for each destination, so that its sources are imported together.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::item::{Item, ItemId, Kind, UNREAD, list, text};
+
+/// Joins the single intentions of a Consul before 1.9 to config entries, as later releases do.
+pub(super) fn by_destination(intentions: Vec<Value>) -> Vec<Item> {
+    let mut destinations = BTreeMap::<_, Vec<_>>::new();
+    for intention in intentions {
+        destinations.entry(text(&intention["DestinationName"]).to_owned()).or_default().push(intention);
+    }
+    let item = |(name, mut intentions): (String, Vec<Value>)| {
+        intentions.sort_by(|one, other| text(&one["SourceName"]).cmp(text(&other["SourceName"])));
+        let sources: Value = intentions.iter().map(source).collect();
+        let entry = json!({"Kind": Kind::INTENTIONS.as_str(), "Name": name, "Sources": sources});
+        let mut item = Item::new(Kind::INTENTIONS, "Name", entry);
+        let mut namespaces = intentions.iter().flat_map(|one| [&one["SourceNS"], &one["DestinationNS"]]);
+        if namespaces.any(|namespace| !matches!(text(namespace), "" | "default")) {
+            item.refuse("one of its intentions names a namespace other than default");
+        }
+        item
+    };
+    destinations.into_iter().map(item).collect()
+}
+
+fn source(intention: &Value) -> Value {
+    let mut source =
+        json!({"Name": intention["SourceName"], "Action": intention["Action"], "LegacyID": intention["ID"]});
+    for (field, old) in [
+        ("Description", "Description"),
+        ("LegacyMeta", "Meta"),
+        ("LegacyCreateTime", "CreatedAt"),
+        ("LegacyUpdateTime", "UpdatedAt"),
+    ] {
+        if ![Value::Null, json!(""), json!({})].contains(&intention[old]) {
+            source[field] = intention[old].clone();
+        }
+    }
+    source
+}
+
+/// Makes the intentions for all destinations need those that restrict a single one, and moves them to the
+/// end. Otherwise `* → *` would allow a call that a missing `web → db` denies.
+pub(super) fn tie_wildcard(items: &mut Vec<Item>) {
+    let Some(position) = items.iter().position(|item| item.id == ItemId::new(Kind::INTENTIONS, "*")) else {
+        return;
+    };
+    let mut wildcard = items.remove(position);
+    let has_only = |item: &Item, action: &str| {
+        item.body.get("JWT").is_none_or(Value::is_null)
+            && list(&item.body["Sources"]).iter().all(|source| source["Action"] == action)
+    };
+    if !has_only(&wildcard, "deny") {
+        let others = items.iter().filter(|item| item.id.kind == Kind::INTENTIONS);
+        let restricting = others.filter(|item| item.id.name == UNREAD || !has_only(item, "allow"));
+        wildcard.needs = restricting.map(|item| item.id.clone()).collect();
+    }
+    items.push(wildcard);
+}

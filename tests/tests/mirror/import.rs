@@ -1,0 +1,249 @@
+//! `spine mirror import` from a real Consul with ACLs.
+
+use std::{fs, net::SocketAddr};
+
+use serde_json::{Value, json};
+use spine_fixtures::certificates::Certificates;
+use spine_testbed::process::Process;
+use spine_tests::{
+    http,
+    mirror::{Operator, put},
+    spine_process::SpineProcess,
+};
+use tempfile::TempDir;
+
+use super::safeguards::consul;
+
+/// Secret of Consul's management token. Its configuration takes any text.
+const ROOT: &str = "secret-of-the-root";
+const APP: &str = r#"key_prefix "app/" { policy = "write" }"#;
+
+/// Consul, and a Spine that requires credentials.
+struct Move {
+    _consul: Process,
+    old: SocketAddr,
+    new: SpineProcess,
+    new_root: &'static str,
+    _place: TempDir,
+}
+
+impl Move {
+    fn start() -> Self {
+        let place = tempfile::tempdir().unwrap();
+        let (consul, old) = consul(place.path(), ROOT);
+        let new = SpineProcess::dev_with(&["--governance", "all", "--dns-addr", "off", "--etcd-addr", "off"]);
+        Self { _consul: consul, old, new_root: new.bootstrap(), new, _place: place }
+    }
+
+    fn put(&self, path: &str, body: &Value) -> Value {
+        put(self.old, &format!("/v1/{path}?token={ROOT}"), &body.to_string())
+    }
+
+    /// Returns the id of the new row.
+    fn post(&self, path: &str, body: &Value) -> String {
+        let answer = http::post(&format!("http://{}/v1/{path}?token={ROOT}", self.old), &body.to_string());
+        text(&answer.unwrap().json::<Value>().unwrap()["ID"])
+    }
+
+    fn policy(&self, name: &str, rules: &str) -> String {
+        text(&self.put("acl/policy", &json!({"Name": name, "Rules": rules}))["ID"])
+    }
+
+    /// Creates a token with these policies or roles, and returns its secret.
+    fn token(&self, description: &str, field: &str, names: &[&str]) -> String {
+        let links: Value = names.iter().map(|name| json!({"Name": name})).collect();
+        text(&self.put("acl/token", &json!({"Description": description, field: links}))["SecretID"])
+    }
+
+    fn intention(&self, source: &str, destination: &str, action: &str) -> String {
+        let body = json!({"SourceName": source, "DestinationName": destination, "Action": action, "Meta": {"a": "b"}});
+        self.post("connect/intentions", &body)
+    }
+
+    /// Creates an auth method that nobody logs in with, and rules with these types and names.
+    fn auth_method(&self, name: &str, rules: &[(&str, &str)]) {
+        let ca = fs::read_to_string(Certificates::new().ca()).unwrap();
+        let config = json!({"Host": format!("https://{}", self.old), "CACert": ca, "ServiceAccountJWT": JWT});
+        self.put("acl/auth-method", &json!({"Name": name, "Type": "kubernetes", "Config": config}));
+        for (kind, bound) in rules {
+            self.put("acl/binding-rule", &json!({"AuthMethod": name, "BindType": kind, "BindName": bound}));
+        }
+    }
+
+    /// Imports with a token of Consul, checks the exit code, and returns the output with single spaces.
+    #[track_caller]
+    fn import(&self, token: &str, options: &str, code: i32) -> String {
+        let old = format!("consul {} CONSUL_HTTP_TOKEN={token} SPINE_TOKEN={}", self.old, self.new_root);
+        let (seen, output) =
+            Operator { spine: self.new.grpc_addr(), old }.run(&format!("mirror import OLD {options}"));
+        assert_eq!(seen, code, "{output}");
+        assert!([ROOT, JWT, token].iter().all(|secret| !output.contains(secret)), "{output}");
+        output.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Reads from Spine with its own management token.
+    fn read(&self, path: &str) -> Option<Value> {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        http::get_json(&self.new.url(&format!("/v1/{path}{separator}token={}", self.new_root)))
+    }
+
+    fn may_write(&self, secret: &str, key: &str) -> bool {
+        http::put_key(self.new.http_addr(), &format!("{key}?token={secret}"), "1")
+    }
+
+    fn may_call(&self, source: &str, destination: &str) -> bool {
+        let path = format!("connect/intentions/check?source={source}&destination={destination}");
+        self.read(&path).unwrap()["Allowed"] == true
+    }
+}
+
+/// Unsigned JWT. Consul only parses it.
+const JWT: &str = "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJyZXZpZXdlciJ9.c2VjcmV0";
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap().to_owned()
+}
+
+#[track_caller]
+fn assert_has(output: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(output.contains(part), "{part} is missing in:\n{output}");
+    }
+}
+
+#[test]
+fn everything_is_imported_once_and_secrets_go_on_working() {
+    let both = Move::start();
+    let policy = both.policy("app", APP);
+    both.policy("no-secret", r#"key "app/secret" { policy = "deny" }"#);
+    both.policy("public", r#"key_prefix "public/" { policy = "write" }"#);
+    // So a cutover leaves it.
+    both.policy("spine-mirror-moved", r#"key_prefix "moved/" { policy = "read" }"#);
+    both.put("acl/role", &json!({"Name": "team", "Policies": [{"Name": "app"}, {"Name": "no-secret"}]}));
+    let member = both.token("member", "Roles", &["team"]);
+    let moved = both.token("moved", "Policies", &["spine-mirror-moved"]);
+    let identity =
+        json!({"ExpirationTTL": "1h", "Local": true, "ServiceIdentities": [{"ServiceName": "web"}]});
+    let expiring = both.put("acl/token", &identity);
+    both.put("acl/token/00000000-0000-0000-0000-000000000002", &json!({"Policies": [{"Name": "public"}]}));
+    both.auth_method("pods", &[("role", "team"), ("service", "${serviceaccount.name}")]);
+    for entry in [
+        json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}),
+        json!({"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"}),
+        json!({"Kind": "service-resolver", "Name": "web", "ConnectTimeout": "5s", "Subsets": {"v1": {}}}),
+        json!({"Kind": "service-splitter", "Name": "web", "Splits": [{"Weight": 100, "ServiceSubset": "v1"}]}),
+        json!({"Kind": "service-router", "Name": "web", "Routes": [{"Match": {"HTTP": {"PathPrefix": "/a"}}}]}),
+    ] {
+        both.put("config", &entry);
+    }
+    both.intention("*", "*", "allow");
+    let intention = both.intention("web", "db", "deny");
+    both.intention("api", "db", "allow");
+    let query = both.post("query", &json!({"Name": "q", "Token": member, "Service": {"Service": "web"}}));
+
+    let tables = both.read("acl/tokens");
+    let dry_run = both.import(ROOT, "--dry-run", 0);
+    assert_has(&dry_run, &["new: 21, replaced: 0, unchanged: 0, left out: 0; a dry run"]);
+    assert_eq!((both.read("acl/tokens"), both.read("config/service-resolver/web")), (tables, None));
+
+    let output = both.import(ROOT, "", 0);
+    assert_has(&output, &["new: 21, replaced: 0, unchanged: 0, left out: 0\n", "--kubernetes-token-file"]);
+    assert!(!output.contains(&member));
+    assert!(both.may_write(&member, "app/a") && !both.may_write(&member, "app/secret"));
+    assert!(both.may_write(ROOT, "any") && both.may_write(&moved, "moved/a"));
+    assert!(both.may_write("", "public/a") && !both.may_write("", "app/a"));
+    assert!(both.may_call("api", "db") && !both.may_call("web", "db") && both.may_call("db", "web"));
+    assert_eq!(both.read(&format!("connect/intentions/{intention}")).unwrap()["Meta"], json!({"a": "b"}));
+    assert_eq!(both.read(&format!("acl/policy/{policy}")).unwrap()["Name"], "app");
+    assert_eq!(both.read(&format!("query/{query}/execute")).unwrap()["Service"], "web");
+    assert_eq!(both.read("acl/binding-rules").unwrap().as_array().unwrap().len(), 2);
+    assert_eq!(both.read("config/service-splitter/web").unwrap()["Splits"][0]["ServiceSubset"], "v1");
+    let token = both.read(&format!("acl/token/{}", text(&expiring["AccessorID"]))).unwrap();
+    assert_eq!(text(&token["ExpirationTime"])[..19], text(&expiring["ExpirationTime"])[..19]);
+    assert_has(&both.import(ROOT, "", 0), &["new: 0, replaced: 0, unchanged: 21, left out: 0"]);
+
+    // Other content under a name may be Spine's own, so it stays unless the operator says otherwise.
+    both.put(&format!("acl/policy/{policy}"), &json!({"Name": "app", "Rules": APP.replace("app/", "new/")}));
+    let late = both.token("late", "Policies", &["app"]);
+    assert_has(
+        &both.import(ROOT, "", 1),
+        &["policy app left out: Spine has it", "(late) left out: it needs policy app"],
+    );
+    assert!(both.may_write(&member, "app/a") && !both.may_write(&late, "app/a"));
+    assert_has(&both.import(ROOT, "--overwrite", 0), &["new: 1, replaced: 1, unchanged: 20"]);
+    assert!(both.may_write(&late, "new/a") && !both.may_write(&member, "app/a"));
+}
+
+#[test]
+fn nothing_is_imported_without_its_denies() {
+    let both = Move::start();
+    both.policy("app", APP);
+    // Consul ignores the second rule, and Spine refuses it.
+    both.policy("limits", r#"key "app/secret" { policy = "deny" } keys "x" { policy = "deny" }"#);
+    both.put("acl/role", &json!({"Name": "team-a", "Policies": [{"Name": "app"}, {"Name": "limits"}]}));
+    let direct = both.token("direct", "Policies", &["app", "limits"]);
+    let member = both.token("member", "Roles", &["team-a"]);
+    let whole = both.token("whole", "Policies", &["app"]);
+    let legacy = text(&both.put("acl/create", &json!({"Name": "old", "Type": "client", "Rules": APP}))["ID"]);
+    both.auth_method("pods", &[("service", "web"), ("role", "team-${serviceaccount.namespace}")]);
+    both.post("query", &json!({"Name": "q", "Token": direct, "Service": {"Service": "web"}}));
+    both.intention("*", "*", "allow");
+    both.intention("web", "db", "deny");
+    let own =
+        json!({"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "own", "Action": "allow"}]});
+    both.new.put(&format!("/v1/config?token={}", both.new_root), &own.to_string());
+
+    for options in ["--dry-run", ""] {
+        let output = both.import(ROOT, options, 1);
+        assert_has(
+            &output,
+            &[
+                "policy limits left out: ",
+                "role team-a left out: it needs policy limits",
+                "(direct) left out: it needs policy limits",
+                "(member) left out: it needs role team-a",
+                "(old) left out: it is a legacy token",
+                "auth-method pods left out: it needs binding-rule",
+                "(q) left out: it needs token",
+                "service-intentions * left out: it needs service-intentions db",
+                "left out: 11",
+            ],
+        );
+        assert!([&direct, &member, &whole, &legacy].iter().all(|secret| !output.contains(*secret)));
+    }
+    let may_write = [&direct, &member, &legacy, &whole].map(|secret| both.may_write(secret, "app/a"));
+    assert_eq!(may_write, [false, false, false, true]);
+    assert_eq!(both.read("acl/auth-methods").unwrap(), json!([]));
+    assert!(!both.may_call("web", "db") && both.may_call("own", "db"));
+}
+
+#[test]
+fn what_consul_hides_is_listed() {
+    let both = Move::start();
+    let rules = r#"acl = "read" query_prefix "" { policy = "read" } service_prefix "" { policy = "read" }
+        service "db" { policy = "read" intentions = "deny" }"#;
+    both.policy("reader", rules);
+    let (reader, nobody) =
+        (both.token("reader", "Policies", &["reader"]), both.token("nobody", "Policies", &[]));
+    both.post("query", &json!({"Name": "q", "Token": ROOT, "Service": {"Service": "web"}}));
+    both.intention("*", "*", "allow");
+    both.intention("web", "db", "deny");
+
+    assert_has(&both.import(&nobody, "", 1), &["token (unread) left out", "new: 0"]);
+    assert_has(&both.import("no-such-secret", "", 1), &["ACL not found"]);
+    assert_has(
+        &both.import(&reader, "", 1),
+        &[
+            "policy reader new",
+            "(nobody) left out: Consul hides its secret",
+            "(q) left out: Consul hides its token",
+            "service-intentions * left out: it needs service-intentions (unread)",
+        ],
+    );
+    assert!(!both.may_call("web", "db") && !both.may_write("%3Chidden%3E", "a"));
+    let report: Value = serde_json::from_str(&both.import(ROOT, "--output json", 0)).unwrap();
+    assert_eq!(
+        report["items"][0],
+        json!({"kind": "policy", "name": "reader", "state": "unchanged", "reason": null})
+    );
+}
