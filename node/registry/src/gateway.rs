@@ -11,12 +11,12 @@ use std::{
     num::NonZeroU32,
 };
 
-use serde::{Deserialize, de::IgnoredAny};
+use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use serde_json::Value;
 use spine_core::ServiceName;
 
 pub use self::jwt::{JwtKeys, JwtProvider};
-use crate::limits;
+use crate::{limits, mesh::settings::PassiveHealthCheck};
 
 /// Entry `ingress-gateway`.
 #[derive(Debug, Default, Deserialize)]
@@ -27,11 +27,29 @@ pub struct Gateway {
     pub tls: GatewayTls,
     /// Ports.
     pub listeners: Vec<GatewayListener>,
+    /// Settings for the calls to all services.
+    pub defaults: GatewayDefaults,
     #[serde(rename = "Meta")]
     _meta: IgnoredAny,
     /// Fields that aren't supported.
     #[serde(flatten)]
     pub other: OtherFields,
+}
+
+/// Settings for the calls of a gateway.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct GatewayDefaults {
+    /// Circuit breaker for single instances.
+    #[serde(deserialize_with = "null_as_default")]
+    pub passive_health_check: PassiveHealthCheck,
+    /// Fields that aren't supported.
+    #[serde(flatten)]
+    pub other: OtherFields,
+}
+
+fn null_as_default<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PassiveHealthCheck, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 /// Port of a gateway.
@@ -84,6 +102,9 @@ pub struct GatewayRoute {
     pub jwt: Option<JwtRequirement>,
     /// Service that decides about each request.
     pub ext_authz: Option<ExternalAuthorization>,
+    /// Circuit breaker for the service's instances, on all its routes.
+    #[serde(deserialize_with = "null_as_default")]
+    pub passive_health_check: PassiveHealthCheck,
     /// Fields that aren't supported.
     #[serde(flatten)]
     pub other: OtherFields,
@@ -152,6 +173,7 @@ impl Gateway {
     /// Checks the entry before it is stored.
     pub fn check(&self) -> Result<(), String> {
         self.tls.check()?;
+        self.defaults.passive_health_check.check()?;
         let routes = self.listeners.iter().flat_map(|listener| &listener.services);
         let routes: usize = routes.map(|route| route.hosts.len().max(1)).sum();
         if routes.max(self.listeners.len()) > limits::GATEWAY_ROUTES_MAX {
@@ -238,6 +260,7 @@ impl GatewayRoute {
     }
 
     fn check(&self) -> Result<(), String> {
+        self.passive_health_check.check()?;
         let authorizer = self.ext_authz.as_ref();
         for service in authorizer.map(|it| &it.service).into_iter().chain([&self.name]) {
             ServiceName::parse(service).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! HTTP service behind a sidecar.
+//! Services behind a sidecar.
 
 use std::{
     net::SocketAddr,
@@ -8,12 +8,14 @@ use std::{
     },
 };
 
-use axum::{Json, Router, extract::Request, http::StatusCode};
+use axum::{Extension, Json, Router, extract::Request, http::StatusCode};
 use serde_json::{Value, json};
 use tokio::{
-    net::TcpListener,
+    io::{self, AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
     runtime::{self, Runtime},
 };
+use tonic::service::Routes;
 
 /// Running service. Dropping it closes its port and its connections.
 pub(crate) struct Application {
@@ -42,11 +44,62 @@ impl Application {
         Self { fails, ..Self::serve(Router::new().fallback(answer)) }
     }
 
+    /// Starts gRPC's health service. Its stream `Watch` is silent after the first message.
+    pub(crate) fn grpc() -> Self {
+        let (reporter, service) = tonic_health::server::health_reporter();
+        Self::serve(Routes::new(service).into_axum_router().layer(Extension(Arc::new(reporter))))
+    }
+
+    /// Starts a service that accepts WebSockets and then sends back what it gets. It answers no other request.
+    pub(crate) fn web_sockets() -> Self {
+        Self::with_connections(|mut connection| async move {
+            let head =
+                b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(connection.read_u8().await?);
+            }
+            if !String::from_utf8_lossy(&request).contains("websocket") {
+                return io::copy(&mut connection, &mut io::sink()).await;
+            }
+            connection.write_all(head).await?;
+            let (mut reader, mut writer) = connection.split();
+            io::copy(&mut reader, &mut writer).await
+        })
+    }
+
+    /// Starts a service that speaks first.
+    pub(crate) fn greeting() -> Self {
+        Self::with_connections(|mut connection| async move { connection.write_all(b"hello").await })
+    }
+
+    /// Starts a relay that passes connections on.
+    pub(crate) fn relay(to: SocketAddr) -> Self {
+        Self::with_connections(move |mut connection| async move {
+            io::copy_bidirectional(&mut connection, &mut TcpStream::connect(to).await?).await
+        })
+    }
+
     pub(crate) fn serve(router: Router) -> Self {
+        Self::start(|listener| axum::serve(listener, router).into_future())
+    }
+
+    fn with_connections<F>(serve: impl Fn(TcpStream) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        Self::start(|listener| async move {
+            while let Ok((connection, _)) = listener.accept().await {
+                tokio::spawn(serve(connection));
+            }
+        })
+    }
+
+    fn start<F: Future<Output: Send> + Send + 'static>(serve: impl FnOnce(TcpListener) -> F) -> Self {
         let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let address = spine_tests::spine_process::free_address();
         let listener = runtime.block_on(TcpListener::bind(address)).unwrap();
-        runtime.spawn(axum::serve(listener, router).into_future());
+        runtime.spawn(serve(listener));
         Self { address, fails: Arc::default(), _runtime: runtime }
     }
 

@@ -5,8 +5,13 @@
 
 mod application;
 mod commands;
+mod ejection;
 mod gateway;
 mod grpc;
+mod intentions;
 mod load;
 mod mesh;
+mod refusal;
 mod sidecars;
+mod silence;
+mod wire;

@@ -111,6 +111,22 @@ impl Mesh {
         process
     }
 
+    /// Starts Envoy with a bootstrap.
+    pub(crate) fn envoy_from(&self, name: &str, bootstrap: &str) -> Process {
+        let mut process = Process::new(name, self.file(&format!("{name}.log")));
+        let mut command = Command::new(envoy::install());
+        command.args(["--disable-hot-restart", "--concurrency", "1", "-l", "warn", "-c"]);
+        process.start(command.arg(self.write(&format!("{name}.json"), bootstrap))).unwrap();
+        process
+    }
+
+    /// Registers a service that only calls `upstream`. Returns the address for that, and its sidecar.
+    pub(crate) fn caller(&self, name: &str, upstream: &str) -> (SocketAddr, Process) {
+        let address = free_address();
+        self.register(name, name, 0);
+        (address, self.sidecar(name, &format!("--upstream {upstream}={}", address.port())))
+    }
+
     pub(crate) fn sidecar(&self, instance: &str, options: &str) -> Process {
         let line =
             format!("connect envoy --sidecar-for {instance} --port {} {options}", free_address().port());
@@ -130,6 +146,10 @@ impl Mesh {
         let response =
             http::put(&format!("http://{}/v1/{path}?token={TOKEN}", self.http), &body.to_string()).unwrap();
         assert!(response.status().is_success(), "{path}: {:?}", response.text());
+    }
+
+    pub(crate) fn get(&self, path: &str) -> Value {
+        http::get_json(&format!("http://{}/v1/{path}?token={TOKEN}", self.http)).unwrap()
     }
 
     /// Registers an instance with a passing check. Its id is also its version, and the id of the check.
@@ -155,6 +175,10 @@ impl Mesh {
     }
 
     pub(crate) fn set_intention(&self, source: &str, destination: &str, action: &str) {
-        self.configure(&json!({"Kind": "service-intentions", "Name": destination, "Sources": [{"Name": source, "Action": action}]}));
+        self.set_sources(destination, &json!([{"Name": source, "Action": action}]));
+    }
+
+    pub(crate) fn set_sources(&self, destination: &str, sources: &Value) {
+        self.configure(&json!({"Kind": "service-intentions", "Name": destination, "Sources": sources}));
     }
 }

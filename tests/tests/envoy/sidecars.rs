@@ -10,6 +10,7 @@ use crate::{
     application::Application,
     load::{Caller, SAMPLE, assert_80_20},
     mesh::{Mesh, WITHIN},
+    wire,
 };
 
 const WEB: &str = "web-sidecar-proxy";
@@ -76,12 +77,11 @@ impl Scenario<'_> {
     }
 
     fn stat(&self, name: &str) -> Option<u64> {
-        let text = http::get(&format!("http://{}/stats?filter=^{name}$", self.admin))?.text().ok()?;
-        text.trim().rsplit(' ').next()?.parse().ok()
+        wire::stat(self.admin, name)
     }
 
     fn await_stat(&self, name: &str, value: u64) {
-        until_true(&format!("{name} = {value}"), WITHIN, || self.stat(name) == Some(value));
+        wire::await_stat(self.admin, name, value);
     }
 
     /// Replaces the cluster of `api`, and so its connections.

@@ -193,7 +193,7 @@ fn rows(entry: &v1::ConfigEntry) -> Vec<IntentionRow> {
     let row = |source: &Value| IntentionRow {
         source: text(&source["Name"]),
         destination: entry.name.clone(),
-        action: text(&source["Action"]),
+        action: source["Action"].as_str().unwrap_or("by permissions").to_owned(),
         precedence: source["Precedence"].as_u64().unwrap_or_default(),
         description: text(&source["Description"]),
     };

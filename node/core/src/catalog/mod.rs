@@ -19,6 +19,7 @@ use crate::{
     command::{NodeDefinition, NodeDetails, Service, ServiceDetails},
     detailed_row,
     id::{Index, InstanceId, InstanceKey, NodeName, ServiceName},
+    mesh::ProxiedCall,
     table::Table,
     tree::{Stamped, Tree},
 };
@@ -116,6 +117,8 @@ pub struct Catalog {
     by_service: Tree<(ServiceName, InstanceKey), ()>,
     /// Proxies by the name of the service that they stand for, in lower case.
     by_proxied: Tree<(ServiceName, InstanceKey), ()>,
+    /// Proxies by each of their upstreams.
+    by_call: Tree<(ProxiedCall, InstanceKey), ()>,
     /// Nodes by their names in lower case, the oldest first.
     by_name: Tree<(NodeName, Index, NodeName), ()>,
     by_node_id: Tree<Arc<str>, Arc<Node>>,
@@ -187,6 +190,18 @@ impl Catalog {
     /// Proxies that stand for a service, by node and id.
     pub fn proxies_of(&self, service: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
         self.proxies_from(service.folded(), NodeName::least())
+    }
+
+    /// Services with a proxy that has this upstream, by their names in lower case. O(log n) for each.
+    pub(crate) fn callers_of(&self, upstream: &ServiceName) -> impl Iterator<Item = &ServiceName> + use<'_> {
+        let upstream = upstream.folded();
+        let first_from = move |caller| {
+            let least = InstanceKey { node: NodeName::least(), id: InstanceId::least() };
+            let start = (ProxiedCall { upstream: upstream.clone(), caller }, least);
+            let ((call, _), ()) = self.by_call.range(start..).next()?;
+            (call.upstream == upstream).then_some(&call.caller)
+        };
+        std::iter::successors(first_from(ServiceName::least()), move |last| first_from(last.next()))
     }
 
     /// Sidecars of an instance, by id.

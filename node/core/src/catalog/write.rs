@@ -122,6 +122,9 @@ impl Catalog {
         if let Some(service) = instance.proxied_service() {
             self.by_proxied.remove(&(service, instance.key()));
         }
+        for call in instance.calls() {
+            self.by_call.remove(&(call, instance.key()));
+        }
     }
 
     /// Removes a node from the derived indexes.
@@ -145,6 +148,9 @@ impl Catalog {
         self.by_service.insert((instance.service.name.folded(), instance.key()), ());
         if let Some(service) = instance.proxied_service() {
             self.by_proxied.insert((service, instance.key()), ());
+        }
+        for call in instance.calls() {
+            self.by_call.insert((call, instance.key()), ());
         }
         self.instances.put(instance.key(), instance);
     }

@@ -21,7 +21,8 @@ tagged_fields! {
     pub Intention encoded as IntentionField {
         /// Name of the calling service, or [`ANY_SERVICE`].
         source: Arc<str> => Source,
-        /// True if its calls are allowed.
+        /// True if all its calls are allowed. False for a source with `Permissions`, which are only in the
+        /// entry's text: whatever doesn't evaluate them denies, also release 0.4.0.
         allows: bool => Allows,
     }
 }

@@ -13,6 +13,7 @@ mod ca;
 mod intention;
 mod proxy;
 
+pub(crate) use self::proxy::ProxiedCall;
 pub use self::{
     ca::{CaState, CaUpdate, CaView, RootRotation, RotatedRoot, spiffe_id},
     intention::{ANY_SERVICE, Callers, Intention},

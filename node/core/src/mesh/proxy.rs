@@ -134,4 +134,21 @@ impl Instance {
         let proxy = self.details.proxy.as_ref()?;
         Some(ServiceName::parse(&proxy.destination).ok()?.folded())
     }
+
+    /// Calls that this instance makes as a proxy.
+    pub(crate) fn calls(&self) -> impl Iterator<Item = ProxiedCall> {
+        let caller = self.proxied_service();
+        let upstreams = self.details.proxy.iter().flat_map(|proxy| &proxy.upstreams);
+        upstreams.filter_map(move |upstream| {
+            let upstream = ServiceName::parse(&upstream.service).ok()?.folded();
+            Some(ProxiedCall { upstream, caller: caller.clone()? })
+        })
+    }
+}
+
+/// Service that calls another one through a proxy. Both names are in lower case.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ProxiedCall {
+    pub upstream: ServiceName,
+    pub caller: ServiceName,
 }

@@ -2,9 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Answer, ConfigEntriesOfKind, Endpoint, HoldsChecks, Query, VisitChecks, has_many_rows};
+use super::{
+    Answer, ConfigEntriesOfKind, DefaultIntention, Endpoint, HoldsChecks, Query, VisitChecks, has_many_rows,
+};
 use crate::{
-    access::{Access, Mode, Need, Reader, Resource, Secrecy},
+    access::{Access, Need, Reader, Resource, Secrecy},
     event::Topic,
     id::ServiceName,
     mesh::{ANY_SERVICE, CaView, Callers},
@@ -60,8 +62,7 @@ impl Query for IntentionsFor {
     type Value = Callers;
 
     fn ask(&self, state: &State) -> Answer<Callers> {
-        let settings = &state.governance().settings().content;
-        let default = settings.mode == Mode::Open || settings.dry_run || settings.tokens_allow_by_default;
+        let default = DefaultIntention.ask(state).value;
         self.head(state).with(state.stored().config.callers(&self.0, default))
     }
 

@@ -186,6 +186,7 @@ fn topic(topic: &Topic) -> String {
         Topic::ConfigEntry(key) => format!("config-entry[{}/{}]", key.kind.as_str(), key.name),
         Topic::ConfigKind(kind) => format!("config-entries[{}]", kind.as_str()),
         Topic::UserEvents => "user-events".into(),
+        Topic::Callers(service) => format!("callers[{service}]"),
         Topic::Proxies(service) => format!("proxies[{service}]"),
         Topic::All => "all".into(),
     }

@@ -31,7 +31,7 @@ pub const SHARED_ANSWERS_MAX: usize = 2_048;
 pub const SHARED_BYTES_MAX: usize = 64 << 20;
 /// Reads with `?cached` that the Consul API remembers.
 pub const CACHED_READS_MAX: usize = 4_096;
-/// Regular expressions in the routes of one config entry.
+/// Regular expressions in the routes or the permissions of one config entry.
 pub const ROUTE_REGEXES_MAX: usize = 1_000;
 /// Regular expressions in the filters of all subsets of one config entry.
 pub const SUBSET_REGEXES_MAX: usize = 32;

@@ -16,6 +16,9 @@ use crate::{
 pub(crate) const SYSTEM_CA_FILE: &str = "/etc/ssl/certs/ca-certificates.crt";
 const SERVERS_CLUSTER: &str = "@spine";
 const ADMIN_CLUSTER: &str = "@admin";
+/// Size of a compiled regular expression above which Envoy rejects it. Its default of 100 is less than the
+/// bounds of config entries allow.
+const REGEX_INSTRUCTIONS: u32 = 1 << 17;
 
 /// Connection of a client to the servers.
 #[derive(Clone)]
@@ -85,6 +88,10 @@ impl EnvoyBootstrap {
             .map(|token| json!({"key": "authorization", "value": format!("Bearer {token}")}));
         let mut bootstrap = json!({
             "node": {"id": self.identity.id(), "cluster": self.identity.kind(), "metadata": self.identity.metadata()},
+            "layered_runtime": {"layers": [
+                {"name": "spine", "static_layer": {"re2.max_program_size.error_level": REGEX_INSTRUCTIONS}},
+                {"name": "admin", "admin_layer": {}},
+            ]},
             "dynamic_resources": {
                 "lds_config": ads,
                 "cds_config": ads,

@@ -3,11 +3,12 @@
 //! [`upstream`] builds the clusters, endpoints and routes for calling one service, which all its callers
 //! share. [`sidecar`], [`gateway`] and [`proxyless`] build the listeners of one client around those.
 
-mod cluster;
-mod common;
+pub(crate) mod cluster;
+pub(crate) mod common;
 pub(crate) mod gateway;
-mod intentions;
-mod listener;
+pub(crate) mod intentions;
+pub(crate) mod listener;
+mod permissions;
 pub(crate) mod proxyless;
 mod route;
 pub(crate) mod sidecar;

@@ -26,3 +26,13 @@ pub const XDS_SILENCE_MAX: Duration = Duration::from_mins(1);
 pub const XDS_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Proxies in one page of their list.
 pub const PROXIES_PAGE_MAX: usize = 200;
+/// Callers that get a filter chain of their own at a sidecar for TCP: so many that intentions name, and so
+/// many others. The rest share one chain.
+pub const CALLER_CHAINS_MAX: usize = 256;
+/// Time for which a caller keeps its filter chain after its last proxy has left the catalog. It may still
+/// call while it shuts down.
+pub const DEPARTED_CALLER_TIME_MAX: Duration = Duration::from_hours(1);
+/// Streams with a refused credential of which requests are read at the same time. Further ones end at once.
+pub const REFUSED_STREAMS_MAX: usize = 256;
+/// Time for which the requests of such a stream are read.
+pub const REFUSED_STREAM_TIME_MAX: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@
 //! certificate. Each client needs the right to read the services that it calls. A service without that right
 //! is left out, so that the rest, and above all the intentions, stay current.
 
+mod callers;
 mod own;
 mod upstreams;
 
@@ -16,6 +17,7 @@ use spine_core::{Dialect, Endpoint, FindInstance, InstanceHealth, InstanceKey, I
 use spine_registry::{Context, Error, Read, Registry, View, mesh::ca::Leaves};
 
 use self::{
+    callers::UnnamedCallers,
     own::{OwnPart, OwnReader},
     upstreams::UpstreamCache,
 };
@@ -61,6 +63,7 @@ pub(crate) struct ClientReader {
     listeners: BTreeSet<Name>,
     /// Newest registration of a sidecar.
     registration: Option<Endpoint>,
+    callers: UnnamedCallers,
     own: Option<OwnPart>,
 }
 
@@ -84,7 +87,13 @@ impl Source {
 
 impl ClientReader {
     pub(crate) fn new(identity: Identity) -> Self {
-        Self { identity, listeners: BTreeSet::new(), registration: None, own: None }
+        Self {
+            identity,
+            listeners: BTreeSet::new(),
+            registration: None,
+            callers: UnnamedCallers::default(),
+            own: None,
+        }
     }
 
     pub(crate) fn identity(&self) -> &Identity {
@@ -138,7 +147,7 @@ impl ClientReader {
                 let registered =
                     self.registration.as_ref().and_then(|it| Some((it, it.instance.details.proxy.as_ref()?)));
                 let (sidecar, proxy) = registered.ok_or_else(|| ReadError::NoSidecar(key.clone()))?;
-                reader.sidecar(sidecar, proxy)?;
+                reader.sidecar(sidecar, proxy, &mut self.callers)?;
             }
             Identity::Gateway { name, address } => reader.gateway(name.as_str(), *address)?,
             Identity::Proxyless(_) => reader.proxyless(&self.listeners)?,

@@ -92,6 +92,9 @@ impl<T> ops::IndexMut<ResourceType> for ByType<T> {
 pub(crate) struct Version(pub u64);
 
 impl Version {
+    /// Bits that are set in the version of each outbound listener.
+    const OUTBOUND: u64 = 0xff_ffff << 40;
+
     pub(crate) fn of(content: &[u8]) -> Self {
         Self(xxh3_64(content))
     }
@@ -104,6 +107,16 @@ impl Version {
     /// Other version for the same content, with which a client can't resume.
     pub(crate) fn provisional(self) -> Self {
         Self(!self.0)
+    }
+
+    /// Version for a listener through which a sidecar's instance calls others. By it a server recognizes
+    /// these among the listeners of a client for which it may read nothing.
+    pub(crate) fn of_outbound_listener(self) -> Self {
+        Self(self.0 | Self::OUTBOUND)
+    }
+
+    pub(crate) fn is_of_outbound_listener(self) -> bool {
+        self == self.of_outbound_listener()
     }
 
     /// Parses a version that a client has. Any other text gives a version that nothing has.
@@ -128,6 +141,8 @@ pub(crate) struct Resource {
     pub clusters: BTreeSet<Name>,
     /// True for the endpoints of a cluster without instances.
     pub is_empty: bool,
+    /// Routes for a client that rejects these.
+    pub fallback: Option<Arc<Self>>,
 }
 
 impl Resource {
@@ -140,6 +155,7 @@ impl Resource {
             body: body.into(),
             clusters: BTreeSet::new(),
             is_empty: false,
+            fallback: None,
         }
     }
 

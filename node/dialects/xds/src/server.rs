@@ -2,6 +2,7 @@
 
 mod connection;
 mod proxies;
+mod refusal;
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,21 +20,23 @@ use spine_proto::v1::{
     proxies_server::{Proxies, ProxiesServer},
 };
 use spine_registry::{
-    Consistency, Context, Read, Registry,
+    Consistency, Context, Error, Read, Registry, View,
     access::{Demand, precheck},
 };
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming, service::Routes};
 
-use self::{connection::Connection, proxies::ConnectedProxies};
+use self::{connection::Connection, proxies::ConnectedProxies, refusal::RefusedStreams};
 use crate::{
+    Identity,
     envoy::{
         self,
         aggregated_discovery_service_server::{AggregatedDiscoveryService, AggregatedDiscoveryServiceServer},
     },
     limits,
-    read::Source,
+    read::{ClientReader, ReadError, Source},
     resource::ResourceType,
-    stream::wire::WireRequest,
+    stream::{StreamError, wire::WireRequest},
 };
 
 /// Receives the events of the server, for metrics. Methods must not wait.
@@ -56,6 +59,7 @@ pub fn add_services(routes: Routes, registry: Arc<dyn Registry>, observer: Arc<d
         source: Arc::new(Source::new(registry.clone(), observer.clone())),
         registry,
         proxies: Arc::new(ConnectedProxies::new(observer)),
+        refused: Arc::new(RefusedStreams::new()),
     };
     let limit = limits::XDS_REQUEST_BYTES_MAX;
     routes
@@ -70,6 +74,7 @@ struct Server {
     registry: Arc<dyn Registry>,
     source: Arc<Source>,
     proxies: Arc<ConnectedProxies>,
+    refused: Arc<RefusedStreams>,
 }
 
 impl Server {
@@ -79,15 +84,65 @@ impl Server {
         call: Request<Streaming<R>>,
     ) -> Result<Response<Responses<R::Response>>, Status> {
         let cx = context(&call);
-        // A sender who may do nothing gets no place among the streams, and none of its requests is decoded.
-        precheck(&*self.registry, &cx, &Demand::AnyAccess).await?;
+        let mut requests = call.into_inner();
+        // A sender who may do nothing gets no place among the streams.
+        if let Err(error) = precheck(&*self.registry, &cx, &Demand::AnyAccess).await {
+            return self.refuse(error, None, requests).await;
+        }
         let row = self.proxies.add()?;
-        let connection = Connection::open(self.source.clone(), cx, row, call.into_inner()).await?;
+        let first =
+            timeout(limits::XDS_SILENCE_MAX, requests.message()).await.map_err(|_| StreamError::Silent)??;
+        let first = first.ok_or_else(|| Status::invalid_argument("the stream has no request"))?;
+        let identity =
+            Identity::from_node(first.node()).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let mut reader = ClientReader::new(identity);
+        let view = match self.authorize(&mut reader, &cx).await {
+            Ok(view) => view,
+            Err(ReadError::Registry(error)) => {
+                drop(row);
+                return self.refuse(error, Some(first), requests).await;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let mut connection = Connection::new(self.source.clone(), cx, row, reader, requests);
+        connection.read(&view)?;
+        connection.receive(first)?;
         let responses = stream::try_unfold(Box::new(connection), |mut connection| async move {
             let response = connection.next().await?;
             Ok(response.map(|response| (response.into(), connection)))
         });
         Ok(Response::new(responses.boxed()))
+    }
+
+    /// Returns a view in which the client may have its configuration.
+    async fn authorize(&self, reader: &mut ClientReader, cx: &Context) -> Result<View, ReadError> {
+        let mut view = self.registry.consistent_view(&cx.with_default_deadline()).await?;
+        match reader.read(&self.source, &view).map(drop) {
+            // A refusal closes a sidecar's port, so it must not rest on an old state.
+            Err(ReadError::Registry(error)) if refusal::is_final(&error) => {
+                let newest = Context { consistency: Consistency::Linearizable, ..cx.with_default_deadline() };
+                view = self.registry.consistent_view(&newest).await?;
+                reader.read(&self.source, &view)?;
+            }
+            other => other?,
+        }
+        Ok(view)
+    }
+
+    /// Ends a stream with an error. `first` is its first request, if that was read.
+    async fn refuse<R: WireRequest>(
+        &self,
+        error: Error,
+        first: Option<R>,
+        requests: Streaming<R>,
+    ) -> Result<Response<Responses<R::Response>>, Status> {
+        if refusal::is_final(&error)
+            && let Some(closing) = self.refused.closing(first, requests).await
+        {
+            let responses = [Ok(R::Response::from(closing)), Err(Status::from(error))];
+            return Ok(Response::new(stream::iter(responses).boxed()));
+        }
+        Err(error.into())
     }
 }
 

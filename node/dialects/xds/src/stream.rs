@@ -203,6 +203,7 @@ impl Stream {
         if self.reply_deadline().is_some_and(|deadline| deadline <= now) {
             return Err(StreamError::Silent);
         }
+        self.fall_back();
         self.routed_since = self.is_routed().then(|| self.routed_since.unwrap_or(now));
         let may_remove = self.routed_since.is_some_and(|since| since + REMOVAL_DELAY <= now);
         self.drop_retired(may_remove);
@@ -260,6 +261,17 @@ impl Stream {
             self.has_new_lists = true;
             for kind in [Endpoints, Secret, Routes] {
                 self.subscriptions[kind].answer_again();
+            }
+        }
+    }
+
+    /// Replaces rejected routes of the target by their fallbacks.
+    fn fall_back(&mut self) {
+        for routes in self.target.resources[Routes].values_mut() {
+            if let Some(fallback) = &routes.fallback
+                && self.subscriptions[Routes].has_rejected(routes)
+            {
+                *routes = fallback.clone();
             }
         }
     }

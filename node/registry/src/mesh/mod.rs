@@ -2,6 +2,7 @@
 //! registration of sidecars.
 
 pub mod ca;
+pub mod permissions;
 pub mod settings;
 
 use spine_core::{ConfigEntry, PlanSidecar, Registration, Rejection};

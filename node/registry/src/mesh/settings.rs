@@ -77,8 +77,16 @@ pub struct PassiveHealthCheck {
     /// Consecutive failures before an ejection.
     #[serde(deserialize_with = "unless_zero")]
     pub max_failures: Option<u32>,
-    /// Probability in percent that these failures lead to an ejection.
+    /// Consecutive responses with 5xx before an ejection, instead of `max_failures`.
+    #[serde(deserialize_with = "unless_zero")]
+    pub consecutive_5xx: Option<u32>,
+    /// Probability in percent that these responses lead to an ejection.
     pub enforcing_consecutive_5xx: Option<u32>,
+    /// Consecutive failed connections and responses with 502 to 504 before an ejection.
+    #[serde(deserialize_with = "unless_zero")]
+    pub consecutive_gateway_failure: Option<u32>,
+    /// Probability in percent that these failures lead to an ejection.
+    pub enforcing_consecutive_gateway_failure: Option<u32>,
     /// Share of the instances that may be ejected at the same time.
     pub max_ejection_percent: Option<u32>,
     /// Interval in which ejections end.
@@ -277,6 +285,19 @@ impl ServiceDefaults {
     }
 }
 
+impl PassiveHealthCheck {
+    /// Checks the ranges of the values.
+    pub fn check(&self) -> Result<(), String> {
+        let percents = [
+            ("EnforcingConsecutive5xx", self.enforcing_consecutive_5xx),
+            ("EnforcingConsecutiveGatewayFailure", self.enforcing_consecutive_gateway_failure),
+            ("MaxEjectionPercent", self.max_ejection_percent),
+        ];
+        let wrong = percents.into_iter().find(|(_, percent)| *percent > Some(100));
+        wrong.map_or(Ok(()), |(name, _)| Err(format!("{name} must be between 0 and 100")))
+    }
+}
+
 impl UpstreamSettings {
     /// Reads the settings in the registration of an upstream. They were validated when it was registered.
     pub fn of(upstream: &Upstream) -> Self {
@@ -312,6 +333,13 @@ impl UpstreamSettings {
                 enforcing_consecutive_5xx: check
                     .enforcing_consecutive_5xx
                     .or(other_check.enforcing_consecutive_5xx),
+                consecutive_5xx: check.consecutive_5xx.or(other_check.consecutive_5xx),
+                consecutive_gateway_failure: check
+                    .consecutive_gateway_failure
+                    .or(other_check.consecutive_gateway_failure),
+                enforcing_consecutive_gateway_failure: check
+                    .enforcing_consecutive_gateway_failure
+                    .or(other_check.enforcing_consecutive_gateway_failure),
                 max_ejection_percent: check.max_ejection_percent.or(other_check.max_ejection_percent),
                 interval: check.interval.or(other_check.interval),
                 base_ejection_time: check.base_ejection_time.or(other_check.base_ejection_time),

@@ -2,6 +2,8 @@
 //! depend on.
 
 mod intentions;
+mod permissions;
+mod re2;
 mod route;
 mod settings;
 

@@ -32,7 +32,8 @@ pub(super) const NAMES: FieldNames = FieldNames {
         SanitizeXForwardedClientCert SectionName ServerDiscovery Service ServiceSubset Services Session Set Size SourceIP Sources \
         Splits Status Subscribe Subsets Suffix TLS TLSCertificates TLSMaxVersion TLSMinVersion TTL Targets Tenancy Terminal \
         TextFormat TimeoutFilter TransparentProxy TrustedCA Txn Type URI URLRewrite UpstreamConfig UseSNI ValidateClusters Value \
-        ValuePrefix VerifyClaims Weight WriteRate ExtAuthz PortName RateLimit",
+        ValuePrefix VerifyClaims Weight WriteRate Consecutive5xx ConsecutiveGatewayFailure EnforcingConsecutiveGatewayFailure \
+        ExtAuthz PortName RateLimit",
     opaque: &["Meta", "LegacyMeta", "Config", "Arguments", "Add", "Set"],
     keyed: &["Subsets", "Failover"],
 };

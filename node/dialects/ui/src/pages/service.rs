@@ -3,8 +3,10 @@
 use spine_core::{
     ConfigKind, Endpoint, InstanceHealth, InstanceKey, IntentionsFor, OneConfigEntry, ServiceHealth,
     ServiceName, Status,
+    mesh::ANY_SERVICE,
     stored::{ChainPart, ConfigKey},
 };
+use spine_registry::mesh::permissions;
 
 use super::{
     PageResult,
@@ -63,9 +65,17 @@ fn add_callers(page: &mut Page, visit: &Visit, name: &ServiceName) {
     let named = callers.named.iter().map(|(caller, allowed)| (Some(caller), *allowed));
     let rows: Vec<_> = named.chain([(None, callers.others)]).collect();
     let others = if rows.len() > 1 { "all other services" } else { "all services" };
+    let entry = visit.ask(&OneConfigEntry(ConfigKey::new(ConfigKind::ServiceIntentions, name.as_str())));
+    let permissions =
+        entry.ok().flatten().map(|row| permissions::by_source(&row.content)).unwrap_or_default();
     page.table(visit, "callers", ["Decision", "Caller"], &rows, |(caller, allowed)| {
-        let (status, word) =
-            if *allowed { (Status::Passing, "allowed") } else { (Status::Critical, "denied") };
+        let (status, word) = if permissions.contains_key(caller.map_or(ANY_SERVICE, |name| &**name)) {
+            (Status::Warning, "by permissions")
+        } else if *allowed {
+            (Status::Passing, "allowed")
+        } else {
+            (Status::Critical, "denied")
+        };
         cells![Piece::Health(status, word.into()), caller.map_or_else(|| quiet(others), text)]
     });
 }

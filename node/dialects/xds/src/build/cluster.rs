@@ -17,6 +17,8 @@ const FAILURES: u32 = 3;
 const EJECTION: Duration = Duration::from_secs(30);
 /// Default interval in which ejections end.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Default share of a service's instances that a gateway ejects at most, in percent.
+const GATEWAY_EJECTION_PERCENT: u32 = 50;
 /// Retries at the same time. With Envoy's default of 3, requests fail when an instance dies under load.
 const CONCURRENT_RETRIES: u32 = 1_024;
 
@@ -24,18 +26,37 @@ const CONCURRENT_RETRIES: u32 = 1_024;
 pub(super) fn for_envoy(name: &str, settings: &UpstreamSettings, protocol: &str, policy: &str) -> Cluster {
     let check = &settings.passive_health_check;
     let policy = LbPolicy::from_str_name(&policy.to_ascii_uppercase());
+    // By default Envoy ignores ejections once they concern half of the instances. With a limit on their share
+    // it ignores them if all are ejected, as after the others have left.
+    let panic_below = if check.max_ejection_percent.is_some_and(|share| share < 100) { 1.0 } else { 0.0 };
+    let gateway_failures = check.consecutive_gateway_failure;
     Cluster {
         lb_policy: policy.unwrap_or(LbPolicy::RoundRobin).into(),
-        // By default Envoy ignores ejections once they concern half of the instances.
-        common_lb_config: Some(CommonLbConfig { healthy_panic_threshold: Some(Percent { value: 0.0 }) }),
+        common_lb_config: Some(CommonLbConfig {
+            healthy_panic_threshold: Some(Percent { value: panic_below }),
+        }),
         outlier_detection: Some(OutlierDetection {
-            consecutive_5xx: Some(check.max_failures.unwrap_or(FAILURES)),
+            consecutive_5xx: Some(check.consecutive_5xx.or(check.max_failures).unwrap_or(FAILURES)),
             enforcing_consecutive_5xx: check.enforcing_consecutive_5xx,
+            consecutive_gateway_failure: gateway_failures,
+            enforcing_consecutive_gateway_failure: check
+                .enforcing_consecutive_gateway_failure
+                .or(gateway_failures.map(|_| 100)),
             ..ejections(check)
         }),
         typed_extension_protocol_options: protocol_options(protocol),
         ..discovered(name, settings)
     }
+}
+
+/// Fills in the defaults of a gateway. Its callers are strangers, and can choose requests that a service
+/// answers with 500. So only failed connections and 502 to 504 count, and some instances always stay.
+pub(crate) fn with_gateway_defaults(mut settings: UpstreamSettings) -> UpstreamSettings {
+    let check = &mut settings.passive_health_check;
+    check.enforcing_consecutive_5xx.get_or_insert(if check.consecutive_5xx.is_some() { 100 } else { 0 });
+    check.consecutive_gateway_failure.get_or_insert(check.max_failures.unwrap_or(FAILURES));
+    check.max_ejection_percent.get_or_insert(GATEWAY_EJECTION_PERCENT);
+    settings
 }
 
 /// Cluster of a gRPC client. It can't count consecutive failures, so it ejects an instance that fails nearly

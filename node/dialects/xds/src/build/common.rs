@@ -33,7 +33,7 @@ pub(super) fn escaped(name: &str) -> String {
 }
 
 /// True if a protocol has requests, which can be routed. Any other one is TCP.
-pub(super) fn is_http(protocol: &str) -> bool {
+pub(crate) fn is_http(protocol: &str) -> bool {
     protocol == "http" || is_http2(protocol)
 }
 
@@ -75,6 +75,10 @@ pub(super) fn inline(text: &str) -> DataSource {
 
 pub(super) fn file(path: &str) -> DataSource {
     DataSource { inline_string: None, filename: Some(path.into()) }
+}
+
+pub(super) fn unless_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
 }
 
 pub(super) fn exact(text: impl Into<String>) -> StringMatcher {

@@ -19,7 +19,8 @@ use spine_registry::gateway::{Gateway, GatewayListener, GatewayRoute, JwtProvide
 use self::{guards::Guards, mount::Mount};
 use super::{
     common::{duration, file},
-    listener, route, tls,
+    listener::{self, Caller},
+    route, tls,
     upstream::Upstream,
 };
 use crate::{
@@ -38,6 +39,7 @@ const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Gateway with everything that its entry refers to.
 pub(crate) struct GatewayConfig<'a> {
     pub entry: &'a Gateway,
+    pub caller: Caller<'a>,
     pub address: IpAddr,
     /// Services that it may call, by name and port name.
     pub upstreams: BTreeMap<(&'a str, &'a str), Arc<Upstream>>,
@@ -55,21 +57,22 @@ impl GatewayConfig<'_> {
 
     fn add_listener(&self, config: &GatewayListener, snapshot: &mut Snapshot) -> Result<(), String> {
         let tls = config.tls.as_ref().unwrap_or(&self.entry.tls);
-        for fields in [&self.entry.other, &config.other, &tls.other] {
+        for fields in [&self.entry.other, &self.entry.defaults.other, &config.other, &tls.other] {
             fields.check_unset()?;
         }
         if tls.enabled && tls.cert_file.is_empty() {
             return Err("TLS without CertFile and KeyFile is not supported".into());
         }
         let name = format!("@gateway-{}", config.port);
-        let ((filter, clusters), protocols) = match &config.services[..] {
+        let ((filters, clusters), protocols) = match &config.services[..] {
             [route] if config.is_tcp() => {
                 let cluster = self.destination(route)?.main_cluster();
-                ((listener::tcp(GATEWAY, cluster), [cluster.into()].into()), &[][..])
+                let filters = self.caller.tcp_filters(GATEWAY, cluster, &route.port_name);
+                ((filters, [cluster.into()].into()), &[][..])
             }
             routes => (self.http(&name, routes, snapshot), &["h2", "http/1.1"][..]),
         };
-        let mut chain = FilterChain { filters: vec![filter], ..Default::default() };
+        let mut chain = FilterChain { filters, ..Default::default() };
         if !tls.cert_file.is_empty() {
             // Envoy reads the files of a secret again when they are replaced.
             snapshot.add(tls::certificate(&name, file(&tls.cert_file), file(&tls.key_file)));
@@ -79,8 +82,13 @@ impl GatewayConfig<'_> {
         Ok(())
     }
 
-    /// Adds the routes of a listener. Returns its filter, and the clusters that this names.
-    fn http(&self, name: &str, routes: &[GatewayRoute], snapshot: &mut Snapshot) -> (Filter, BTreeSet<Name>) {
+    /// Adds the routes of a listener. Returns its filters, and the clusters that they name.
+    fn http(
+        &self,
+        name: &str,
+        routes: &[GatewayRoute],
+        snapshot: &mut Snapshot,
+    ) -> (Vec<Filter>, BTreeSet<Name>) {
         let mut routes = Vec::from_iter(routes);
         routes.sort_by_key(|route| Reverse(route.path().len()));
         let (mut guards, mut hosts) = (Guards::default(), BTreeMap::<_, Vec<Route>>::new());
@@ -116,7 +124,7 @@ impl GatewayConfig<'_> {
             path_with_escaped_slashes_action: PathWithEscapedSlashesAction::RejectRequest.into(),
             ..listener::http(GATEWAY, &name, filters)
         };
-        (listener::filter("http", &manager), clusters)
+        (vec![listener::filter("http", &manager)], clusters)
     }
 
     /// Routes of the called service, below the path of the gateway's route and behind its guards.

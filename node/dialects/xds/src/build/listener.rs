@@ -3,13 +3,14 @@
 use std::{collections::BTreeSet, net::SocketAddr};
 
 use super::{
-    common::{address, same_stream},
+    common::{address, inline, same_stream},
     route::RETRIES,
+    tls,
 };
 use crate::{
     envoy::{
-        Filter, FilterChain, HttpConnectionManager, HttpFilter, Listener, ListenerFilter, Packed, Rds,
-        Router, TcpProxy, TlsInspector, UpgradeConfig,
+        Filter, FilterChain, FilterStateValue, HttpConnectionManager, HttpFilter, Listener, ListenerFilter,
+        Packed, Rds, Router, SetFilterState, SubstitutionFormatString, TcpProxy, TlsInspector, UpgradeConfig,
     },
     resource::{Name, Resource},
 };
@@ -45,14 +46,40 @@ pub(super) fn http_filter(name: &str, config: &impl Packed) -> HttpFilter {
     HttpFilter { name: name.into(), typed_config: Some(config.pack()), disabled: false }
 }
 
-/// Filter that passes connections to a cluster.
-pub(super) fn tcp(stat_prefix: &str, cluster: &str) -> Filter {
-    let proxy = TcpProxy {
+/// Configuration of a filter that passes connections to a cluster.
+pub(super) fn tcp(stat_prefix: &str, cluster: &str) -> TcpProxy {
+    TcpProxy {
         stat_prefix: stat_prefix.into(),
         cluster: Some(cluster.into()),
         max_connect_attempts: Some(1 + RETRIES),
-    };
-    filter("tcp", &proxy)
+        ..Default::default()
+    }
+}
+
+/// Service in whose name a proxy calls others.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller<'a> {
+    pub service: &'a str,
+    /// False while the sidecars of some servers would close a connection to a named port that has the name.
+    pub is_named_at_all_ports: bool,
+}
+
+impl Caller<'_> {
+    /// Filters that pass connections to a cluster of the mesh, and name the caller to its sidecars. The name
+    /// isn't set in the cluster, because all callers share that.
+    pub(super) fn tcp_filters(self, stat_prefix: &str, cluster: &str, port: &str) -> Vec<Filter> {
+        let name = tls::caller_server_name(self.service, port);
+        let naming = name.filter(|_| port.is_empty() || self.is_named_at_all_ports).map(|name| {
+            let value = FilterStateValue {
+                object_key: Some("envoy.network.upstream_server_name".into()),
+                format_string: Some(SubstitutionFormatString {
+                    text_format_source: Some(inline(&name.replace('%', "%%"))),
+                }),
+            };
+            filter("caller", &SetFilterState { on_new_connection: vec![value] })
+        });
+        naming.into_iter().chain([filter("tcp", &tcp(stat_prefix, cluster))]).collect()
+    }
 }
 
 /// Configuration of a filter that passes requests through `http_filters`, and then along the routes with this

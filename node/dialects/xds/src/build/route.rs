@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use spine_registry::mesh::settings::{self, Destination, HeaderChanges, HttpMatch, ValueMatch};
 
-use super::common::{added_header, header_matching};
+use super::common::{added_header, header_matching, unless_empty};
 use crate::{
     envoy::{
         ConnectionProperties, HashPolicy, HashedCookie, HashedHeader, HashedParameter, HeaderAppendAction,
@@ -134,9 +134,6 @@ fn value_matcher(value: &ValueMatch) -> Option<StringMatcher> {
         prefix: unless_empty(&value.prefix),
         suffix: unless_empty(&value.suffix),
         safe_regex: unless_empty(&value.regex).map(|regex| RegexMatcher { regex }),
+        ..Default::default()
     })
-}
-
-fn unless_empty(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| text.to_owned())
 }

@@ -1,31 +1,37 @@
 //! Listeners of a sidecar: one for the calls to its instance, and one for each service that the instance
 //! calls.
 
+mod tcp;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
+    sync::Arc,
 };
 
 use serde_json::Value;
 use spine_core::{
     Endpoint,
-    mesh::{self, Callers, Proxy},
+    mesh::{self, Proxy},
 };
 use spine_registry::mesh::settings::ServiceDefaults;
 
 use super::{
     cluster,
-    common::{added_header, address, header_matching, ip_of, is_http, millis, with_part},
-    intentions, listener, route,
+    common::{added_header, address, header_matching, inline, ip_of, is_http, millis, with_part},
+    intentions::Intentions,
+    listener::{self, Caller},
+    route,
     tls::{self, TrustDomain},
     upstream::Upstream,
 };
 use crate::{
     envoy::{
         AccessLogFilter, Cluster, ConnectionLimit, Filter, FilterChain, FilterChainMatch,
-        ForwardClientCertDetails, HeaderAppendAction, HttpConnectionManager, HttpRbac, LocalReplyConfig,
-        NetworkRbac, Packed, RbacPerRoute, RbacRules, ResponseFlagFilter, ResponseMapper, RetryPolicy, Route,
-        RouteAction, RouteConfiguration, SetCurrentClientCertDetails,
+        ForwardClientCertDetails, HeaderAppendAction, HttpConnectionManager, HttpFilter, HttpRbac,
+        LocalReplyConfig, Lua, LuaPerRoute, Packed, RbacPerRoute, RbacRules, ResponseFlagFilter,
+        ResponseMapper, RetryPolicy, Route, RouteAction, RouteConfiguration, SetCurrentClientCertDetails,
+        TcpProxy,
     },
     resource::{Resource, Snapshot},
 };
@@ -36,22 +42,35 @@ const INBOUND: &str = "inbound";
 const LOCAL: &str = "@local";
 /// Name of the filter for intentions.
 const INTENTIONS: &str = "intentions";
+/// Name of the filter that normalizes paths. Envoy's own normalization is a setting of the listener: it would
+/// either change the paths of all services, or close connections when a service gets its first permissions.
+const NORMALIZATION: &str = "normalization";
+/// Key in the `Config` of a proxy or of `proxy-defaults`, as in Consul.
+const IDLE_TIMEOUT: &str = "local_idle_timeout_ms";
 /// Envoy's flag for a connection that couldn't be made.
 const CONNECTION_FAILED: &str = "UF";
 
 /// Adds the local port through which the instance calls a service.
-pub(crate) fn add_outbound(snapshot: &mut Snapshot, registered: &mesh::Upstream, upstream: &Upstream) {
+pub(crate) fn add_outbound(
+    snapshot: &mut Snapshot,
+    caller: Caller<'_>,
+    registered: &mesh::Upstream,
+    upstream: &Upstream,
+) {
     let routes = &upstream.route_resource;
     let stat_prefix = format!("to_{}", routes.name);
-    let (filter, clusters) = if is_http(&upstream.protocol) {
+    let (filters, clusters) = if is_http(&upstream.protocol) {
         snapshot.add(routes.clone());
-        (listener::filter("http", &listener::http(&stat_prefix, &routes.name, Vec::new())), BTreeSet::new())
+        let manager = listener::http(&stat_prefix, &routes.name, Vec::new());
+        (vec![listener::filter("http", &manager)], BTreeSet::new())
     } else {
-        (listener::tcp(&stat_prefix, upstream.main_cluster()), routes.clusters.clone())
+        let filters = caller.tcp_filters(&stat_prefix, upstream.main_cluster(), &registered.port_name);
+        (filters, routes.clusters.clone())
     };
     let bind = (local_ip(&registered.bind_address), registered.bind_port);
-    let chain = FilterChain { filters: vec![filter], ..Default::default() };
-    snapshot.add(listener::resource(bind.into(), vec![chain], clusters));
+    let chain = FilterChain { filters, ..Default::default() };
+    let listener = listener::resource(bind.into(), vec![chain], clusters);
+    snapshot.add(Resource { version: listener.version.of_outbound_listener(), ..listener });
 }
 
 /// Side of a sidecar that takes calls from other proxies.
@@ -61,70 +80,92 @@ pub(crate) struct Inbound<'a> {
     pub proxy: &'a Proxy,
     pub protocol: &'a str,
     pub defaults: &'a ServiceDefaults,
-    pub callers: &'a Callers,
+    /// `Config` of `proxy-defaults`.
+    pub global_config: &'a Value,
+    pub intentions: &'a Intentions,
+    /// Allowed services that get filter chains of their own. Empty unless the protocol is TCP.
+    pub callers: &'a BTreeSet<Arc<str>>,
     pub domain: &'a TrustDomain,
 }
 
 impl Inbound<'_> {
-    /// Adds the listener, with a filter chain and a cluster for each port of the instance.
+    /// Adds the listener, with filter chains and a cluster for each port of the instance.
     pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
+        let config: Value = serde_json::from_str(&self.proxy.config).unwrap_or_default();
+        let idle_timeout = self.idle_timeout(&config, snapshot);
+        if !is_http(self.protocol) && !self.intentions.permissions.is_empty() {
+            snapshot.warn("sources with Permissions are denied, because the service's protocol is tcp");
+        }
         let named = self.proxy.local_ports.iter().map(|port| (port.name.to_ascii_lowercase(), port.port));
         let ports: BTreeMap<_, _> = named.chain([(String::new(), self.proxy.local_port)]).collect();
         let mut chains = Vec::new();
         let mut clusters = BTreeSet::new();
         for (port_name, port) in ports {
-            let mut filters = Vec::new();
-            if port != 0 {
-                let name = with_part(LOCAL, '@', &port_name);
-                snapshot.add(self.cluster(&name, port));
-                filters = self.filters(&name, snapshot);
-                clusters.insert(name.into());
+            if port == 0 {
+                chains.push(chain(shared_names(&port_name), Vec::new()));
+                continue;
             }
-            chains.push(chain(tls::port_server_name(&port_name), filters));
+            let name = with_part(LOCAL, '@', &port_name);
+            snapshot.add(self.cluster(&name, port));
+            if is_http(self.protocol) {
+                snapshot.add(self.routes(&name, idle_timeout));
+                let manager = listener::filter("http", &connection_manager(&name));
+                chains.push(chain(shared_names(&port_name), self.limited([manager])));
+            } else {
+                let proxy = TcpProxy { idle_timeout, ..listener::tcp(INBOUND, &name) };
+                chains.extend(self.tcp_chains(&port_name, &proxy));
+            }
+            clusters.insert(name.into());
         }
         // Calls to a named port that is gone must not reach the default one.
-        chains.push(chain(format!("*.{}", tls::PORT_DOMAIN), Vec::new()));
-        let bind = (self.bind_address(), self.sidecar.instance.service.port);
+        chains.push(chain(vec![format!("*.{}", tls::PORT_DOMAIN)], Vec::new()));
+        let bind = (self.bind_address(&config), self.sidecar.instance.service.port);
         snapshot.add(listener::resource(bind.into(), chains, clusters));
     }
 
     /// Registered address, or `bind_address` of the proxy's `Config`, as in Consul.
-    fn bind_address(&self) -> IpAddr {
-        let config: Value = serde_json::from_str(&self.proxy.config).unwrap_or_default();
+    fn bind_address(&self, config: &Value) -> IpAddr {
         let host = config["bind_address"].as_str().unwrap_or(self.sidecar.address());
         ip_of(host).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
     }
 
+    /// Time limit for silence that the proxy's `Config` sets, or else `proxy-defaults`. 0 means no limit.
+    fn idle_timeout(&self, config: &Value, snapshot: &mut Snapshot) -> Option<prost_types::Duration> {
+        let value = config.get(IDLE_TIMEOUT).or_else(|| self.global_config.get(IDLE_TIMEOUT))?;
+        let count = value.as_u64().or_else(|| value.as_str()?.parse().ok());
+        if count.is_none() {
+            snapshot.warn(format!("{IDLE_TIMEOUT} is ignored: it must be a whole number, 0 or more"));
+        }
+        count.map(millis)
+    }
+
     fn cluster(&self, name: &str, port: u16) -> Resource {
         let instance = address(&local_ip(&self.proxy.local_address), port);
-        let cluster = Cluster {
+        let mut cluster = Cluster {
             connect_timeout: self.defaults.local_connect_timeout_ms.map(millis),
             ..cluster::fixed(name, instance, self.protocol)
         };
+        // Each filter chain counts only its own connections, and the cluster counts those of all callers.
+        if let Some(limit) = self.defaults.max_inbound_connections.filter(|_| !is_http(self.protocol)) {
+            for thresholds in cluster.circuit_breakers.iter_mut().flat_map(|all| &mut all.thresholds) {
+                thresholds.max_connections = Some(limit);
+            }
+        }
         Resource::new(name, &cluster)
     }
 
-    /// Filters that lead to the cluster `name`. Adds the routes that they need.
-    fn filters(&self, name: &str, snapshot: &mut Snapshot) -> Vec<Filter> {
+    /// Puts filters behind the limit on connections.
+    fn limited(&self, filters: impl IntoIterator<Item = Filter>) -> Vec<Filter> {
         let limit = self.defaults.max_inbound_connections.map(|limit| ConnectionLimit {
             stat_prefix: INBOUND.into(),
             max_connections: Some(limit.into()),
         });
-        let mut filters = Vec::from_iter(limit.map(|limit| listener::filter("connection_limit", &limit)));
-        let rules = Some(intentions::rules(self.callers, self.domain));
-        if is_http(self.protocol) {
-            snapshot.add(self.routes(name, HttpRbac { rules }));
-            filters.push(listener::filter("http", &connection_manager(name)));
-        } else {
-            filters.push(listener::filter(INTENTIONS, &NetworkRbac { rules, stat_prefix: INBOUND.into() }));
-            filters.push(listener::tcp(INBOUND, name));
-        }
-        filters
+        limit.map(|limit| listener::filter("connection_limit", &limit)).into_iter().chain(filters).collect()
     }
 
     /// Routes with the intentions. Open connections use new routes at once, but keep the filters of their
     /// listener.
-    fn routes(&self, name: &str, intentions: HttpRbac) -> Resource {
+    fn routes(&self, name: &str, idle_timeout: Option<prost_types::Duration>) -> Resource {
         // An instance may close an idle connection just as a request is sent on it. HTTP clients repeat these
         // methods too.
         let retries = RetryPolicy {
@@ -136,33 +177,52 @@ impl Inbound<'_> {
         let action = RouteAction {
             cluster: Some(name.into()),
             timeout: Some(millis(self.defaults.local_request_timeout_ms.unwrap_or(0))),
+            // 0 lifts Envoy's 5 minutes.
+            idle_timeout: Some(idle_timeout.unwrap_or_default()),
             retry_policy: Some(retries),
             ..Default::default()
         };
         let route = Route { r#match: Some(route::any_request()), route: Some(action), ..Default::default() };
-        let mut host = route::virtual_host("*", vec![route]);
-        host.typed_per_filter_config
-            .insert(INTENTIONS.into(), RbacPerRoute { rbac: Some(intentions) }.pack());
-        route::resource(&RouteConfiguration {
-            name: name.into(),
-            virtual_hosts: vec![host],
-            ..Default::default()
-        })
+        let guarded = |rules, script: Option<LuaPerRoute>| {
+            let mut host = route::virtual_host("*", vec![route.clone()]);
+            let guard = RbacPerRoute { rbac: Some(HttpRbac { rules: Some(rules) }) };
+            host.typed_per_filter_config.insert(INTENTIONS.into(), guard.pack());
+            host.typed_per_filter_config.extend(script.map(|script| (NORMALIZATION.into(), script.pack())));
+            let routes =
+                RouteConfiguration { name: name.into(), virtual_hosts: vec![host], ..Default::default() };
+            route::resource(&routes)
+        };
+        let without_permissions = guarded(self.intentions.connection_rules(self.domain), None);
+        if self.intentions.permissions.is_empty() {
+            return without_permissions;
+        }
+        let script = LuaPerRoute { source_code: Some(inline(include_str!("normalize_path.lua"))) };
+        // An Envoy that rejects a regular expression must not keep older routes, which may allow more.
+        Resource {
+            fallback: Some(without_permissions.into()),
+            ..guarded(self.intentions.request_rules(self.domain), Some(script))
+        }
     }
 }
 
-/// Filter chain for a server name, or for all others if that is empty. Without filters it closes connections.
-fn chain(server_name: String, filters: Vec<Filter>) -> FilterChain {
+/// Server names of the chain that all callers of a port can use. None for the default port.
+fn shared_names(port_name: &str) -> Vec<String> {
+    let name = tls::port_server_name(port_name);
+    if name.is_empty() { Vec::new() } else { vec![tls::any_caller(port_name), name] }
+}
+
+/// Filter chain for server names, or for all others if there are none. Without filters it closes connections.
+fn chain(server_names: Vec<String>, filters: Vec<Filter>) -> FilterChain {
     FilterChain {
-        filter_chain_match: (!server_name.is_empty())
-            .then(|| FilterChainMatch { server_names: vec![server_name] }),
-        transport_socket: Some(tls::from_mesh()),
+        filter_chain_match: (!server_names.is_empty()).then_some(FilterChainMatch { server_names }),
+        transport_socket: Some(tls::from_mesh(Vec::new())),
         filters,
     }
 }
 
 fn connection_manager(routes: &str) -> HttpConnectionManager {
     let nobody = HttpRbac { rules: Some(RbacRules::default()) };
+    let normalization = HttpFilter { disabled: true, ..listener::http_filter(NORMALIZATION, &Lua {}) };
     let not_delivered = ResponseMapper {
         filter: Some(AccessLogFilter {
             response_flag_filter: Some(ResponseFlagFilter { flags: vec![CONNECTION_FAILED.into()] }),
@@ -177,7 +237,7 @@ fn connection_manager(routes: &str) -> HttpConnectionManager {
         forward_client_cert_details: ForwardClientCertDetails::SanitizeSet.into(),
         set_current_client_cert_details: Some(SetCurrentClientCertDetails { uri: true }),
         local_reply_config: Some(LocalReplyConfig { mappers: vec![not_delivered] }),
-        ..listener::http(INBOUND, routes, vec![listener::http_filter(INTENTIONS, &nobody)])
+        ..listener::http(INBOUND, routes, vec![normalization, listener::http_filter(INTENTIONS, &nobody)])
     }
 }
 

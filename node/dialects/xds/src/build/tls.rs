@@ -21,6 +21,10 @@ const LEAF: &str = "leaf";
 const ROOTS: &str = "roots";
 /// Domain of the server names (SNI) by which a caller chooses a named port.
 pub(super) const PORT_DOMAIN: &str = "port.spine";
+/// Domain of the server names by which a caller of the default port names itself.
+const CALLER_DOMAIN: &str = "caller.spine";
+/// Greatest length of a server name in TLS.
+const SERVER_NAME_BYTES: usize = 255;
 
 /// Part that the identities of all services have in common.
 #[derive(Clone, PartialEq, Eq)]
@@ -70,6 +74,18 @@ pub(super) fn port_server_name(port: &str) -> String {
     }
 }
 
+/// Server name with which a service connects to a port for TCP. It only chooses a filter chain, and proves
+/// nothing. `None` if it would be too long.
+pub(super) fn caller_server_name(caller: &str, port: &str) -> Option<String> {
+    let name = any_caller(port).replacen('*', &escaped(caller).to_ascii_lowercase(), 1);
+    (name.len() <= SERVER_NAME_BYTES).then_some(name)
+}
+
+/// Pattern for the server names of all callers of a port.
+pub(super) fn any_caller(port: &str) -> String {
+    if port.is_empty() { format!("*.{CALLER_DOMAIN}") } else { format!("*.{}", port_server_name(port)) }
+}
+
 /// TLS with a proxy that must have one of these identities.
 pub(super) fn to_mesh(ids: impl IntoIterator<Item = String>, port: &str) -> TransportSocket {
     let names = ids.into_iter().map(|id| subject_name(SanType::Uri, id));
@@ -79,10 +95,11 @@ pub(super) fn to_mesh(ids: impl IntoIterator<Item = String>, port: &str) -> Tran
     })
 }
 
-/// TLS with any caller of the mesh. Intentions decide about its identity.
-pub(super) fn from_mesh() -> TransportSocket {
+/// TLS with a caller that has one of these identities, or with any caller of the mesh if there are none.
+pub(super) fn from_mesh(ids: Vec<String>) -> TransportSocket {
+    let names = ids.into_iter().map(|id| subject_name(SanType::Uri, id));
     socket(&DownstreamTlsContext {
-        common_tls_context: Some(mutual(Vec::new())),
+        common_tls_context: Some(mutual(names.collect())),
         require_client_certificate: Some(true),
     })
 }

@@ -219,7 +219,8 @@ impl<'a> Builder<'a> {
             weighted_clusters: shares,
             prefix_rewrite: destination.prefix_rewrite.clone(),
             timeout: Some(destination.request_timeout.map_or(timeout, duration)),
-            idle_timeout: destination.idle_timeout.map(duration),
+            // 0 lifts Envoy's 5 minutes.
+            idle_timeout: Some(duration(destination.idle_timeout.unwrap_or_default())),
             retry_policy: Some(route::retries(destination)),
             hash_policy: first.balancer.hash_policies.iter().map(route::hash_policy).collect(),
         };

@@ -7,9 +7,10 @@ use std::{
     time::Duration,
 };
 
+use serde_json::Value;
 use spine_core::{
-    ChainOf, Endpoint, Index, IntentionsFor, Interest, MeshCa, OneConfigEntry, Query, ServiceName, Topic,
-    WallTime,
+    ChainOf, DefaultIntention, Endpoint, Feature, Index, IntentionsFor, Interest, MeshCa, OneConfigEntry,
+    Query, ServiceName, Topic, WallTime,
     access::{Access, Need, Resource},
     mesh::{ANY_SERVICE, Proxy},
     stored::{ChainOptions, ConfigEntry, ConfigKey, ConfigKind},
@@ -17,16 +18,24 @@ use spine_core::{
 use spine_registry::{
     Error, View,
     gateway::Gateway,
-    mesh::settings::{ServiceDefaults, UpstreamSettings},
+    mesh::{
+        permissions,
+        settings::{PassiveHealthCheck, ServiceDefaults, UpstreamSettings},
+    },
 };
 
 use super::{
     Configuration, Source,
+    callers::{self, UnnamedCallers},
     upstreams::{BuiltUpstream, SharedUpstream},
 };
 use crate::{
     build::{
+        cluster,
+        common::is_http,
         gateway::GatewayConfig,
+        intentions::Intentions,
+        listener::Caller,
         proxyless,
         sidecar::{self, Inbound},
         tls::{self, TrustDomain},
@@ -125,7 +134,12 @@ impl<'a> OwnReader<'a> {
         self.part.snapshot.warn(text);
     }
 
-    pub(super) fn sidecar(&mut self, sidecar: &Endpoint, proxy: &Proxy) -> Result<(), Error> {
+    pub(super) fn sidecar(
+        &mut self,
+        sidecar: &Endpoint,
+        proxy: &Proxy,
+        unnamed: &mut UnnamedCallers,
+    ) -> Result<(), Error> {
         let service = &proxy.destination;
         let domain = self.add_secrets(service)?;
         self.part.interest.extend([
@@ -138,15 +152,30 @@ impl<'a> OwnReader<'a> {
             datacenter: domain.datacenter.clone(),
             ..ChainOptions::default()
         };
+        let protocol = self.watch(&ChainOf(options))?.chain.unwrap_or_default().protocol;
+        let intentions = self.intentions(service)?;
+        let mut callers = BTreeSet::new();
+        if !is_http(&protocol) {
+            let OwnPart { interest, snapshot, .. } = &mut self.part;
+            if intentions.callers.others {
+                callers = callers::find(self.full, service, interest)?;
+            }
+            callers = unnamed.update(&intentions.callers, callers, self.full.wall(), snapshot);
+        }
+        let parse = |entry: &ConfigEntry| serde_json::from_str::<Value>(&entry.text).unwrap_or_default();
+        let global = self.entry(ConfigKind::ProxyDefaults, "global", parse)?.unwrap_or_default();
         let inbound = Inbound {
             sidecar,
             proxy,
-            protocol: &self.watch(&ChainOf(options))?.chain.unwrap_or_default().protocol,
+            protocol: &protocol,
             defaults: &defaults,
-            callers: &self.watch(&IntentionsFor(service.clone()))?,
+            global_config: &global["Config"],
+            intentions: &intentions,
+            callers: &callers,
             domain: &domain,
         };
         inbound.add_to(&mut self.part.snapshot);
+        let caller = self.caller(service);
         for registered in &proxy.upstreams {
             let name = &registered.service;
             let settings = UpstreamSettings::of(registered).or(defaults.upstream(name));
@@ -155,7 +184,7 @@ impl<'a> OwnReader<'a> {
             } else if let Some(upstream) =
                 self.upstream(name, &registered.port_name, ClientKind::Envoy, settings)?
             {
-                sidecar::add_outbound(&mut self.part.snapshot, registered, &upstream);
+                sidecar::add_outbound(&mut self.part.snapshot, caller, registered, &upstream);
             }
         }
         Ok(())
@@ -169,8 +198,13 @@ impl<'a> OwnReader<'a> {
             self.warn("it has no valid ingress-gateway config entry, so its ports are closed");
             return Ok(());
         };
-        let mut config =
-            GatewayConfig { entry: &entry, address, upstreams: BTreeMap::new(), providers: BTreeMap::new() };
+        let mut config = GatewayConfig {
+            entry: &entry,
+            caller: self.caller(name),
+            address,
+            upstreams: BTreeMap::new(),
+            providers: BTreeMap::new(),
+        };
         let mut called = BTreeSet::new();
         let mut providers = BTreeSet::new();
         for route in entry.listeners.iter().flat_map(|listener| &listener.services) {
@@ -182,9 +216,9 @@ impl<'a> OwnReader<'a> {
         }
         let defaults = self.defaults(name)?;
         for (service, port) in called {
-            if let Some(upstream) =
-                self.upstream(service, port, ClientKind::Envoy, defaults.upstream(service))?
-            {
+            let settings = gateway_settings(&entry, service).or(defaults.upstream(service));
+            let settings = cluster::with_gateway_defaults(settings);
+            if let Some(upstream) = self.upstream(service, port, ClientKind::Envoy, settings)? {
                 config.upstreams.insert((service, port), upstream);
             }
         }
@@ -273,6 +307,22 @@ impl<'a> OwnReader<'a> {
         }
     }
 
+    fn caller<'s>(&self, service: &'s str) -> Caller<'s> {
+        Caller {
+            service,
+            is_named_at_all_ports: self.full.rules() >= Feature::CallersNamedAtAllPorts.level(),
+        }
+    }
+
+    fn intentions(&mut self, service: &Arc<str>) -> Result<Intentions, Error> {
+        let permissions = self.entry(ConfigKind::ServiceIntentions, service, permissions::by_source)?;
+        Ok(Intentions {
+            callers: self.watch(&IntentionsFor(service.clone()))?,
+            permissions: permissions.unwrap_or_default(),
+            default: self.watch(&DefaultIntention)?,
+        })
+    }
+
     fn defaults(&mut self, service: &str) -> Result<ServiceDefaults, Error> {
         Ok(self.entry(ConfigKind::ServiceDefaults, service, ServiceDefaults::of)?.unwrap_or_default())
     }
@@ -293,4 +343,17 @@ impl<'a> OwnReader<'a> {
         self.part.interest.extend(answer.interest);
         Ok(answer.value)
     }
+}
+
+/// Settings in a gateway's entry for the calls to a service: those of its routes, and then the defaults.
+fn gateway_settings(entry: &Gateway, service: &str) -> UpstreamSettings {
+    let routes = entry.listeners.iter().flat_map(|listener| &listener.services);
+    let routes = routes.filter(|route| route.name.eq_ignore_ascii_case(service));
+    let checks =
+        routes.map(|route| &route.passive_health_check).chain([&entry.defaults.passive_health_check]);
+    let with = |check: &PassiveHealthCheck| UpstreamSettings {
+        passive_health_check: check.clone(),
+        ..UpstreamSettings::default()
+    };
+    checks.map(with).fold(UpstreamSettings::default(), UpstreamSettings::or)
 }

@@ -5,12 +5,12 @@ use std::{sync::Arc, time::Duration};
 
 use spine_core::{Index, Interest};
 use spine_registry::{Context, Read, View};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 use tonic::{Status, Streaming};
 
 use super::proxies::ProxyRow;
 use crate::{
-    Identity, limits,
+    limits,
     read::{ClientReader, ReadError, Source},
     resource::ResourceType,
     stream::{Protocol, Reply, Response, Stream, StreamError, wire::WireRequest},
@@ -44,22 +44,15 @@ enum Event<R> {
 }
 
 impl<R: WireRequest> Connection<R> {
-    /// Reads the first request, and authorizes the client that it names.
-    pub(super) async fn open(
+    pub(super) fn new(
         source: Arc<Source>,
         cx: Context,
         row: ProxyRow,
-        mut requests: Streaming<R>,
-    ) -> Result<Self, Status> {
-        let first =
-            timeout(limits::XDS_SILENCE_MAX, requests.message()).await.map_err(|_| StreamError::Silent)??;
-        let first = first.ok_or_else(|| Status::invalid_argument("the stream has no request"))?;
-        let identity =
-            Identity::from_node(first.node()).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let view = source.registry.consistent_view(&cx.with_default_deadline()).await?;
-        let reader = ClientReader::new(identity);
+        reader: ClientReader,
+        requests: Streaming<R>,
+    ) -> Self {
         let opened = Instant::now();
-        let mut connection = Self {
+        Self {
             stream: Stream::new(R::PROTOCOL, reader.client_kind()),
             index: Index(0),
             interest: Interest::new(),
@@ -71,10 +64,7 @@ impl<R: WireRequest> Connection<R> {
             reader,
             row,
             opened,
-        };
-        connection.read(&view)?;
-        connection.receive(first)?;
-        Ok(connection)
+        }
     }
 
     /// Waits for the next response. `None` if the client has closed the stream.
@@ -124,7 +114,7 @@ impl<R: WireRequest> Connection<R> {
     }
 
     /// Gives the stream the client's configuration in a view.
-    fn read(&mut self, view: &View) -> Result<(), Status> {
+    pub(super) fn read(&mut self, view: &View) -> Result<(), Status> {
         let configuration = self.reader.read(&self.source, view)?;
         self.index = view.index();
         self.interest = configuration.interest;
@@ -153,7 +143,7 @@ impl<R: WireRequest> Connection<R> {
         self.read(&self.view())
     }
 
-    fn receive(&mut self, request: R) -> Result<(), Status> {
+    pub(super) fn receive(&mut self, request: R) -> Result<(), Status> {
         let Some(request) = request.into_request() else {
             return Ok(());
         };

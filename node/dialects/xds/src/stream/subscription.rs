@@ -49,6 +49,8 @@ struct Delivery {
     /// True if it was rejected together with others. A rejection doesn't say which one is wrong, so each is
     /// sent again alone.
     is_suspect: bool,
+    /// Last version that was rejected alone.
+    rejected: Option<Version>,
 }
 
 /// Response that the client hasn't answered.
@@ -125,7 +127,7 @@ impl Subscription {
         for (name, version) in versions {
             self.unanswered.remove(&name);
             self.held
-                .insert(name, Delivery { sent: version, acknowledged: Some(version), is_suspect: false });
+                .insert(name, Delivery { sent: version, acknowledged: Some(version), ..Delivery::default() });
             self.needs_response = false;
         }
         self.forget_unwanted();
@@ -191,6 +193,9 @@ impl Subscription {
         for name in &response.names {
             if let Some(delivery) = self.held.get_mut(name) {
                 delivery.is_suspect = response.names.len() > 1 && !is_complete;
+                if response.names.len() == 1 {
+                    delivery.rejected = Some(delivery.sent);
+                }
             }
         }
         Some(response.since)
@@ -262,6 +267,11 @@ impl Subscription {
 
     pub(super) fn has_any_version(&self, name: &str) -> bool {
         self.held.get(name).is_some_and(|delivery| delivery.acknowledged.is_some())
+    }
+
+    /// True if the client has rejected this very resource.
+    pub(super) fn has_rejected(&self, resource: &Resource) -> bool {
+        self.held.get(&resource.name).is_some_and(|delivery| delivery.rejected == Some(resource.version))
     }
 
     /// True if the client has rejected each version of a resource that it was sent.

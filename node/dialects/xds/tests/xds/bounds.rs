@@ -1,5 +1,6 @@
 //! Clients that exceed a bound, or send nonsense.
 
+use spine_core::access::Mode;
 use spine_xds::{Identity, ResourceType, limits};
 use tonic::Code;
 
@@ -72,6 +73,19 @@ fn streams_are_limited_and_silent_ones_end() {
     server.advance(limits::XDS_SILENCE_MAX);
     assert!(streams.iter_mut().all(|stream| code(&server, stream) == Code::DeadlineExceeded));
     assert_eq!(open(&server, first(ResourceType::Listener, [])).0, Code::Ok);
+}
+
+#[test]
+fn refused_streams_are_limited_and_end_soon() {
+    let server = TestServer::new();
+    server.govern(Mode::All);
+    let silent = || Transport::open(&server, true, "unknown");
+    let mut streams: Vec<_> = (0..limits::REFUSED_STREAMS_MAX).map(|_| silent()).collect();
+    assert!(streams.iter_mut().all(|stream| code(&server, stream) == Code::Ok));
+    assert_eq!(code(&server, &mut silent()), Code::Unauthenticated);
+    server.advance(limits::REFUSED_STREAM_TIME_MAX);
+    assert!(streams.iter_mut().all(|stream| code(&server, stream) == Code::Unauthenticated));
+    assert_eq!(code(&server, &mut silent()), Code::Ok);
 }
 
 #[test]

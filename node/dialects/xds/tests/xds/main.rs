@@ -6,8 +6,10 @@
 #![cfg(test)]
 
 mod bounds;
+mod callers;
 mod client;
 mod json;
+mod permissions;
 mod random;
 mod scripts;
 mod server;

@@ -106,6 +106,7 @@ impl Script {
                     client.settings.rejected_text = Some(text.into());
                 }
             }
+            ["leader"] => server.local.set_leaderless(false),
             ["reconnect"] => {
                 server.replace();
                 self.clients.values_mut().for_each(|client| client.reconnect(server));

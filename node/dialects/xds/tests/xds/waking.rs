@@ -31,6 +31,8 @@ fn are_current(server: &TestServer, clients: &mut [FakeClient]) -> Vec<bool> {
 fn other_entries_wake_no_stream_until_it_is_listed() {
     let server = TestServer::new();
     server.register("web-1", &["api"]);
+    // A sidecar for TCP also waits for resolvers and gateways, which may bring it callers.
+    server.configure(&json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"})).unwrap();
     let front = json!({"Kind": "ingress-gateway", "Name": "front", "Listeners": [{"Port": 80, "Services": [{"Name": "api"}]}]});
     server.configure(&front).unwrap();
     let mut clients = [sidecar_of("web-1"), gateway("front"), Identity::Proxyless("grpc".into())]

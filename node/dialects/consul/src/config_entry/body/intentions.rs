@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 use spine_core::mesh::Intention;
 
+use super::permissions;
 use crate::{body::says_nothing, error::Failure, unsupported};
 
 /// Decodes the sources, and adds to each the fields that Consul computes. Conditions that proxies don't
@@ -14,9 +15,10 @@ pub(super) fn decode(destination: &str, fields: &mut Map<String, Value>) -> Resu
     let sources = fields.get_mut("Sources").and_then(Value::as_array_mut);
     let sources = sources.filter(|sources| !sources.is_empty());
     let sources = sources.ok_or_else(|| Failure::bad_request("At least one source is required"))?;
+    permissions::check(destination, sources)?;
     let mut intentions = Vec::new();
     for (position, source) in sources.iter_mut().enumerate() {
-        for name in ["Permissions", "Peer", "SamenessGroup", "Namespace", "Partition"] {
+        for name in ["Peer", "SamenessGroup", "Namespace", "Partition"] {
             let is_default = matches!(name, "Namespace" | "Partition")
                 && source.get(name).is_some_and(|value| value == "default");
             if !is_default && !says_nothing(&source[name]) {
@@ -26,6 +28,7 @@ pub(super) fn decode(destination: &str, fields: &mut Map<String, Value>) -> Resu
         let mut intention = Intention::default();
         intention.source = source["Name"].as_str().unwrap_or_default().into();
         intention.allows = match source["Action"].as_str() {
+            _ if permissions::has_permissions(source) => false,
             Some("allow") => true,
             Some("deny") => false,
             _ => {
@@ -34,7 +37,12 @@ pub(super) fn decode(destination: &str, fields: &mut Map<String, Value>) -> Resu
                 )));
             }
         };
-        // The source has an action, so it is an object.
+        if let Some(fields) =
+            source.as_object_mut().filter(|fields| fields.get("Action").is_some_and(says_nothing))
+        {
+            fields.remove("Action");
+        }
+        // The source has an action or permissions, so it is an object.
         source["Precedence"] = intention.precedence(destination).into();
         source["Type"] = "consul".into();
         intentions.push(intention);

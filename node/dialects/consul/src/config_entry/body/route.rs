@@ -45,15 +45,7 @@ fn regexes(route: &Route) -> impl Iterator<Item = &String> {
 impl Check for Route {
     fn check(&self) -> Result<(), String> {
         let http = &self.condition.http;
-        let paths = [&http.path_exact, &http.path_prefix, &http.path_regex];
-        if paths.iter().filter(|path| !path.is_empty()).count() > 1 {
-            return Err("should only contain at most one of PathExact, PathPrefix, or PathRegex".into());
-        }
-        for (name, path) in [("PathExact", &http.path_exact), ("PathPrefix", &http.path_prefix)] {
-            if !path.is_empty() && !path.starts_with('/') {
-                return Err(format!("{name} doesn't start with '/': {path:?}"));
-            }
-        }
+        check_paths(&http.path_exact, &http.path_prefix, &http.path_regex)?;
         let has_plain_path = !(http.path_exact.is_empty() && http.path_prefix.is_empty());
         if !self.destination.prefix_rewrite.is_empty() && !has_plain_path {
             return Err(
@@ -65,13 +57,7 @@ impl Check for Route {
                 value.check().map_err(|problem| format!("{kind}[{position}] {problem}"))?;
             }
         }
-        let methods: BTreeSet<_> = http.methods.iter().map(|method| method.to_ascii_uppercase()).collect();
-        if methods.len() < http.methods.len() {
-            return Err("Methods contains a method more than once".into());
-        }
-        if let Some(unknown) = methods.iter().find(|method| !is_listed(METHODS, method)) {
-            return Err(format!("Methods contains an invalid method {unknown:?}"));
-        }
+        check_methods(&http.methods)?;
         check_regex(&http.path_regex)?;
         self.destination.check()
     }
@@ -104,11 +90,32 @@ impl Check for ValueMatch {
     }
 }
 
+pub(super) fn check_paths(exact: &str, prefix: &str, regex: &str) -> Result<(), String> {
+    if [exact, prefix, regex].iter().filter(|path| !path.is_empty()).count() > 1 {
+        return Err("should only contain at most one of PathExact, PathPrefix, or PathRegex".into());
+    }
+    for (name, path) in [("PathExact", exact), ("PathPrefix", prefix)] {
+        if !path.is_empty() && !path.starts_with('/') {
+            return Err(format!("{name} doesn't start with '/': {path:?}"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_methods(given: &[String]) -> Result<(), String> {
+    let methods: BTreeSet<_> = given.iter().map(|method| method.to_ascii_uppercase()).collect();
+    if methods.len() < given.len() {
+        return Err("Methods contains a method more than once".into());
+    }
+    let unknown = methods.iter().find(|method| !is_listed(METHODS, method));
+    unknown.map_or(Ok(()), |unknown| Err(format!("Methods contains an invalid method {unknown:?}")))
+}
+
 fn is_listed(words: &str, word: &str) -> bool {
     words.split(' ').any(|listed| listed == word)
 }
 
-fn check_regex(text: &str) -> Result<(), String> {
+pub(super) fn check_regex(text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Ok(());
     }

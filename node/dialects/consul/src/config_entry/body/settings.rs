@@ -64,10 +64,7 @@ impl Check for ServiceDefaults {
 impl Check for UpstreamSettings {
     /// Checks the ranges of the values.
     fn check(&self) -> Result<(), String> {
-        let breaker = &self.passive_health_check;
-        if breaker.enforcing_consecutive_5xx.max(breaker.max_ejection_percent) > Some(100) {
-            return Err("EnforcingConsecutive5xx and MaxEjectionPercent must be between 0 and 100".into());
-        }
+        self.passive_health_check.check()?;
         check_protocol(Some(&self.protocol))
     }
 }

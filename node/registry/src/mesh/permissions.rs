@@ -1,0 +1,103 @@
+//! Permissions of intentions: decisions about single requests, by path, method and headers. They are in the
+//! text of a `service-intentions` entry. The same types validate them when they are written, and read them
+//! for the proxies.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use spine_core::ConfigEntry;
+
+use crate::gateway::OtherFields;
+
+/// Decision about the requests that meet a condition. The first permission that matches decides.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Permission {
+    /// `allow` or `deny`.
+    pub action: String,
+    /// Condition.
+    #[serde(rename = "HTTP")]
+    pub http: RequestCondition,
+    /// Fields that aren't supported.
+    #[serde(flatten)]
+    pub other: OtherFields,
+}
+
+/// Conditions for a request, all of which must hold. Empty ones are left out.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RequestCondition {
+    /// Whole path, without the query.
+    pub path_exact: String,
+    /// Beginning of the path.
+    pub path_prefix: String,
+    /// Regular expression for the whole path.
+    pub path_regex: String,
+    /// Methods in any case, one of which the request must have.
+    pub methods: Vec<String>,
+    /// Conditions for headers.
+    pub header: Vec<HeaderCondition>,
+    /// Fields that aren't supported.
+    #[serde(flatten)]
+    pub other: OtherFields,
+}
+
+/// Condition for a header. It has exactly one test.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct HeaderCondition {
+    /// Name of the header.
+    pub name: String,
+    /// True if any value matches.
+    pub present: bool,
+    /// Whole value.
+    pub exact: String,
+    /// Beginning of the value.
+    pub prefix: String,
+    /// End of the value.
+    pub suffix: String,
+    /// Part of the value.
+    pub contains: String,
+    /// Regular expression for the whole value.
+    pub regex: String,
+    /// True if the case of the value doesn't matter.
+    pub ignore_case: bool,
+    /// True if the test must fail.
+    pub invert: bool,
+    /// Fields that aren't supported.
+    #[serde(flatten)]
+    pub other: OtherFields,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Intentions {
+    sources: Vec<Source>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Source {
+    name: String,
+    action: String,
+    permissions: serde_json::Value,
+}
+
+/// Permissions in an entry `service-intentions`, by the names of their sources in lower case. Sources with an
+/// action are left out. So are those that can't be read, which denies their calls.
+pub fn by_source(entry: &ConfigEntry) -> BTreeMap<String, Vec<Permission>> {
+    let Intentions { sources } = serde_json::from_str(&entry.text).unwrap_or_default();
+    let sources = sources.into_iter().filter(|source| source.action.is_empty());
+    let read = |Source { name, permissions, .. }| {
+        Some((name.to_ascii_lowercase(), serde_json::from_value(permissions).ok()?))
+    };
+    sources.filter_map(read).collect()
+}
+
+impl RequestCondition {
+    /// Regular expressions in the condition.
+    pub fn regexes(&self) -> impl Iterator<Item = &str> {
+        let all = self.header.iter().map(|header| &header.regex).chain([&self.path_regex]);
+        all.map(String::as_str).filter(|regex| !regex.is_empty())
+    }
+}
