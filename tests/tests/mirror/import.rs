@@ -247,3 +247,29 @@ fn what_consul_hides_is_listed() {
         json!({"kind": "policy", "name": "reader", "state": "unchanged", "reason": null})
     );
 }
+
+/// The real Consul of these tests has no templated policies, so a second Spine stands in for it.
+#[test]
+fn rights_that_the_datacenter_or_the_mode_would_widen_are_named() {
+    let start = |mode, datacenter| {
+        let ports = ["--dns-addr", "off", "--etcd-addr", "off"];
+        SpineProcess::dev_with(&[["--governance", mode, "--datacenter", datacenter], ports].concat())
+    };
+    let (old, new) = (start("all", "old"), start("writes", "new"));
+    let (old_root, new_root) = (old.bootstrap(), new.bootstrap());
+    for (name, datacenters) in [("only-new", json!(["new"])), ("both", json!(["old", "new"]))] {
+        let templated = json!([{"TemplateName": "builtin/dns", "Datacenters": datacenters}]);
+        let role = json!({"Name": name, "TemplatedPolicies": templated});
+        old.put(&format!("/v1/acl/role?token={old_root}"), &role.to_string());
+    }
+    let words = format!("consul {} CONSUL_HTTP_TOKEN={old_root} SPINE_TOKEN={new_root}", old.http_addr());
+    let (_, output) = Operator { spine: new.grpc_addr(), old: words }.run("mirror import OLD --dry-run");
+    assert_has(
+        &output.split_whitespace().collect::<Vec<_>>().join(" "),
+        &[
+            "role only-new left out: it is limited to datacenters",
+            "role both new",
+            "Spine needs no credential for them",
+        ],
+    );
+}

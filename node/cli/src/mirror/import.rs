@@ -79,8 +79,8 @@ impl Import {
         let client = connection.lasting_client(streams).await?;
         let definitions = progress::during(streams, "reading Consul", reading).await?;
         let governance = client.governance.status().await?;
-        let is_open = governance.mode() == GovernanceMode::Open || governance.dry_run;
-        let mut notes = Vec::from_iter(default_policy_note(definitions.allows_by_default, is_open));
+        let enforced = if governance.dry_run { GovernanceMode::Open } else { governance.mode() };
+        let mut notes = Vec::from_iter(default_policy_note(definitions.allows_by_default, enforced));
         if definitions.auth_methods.iter().any(|method| method["Type"] == "kubernetes") {
             notes.push("no ServiceAccountJWT is imported: start the servers with --kubernetes-token-file");
         }
@@ -96,13 +96,16 @@ impl Import {
 
 /// Warning if the registries decide differently where no rule matches. That is a setting, so it isn't
 /// imported.
-fn default_policy_note(consul_allows: Option<bool>, spine_allows: bool) -> Option<&'static str> {
-    match (consul_allows?, spine_allows) {
-        (true, false) => Some("Consul allows what no rule or intention names, and Spine denies it"),
-        (false, true) => Some(
+fn default_policy_note(consul_allows: Option<bool>, mode: GovernanceMode) -> Option<&'static str> {
+    match (consul_allows?, mode) {
+        (false, GovernanceMode::Open) => Some(
             "Consul denies what no rule or intention names, and Spine allows it until `spine governance mode all`",
         ),
-        (true, true) | (false, false) => None,
+        (false, GovernanceMode::Writes) => Some(
+            "Consul denies reads that no rule allows, and Spine needs no credential for them until `spine governance mode all`",
+        ),
+        (true, GovernanceMode::Open) | (false, _) => None,
+        (true, _) => Some("Consul allows what no rule or intention names, and Spine denies it"),
     }
 }
 

@@ -203,8 +203,8 @@ fn link(item: &mut Item) {
 /// Refuses an item with rules that hold in only one of the two datacenters.
 fn check_datacenters(item: &mut Item, Datacenters { consul, spine }: Datacenters<'_>) {
     let body = &item.body;
-    let identities = list(&body["ServiceIdentities"]).iter().chain(list(&body["NodeIdentities"]));
-    let differs = std::iter::once(body).chain(identities).any(|part| {
+    let links = ["ServiceIdentities", "NodeIdentities", "TemplatedPolicies"].map(|field| list(&body[field]));
+    let differs = std::iter::once(body).chain(links.into_iter().flatten()).any(|part| {
         let named = || list(&part["Datacenters"]).iter().chain(part.get("Datacenter"));
         named().any(|name| name == consul) != named().any(|name| name == spine)
     });
