@@ -283,10 +283,10 @@ fn an_older_release_does_not_come_back(cluster: &mut Cluster, at: usize, old: &P
     cluster.await_ready(at);
 }
 
-/// A server whose next log entry is purged installs a snapshot, whichever releases it and the leader run.
 /// Option with which this release writes its last checkpoint on a busy machine, too, as older ones do.
 const PATIENT_STOP: &str = "--stop-within=1m";
 
+/// A server whose next log entry is purged installs a snapshot, whichever releases it and the leader run.
 #[test]
 fn a_state_is_sent_from_one_release_to_the_other_both_ways() {
     let old = release::all().pop().expect("there is one").binary();
