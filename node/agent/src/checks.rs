@@ -10,7 +10,7 @@ use std::{
 use spine_consul::offer::CheckOffer;
 use spine_core::{Check, CheckDefinition, CheckId, CheckKind, Index, NodeName, Status, health::Counter};
 use spine_replica::{
-    probe::{ProbeOptions, ProbeResult, Prober},
+    probe::{ProbeResult, Prober, run_check},
     world::rng::Rng,
 };
 use spine_server::definitions::Script;
@@ -187,7 +187,7 @@ impl Runner {
         let began = Instant::now();
         match script {
             Some(script) => (began, script::run(script).await),
-            None => (began, self.prober.run(&row.definition.kind, &ProbeOptions::of(row)).await),
+            None => (began, run_check(&*self.prober, row, &row.node).await),
         }
     }
 }
@@ -198,6 +198,7 @@ mod tests {
 
     use async_trait::async_trait;
     use futures::future::join_all;
+    use spine_replica::probe::ProbeOptions;
     use tokio::task::yield_now;
 
     use super::*;

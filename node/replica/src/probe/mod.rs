@@ -16,6 +16,7 @@ mod follow;
 mod grpc;
 mod guard;
 mod held;
+mod hostless;
 mod http;
 mod net;
 mod opinion;
@@ -35,6 +36,7 @@ use spine_core::{Check, CheckKind, Member, Status, limits::OUTPUT_BYTES_MAX};
 pub use self::{
     assigned::AssignedCheck,
     guard::{Denied, Guard},
+    hostless::run_check,
     http::USER_AGENT,
     net::NetProber,
     options::ProbeOptions,

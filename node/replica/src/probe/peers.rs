@@ -16,7 +16,7 @@ use spine_registry::Registry;
 use tokio::{runtime::Handle, sync::Semaphore, task::JoinSet};
 use tonic::{Request, Response, Status};
 
-use super::{ProbeOptions, ProbeResult, Prober, RemoteProber, net::time_limit};
+use super::{ProbeResult, Prober, RemoteProber, net::time_limit, run_check};
 use crate::{
     limits::{PEER_PROBE_RUNS_MAX, PROBE_OPINION_BYTES_MAX},
     peer::{Lane, LateService, Links},
@@ -138,12 +138,12 @@ impl Probes for PeerAnswers {
                 "at most {PEER_PROBE_RUNS_MAX} probes at once for other servers"
             )));
         };
-        let prober = self.prober.clone();
+        let (prober, me) = (self.prober.clone(), self.registry.status().name);
         // The task is aborted with the call, if the caller disconnects.
         let mut task = JoinSet::new();
         task.spawn_on(
             async move {
-                let finding = prober.run(&check.definition.kind, &ProbeOptions::of(&check)).await;
+                let finding = run_check(&*prober, &check, &me).await;
                 drop(permit);
                 finding
             },

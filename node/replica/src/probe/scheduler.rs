@@ -31,12 +31,13 @@ use tokio::{
 };
 
 use super::{
-    ProbeMetrics, ProbeOptions, ProbeResult, Prober, RemoteProber,
+    ProbeMetrics, ProbeResult, Prober, RemoteProber,
     assigned::{AssignedCheck, NextStep},
     follow::{CatalogUpdate, follow},
     held,
     opinion::{self, Opinion},
     queue::{DueAction, Queue, QueueEntry},
+    run_check,
 };
 use crate::{
     limits::{PROBE_QUESTIONS_MAX, PROBE_REPORTS_MAX, PROBE_RUNS_MAX},
@@ -288,7 +289,7 @@ impl Scheduler {
             match entry.action {
                 DueAction::Run => {
                     let check = probe.check.clone();
-                    self.runs.spawn(run(self.prober.clone(), check, entry, now));
+                    self.runs.spawn(run(self.prober.clone(), self.me.clone(), check, entry, now));
                 }
                 DueAction::Report => self.report(&entry.check),
             }
@@ -456,10 +457,15 @@ impl Scheduler {
     }
 }
 
-async fn run(prober: Arc<dyn Prober>, check: Arc<Check>, entry: QueueEntry, began: Instant) -> FinishedRun {
-    let options = ProbeOptions::of(&check);
+async fn run(
+    prober: Arc<dyn Prober>,
+    me: NodeName,
+    check: Arc<Check>,
+    entry: QueueEntry,
+    began: Instant,
+) -> FinishedRun {
     // A panic caused by one target's response must not end all other probes.
-    let run = AssertUnwindSafe(prober.run(&check.definition.kind, &options)).catch_unwind();
+    let run = AssertUnwindSafe(run_check(&*prober, &check, &me)).catch_unwind();
     let finding =
         run.await.unwrap_or_else(|_| ProbeResult::critical("the probe panicked; see the server's log"));
     FinishedRun { check: entry.check, generation: entry.generation, began, delay: began - entry.at, finding }

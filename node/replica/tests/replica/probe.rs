@@ -21,10 +21,10 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use spine_core::{CheckKind, GrpcProbe, HttpProbe, Pace, Status, TcpProbe, Ttl};
+use spine_core::{CheckKind, GrpcProbe, HttpProbe, Pace, Status, TcpProbe, Thresholds, Ttl};
 use spine_replica::{
     limits::{PROBE_ANSWER_BYTES_MAX, PROBE_HEAD_BYTES_MAX, PROBE_REDIRECTS_MAX},
-    probe::{Guard, NetProber, ProbeOptions, ProbeResult, Prober},
+    probe::{Guard, NetProber, ProbeOptions, ProbeResult, Prober, run_check},
     world::net::OsNet,
 };
 use tokio::{
@@ -33,6 +33,8 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tower::Service;
+
+use crate::probe_support::{check, local, node, register_as};
 
 const PACE: Pace = Pace { interval: Ttl::seconds(10), timeout: Ttl::seconds(5) };
 
@@ -345,6 +347,35 @@ async fn spines_own_port_is_closed_under_every_name() {
         assert!(finding.output.contains("Spine's own port"), "{host}: {}", finding.output);
     }
     assert!(asked.lock().is_empty());
+}
+
+#[tokio::test]
+async fn a_target_without_a_host_is_probed_only_by_its_own_node_and_under_the_guard() {
+    let (address, asked) = target(b"HTTP/1.1 200 OK\r\n\r\n").await;
+    let (port, local) = (address.port(), local().await);
+    let guarded = NetProber::new(Arc::new(OsNet), Guard::new(None, [port]));
+    let bare: Arc<str> = format!(":{port}").into();
+    for (id, kind, said) in [
+        ("http", CheckKind::Http(http(&format!("http://:{port}/a?b=@c"))), "200 OK"),
+        ("user", CheckKind::Http(http(&format!("http://user:secret@:{port}"))), "200 OK"),
+        ("tcp", CheckKind::Tcp(TcpProbe { address: bare.clone(), tls: false, pace: PACE }), "Success"),
+        (
+            "grpc",
+            CheckKind::Grpc(GrpcProbe { address: bare, service: "".into(), tls: false, pace: PACE }),
+            "gRPC",
+        ),
+    ] {
+        register_as(&local, [id.to_owned()], Thresholds::default(), |_| kind.clone()).await;
+        let check = check(&local, id);
+        let own = run_check(&prober(), &check, &node("n1")).await.output;
+        assert!(own.contains(&format!("localhost:{port}")) && own.contains(said), "{own}");
+        assert!(!own.contains("secret"), "{own}");
+        for (prober, runner, why) in [(&prober(), "n2", "only n1"), (&guarded, "n1", "Spine's own port")] {
+            let refused = run_check(prober, &check, &node(runner)).await;
+            assert!(refused.denied && refused.output.contains(why), "{refused:?}");
+        }
+    }
+    assert!(asked.lock()[0].starts_with("GET /a?b=@c "));
 }
 
 /// TLS target with a self-signed certificate for `localhost`. It records the server names that clients ask

@@ -377,6 +377,35 @@ async fn a_server_that_loses_its_route_to_the_services_takes_none_out_and_a_dead
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_without_a_host_is_probed_by_its_own_server_whoever_has_the_check() {
+    let cluster = three_nodes().await;
+    let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = format!(":{}", service.local_addr().unwrap().port()).into();
+    let pace = Pace { interval: Ttl::seconds(1), timeout: Ttl::seconds(5) };
+    let kind = CheckKind::Tcp(TcpProbe { address, tls: false, pace });
+    // It counts the connections of the other two servers.
+    let of_others = Arc::new(Route { is_lost: true.into(), ..Route::default() });
+    let mut probes = Vec::new();
+    for (number, route) in [of_others.clone(), Arc::default(), of_others.clone()].into_iter().enumerate() {
+        let (registry, peers) = (cluster.registry(number), cluster.node(number).peer_probes());
+        let prober = Arc::new(NetProber::new(route, Guard::new(None, [])));
+        peers.answer(registry.clone(), prober.clone());
+        let metrics = Arc::new(Contradictions::default());
+        probes.push(Probes::start(registry, prober, Arc::new(peers), Arc::new(OsRng), metrics));
+    }
+    let ids: Vec<_> = (0..12).map(|number| format!("c{number}")).collect();
+    register_on(&cluster, ids.iter().map(|id| definition(id, kind.clone())).collect()).await;
+    assert!((0..3).all(|number| ids.iter().any(|id| owner(&cluster.state(0), id) == number)));
+    let passes = |id: &String| cluster.state(0).health().check(&key(id)).unwrap().status == Status::Passing;
+    until_true("all pass", PATIENCE, async || ids.iter().all(passes)).await;
+    drop(service);
+    until_true("none passes", PATIENCE, async || !ids.iter().any(passes)).await;
+    assert_eq!(of_others.refused.load(Ordering::SeqCst), 0);
+    drop(probes);
+    cluster.stop().await;
+}
+
 fn member(cluster: &Cluster, name: &str) -> Arc<Member> {
     let state = cluster.state(0);
     let found = state.members().find(|member| member.name == node(name)).cloned();
