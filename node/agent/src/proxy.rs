@@ -143,7 +143,7 @@ impl Proxy {
 
     fn add_default_token(&self, request: &mut Parts) {
         if let Some(token) = self.host.tokens.get(TokenKind::Default)
-            && Token::of(&request.uri, &request.headers).is_none()
+            && !spine_consul::has_token(&request.uri, &request.headers)
             && let Some(token) = token.header()
         {
             request.headers.insert(X_CONSUL_TOKEN, token);

@@ -56,8 +56,10 @@ async fn checks_run_on_the_host() {
     let agent = agent(data.path(), "web7", http(&server), &[]).await;
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = target.local_addr().unwrap();
-    let service = format!(r#"{{"Name":"web","Check":{{"TCP":"{address}","Interval":"1s"}}}}"#);
-    put(agent.http.unwrap(), REGISTER, &service).await;
+    let checks = [address.to_string(), format!(":{}", address.port())]
+        .map(|target| serde_json::json!({"TCP": target, "Interval": "1s"}));
+    let service = serde_json::json!({"Name": "web", "Checks": checks});
+    put(agent.http.unwrap(), REGISTER, &service.to_string()).await;
     read_until(http(&server), PASSING, |answer| nodes(answer) == ["web7"]).await;
     drop(target);
     read_until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
@@ -323,6 +325,8 @@ async fn an_operator_sets_the_token_for_programs_that_have_none() {
     assert_eq!(status("PUT /v1/kv/a", "").await, 200);
     assert_eq!(status("GET /v1/kv/a", "").await, 200);
     assert_eq!(status("GET /v1/kv/a?token=wrong", "").await, 403);
+    let anonymous = ask_with(agent.http.unwrap(), "PUT /v1/kv/a", "X-Consul-Token: anonymous\r\n", "").await;
+    assert_eq!(anonymous.status, 403);
     assert_eq!(status("PUT /v1/agent/token/replication", &body).await, 501);
     assert_eq!(status(&set, r#"{"Token": ""}"#).await, 200);
     assert_eq!(status("GET /v1/kv/a", "").await, 403);

@@ -161,7 +161,7 @@ fn as_credential(token: &str) -> Option<Credential> {
 
 /// Token of a request. If there are several, the first of query parameter, `X-Consul-Token` and
 /// `Authorization` is used.
-fn sent_token<'a>(params: &'a Params, headers: &'a HeaderMap) -> Option<&'a str> {
+pub(super) fn sent_token<'a>(params: &'a Params, headers: &'a HeaderMap) -> Option<&'a str> {
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let bearer = || {
         let (scheme, token) = header(header::AUTHORIZATION.as_str())?.split_once(' ')?;

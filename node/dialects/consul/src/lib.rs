@@ -179,6 +179,11 @@ pub fn credential_of(
     call::credential(&params::Params::parse(uri.query().unwrap_or_default()), headers)
 }
 
+/// True if a request names a token, also the anonymous one, for which [`credential_of`] gives `None`.
+pub fn has_token(uri: &http::Uri, headers: &http::HeaderMap) -> bool {
+    call::sent_token(&params::Params::parse(uri.query().unwrap_or_default()), headers).is_some()
+}
+
 /// Service of [`router`]. It answers all paths below `/v1/`, for which a server thus needs no router.
 #[derive(Clone)]
 pub struct ConsulService(Arc<Dialect>);
