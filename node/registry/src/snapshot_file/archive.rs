@@ -20,7 +20,9 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use spine_core::{Index, WallTime};
 
-use super::{FRAME_HEADER_BYTES, FileError, Head, LoadedSnapshot, MAGIC, SnapshotReadError, Writer};
+use super::{
+    ETCD_BEGINNING, FRAME_HEADER_BYTES, FileError, Head, LoadedSnapshot, MAGIC, SnapshotReadError, Writer,
+};
 use crate::limits::ARCHIVE_EXTRA_BYTES_MAX;
 
 /// First bytes of a file that is compressed with gzip.
@@ -225,11 +227,11 @@ fn unpack(
 ) -> Result<LoadedSnapshot, SnapshotReadError> {
     let mut gzip = GzDecoder::new(input);
     let mut beginning = Vec::new();
-    gzip.by_ref().take(META.len() as u64).read_to_end(&mut beginning).map_err(FileError::Io)?;
-    if beginning.starts_with(MAGIC) {
+    gzip.by_ref().take(ETCD_BEGINNING.len() as u64).read_to_end(&mut beginning).map_err(FileError::Io)?;
+    if beginning.starts_with(MAGIC) || beginning == ETCD_BEGINNING {
         return Err(FileError::Compressed.into());
     }
-    if beginning != META.as_bytes() {
+    if !beginning.starts_with(META.as_bytes()) {
         return Err(FileError::Foreign.into());
     }
     let mut tar = tar::Archive::new((&beginning[..]).chain(&mut gzip));

@@ -158,7 +158,11 @@ async fn other_compressed_files_are_named() {
     let of_consul = [("meta.json".to_owned(), br#"{"Version":1,"ID":"2-14-1","Index":14}"#.to_vec())];
     assert!(refusal(&gzipped(&tarred(&of_consul))).contains("`spine mirror`"));
     let plain = Server::at_level(LEVEL - 1).await.save().await;
-    assert!(refusal(&gzipped(&plain)).contains("unpack it first"));
+    let of_etcd = [0, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0xed, 0xda, 0x0c, 0xed];
+    assert!(refusal(&of_etcd).contains("snapshot file of etcd"));
+    for file in [&plain[..], &of_etcd] {
+        assert!(refusal(&gzipped(file)).contains("unpack it first"));
+    }
     for other in [&b"notes about something else"[..], b"short"] {
         assert_eq!(refusal(&gzipped(other)), "this is no snapshot file of Spine");
     }
