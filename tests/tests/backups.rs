@@ -93,8 +93,11 @@ fn a_server_writes_its_backups_to_a_bucket() {
 #[test]
 fn an_endpoint_without_tls_can_be_forbidden() {
     let moto = Moto::with_bucket();
-    let spine = moto.server(&[("AWS_ALLOW_HTTP", "false".to_owned())], &[]);
-    wait::until_true("the reason is logged", PATIENCE, || spine.output().contains("AWS_ALLOW_HTTP is false"));
+    for value in ["false", "0"] {
+        let spine = moto.server(&[("AWS_ALLOW_HTTP", value.to_owned())], &[]);
+        let is_logged = || spine.output().contains("AWS_ALLOW_HTTP isn't true");
+        wait::until_true("the reason is logged", PATIENCE, is_logged);
+    }
     assert_eq!(moto.keys(), [""; 0]);
 }
 

@@ -2,6 +2,7 @@
 
 use std::{
     env,
+    ffi::OsStr,
     io::{self, Read, Write},
     sync::Arc,
 };
@@ -39,8 +40,8 @@ impl Bucket {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
         if endpoint(&builder).is_some_and(|url| url.to_ascii_lowercase().starts_with("http://")) {
-            if env::var_os("AWS_ALLOW_HTTP").is_some_and(|value| value.eq_ignore_ascii_case("false")) {
-                return Err(io::Error::other("the endpoint of S3 has no TLS, and AWS_ALLOW_HTTP is false"));
+            if env::var_os("AWS_ALLOW_HTTP").is_some_and(|value| !is_true(&value)) {
+                return Err(io::Error::other("the endpoint of S3 has no TLS, and AWS_ALLOW_HTTP isn't true"));
             }
             builder = builder.with_allow_http(true);
         }
@@ -51,6 +52,11 @@ impl Bucket {
     fn path(&self, name: &str) -> Path {
         self.prefix.clone().join(name)
     }
+}
+
+/// True for the values that the crate `object_store` reads as true.
+fn is_true(value: &OsStr) -> bool {
+    ["1", "true", "on", "yes", "y"].iter().any(|word| value.eq_ignore_ascii_case(word))
 }
 
 /// URL of a service other than AWS's own.
