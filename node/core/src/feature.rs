@@ -141,6 +141,8 @@ pub enum Feature {
     MirrorCopiesLargeValues,
     /// Consul's API sends snapshots within Consul's archive. Release 0.4.0 can't read that form.
     SnapshotsInArchives,
+    /// While etcd's user `root` administers the cluster, no client can create the first management token.
+    RootUserClosesBootstrap,
 }
 
 impl Feature {
@@ -210,6 +212,7 @@ impl Feature {
             | Self::MirrorSkipsNumbers
             | Self::MirrorCopiesLargeValues
             | Self::SnapshotsInArchives
+            | Self::RootUserClosesBootstrap
             | Self::MirrorKeepsSafeguards => 8,
         }
     }

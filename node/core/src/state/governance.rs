@@ -3,8 +3,9 @@
 use super::State;
 use crate::{
     access::{Authorization, Need},
-    command::GovernanceUpdate,
+    command::{GovernanceChange, GovernanceUpdate},
     event::Change,
+    feature::Feature,
     outcome::{Outcome, Rejection},
     writer::Writer,
 };
@@ -27,6 +28,11 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         // The clone is cheap, because it shares all rows. It is dropped after a rejection.
         let mut next = self.governance.clone();
+        if matches!(update.change, GovernanceChange::Bootstrap(_))
+            && self.has(Feature::RootUserClosesBootstrap)
+        {
+            next.close_bootstrap_for_root();
+        }
         let (done, changed) = next.update(w.index, update)?;
         self.governance = next;
         for row in changed {

@@ -35,7 +35,9 @@ impl Governance for Api {
         Ok(Response::new(v1::GovernanceStatusResponse {
             mode: mode.into(),
             dry_run: view.settings.dry_run,
-            bootstrapped: view.bootstrapped.is_some(),
+            bootstrapped: view
+                .bootstrapped
+                .is_some_and(|index| index != spine_core::access::Governance::FIRST_RESET),
             revision: view.revision.0,
             grants_accepted_from_ms: view.settings.grants_accepted_from.0,
         }))

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use spine_core::{
     AccessBootstrap, Command, GovernanceChange, GovernanceUpdate, Index, State, WallTime,
-    access::{AccessSettings, Authority, Mode, SecretHash, Token},
+    access::{AccessSettings, Authority, Governance, Mode, SecretHash, Token},
 };
 use uuid::Uuid;
 
@@ -66,8 +66,8 @@ impl ConfiguredGovernance {
         if !state.governance().lacks_first_token() {
             return None;
         }
-        // A cluster that began with etcd's users lets no client create it.
-        let reset = state.governance().bootstrapped();
+        // A cluster with etcd's user `root` lets no client create it.
+        let reset = Some(Governance::FIRST_RESET);
         let mut token = Token::default();
         token.accessor = Uuid::from_u128(accessor).to_string().into();
         token.secret = secret;
