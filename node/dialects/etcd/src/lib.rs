@@ -73,7 +73,7 @@ impl EtcdService {
         probes::answer(&self.0, head).await
     }
 
-    /// Metrics under etcd's names, in the text form of OpenMetrics.
+    /// Metrics under etcd's names, in the text form of `OpenMetrics`.
     pub fn metrics(&self) -> String {
         metrics::text(&self.0)
     }

@@ -104,12 +104,11 @@ fn of_certificate(problem: &CertificateError) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits;
 
     #[test]
     fn each_reason_is_logged_once_within_the_pause_and_the_rest_is_counted() {
         let log = RefusalLog::new("etcd");
-        let pause = limits::REFUSAL_WARNING_PAUSE_MIN;
+        let pause = REFUSAL_WARNING_PAUSE_MIN;
         assert_eq!(log.admit("expired", Duration::ZERO), Some(0));
         assert_eq!(log.admit("expired", Duration::ZERO), None);
         assert_eq!(log.admit("revoked", pause / 2), Some(0));

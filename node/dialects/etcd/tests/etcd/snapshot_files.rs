@@ -29,6 +29,7 @@ use self::writer::{PAGE_BYTES, Rows, Writer, file_of};
 const VERSIONS: [&str; 4] = ["3.4", "3.5", "3.6", "3.7"];
 const STRICT: ReadOptions = ReadOptions { history: ImportedHistory::Kept, allows_missing_hash: false };
 
+#[expect(clippy::disallowed_methods, reason = "the test reads files of its own")]
 fn real_file(version: &str) -> Vec<u8> {
     let path = format!("{}/tests/snapshots/{version}.db.gz", env!("CARGO_MANIFEST_DIR"));
     let mut bytes = Vec::new();
