@@ -116,6 +116,8 @@ fn from_install_to_purge() {
         assert_eq!(version.replace('~', "-"), env!("CARGO_PKG_VERSION"));
 
         verify_units(&system.root);
+        // It would hide `/proc/meminfo`.
+        assert_eq!(["spine", "spine-agent"].map(|unit| system.settings(unit, "ProcSubset").len()), [0, 0]);
         system.reload("spine", &server);
         wait::until_true("the reload", SOON, || server.output().contains("were read again"));
         agent_registers_a_definition(&system);
