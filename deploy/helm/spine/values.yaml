@@ -18,10 +18,18 @@ foundingSecret: ""
 # Names and addresses for the servers' certificates, beside those of the Service and the pods.
 certificateNames: []
 
+# Serves etcd's API on port 2379. It has TLS if the gRPC port has.
+etcd: false
+# Lets the servers verify the tokens of service accounts, for auth methods. It adds a ClusterRole.
+kubernetesLogin: false
+# Service account of the pods. Default: one of the chart with `kubernetesLogin`, otherwise that of the namespace.
+serviceAccountName: ""
+
 # Only for a cluster that wasn't founded with a founding secret. false: servers with empty volumes create it. true: they
 # join the running one. Set it before you change `replicas`.
 join: false
-# Secret whose key `token` is the first management token.
+# Secret whose key `token` is the first management token. With `tlsSecret` and the mode writes or all, the chart draws one by
+# default. Set it with `helm template`, like `foundingSecret`.
 managementTokenSecret: ""
 # Secret with tls.crt, tls.key and ca.crt of your own CA, in the place of a founding secret. With it, all ports but DNS
 # require TLS, and Consul's API is on port 8501.
@@ -30,6 +38,9 @@ tlsSecret: ""
 sealKeySecret: ""
 # Further variables, as in a container's `env`. `spine serve --help` lists them.
 env: []
+# Further volumes of the pods, and their places in the container, as in a pod's specification.
+volumes: []
+volumeMounts: []
 
 storage:
   size: 20Gi

@@ -19,7 +19,7 @@ use spine_x::package;
 use crate::{
     containers::{Container, Network, await_cluster},
     image::Image,
-    items, old_release, repository, run, sealed, strings, text, yaml,
+    items, old_release, repository, run, sealed, status_of, strings, text, yaml,
 };
 
 const HELM_VERSION: &str = "4.2.0";
@@ -191,6 +191,30 @@ impl Release {
     }
 }
 
+/// Writes the Secrets that `SECURE` names.
+fn make_secrets(place: &Path) {
+    let script = format!(
+        "mkdir secrets; cd secrets; mkdir tls seal management
+         \"$0\" tls init --dir . --server spine.shop.svc
+         mv ca.pem tls/ca.crt; mv spine.shop.svc.pem tls/tls.crt; mv spine.shop.svc.key tls/tls.key
+         head -c 32 /dev/urandom > seal/seal.key
+         printf {TOKEN} > management/token"
+    );
+    must(Command::new("sh").args(["-ec", &script]).arg(spine_process::binary()).current_dir(place));
+}
+
+fn assert_nobody_can_bootstrap(pod: &Container) {
+    let url = format!("https://{}:8501/v1/acl/bootstrap", pod.address);
+    assert_eq!(status_of("PUT", &url, &["--insecure"]), 403);
+}
+
+fn assert_etcd_needs_tls(pod: &Container) {
+    let status =
+        |scheme| status_of("GET", &format!("{scheme}://{}:2379/version", pod.address), &["--insecure"]);
+    assert_eq!(status("https"), 200);
+    assert_ne!(status("http"), 200);
+}
+
 #[test]
 fn lint_finds_nothing_and_the_versions_are_those_of_the_release() {
     for values in [
@@ -198,6 +222,7 @@ fn lint_finds_nothing_and_the_versions_are_those_of_the_release() {
         SECURE,
         "governance=all,foundingSecret=mine,certificateNames={a,b}",
         "join=true,antiAffinity=false,networkPolicy=false",
+        "governance=writes,tlsSecret=tls,etcd=true,kubernetesLogin=true",
     ] {
         let report = output(&mut helm(&["lint", "--strict"], values));
         assert!(!report.lines().any(|line| line.starts_with('[')), "{report}");
@@ -256,10 +281,43 @@ fn the_default_values_keep_each_port_and_volume_of_release_0_4() {
 }
 
 #[test]
+fn etcds_port_is_opened_only_on_request() {
+    let place = tempfile::tempdir().unwrap();
+    for (values, is_open) in [("", false), ("etcd=true", true)] {
+        let release = Release::render(place.path(), values);
+        for (kind, name, list) in [
+            ("Service", "spine", "/ports"),
+            ("Service", "spine-peers", "/ports"),
+            ("NetworkPolicy", "spine", "/ingress/0/ports"),
+        ] {
+            let mut ports = items(release.spec(kind, name).pointer(list).unwrap());
+            assert_eq!(ports.any(|port| port["port"] == 2379), is_open, "{kind} {name} with {values:?}");
+        }
+    }
+}
+
+#[test]
+fn a_management_token_is_drawn_only_if_nothing_else_closes_the_bootstrap() {
+    let place = tempfile::tempdir().unwrap();
+    let by_variable = "env[0].name=SPINE_INITIAL_MANAGEMENT_TOKEN_FILE,env[0].value=/token";
+    for (values, is_drawn) in [
+        ("tlsSecret=tls,governance=writes", true),
+        (&format!("tlsSecret=tls,governance=writes,{by_variable}"), false),
+        (SECURE, false),
+        ("tlsSecret=tls", false),
+        ("governance=all", false),
+    ] {
+        let objects = Release::render(place.path(), values).objects;
+        let found = objects.iter().any(|object| object["metadata"]["name"] == "spine-management");
+        assert_eq!(found, is_drawn, "{values}");
+    }
+}
+
+#[test]
 fn on_empty_volumes_the_pods_found_a_secure_cluster_that_others_join() {
     install_helm();
     sealed("chart::on_empty_volumes_the_pods_found_a_secure_cluster_that_others_join", |place| {
-        let first = Release::render(place, "");
+        let first = Release::render(place, "etcd=true");
         let grown = Release::render(place, "replicas=4,foundingSecret=copy");
         fs::create_dir_all(place.join("secrets/copy")).unwrap();
         let secret = first.secret("spine-founding", "founding-secret");
@@ -271,6 +329,8 @@ fn on_empty_volumes_the_pods_found_a_secure_cluster_that_others_join() {
         await_cluster(&pods[..3]);
         pods[0].await_spine("secret put db hunter2");
         assert!(pods[1].await_spine("invite host").contains("spine1-"));
+        assert_nobody_can_bootstrap(&pods[0]);
+        assert_etcd_needs_tls(&pods[0]);
 
         // Another run of `helm template` has drawn another secret.
         pods[2].stop();
@@ -325,14 +385,7 @@ fn the_pods_of_release_0_4_stay_open_and_empty_ones_join_them() {
 fn with_secrets_the_pods_use_tls_and_ask_for_a_token() {
     install_helm();
     sealed("chart::with_secrets_the_pods_use_tls_and_ask_for_a_token", |place| {
-        let make_secrets = format!(
-            "mkdir secrets; cd secrets; mkdir tls seal management
-             \"$0\" tls init --dir . --server spine.shop.svc
-             mv ca.pem tls/ca.crt; mv spine.shop.svc.pem tls/tls.crt; mv spine.shop.svc.key tls/tls.key
-             head -c 32 /dev/urandom > seal/seal.key
-             printf {TOKEN} > management/token"
-        );
-        must(Command::new("sh").args(["-ec", &make_secrets]).arg(spine_process::binary()).current_dir(place));
+        make_secrets(place);
         let release = Release::render(place, SECURE);
         let (image, network) = (Image::build(place), Network::new(place, &release.names()));
         let mut pods = [0, 1, 2].map(|ordinal| release.create(&image, &network, ordinal));
@@ -342,5 +395,22 @@ fn with_secrets_the_pods_use_tls_and_ask_for_a_token() {
         assert_eq!(pods[2].await_spine(&format!("secret get db --token {TOKEN}")).trim(), "hunter2");
         let refusal = pods[2].spine("kv put color blue").unwrap_err();
         assert!(refusal.contains("has no credential"), "{refusal}");
+    });
+}
+
+#[test]
+fn without_a_secret_for_the_first_token_the_chart_draws_it() {
+    install_helm();
+    sealed("chart::without_a_secret_for_the_first_token_the_chart_draws_it", |place| {
+        make_secrets(place);
+        let release = Release::render(place, "governance=all,tlsSecret=tls,replicas=1,etcd=true");
+        let (image, network) = (Image::build(place), Network::new(place, &release.names()));
+        let mut pods = [release.create(&image, &network, 0)];
+        release.start(&mut pods);
+
+        let token = release.secret("spine-management", "token");
+        pods[0].await_spine(&format!("kv put color blue --token {token}"));
+        assert_nobody_can_bootstrap(&pods[0]);
+        assert_etcd_needs_tls(&pods[0]);
     });
 }

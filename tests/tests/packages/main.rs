@@ -23,7 +23,7 @@ use std::{
 
 use serde_json::Value;
 use spine_tests::{
-    compat::{must, output},
+    compat::{must, yaml},
     http, spine_process,
 };
 
@@ -65,12 +65,6 @@ fn sealed(test: &str, scenario: impl FnOnce(&Path)) {
         run("mount -t tmpfs tmpfs /run");
         scenario(Path::new("/run"));
     });
-}
-
-/// Documents of a text in YAML.
-fn yaml(text: &str) -> Vec<Value> {
-    let convert = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.argv[1]))))";
-    serde_json::from_str(&output(Command::new("/usr/bin/python3").args(["-c", convert, text]))).unwrap()
 }
 
 fn text(value: &Value) -> &str {

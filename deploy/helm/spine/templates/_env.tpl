@@ -73,7 +73,17 @@
 {{- if .Values.sealKeySecret }}
 - { name: SPINE_SEAL_KEY, value: /etc/spine/seal/seal.key }
 {{- end }}
-{{- with .Values.managementTokenSecret }}
+{{- if .Values.etcd }}
+- { name: SPINE_ETCD_ADDR, value: "0.0.0.0:2379" }
+- { name: SPINE_ADVERTISE_ETCD_ADDR, value: "$(SPINE_NAME).{{ $domain }}:2379" }
+{{- if .Values.tlsSecret }}
+- { name: SPINE_ETCD_TLS, value: require }
+{{- end }}
+{{- end }}
+{{- if .Values.kubernetesLogin }}
+- { name: SPINE_KUBERNETES_TOKEN_FILE, value: /var/run/secrets/kubernetes.io/serviceaccount/token }
+{{- end }}
+{{- with .Values.managementTokenSecret | default (include "spine.drawnTokenSecret" .) }}
 - name: SPINE_INITIAL_MANAGEMENT_TOKEN
   valueFrom: { secretKeyRef: { name: {{ quote . }}, key: token } }
 {{- end }}

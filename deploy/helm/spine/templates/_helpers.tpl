@@ -10,6 +10,10 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 
 {{- define "spine.metadata" -}}
 namespace: {{ .Release.Namespace | quote }}
+{{ include "spine.labels" . }}
+{{- end -}}
+
+{{- define "spine.labels" -}}
 labels:
   {{- include "spine.selector" . | nindent 2 }}
   app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
@@ -53,4 +57,23 @@ httpGet: { path: {{ last . }}, port: {{ $scheme }}, scheme: {{ upper $scheme }} 
 
 {{- define "spine.foundingSecret" -}}
 {{ .Values.foundingSecret | default (print (include "spine.name" .) "-founding") }}
+{{- end -}}
+
+{{/*
+Name of the Secret that the chart draws for the first management token. Empty if it draws none. Without such a token, the
+first pod that calls `acl/bootstrap` would get every right. `spine init` closes that call by itself.
+*/}}
+{{- define "spine.drawnTokenSecret" -}}
+{{- $isGiven := .Values.managementTokenSecret -}}
+{{- range .Values.env }}{{ $isGiven = or $isGiven (hasPrefix "SPINE_INITIAL_MANAGEMENT_TOKEN" .name) }}{{ end -}}
+{{- if and .Values.tlsSecret (has .Values.governance (list "writes" "all")) (not $isGiven) -}}
+{{ include "spine.name" . }}-management
+{{- end -}}
+{{- end -}}
+
+{{/* Empty for the default account of the namespace. */}}
+{{- define "spine.serviceAccount" -}}
+{{- if .Values.serviceAccountName }}{{ .Values.serviceAccountName }}
+{{- else if .Values.kubernetesLogin }}{{ include "spine.name" . }}
+{{- end }}
 {{- end -}}

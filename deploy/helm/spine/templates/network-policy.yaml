@@ -15,6 +15,9 @@ spec:
         - { port: {{ $port }} }
         {{- end }}
         - { port: 8502 }
+        {{- if .Values.etcd }}
+        - { port: 2379 }
+        {{- end }}
         - { port: 8600 }
         - { port: 8600, protocol: UDP }
     - ports:

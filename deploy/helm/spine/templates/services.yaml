@@ -12,6 +12,9 @@ spec:
     - { name: {{ $scheme }}, port: {{ $port }} }
     {{- end }}
     - { name: grpc, port: 8502 }
+    {{- if .Values.etcd }}
+    - { name: etcd, port: 2379 }
+    {{- end }}
     - { name: dns-tcp, port: 8600 }
     - { name: dns-udp, port: 8600, protocol: UDP }
 ---
@@ -29,3 +32,6 @@ spec:
   ports:
     - { name: peer, port: 8300 }
     - { name: grpc, port: 8502 }
+    {{- if .Values.etcd }}
+    - { name: etcd, port: 2379 }
+    {{- end }}

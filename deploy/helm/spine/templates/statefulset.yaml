@@ -21,7 +21,10 @@ spec:
     spec:
       # At SIGTERM a server hands over leadership and writes a checkpoint, so it needs no preStop hook.
       terminationGracePeriodSeconds: 90
-      automountServiceAccountToken: false
+      {{- with include "spine.serviceAccount" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      automountServiceAccountToken: {{ .Values.kubernetesLogin | default false }}
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
@@ -53,6 +56,9 @@ spec:
             - { name: {{ $scheme }}, containerPort: {{ $port }} }
             {{- end }}
             - { name: grpc, containerPort: 8502 }
+            {{- if .Values.etcd }}
+            - { name: etcd, containerPort: 2379 }
+            {{- end }}
             - { name: peer, containerPort: 8300 }
             - { name: dns-tcp, containerPort: 8600 }
             - { name: dns-udp, containerPort: 8600, protocol: UDP }
@@ -86,6 +92,9 @@ spec:
             - { name: {{ $name }}, mountPath: /etc/spine/{{ $name }}, readOnly: true }
             {{- end }}
             {{- end }}
+            {{- with .Values.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - { name: tmp, emptyDir: {} }
         {{- range $name, $secret := $secrets }}
@@ -93,6 +102,9 @@ spec:
         - name: {{ $name }}
           secret: { secretName: {{ quote $secret }}, defaultMode: 0440 }
         {{- end }}
+        {{- end }}
+        {{- with .Values.volumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata: { name: data }
