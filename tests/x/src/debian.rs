@@ -26,6 +26,8 @@ const NEEDED: &[(&[&str], &str)] = &[
     (&["python3", "-m", "pip", "--version"], "python3-pip"),
     // Network devices in the namespaces of tests.
     (&["ip", "-V"], "iproute2"),
+    // The move of a Kubernetes cluster waits for the end of processes.
+    (&["pgrep", "--version"], "procps"),
     // Clients of the DNS port.
     (&["dig", "-v"], "bind9-dnsutils"),
     (&["haproxy", "-v"], "haproxy"),
