@@ -67,6 +67,7 @@ fn permissions_decide_about_each_request() {
     permit(vec![
         permission("allow", &json!({"PathExact": "/docs/secret/index"})),
         permission("deny", &json!({"PathPrefix": "/docs/secret"})),
+        permission("deny", &json!({"PathPrefix": "/docs/caf%C3%A9:"})),
         permission("allow", &json!({"PathPrefix": "/docs", "Methods": ["GET", "put"]})),
         permission("allow", &long_regex),
         permission("deny", &role(json!({"Contains": "guest", "IgnoreCase": true}))),
@@ -80,6 +81,7 @@ fn permissions_decide_about_each_request() {
         ("GET /docs/secret/index?a", "/docs/secret/index?a"),
         ("GET /docs/secret/a", "403"),
         ("GET /docs//%73ecret/a", "403"),
+        ("GET /docs/caf%c3%a9%3Aa", "403"),
         ("GET /docs/../other", "403"),
         ("GET /docs/%2e%2e;/other", "403"),
         ("GET /docs/%%32%66", "400"),

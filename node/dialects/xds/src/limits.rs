@@ -32,7 +32,8 @@ pub const CALLER_CHAINS_MAX: usize = 256;
 /// Time for which a caller keeps its filter chain after its last proxy has left the catalog. It may still
 /// call while it shuts down.
 pub const DEPARTED_CALLER_TIME_MAX: Duration = Duration::from_hours(1);
-/// Streams with a refused credential of which requests are read at the same time. Further ones end at once.
+/// Streams with a refused credential whose requests are awaited at the same time. Of further ones, only the
+/// requests that have arrived are read.
 pub const REFUSED_STREAMS_MAX: usize = 256;
 /// Time for which the requests of such a stream are read.
 pub const REFUSED_STREAM_TIME_MAX: Duration = Duration::from_secs(1);

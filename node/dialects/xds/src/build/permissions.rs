@@ -10,6 +10,7 @@
 //! Taking one permission at a time would nest deeper than Envoy decodes, or repeat each denial for each later
 //! permission.
 
+use percent_encoding::percent_decode_str;
 use spine_registry::mesh::permissions::{self, HeaderCondition, RequestCondition};
 
 use super::common::{exact, unless_empty};
@@ -22,9 +23,9 @@ struct Rule {
 
 /// Condition for the requests that are allowed. `None` if none is.
 pub(super) fn allowed_requests(permissions: &[permissions::Permission], default: bool) -> Option<Permission> {
-    let rules = permissions.iter().map(|permission| Rule {
-        condition: request(&permission.http),
-        allows: permission.action == "allow",
+    let rules = permissions.iter().map(|permission| {
+        let allows = permission.action == "allow";
+        Rule { condition: request(&permission.http, !allows), allows }
     });
     allowed(&rules.chain([Rule { condition: any(), allows: default }]).collect::<Vec<_>>())
 }
@@ -44,22 +45,42 @@ fn allowed(rules: &[Rule]) -> Option<Permission> {
     any_of(allowed(first).into_iter().chain(later))
 }
 
-fn request(http: &RequestCondition) -> Permission {
-    let path = StringMatcher {
+/// A denial also matches the other spellings of its path and its methods, which services take for the same.
+fn request(http: &RequestCondition, denies: bool) -> Permission {
+    let literal = StringMatcher {
         exact: unless_empty(&http.path_exact),
         prefix: unless_empty(&http.path_prefix),
         safe_regex: regex(&http.path_regex),
         ..Default::default()
     };
+    let path = all_spellings(http).filter(|_| denies).unwrap_or(literal);
     let path = (path != StringMatcher::default())
         .then(|| Permission { url_path: Some(PathMatcher { path: Some(path) }), ..Default::default() });
     let methods = http.methods.iter().map(|method| HeaderMatcher {
         name: ":method".into(),
-        string_match: Some(exact(method.to_ascii_uppercase())),
+        string_match: Some(StringMatcher { ignore_case: denies, ..exact(method.to_ascii_uppercase()) }),
         ..Default::default()
     });
     let with = |header| Permission { header: Some(header), ..Default::default() };
     all_of(path.into_iter().chain(any_of(methods.map(with))).chain(http.header.iter().map(header).map(with)))
+}
+
+/// Matcher for a path or a prefix however it is escaped. Normalizing keeps `:`, `%3A` and `%3a` apart. `None`
+/// if it leaves only one spelling.
+fn all_spellings(http: &RequestCondition) -> Option<StringMatcher> {
+    let (path, rest) =
+        if http.path_exact.is_empty() { (&http.path_prefix, ".*") } else { (&http.path_exact, "") };
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._~-".contains(&byte);
+    if path.bytes().all(is_plain) {
+        return None;
+    }
+    let parts = percent_decode_str(path).map(|byte| match byte {
+        b'.' => r"\.".into(),
+        _ if is_plain(byte) => char::from(byte).to_string(),
+        _ => format!(r"(?i:\x{byte:02X}|%{byte:02X})"),
+    });
+    let pattern: String = parts.chain([rest.into()]).collect();
+    Some(StringMatcher { safe_regex: regex(&pattern), ..Default::default() })
 }
 
 fn header(condition: &HeaderCondition) -> HeaderMatcher {

@@ -6,6 +6,7 @@
 //!
 //! Invariant: the response depends on the client's requests alone, so it reveals nothing.
 
+use futures::FutureExt;
 use spine_core::{Rejection, access::Reason};
 use spine_registry::Error;
 use tokio::{sync::Semaphore, time::timeout};
@@ -17,7 +18,7 @@ use crate::{
     stream::{RequestedNames, Response, wire::WireRequest},
 };
 
-/// Places for the refused streams that are being read.
+/// Places for the refused streams whose requests are awaited.
 pub(super) struct RefusedStreams(Semaphore);
 
 /// True if an error is a refusal that another server would repeat.
@@ -37,7 +38,6 @@ impl RefusedStreams {
         first: Option<R>,
         mut requests: Streaming<R>,
     ) -> Option<Response> {
-        let _place = self.0.try_acquire().ok()?;
         let listeners = async {
             let mut next = match first {
                 Some(first) => first,
@@ -53,7 +53,12 @@ impl RefusedStreams {
                 next = requests.message().await.ok()??;
             }
         };
-        removal(timeout(limits::REFUSED_STREAM_TIME_MAX, listeners).await.ok()??)
+        let held = match self.0.try_acquire() {
+            Ok(_place) => timeout(limits::REFUSED_STREAM_TIME_MAX, listeners).await.ok(),
+            // Envoy sends its requests at once. So strangers who take all places don't keep its port open.
+            Err(_) => listeners.now_or_never(),
+        };
+        removal(held??)
     }
 }
 

@@ -5,7 +5,7 @@ use spine_xds::{Identity, ResourceType, limits};
 use tonic::Code;
 
 use crate::{
-    server::TestServer,
+    server::{TestServer, sidecar_of},
     transport::{Request, Transport},
 };
 
@@ -83,6 +83,15 @@ fn refused_streams_are_limited_and_end_soon() {
     let mut streams: Vec<_> = (0..limits::REFUSED_STREAMS_MAX).map(|_| silent()).collect();
     assert!(streams.iter_mut().all(|stream| code(&server, stream) == Code::Ok));
     assert_eq!(code(&server, &mut silent()), Code::Unauthenticated);
+
+    let mut sidecar = silent();
+    sidecar.send(Request {
+        node: Some(sidecar_of("api-1").to_node()),
+        versions: [("inbound".into(), "1".into())].into(),
+        ..first(ResourceType::Listener, [])
+    });
+    assert_eq!(sidecar.receive(&server).unwrap().unwrap().removed, ["inbound"], "it needs no place");
+
     server.advance(limits::REFUSED_STREAM_TIME_MAX);
     assert!(streams.iter_mut().all(|stream| code(&server, stream) == Code::Unauthenticated));
     assert_eq!(code(&server, &mut silent()), Code::Ok);

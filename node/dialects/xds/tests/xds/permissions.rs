@@ -181,6 +181,41 @@ fn store(server: &TestServer, destination: &str, sources: &Sources) {
     }
 }
 
+#[test]
+fn a_denial_matches_each_spelling_and_an_allowance_only_its_own() {
+    let server = TestServer::new();
+    server.register("api-1", &[]);
+    server.configure(&json!({"Kind": "service-defaults", "Name": "api", "Protocol": "http"})).unwrap();
+    let permissions = json!([
+        {"Action": "deny", "HTTP": {"PathPrefix": "/v1.0/users:purge"}},
+        {"Action": "deny", "HTTP": {"PathExact": "/caf%C3%A9%40"}},
+        {"Action": "deny", "HTTP": {"PathExact": "/users", "Methods": ["DELETE"]}},
+        {"Action": "allow", "HTTP": {"PathExact": "/closed/@me", "Methods": ["GET"]}},
+        {"Action": "deny", "HTTP": {"PathPrefix": "/closed"}},
+    ]);
+    store(&server, "api", &[("web", permissions)].into());
+    let mut client = FakeClient::connect(&server, ClientSettings::new(sidecar_of("api-1"), true));
+    client.catch_up(&server);
+    let resources = client.resources(ResourceType::Routes);
+    let rules: Vec<_> = resources.values().flat_map(|resource| find(resource, &["rules"])).collect();
+    for (method, path, expected) in [
+        ("GET", "/v1.0/users:purge", false),
+        ("GET", "/v1.0/users%3Apurge", false),
+        ("GET", "/v1.0/users%3apurge/all", false),
+        ("GET", "/v1x0/users:purge", true),
+        ("GET", "/caf%c3%A9@", false),
+        ("GET", "/caf%C3%A9%40", false),
+        ("GET", "/caf%C3%A9%40/menu", true),
+        ("delete", "/users", false),
+        ("GET", "/closed/@me", true),
+        ("get", "/closed/@me", false),
+        ("GET", "/closed/%40me", false),
+    ] {
+        let request = Request { caller: "web", method, path: path.into(), role: None };
+        assert_eq!(request.is_admitted(rules[0]), expected, "{request:?}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: RngSeed::Fixed(1),
