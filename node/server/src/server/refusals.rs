@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rustls::{CertificateError, Error};
 
 use super::listen::ClientAddress;
-use crate::limits::REFUSAL_WARNING_PAUSE_MIN;
+use crate::limits;
 
 /// Refusals of one port. Each reason has its own pause, so a flood of one doesn't hide another.
 pub(super) struct RefusalLog {
@@ -40,7 +40,7 @@ impl RefusalLog {
     fn admit(&self, reason: &'static str, now: Duration) -> Option<u64> {
         let mut warned = self.warned.lock();
         if let Some(last) = warned.get_mut(reason)
-            && now < last.at + REFUSAL_WARNING_PAUSE_MIN
+            && now < last.at + limits::REFUSAL_WARNING_PAUSE_MIN
         {
             last.unlogged += 1;
             return None;
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn each_reason_is_logged_once_within_the_pause_and_the_rest_is_counted() {
         let log = RefusalLog::new("etcd");
-        let pause = REFUSAL_WARNING_PAUSE_MIN;
+        let pause = limits::REFUSAL_WARNING_PAUSE_MIN;
         assert_eq!(log.admit("expired", Duration::ZERO), Some(0));
         assert_eq!(log.admit("expired", Duration::ZERO), None);
         assert_eq!(log.admit("revoked", pause / 2), Some(0));
