@@ -2,6 +2,7 @@
 //! its destination.
 
 pub(super) mod by_id;
+mod whole_match;
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -16,6 +17,7 @@ use spine_core::{
 };
 use spine_registry::{read::Read, registry::Consistency};
 
+use self::whole_match::WholeMatch;
 use crate::{
     body,
     call::{Call, HandlerResult},
@@ -124,7 +126,7 @@ pub(super) async fn matching(call: Call) -> HandlerResult {
     } else {
         MatchingIntentions::Destination(name.clone())
     };
-    call.respond(query, move |call, rows| {
+    call.respond(WholeMatch(query), move |call, rows| {
         let mut all = intentions(&rows);
         if by_source {
             all.retain(|wire| {
