@@ -218,6 +218,89 @@ fn nothing_is_imported_without_its_denies() {
 }
 
 #[test]
+fn intentions_that_spine_would_confuse_by_case_are_left_out() {
+    let both = Move::start();
+    both.put(
+        "catalog/register",
+        &json!({"Node": "n", "Address": "127.0.0.1", "Service": {"Service": "Web"}}),
+    );
+    for (source, destination, action) in [
+        ("ok", "PAY", "allow"),
+        ("evil", "pay", "deny"),
+        ("web", "db", "allow"),
+        ("shop", "web", "allow"),
+        ("web", "cache", "deny"),
+        ("shop", "Orders", "allow"),
+        ("*", "*", "allow"),
+    ] {
+        both.intention(source, destination, action);
+    }
+    for options in ["--dry-run", "", "--overwrite"] {
+        assert_has(
+            &both.import(ROOT, options, 1),
+            &[
+                r#"service-intentions PAY left out: Consul has "PAY" and "pay""#,
+                r#"service-intentions pay left out: Consul has "pay" and "PAY""#,
+                r#"service-intentions db left out: Consul has "web" and "Web""#,
+                r#"service-intentions web left out: Consul has "web" and "Web""#,
+                "service-intentions * left out: it needs service-intentions pay",
+                "left out: 5",
+            ],
+        );
+    }
+    assert!(!both.may_call("evil", "pay") && !both.may_call("Web", "db") && both.may_call("shop", "Orders"));
+}
+
+#[test]
+fn rules_that_would_reach_another_spelling_are_left_out() {
+    let both = Move::start();
+    let instance = json!({"Node": "DB-1", "Address": "127.0.0.1", "Service": {"Service": "Web"}});
+    both.put("catalog/register", &instance);
+    both.policy("exact", r#"service "web" { policy = "write" }"#);
+    both.policy("prefix", r#"session_prefix "db-" { policy = "write" }"#);
+    both.policy("each", r#"node_prefix "db-" { policy = "read" } node_prefix "DB-" { policy = "read" }"#);
+    both.policy("narrow", r#"service "web" { policy = "deny" } key "web" { policy = "write" }"#);
+    both.token("holder", "Policies", &["exact"]);
+    both.put("acl/role", &json!({"Name": "identity", "ServiceIdentities": [{"ServiceName": "web"}]}));
+    both.auth_method("pods", &[("service", "${serviceaccount.name}")]);
+    assert_has(
+        &both.import(ROOT, "", 1),
+        &[
+            r#"policy exact left out: Consul has "web" and "Web""#,
+            r#"policy prefix left out: Consul has "db-" and "DB-""#,
+            "policy each new",
+            "policy narrow new",
+            "(holder) left out: it needs policy exact",
+            "role identity left out: Consul has",
+            "auth-method pods left out: it needs binding-rule",
+            "left out: 6",
+        ],
+    );
+}
+
+#[test]
+fn a_rule_that_consul_ignores_gives_no_right() {
+    let both = Move::start();
+    both.policy("secret", r#"secret_prefix "" { policy = "read" }"#);
+    both.policy("mesh", r#"mesh = "write""#);
+    both.policy("peering", r#"{"peering": "read"}"#);
+    both.policy("importer", r#"acl = "write""#);
+    both.token("holder", "Policies", &["secret"]);
+    let importer = both.token("importer", "Policies", &["importer"]);
+    assert_has(
+        &both.import(ROOT, "", 1),
+        &[
+            "policy secret left out: Consul ignores its rule for `secret`",
+            "policy mesh left out: Consul before 1.11 ignores its rule for `mesh`, and Spine wouldn't\n",
+            "policy peering left out: Consul before 1.13",
+            "(holder) left out: it needs policy secret",
+            "left out: 4",
+        ],
+    );
+    assert_has(&both.import(&importer, "", 1), &["wouldn't: import with a token that may read the agent"]);
+}
+
+#[test]
 fn what_consul_hides_is_listed() {
     let both = Move::start();
     let rules = r#"acl = "read" query_prefix "" { policy = "read" } service_prefix "" { policy = "read" }
@@ -262,6 +345,8 @@ fn rights_that_the_datacenter_or_the_mode_would_widen_are_named() {
         let role = json!({"Name": name, "TemplatedPolicies": templated});
         old.put(&format!("/v1/acl/role?token={old_root}"), &role.to_string());
     }
+    let recent = json!({"Name": "recent", "Rules": r#"mesh = "write" peering = "read""#});
+    old.put(&format!("/v1/acl/policy?token={old_root}"), &recent.to_string());
     let words = format!("consul {} CONSUL_HTTP_TOKEN={old_root} SPINE_TOKEN={new_root}", old.http_addr());
     let (_, output) = Operator { spine: new.grpc_addr(), old: words }.run("mirror import OLD --dry-run");
     assert_has(
@@ -269,6 +354,7 @@ fn rights_that_the_datacenter_or_the_mode_would_widen_are_named() {
         &[
             "role only-new left out: it is limited to datacenters",
             "role both new",
+            "policy recent new",
             "Spine needs no credential for them",
         ],
     );

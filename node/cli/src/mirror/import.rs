@@ -6,12 +6,14 @@
 //! ```
 //!
 //! Invariant: nothing is written while something that restricts it is left out, because a missing deny widens
-//! rights. `item.rs`, `intentions.rs` and `plan.rs` decide that without I/O.
+//! rights. Nor is anything written that allows more in Spine than in Consul. Only `cluster.rs` does I/O.
 
 mod cluster;
 mod intentions;
 mod item;
 mod plan;
+mod rules;
+mod spelling;
 
 use clap::Args;
 use serde::Serialize;

@@ -76,7 +76,7 @@ use spine_registry::{
 use tokio::sync::Semaphore;
 
 pub use self::{
-    acl::NOTATION,
+    acl::{NOTATION, decode_rules},
     agent::{
         control::{DiskSpace, Machine, Memory, OperatingSystem, Process, Processor},
         listeners::{HOST_LISTENERS, Listeners},

@@ -19,6 +19,12 @@ pub struct Definitions {
     pub datacenter: String,
     /// True if names without a rule are allowed, as without ACLs. `None` if Consul doesn't say.
     pub allows_by_default: Option<bool>,
+    /// Major and minor number of Consul's release. `None` if the credential may not read the agent.
+    pub release: Option<(u32, u32)>,
+    /// Names of the registered services.
+    pub services: Vec<String>,
+    /// Names of the registered nodes.
+    pub nodes: Vec<String>,
     /// Policies with their rules. One that a cutover has switched to read allows writes again.
     pub policies: Vec<Value>,
     /// Roles.
@@ -71,7 +77,15 @@ impl Consul {
             }
             Err(error) => return Err(error),
         };
-        found.allows_by_default = if has_acls { self.allows_by_default().await? } else { Some(true) };
+        if has_acls {
+            self.add_settings(&mut found).await?;
+        } else {
+            found.allows_by_default = Some(true);
+        }
+        let services: Map<String, Value> = self.fetch("/v1/catalog/services?consistent").await?;
+        found.services = services.into_iter().map(|(name, _)| name).collect();
+        let nodes = self.list_of("catalog/nodes").await?;
+        found.nodes = nodes.iter().filter_map(|node| Some(node["Node"].as_str()?.to_owned())).collect();
         for kind in kinds {
             self.add_config_entries(*kind, &mut found).await?;
         }
@@ -149,14 +163,17 @@ impl Consul {
         Ok(all)
     }
 
-    async fn allows_by_default(&self) -> Result<Option<bool>> {
+    async fn add_settings(&self, found: &mut Definitions) -> Result<()> {
         let response = self.request(Method::GET, "/v1/agent/self").send().await?;
-        if let Some(policy) = header(&response, "x-consul-default-acl-policy") {
-            return Ok(Some(policy == "allow"));
-        }
-        // Older releases tell it only a token that may read the agent.
+        let allows = header(&response, "x-consul-default-acl-policy").map(|policy| policy == "allow");
         let agent: Value = serde_json::from_slice(&response.bytes().await?).unwrap_or_default();
-        Ok(agent["DebugConfig"]["ACLDefaultPolicy"].as_str().map(|policy| policy == "allow"))
+        // Older releases tell it only a token that may read the agent.
+        let policy = agent["DebugConfig"]["ACLDefaultPolicy"].as_str();
+        found.allows_by_default = allows.or(policy.map(|policy| policy == "allow"));
+        let version = agent["Config"]["Version"].as_str().unwrap_or_default();
+        let mut numbers = version.split('.').map_while(|number| number.parse().ok());
+        found.release = numbers.next().zip(numbers.next());
+        Ok(())
     }
 }
 

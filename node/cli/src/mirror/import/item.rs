@@ -13,7 +13,7 @@ use spine_core::{
 };
 use spine_mirror::{Definitions, Unread};
 
-use super::intentions;
+use super::{intentions, rules, spelling};
 
 /// Text in the place of a secret.
 const HIDDEN: &str = "<hidden>";
@@ -137,6 +137,7 @@ pub(super) fn all(found: Definitions, datacenter: &str) -> Vec<Item> {
     for item in &mut items {
         link(item);
         check_datacenters(item, datacenters);
+        rules::refuse_ignored(item, found.release);
     }
     let rules: Vec<_> = found.binding_rules.into_iter().map(|rule| binding_rule(rule, &items)).collect();
     for method in found.auth_methods {
@@ -162,6 +163,7 @@ pub(super) fn all(found: Definitions, datacenter: &str) -> Vec<Item> {
         items.push(Item::new(Kind::Config(kind), "Name", entry));
     }
     items.extend(intentions::by_destination(found.intentions));
+    spelling::refuse_ambiguous(&mut items, &found.services, &found.nodes);
     intentions::tie_wildcard(&mut items);
     items
 }
@@ -227,7 +229,7 @@ fn binding_rule(body: Value, others: &[Item]) -> Item {
 }
 
 /// True if a `BindName` may yield a name. Everything from its first variable to its last counts as any text.
-fn may_bind(pattern: &str, name: &str) -> bool {
+pub(super) fn may_bind(pattern: &str, name: &str) -> bool {
     let (pattern, name) = (pattern.to_ascii_lowercase(), name.to_ascii_lowercase());
     match (pattern.split_once("${"), pattern.rsplit_once('}')) {
         (Some((start, _)), Some((_, end))) => name.starts_with(start) && name.ends_with(end),

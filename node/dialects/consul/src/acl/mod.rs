@@ -34,8 +34,8 @@ use spine_registry::{
 };
 use uuid::Uuid;
 
-pub use self::notation::NOTATION;
 pub(super) use self::rules::RulesError;
+pub use self::{notation::NOTATION, rules::decode_rules};
 use super::{
     blocking::QueryResult,
     body as bodies,

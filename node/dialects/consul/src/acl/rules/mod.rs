@@ -60,6 +60,11 @@ const UNNAMED: [(&str, Resource); 5] = [
     ("peering", Resource::Peering),
 ];
 
+/// Rules in the text of a policy, with their names as they are written. `None` if a server refuses the text.
+pub fn decode_rules(text: &str) -> Option<Vec<Rule>> {
+    parse(text).ok()
+}
+
 /// Parses the text of a policy. An empty text has no rules.
 pub(crate) fn parse(text: &str) -> Result<Vec<Rule>, RulesError> {
     // A name may contain `${`, which must not make the rules after it a part of the name.
