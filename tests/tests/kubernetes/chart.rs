@@ -49,7 +49,7 @@ fn the_objects_are_valid(node: &Node) {
         "",
         EVERYTHING,
         "governance=open,replicas=5,join=true,antiAffinity=false,networkPolicy=false,storage.className=fast",
-        "governance=all,foundingSecret=mine,certificateNames={a,b},kubernetesLogin=true,serviceAccountName=mine",
+        "governance=all,foundingSecret=own,certificateNames={a,b},kubernetesLogin=true,serviceAccountName=own",
         "governance=all,tlsSecret=tls,sealKeySecret=seal,managementTokenSecret=management,etcd=true",
         "governance=writes,tlsSecret=tls",
         "image.tag=0.4.0",
@@ -118,7 +118,8 @@ fn pods_log_in(node: &Node, pod: &Value) {
         node.run(&format!(
             "{as_root} auth-method write {method} --type kubernetes --kubernetes-host {}:6443 \
                  --kubernetes-ca-cert @/etc/kubernetes/pki/ca.crt {option}
-             {as_root} binding-rule write --method {method} --bind-type service --bind-name '${{serviceaccount.name}}'",
+             {as_root} binding-rule write --method {method} --bind-type service \
+                 --bind-name '${{serviceaccount.name}}'",
             node.address
         ));
     }

@@ -112,7 +112,10 @@ fn fill(node: &mut Node, api: &Api) {
     ));
     let config_map =
         |name: &str, text: &str| json!({ "metadata": { "name": name }, "data": { "text": text } });
-    let event = |name: &str| json!({ "metadata": { "name": name }, "involvedObject": { "namespace": "shop" }, "reason": "Tested" });
+    let event = |name: &str| {
+        let object = json!({ "namespace": "shop" });
+        json!({ "metadata": { "name": name }, "involvedObject": object, "reason": "Tested" })
+    };
     api.create(CONFIG_MAPS, &config_map("large", &"x".repeat(1_000_000)));
     api.create(CONFIG_MAPS, &config_map("counter", ""));
     api.create(EVENTS, &event("counter"));
