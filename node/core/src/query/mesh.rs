@@ -9,7 +9,7 @@ use crate::{
     access::{Access, Need, Reader, Resource, Secrecy},
     event::Topic,
     id::ServiceName,
-    mesh::{ANY_SERVICE, CaView, Callers},
+    mesh::{ANY_SERVICE, CaView, Callers, Intention},
     state::State,
     stored::{ConfigEntry, ConfigKey, ConfigKind, StoredRow},
 };
@@ -132,8 +132,27 @@ impl Query for MatchingIntentions {
         has_many_rows(rows.iter().flat_map(|row| &row.content.intentions))
     }
 
+    // Clients decide on calls by this list, so it must lack no deny.
     fn restrict(&self, rows: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        Self::ALL.restrict(rows, reader)
+        let need = |service: &str| Need::named(Access::Read, Resource::Intention, service);
+        let (Self::Source(service) | Self::Destination(service)) = self;
+        reader.require(need(service))?;
+        let denies = |intention: &Intention| {
+            let source = &*intention.source;
+            !intention.allows && (source == ANY_SERVICE || source.eq_ignore_ascii_case(service))
+        };
+        let mut shown = Vec::new();
+        for row in rows {
+            // The intentions for all destinations are also those of this service.
+            let destination = &*row.content.name;
+            if reader.sees(destination == ANY_SERVICE || reader.require(need(destination)).is_ok()) {
+                shown.push(row);
+            } else if row.content.intentions.iter().any(denies) {
+                // The refusal must not name the hidden destination.
+                return Err(Need::all(Access::Read, Resource::Intention));
+            }
+        }
+        Ok(shown)
     }
 }
 

@@ -2,7 +2,6 @@
 //! its destination.
 
 pub(super) mod by_id;
-mod whole_match;
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -17,7 +16,6 @@ use spine_core::{
 };
 use spine_registry::{read::Read, registry::Consistency};
 
-use self::whole_match::WholeMatch;
 use crate::{
     body,
     call::{Call, HandlerResult},
@@ -126,7 +124,7 @@ pub(super) async fn matching(call: Call) -> HandlerResult {
     } else {
         MatchingIntentions::Destination(name.clone())
     };
-    call.respond(WholeMatch(query), move |call, rows| {
+    call.respond(query, move |call, rows| {
         let mut all = intentions(&rows);
         if by_source {
             all.retain(|wire| {
