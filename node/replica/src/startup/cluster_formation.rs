@@ -196,11 +196,12 @@ impl ClusterFormation {
     }
 
     /// Waits until another voter has compared what is durable here with what it remembers. If there is no
-    /// other voter, no other server could know more, and this returns at once. `seeds` are further addresses
+    /// other voter, no other server could know more, and this doesn't wait. `seeds` are further addresses
     /// at which other members may be found.
     ///
     /// # Errors
-    /// Another server remembers more than this disk holds, or this server was removed.
+    /// Another server remembers more than this disk holds, this server was removed, or a seed belongs to
+    /// another cluster.
     pub async fn confirm_disk(
         self,
         report: DurabilityReport,
@@ -209,7 +210,11 @@ impl ClusterFormation {
     ) -> Result<DurabilityReporter, StartError> {
         let reporter = DurabilityReporter::new(self.hello.clone(), boots, seeds.to_vec());
         let node = self.hello.node();
-        while self.hello.roster().is_some_and(|roster| roster.has_other_voters(node)) {
+        let has_other_voters = || self.hello.roster().is_some_and(|roster| roster.has_other_voters(node));
+        if !has_other_voters() {
+            reporter.check_seeds(report).await?;
+        }
+        while has_other_voters() {
             match reporter.report_to_all(report).await? {
                 Ok(()) => break,
                 Err(missing) => self.wait_for_servers(&missing, "to be recognized by one other voter"),

@@ -23,6 +23,7 @@ use super::{
     boot_history::Boot,
     bootstrap::ClusterBootstrap,
     founders::Founders,
+    identity::ClusterId,
     introduction::Introduction,
     lineage::Lineage,
     old_disk::DurabilityReport,
@@ -130,6 +131,11 @@ impl HelloService {
     pub fn roster(&self) -> Option<Roster> {
         let cluster = self.0.cluster.read();
         cluster.as_ref().map(|own| own.rosters.latest().clone())
+    }
+
+    /// True if this server's cluster was recovered from that one.
+    pub(super) fn continues(&self, earlier: ClusterId) -> bool {
+        self.0.cluster.read().as_ref().is_some_and(|own| own.lineage.has(earlier))
     }
 
     /// Reason why this server is no longer a member, if a committed entry has removed it.

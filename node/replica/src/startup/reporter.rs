@@ -33,6 +33,8 @@ use crate::raft::{
 
 /// Time that the other servers get to object, once one voter has confirmed the disk.
 const OBJECTION_TIMEOUT: Duration = Duration::from_millis(100);
+/// Time that the seeds get to say that they belong to another cluster, when the only voter starts.
+const SEEDS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two reports to each peer. An old copy of the disk is found by comparison with these
 /// reports.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
@@ -123,6 +125,25 @@ impl DurabilityReporter {
                 None => return Ok(Err(self.missing_voters(&roster, &failures))),
             }
         }
+    }
+
+    /// Refuses the start of the only voter if a seed belongs to another cluster. Both clusters would take
+    /// writes, as after a restore on one server while the others have kept their directories.
+    pub(super) async fn check_seeds(&self, report: DurabilityReport) -> Result<(), StartError> {
+        let end = Instant::now() + SEEDS_TIMEOUT;
+        let reports =
+            self.seeds.iter().map(|at| async move { (at, self.report_to_address(at, report).await) });
+        let mut reports: FuturesUnordered<_> = reports.collect();
+        while let Ok(Some((at, verdict))) = timeout_at(end, reports.next()).await {
+            // A server of a cluster that this one was recovered from ends when it hears of that.
+            if let Err(ContactError::OtherCluster(other)) = verdict
+                && !self.hello.continues(other)
+            {
+                let cluster = self.roster().cluster;
+                return Err(StartRefusal::OtherCluster { cluster, at: at.clone(), other }.into());
+            }
+        }
+        Ok(())
     }
 
     /// The other voters, each with the reason why it did not answer. `failures` has the reasons by address.

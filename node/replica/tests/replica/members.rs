@@ -298,3 +298,21 @@ async fn a_leader_hands_over_to_whom_it_is_told() {
     assert!(matches!(&done, Ok(AdminOutcome::Transferred { name }) if **name != *named), "{done:?}");
     cluster.stop().await;
 }
+
+/// As after a restore on one server, while the others have kept their directories.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_only_voter_does_not_start_beside_another_cluster_at_its_addresses_to_join() {
+    let (mut restored, old) = (Cluster::start_one().await, Cluster::start_one().await);
+    restored.until_ready(0).await;
+    old.until_ready(0).await;
+    restored.stop_one(0).await;
+    let seeds = [&restored, &old].map(|cluster| cluster.settings(0).peer_address.to_string());
+    restored.settings_mut(0).peers.as_mut().expect("it has a port for peers").join = seeds.into();
+    let refusal = restored.try_revive(0).await.expect_err("two clusters").to_string();
+    assert!(refusal.contains("(--join) belongs to"), "{refusal}");
+
+    // Addresses at which nobody answers are no reason.
+    old.stop().await;
+    restored.try_revive(0).await.expect("one cluster");
+    restored.stop().await;
+}
