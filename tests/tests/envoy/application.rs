@@ -50,7 +50,7 @@ impl Application {
         Self::serve(Routes::new(service).into_axum_router().layer(Extension(Arc::new(reporter))))
     }
 
-    /// Starts a service that accepts WebSockets and then sends back what it gets. It answers no other request.
+    /// Starts a service that accepts a web socket and sends back what it gets. It answers nothing else.
     pub(crate) fn web_sockets() -> Self {
         Self::with_connections(|mut connection| async move {
             let head =

@@ -1,4 +1,4 @@
-//! Silent requests, WebSockets and gRPC streams end only at a configured idle timeout.
+//! Silent requests, web sockets and gRPC streams end only at a configured idle timeout.
 
 use std::{
     net::SocketAddr,

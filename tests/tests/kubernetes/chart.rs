@@ -138,7 +138,7 @@ fn pods_log_in(node: &Node, pod: &Value) {
         match login {
             Ok(_) => assert!(is_accepted, "{method} {option}"),
             Err(error) => {
-                assert!(!is_accepted && error.contains("isn't valid"), "{method} {option}: {error}")
+                assert!(!is_accepted && error.contains("isn't valid"), "{method} {option}: {error}");
             }
         }
     }

@@ -2,6 +2,7 @@
 //! root, and install the programs from conda-forge.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
+#![expect(clippy::print_stdout, reason = "a failed test shows the requests that were repeated")]
 
 mod api;
 mod chart;

@@ -186,7 +186,7 @@ fn assert_same(before: &BTreeMap<String, Value>, after: &BTreeMap<String, Value>
     }
 }
 
-/// Writes each number into the ConfigMap and the event with the name `counter`.
+/// Writes each number into the `ConfigMap` and the event with the name `counter`.
 fn count(api: &Api, numbers: RangeInclusive<u64>) {
     for number in numbers {
         let fields = json!({ "metadata": { "labels": { "count": number.to_string() } } });
