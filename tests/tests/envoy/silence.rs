@@ -64,7 +64,9 @@ fn assert_cut(for_http: &[SocketAddr], for_grpc: SocketAddr) {
     let takes_its_time = |wait: &mut dyn FnMut()| {
         let started = Instant::now();
         wait();
-        assert!(started.elapsed() >= IDLE);
+        // Envoy's timers follow a coarse clock, so they may end a few milliseconds early.
+        let took = started.elapsed();
+        assert!(took >= IDLE * 9 / 10, "{took:?}");
     };
     for &address in for_http {
         takes_its_time(&mut || WebSocket::open(address).await_end());
