@@ -7,7 +7,7 @@ use std::{
 };
 
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, copy, sink},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_buf, sink},
     net::TcpStream,
 };
 
@@ -19,7 +19,7 @@ pub(crate) struct Connection {
     line: String,
 }
 
-/// Status, index and length of a response. The body is read to its end and dropped.
+/// Status, index and length of a response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HttpResponse {
     pub(crate) status: u16,
@@ -27,6 +27,7 @@ pub(crate) struct HttpResponse {
     pub(crate) index: u64,
     /// Length of the body.
     pub(crate) length: u64,
+    is_chunked: bool,
 }
 
 impl Connection {
@@ -36,8 +37,30 @@ impl Connection {
         Ok(Self { stream: BufReader::new(stream), server, request: Vec::new(), line: String::new() })
     }
 
-    /// Sends a request and reads its response.
+    /// Sends a request, and reads its response to the end. Drops the body.
     pub(crate) async fn call(&mut self, method: &str, path: &str, body: &str) -> io::Result<HttpResponse> {
+        self.exchange(method, path, body, &mut sink()).await
+    }
+
+    /// Sends a request that must succeed, and returns the body of its response.
+    pub(crate) async fn text(&mut self, method: &str, path: &str, body: &str) -> io::Result<String> {
+        let mut received = Vec::new();
+        let status = self.exchange(method, path, body, &mut received).await?.status;
+        let text = String::from_utf8(received).map_err(io::Error::other)?;
+        if status == 200 {
+            Ok(text)
+        } else {
+            Err(io::Error::other(format!("{method} {path}: {status} {text}")))
+        }
+    }
+
+    async fn exchange(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &str,
+        received: &mut (impl AsyncWrite + Unpin),
+    ) -> io::Result<HttpResponse> {
         use std::io::Write;
         self.request.clear();
         let (server, length) = (self.server, body.len());
@@ -46,9 +69,33 @@ impl Connection {
             "{method} {path} HTTP/1.1\r\nHost: {server}\r\nContent-Length: {length}\r\n\r\n{body}"
         )?;
         self.stream.write_all(&self.request).await?;
-        let answer = self.head().await?;
-        copy(&mut (&mut self.stream).take(answer.length), &mut sink()).await?;
-        Ok(answer)
+        let mut answer = self.head().await?;
+        if !answer.is_chunked {
+            self.read_body(answer.length, received).await?;
+            return Ok(answer);
+        }
+        loop {
+            let length = u64::from_str_radix(self.next_line().await?, 16).map_err(io::Error::other)?;
+            self.read_body(length, received).await?;
+            self.next_line().await?;
+            if length == 0 {
+                return Ok(answer);
+            }
+            answer.length += length;
+        }
+    }
+
+    async fn read_body(&mut self, length: u64, received: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        let copied = copy_buf(&mut (&mut self.stream).take(length), received).await?;
+        if copied == length { Ok(()) } else { Err(ErrorKind::UnexpectedEof.into()) }
+    }
+
+    async fn next_line(&mut self) -> io::Result<&str> {
+        self.line.clear();
+        if self.stream.read_line(&mut self.line).await? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        Ok(self.line.trim_end())
     }
 
     /// Sends a request that must succeed.
@@ -65,11 +112,7 @@ impl Connection {
     async fn head(&mut self) -> io::Result<HttpResponse> {
         let mut answer = HttpResponse::default();
         loop {
-            self.line.clear();
-            if self.stream.read_line(&mut self.line).await? == 0 {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-            let line = self.line.trim_end();
+            let line = self.next_line().await?;
             if line.is_empty() {
                 return Ok(answer);
             }
@@ -78,10 +121,12 @@ impl Connection {
                 answer.status = status.parse().map_err(io::Error::other)?;
             } else if let Some((name, value)) = line.split_once(": ") {
                 let number = || value.parse().map_err(io::Error::other);
-                match name {
-                    "content-length" => answer.length = number()?,
-                    "x-consul-index" => answer.index = number()?,
-                    _ => {}
+                if name.eq_ignore_ascii_case("content-length") {
+                    answer.length = number()?;
+                } else if name.eq_ignore_ascii_case("x-consul-index") {
+                    answer.index = number()?;
+                } else if name.eq_ignore_ascii_case("transfer-encoding") {
+                    answer.is_chunked = true;
                 }
             }
         }

@@ -1,12 +1,6 @@
 //! The measured server process.
 
-use std::{
-    ffi::OsStr,
-    net::SocketAddr,
-    path::Path,
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::{ffi::OsStr, net::SocketAddr, path::Path, process::Command, time::Duration};
 
 use spine_testbed::{
     process::Signal,
@@ -29,7 +23,6 @@ pub(crate) struct Server {
     pub(crate) grpc: String,
     /// Address of Consul's API.
     pub(crate) http: SocketAddr,
-    ready: Duration,
     /// Directory of its output, which stays out of the data directory.
     _logs: TempDir,
 }
@@ -38,6 +31,8 @@ pub(crate) struct Server {
 pub(crate) struct Usage {
     pub(crate) cpu_seconds: f64,
     pub(crate) rss_mib: f64,
+    /// Part of the resident set that no file backs.
+    pub(crate) anonymous_mib: f64,
     /// Largest memory use so far.
     pub(crate) peak_mib: f64,
 }
@@ -54,15 +49,9 @@ impl Server {
         let logs = TempDir::new()?;
         let settings = ServerSettings::new("bench", data, http, grpc);
         let mut inner = server::Server::new(settings, logs.path().join("bench.log"));
-        let began = Instant::now();
         inner.start(Command::new(binary).arg("serve").args(arguments))?;
         inner.await_ready(READY_WITHIN, READY_WITHIN)?;
-        Ok(Self { inner, grpc: grpc.to_string(), http, ready: began.elapsed(), _logs: logs })
-    }
-
-    /// Time from the start of the process to its first successful response from `/readyz`.
-    pub(crate) fn ready_ms(&self) -> f64 {
-        self.ready.as_secs_f64() * 1e3
+        Ok(Self { inner, grpc: grpc.to_string(), http, _logs: logs })
     }
 
     /// Processor time and memory that it has used so far.
@@ -71,17 +60,8 @@ impl Server {
     }
 
     /// Sends SIGTERM, and waits for the end of the process.
-    pub(crate) fn terminate(self) -> BenchResult {
-        self.end(Signal::TERM)
-    }
-
-    /// Sends SIGKILL, and waits for the end of the process.
-    pub(crate) fn kill(self) -> BenchResult {
-        self.end(Signal::KILL)
-    }
-
-    fn end(mut self, signal: Signal) -> BenchResult {
-        self.inner.process.signal(signal)?;
+    pub(crate) fn terminate(mut self) -> BenchResult {
+        self.inner.process.signal(Signal::TERM)?;
         let ended = self.inner.process.await_end(STOPPED_WITHIN)?;
         ended.ok_or_else(|| format!("the node doesn't end within {STOPPED_WITHIN:?}"))?;
         Ok(())
@@ -105,7 +85,12 @@ impl Usage {
         let ticks_per_second = rustix::param::clock_ticks_per_second();
         #[expect(clippy::cast_precision_loss, reason = "ticks of one process")]
         let cpu_seconds = ticks as f64 / ticks_per_second as f64;
-        Ok(Self { cpu_seconds, rss_mib: mib("VmRSS")?, peak_mib: mib("VmHWM")? })
+        Ok(Self {
+            cpu_seconds,
+            rss_mib: mib("VmRSS")?,
+            anonymous_mib: mib("RssAnon")?,
+            peak_mib: mib("VmHWM")?,
+        })
     }
 }
 

@@ -14,7 +14,7 @@
 //! | `cargo x ci` | most of the above, partly in parallel, and the totals at the end |
 //! | `cargo x ci-rest` | the same without `cargo test --workspace`, which `.ci/run` calls by itself |
 //! | `cargo x smoke` | the measurements in small, on the debug build, for errors |
-//! | `cargo x bench [--quick]` | the cost of servers, on the release build; `tests/src/bench/main.rs` has all options |
+//! | `cargo x bench [--quick]` | Spine beside Consul and etcd, on the release build; `tests/src/bench/main.rs` has all options |
 //! | `cargo x package [--binary FILE] [deb] [image] [wheel]` | no test: builds the static binary and the packages |
 //!
 //! A stage that lacks a privilege or a component fails, and names it. Nothing is skipped: an ignored or
@@ -144,7 +144,7 @@ fn misused() -> ExitCode {
     for command in COMMANDS {
         eprintln!("  {:8} {}", command.name, command.purpose);
     }
-    eprintln!("  {:8} what a node costs, on the release build; --quick: at most ten minutes", "bench");
+    eprintln!("  {:8} Spine beside Consul and etcd, on the release build; --quick: smaller", "bench");
     eprintln!("  {:8} the static binary and the packages of a release", "package");
     ExitCode::from(2)
 }

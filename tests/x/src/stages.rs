@@ -220,9 +220,10 @@ pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
     };
     vec![
         programs(workspace),
-        smoke("bench, for errors", &[]),
+        smoke("bench --watchers, for errors", &["--watchers"]),
         smoke("bench --scale, for errors", &["--scale"]),
         smoke("bench --mesh, for errors", &["--mesh"]),
+        smoke("bench --consul, for errors", &["--consul"]),
         smoke("bench --etcd, for errors", &["--etcd"]),
     ]
 }

@@ -52,13 +52,6 @@ pub(super) struct Call {
     pub(super) took: Duration,
 }
 
-impl Call {
-    /// Returns whether the call was in progress at any time between `begin` and `end`.
-    pub(super) fn meets(&self, begin: Instant, end: Instant) -> bool {
-        self.due <= end && begin <= self.due + self.took
-    }
-}
-
 /// Answered calls, in any order, and the time from the first to the last.
 pub(super) struct Calls {
     pub(super) made: Vec<Call>,

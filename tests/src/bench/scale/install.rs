@@ -23,7 +23,7 @@ const CUT_WITHIN: Duration = Duration::from_mins(2);
 pub(super) fn measure(context: &mut BenchContext<'_>) -> BenchResult {
     let filled = keys::fill(context)?;
     context.table.add("load keys, s", filled.time.as_secs_f64());
-    if context.plan.checkpoint_bytes > 0 {
+    if context.plan.needs_snapshot {
         cut_log(context)?;
     }
     let plan = context.plan;
@@ -38,7 +38,7 @@ fn cut_log(context: &BenchContext<'_>) -> BenchResult {
     let writers =
         context.writers(CallRate::FlatOut, plan.value_bytes, move |number| keys::any_key(number, keys));
     // The log is purged up to the older of two checkpoints.
-    let is_cut = |said: &ServerLog| said.checkpoints.len() >= 2;
+    let is_cut = |said: &ServerLog| said.checkpoints >= 2;
     if context.server_logs().iter().all(is_cut) {
         return Ok(());
     }

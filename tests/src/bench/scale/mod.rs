@@ -1,5 +1,5 @@
-//! Limits of a cluster of three servers: a million keys with history, a snapshot of them under load, and ten
-//! thousand instances with as many watching clients.
+//! Limits of a cluster of three servers: a snapshot of a million keys under load, and ten thousand instances
+//! with as many watching clients.
 //!
 //! Each part has a cluster of its own, and can be measured alone. The load generator runs on the servers'
 //! machine and uses a part of the processor time.
@@ -21,7 +21,6 @@ use spine_client::Client;
 use spine_tests::cluster::{Cluster, SERVERS};
 use tokio::runtime::Runtime;
 
-pub(crate) use self::said::checkpoint_times;
 use self::{
     callers::{CallRate, Callers},
     said::ServerLog,
@@ -41,9 +40,8 @@ pub(crate) struct Plan {
     writers: usize,
     /// Puts a second of a load that leaves the servers spare capacity.
     steady_rate: u32,
-    /// Value size of the puts under which each server must write a checkpoint. 0 means that no checkpoint is
-    /// awaited; then a server that joins may find everything in the log.
-    checkpoint_bytes: usize,
+    /// True if the logs are purged before a server joins. Otherwise it may find everything in the log.
+    needs_snapshot: bool,
     /// Duration of the load before and after the measured event.
     phase: Duration,
     /// Number of services.
@@ -69,7 +67,7 @@ impl Plan {
         value_bytes: 100,
         writers: 512,
         steady_rate: 1_000,
-        checkpoint_bytes: 1 << 10,
+        needs_snapshot: true,
         phase: Duration::from_secs(10),
         services: 100,
         instances: 100,
@@ -86,7 +84,6 @@ impl Plan {
         value_bytes: 16 << 10,
         writers: 64,
         steady_rate: 500,
-        checkpoint_bytes: 16 << 10,
         phase: Duration::from_secs(2),
         services: 100,
         instances: 20,
@@ -103,7 +100,7 @@ impl Plan {
         value_bytes: 100,
         writers: 32,
         steady_rate: 50,
-        checkpoint_bytes: 0,
+        needs_snapshot: false,
         phase: Duration::from_millis(500),
         services: 10,
         instances: 10,
@@ -118,13 +115,12 @@ impl Plan {
 /// Part that can be measured alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    Keys,
     Install,
     Fanout,
 }
 
 impl Part {
-    pub(crate) const ALL: [Self; 3] = [Self::Keys, Self::Install, Self::Fanout];
+    pub(crate) const ALL: [Self; 2] = [Self::Install, Self::Fanout];
 
     /// Part with this name.
     pub(crate) fn named(name: &str) -> Option<Self> {
@@ -133,7 +129,6 @@ impl Part {
 
     fn measure(self, context: &mut BenchContext<'_>) -> BenchResult {
         match self {
-            Self::Keys => keys::measure(context),
             Self::Install => install::measure(context),
             Self::Fanout => fanout::measure(context),
         }
@@ -144,10 +139,8 @@ impl Part {
         let Plan {
             keys,
             value_bytes,
-            overwritten,
             writers,
             steady_rate,
-            checkpoint_bytes,
             instances,
             services,
             heartbeat,
@@ -156,10 +149,6 @@ impl Part {
             ..
         } = plan;
         match self {
-            Self::Keys => format!(
-                "{keys} keys of {value_bytes} bytes by {writers} writers, {overwritten} puts on top; then {steady_rate} \
-                 puts/s of {checkpoint_bytes} bytes until each server has written a checkpoint"
-            ),
             Self::Install => format!(
                 "{keys} keys of {value_bytes} bytes; a server whose disk was lost joins, under {steady_rate} puts/s \
                  and under {writers} writers flat out"
@@ -177,7 +166,6 @@ impl Part {
 impl fmt::Display for Part {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Keys => "keys",
             Self::Install => "install",
             Self::Fanout => "fanout",
         })
@@ -244,11 +232,6 @@ impl BenchContext<'_> {
     fn usages(&self) -> BenchResult<Vec<Usage>> {
         let ids = (0..SERVERS).filter_map(|at| self.cluster.process_id(at));
         ids.map(Usage::of).collect()
-    }
-
-    /// Processor time of all servers so far.
-    fn cpu_seconds(&self) -> BenchResult<f64> {
-        Ok(self.usages()?.iter().map(|usage| usage.cpu_seconds).sum())
     }
 
     /// Adds the memory of each server to the table.

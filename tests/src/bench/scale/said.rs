@@ -1,24 +1,8 @@
 //! Checkpoints and installed snapshots, read from the servers' logs.
 
-use std::{
-    ops::Range,
-    time::{Duration, Instant, SystemTime},
-};
+use std::time::{Instant, SystemTime};
 
 use spine_tests::cluster::{Cluster, SERVERS};
-
-/// A checkpoint, with its start and duration.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Checkpoint {
-    pub(super) began: Instant,
-    pub(super) took: Duration,
-}
-
-impl Checkpoint {
-    pub(super) fn ended(&self) -> Instant {
-        self.began + self.took
-    }
-}
 
 /// A snapshot that was received from another server and is durable.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -43,7 +27,7 @@ impl Clock {
 /// Events in the log of a server, over all its runs.
 #[derive(Debug, Default)]
 pub(super) struct ServerLog {
-    pub(super) checkpoints: Vec<Checkpoint>,
+    pub(super) checkpoints: usize,
     pub(super) installed: Vec<Installed>,
 }
 
@@ -59,10 +43,7 @@ impl ServerLog {
         for line in text.lines() {
             let Some(at) = moment(line, clock) else { continue };
             if line.contains(": checkpoint written") {
-                let took = Duration::from_millis(number(line, "took_ms").unwrap_or_default());
-                if let Some(began) = at.checked_sub(took) {
-                    said.checkpoints.push(Checkpoint { began, took });
-                }
+                said.checkpoints += 1;
             } else if line.contains(": a snapshot has come and is durable") {
                 let bytes = number(line, "bytes").unwrap_or_default();
                 said.installed.push(Installed { at, bytes });
@@ -70,12 +51,6 @@ impl ServerLog {
         }
         said
     }
-}
-
-/// Start and end of each checkpoint in the output of servers.
-pub(crate) fn checkpoint_times(output: &str) -> Vec<Range<Instant>> {
-    let checkpoints = ServerLog::read(output, Clock::now()).checkpoints;
-    checkpoints.iter().map(|it| it.began..it.ended()).collect()
 }
 
 /// Time at which a line was written, from its first word.
@@ -95,6 +70,8 @@ fn number(line: &str, name: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -112,9 +89,7 @@ mod tests {
              2026-01-01T00:00:09Z  INFO b: a snapshot has come and is durable index=7 bytes=300\n",
             clock,
         );
-        let first = Checkpoint { began: after(6_000), took: Duration::from_millis(1500) };
-        assert_eq!(said.checkpoints, [first]);
-        assert_eq!(first.ended(), after(7_500));
+        assert_eq!(said.checkpoints, 1);
         let installed = Installed { at: after(9_000), bytes: 300 };
         assert_eq!(said.installed, [installed]);
     }

@@ -25,8 +25,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::ensure;
-use crate::BenchResult;
+use crate::{BenchResult, paired::ensure};
 
 /// Flow-control window of each stream and each connection. Go's client grows its windows to the same size.
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -34,7 +33,7 @@ const WINDOW_BYTES: u32 = 16 << 20;
 const PREFIX_BYTES: usize = 5;
 
 /// Connection to one server. Dropping it closes the socket.
-pub(super) struct Channel {
+pub(crate) struct Channel {
     sender: SendRequest<Bytes>,
     driver: AbortHandle,
     scheme: Scheme,
@@ -43,7 +42,7 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    pub(super) async fn open(
+    pub(crate) async fn open(
         server: SocketAddr,
         tls: Option<&TlsConnector>,
         token: Option<HeaderValue>,
@@ -58,7 +57,7 @@ impl Channel {
     }
 
     /// Makes a unary call that must succeed.
-    pub(super) async fn call<R: Message + Default>(
+    pub(crate) async fn call<R: Message + Default>(
         &self,
         path: &'static str,
         request: &impl Message,
@@ -71,14 +70,14 @@ impl Channel {
     }
 
     /// Starts a call with a single request.
-    pub(super) async fn request(&self, path: &'static str, request: &impl Message) -> BenchResult<Stream> {
+    pub(crate) async fn request(&self, path: &'static str, request: &impl Message) -> BenchResult<Stream> {
         let mut stream = self.stream(path).await?;
         stream.requests.send_data(encode(std::slice::from_ref(request)), true)?;
         Ok(stream)
     }
 
     /// Starts a call with a stream of requests.
-    pub(super) async fn stream(&self, path: &'static str) -> BenchResult<Stream> {
+    pub(crate) async fn stream(&self, path: &'static str) -> BenchResult<Stream> {
         let uri = Uri::builder()
             .scheme(self.scheme.clone())
             .authority(self.authority.clone())
@@ -114,7 +113,7 @@ async fn handshake(
 }
 
 /// A call in progress.
-pub(super) struct Stream {
+pub(crate) struct Stream {
     path: &'static str,
     requests: SendStream<Bytes>,
     head: ResponseFuture,
@@ -124,18 +123,18 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn send(&mut self, requests: &[impl Message]) -> BenchResult {
+    pub(crate) fn send(&mut self, requests: &[impl Message]) -> BenchResult {
         Ok(self.requests.send_data(encode(requests), false)?)
     }
 
     /// Receives the next response. The end of the call is an error.
-    pub(super) async fn must_receive<R: Message + Default>(&mut self) -> BenchResult<R> {
+    pub(crate) async fn must_receive<R: Message + Default>(&mut self) -> BenchResult<R> {
         let response = self.receive().await?;
         Ok(response.ok_or_else(|| format!("{}: a response is missing", self.path))?)
     }
 
     /// Receives the next response, or `None` if the call has ended with the status OK.
-    pub(super) async fn receive<R: Message + Default>(&mut self) -> BenchResult<Option<R>> {
+    pub(crate) async fn receive<R: Message + Default>(&mut self) -> BenchResult<Option<R>> {
         let body = if let Some(body) = &mut self.body {
             body
         } else {
@@ -171,7 +170,7 @@ fn check_status(path: &str, headers: &HeaderMap) -> BenchResult {
 }
 
 /// Encodes messages, each with its prefix.
-pub(super) fn encode(messages: &[impl Message]) -> Bytes {
+pub(crate) fn encode(messages: &[impl Message]) -> Bytes {
     let mut bytes = Vec::new();
     for message in messages {
         let size = message.encoded_len();

@@ -15,18 +15,23 @@ use spine_etcd_proto::{
 };
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::{ETCD, Step, both, kv::Load};
+use super::{
+    NAME,
+    calls::{KEEP_ALIVE, KeySet},
+    cluster::Cluster,
+    credentials::User,
+    grpc::{Channel, Stream},
+    kv::Load,
+    steady_puts::{put_p99_at_rest, puts_during},
+};
 use crate::{
     BenchResult,
-    etcd::{
-        calls::{KEEP_ALIVE, KeySet},
-        cluster::Cluster,
-        credentials::User,
+    paired::{
         ensure,
         figure::{Figure, Target},
         float,
-        grpc::{Channel, Stream},
         plan::Plan,
+        step::{Step, both},
         turn::{self, Clients, Targets},
     },
 };
@@ -47,8 +52,8 @@ const BUSY_THREADS: usize = 20;
 const LEASED: KeySet = KeySet("leased");
 
 /// Measures renewals and grants as fast as they are answered.
-pub(super) async fn calls(step: &mut Step<'_>) -> BenchResult {
-    let (clusters, plan) = (step.clusters().await?, step.plan);
+pub(crate) async fn calls(step: &mut Step<'_>) -> BenchResult {
+    let (clusters, plan) = (Cluster::pair(step).await?, step.plan);
     let sides = both(clusters.each_ref(), async |cluster| {
         let channels = cluster.channels(0..plan.clients(CONNECTIONS)).await?;
         let clients = channels.into_iter().map(async |channel| {
@@ -65,7 +70,7 @@ pub(super) async fn calls(step: &mut Step<'_>) -> BenchResult {
         })
     };
     let name = "lease keep-alive, 100 clients";
-    step.alternate(name, ETCD, sides, async |side| side.turn(plan.turn, Targets::NONE, renew).await).await?;
+    step.alternate(name, NAME, sides, async |side| side.turn(plan.turn, Targets::NONE, renew).await).await?;
     let grants = Load::new("lease grant", CONNECTIONS, Targets::NONE);
     grants
         .run(step, clusters.each_ref(), async |client, _| client.channel.grant(LONG_TTL).await.map(drop))
@@ -73,7 +78,7 @@ pub(super) async fn calls(step: &mut Step<'_>) -> BenchResult {
 }
 
 /// Keeps leases with a key each alive, first on a quiet machine and then on a busy one.
-pub(super) async fn instances(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
+pub(crate) async fn instances(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let owners = Owners::connect(cluster, plan).await?;
     let work = async {
         turn::each_once(&owners.channels, 0..plan.instances, async |channel, number| {
@@ -100,7 +105,7 @@ pub(super) async fn instances(cluster: &mut Cluster, plan: &Plan) -> BenchResult
 
 /// Keeps more leases alive than a side may be able to. So a refused or late grant is a figure here, and not
 /// an error.
-pub(super) async fn many(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
+pub(crate) async fn many(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let owners = Owners::connect(cluster, plan).await?;
     let work = async {
         let grants = turn::each_once(&owners.channels, 0..plan.many_leases, async |channel, number| {
@@ -241,14 +246,14 @@ fn take_due(schedule: &Schedule, now: Instant) -> Vec<LeaseKeepAliveRequest> {
 
 /// Lets leases with a key each expire in the same second. TTLs are whole seconds, so the deadlines can't be
 /// closer.
-pub(super) async fn expiry(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
+pub(crate) async fn expiry(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let (count, clients) = (plan.expiring_leases, plan.clients(CONNECTIONS));
     let channels = cluster.channels(0..clients).await?;
     let writer = cluster.channel(cluster.leader().await?, User::Client).await?;
     // A lease takes two writes. The deadline leaves twice the time that a trial suggests for them.
     let trial = cluster.fill(clients, KeySet("trial"), 0..count / 4).await?;
     cluster.processes.await_idle().await;
-    let at_rest = turn::put_p99_at_rest(&writer, plan.turn * 3).await?;
+    let at_rest = put_p99_at_rest(&writer, plan.turn * 3).await?;
     let margin = Duration::from_secs(TTL_MIN.unsigned_abs() - 1);
     let deadline = Instant::now() + Duration::from_secs_f64(trial.seconds() * 16.0) + margin;
     turn::each_once(&channels, 0..count, async |channel, number| {
@@ -274,7 +279,7 @@ pub(super) async fn expiry(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Ve
         }
         Ok(deadline.elapsed())
     };
-    let (took, puts) = turn::puts_during(&writer, deletions).await?;
+    let (took, puts) = puts_during(&writer, deletions).await?;
     let p99 = puts.latency_ms(990);
     Ok(vec![
         Figure::cost("first deadline to last deletion", "s", took.as_secs_f64()).target(Target::Own(3.0)),

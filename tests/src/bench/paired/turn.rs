@@ -3,80 +3,78 @@
 use std::{
     cell::{Cell, RefCell},
     ops::Range,
-    pin::pin,
     time::{Duration, Instant},
 };
 
-use futures::{StreamExt, TryStreamExt, stream::FuturesUnordered};
-use tokio::time::MissedTickBehavior;
+use futures::{TryStreamExt, stream::FuturesUnordered};
 
 use super::{
-    calls::KeySet,
     figure::{Figure, Target},
     float,
-    grpc::Channel,
     processes::Processes,
+    threads::Threads,
 };
 use crate::{BenchResult, server::Usage};
 
 /// Endings of the names of rows that the plots show.
-pub(super) const THROUGHPUT: &str = "throughput";
-pub(super) const P50: &str = "p50";
-pub(super) const P99: &str = "p99";
-/// Interval of the puts that show how other work delays writes.
-const STEADY_INTERVAL: Duration = Duration::from_millis(5);
+pub(crate) const THROUGHPUT: &str = "throughput";
+pub(crate) const P50: &str = "p50";
+pub(crate) const P99: &str = "p99";
 
 /// Start and end of each call, in the order of their ends.
 #[derive(Default)]
-pub(super) struct Calls(pub(super) Vec<Range<Instant>>);
+pub(crate) struct Calls(pub(super) Vec<Range<Instant>>);
 
 impl Calls {
     /// Time from the first start to the last end.
-    pub(super) fn seconds(&self) -> f64 {
+    pub(crate) fn seconds(&self) -> f64 {
         let first = self.0.iter().map(|call| call.start).min();
         first.zip(self.0.last()).map_or(f64::NAN, |(first, last)| (last.end - first).as_secs_f64())
     }
 
     /// Latency that this many calls of a thousand don't exceed. NaN if there are no calls.
-    pub(super) fn latency_ms(&self, per_mille: usize) -> f64 {
+    pub(crate) fn latency_ms(&self, per_mille: usize) -> f64 {
         let mut latencies: Vec<_> = self.0.iter().map(|call| call.end - call.start).collect();
         let rank = (latencies.len() * per_mille).div_ceil(1000).checked_sub(1);
         rank.map_or(f64::NAN, |rank| millis(*latencies.select_nth_unstable(rank).1))
     }
 }
 
-pub(super) fn millis(time: Duration) -> f64 {
+pub(crate) fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// Targets for the figures of a turn, as ratios to the peer.
+/// Targets for the figures of a turn.
 #[derive(Clone, Copy)]
-pub(super) struct Targets {
-    pub(super) throughput: Option<f64>,
-    pub(super) p50: Option<f64>,
-    pub(super) p99: Option<f64>,
-    pub(super) cpu: Option<f64>,
+pub(crate) struct Targets {
+    pub(crate) throughput: Option<Target>,
+    pub(crate) p50: Option<Target>,
+    pub(crate) p99: Option<Target>,
+    pub(crate) cpu: Option<Target>,
+    pub(crate) wakeups: Option<Target>,
 }
 
 impl Targets {
-    pub(super) const NONE: Self = Self { throughput: None, p50: None, p99: None, cpu: None };
+    pub(crate) const NONE: Self = Self { throughput: None, p50: None, p99: None, cpu: None, wakeups: None };
 
-    pub(super) const fn throughput(ratio: f64) -> Self {
-        Self { throughput: Some(ratio), ..Self::NONE }
+    pub(crate) const fn throughput(ratio: f64) -> Self {
+        Self { throughput: Some(Target::Ratio(ratio)), ..Self::NONE }
     }
 }
 
-/// Processor times at the start of a turn.
-pub(super) struct Meter<'a> {
+/// Processor times and wakeups at the start of a turn.
+pub(crate) struct Meter<'a> {
     processes: &'a Processes,
     servers: f64,
     generator: f64,
+    threads: Threads,
 }
 
 impl<'a> Meter<'a> {
-    pub(super) fn start(processes: &'a Processes) -> BenchResult<Self> {
+    pub(crate) fn start(processes: &'a Processes) -> BenchResult<Self> {
         Ok(Self {
             processes,
+            threads: processes.threads(),
             servers: processes.cpu_seconds()?,
             generator: Usage::of(std::process::id())?.cpu_seconds,
         })
@@ -84,7 +82,7 @@ impl<'a> Meter<'a> {
 
     /// Waits until the servers are idle, and returns the figures of the turn. `operations` includes the
     /// warm-up, as the processor time does.
-    pub(super) async fn finish(
+    pub(crate) async fn finish(
         self,
         calls: &Calls,
         rate: f64,
@@ -92,22 +90,25 @@ impl<'a> Meter<'a> {
         targets: Targets,
     ) -> BenchResult<Vec<Figure>> {
         let generator = Usage::of(std::process::id())?.cpu_seconds - self.generator;
+        let wakeups = self.processes.threads().since(&self.threads).wakeups;
         self.processes.await_idle().await;
         let servers = self.processes.cpu_seconds()? - self.servers;
         let each = |seconds: f64| seconds * 1e6 / float(operations);
         Ok(vec![
-            Figure::rate(THROUGHPUT, rate).target(targets.throughput.map(Target::Ratio)),
-            Figure::cost(P50, "ms", calls.latency_ms(500)).target(targets.p50.map(Target::Ratio)),
-            Figure::cost(P99, "ms", calls.latency_ms(990)).target(targets.p99.map(Target::Ratio)),
+            Figure::rate(THROUGHPUT, rate).target(targets.throughput),
+            Figure::cost(P50, "ms", calls.latency_ms(500)).target(targets.p50),
+            Figure::cost(P99, "ms", calls.latency_ms(990)).target(targets.p99),
             Figure::cost("p99.9", "ms", calls.latency_ms(999)),
-            Figure::cost("server CPU", "us/op", each(servers)).target(targets.cpu.map(Target::Ratio)),
+            Figure::cost("server CPU", "us/op", each(servers)).target(targets.cpu),
             Figure::cost("generator CPU", "us/op", each(generator)),
+            Figure::cost("thread wakeups", "1/op", float(wakeups) / float(operations))
+                .target(targets.wakeups),
         ])
     }
 }
 
 /// Clients of one side. Each makes its next call when the last one is answered.
-pub(super) struct Clients<'a, C> {
+pub(crate) struct Clients<'a, C> {
     processes: &'a Processes,
     states: Vec<C>,
     /// Number of calls in all turns so far.
@@ -115,12 +116,12 @@ pub(super) struct Clients<'a, C> {
 }
 
 impl<'a, C> Clients<'a, C> {
-    pub(super) fn new(processes: &'a Processes, states: impl IntoIterator<Item = C>) -> Self {
+    pub(crate) fn new(processes: &'a Processes, states: impl IntoIterator<Item = C>) -> Self {
         Self { processes, states: states.into_iter().collect(), made: Cell::new(0) }
     }
 
     /// Runs one turn. `call` gets the state of a client, and the number of the call.
-    pub(super) async fn turn(
+    pub(crate) async fn turn(
         &mut self,
         time: Duration,
         targets: Targets,
@@ -155,18 +156,44 @@ impl<'a, C> Clients<'a, C> {
     }
 }
 
-/// Makes one call for each number, with one client on each connection.
-pub(super) async fn each_once(
-    channels: &[Channel],
+/// Measures servers without clients.
+pub(crate) async fn idle(
+    processes: &Processes,
+    time: Duration,
+    targets: IdleTargets,
+) -> BenchResult<Vec<Figure>> {
+    let (began, before) = (Instant::now(), processes.threads());
+    tokio::time::sleep(time).await;
+    let (seconds, used) = (began.elapsed().as_secs_f64(), processes.threads().since(&before));
+    Ok(vec![
+        Figure::cost("CPU of all servers", "% of a core", used.time.as_secs_f64() * 100.0 / seconds)
+            .target(targets.cpu),
+        Figure::cost("thread wakeups", "1/s", float(used.wakeups) / seconds),
+        Figure::cost("memory of a server", "MiB", processes.mean(|usage| usage.rss_mib)?)
+            .target(targets.memory),
+        Figure::cost("anonymous memory of a server", "MiB", processes.mean(|usage| usage.anonymous_mib)?),
+    ])
+}
+
+/// Targets for servers without clients.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct IdleTargets {
+    pub(crate) cpu: Option<Target>,
+    pub(crate) memory: Option<Target>,
+}
+
+/// Makes one call for each number. Each client takes the next number when its last call is answered.
+pub(crate) async fn each_once<C>(
+    clients: impl IntoIterator<Item = C>,
     numbers: Range<usize>,
-    call: impl AsyncFn(&Channel, usize) -> BenchResult,
+    call: impl AsyncFn(&mut C, usize) -> BenchResult,
 ) -> BenchResult<Calls> {
     let (numbers, calls) = (RefCell::new(numbers), RefCell::new(Calls::default()));
     let next = || numbers.borrow_mut().next();
-    all(channels.iter().map(async |channel| {
+    all(clients.into_iter().map(async |mut client| {
         while let Some(number) = next() {
             let sent = Instant::now();
-            call(channel, number).await?;
+            call(&mut client, number).await?;
             calls.borrow_mut().0.push(sent..Instant::now());
         }
         Ok(())
@@ -175,48 +202,13 @@ pub(super) async fn each_once(
     Ok(calls.take())
 }
 
-/// Starts a put at a steady interval while `work` runs, whether or not earlier ones are answered. So a stall
-/// shows in every put that it delays.
-pub(super) async fn puts_during<T>(
-    channel: &Channel,
-    work: impl Future<Output = BenchResult<T>>,
-) -> BenchResult<(T, Calls)> {
-    let put = async |number: usize| {
-        let sent = Instant::now();
-        channel.put(&KeySet("steady").put(number % 100)).await?;
-        BenchResult::Ok(sent..Instant::now())
-    };
-    let mut ticks = tokio::time::interval(STEADY_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let (mut work, mut pending, mut calls) = (pin!(work), FuturesUnordered::from_iter([put(0)]), Vec::new());
-    let outcome = loop {
-        tokio::select! {
-            biased;
-            Some(call) = pending.next() => calls.push(call?),
-            _ = ticks.tick() => pending.push(put(calls.len() + pending.len())),
-            outcome = &mut work => break outcome?,
-        }
-    };
-    calls.extend(pending.try_collect::<Vec<_>>().await?);
-    Ok((outcome, Calls(calls)))
-}
-
-/// Returns the p99 of steady puts without other work.
-pub(super) async fn put_p99_at_rest(channel: &Channel, time: Duration) -> BenchResult<f64> {
-    let rest = async {
-        tokio::time::sleep(time).await;
-        Ok(())
-    };
-    Ok(puts_during(channel, rest).await?.1.latency_ms(990))
-}
-
 /// Runs all futures at the same time, until the first error.
-pub(super) async fn all(futures: impl Iterator<Item = impl Future<Output = BenchResult>>) -> BenchResult {
+pub(crate) async fn all(futures: impl Iterator<Item = impl Future<Output = BenchResult>>) -> BenchResult {
     futures.collect::<FuturesUnordered<_>>().try_collect().await
 }
 
 /// Fails if `work` takes longer than `limit`.
-pub(super) async fn within<T>(
+pub(crate) async fn within<T>(
     limit: Duration,
     what: &str,
     work: impl Future<Output = BenchResult<T>>,

@@ -9,58 +9,60 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
-use serde::{Deserialize, Serialize};
 use spine_etcd_proto::etcdserverpb::StatusResponse;
 use spine_testbed::server::{Peers, ServerSettings, founders};
 use spine_tests::{cluster::SERVERS, spine_process::free_address};
 
 use super::{
+    NAME,
     calls::KeySet,
     credentials::{Credentials, User, enable_auth},
-    ensure,
     grpc::Channel,
-    options::{Options, Program},
-    processes::Processes,
-    turn::{self, Calls, within},
 };
-use crate::BenchResult;
+use crate::{
+    BenchResult,
+    paired::{
+        ensure,
+        options::{Column, Options, Program},
+        processes::Processes,
+        step::{Step, both},
+        turn::{self, Calls, within},
+    },
+};
 
 /// Options that give etcd the heartbeat interval and the election timeout that Spine has by default.
-pub(super) const SPINE_ELECTION: &[&str] = &["--heartbeat-interval", "100", "--election-timeout", "600"];
+pub(crate) const SPINE_ELECTION: &[&str] = &["--heartbeat-interval", "100", "--election-timeout", "600"];
 /// Keys of the requests that check whether a server is ready.
 const READY: KeySet = KeySet("ready");
 /// Number of connections that are opened at the same time.
-pub(super) const OPENED_AT_ONCE: usize = 32;
-
-/// Configuration of both sides.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Column {
-    Open,
-    /// TLS for clients and peers. Spine checks grants and keeps its audit trail; etcd has authentication.
-    Production,
-}
-
-impl Column {
-    pub(super) const ALL: [Self; 2] = [Self::Open, Self::Production];
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Open => "open",
-            Self::Production => "production",
-        }
-    }
-}
+pub(crate) const OPENED_AT_ONCE: usize = 32;
 
 /// Servers that speak etcd's API.
-pub(super) struct Cluster {
-    pub(super) processes: Processes,
-    pub(super) is_etcd: bool,
+pub(crate) struct Cluster {
+    pub(crate) processes: Processes,
+    pub(crate) is_etcd: bool,
+    /// Addresses of Spine's HTTP API. Empty for other programs.
+    pub(crate) http: Vec<SocketAddr>,
     credentials: Option<Credentials>,
 }
 
 impl Cluster {
+    /// Starts the clusters of both sides.
+    pub(crate) async fn pair(step: &Step<'_>) -> BenchResult<[Self; 2]> {
+        both(step.programs(), async |program| Self::of(step, program).await).await
+    }
+
+    /// Starts the cluster of one side, and waits until it is idle.
+    pub(crate) async fn of(step: &Step<'_>, program: &Program) -> BenchResult<Self> {
+        // A check for errors would spend much of its time on etcd's first elections.
+        let etcd_options = if step.plan.is_measurement { &[] } else { SPINE_ELECTION };
+        let cluster = Box::pin(Self::start(step.options, program, step.column, etcd_options)).await?;
+        cluster.processes.await_idle().await;
+        Ok(cluster)
+    }
+
     /// Starts three servers, and waits until each has taken a write.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         options: &Options,
         program: &Program,
         column: Column,
@@ -84,15 +86,15 @@ impl Cluster {
                 member.configure_etcd(&mut command, address);
                 command.args(etcd_options);
             } else {
-                member.configure_spine(&mut command, free_address());
+                cluster.http.push(free_address());
+                member.configure_spine(&mut command, cluster.http[at]);
                 command.args(["--etcd-addr", &address.to_string()]);
             }
             cluster.processes.add(command, address)?;
         }
         cluster.await_writes().await?;
         cluster.require_tokens().await?;
-        let ids: Vec<_> = cluster.processes.ids().map(|id| id.to_string()).collect();
-        println!("  {}: processes {}", if cluster.is_etcd { "etcd" } else { "Spine" }, ids.join(","));
+        cluster.processes.announce(if cluster.is_etcd { NAME } else { "Spine" });
         Ok(cluster)
     }
 
@@ -126,13 +128,13 @@ impl Cluster {
     }
 
     /// Opens a connection to the server `at`, modulo the number of servers.
-    pub(super) async fn channel(&self, at: usize, user: User) -> BenchResult<Channel> {
+    pub(crate) async fn channel(&self, at: usize, user: User) -> BenchResult<Channel> {
         self.open(at, self.credentials.as_ref().and_then(|credentials| credentials.token(user))).await
     }
 
     /// Opens a client's connection to each of these servers, and uses it once. A range spreads them over all
     /// servers.
-    pub(super) async fn channels(&self, servers: impl Iterator<Item = usize>) -> BenchResult<Vec<Channel>> {
+    pub(crate) async fn channels(&self, servers: impl Iterator<Item = usize>) -> BenchResult<Vec<Channel>> {
         let channels = stream::iter(servers).map(async |at| {
             let channel = self.channel(at, User::Client).await?;
             channel.put(&READY.put(0)).await?;
@@ -142,15 +144,26 @@ impl Cluster {
     }
 
     /// Puts the keys with these numbers, and waits until each server has applied them.
-    pub(super) async fn fill(
+    pub(crate) async fn fill(
         &self,
         clients: usize,
         keys: KeySet,
         numbers: Range<usize>,
     ) -> BenchResult<Calls> {
-        let channels = self.channels(0..clients).await?;
-        let put = async |channel: &Channel, number| channel.put(&keys.put(number)).await.map(drop);
-        let calls = turn::each_once(&channels, numbers.clone(), put).await?;
+        self.fill_by(&self.channels(0..clients).await?, keys, numbers).await
+    }
+
+    /// The same, with one client for each of these connections.
+    pub(crate) async fn fill_by(
+        &self,
+        clients: impl IntoIterator<Item = &Channel>,
+        keys: KeySet,
+        numbers: Range<usize>,
+    ) -> BenchResult<Calls> {
+        let calls = turn::each_once(clients, numbers.clone(), async |channel, number| {
+            channel.put(&keys.put(number)).await.map(drop)
+        })
+        .await?;
         for at in 0..SERVERS {
             self.channel(at, User::Client).await?.get(keys, numbers.end - 1, false).await?;
         }
@@ -158,14 +171,14 @@ impl Cluster {
     }
 
     /// Member id of a server, and that of its leader.
-    pub(super) async fn member_ids(&self, at: usize) -> BenchResult<MemberIds> {
+    pub(crate) async fn member_ids(&self, at: usize) -> BenchResult<MemberIds> {
         let channel = self.channel(at, User::Root).await?;
         let status: StatusResponse = channel.call("/etcdserverpb.Maintenance/Status", &()).await?;
         Ok(MemberIds { own: status.header.ok_or("a status has no header")?.member_id, leader: status.leader })
     }
 
     /// Waits until all servers name the same leader, and returns its index.
-    pub(super) async fn leader(&self) -> BenchResult<usize> {
+    pub(crate) async fn leader(&self) -> BenchResult<usize> {
         let find = async || {
             let all = futures::future::try_join_all((0..SERVERS).map(|at| self.member_ids(at))).await?;
             let leader = all.iter().position(|one| all.iter().all(|other| other.leader == one.own));
@@ -175,7 +188,7 @@ impl Cluster {
     }
 
     /// Starts a stopped server, and returns the time until it answers a linearizable read.
-    pub(super) async fn restart(&mut self, at: usize) -> BenchResult<Duration> {
+    pub(crate) async fn restart(&mut self, at: usize) -> BenchResult<Duration> {
         let began = Instant::now();
         self.processes.start(at)?;
         let etcd_credentials = self.credentials.as_ref().filter(|_| self.is_etcd);
@@ -206,27 +219,27 @@ impl Cluster {
 
 impl From<Processes> for Cluster {
     fn from(processes: Processes) -> Self {
-        Self { processes, is_etcd: false, credentials: None }
+        Self { processes, is_etcd: false, http: Vec::new(), credentials: None }
     }
 }
 
 /// Member ids that a server reports.
-pub(super) struct MemberIds {
-    pub(super) own: u64,
+pub(crate) struct MemberIds {
+    pub(crate) own: u64,
     leader: u64,
 }
 
 /// Settings of one server of a new cluster.
-pub(super) struct Member<'a> {
-    pub(super) at: usize,
+pub(crate) struct Member<'a> {
+    pub(crate) at: usize,
     /// Peer addresses of all servers.
-    pub(super) peers: &'a [SocketAddr],
-    pub(super) data: &'a Path,
-    pub(super) credentials: Option<&'a Credentials>,
+    pub(crate) peers: &'a [SocketAddr],
+    pub(crate) data: &'a Path,
+    pub(crate) credentials: Option<&'a Credentials>,
 }
 
 impl Member<'_> {
-    pub(super) fn configure_spine(&self, command: &mut Command, http: SocketAddr) {
+    pub(crate) fn configure_spine(&self, command: &mut Command, http: SocketAddr) {
         let settings = ServerSettings {
             peer: self.peers[self.at],
             peers: Peers::Founders(self.founders("")),

@@ -1,25 +1,26 @@
-//! A million keys: their load, memory and disk, large ranges, restarts, a snapshot and a compaction.
+//! A million keys: their load, large ranges, a snapshot and a compaction.
 
 use std::time::{Duration, Instant};
 
 use spine_etcd_proto::etcdserverpb::{CompactionRequest, RangeRequest, SnapshotResponse};
-use spine_testbed::process::Signal;
 use spine_tests::cluster::SERVERS;
 
+use super::{
+    calls::{KeySet, revision},
+    cluster::Cluster,
+    credentials::User,
+    grpc::Channel,
+    steady_puts::{put_p99_at_rest, puts_during},
+};
 use crate::{
     BenchResult,
-    etcd::{
-        calls::{KeySet, VALUE_BYTES, revision},
-        cluster::Cluster,
-        credentials::User,
+    paired::{
         ensure,
         figure::{Figure, Samples, Target},
         float,
-        grpc::Channel,
         plan::Plan,
-        turn::{self, Calls, millis},
+        turn::millis,
     },
-    scale::checkpoint_times,
 };
 
 const KEYS: KeySet = KeySet("keys");
@@ -29,60 +30,30 @@ const PAGE: usize = 10_000;
 /// Number of short reads of each kind. Their median counts.
 const REPEATS: usize = 5;
 
-pub(super) async fn measure(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
+pub(crate) async fn measure(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let mut figures = load(cluster, plan).await?;
     figures.extend(ranges(cluster, plan.keys).await?);
     figures.extend(snapshot(cluster, plan).await?);
-    figures.extend(restarts(cluster, plan.keys).await?);
     figures.extend(compaction(cluster, plan).await?);
     Ok(figures)
 }
 
 async fn load(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
-    let (processes, tenth, servers) = (&cluster.processes, plan.keys / 10, float(SERVERS));
-    let (cpu, written) = (processes.cpu_seconds()?, processes.written_bytes()?);
-    let mut puts = cluster.fill(plan.clients(CLIENTS), KEYS, 0..tenth).await?;
-    let (first_seconds, first_memory) = (puts.seconds(), processes.memory_mib()?);
-    let rest = cluster.fill(plan.clients(CLIENTS), KEYS, tenth..plan.keys).await?;
-    let seconds = first_seconds + rest.seconds();
-    puts.0.extend(rest.0);
+    let (processes, servers) = (&cluster.processes, float(SERVERS));
+    let written = processes.written_bytes()?;
+    let puts = cluster.fill(plan.clients(CLIENTS), KEYS, 0..plan.keys).await?;
     processes.await_idle().await;
-    let cpu = (processes.cpu_seconds()? - cpu) * 1e6 / float(plan.keys);
-    let written = (processes.written_bytes()? - written) / servers / float(plan.keys);
-    let payload = float(KEYS.key(0).len() + VALUE_BYTES);
+    let written = (processes.written_bytes()? - written) / servers / float(plan.keys * KEYS.payload_bytes());
     Ok(vec![
-        Figure::cost("load by 100 clients", "s", seconds),
-        Figure::cost(format!("load of the first {tenth}"), "s", first_seconds),
-        Figure::cost("load, server CPU", "us/op", cpu),
-        Figure::cost("load, put p99", "ms", puts.latency_ms(990)),
+        Figure::cost("load by 100 clients", "s", puts.seconds()),
         Figure::cost("load, put p99.9", "ms", puts.latency_ms(999)),
-        Figure::cost(
-            "load, put p99 during checkpoints",
-            "ms",
-            during_checkpoints(cluster, puts).latency_ms(990),
-        ),
-        Figure::cost("disk writes of a server for each put", "B", written),
-        Figure::cost("disk writes of a server for each byte of payload", "B", written / payload)
-            .target(Target::Own(3.0)),
+        Figure::cost("load, disk writes of a server for each byte of payload", "B", written),
         Figure::cost(
             "data directory of a server",
             "MiB",
             processes.stored_bytes()? / servers / float(1 << 20),
         ),
-        Figure::cost(format!("memory of a server with the first {tenth}"), "MiB", first_memory / servers),
-        Figure::cost("memory of a server", "MiB", processes.memory_mib()? / servers)
-            .target(Target::Ratio(0.5)),
     ])
-}
-
-/// Keeps the puts that overlap a checkpoint of any server. etcd writes its database all the time, so all its
-/// puts count.
-fn during_checkpoints(cluster: &Cluster, mut puts: Calls) -> Calls {
-    if !cluster.is_etcd {
-        let checkpoints = checkpoint_times(&cluster.processes.output());
-        puts.0.retain(|put| checkpoints.iter().any(|time| put.start < time.end && time.start < put.end));
-    }
-    puts
 }
 
 async fn ranges(cluster: &Cluster, keys: usize) -> BenchResult<Vec<Figure>> {
@@ -163,7 +134,7 @@ async fn snapshot(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let (writer, root) =
         (cluster.channel(leader, User::Client).await?, cluster.channel(leader, User::Root).await?);
     cluster.processes.await_idle().await;
-    let at_rest = turn::put_p99_at_rest(&writer, plan.turn * 3).await?;
+    let at_rest = put_p99_at_rest(&writer, plan.turn * 3).await?;
     let save = async {
         let (began, mut bytes) = (Instant::now(), 0);
         let mut stream = root.request("/etcdserverpb.Maintenance/Snapshot", &()).await?;
@@ -173,30 +144,13 @@ async fn snapshot(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
         ensure(bytes > plan.keys, || format!("the snapshot has only {bytes} bytes"))?;
         Ok((began.elapsed(), bytes))
     };
-    let ((took, bytes), puts) = turn::puts_during(&writer, save).await?;
+    let ((took, bytes), puts) = puts_during(&writer, save).await?;
     Ok(vec![
         Figure::cost("snapshot save", "ms", millis(took)),
         Figure::cost("snapshot size", "MiB", float(bytes) / float(1 << 20)),
         Figure::cost("put p99 at rest", "ms", at_rest),
         Figure::cost("put p99 during the snapshot", "ms", puts.latency_ms(990)),
     ])
-}
-
-/// Restarts a follower. The kill comes first, because an orderly stop may write a checkpoint.
-async fn restarts(cluster: &mut Cluster, keys: usize) -> BenchResult<Vec<Figure>> {
-    let mut figures = Vec::new();
-    for (name, signal) in [("kill -9", Signal::KILL), ("SIGTERM", Signal::TERM)] {
-        let follower = (cluster.leader().await? + 1) % SERVERS;
-        cluster.processes.await_idle().await;
-        cluster.processes.stop(follower, signal).await?;
-        let took = millis(cluster.restart(follower).await?);
-        figures.push(
-            Figure::cost(format!("restart to ready after {name}"), "ms", took).target(Target::Ratio(0.33)),
-        );
-        let count = cluster.channel(follower, User::Client).await?.count(KEYS).await?;
-        ensure(count == keys, || format!("{count} keys of {keys} after {name}"))?;
-    }
-    Ok(figures)
 }
 
 /// Overwrites a twentieth of the keys, which is less history than Spine keeps by default, and compacts it.
@@ -215,7 +169,7 @@ async fn compaction(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> 
         tokio::time::sleep(plan.turn.saturating_sub(took)).await;
         Ok(took)
     };
-    let (took, puts) = turn::puts_during(&writer, compact).await?;
+    let (took, puts) = puts_during(&writer, compact).await?;
     let old = RangeRequest { revision: request.revision - 1, limit: 1, ..KEYS.range() };
     let is_refused = writer.range(&old).await.is_err_and(|error| error.to_string().contains("compacted"));
     ensure(is_refused, || "a compacted revision wasn't refused".into())?;

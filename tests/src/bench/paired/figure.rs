@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{cluster::Column, float};
+use super::{float, options::Column};
 
 /// Smallest number of pairs that decides about a target.
 const PAIRS_MIN: usize = 5;
@@ -12,16 +12,18 @@ const PRODUCTION_ALLOWANCE: f64 = 0.1;
 /// Direction in which a figure is better.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Better {
+pub(crate) enum Better {
     Lower,
     Higher,
 }
 
 /// Bound that Spine should reach.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) enum Target {
+pub(crate) enum Target {
     /// Bound on the worst quartile of the ratios Spine : peer.
     Ratio(f64),
+    /// Bound on the median of the ratios Spine : peer.
+    MedianRatio(f64),
     /// Bound on the worst quartile of Spine's own figures.
     Own(f64),
     /// Bound on the median of Spine's own figures.
@@ -32,23 +34,23 @@ pub(super) enum Target {
 
 /// Name, unit and target of a figure.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Label {
-    pub(super) name: String,
-    pub(super) unit: String,
-    pub(super) better: Better,
-    pub(super) target: Option<Target>,
+pub(crate) struct Label {
+    pub(crate) name: String,
+    pub(crate) unit: String,
+    pub(crate) better: Better,
+    pub(crate) target: Option<Target>,
 }
 
 /// One number from one turn.
-pub(super) struct Figure {
-    pub(super) label: Label,
+pub(crate) struct Figure {
+    pub(crate) label: Label,
     /// `None` if it couldn't be measured.
-    pub(super) value: Option<f64>,
+    pub(crate) value: Option<f64>,
 }
 
 impl Figure {
     /// Figure that is better if it is lower. NaN means that it couldn't be measured.
-    pub(super) fn cost(name: impl Into<String>, unit: &str, value: f64) -> Self {
+    pub(crate) fn cost(name: impl Into<String>, unit: &str, value: f64) -> Self {
         Self {
             label: Label { name: name.into(), unit: unit.into(), better: Better::Lower, target: None },
             value: value.is_finite().then_some(value),
@@ -56,13 +58,13 @@ impl Figure {
     }
 
     /// Operations a second.
-    pub(super) fn rate(name: &str, value: f64) -> Self {
+    pub(crate) fn rate(name: &str, value: f64) -> Self {
         let mut figure = Self::cost(name, "1/s", value);
         figure.label.better = Better::Higher;
         figure
     }
 
-    pub(super) fn target(mut self, target: impl Into<Option<Target>>) -> Self {
+    pub(crate) fn target(mut self, target: impl Into<Option<Target>>) -> Self {
         self.label.target = target.into();
         self
     }
@@ -70,34 +72,35 @@ impl Figure {
 
 /// All pairs of one figure in one column.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Row {
-    pub(super) label: Label,
-    pub(super) column: Column,
-    pub(super) peer: String,
+pub(crate) struct Row {
+    pub(crate) label: Label,
+    pub(crate) column: Column,
+    pub(crate) peer: String,
     /// True if the load has the size for which the target is set.
-    pub(super) has_full_size: bool,
+    pub(crate) has_full_size: bool,
     /// Figures of Spine and of the peer.
-    pub(super) pairs: Vec<[Option<f64>; 2]>,
+    pub(crate) pairs: Vec<[Option<f64>; 2]>,
 }
 
 impl Row {
-    pub(super) fn spine(&self) -> Option<Samples> {
+    pub(crate) fn spine(&self) -> Option<Samples> {
         Samples::new(self.pairs.iter().map(|[spine, _]| *spine))
     }
 
-    pub(super) fn of_peer(&self) -> Option<Samples> {
+    pub(crate) fn of_peer(&self) -> Option<Samples> {
         Samples::new(self.pairs.iter().map(|[_, peer]| *peer))
     }
 
     /// Ratios Spine : peer, pair by pair. A pair in which the peer has 0 has none.
-    pub(super) fn ratios(&self) -> Option<Samples> {
+    pub(crate) fn ratios(&self) -> Option<Samples> {
         Samples::new(self.pairs.iter().map(|&[spine, peer]| Some(spine? / peer?)))
     }
 
     /// Compares the figures with the target. `None` if either is missing.
-    pub(super) fn verdict(&self) -> Option<Verdict> {
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
         let (samples, quarters, bound) = match self.label.target? {
             Target::Ratio(bound) => (self.ratios()?, 3, bound),
+            Target::MedianRatio(bound) => (self.ratios()?, 2, bound),
             Target::Own(bound) => (self.spine()?, 3, bound),
             Target::Median(bound) => (self.spine()?, 2, bound),
             Target::Always(bound) => (self.spine()?, 4, bound),
@@ -118,29 +121,29 @@ impl Row {
 
 /// Result of the comparison with a target.
 #[derive(Clone, Copy)]
-pub(super) struct Verdict {
+pub(crate) struct Verdict {
     /// Number that was compared with the bound.
-    pub(super) judged: f64,
-    pub(super) is_met: bool,
+    pub(crate) judged: f64,
+    pub(crate) is_met: bool,
     /// False if the load was smaller than the target's, or had too few pairs.
-    pub(super) is_decisive: bool,
+    pub(crate) is_decisive: bool,
 }
 
 /// At least one number, in ascending order.
-pub(super) struct Samples(Vec<f64>);
+pub(crate) struct Samples(Vec<f64>);
 
 impl Samples {
-    pub(super) fn new(values: impl IntoIterator<Item = Option<f64>>) -> Option<Self> {
+    pub(crate) fn new(values: impl IntoIterator<Item = Option<f64>>) -> Option<Self> {
         let mut values: Vec<_> = values.into_iter().flatten().filter(|value| value.is_finite()).collect();
         values.sort_unstable_by(f64::total_cmp);
         (!values.is_empty()).then_some(Self(values))
     }
 
-    pub(super) fn median(&self) -> f64 {
+    pub(crate) fn median(&self) -> f64 {
         self.quartile(2)
     }
 
-    pub(super) fn min_median_max(&self) -> [f64; 3] {
+    pub(crate) fn min_median_max(&self) -> [f64; 3] {
         [0, 2, 4].map(|quarters| self.quartile(quarters))
     }
 
@@ -153,11 +156,11 @@ impl Samples {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::{Better, Column, Label, Row, Target};
 
     /// Row in which the peer has 10 in each pair.
-    pub(in super::super) fn row(better: Better, target: Target, spine: &[f64]) -> Row {
+    pub(crate) fn row(better: Better, target: Target, spine: &[f64]) -> Row {
         Row {
             label: Label { name: "put".into(), unit: "ms".into(), better, target: Some(target) },
             column: Column::Open,
@@ -175,6 +178,8 @@ pub(super) mod tests {
         assert!(!is_met(Better::Higher, Target::Ratio(2.1)));
         assert!(is_met(Better::Lower, Target::Ratio(4.0)));
         assert!(!is_met(Better::Lower, Target::Ratio(3.9)));
+        assert!(is_met(Better::Lower, Target::MedianRatio(3.0)));
+        assert!(!is_met(Better::Lower, Target::MedianRatio(2.9)));
         assert!(!is_met(Better::Lower, Target::Own(39.0)));
         assert!(is_met(Better::Lower, Target::Median(30.0)));
         assert!(!is_met(Better::Lower, Target::Always(49.0)));

@@ -5,22 +5,20 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use spine_etcd_proto::{
     etcdserverpb::{
-        LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-        ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+        CompactionRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse, RangeRequest,
+        RangeResponse, ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
+        watch_request::RequestUnion,
     },
     mvccpb::KeyValue,
 };
 
-use super::{
-    ensure,
-    grpc::{Channel, Stream},
-};
-use crate::BenchResult;
+use super::grpc::{Channel, Stream};
+use crate::{BenchResult, paired::ensure};
 
-pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
-pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-pub(super) const VALUE_BYTES: usize = 256;
-pub(super) const LARGE_VALUE_BYTES: usize = 64 << 10;
+pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+pub(crate) const VALUE_BYTES: usize = 256;
+pub(crate) const LARGE_VALUE_BYTES: usize = 64 << 10;
 /// Number of different values of each size.
 const VALUES: usize = 1 << 16;
 
@@ -33,21 +31,26 @@ static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
 });
 
 /// Value for the key with this number.
-pub(super) fn value(number: usize, bytes: usize) -> Bytes {
+pub(crate) fn value(number: usize, bytes: usize) -> Bytes {
     Bytes::from_static(&NOISE[number % VALUES..][..bytes])
 }
 
 /// Numbered keys under `bench/NAME/`.
 #[derive(Clone, Copy)]
-pub(super) struct KeySet(pub(super) &'static str);
+pub(crate) struct KeySet(pub(super) &'static str);
 
 impl KeySet {
-    pub(super) fn key(self, number: usize) -> Bytes {
+    pub(crate) fn key(self, number: usize) -> Bytes {
         format!("bench/{}/{number:010}", self.0).into()
     }
 
+    /// Length of a key and its value.
+    pub(crate) fn payload_bytes(self) -> usize {
+        self.key(0).len() + VALUE_BYTES
+    }
+
     /// Request for all keys.
-    pub(super) fn range(self) -> RangeRequest {
+    pub(crate) fn range(self) -> RangeRequest {
         RangeRequest {
             key: self.key(0),
             range_end: format!("bench/{}0", self.0).into(),
@@ -56,12 +59,12 @@ impl KeySet {
     }
 
     /// Request that gives a key its value.
-    pub(super) fn put(self, number: usize) -> PutRequest {
+    pub(crate) fn put(self, number: usize) -> PutRequest {
         PutRequest { key: self.key(number), value: value(number, VALUE_BYTES), ..PutRequest::default() }
     }
 
     /// Checks that `found` are exactly the keys with these numbers, with their values.
-    pub(super) fn check(self, found: &[KeyValue], numbers: std::ops::Range<usize>) -> BenchResult {
+    pub(crate) fn check(self, found: &[KeyValue], numbers: std::ops::Range<usize>) -> BenchResult {
         ensure(found.len() == numbers.len(), || {
             format!("{} keys in place of {}", found.len(), numbers.len())
         })?;
@@ -73,34 +76,39 @@ impl KeySet {
 }
 
 /// Revision in the header of a response.
-pub(super) fn revision(header: Option<ResponseHeader>) -> BenchResult<i64> {
+pub(crate) fn revision(header: Option<ResponseHeader>) -> BenchResult<i64> {
     let revision = header.map(|header| header.revision).filter(|revision| *revision > 0);
     Ok(revision.ok_or("a response has no revision")?)
 }
 
 impl Channel {
     /// Puts a key, and returns the revision.
-    pub(super) async fn put(&self, request: &PutRequest) -> BenchResult<i64> {
+    pub(crate) async fn put(&self, request: &PutRequest) -> BenchResult<i64> {
         revision(self.call::<PutResponse>(PUT, request).await?.header)
     }
 
-    pub(super) async fn range(&self, request: &RangeRequest) -> BenchResult<RangeResponse> {
+    pub(crate) async fn range(&self, request: &RangeRequest) -> BenchResult<RangeResponse> {
         self.call("/etcdserverpb.KV/Range", request).await
     }
 
     /// Reads one key, which must have its value.
-    pub(super) async fn get(&self, keys: KeySet, number: usize, serializable: bool) -> BenchResult {
+    pub(crate) async fn get(&self, keys: KeySet, number: usize, serializable: bool) -> BenchResult {
         let request = RangeRequest { key: keys.key(number), serializable, ..RangeRequest::default() };
         keys.check(&self.range(&request).await?.kvs, number..number + 1)
     }
 
-    pub(super) async fn count(&self, keys: KeySet) -> BenchResult<usize> {
+    pub(crate) async fn count(&self, keys: KeySet) -> BenchResult<usize> {
         let request = RangeRequest { count_only: true, ..keys.range() };
         Ok(self.range(&request).await?.count.try_into()?)
     }
 
+    /// Removes the history before a revision. etcd answers before it has done so.
+    pub(crate) async fn compact(&self, revision: i64) -> BenchResult {
+        self.call("/etcdserverpb.KV/Compact", &CompactionRequest { revision, physical: false }).await
+    }
+
     /// Grants a lease for `ttl` seconds, and returns its id.
-    pub(super) async fn grant(&self, ttl: i64) -> BenchResult<i64> {
+    pub(crate) async fn grant(&self, ttl: i64) -> BenchResult<i64> {
         let request = LeaseGrantRequest { ttl, id: 0 };
         let lease: LeaseGrantResponse = self.call("/etcdserverpb.Lease/LeaseGrant", &request).await?;
         ensure(lease.id != 0 && lease.ttl == ttl, || format!("a lease of {ttl} s was granted as {lease:?}"))?;
@@ -108,7 +116,7 @@ impl Channel {
     }
 
     /// Opens a stream with a watcher for each key, and waits until all are created. Their ids count from 0.
-    pub(super) async fn watch(&self, keys: &[Bytes], range_end: Bytes) -> BenchResult<Stream> {
+    pub(crate) async fn watch(&self, keys: &[Bytes], range_end: Bytes) -> BenchResult<Stream> {
         let requests = keys.iter().map(|key| WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
                 key: key.clone(),

@@ -14,7 +14,7 @@ use spine_testbed::process::{Process, Signal};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::{ensure, float, plan::Plan, turn::within};
+use super::{ensure, float, plan::Plan, threads::Threads, turn::within};
 use crate::{BenchResult, server::Usage};
 
 /// Time limit for a start or a stop, also with a million keys.
@@ -26,7 +26,7 @@ const IDLE_FOR: Duration = Duration::from_millis(110);
 const IDLE_WITHIN: Duration = Duration::from_secs(20);
 
 /// Servers of one side. Dropping it kills them, and removes their directory.
-pub(super) struct Processes {
+pub(crate) struct Processes {
     servers: Vec<Server>,
     directory: TempDir,
     is_measured: bool,
@@ -39,7 +39,7 @@ struct Server {
 }
 
 impl Processes {
-    pub(super) fn new(plan: &Plan) -> BenchResult<Self> {
+    pub(crate) fn new(plan: &Plan) -> BenchResult<Self> {
         Ok(Self {
             servers: Vec::new(),
             directory: TempDir::with_prefix("spine-bench-")?,
@@ -47,17 +47,17 @@ impl Processes {
         })
     }
 
-    pub(super) fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         self.directory.path()
     }
 
     /// Data directory of a server.
-    pub(super) fn data(&self, at: usize) -> PathBuf {
+    pub(crate) fn data(&self, at: usize) -> PathBuf {
         self.directory().join(format!("n{at}"))
     }
 
     /// Starts another server, which clients will reach at `address`.
-    pub(super) fn add(&mut self, command: Command, address: SocketAddr) -> BenchResult {
+    pub(crate) fn add(&mut self, command: Command, address: SocketAddr) -> BenchResult {
         let at = self.servers.len();
         let process = Process::new(&format!("n{at}"), self.data(at).with_extension("log"));
         self.servers.push(Server { process, command, address });
@@ -65,17 +65,17 @@ impl Processes {
     }
 
     /// Address for the client with this number. Clients are spread evenly over the servers.
-    pub(super) fn address(&self, client: usize) -> SocketAddr {
+    pub(crate) fn address(&self, client: usize) -> SocketAddr {
         self.servers[client % self.servers.len()].address
     }
 
-    pub(super) fn start(&mut self, at: usize) -> BenchResult {
+    pub(crate) fn start(&mut self, at: usize) -> BenchResult {
         let server = &mut self.servers[at];
         Ok(server.process.start(&mut server.command)?)
     }
 
     /// Sends a signal to a server, and waits for its end.
-    pub(super) async fn stop(&mut self, at: usize, signal: Signal) -> BenchResult {
+    pub(crate) async fn stop(&mut self, at: usize, signal: Signal) -> BenchResult {
         let process = &mut self.servers[at].process;
         process.signal(signal)?;
         within(READY_WITHIN, "the end of a server", async {
@@ -88,7 +88,7 @@ impl Processes {
     }
 
     /// Repeats a request to a server until it succeeds. The error has the end of the server's output.
-    pub(super) async fn retry<T>(
+    pub(crate) async fn retry<T>(
         &self,
         at: usize,
         mut request: impl AsyncFnMut() -> BenchResult<T>,
@@ -107,31 +107,43 @@ impl Processes {
         }
     }
 
-    /// Output of all servers.
-    pub(super) fn output(&self) -> String {
-        self.servers.iter().map(|server| server.process.output()).collect()
+    /// Prints the ids of the processes, for a profiler.
+    pub(crate) fn announce(&self, name: &str) {
+        let ids: Vec<_> = self.ids().map(|id| id.to_string()).collect();
+        println!("  {name}: processes {}", ids.join(","));
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = u32> {
+    fn ids(&self) -> impl Iterator<Item = u32> {
         self.servers.iter().filter_map(|server| server.process.id())
     }
 
-    pub(super) fn usage(&self, at: usize) -> BenchResult<Usage> {
+    pub(crate) fn usage(&self, at: usize) -> BenchResult<Usage> {
         Usage::of(self.servers[at].process.id().ok_or("the server has ended")?)
     }
 
     /// Processor time of all servers together.
-    pub(super) fn cpu_seconds(&self) -> BenchResult<f64> {
+    pub(crate) fn cpu_seconds(&self) -> BenchResult<f64> {
         self.ids().map(|id| Ok(Usage::of(id)?.cpu_seconds)).sum()
     }
 
     /// Resident memory of all servers together.
-    pub(super) fn memory_mib(&self) -> BenchResult<f64> {
+    pub(crate) fn memory_mib(&self) -> BenchResult<f64> {
         self.ids().map(|id| Ok(Usage::of(id)?.rss_mib)).sum()
     }
 
+    /// Mean of one number over the servers.
+    pub(crate) fn mean(&self, number: fn(&Usage) -> f64) -> BenchResult<f64> {
+        let sum: BenchResult<f64> = self.ids().map(|id| Ok(number(&Usage::of(id)?))).sum();
+        Ok(sum? / float(self.servers.len()))
+    }
+
+    /// Counters of the threads of all servers.
+    pub(crate) fn threads(&self) -> Threads {
+        Threads::of(self.ids())
+    }
+
     /// Sets the peak memory of each server to its present memory.
-    pub(super) fn reset_peaks(&self) -> BenchResult {
+    pub(crate) fn reset_peaks(&self) -> BenchResult {
         Ok(self.ids().try_for_each(|id| fs::write(format!("/proc/{id}/clear_refs"), "5"))?)
     }
 
@@ -140,7 +152,7 @@ impl Processes {
     ///
     /// `write_bytes` in `/proc` is too high: it counts a large folio of the page cache whole, even if one
     /// block is written.
-    pub(super) fn written_bytes(&self) -> BenchResult<f64> {
+    pub(crate) fn written_bytes(&self) -> BenchResult<f64> {
         let directory = fs::File::open(self.directory())?;
         if self.is_measured {
             syncfs(&directory)?;
@@ -156,39 +168,28 @@ impl Processes {
     }
 
     /// Bytes that the data directories of all servers occupy.
-    pub(super) fn stored_bytes(&self) -> BenchResult<f64> {
+    pub(crate) fn stored_bytes(&self) -> BenchResult<f64> {
         let blocks: u64 = (0..self.servers.len()).map(|at| blocks(&self.data(at))).sum();
         Ok(float(blocks.try_into()?) * 512.0)
     }
 
     /// Waits until the servers have finished the work that a turn left, so that it doesn't fall into the
     /// other side's turn.
-    pub(super) async fn await_idle(&self) {
+    pub(crate) async fn await_idle(&self) {
         if !self.is_measured {
             return;
         }
         let began = Instant::now();
         loop {
-            let before = self.thread_time();
+            let before = self.threads();
             sleep(IDLE_FOR).await;
-            if self.thread_time().abs_diff(before) < IDLE_FOR / 10 {
+            if self.threads().since(&before).time < IDLE_FOR / 10 {
                 return;
             }
             if began.elapsed() > IDLE_WITHIN {
                 return println!("  the servers are still busy {IDLE_WITHIN:?} after their turn");
             }
         }
-    }
-
-    /// Processor time of the threads that exist now. Unlike that of a process, it isn't rounded to clock
-    /// ticks.
-    fn thread_time(&self) -> Duration {
-        let processes = self.ids().filter_map(|id| fs::read_dir(format!("/proc/{id}/task")).ok());
-        let times = processes.flatten().filter_map(|thread| {
-            let times = fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
-            times.split(' ').next()?.parse().ok()
-        });
-        times.map(Duration::from_nanos).sum()
     }
 }
 
@@ -201,7 +202,7 @@ fn blocks(path: &Path) -> u64 {
 }
 
 /// Runs a program that must succeed, and returns its output.
-pub(super) fn output_of(command: &mut Command) -> BenchResult<String> {
+pub(crate) fn output_of(command: &mut Command) -> BenchResult<String> {
     let program = command.get_program().display().to_string();
     let output = command.output().map_err(|error| format!("{program}: {error}"))?;
     ensure(output.status.success(), || format!("{program}: {}", String::from_utf8_lossy(&output.stderr)))?;

@@ -2,51 +2,54 @@
 
 use std::time::Duration;
 
-use super::parts::Part;
-
 /// Size of the loads, and number of pairs.
-pub(super) struct Plan {
-    pub(super) name: &'static str,
+pub(crate) struct Plan {
+    pub(crate) name: &'static str,
     /// False if the run only checks for errors. Then no side waits for the other one to be idle.
-    pub(super) is_measurement: bool,
+    pub(crate) is_measurement: bool,
     /// Parts that are measured in the production column as well.
-    pub(super) in_production: &'static [Part],
+    pub(crate) in_production: &'static [&'static str],
     /// Pairs of short turns, on clusters that stay up.
-    pub(super) pairs: usize,
+    pub(crate) pairs: usize,
     /// Pairs of the parts that need new clusters for each turn.
-    pub(super) long_pairs: usize,
-    pub(super) failover_pairs: usize,
+    pub(crate) long_pairs: usize,
+    pub(crate) failover_pairs: usize,
     /// Measured time of a short turn. A quarter as much comes before it, to warm up.
-    pub(super) turn: Duration,
+    pub(crate) turn: Duration,
     /// Divisor of the numbers of clients, connections and watchers.
     client_divisor: usize,
     /// Puts to a watched key in one turn.
-    pub(super) watched_puts: usize,
+    pub(crate) watched_puts: usize,
     /// Keys with a watcher each.
-    pub(super) watched_keys: usize,
-    pub(super) keys: usize,
-    pub(super) instances: usize,
-    pub(super) many_leases: usize,
-    pub(super) expiring_leases: usize,
+    pub(crate) watched_keys: usize,
+    /// Keys of a large state. A small one has a tenth of them.
+    pub(crate) keys: usize,
+    pub(crate) instances: usize,
+    /// Services of a large catalog.
+    pub(crate) services: usize,
+    pub(crate) many_leases: usize,
+    pub(crate) expiring_leases: usize,
     /// Time for which leases are kept alive in each phase.
-    pub(super) kept_alive: Duration,
+    pub(crate) kept_alive: Duration,
+    /// Time that servers get to give memory back after a deletion.
+    pub(crate) given_back_within: Duration,
 }
 
 impl Plan {
     /// The sizes for which the targets are set.
-    pub(super) const WHOLE: Self = Self {
+    pub(crate) const WHOLE: Self = Self {
         name: "whole",
         is_measurement: true,
         in_production: &[
-            Part::Puts,
-            Part::Ranges,
-            Part::Txns,
-            Part::Watches,
-            Part::IdleWatchers,
-            Part::Leases,
-            Part::Instances,
-            Part::Keys,
-            Part::Failover,
+            "puts",
+            "ranges",
+            "txns",
+            "watches",
+            "idle-watchers",
+            "leases",
+            "instances",
+            "keys",
+            "failover",
         ],
         pairs: 11,
         long_pairs: 5,
@@ -57,27 +60,31 @@ impl Plan {
         watched_keys: 10_000,
         keys: 1_000_000,
         instances: 10_000,
+        services: 2_000,
         many_leases: 200_000,
         expiring_leases: 50_000,
         kept_alive: Duration::from_secs(20),
+        given_back_within: Duration::from_mins(2),
     };
-    /// At most ten minutes: shorter turns, and a single, smaller pair of the long parts.
-    pub(super) const QUICK: Self = Self {
+    /// Shorter turns, and a single, smaller pair of the long parts.
+    pub(crate) const QUICK: Self = Self {
         name: "quick",
-        in_production: &[Part::Puts],
+        in_production: &["puts"],
         pairs: 5,
         long_pairs: 1,
         failover_pairs: 2,
         turn: Duration::from_millis(400),
         watched_puts: 50,
         keys: 100_000,
+        services: 100,
         many_leases: 20_000,
         expiring_leases: 3_000,
         kept_alive: Duration::from_secs(5),
+        given_back_within: Duration::from_secs(10),
         ..Self::WHOLE
     };
     /// Checks on the debug build that everything works. Gives no usable figures.
-    pub(super) const SMOKE: Self = Self {
+    pub(crate) const SMOKE: Self = Self {
         name: "smoke",
         is_measurement: false,
         pairs: 1,
@@ -87,15 +94,17 @@ impl Plan {
         watched_puts: 5,
         watched_keys: 10,
         keys: 40,
-        instances: 10,
+        instances: 30,
+        services: 2,
         many_leases: 20,
         expiring_leases: 8,
         kept_alive: Duration::from_millis(200),
+        given_back_within: Duration::from_millis(100),
         ..Self::QUICK
     };
 
     /// Number of clients that stand for `nominal` ones at this size.
-    pub(super) fn clients(&self, nominal: usize) -> usize {
+    pub(crate) fn clients(&self, nominal: usize) -> usize {
         nominal.div_ceil(self.client_divisor)
     }
 }

@@ -6,33 +6,37 @@ use spine_etcd_proto::etcdserverpb::{
     request_op::Request,
 };
 
-use super::{ETCD, Step, both};
+use super::{
+    NAME,
+    calls::{KeySet, LARGE_VALUE_BYTES, revision, value},
+    cluster::Cluster,
+    grpc::Channel,
+};
 use crate::{
     BenchResult,
-    etcd::{
-        calls::{KeySet, LARGE_VALUE_BYTES, revision, value},
-        cluster::{Cluster, Column},
+    paired::{
         do_nothing, ensure,
-        grpc::Channel,
+        figure::Target::{Median, MedianRatio, Ratio},
+        step::{Step, both},
         turn::{Clients, Targets},
     },
 };
 
 /// Numbers of clients of the operations that are plotted.
-pub(in crate::etcd) const CLIENTS: [usize; 4] = [1, 10, 100, 1000];
-pub(in crate::etcd) const PUT: &str = "put";
-pub(in crate::etcd) const LINEARIZABLE: &str = "linearizable range";
+pub(crate) const CLIENTS: [usize; 4] = [1, 10, 100, 1000];
+pub(crate) const PUT: &str = "put";
+pub(crate) const LINEARIZABLE: &str = "linearizable range";
 /// Number of keys that puts write in turn. Without a bound, the faster side would have more keys.
 const WRITTEN_KEYS: usize = 100_000;
 const READ_KEYS: usize = 1_000;
 const READ: KeySet = KeySet("read");
 
-pub(in crate::etcd) fn load_name(operation: &str, clients: usize) -> String {
+pub(crate) fn load_name(operation: &str, clients: usize) -> String {
     format!("{operation}, {clients} client{}", if clients == 1 { "" } else { "s" })
 }
 
 /// Clients and connections of a load.
-pub(super) struct Load {
+pub(crate) struct Load {
     name: String,
     peer: &'static str,
     clients: usize,
@@ -42,8 +46,8 @@ pub(super) struct Load {
 }
 
 /// State of a client.
-pub(super) struct Client<'a> {
-    pub(super) channel: &'a Channel,
+pub(crate) struct Client<'a> {
+    pub(crate) channel: &'a Channel,
     number: usize,
     /// Revision of its last write.
     revision: i64,
@@ -52,10 +56,10 @@ pub(super) struct Client<'a> {
 impl Load {
     /// Load in which each client has a connection of its own. They are spread over all servers, beginning
     /// with the leader.
-    pub(super) fn new(operation: &str, clients: usize, targets: Targets) -> Self {
+    pub(crate) fn new(operation: &str, clients: usize, targets: Targets) -> Self {
         Self {
             name: load_name(operation, clients),
-            peer: ETCD,
+            peer: NAME,
             clients,
             connections: clients,
             only_leader: false,
@@ -63,15 +67,18 @@ impl Load {
         }
     }
 
-    pub(super) async fn run(
+    pub(crate) async fn run(
         self,
         step: &mut Step<'_>,
         clusters: [&Cluster; 2],
         call: impl AsyncFn(&mut Client<'_>, usize) -> BenchResult,
     ) -> BenchResult {
+        if !step.wants(&self.name) {
+            return Ok(());
+        }
         let plan = step.plan;
         let channels = both(clusters, async |cluster| {
-            let leader = if self.peer == ETCD { cluster.leader().await? } else { 0 };
+            let leader = if self.peer == NAME { cluster.leader().await? } else { 0 };
             let servers = (0..plan.clients(self.connections))
                 .map(|at| if self.only_leader { leader } else { leader + at });
             let channels = cluster.channels(servers).await?;
@@ -103,32 +110,43 @@ impl Client<'_> {
     }
 }
 
-pub(super) async fn puts(step: &mut Step<'_>) -> BenchResult {
-    let [spine, etcd] = &step.clusters().await?;
+pub(crate) async fn puts(step: &mut Step<'_>) -> BenchResult {
+    let [spine, etcd] = &Cluster::pair(step).await?;
     let loads = [
-        Load::new(PUT, 1, Targets { p50: Some(0.6), ..Targets::NONE }),
+        Load::new(
+            PUT,
+            1,
+            Targets {
+                p50: Some(MedianRatio(0.6)),
+                cpu: Some(MedianRatio(0.6)),
+                wakeups: Some(Median(16.0)),
+                ..Targets::NONE
+            },
+        ),
         Load::new(PUT, 10, Targets::NONE),
-        Load::new(PUT, 100, Targets { p99: Some(0.6), cpu: Some(0.45), ..Targets::throughput(2.0) }),
+        Load::new(
+            PUT,
+            100,
+            Targets {
+                throughput: Some(MedianRatio(1.8)),
+                p99: Some(Ratio(0.6)),
+                cpu: Some(MedianRatio(0.4)),
+                ..Targets::NONE
+            },
+        ),
         Load {
             connections: 100,
             only_leader: true,
             ..Load::new(
                 "put on 100 connections to the leader",
                 1000,
-                Targets { p99: Some(0.6), ..Targets::throughput(1.8) },
+                Targets { p99: Some(Ratio(0.6)), ..Targets::throughput(1.8) },
             )
         },
         Load::new(PUT, 1000, Targets::throughput(2.0)),
     ];
-    let put =
-        async |client: &mut Client<'_>, number| client.put(KeySet("put").put(number % WRITTEN_KEYS)).await;
     for load in loads {
-        load.run(step, [spine, etcd], put).await?;
-    }
-    if step.column == Column::Open {
-        let limit = do_nothing::start(step.plan).await?.into();
-        let load = Load { peer: do_nothing::NAME, ..Load::new(PUT, 100, Targets::throughput(0.8)) };
-        load.run(step, [spine, &limit], put).await?;
+        load.run(step, [spine, etcd], put_in_turn).await?;
     }
     // Large values come last, because they leave a large state.
     let put_large = async |client: &mut Client<'_>, number| {
@@ -138,24 +156,38 @@ pub(super) async fn puts(step: &mut Step<'_>) -> BenchResult {
     Load::new("put of 64 KiB", 10, Targets::NONE).run(step, [spine, etcd], put_large).await
 }
 
+pub(crate) async fn beside_do_nothing(step: &mut Step<'_>) -> BenchResult {
+    let spine = Cluster::of(step, &step.options.spine).await?;
+    let limit = do_nothing::start(step.plan).await?.into();
+    let load = Load { peer: do_nothing::NAME, ..Load::new(PUT, 100, Targets::NONE) };
+    load.run(step, [&spine, &limit], put_in_turn).await
+}
+
+async fn put_in_turn(client: &mut Client<'_>, number: usize) -> BenchResult {
+    client.put(KeySet("put").put(number % WRITTEN_KEYS)).await
+}
+
 /// Starts both clusters with the keys that are read. Returns their number, too.
 async fn filled(step: &Step<'_>) -> BenchResult<([Cluster; 2], usize)> {
-    let (clusters, keys) = (step.clusters().await?, step.plan.clients(READ_KEYS));
+    let (clusters, keys) = (Cluster::pair(step).await?, step.plan.clients(READ_KEYS));
     both(clusters.each_ref(), async |cluster| cluster.fill(10, READ, 0..keys).await).await?;
     Ok((clusters, keys))
 }
 
-pub(super) async fn ranges(step: &mut Step<'_>) -> BenchResult {
+pub(crate) async fn ranges(step: &mut Step<'_>) -> BenchResult {
     let (clusters, keys) = filled(step).await?;
     let kinds = [(LINEARIZABLE, false, 1.25, &CLIENTS[..]), ("serializable range", true, 1.3, &[100, 1000])];
     for (operation, serializable, throughput, counts) in kinds {
-        let (throughput, cpu) = if step.options.etcd.is_etcd_3_4() { (2.1, 0.3) } else { (throughput, 0.6) };
-        let targets = Targets { cpu: Some(cpu), ..Targets::throughput(throughput) };
+        let (throughput, cpu) =
+            if step.options.peer_program.is_etcd_3_4() { (2.1, 0.3) } else { (throughput, 0.6) };
+        let targets = Targets { cpu: Some(Ratio(cpu)), ..Targets::throughput(throughput) };
         for &clients in counts {
-            let load = Load {
-                connections: clients.min(100),
-                ..Load::new(operation, clients, if clients < 100 { Targets::NONE } else { targets })
+            let targets = match clients {
+                1 => Targets { p50: Some(MedianRatio(0.6)), wakeups: Some(Median(6.0)), ..Targets::NONE },
+                2..100 => Targets::NONE,
+                _ => targets,
             };
+            let load = Load { connections: clients.min(100), ..Load::new(operation, clients, targets) };
             let get = async |client: &mut Client<'_>, number| {
                 client.channel.get(READ, number % keys, serializable).await
             };
@@ -165,7 +197,7 @@ pub(super) async fn ranges(step: &mut Step<'_>) -> BenchResult {
     Ok(())
 }
 
-pub(super) async fn txns(step: &mut Step<'_>) -> BenchResult {
+pub(crate) async fn txns(step: &mut Step<'_>) -> BenchResult {
     let (clusters, keys) = filled(step).await?;
     let load = Load::new("compare-and-swap", 100, Targets::NONE);
     load.run(step, clusters.each_ref(), async |client, _| compare_and_swap(client).await).await?;

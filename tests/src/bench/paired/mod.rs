@@ -1,37 +1,38 @@
-//! `cargo x bench --etcd`: Spine and etcd side by side, under one load generator. `docs/benchmark.md` has the
-//! method and the options.
+//! `cargo x bench --consul` and `--etcd`: Spine and a peer side by side, under one load generator.
+//! `docs/benchmark.md` has the method and the options.
 //!
-//! A *turn* measures one side. A *pair* is a turn of Spine and a turn of its *peer*: etcd, rnacos, or a
-//! do-nothing server. A *step* is a [part](parts) in one column, or a single pair of a part that needs new
+//! A *turn* measures one side. A *pair* is a turn of Spine and a turn of its *peer*: Consul, etcd, rnacos, or
+//! a do-nothing server. A *step* is a [part] in one column, or a single pair of a part that needs new
 //! clusters for each. The figures are saved after each step, so that a run can be resumed.
 
-mod calls;
-mod cluster;
-mod credentials;
+mod consul;
 pub(crate) mod do_nothing;
+mod etcd;
 mod figure;
-mod grpc;
 mod options;
-mod parts;
+mod part;
 mod plan;
 mod plot;
 mod processes;
 mod report;
+mod step;
+mod threads;
 mod turn;
 
 use std::{fs, num::NonZero, time::Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::{options::Options, parts::Step, report::Report};
+pub(crate) use self::options::Peer;
+use self::{options::Options, report::Report, step::Step};
 use crate::{BenchResult, scale::raise_open_files};
 
 /// File in the output directory with the figures of all finished steps.
 const PROGRESS: &str = "progress.json";
 
-/// Runs the benchmark with the arguments after `--etcd`.
-pub(crate) fn measure<'a>(arguments: impl Iterator<Item = &'a str>) -> BenchResult {
-    let options = Options::parse(arguments)?;
+/// Runs the benchmark with the arguments after `--consul` or `--etcd`.
+pub(crate) fn measure<'a>(peer: Peer, arguments: impl Iterator<Item = &'a str>) -> BenchResult {
+    let options = Options::parse(peer, arguments)?;
     raise_open_files();
     fs::create_dir_all(&options.out)?;
     let conditions = conditions(&options)?;
@@ -60,7 +61,7 @@ pub(crate) fn measure<'a>(arguments: impl Iterator<Item = &'a str>) -> BenchResu
         fs::write(file, format!("{:#}\n", report.to_json()))?;
     }
     plot::write_all(&report, &options.out)?;
-    println!("The table and the plots are in {}", options.out.display());
+    println!("The results are in {}", options.out.display());
     outcome
 }
 
@@ -70,13 +71,13 @@ async fn run_steps(options: &Options, report: &mut Report) -> BenchResult {
     for &part in &options.parts {
         for column in options.columns_of(part) {
             for number in 1..=part.steps(&options.plan) {
-                let name = format!("{}, {}, step {number}", part.name(), column.name());
+                let name = format!("{}, {}, step {number}", part.name, column.name());
                 if report.has_step(&name) {
                     continue;
                 }
                 println!("{name}");
                 let (began, mut step) = (Instant::now(), Step::new(options, column));
-                match part.measure(&mut step).await {
+                match (part.measure)(&mut step).await {
                     Ok(()) => {
                         report.add_step(name, step.into_rows());
                         report.save(&options.out.join(PROGRESS))?;
@@ -99,16 +100,17 @@ fn conditions(options: &Options) -> BenchResult<String> {
     let processors = fs::read_to_string("/proc/cpuinfo")?;
     let mut models = processors.lines().filter(|line| line.starts_with("model name"));
     let model = models.find_map(|line| line.split_once(": "));
+    let rnacos = options.rnacos.as_ref().map(|rnacos| format!("\n- rnacos: {rnacos}")).unwrap_or_default();
     Ok(format!(
-        "- Spine: {}\n- etcd: {}\n- rnacos: {}\n- size: {}{}\n- machine: {} cores ({}), Linux {}, data in {}",
+        "- Spine: {}\n- peer: {}{rnacos}\n- size: {}{}\n- machine: {} cores ({}), Linux {}, data in {}",
         options.spine,
-        options.etcd,
-        options
-            .rnacos
-            .as_ref()
-            .map_or("not measured; name its binary in RNACOS_BIN".into(), ToString::to_string),
+        options.peer_program,
         options.plan.name,
-        if options.load.is_empty() { String::new() } else { format!(", only loads with {:?}", options.load) },
+        if options.loads.is_empty() {
+            String::new()
+        } else {
+            format!(", only loads with {:?}", options.loads)
+        },
         std::thread::available_parallelism().map_or(1, NonZero::get),
         model.map_or(std::env::consts::ARCH, |(_, model)| model),
         rustix::system::uname().release().to_string_lossy(),

@@ -24,15 +24,18 @@ use spine_etcd_proto::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{grpc::Channel, options::Program, processes::output_of};
-use crate::BenchResult;
+use super::grpc::Channel;
+use crate::{
+    BenchResult,
+    paired::{options::Program, processes::output_of},
+};
 
 /// Spine's management token, and the password of etcd's users.
 const SECRET: &str = "5ec2e700-0000-4000-8000-000000000003";
 
 /// Sender of a request.
 #[derive(Clone, Copy)]
-pub(super) enum User {
+pub(crate) enum User {
     Client,
     /// Makes snapshots, compactions and leadership transfers.
     Root,
@@ -50,16 +53,16 @@ impl User {
 }
 
 /// Credentials of one cluster.
-pub(super) struct Credentials {
+pub(crate) struct Credentials {
     directory: PathBuf,
-    pub(super) tls: TlsConnector,
+    pub(crate) tls: TlsConnector,
     /// Token of each [`User`].
     tokens: RefCell<[Option<HeaderValue>; 2]>,
 }
 
 impl Credentials {
     /// Makes a CA and a certificate for the servers. There are no tokens yet.
-    pub(super) fn new(spine: &Program, directory: &Path) -> BenchResult<Self> {
+    pub(crate) fn new(spine: &Program, directory: &Path) -> BenchResult<Self> {
         output_of(spine.command().args(["tls", "init", "--dir"]).arg(directory))?;
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(directory.join("ca.pem"))?)?;
@@ -72,12 +75,12 @@ impl Credentials {
         Ok(Self { directory: directory.into(), tls: Arc::new(config).into(), tokens: RefCell::default() })
     }
 
-    pub(super) fn token(&self, user: User) -> Option<HeaderValue> {
+    pub(crate) fn token(&self, user: User) -> Option<HeaderValue> {
         self.tokens.borrow()[user as usize].clone()
     }
 
     /// Makes Spine's root authority, its management token, and the clients' grant.
-    pub(super) fn issue_grant(&self, spine: &Program) -> BenchResult {
+    pub(crate) fn issue_grant(&self, spine: &Program) -> BenchResult {
         output_of(spine.command().args(["governance", "init", "--out"]).arg(&self.directory))?;
         let token_file = self.directory.join("root.token");
         fs::write(&token_file, SECRET)?;
@@ -90,7 +93,7 @@ impl Credentials {
         Ok(())
     }
 
-    pub(super) fn configure_spine(&self, command: &mut Command) {
+    pub(crate) fn configure_spine(&self, command: &mut Command) {
         command.args(["--etcd-tls", "require", "--peer-tls", "require"]);
         let files = [
             ("--tls-cert", "server.pem"),
@@ -104,7 +107,7 @@ impl Credentials {
         self.add_files(command, &files);
     }
 
-    pub(super) fn configure_etcd(&self, command: &mut Command) {
+    pub(crate) fn configure_etcd(&self, command: &mut Command) {
         command.args(["--peer-client-cert-auth", "--auth-token-ttl", "86400"]);
         let files = [
             ("--cert-file", "server.pem"),
@@ -123,7 +126,7 @@ impl Credentials {
     }
 
     /// Gets new tokens from etcd. A server forgets them when it restarts.
-    pub(super) async fn log_in(&self, channel: &Channel) -> BenchResult {
+    pub(crate) async fn log_in(&self, channel: &Channel) -> BenchResult {
         for user in User::ALL {
             let request = AuthenticateRequest { name: user.name(), password: SECRET.into() };
             let response: AuthenticateResponse =
@@ -135,7 +138,7 @@ impl Credentials {
 }
 
 /// Makes etcd's users, each with a role of the same name, and enables authentication.
-pub(super) async fn enable_auth(channel: &Channel) -> BenchResult {
+pub(crate) async fn enable_auth(channel: &Channel) -> BenchResult {
     for name in User::ALL.map(User::name) {
         let user = AuthUserAddRequest {
             name: name.clone(),

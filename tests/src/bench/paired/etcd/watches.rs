@@ -10,17 +10,20 @@ use bytes::{Buf, Bytes};
 use futures::future::try_join_all;
 use spine_etcd_proto::etcdserverpb::{PutRequest, WatchResponse};
 
-use super::{ETCD, Step, both};
+use super::{
+    NAME,
+    calls::{KeySet, VALUE_BYTES, value},
+    cluster::Cluster,
+    grpc::{Channel, Stream},
+};
 use crate::{
     BenchResult,
-    etcd::{
-        calls::{KeySet, VALUE_BYTES, value},
-        cluster::Cluster,
+    paired::{
         ensure,
         figure::{Figure, Target},
         float,
-        grpc::{Channel, Stream},
         plan::Plan,
+        step::{Step, both},
         turn::{self, Calls, Meter, Targets},
     },
 };
@@ -39,12 +42,12 @@ struct Load {
     targets: Targets,
 }
 
-pub(super) async fn events(step: &mut Step<'_>) -> BenchResult {
-    let (clusters, plan) = (step.clusters().await?, step.plan);
+pub(crate) async fn events(step: &mut Step<'_>) -> BenchResult {
+    let (clusters, plan) = (Cluster::pair(step).await?, step.plan);
     let single = Load { watchers: 1, keys: 1, rounds: plan.watched_puts, writers: 1, targets: Targets::NONE };
     let fan_out = Load {
         watchers: plan.clients(1_000),
-        targets: Targets { p99: Some(0.5), ..Targets::throughput(2.0) },
+        targets: Targets { p99: Some(Target::Ratio(0.5)), ..Targets::throughput(2.0) },
         ..single
     };
     let distinct = Load {
@@ -61,7 +64,7 @@ pub(super) async fn events(step: &mut Step<'_>) -> BenchResult {
     ];
     for (name, load) in loads {
         let sides = both(clusters.each_ref(), async |cluster| Side::open(cluster, plan, load).await).await?;
-        step.alternate(name, ETCD, sides, async |side| side.turn(load).await).await?;
+        step.alternate(name, NAME, sides, async |side| side.turn(load).await).await?;
     }
     Ok(())
 }
@@ -143,11 +146,11 @@ impl Watchers {
 }
 
 /// Number of idle watchers. The memory of fewer would be lost in the steps by which heaps grow.
-pub(super) fn idle_count(plan: &Plan) -> usize {
+pub(crate) fn idle_count(plan: &Plan) -> usize {
     plan.clients(60_000)
 }
 
-pub(super) async fn idle(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
+pub(crate) async fn idle(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let (channels, count) = (cluster.channels(0..plan.clients(CONNECTIONS)).await?, idle_count(plan));
     // The first watchers of a new server also cause growth that happens only once.
     let _first = Watchers::spread(&channels, count / 6, 1).await?;

@@ -11,17 +11,20 @@ use spine_testbed::process::Signal;
 use spine_tests::cluster::SERVERS;
 use tokio::time::{MissedTickBehavior, sleep};
 
-use super::{ETCD, Step};
+use super::{
+    NAME,
+    calls::KeySet,
+    cluster::{Cluster, SPINE_ELECTION},
+    credentials::User,
+    grpc::Channel,
+};
 use crate::{
     BenchResult,
-    etcd::{
-        calls::KeySet,
-        cluster::{Cluster, SPINE_ELECTION},
-        credentials::User,
+    paired::{
         ensure,
         figure::{Figure, Target},
-        grpc::Channel,
         plan::Plan,
+        step::Step,
         turn::millis,
     },
 };
@@ -30,18 +33,22 @@ use crate::{
 const KILL_INTERVAL: Duration = Duration::from_millis(5);
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(2);
 
-pub(super) async fn measure(step: &mut Step<'_>) -> BenchResult {
+pub(crate) async fn measure(step: &mut Step<'_>) -> BenchResult {
     let plan = step.plan;
     step.pairs = plan.failover_pairs;
-    let [mut spine, mut etcd] = step.clusters().await?;
-    step.alternate("planned handover", ETCD, [&spine, &etcd], async |side| hand_over(side, plan).await)
+    let [mut spine, mut etcd] = Cluster::pair(step).await?;
+    step.alternate("planned handover", NAME, [&spine, &etcd], async |side| hand_over(side, plan).await)
         .await?;
     let (name, target) = ("kill -9 of the leader, at defaults", Target::Median(400.0));
-    step.alternate(name, ETCD, [&mut spine, &mut etcd], async |side| kill(side, plan, target).await).await?;
-    drop(etcd);
-    let mut etcd = Cluster::start(step.options, &step.options.etcd, step.column, SPINE_ELECTION).await?;
+    step.alternate(name, NAME, [&mut spine, &mut etcd], async |side| kill(side, plan, target).await).await?;
     let (name, target) = ("kill -9 of the leader, at equal election settings", Target::Ratio(0.8));
-    step.alternate(name, ETCD, [&mut spine, &mut etcd], async |side| kill(side, plan, target).await).await
+    if !step.wants(name) {
+        return Ok(());
+    }
+    drop(etcd);
+    let mut etcd =
+        Cluster::start(step.options, &step.options.peer_program, step.column, SPINE_ELECTION).await?;
+    step.alternate(name, NAME, [&mut spine, &mut etcd], async |side| kill(side, plan, target).await).await
 }
 
 async fn kill(cluster: &mut Cluster, plan: &Plan, target: Target) -> BenchResult<Vec<Figure>> {

@@ -12,7 +12,7 @@ use std::{
 use axum::{
     Router,
     body::Body,
-    extract::{RawQuery, State},
+    extract::State,
     response::IntoResponse,
     routing::{get, post, put},
 };
@@ -32,21 +32,25 @@ use tokio::{
     sync::watch,
 };
 
-use super::{calls::PUT, grpc::encode, plan::Plan, processes::Processes};
+use super::{
+    etcd::{calls::PUT, grpc::encode},
+    plan::Plan,
+    processes::Processes,
+};
 use crate::BenchResult;
 
 /// Argument that starts this program as such a server.
 pub(crate) const ARGUMENT: &str = "--do-nothing";
 /// Name of this peer.
-pub(super) const NAME: &str = "a do-nothing server";
-/// Path that takes a whole HTTP response. Health queries get it from then on, and blocking ones are woken.
-pub(super) const PREPARE: &str = "/prepare";
+pub(crate) const NAME: &str = "a do-nothing server";
+/// Path that takes a whole HTTP response. Health queries get it from then on.
+pub(crate) const PREPARE: &str = "/prepare";
 
 /// Head and body of the response to health queries.
 type Prepared = Arc<watch::Sender<(HeaderMap, Bytes)>>;
 
 /// Starts as many of these servers as a cluster has.
-pub(super) async fn start(plan: &Plan) -> BenchResult<Processes> {
+pub(crate) async fn start(plan: &Plan) -> BenchResult<Processes> {
     let mut processes = Processes::new(plan)?;
     for at in 0..SERVERS {
         let (mut command, address) = (Command::new(std::env::current_exe()?), free_address());
@@ -104,12 +108,6 @@ async fn prepare(State(prepared): State<Prepared>, response: String) {
     prepared.send_replace((headers.collect(), body.to_owned().into()));
 }
 
-async fn answer_query(State(prepared): State<Prepared>, RawQuery(query): RawQuery) -> (HeaderMap, Bytes) {
-    if let Some(known) = query.as_ref().and_then(|query| query.strip_prefix("index=")) {
-        let is_new =
-            |(head, _): &(HeaderMap, Bytes)| head.get("x-consul-index").is_some_and(|index| index != known);
-        // The wait can't fail, because this function holds the sender.
-        let _ = prepared.subscribe().wait_for(is_new).await;
-    }
+async fn answer_query(State(prepared): State<Prepared>) -> (HeaderMap, Bytes) {
     prepared.borrow().clone()
 }

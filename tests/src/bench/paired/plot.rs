@@ -4,10 +4,10 @@
 use std::{fmt::Write, fs, path::Path};
 
 use super::{
-    cluster::Column,
+    etcd::kv::{CLIENTS, LINEARIZABLE, PUT, load_name},
     figure::{Row, Samples},
     float,
-    parts::kv::{CLIENTS, LINEARIZABLE, PUT, load_name},
+    options::Column,
     report::Report,
     turn::{P50, P99, THROUGHPUT},
 };
@@ -33,7 +33,7 @@ struct Point {
 }
 
 /// Writes a plot for each operation and column that the report has figures of.
-pub(super) fn write_all(report: &Report, directory: &Path) -> BenchResult {
+pub(crate) fn write_all(report: &Report, directory: &Path) -> BenchResult {
     for operation in [PUT, LINEARIZABLE] {
         for column in Column::ALL {
             let curves = curves(report, operation, column);

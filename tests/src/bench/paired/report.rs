@@ -6,27 +6,27 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    cluster::Column,
     ensure,
     figure::{Better, Label, Row, Samples, Target},
+    options::Column,
 };
 use crate::BenchResult;
 
 /// Figures of the finished steps.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Report {
+pub(crate) struct Report {
     conditions: String,
     steps: Vec<String>,
     rows: Vec<Row>,
 }
 
 impl Report {
-    pub(super) fn new(conditions: String) -> Self {
+    pub(crate) fn new(conditions: String) -> Self {
         Self { conditions, steps: Vec::new(), rows: Vec::new() }
     }
 
     /// Reads the report of an earlier run, which must have had the same conditions.
-    pub(super) fn resume(file: &Path, conditions: &str) -> BenchResult<Self> {
+    pub(crate) fn resume(file: &Path, conditions: &str) -> BenchResult<Self> {
         let saved =
             fs::read(file).map_err(|error| format!("nothing to resume in {}: {error}", file.display()))?;
         let report: Self = serde_json::from_slice(&saved)?;
@@ -40,22 +40,22 @@ impl Report {
     }
 
     /// Replaces the file at once, so that an interruption leaves a whole one.
-    pub(super) fn save(&self, file: &Path) -> BenchResult {
+    pub(crate) fn save(&self, file: &Path) -> BenchResult {
         let new = file.with_extension("new");
         fs::write(&new, serde_json::to_vec(self)?)?;
         Ok(fs::rename(new, file)?)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    pub(super) fn has_step(&self, name: &str) -> bool {
+    pub(crate) fn has_step(&self, name: &str) -> bool {
         self.steps.iter().any(|step| step == name)
     }
 
     /// Adds the rows of a step. Rows of the same name and column are merged.
-    pub(super) fn add_step(&mut self, name: String, rows: Vec<Row>) {
+    pub(crate) fn add_step(&mut self, name: String, rows: Vec<Row>) {
         self.steps.push(name);
         for row in rows {
             match self.position(&row.label.name, row.column) {
@@ -65,7 +65,7 @@ impl Report {
         }
     }
 
-    pub(super) fn row(&self, name: &str, column: Column) -> Option<&Row> {
+    pub(crate) fn row(&self, name: &str, column: Column) -> Option<&Row> {
         self.position(name, column).map(|at| &self.rows[at])
     }
 
@@ -73,7 +73,7 @@ impl Report {
         self.rows.iter().position(|row| row.label.name == name && row.column == column)
     }
 
-    pub(super) fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let summary = |samples: Option<Samples>| {
             let [min, median, max] = samples?.min_median_max();
             Some(json!({"min": min, "median": median, "max": max}))
@@ -82,11 +82,11 @@ impl Report {
             json!({
                 "name": row.label.name,
                 "column": row.column.name(),
-                "peer": row.peer,
+                "peer_name": row.peer,
                 "unit": row.label.unit,
                 "better": row.label.better,
                 "spine": summary(row.spine()),
-                "etcd": summary(row.of_peer()),
+                "peer": summary(row.of_peer()),
                 "ratio": summary(row.ratios()),
                 "target": target_text(&row.label),
                 "met": row.verdict().filter(|verdict| verdict.is_decisive).map(|verdict| verdict.is_met),
@@ -130,7 +130,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "{}\n\nCells are min / median / max, or - if not measured. The peer is etcd unless the row names another.\n",
+            "{}\n\nCells are min / median / max, or - if not measured. A row may name another peer.\n",
             self.conditions
         )?;
         self.write_table(f, false)?;
@@ -150,6 +150,7 @@ fn target_text(label: &Label) -> Option<String> {
     };
     Some(match label.target? {
         Target::Ratio(bound) => format!("ratio {sign} {bound}"),
+        Target::MedianRatio(bound) => format!("median ratio {sign} {bound}"),
         Target::Own(bound) => format!("Spine {sign} {bound}"),
         Target::Median(bound) => format!("Spine's median {sign} {bound}"),
         Target::Always(bound) => format!("Spine always {sign} {bound}"),
@@ -169,7 +170,7 @@ fn samples_text(samples: Option<Samples>) -> String {
 }
 
 /// Number with about three significant digits.
-pub(super) fn rounded(number: f64) -> String {
+pub(crate) fn rounded(number: f64) -> String {
     let bounds = [100.0, 10.0, 1.0, 0.1].into_iter();
     let decimals = bounds.filter(|&bound| number != 0.0 && number.abs() < bound).count();
     format!("{number:.decimals$}")

@@ -1,0 +1,124 @@
+//! Servers of Spine or of Consul, behind the same interface.
+
+use std::{fs, net::SocketAddr, path::Path, process::Command};
+
+use serde_json::json;
+use spine_tests::{cluster::SERVERS, spine_process::free_address};
+
+use super::{
+    NAME,
+    calls::{get_items, put},
+};
+use crate::{
+    BenchResult,
+    http::Connection,
+    paired::{
+        etcd::cluster::Member,
+        options::Program,
+        plan::Plan,
+        processes::Processes,
+        step::{Step, both},
+    },
+};
+
+/// Servers that speak Consul's API.
+pub(crate) struct Cluster {
+    pub(crate) processes: Processes,
+    pub(crate) is_consul: bool,
+    pub(crate) dns: Vec<SocketAddr>,
+    /// Addresses of Raft.
+    peers: Vec<SocketAddr>,
+}
+
+impl Cluster {
+    /// Starts the clusters of both sides.
+    pub(crate) async fn pair(step: &Step<'_>) -> BenchResult<[Self; 2]> {
+        both(step.programs(), async |program| Self::start(step.plan, program, SERVERS).await).await
+    }
+
+    /// Starts the servers, and waits until each has taken a write and is in the catalog.
+    pub(crate) async fn start(plan: &Plan, program: &Program, servers: usize) -> BenchResult<Self> {
+        let [peers, gossip, dns] = [(); 3].map(|()| (0..servers).map(|_| free_address()).collect::<Vec<_>>());
+        let mut cluster =
+            Self { processes: Processes::new(plan)?, is_consul: program.is_consul(), dns, peers };
+        for at in 0..servers {
+            let (mut command, http, data) = (program.command(), free_address(), cluster.processes.data(at));
+            if cluster.is_consul {
+                cluster.configure_consul(&mut command, at, &data, http, &gossip)?;
+            } else {
+                Member { at, peers: &cluster.peers, data: &data, credentials: None }
+                    .configure_spine(&mut command, http);
+                command.args(["--dns-addr", &cluster.dns[at].to_string()]);
+            }
+            cluster.processes.add(command, http)?;
+        }
+        for at in 0..servers {
+            let serves = async || {
+                let mut connection = cluster.connection(at).await?;
+                put(&mut connection, "/v1/kv/ready", "").await?;
+                get_items(&mut connection, "/v1/catalog/service/consul", servers).await
+            };
+            cluster.processes.retry(at, serves).await?;
+        }
+        cluster.processes.announce(if cluster.is_consul { NAME } else { "Spine" });
+        cluster.processes.await_idle().await;
+        Ok(cluster)
+    }
+
+    fn configure_consul(
+        &self,
+        command: &mut Command,
+        at: usize,
+        data: &Path,
+        http: SocketAddr,
+        gossip: &[SocketAddr],
+    ) -> BenchResult {
+        let settings = json!({
+            "server": true,
+            "node_name": format!("n{at}"),
+            "data_dir": data,
+            "bootstrap_expect": gossip.len(),
+            "retry_join": gossip,
+            "retry_interval": "100ms",
+            "bind_addr": http.ip(),
+            "client_addr": http.ip(),
+            "ports": {
+                "http": http.port(),
+                "dns": self.dns[at].port(),
+                "server": self.peers[at].port(),
+                "serf_lan": gossip[at].port(),
+                "serf_wan": -1,
+                "grpc": -1,
+            },
+            "disable_update_check": true,
+            // The setting that Consul recommends for production. Its heartbeats are then as frequent as
+            // Spine's.
+            "performance": {"raft_multiplier": 1},
+            // All clients have one address. Spine has no such limits by default.
+            "limits": {"http_max_conns_per_client": 100_000, "rpc_max_conns_per_client": 100_000},
+        });
+        let file = data.with_extension("json");
+        fs::write(&file, settings.to_string())?;
+        command.args(["agent", "-config-file"]).arg(file);
+        Ok(())
+    }
+
+    /// Opens a connection to the server `at`, modulo the number of servers.
+    pub(crate) async fn connection(&self, at: usize) -> BenchResult<Connection> {
+        Ok(Connection::open(self.processes.address(at)).await?)
+    }
+
+    /// Waits for a leader, and returns its index.
+    pub(crate) async fn leader(&self) -> BenchResult<usize> {
+        let find = async || {
+            let named = self.connection(0).await?.text("GET", "/v1/status/leader", "").await?;
+            let named: SocketAddr = serde_json::from_str(&named)?;
+            Ok(self
+                .peers
+                .iter()
+                .position(|peer| *peer == named)
+                .ok_or("the leader is none of the servers")?)
+        };
+        self.processes.retry(0, find).await
+    }
+}

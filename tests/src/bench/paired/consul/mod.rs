@@ -1,0 +1,21 @@
+//! Parts beside Consul: the registry's own work, over Consul's HTTP API and DNS.
+
+pub(crate) mod calls;
+mod cluster;
+mod dns;
+mod others;
+mod reads;
+mod writes;
+
+use super::part::Part;
+
+pub(crate) const NAME: &str = "Consul";
+
+pub(crate) const PARTS: &[Part] = &[
+    Part::new("idle", |step| Box::pin(reads::idle(step))),
+    Part::new("queries", |step| Box::pin(reads::queries(step))),
+    Part::new("writes", |step| Box::pin(writes::measure(step))),
+    Part::new("large-catalog", |step| Box::pin(reads::large_catalog(step))),
+    Part::new("do-nothing", |step| Box::pin(others::beside_do_nothing(step))),
+    Part::new("rnacos", |step| Box::pin(others::beside_rnacos(step))),
+];
