@@ -67,14 +67,11 @@ impl<K: Ord + Clone + Serialize, V: Clone + Stamped + Serialize> Table<K, V> {
     }
 
     /// Stores a row and returns the previous one.
-    #[expect(clippy::needless_pass_by_value, reason = "as a map's insert")]
     pub fn put(&mut self, key: K, value: V) -> Option<V> {
         self.count_in(&key, &value);
-        let before = self.rows.insert(key.clone(), value);
-        if let Some(before) = &before {
-            self.uncount(&key, before);
-        }
-        before
+        let (key, before) = self.rows.store(key, value, None)?;
+        self.uncount(&key, &before);
+        Some(before)
     }
 
     /// Removes a row and returns it.

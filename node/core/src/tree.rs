@@ -26,7 +26,7 @@ use std::{
 };
 
 pub use iter::Iter;
-use node::{Summary, TreeNode};
+use node::{Separator, Summary, TreeNode};
 
 use crate::id::Index;
 
@@ -108,6 +108,14 @@ impl<K: Ord, V> Tree<K, V> {
     where
         K: Borrow<Q>,
     {
+        self.get_entry(key).map(|(_, value)| value)
+    }
+
+    /// Stored key that equals `key`, with its value.
+    pub(crate) fn get_entry<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
+    where
+        K: Borrow<Q>,
+    {
         #[cfg(test)]
         crate::work::visits::count_one();
         self.root.get(key)
@@ -175,16 +183,21 @@ impl<K: Ord, V: Stamped> Tree<K, V> {
 
 impl<K: Ord + Clone, V: Clone + Stamped> Tree<K, V> {
     /// Stores `value` under `key` and returns the previous value. An equal key in the map is kept, as in the
-    /// maps of the standard library.
+    /// maps of the standard library. Keys in ascending order are appended without a search.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        self.store(key, value, None).map(|(_, value)| value)
+    }
+
+    /// Stores an entry. Returns the previous value with the key that isn't kept.
+    pub(crate) fn store(&mut self, key: K, value: V, separator: Separator<K>) -> Option<(K, V)> {
         let index = value.index();
-        let (before, split) = Arc::make_mut(&mut self.root).insert(key, value, true);
+        let (before, split) = Arc::make_mut(&mut self.root).insert(key, value, true, separator);
         if let Some(right) = split {
             let left = std::mem::replace(&mut self.root, Arc::new(TreeNode::empty()));
             self.root = Arc::new(TreeNode::root(left, right));
             self.summary = self.root.summarize();
         } else {
-            self.summary.inserted(index, before.as_ref(), &self.root);
+            self.summary.inserted(index, before.as_ref().map(|(_, value)| value), &self.root);
         }
         before
     }
@@ -194,11 +207,19 @@ impl<K: Ord + Clone, V: Clone + Stamped> Tree<K, V> {
     where
         K: Borrow<Q>,
     {
+        self.remove_entry(key).map(|(_, value)| value)
+    }
+
+    /// Like [`remove`](Self::remove), and also returns the stored key.
+    pub(crate) fn remove_entry<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
+    where
+        K: Borrow<Q>,
+    {
         if !self.contains_key(key) {
             return None;
         }
         let removed = Arc::make_mut(&mut self.root).remove(key)?;
-        self.summary.removed(&removed, &self.root);
+        self.summary.removed(&removed.1, &self.root);
         self.lower_root();
         Some(removed)
     }

@@ -8,8 +8,8 @@
 //! - The summary of a [`Child`] is that of its node.
 //! - No node is wider than [`LEAF_MAX`] or [`BRANCH_MAX`]. There is no smallest width. If a removal leaves a
 //!   node less than a quarter full, it is merged with a neighbour if both fit into one node. So two
-//!   neighbours together are at least half full. Keys that are inserted in ascending order fill their nodes
-//!   completely.
+//!   neighbours together are at least half full. The parts of a split node are merged with their other
+//!   neighbours in the same way. So a run of ascending or descending keys fills its nodes, wherever it is.
 //!
 //! Keys are stored separately from values and children, because a search only reads keys. Versions of a
 //! branch share its keys: these change only when a child is split or merged, which is rare, whereas the
@@ -46,6 +46,10 @@ pub(super) struct Child<K, V> {
 
 /// Upper part of a split node, and the key that separates it from the lower part.
 pub(super) type Split<K, V> = (K, Child<K, V>);
+
+/// Makes the key that separates two leaves from the first key of the upper one. It is given for keys that
+/// hold content: see [`Tree::replace`](super::Tree::replace). Other keys are cloned.
+pub(super) type Separator<K> = Option<fn(&K) -> K>;
 
 /// Some or all entries of a leaf.
 pub(super) type LeafEntries<'a, K, V> = Zip<slice::Iter<'a, K>, slice::Iter<'a, V>>;
@@ -149,14 +153,16 @@ impl<K, V> TreeNode<K, V> {
 }
 
 impl<K: Ord, V> TreeNode<K, V> {
-    pub(super) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    pub(super) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
     where
         K: Borrow<Q>,
     {
         let mut node = self;
         loop {
             match node {
-                Self::Leaf { keys, values } => return Some(&values[find(keys, key).ok()?]),
+                Self::Leaf { keys, values } => {
+                    return find(keys, key).ok().map(|at| (&keys[at], &values[at]));
+                }
                 Self::Branch { lows, children } => node = &children[route(lows, key)].node,
             }
         }
@@ -253,47 +259,61 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
         Self::Branch { lows: Arc::new(vec![low]), children: vec![left, right] }
     }
 
-    /// Inserts the entry. Returns the replaced value, and the upper part of this node if it was split. `last`
-    /// is true if this node is on the right edge of the tree.
-    pub(super) fn insert(&mut self, key: K, value: V, last: bool) -> (Option<V>, Option<Split<K, V>>) {
+    /// Inserts the entry. Returns the replaced value with the key that isn't kept, and the upper part of this
+    /// node if it was split. `last` is true if this node is on the right edge of the tree.
+    pub(super) fn insert(
+        &mut self,
+        mut key: K,
+        value: V,
+        last: bool,
+        separator: Separator<K>,
+    ) -> (Option<(K, V)>, Option<Split<K, V>>) {
+        // Sorted rows, as those of a snapshot or a log, need one comparison on each level.
+        let follows = |keys: &[K], key: &K| last && keys.last().is_none_or(|greatest| greatest < key);
         match self {
-            Self::Leaf { keys, values } => match find(keys, &key) {
-                Ok(at) => (Some(std::mem::replace(&mut values[at], value)), None),
-                Err(at) => (None, insert_entry(keys, values, at, (key, value), last)),
-            },
+            Self::Leaf { keys, values } => {
+                match if follows(keys, &key) { Err(keys.len()) } else { find(keys, &key) } {
+                    Ok(at) => {
+                        if separator.is_some() {
+                            std::mem::swap(&mut keys[at], &mut key);
+                        }
+                        (Some((key, std::mem::replace(&mut values[at], value))), None)
+                    }
+                    Err(at) => (None, insert_entry(keys, values, at, (key, value), last, separator)),
+                }
+            }
             Self::Branch { lows, children } => {
-                let at = route(lows, &key);
+                let at = if follows(lows, &key) { lows.len() } else { route(lows, &key) };
                 let last = last && at + 1 == children.len();
                 let index = value.index();
                 let child = &mut children[at];
-                let (before, split) = Arc::make_mut(&mut child.node).insert(key, value, last);
+                let (before, split) = Arc::make_mut(&mut child.node).insert(key, value, last, separator);
                 let Some(split) = split else {
-                    child.summary.inserted(index, before.as_ref(), &child.node);
+                    child.summary.inserted(index, before.as_ref().map(|(_, value)| value), &child.node);
                     return (before, None);
                 };
                 child.summary = child.node.summarize();
-                (before, insert_child(Arc::make_mut(lows), children, at, split, last))
+                (before, insert_child(lows, children, at, split, last))
             }
         }
     }
 
     /// Removes the entry of `key`. The caller must know that it exists, because otherwise the path to it is
     /// copied needlessly.
-    pub(super) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    pub(super) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
     where
         K: Borrow<Q>,
     {
         match self {
             Self::Leaf { keys, values } => {
                 let at = find(keys, key).ok()?;
-                keys.remove(at);
-                Some(values.remove(at))
+                Some((keys.remove(at), values.remove(at)))
             }
             Self::Branch { lows, children } => {
                 let at = route(lows, key);
                 let child = &mut children[at];
                 let removed = Arc::make_mut(&mut child.node).remove(key)?;
-                child.summary.removed(&removed, &child.node);
+                child.summary.removed(&removed.1, &child.node);
                 drop_or_merge(lows, children, at);
                 Some(removed)
             }
@@ -350,7 +370,7 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
                 Self::Branch { lows: right_lows, children: right_children },
             ) => {
                 let lows = Arc::make_mut(lows);
-                lows.push(low);
+                insert_at(lows, lows.len(), low);
                 append(lows, Arc::unwrap_or_clone(right_lows));
                 append(children, right_children);
             }
@@ -405,7 +425,8 @@ impl<K: Clone, V> BranchBuilder<K, V> {
     }
 }
 
-// Not derived, because a leaf is copied when it is about to be written: the copy has room for one more entry.
+// Not derived, because a leaf is copied when it is about to be written: the copy has room for one more entry,
+// unless it is full.
 impl<K: Clone, V: Clone> Clone for TreeNode<K, V> {
     fn clone(&self) -> Self {
         match self {
@@ -459,6 +480,7 @@ fn insert_entry<K: Clone, V: Stamped>(
     at: usize,
     (key, value): (K, V),
     last: bool,
+    separator: Separator<K>,
 ) -> Option<Split<K, V>> {
     if keys.len() < LEAF_MAX {
         insert_at(keys, at, key);
@@ -466,8 +488,12 @@ fn insert_entry<K: Clone, V: Stamped>(
         return None;
     }
     let middle = if last && at == LEAF_MAX { LEAF_MAX } else { LEAF_MAX / 2 };
-    let mut right_keys = keys.split_off(middle);
-    let mut right_values = values.split_off(middle);
+    let mut right_keys = split(keys, middle);
+    let mut right_values = split(values, middle);
+    if middle == LEAF_MAX {
+        right_keys.reserve_exact(LEAF_MAX);
+        right_values.reserve_exact(LEAF_MAX);
+    }
     if at < middle {
         insert_at(keys, at, key);
         insert_at(values, at, value);
@@ -475,26 +501,31 @@ fn insert_entry<K: Clone, V: Stamped>(
         insert_at(&mut right_keys, at - middle, key);
         insert_at(&mut right_values, at - middle, value);
     }
-    Some((right_keys[0].clone(), Child::new(TreeNode::Leaf { keys: right_keys, values: right_values })))
+    let low = separator.unwrap_or(K::clone)(&right_keys[0]);
+    Some((low, Child::new(TreeNode::Leaf { keys: right_keys, values: right_values })))
 }
 
 /// Inserts the upper part of child `at` after it. If the branch is then too wide, it is split, and the upper
 /// part is returned. The branch is split like a leaf.
-fn insert_child<K, V: Stamped>(
-    lows: &mut Vec<K>,
+fn insert_child<K: Ord + Clone, V: Clone + Stamped>(
+    lows: &mut Arc<Vec<K>>,
     children: &mut Vec<Child<K, V>>,
     at: usize,
     (low, right): Split<K, V>,
     last: bool,
 ) -> Option<Split<K, V>> {
-    insert_at(lows, at, low);
+    insert_at(Arc::make_mut(lows), at, low);
     insert_at(children, at + 1, right);
+    merge_if_fits(lows, children, at + 1);
+    if at > 0 {
+        merge_if_fits(lows, children, at - 1);
+    }
     if children.len() <= BRANCH_MAX {
         return None;
     }
     let middle = if last { BRANCH_MAX } else { BRANCH_MAX / 2 };
-    let right =
-        TreeNode::Branch { lows: Arc::new(lows.split_off(middle)), children: children.split_off(middle) };
+    let lows = Arc::make_mut(lows);
+    let right = TreeNode::Branch { lows: Arc::new(split(lows, middle)), children: split(children, middle) };
     lows.pop().map(|low| (low, Child::new(right)))
 }
 
@@ -512,20 +543,39 @@ fn drop_or_merge<K: Ord + Clone, V: Clone + Stamped>(
         if !lows.is_empty() {
             Arc::make_mut(lows).remove(at.saturating_sub(1));
         }
-    } else if width < max / 4 {
-        let fits = |left: &usize| {
-            children
-                .get(left + 1)
-                .is_some_and(|right| children[*left].node.width() + right.node.width() <= max)
-        };
-        if let Some(left) = (at.saturating_sub(1)..=at).find(fits) {
-            let low = Arc::make_mut(lows).remove(left);
-            let right = children.remove(left + 1);
-            let into = &mut children[left];
-            into.summary = into.summary.and(right.summary);
-            Arc::make_mut(&mut into.node).append(low, Arc::unwrap_or_clone(right.node));
-        }
+    } else if width < max / 4 && (at == 0 || !merge_if_fits(lows, children, at - 1)) {
+        merge_if_fits(lows, children, at);
     }
+}
+
+/// Merges child `left` with the next one, if there is one and both fit into one node. True if it did.
+fn merge_if_fits<K: Ord + Clone, V: Clone + Stamped>(
+    lows: &mut Arc<Vec<K>>,
+    children: &mut Vec<Child<K, V>>,
+    left: usize,
+) -> bool {
+    let room = children[left].node.width_max() - children[left].node.width();
+    if children.get(left + 1).is_none_or(|right| right.node.width() > room) {
+        return false;
+    }
+    let low = Arc::make_mut(lows).remove(left);
+    let right = children.remove(left + 1);
+    let into = &mut children[left];
+    into.summary = into.summary.and(right.summary);
+    Arc::make_mut(&mut into.node).append(low, Arc::unwrap_or_clone(right.node));
+    true
+}
+
+/// Takes the items from `middle` on. Neither part has unused capacity.
+fn split<T>(items: &mut Vec<T>, middle: usize) -> Vec<T> {
+    let right = items.split_off(middle);
+    if items.capacity() > middle {
+        // Not `shrink_to_fit`: an allocator may keep a block of which half is still used.
+        let mut left = Vec::with_capacity(middle);
+        left.append(items);
+        *items = left;
+    }
+    right
 }
 
 fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T) {
@@ -541,7 +591,7 @@ fn append<T>(items: &mut Vec<T>, right: Vec<T>) {
 }
 
 fn copy<T: Clone>(items: &[T]) -> Vec<T> {
-    let mut copy = Vec::with_capacity((items.len() + 1).next_multiple_of(GROWTH));
+    let mut copy = Vec::with_capacity((items.len() + 1).next_multiple_of(GROWTH).min(LEAF_MAX));
     copy.extend_from_slice(items);
     copy
 }
@@ -549,6 +599,17 @@ fn copy<T: Clone>(items: &[T]) -> Vec<T> {
 /// Helper for the tests.
 #[cfg(test)]
 impl<K: Ord + std::fmt::Debug, V: Stamped> TreeNode<K, V> {
+    /// Number of leaves, and of the entries for which they have memory.
+    pub(super) fn leaves_and_capacity(&self) -> (usize, usize) {
+        match self {
+            Self::Leaf { keys, .. } => (1, keys.capacity()),
+            Self::Branch { children, .. } => {
+                let parts = children.iter().map(|child| child.node.leaves_and_capacity());
+                parts.fold((0, 0), |sum, part| (sum.0 + part.0, sum.1 + part.1))
+            }
+        }
+    }
+
     /// Asserts the invariants of this subtree and returns its height.
     pub(super) fn check(&self, root: bool, low: Option<&K>, high: Option<&K>) -> usize {
         assert!(self.width() <= self.width_max());

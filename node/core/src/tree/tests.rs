@@ -212,6 +212,25 @@ fn ascending_keys_keep_the_tree_dense() {
 }
 
 #[test]
+fn leaves_are_well_filled_in_any_order_of_inserts() {
+    const COUNT: u64 = 20_000;
+    // Percent of the leaves' width, and of their memory, that entries use.
+    let used = |key: fn(u64) -> u64| {
+        let tree: Tree<u64, ()> = (0..COUNT).map(|number| (key(number), ())).collect();
+        let (leaves, capacity) = tree.root.leaves_and_capacity();
+        (100 * tree.len() / (leaves * super::node::LEAF_MAX), 100 * tree.len() / capacity)
+    };
+    let ascending = used(|number| number);
+    let ten_ascending_runs = used(|number| number % 10 * COUNT + number);
+    let descending = used(|number| COUNT - number);
+    let random = used(|number| xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes()));
+    let found = [ascending, ten_ascending_runs, descending, random];
+    let least = [(99, 99), (90, 90), (90, 90), (68, 85)];
+    let is_filled = found.iter().zip(least).all(|(found, least)| found.0 >= least.0 && found.1 >= least.1);
+    assert!(is_filled, "{found:?}");
+}
+
+#[test]
 fn an_emptied_tree_equals_a_new_one() {
     let mut tree: Tree<u32, Row> = (0..5_000).map(|key| (key, Row(u64::from(key)))).collect();
     (0..5_000).rev().for_each(|key| assert!(tree.remove(&key).is_some()));
