@@ -3,13 +3,17 @@
 //! The events of a request are stored, read and dropped together. Each request also stores the total number
 //! and size of all events up to it. So any number of old requests can be dropped in one step, whatever they
 //! hold.
+//!
+//! The event of a key points to the records of the key/value store. It gets the form of an [`Event`] when it is
+//! read.
 
 use std::sync::Arc;
 
 use crate::{
     codec,
-    event::{Change, Event, RowId, Topic},
+    event::{Change, Delta, Event, RowId, Topic},
     id::Index,
+    kv::{Kv, Record},
     limits,
     tree::{Stamped, Tree},
 };
@@ -32,7 +36,7 @@ const FREED_PER_APPEND: usize = 256;
 /// Events of one request.
 #[derive(Clone, Debug)]
 struct LoggedRequest {
-    events: Arc<Vec<Event>>,
+    events: LoggedEvents,
     /// Totals of all events since the log began, this request's included.
     through: EventTotals,
 }
@@ -40,6 +44,104 @@ struct LoggedRequest {
 impl Stamped for LoggedRequest {
     fn index(&self) -> Index {
         Index(0)
+    }
+}
+
+/// Events of one request. Most requests have one, which then needs no list.
+#[derive(Clone, Debug)]
+enum LoggedEvents {
+    One(LoggedEvent),
+    Many(Arc<Vec<LoggedEvent>>),
+}
+
+impl LoggedEvents {
+    fn iter(&self) -> std::slice::Iter<'_, LoggedEvent> {
+        match self {
+            Self::One(event) => std::slice::from_ref(event).iter(),
+            Self::Many(events) => events.iter(),
+        }
+    }
+
+    fn and(self, next: LoggedEvent) -> Self {
+        let mut events = match self {
+            Self::One(first) => Arc::new(vec![first]),
+            Self::Many(events) => events,
+        };
+        Arc::make_mut(&mut events).push(next);
+        Self::Many(events)
+    }
+}
+
+#[derive(Clone, Debug)]
+enum LoggedEvent {
+    /// Change of a key, with at least one row.
+    Key(Delta<Record>),
+    Other(Arc<Event>),
+}
+
+impl LoggedEvent {
+    fn new(event: &Event, kv: &Kv) -> Self {
+        match &event.change {
+            Change::Key(key, delta) if delta.before.is_some() || delta.after.is_some() => {
+                Self::Key(kv.records_of(key, delta))
+            }
+            _ => Self::Other(Arc::new(event.clone())),
+        }
+    }
+
+    fn touches(&self, interest: &[Topic]) -> bool {
+        interest.iter().any(|topic| match (self, topic) {
+            (Self::Other(event), _) => event.change.touches(topic),
+            (Self::Key(delta), Topic::Keys(range)) => range.contains(any_row(delta).key()),
+            (Self::Key(_), _) => matches!(topic, Topic::All),
+        })
+    }
+
+    /// Event of the request with this index.
+    fn unpack(&self, index: Index) -> Event {
+        match self {
+            Self::Key(delta) => {
+                let [before, after] =
+                    [&delta.before, &delta.after].map(|row| row.as_ref().map(Record::shared_row));
+                Event { index, change: Change::Key(any_row(delta).to_key(), Delta { before, after }) }
+            }
+            Self::Other(event) => Event::clone(event),
+        }
+    }
+
+    /// Like [`Event::each`].
+    fn each(&self, index: Index, interest: &[Topic]) -> impl Iterator<Item = Event> + use<> {
+        let (key, other) = match self {
+            Self::Key(_) => (self.touches(interest).then(|| self.unpack(index)), None),
+            Self::Other(event) => (None, Some(event.each(interest))),
+        };
+        key.into_iter().chain(other.into_iter().flatten())
+    }
+}
+
+fn any_row(delta: &Delta<Record>) -> &Record {
+    delta.after.as_ref().or(delta.before.as_ref()).expect("the change has a row")
+}
+
+/// Greatest number and encoded size of the events that the log keeps.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogBounds {
+    events: u64,
+    bytes: u64,
+}
+
+impl LogBounds {
+    /// Bounds under a quota. `is_short` is true since [`ShortChangeLog`](crate::Feature::ShortChangeLog).
+    pub(crate) fn new(quota: u64, is_short: bool) -> Self {
+        let bytes = limits::LOG_BYTES_MAX * quota / limits::STATE_BYTES_MAX;
+        if is_short {
+            Self {
+                events: limits::SHORT_LOG_EVENTS_MAX as u64,
+                bytes: bytes.min(limits::SHORT_LOG_BYTES_MAX),
+            }
+        } else {
+            Self { events: limits::LOG_EVENTS_MAX as u64, bytes }
+        }
     }
 }
 
@@ -67,9 +169,8 @@ impl EventTotals {
         }
     }
 
-    /// True if the log may keep events of this total in a state with this quota.
-    fn is_kept(self, quota: u64) -> bool {
-        self.events <= limits::LOG_EVENTS_MAX as u64 && self.bytes <= bytes_max(quota)
+    fn is_within(self, bounds: LogBounds) -> bool {
+        self.events <= bounds.events && self.bytes <= bounds.bytes
     }
 }
 
@@ -108,36 +209,40 @@ impl ChangeLog {
     /// It is `None` if the result has all events.
     pub fn since(&self, from: Index, interest: &[Topic], max: usize) -> (Vec<Event>, Option<Index>) {
         let mut found: Vec<Event> = Vec::new();
-        for (_, request) in self.requests.range(from..) {
+        for (index, request) in self.requests.range(from..) {
             if let Some(last) = found.last()
                 && found.len() >= max
             {
                 let through = last.index;
                 return (found, Some(through));
             }
-            found.extend(request.events.iter().flat_map(|event| event.each(interest)));
+            found.extend(request.events.iter().flat_map(|event| event.each(*index, interest)));
         }
         (found, None)
     }
 
-    /// Events in reverse order.
-    pub(crate) fn newest(&self) -> impl Iterator<Item = &Event> {
+    /// Events among the newest `max` that are not about one key, in reverse order.
+    pub(crate) fn newest_without_keys(&self, max: usize) -> impl Iterator<Item = &Event> {
         let requests = self.requests.iter().rev();
-        requests.flat_map(|(_, request)| request.events.iter().rev())
+        let events = requests.flat_map(|(_, request)| request.events.iter().rev());
+        events.take(max).filter_map(|event| match event {
+            LoggedEvent::Key(_) => None,
+            LoggedEvent::Other(event) => Some(&**event),
+        })
     }
 
     /// Requests before an index with their events, the newest first.
-    pub(crate) fn before(&self, index: Index) -> impl Iterator<Item = (Index, &[Event])> {
+    pub(crate) fn before(&self, index: Index) -> impl Iterator<Item = (Index, impl Iterator<Item = Event>)> {
         let requests = self.requests.range(..index).rev();
-        requests.map(|(index, request)| (*index, &request.events[..]))
+        requests.map(|(&index, request)| (index, request.events.iter().map(move |event| event.unpack(index))))
     }
 
-    /// True if at most `max` events follow from index `from` on, and `looked_for` accepts none of them.
-    pub(crate) fn has_no_match(&self, from: Index, max: usize, looked_for: impl Fn(&Event) -> bool) -> bool {
+    /// True if at most `max` events follow from index `from` on, and none of them touches `interest`.
+    pub(crate) fn has_no_match(&self, from: Index, max: usize, interest: &[Topic]) -> bool {
         let requests = self.requests.range(from..);
         let events = requests.flat_map(|(_, request)| request.events.iter());
         let mut numbered = events.zip(1..);
-        !numbered.any(|(event, number)| number > max || looked_for(event))
+        !numbered.any(|(event, number)| number > max || event.touches(interest))
     }
 
     /// Events of one row, the oldest first, as far as the log goes back. It scans all events. Spine itself
@@ -150,12 +255,12 @@ impl ChangeLog {
     pub(crate) fn events(&self) -> impl Iterator<Item = ((Index, u32), Event)> {
         self.requests.iter().flat_map(|(index, request)| {
             let places = (0..).map(|sub| (*index, sub));
-            places.zip(request.events.iter().flat_map(|event| event.each(&[Topic::All])))
+            places.zip(request.events.iter().flat_map(|event| event.each(*index, &[Topic::All])))
         })
     }
 
-    /// Adds the events of one request, in a state with this quota.
-    pub(crate) fn append(&mut self, events: &[Event], quota: u64) {
+    /// Adds the events of one request, which has changed `kv` already.
+    pub(crate) fn append(&mut self, events: &[Event], bounds: LogBounds, kv: &Kv) {
         self.free_dropped_requests();
         if let Some(first) = events.first() {
             let before = self.through();
@@ -163,28 +268,35 @@ impl ChangeLog {
             for event in events {
                 through.add(event);
             }
-            if through.since(before).is_kept(quota) {
-                let events = Arc::new(events.to_vec());
+            if through.since(before).is_within(bounds) {
+                let logged = |event| LoggedEvent::new(event, kv);
+                let events = match events {
+                    [only] => LoggedEvents::One(logged(only)),
+                    _ => LoggedEvents::Many(Arc::new(events.iter().map(logged).collect())),
+                };
                 self.requests.insert(first.index, LoggedRequest { events, through });
             } else {
                 // The request is larger than the whole log, so its events and all before them are dropped.
                 self.drop_through(first.index, before);
             }
         }
-        self.trim(quota);
+        self.trim(bounds);
     }
 
-    /// Loads an event from a snapshot. Events must come in order.
-    pub(crate) fn load(&mut self, (index, _): (Index, u32), event: Event) {
+    /// Loads an event from a snapshot. Events must come in order, and after the rows of `kv`.
+    pub(crate) fn load(&mut self, (index, _): (Index, u32), event: &Event, kv: &Kv) {
         let mut through = self.through();
-        through.add(&event);
-        let mut events = self.requests.remove(&index).map(|request| request.events).unwrap_or_default();
-        Arc::make_mut(&mut events).push(event);
+        through.add(event);
+        let event = LoggedEvent::new(event, kv);
+        let events = match self.requests.remove(&index) {
+            Some(request) => request.events.and(event),
+            None => LoggedEvents::One(event),
+        };
         self.requests.insert(index, LoggedRequest { events, through });
     }
 
     /// Drops the events of the oldest requests until the log is within its limits.
-    fn trim(&mut self, quota: u64) {
+    fn trim(&mut self, bounds: LogBounds) {
         let through = self.through();
         let dropped_with = |count: usize| match count.checked_sub(1) {
             None => (self.dropped, self.dropped_totals),
@@ -194,7 +306,7 @@ impl ChangeLog {
                 (*index, last.through)
             }
         };
-        let enough = |count| through.since(dropped_with(count).1).is_kept(quota);
+        let enough = |count| through.since(dropped_with(count).1).is_within(bounds);
         // Finds the number of requests to drop. It is nearly always 0 or 1, but a large request may push out
         // many.
         let mut too_few = 0;
@@ -241,17 +353,11 @@ impl ChangeLog {
     }
 }
 
-/// Greatest size of the events under a quota, in bytes.
-fn bytes_max(quota: u64) -> u64 {
-    limits::LOG_BYTES_MAX * quota / limits::STATE_BYTES_MAX
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::event::{Change, Delta};
 
     /// Events of a request with this number of changes.
     fn request(index: u64, events: usize) -> Vec<Event> {
@@ -275,7 +381,7 @@ mod tests {
     impl Naive {
         fn append(&mut self, events: Vec<Event>, quota: u64) {
             self.requests.extend(Some(events).filter(|events| !events.is_empty()));
-            while self.len() > limits::LOG_EVENTS_MAX || self.bytes() > bytes_max(quota) {
+            while self.len() > limits::LOG_EVENTS_MAX || self.bytes() > LogBounds::new(quota, false).bytes {
                 self.dropped = self.requests.remove(0)[0].index;
             }
         }
@@ -299,10 +405,10 @@ mod tests {
         for (index, events, fraction) in plays {
             let events = request(index, usize::try_from(events).expect("it is small"));
             let quota = limits::STATE_BYTES_MAX / fraction;
-            log.append(&events, quota);
+            log.append(&events, LogBounds::new(quota, false), &Kv::default());
             naive.append(events, quota);
             let restored = log.events().fold(ChangeLog::default(), |mut restored, (position, event)| {
-                restored.load(position, event);
+                restored.load(position, &event, &Kv::default());
                 restored
             });
             for kept in [&log, &restored] {

@@ -7,7 +7,7 @@
 mod formats;
 
 use bincode::Options;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::formats::{EncodedEntry, Entry1, Entry2};
 use crate::{command::Entry, feature::Feature, limits};
@@ -90,6 +90,11 @@ pub(crate) fn encode_transient<T: Serialize>(row: &T) -> Vec<u8> {
 /// # Errors
 /// The bytes are malformed.
 pub fn decode_row<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    decode_borrowed(bytes)
+}
+
+/// Decodes a row that may borrow from its bytes.
+pub(crate) fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     options().deserialize(bytes).map_err(|error| DecodeError::Malformed(error.to_string()))
 }
 

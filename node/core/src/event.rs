@@ -343,8 +343,7 @@ impl State {
         }
         let log = self.changes();
         let from = since.next();
-        let concerns = |event: &Event| interest.iter().any(|topic| event.change.touches(topic));
-        from >= log.oldest() && log.has_no_match(from, EVENTS_SCANNED_MAX, concerns)
+        from >= log.oldest() && log.has_no_match(from, EVENTS_SCANNED_MAX, interest)
     }
 }
 

@@ -143,6 +143,8 @@ pub enum Feature {
     SnapshotsInArchives,
     /// While etcd's user `root` administers the cluster, no client can create the first management token.
     RootUserClosesBootstrap,
+    /// The change log keeps fewer events and bytes.
+    ShortChangeLog,
 }
 
 impl Feature {
@@ -198,6 +200,7 @@ impl Feature {
             | Self::WorkIsBounded
             | Self::ConfigRestore
             | Self::LargeDeletionsAlwaysWait
+            | Self::ShortChangeLog
             | Self::OperationsAudited
             | Self::AgentsOwnTheirRows
             | Self::HostsKeepTheirNodes

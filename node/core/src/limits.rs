@@ -95,11 +95,15 @@ pub const SESSION_OUTCOME_BYTES_MAX: usize = bound(1 << 10, 64);
 pub const SESSION_REPLACEABLE_AFTER: Ttl = Ttl::seconds(60);
 /// Time after its last request at which a request session ends.
 pub const SESSION_IDLE: Ttl = Ttl::seconds(3600);
-/// Greatest number of events in the change log.
+/// Greatest number of events in the change log before level 8.
 pub const LOG_EVENTS_MAX: usize = bound(100_000, 12);
 /// Greatest encoded size of the events in the change log, in bytes. It shrinks in proportion to a quota below
 /// the default. Otherwise the events of deleted rows would keep the quota full.
 pub const LOG_BYTES_MAX: u64 = bound(256 << 20, 4 << 10) as u64;
+/// Greatest number of events in the change log since level 8. They last for seconds under full load.
+pub const SHORT_LOG_EVENTS_MAX: usize = bound(50_000, 11);
+/// Greatest encoded size of the events in the change log since level 8, in bytes, whatever the quota.
+pub const SHORT_LOG_BYTES_MAX: u64 = bound(64 << 20, 4_000) as u64;
 /// Greatest number of tombstones of a table. Dropping the oldest one raises the table's floor.
 pub const TOMBSTONES_MAX: usize = bound(100_000, 4);
 /// Greatest number of rows that one `Pulse` examines. The next pulse continues.

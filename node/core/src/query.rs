@@ -80,7 +80,7 @@ use crate::{
     event::{EVENTS_SCANNED_MAX, Interest, Topic},
     health::Check,
     id::{Index, InstanceKey, NodeName, ServiceName},
-    kv::KvRow,
+    kv::Record,
     outcome::Rejection,
     state::State,
 };
@@ -139,8 +139,8 @@ fn has_many_rows(mut rows: impl Iterator) -> bool {
 }
 
 /// True if the values of these rows make an answer large.
-fn has_long_values<'a>(rows: impl IntoIterator<Item = &'a Arc<KvRow>>) -> bool {
-    rows.into_iter().map(|row| row.value.len()).sum::<usize>() > LARGE_BYTES
+fn has_long_values<'a>(rows: impl IntoIterator<Item = &'a Record>) -> bool {
+    rows.into_iter().map(|row| row.value().len()).sum::<usize>() > LARGE_BYTES
 }
 
 /// Answer to a query.
@@ -416,7 +416,7 @@ fn newest_index_in_log(
         Topic::Node(node) => counts(node),
         _ => false,
     };
-    let mut newest = state.changes().newest().take(EVENTS_SCANNED_MAX);
+    let mut newest = state.changes().newest_without_keys(EVENTS_SCANNED_MAX);
     let found = newest.find(|event| event.change.topics().iter().any(concerns));
     found.map(|event| event.index.max(state.index_floor()))
 }

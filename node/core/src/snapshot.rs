@@ -185,8 +185,9 @@ impl Restore {
     ///
     /// # Errors
     /// [`RestoreError::Truncated`], [`RestoreError::DigestDiffers`].
-    pub fn finish(self) -> Result<State, RestoreError> {
+    pub fn finish(mut self) -> Result<State, RestoreError> {
         self.rows.finish()?;
+        self.state.finish_loading();
         if Header::of(&self.state) != self.header {
             return Err(RestoreError::DigestDiffers);
         }

@@ -53,7 +53,7 @@ use crate::{
     access::{Governance, Need, Needs, SecretHash, UserLogin},
     audit::AuditTrail,
     catalog::{Catalog, HostTombstones, Instance},
-    change_log::ChangeLog,
+    change_log::{ChangeLog, LogBounds},
     command::{CaRoot, Command, Entry, Member, Put, Register, Registration, Request, RequestId},
     deadline::{DeadlineKey, Deadlines},
     dedup::Sessions,
@@ -337,7 +337,8 @@ impl State {
 
     /// Appends events to the change log and updates the indexes of their topics.
     fn record(&mut self, events: &[Event]) {
-        self.changes.append(events, self.quota());
+        let bounds = LogBounds::new(self.quota(), self.has(Feature::ShortChangeLog));
+        self.changes.append(events, bounds, &self.kv);
         for event in events {
             for topic in event.change.topics() {
                 let topic = self.topic_key(topic);

@@ -1,6 +1,6 @@
 //! Tables of the state: persistent ordered maps that know their digest and size.
 
-use std::ops::RangeBounds;
+use std::{borrow::Borrow, ops::RangeBounds};
 
 use serde::Serialize;
 
@@ -74,23 +74,38 @@ impl<K: Ord + Clone + Serialize, V: Clone + Stamped + Serialize> Table<K, V> {
         Some(before)
     }
 
+    /// Stores a row whose key holds content: see [`Tree::replace`].
+    pub(crate) fn replace(&mut self, key: K, value: V, separator: fn(&K) -> K) {
+        self.count_in(&key, &value);
+        if let Some((key, before)) = self.rows.replace(key, value, separator) {
+            self.uncount(&key, &before);
+        }
+    }
+
     /// Removes a row and returns it.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let before = self.rows.remove(key)?;
-        self.uncount(key, &before);
+        self.remove_by(key)
+    }
+
+    /// Like [`remove`](Self::remove), by a borrowed form of the key.
+    pub(crate) fn remove_by<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let (key, before) = self.rows.remove_entry(key)?;
+        self.uncount(&key, &before);
         Some(before)
     }
 
-    /// Takes the rows of an interval out of the table in one piece. Digest and size still include them until
-    /// [`uncount`](Self::uncount) is called for each row.
-    pub(crate) fn take_range(&mut self, range: impl RangeBounds<K>) -> Tree<K, V> {
-        self.rows.take_range(range)
+    /// Map of the rows.
+    pub(crate) fn tree(&self) -> &Tree<K, V> {
+        &self.rows
     }
 
-    /// Takes one row out of the table. Digest and size still include it, as with
-    /// [`take_range`](Self::take_range).
-    pub(crate) fn take(&mut self, key: &K) -> Option<V> {
-        self.rows.remove(key)
+    /// Map of the rows, to take rows out of it. Digest and size still include them until
+    /// [`uncount`](Self::uncount) is called for each.
+    pub(crate) fn tree_to_take_from(&mut self) -> &mut Tree<K, V> {
+        &mut self.rows
     }
 
     /// Adds a row to digest and size. The row needn't be in the table.

@@ -188,6 +188,14 @@ impl<K: Ord + Clone, V: Clone + Stamped> Tree<K, V> {
         self.store(key, value, None).map(|(_, value)| value)
     }
 
+    /// Stores an entry whose key holds content beside what orders it, and returns the previous entry.
+    ///
+    /// Branches keep keys long after their entries are gone. So they get them from `separator`, which must
+    /// return an equal key without the content.
+    pub(crate) fn replace(&mut self, key: K, value: V, separator: fn(&K) -> K) -> Option<(K, V)> {
+        self.store(key, value, Some(separator))
+    }
+
     /// Stores an entry. Returns the previous value with the key that isn't kept.
     pub(crate) fn store(&mut self, key: K, value: V, separator: Separator<K>) -> Option<(K, V)> {
         let index = value.index();

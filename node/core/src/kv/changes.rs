@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{KeyRange, Kv, KvRow};
+use super::{KeyRange, Kv, KvRow, Record};
 use crate::{
     id::{Key, Revision},
     limits,
@@ -58,9 +58,10 @@ impl Kv {
                 through = revision;
                 seen.clear();
             }
-            if is_wanted(key)
+            let owned = Key::copy_from_slice(key);
+            if is_wanted(&owned)
                 && seen.insert(key)
-                && let Some(change) = self.change_of(key, revision)
+                && let Some(change) = self.change_of(owned, revision)
             {
                 let rows = change.before.iter().chain(&change.after);
                 bytes += rows.map(|row| key.len() + row.value.len()).sum::<usize>();
@@ -72,29 +73,30 @@ impl Kv {
     }
 
     /// Change of a key. `None` if the revision has both created and deleted it.
-    fn change_of(&self, key: &Key, revision: Revision) -> Option<KeyChange> {
-        let before = (revision > self.compacted).then(|| self.row_at(key, Revision(revision.0 - 1)));
-        let after = self.row_at(key, revision);
+    fn change_of(&self, key: Key, revision: Revision) -> Option<KeyChange> {
+        let before = (revision > self.compacted).then(|| self.row_at(&key, Revision(revision.0 - 1)));
+        let after = self.row_at(&key, revision);
         (after.is_some() || before != Some(None)).then(|| KeyChange {
             revision,
-            key: key.clone(),
-            before: before.flatten().cloned(),
-            after: after.cloned(),
+            key,
+            before: before.flatten().map(Record::shared_row),
+            after: after.map(Record::shared_row),
         })
     }
 
     /// Keys that the revisions from `from` on have changed, in order. Includes deletions that aren't archived
     /// yet.
-    fn changed_keys(&self, from: Revision) -> impl Iterator<Item = (Revision, &Key)> {
-        let mut listed = self.revisions.range((from, 0)..).peekable();
+    fn changed_keys(&self, from: Revision) -> impl Iterator<Item = (Revision, &[u8])> {
+        let mut listed =
+            self.revisions.range((from, 0)..).map(|(position, key)| (position, &key.0)).peekable();
         let deletions = self.deletions.range((from, 0)..);
         let mut deleted = deletions
-            .flat_map(|(first, deletion)| deletion.rows.iter().map(move |(key, _)| (first, key)))
+            .flat_map(|(first, deletion)| deletion.rows.all_records().map(move |record| (first, record)))
             .peekable();
         std::iter::from_fn(move || {
             let earlier = deleted.next_if(|(first, _)| listed.peek().is_none_or(|(next, _)| first < next));
-            let ((revision, _), key) = earlier.or_else(|| listed.next())?;
-            Some((*revision, key))
+            let ((revision, _), record) = earlier.or_else(|| listed.next())?;
+            Some((*revision, record.key()))
         })
     }
 

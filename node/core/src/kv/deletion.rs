@@ -17,11 +17,14 @@
 //! - Digest and size of `rows` include the rows of a deletion until they are archived.
 //! - The indexes by lease and by lock don't include them.
 
-use std::{ops::RangeInclusive, sync::Arc};
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::{KeyRange, Kv, KvRow, OpenRevision, mvcc::Version};
+use super::{
+    ByKey, KeyRange, Kv, OpenRevision, Record,
+    tables::{KeyOf, RowTree, Stamp},
+};
 use crate::{
     codec::{self, DecodeError},
     event::{Change, Delta, Event, Topic},
@@ -39,7 +42,7 @@ const ROWS_FETCHED: usize = 32;
 pub(crate) struct Deletion {
     /// Index of the request that deleted them.
     pub(crate) index: Index,
-    pub(crate) rows: Tree<Key, Arc<KvRow>>,
+    pub(crate) rows: RowTree,
 }
 
 /// Row of a deletion in a snapshot. The rows of its keys follow it.
@@ -63,11 +66,19 @@ impl Stamped for Deletion {
 }
 
 /// Keys that one request deleted, with their last rows. There is at least one.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct DeletedKeys {
-    rows: Tree<Key, Arc<KvRow>>,
+    rows: RowTree,
+    /// First and last key.
+    ends: Box<[Key; 2]>,
     /// Encoded size of their events, in bytes.
     bytes: u64,
+}
+
+impl PartialEq for DeletedKeys {
+    fn eq(&self, other: &Self) -> bool {
+        self.rows.all_records().eq(other.rows.all_records())
+    }
 }
 
 impl DeletedKeys {
@@ -79,19 +90,18 @@ impl DeletedKeys {
 
     /// First and last key.
     pub fn span(&self) -> RangeInclusive<&Key> {
-        let ends = self.rows.first().zip(self.rows.last());
-        let ((first, _), (last, _)) = ends.expect("there is at least one");
+        let [first, last] = &*self.ends;
         first..=last
     }
 
     /// True if `key` was deleted.
     pub fn contains(&self, key: &Key) -> bool {
-        self.rows.contains_key(key)
+        self.rows.record(key).is_some()
     }
 
     /// True if one of the keys lies in an interval.
     pub fn any_in(&self, range: &KeyRange) -> bool {
-        self.rows.count(range.bounds()) > 0
+        self.rows.count_within(range) > 0
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -108,11 +118,11 @@ impl DeletedKeys {
         let ranges: Vec<_> = ranges.collect();
         let cover = ranges.iter().cloned().reduce(KeyRange::spanning);
         let Some(cover) = cover else { return Vec::new() };
-        let rows = self.rows.range(cover.bounds());
-        let touched = rows.filter(|(key, _)| ranges.iter().any(|range| range.contains(key)));
-        let event = |(key, row): (&Key, &Arc<KvRow>)| {
-            let delta = Delta { before: Some(row.clone()), after: None };
-            Event { index, change: Change::Key(key.clone(), delta) }
+        let rows = self.rows.records(&cover);
+        let touched = rows.filter(|row| ranges.iter().any(|range| range.contains(row.key())));
+        let event = |row: &Record| {
+            let (key, before) = row.entry();
+            Event { index, change: Change::Key(key, Delta { before: Some(before), after: None }) }
         };
         touched.map(event).collect()
     }
@@ -121,9 +131,9 @@ impl DeletedKeys {
 /// Encoded size of the event of one deleted key, in bytes.
 ///
 /// It clones nothing: counting references to many rows takes longer than the rest of their deletion.
-fn event_len(index: Index, key: &Key, row: &KvRow) -> u64 {
-    // Number of the variant `Change::Key`, and a `Delta` without a row after the change.
-    codec::encoded_len(&(index, 0_u32, key, Some(row), None::<()>))
+fn event_len(index: Index, row: &ByKey) -> u64 {
+    // Number of the variant `Change::Key`, the key, and a `Delta` without a row after the change.
+    codec::encoded_len(&(index, 0_u32, Some(row), None::<()>))
 }
 
 impl Kv {
@@ -140,28 +150,27 @@ impl Kv {
         &mut self,
         w: &mut Writer,
         open_revision: &mut OpenRevision,
-        rows: Tree<Key, Arc<KvRow>>,
+        rows: RowTree,
     ) -> u64 {
-        let position = (self.revision_for_write(open_revision), open_revision.0);
+        let position = (self.revision_for_write(open_revision), open_revision.changes);
         let count = u32::try_from(rows.len()).expect("all rows are in memory");
-        open_revision.0 += count;
+        open_revision.changes += count;
         let mut bytes = 0;
         let mut rest = rows.iter().peekable();
         while rest.peek().is_some() {
             // Processes a few rows at a time, in two loops. The first loop does so little work for a row that
             // the processor fetches the next rows meanwhile. A single loop takes twice as long.
             let few: Vec<_> = rest.by_ref().take(ROWS_FETCHED).collect();
-            for (key, row) in &few {
-                if row.lease.is_some() || row.lock.is_some() {
-                    self.detach(w, key, row);
-                }
+            for (ByKey(record), _) in &few {
+                self.follow_leases(w, record.key(), Some(&record.head()), None);
             }
-            for (key, row) in few {
-                bytes += event_len(w.index, key, row);
+            for (row, _) in few {
+                bytes += event_len(w.index, row);
             }
         }
         let index = w.index;
-        w.emit(Change::KeysDeleted(DeletedKeys { rows: rows.clone(), bytes }));
+        let ends = [rows.first(), rows.last()].map(|end| end.expect("many keys were taken").0.0.to_key());
+        w.emit(Change::KeysDeleted(DeletedKeys { rows: rows.clone(), ends: Box::new(ends), bytes }));
         self.deletions.insert(position, Deletion { index, rows });
         count.into()
     }
@@ -176,12 +185,12 @@ impl Kv {
             self.deletions.remove(&(revision, first));
             let mut position = (revision, first);
             while archived < budget
-                && let Some((key, row)) = rows.first()
+                && let Some((row, &stamp)) = rows.first()
             {
-                let key = key.clone();
                 let row = row.clone();
-                rows.remove(&key);
-                self.archive_row(position, index, key, row);
+                rows.remove(&row);
+                self.rows.uncount(&row, &stamp);
+                self.archive_row(position, index, row.0);
                 position.1 += 1;
                 archived += 1;
             }
@@ -192,18 +201,18 @@ impl Kv {
         archived
     }
 
-    fn archive_row(&mut self, position: (Revision, u32), index: Index, key: Key, row: Arc<KvRow>) {
-        self.rows.uncount(&key, &row);
-        let tombstone = (key.clone(), position.0);
-        if !self.history.contains(&tombstone) {
-            self.history.put(tombstone, Version(None));
+    fn archive_row(&mut self, position: (Revision, u32), index: Index, row: Record) {
+        let key = row.to_key();
+        let tombstone = Record::tombstone(&key, position.0);
+        if self.history.record(&key, position.0).is_none() {
+            self.history.put_record(tombstone.clone());
         }
-        self.history.put((key.clone(), row.mod_revision), Version(Some(row)));
+        self.history.put_record(row);
         let deleted_again = self.tombstones.by_key.get(&key).is_some_and(|later| *later > index);
-        if !self.rows.contains(&key) && !deleted_again {
-            self.tombstones.insert(key.clone(), index);
+        if self.record(&key).is_none() && !deleted_again {
+            self.tombstones.insert(key, index);
         }
-        self.revisions.insert(position, key);
+        self.revisions.insert(position, KeyOf(tombstone));
     }
 
     /// Loads a deletion from a snapshot.
@@ -213,14 +222,15 @@ impl Kv {
     }
 
     /// Loads a row of the deletion that was loaded last.
-    pub(crate) fn load_deleted(&mut self, key: Key, row: Arc<KvRow>) -> Result<(), DecodeError> {
+    pub(crate) fn load_deleted(&mut self, row: ByKey) -> Result<(), DecodeError> {
         let Some((&position, last)) = self.deletions.last() else {
             return Err(DecodeError::Malformed("a deleted key without its deletion".into()));
         };
         let Deletion { index, mut rows } = last.clone();
         self.deletions.remove(&position);
-        self.rows.count_in(&key, &row);
-        rows.insert(key, row);
+        let stamp = Stamp::of(&row.0);
+        self.rows.count_in(&row, &stamp);
+        rows.insert(row, stamp);
         self.deletions.insert(position, Deletion { index, rows });
         Ok(())
     }

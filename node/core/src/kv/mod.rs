@@ -3,12 +3,17 @@
 mod changes;
 mod deletion;
 mod import;
+mod load;
 mod mvcc;
 mod past;
 mod past_index;
 mod range;
+mod record;
 mod replace_range;
 mod selection;
+mod tables;
+#[cfg(test)]
+mod tests;
 mod txn;
 
 use bytes::Bytes;
@@ -26,6 +31,8 @@ pub(crate) use self::{
     deletion::{Deletion, DeletionRow},
     mvcc::OpenRevision,
     past_index::PastIndex,
+    record::{Record, Slice},
+    tables::{ByKey, ByVersion},
     txn::TxnBudget,
 };
 use crate::{

@@ -4,13 +4,19 @@
 //! `revisions` holds the key that each revision changed, in order. A compaction raises the floor of readable
 //! revisions at once. Later entries drop the versions below it, a bounded number each. Rows of a deletion of
 //! many keys are first moved to `deletions`: see [`Deletion`].
+//!
+//! A version is one [`Record`], to which all three point. The sweep drops a change from `revisions` before it
+//! drops the version from `history`, so `revisions` keeps no value alive that the quota doesn't count.
 
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use super::{Deletion, KeyRange, KvRow};
+use super::{
+    ByKey, ByVersion, Deletion, KeyRange, KvRow, Record,
+    load::LoadedRecords,
+    tables::{KeyOf, Stamp},
+};
 use crate::{
     command::{Delete, Guard, Put, Repeat},
     event::{Change, Delta},
@@ -20,16 +26,6 @@ use crate::{
     tree::{Stamped, Tree},
     writer::Writer,
 };
-
-/// Version that was replaced, or a tombstone (`None`).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Version(pub(crate) Option<Arc<KvRow>>);
-
-impl Stamped for Version {
-    fn index(&self) -> Index {
-        Index(0)
-    }
-}
 
 impl Stamped for Key {
     fn index(&self) -> Index {
@@ -53,27 +49,32 @@ pub struct Page {
 /// Key/value store.
 #[derive(Clone, Debug)]
 pub struct Kv {
-    pub(crate) rows: Table<Key, Arc<KvRow>>,
-    pub(crate) history: Table<(Key, Revision), Version>,
+    pub(crate) rows: Table<ByKey, Stamp>,
+    pub(crate) history: Table<ByVersion, ()>,
     /// Deletions with rows that are not archived yet. The key is the position of the first of these rows: the
     /// revision, and the number of the change within it.
     pub(crate) deletions: Tree<(Revision, u32), Deletion>,
-    pub(crate) revisions: Tree<(Revision, u32), Key>,
+    pub(crate) revisions: Tree<(Revision, u32), KeyOf>,
     pub(crate) tombstones: Tombstones<Key>,
     pub(crate) revision: Revision,
     pub(crate) compacted: Revision,
     /// Position in `revisions` at which the sweep of compacted versions continues.
     pub(crate) swept: (Revision, u32),
-    pub(super) by_lease: Tree<(LeaseId, Key), ()>,
+    by_lease: Tree<(LeaseId, Key), ()>,
     /// Fencing number of each locked key: the index at which the lock was acquired.
     pub(crate) fences: Table<Key, Index>,
     by_lock: Tree<(LeaseId, Key), ()>,
+    pub(super) loaded: LoadedRecords,
 }
 
-/// Revision that a request is writing. The field is the number of its changes so far. The first change raises
-/// the revision of the store.
+/// Revision that a request is writing. The first change raises the revision of the store.
 #[derive(Debug, Default)]
-pub(crate) struct OpenRevision(pub(super) u32);
+pub(crate) struct OpenRevision {
+    /// Number of its changes so far.
+    pub(super) changes: u32,
+    /// True if it has changed a key twice.
+    has_repeats: bool,
+}
 
 /// New content of a key's row.
 pub(super) struct RowContent {
@@ -98,6 +99,7 @@ impl Default for Kv {
             by_lease: Tree::new(),
             fences: Table::default(),
             by_lock: Tree::new(),
+            loaded: LoadedRecords::default(),
         }
     }
 }
@@ -124,26 +126,55 @@ impl Kv {
     }
 
     /// Row of a key.
-    pub fn get(&self, key: &Key) -> Option<&Arc<KvRow>> {
-        self.rows.get(key)
+    pub fn get(&self, key: &Key) -> Option<Arc<KvRow>> {
+        self.record(key).map(Record::shared_row)
+    }
+
+    /// Record of a key's row.
+    pub(crate) fn record(&self, key: &[u8]) -> Option<&Record> {
+        self.rows.tree().record(key)
+    }
+
+    /// Row of a key, with an empty value.
+    pub(crate) fn head(&self, key: &[u8]) -> Option<KvRow> {
+        self.record(key).map(Record::head)
     }
 
     /// Number of keys in an interval.
     pub fn count(&self, range: &KeyRange) -> u64 {
-        self.rows.count(range.bounds()) as u64
+        self.rows.tree().count_within(range) as u64
     }
 
     /// Iterates over the rows of an interval.
-    pub fn rows(&self, range: &KeyRange) -> impl Iterator<Item = (&Key, &Arc<KvRow>)> + use<'_> {
-        self.rows.range(range.bounds())
+    pub fn rows(&self, range: &KeyRange) -> impl Iterator<Item = (Key, Arc<KvRow>)> + use<'_> {
+        self.records(range).map(Record::entry)
+    }
+
+    /// Iterates over the records of an interval's rows.
+    pub(crate) fn records(&self, range: &KeyRange) -> impl Iterator<Item = &Record> + use<'_> {
+        self.rows.tree().records(range)
+    }
+
+    /// Records of the rows of a key's change: the store's own, unless it no longer has them.
+    pub(crate) fn records_of(&self, key: &[u8], delta: &Delta<Arc<KvRow>>) -> Delta<Record> {
+        let record = |row: &KvRow, present: Option<&Record>| {
+            let has_row = |record: &&Record| record.holds(row);
+            let old = || self.history.record(key, row.mod_revision).filter(has_row);
+            present.filter(has_row).or_else(old).cloned().unwrap_or_else(|| Record::of_row(key, row))
+        };
+        Delta {
+            before: delta.before.as_ref().map(|row| record(row, None)),
+            after: delta.after.as_ref().map(|row| record(row, self.record(key))),
+        }
     }
 
     /// Newest index of an interval, deletions included.
     pub fn newest(&self, range: &KeyRange) -> Index {
         let deletions = self.deletions.iter().map(|(_, deletion)| deletion);
-        let deleted = deletions.filter(|deletion| deletion.rows.count(range.bounds()) > 0);
+        let deleted = deletions.filter(|deletion| deletion.rows.count_within(range) > 0);
         self.rows
-            .newest(range.bounds())
+            .tree()
+            .newest(range.slices())
             .unwrap_or_default()
             .max(self.tombstones.newest(range.bounds()))
             .max(deleted.map(|deletion| deletion.index).max().unwrap_or_default())
@@ -151,8 +182,7 @@ impl Kv {
 
     /// The rows of an interval.
     pub fn list(&self, range: &KeyRange, limit: Option<usize>) -> Page {
-        let rows = self.rows.range(range.bounds()).take(limit.unwrap_or(usize::MAX));
-        let rows: Vec<_> = rows.map(|(key, row)| (key.clone(), row.clone())).collect();
+        let rows: Vec<_> = self.rows(range).take(limit.unwrap_or(usize::MAX)).collect();
         let count = match limit {
             Some(limit) if rows.len() == limit => self.count(range),
             _ => rows.len() as u64,
@@ -165,11 +195,11 @@ impl Kv {
     pub fn names(&self, prefix: &Key, separator: Option<&[u8]>) -> Vec<Key> {
         let range = KeyRange::prefix(prefix.clone());
         let Some(separator) = separator.filter(|separator| !separator.is_empty()) else {
-            return self.rows.range(range.bounds()).map(|(key, _)| key.clone()).collect();
+            return self.records(&range).map(Record::to_key).collect();
         };
         let mut names = Vec::new();
         let mut rest = range.clone();
-        while let Some((key, _)) = self.rows.range(rest.bounds()).next() {
+        while let Some(key) = self.records(&rest).next().map(Record::to_key) {
             let past = &key[prefix.len()..];
             let found = past.windows(separator.len()).position(|window| window == separator);
             // Skips all keys with the same cut name.
@@ -178,7 +208,7 @@ impl Kv {
                     let name = key.slice(..prefix.len() + at + separator.len());
                     (name.clone(), KeyRange::prefix(name).end)
                 }
-                None => (key.clone(), KeyRange::one(key.clone()).end),
+                None => (key.clone(), KeyRange::one(key).end),
             };
             names.push(name);
             let Some(next) = next else { break };
@@ -224,36 +254,39 @@ impl Kv {
     }
 
     pub(crate) fn put(&mut self, w: &mut Writer, open_revision: &mut OpenRevision, put: &Put) -> Outcome {
-        let before = self.rows.get(&put.key);
-        if !put.guard.holds(before.map(|row| &**row)) {
+        let before = self.record(&put.key).cloned();
+        let head = before.as_ref().map(Record::head);
+        if !put.guard.holds(head.as_ref()) {
             return Outcome::GuardFailed { revision: self.revision };
         }
         let content = RowContent {
             value: put.value.clone(),
             flags: put.flags,
             lease: put.lease,
-            lock: before.and_then(|row| row.lock),
+            lock: head.and_then(|row| row.lock),
         };
-        let written = self.store(w, open_revision, &put.key, content, put.repeat);
+        let written = self.store(w, open_revision, &put.key, before.as_ref(), content, put.repeat);
         Outcome::Put { revision: self.revision, written }
     }
 
-    /// Stores a row. Returns false if the key already has this content and `repeat` says that it isn't
-    /// written again.
+    /// Stores a row in place of `present`. Returns false if the key already has this content and `repeat` says
+    /// that it isn't written again.
     pub(super) fn store(
         &mut self,
         w: &mut Writer,
         open_revision: &mut OpenRevision,
         key: &Key,
+        present: Option<&Record>,
         content: RowContent,
         repeat: Repeat,
     ) -> bool {
-        let before = self.rows.get(key).cloned();
+        let before = present.map(Record::head);
         let RowContent { value, flags, lease, lock } = content;
-        let unchanged = before.as_ref().is_some_and(|row| {
-            row.value == value && row.flags == flags && row.lease == lease && row.lock == lock
-        });
-        if unchanged && repeat == Repeat::Skip {
+        let is_same = |record: &Record| {
+            let (row, stored) = record.head_and_value();
+            value == stored && row.flags == flags && row.lease == lease && row.lock == lock
+        };
+        if repeat == Repeat::Skip && present.is_some_and(is_same) {
             return false;
         }
         let revision = self.revision_for_write(open_revision);
@@ -270,7 +303,7 @@ impl Kv {
             create_index: before.as_ref().map_or(w.index, |row| row.create_index),
             modify_index: w.index,
         };
-        self.write(w, open_revision, key, before, Some(Arc::new(row)));
+        self.write(w, open_revision, key, present, Some(row));
         true
     }
 
@@ -285,8 +318,8 @@ impl Kv {
     /// Reason why the guard of a deletion doesn't hold. With a guard the range is one key. A missing key
     /// counts as deleted, whatever the guard.
     pub(super) fn unmet_delete_guard(&self, delete: &Delete) -> Option<Unmet> {
-        let row = self.rows.get(&delete.range.start)?;
-        (!delete.guard.holds(Some(row)))
+        let row = self.head(&delete.range.start)?;
+        (!delete.guard.holds(Some(&row)))
             .then_some(Unmet::Changed { modify_index: row.modify_index, mod_revision: row.mod_revision })
     }
 
@@ -296,13 +329,13 @@ impl Kv {
         open_revision: &mut OpenRevision,
         range: &KeyRange,
     ) -> u64 {
-        let count = self.rows.count(range.bounds());
-        let newest = self.rows.newest(range.bounds()).unwrap_or_default();
+        let count = self.rows.tree().count_within(range);
+        let newest = self.rows.tree().newest(range.slices()).unwrap_or_default();
         if self.archives_later(w, count, newest) {
-            let rows = self.rows.take_range(range.bounds());
+            let rows = self.rows.tree_to_take_from().take_range(range.slices());
             return self.delete_taken(w, open_revision, rows);
         }
-        let keys: Vec<_> = self.rows.range(range.bounds()).map(|(key, _)| key.clone()).collect();
+        let keys: Vec<_> = self.records(range).map(Record::to_key).collect();
         self.remove_each(w, open_revision, &keys)
     }
 
@@ -313,10 +346,10 @@ impl Kv {
         open_revision: &mut OpenRevision,
         keys: &[Key],
     ) -> u64 {
-        let rows = keys.iter().filter_map(|key| self.rows.get(key));
+        let rows = keys.iter().filter_map(|key| self.head(key));
         let newest = rows.map(|row| row.modify_index).max().unwrap_or_default();
         if self.archives_later(w, keys.len(), newest) {
-            let take = |key: &Key| Some((key.clone(), self.rows.take(key)?));
+            let take = |key: &Key| self.rows.tree_to_take_from().remove_entry(&key[..]);
             let rows = keys.iter().filter_map(take).collect();
             return self.delete_taken(w, open_revision, rows);
         }
@@ -326,11 +359,11 @@ impl Kv {
     fn remove_each(&mut self, w: &mut Writer, open_revision: &mut OpenRevision, keys: &[Key]) -> u64 {
         let mut count = 0;
         for key in keys {
-            let Some(row) = self.rows.get(key).cloned() else {
+            let Some(record) = self.record(key).cloned() else {
                 continue;
             };
             self.revision_for_write(open_revision);
-            self.write(w, open_revision, key, Some(row), None);
+            self.write(w, open_revision, key, Some(&record), None);
             count += 1;
         }
         count
@@ -353,17 +386,17 @@ impl Kv {
             deleted += self.remove_all(w, open_revision, &locked);
         }
         for key in &locked {
-            let Some(row) = self.rows.get(key) else { continue };
-            let content =
-                RowContent { value: row.value.clone(), flags: row.flags, lease: row.lease, lock: None };
-            self.store(w, open_revision, key, content, Repeat::Skip);
+            let Some(record) = self.record(key).cloned() else { continue };
+            let KvRow { value, flags, lease, .. } = record.row();
+            let content = RowContent { value, flags, lease, lock: None };
+            self.store(w, open_revision, key, Some(&record), content, Repeat::Skip);
         }
         (deleted, locked)
     }
 
     /// Revision for the next change of a request. The first change raises the revision of the store.
     pub(super) fn revision_for_write(&mut self, open_revision: &OpenRevision) -> Revision {
-        if open_revision.0 == 0 {
+        if open_revision.changes == 0 {
             self.revision = self.revision.next();
         }
         self.revision
@@ -375,51 +408,68 @@ impl Kv {
         w: &mut Writer,
         open_revision: &mut OpenRevision,
         key: &Key,
-        before: Option<Arc<KvRow>>,
-        after: Option<Arc<KvRow>>,
+        before: Option<&Record>,
+        after: Option<KvRow>,
     ) {
-        if let Some(row) = &before {
-            self.history.put((key.clone(), row.mod_revision), Version(Some(row.clone())));
+        if let Some(before) = before {
+            self.history.put_record(before.clone());
+            if before.revision() == self.revision && !open_revision.has_repeats {
+                open_revision.has_repeats = true;
+                self.list_without_rows(self.revision);
+            }
         }
-        self.revisions.insert((self.revision, open_revision.0), key.clone());
-        open_revision.0 += 1;
-        self.record_lock_change(w, key, before.as_deref(), after.as_deref());
-        if let Some(lease) = before.as_ref().and_then(|row| row.lease) {
-            self.by_lease.remove(&(lease, key.clone()));
-        }
-        if let Some(row) = &after {
+        let record = match &after {
+            Some(row) => Record::of_row(key, row),
+            None => Record::tombstone(key, self.revision),
+        };
+        let listed = if open_revision.has_repeats { record.without_row() } else { record.clone() };
+        self.revisions.insert((self.revision, open_revision.changes), KeyOf(listed));
+        open_revision.changes += 1;
+        let before = before.map(Record::shared_row);
+        self.follow_leases(w, key, before.as_deref(), after.as_ref());
+        if after.is_some() {
             self.tombstones.remove(key);
-            self.load_row(key.clone(), row.clone());
+            self.rows.put_record(record);
         } else {
-            self.history.put((key.clone(), self.revision), Version(None));
-            self.rows.remove(key);
+            self.history.put_record(record);
+            self.rows.remove_by(&key[..]);
             self.tombstones.insert(key.clone(), w.index);
         }
-        w.emit(Change::Key(key.clone(), Delta { before, after }));
+        w.emit(Change::Key(key.clone(), Delta { before, after: after.map(Arc::new) }));
     }
 
-    /// Removes a deleted key from the indexes by lease and by lock.
-    pub(super) fn detach(&mut self, w: &Writer, key: &Key, row: &KvRow) {
-        self.record_lock_change(w, key, Some(row), None);
-        if let Some(lease) = row.lease {
-            self.by_lease.remove(&(lease, key.clone()));
-        }
+    /// Makes the changes of a revision in `revisions` point to their keys alone. The history keeps only one
+    /// version of a key for each revision, and the others must not stay alive.
+    fn list_without_rows(&mut self, revision: Revision) {
+        let listed = self.revisions.range((revision, 0)..);
+        let keys: Vec<_> = listed.map(|(position, key)| (*position, KeyOf(key.0.without_row()))).collect();
+        self.revisions.extend(keys);
     }
 
-    /// Updates the fencing number and the index by lock after a change of a key's lock.
-    fn record_lock_change(&mut self, w: &Writer, key: &Key, before: Option<&KvRow>, after: Option<&KvRow>) {
-        let held = before.and_then(|row| row.lock);
+    /// Updates the fencing number, and the indexes by lease and by lock, after a change of a key.
+    pub(super) fn follow_leases(
+        &mut self,
+        w: &Writer,
+        key: &[u8],
+        before: Option<&KvRow>,
+        after: Option<&KvRow>,
+    ) {
+        self.index_leases(key, before, after);
         let holds = after.and_then(|row| row.lock);
-        if held == holds {
-            return;
+        if before.and_then(|row| row.lock) != holds {
+            match holds {
+                Some(_) => self.fences.put(Key::copy_from_slice(key), w.index),
+                None => self.fences.remove_by(key),
+            };
         }
-        if let Some(lease) = held {
-            self.by_lock.remove(&(lease, key.clone()));
-        }
-        match holds {
-            Some(_) => self.fences.put(key.clone(), w.index),
-            None => self.fences.remove(key),
-        };
+    }
+
+    /// Updates the indexes by lease and by lock after a change of a key.
+    pub(super) fn index_leases(&mut self, key: &[u8], before: Option<&KvRow>, after: Option<&KvRow>) {
+        let leases = |row: Option<&KvRow>| row.map_or((None, None), |row| (row.lease, row.lock));
+        let (before, after) = (leases(before), leases(after));
+        move_key(&mut self.by_lease, key, before.0, after.0);
+        move_key(&mut self.by_lock, key, before.1, after.1);
     }
 
     pub(crate) fn compact(&mut self, at: Revision) -> Result<Outcome, Rejection> {
@@ -451,16 +501,19 @@ impl Kv {
             if position.0 > self.compacted || unarchived.is_some_and(|first| position.0 >= first) {
                 return;
             }
-            let key = key.clone();
-            let older = (key.clone(), Revision(0))..(key.clone(), position.0);
-            if let Some((version, _)) = self.history.range(older).next() {
+            let key = key.0.key();
+            let oldest = self.history.range(ByVersion::at(key, Revision(0))..).next();
+            let oldest =
+                oldest.map(|(version, ())| version).filter(|version| version.0.key() == key).cloned();
+            if let Some(older) = oldest.as_ref().filter(|version| version.0.revision() < position.0) {
                 // Older versions can't be read, because this version is at or below the floor.
-                let version = version.clone();
-                self.history.remove(&version);
+                self.history.remove(older);
             } else if position.0 < self.compacted {
-                let version = (key, position.0);
-                if self.history.get(&version).is_some_and(|version| version.0.is_none()) {
-                    self.history.remove(&version);
+                let is_its_tombstone = |ByVersion(record): &ByVersion| {
+                    record.revision() == position.0 && record.if_row().is_none()
+                };
+                if let Some(tombstone) = oldest.filter(is_its_tombstone) {
+                    self.history.remove(&tombstone);
                 }
                 self.revisions.remove(&position);
             } else {
@@ -470,15 +523,18 @@ impl Kv {
             budget -= 1;
         }
     }
+}
 
-    pub(crate) fn load_row(&mut self, key: Key, row: Arc<KvRow>) {
-        if let Some(lease) = row.lease {
-            self.by_lease.insert((lease, key.clone()), ());
-        }
-        if let Some(lease) = row.lock {
-            self.by_lock.insert((lease, key.clone()), ());
-        }
-        self.rows.put(key, row);
+/// Moves a key from one lease to another in an index by lease.
+fn move_key(index: &mut Tree<(LeaseId, Key), ()>, key: &[u8], from: Option<LeaseId>, to: Option<LeaseId>) {
+    if from == to {
+        return;
+    }
+    if let Some(lease) = from {
+        index.remove(&(lease, Key::copy_from_slice(key)));
+    }
+    if let Some(lease) = to {
+        index.insert((lease, Key::copy_from_slice(key)), ());
     }
 }
 

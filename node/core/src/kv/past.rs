@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{KeyRange, Kv, KvRow, Page, RangeRead, ReadContent};
+use super::{ByVersion, KeyRange, Kv, KvRow, Page, RangeRead, ReadContent, Record};
 use crate::{
     id::{Key, Revision},
     outcome::Rejection,
@@ -18,16 +18,16 @@ use crate::{
 /// Version of a key. `row` is `None` if it is a tombstone.
 #[derive(Clone, Copy)]
 struct KeyVersion<'a> {
-    key: &'a Key,
+    key: &'a [u8],
     revision: Revision,
-    row: Option<&'a Arc<KvRow>>,
+    row: Option<&'a Record>,
 }
 
 type Versions<'a> = Box<dyn Iterator<Item = KeyVersion<'a>> + 'a>;
 
 impl<'a> KeyVersion<'a> {
-    fn of_row(key: &'a Key, row: &'a Arc<KvRow>) -> Self {
-        Self { key, revision: row.mod_revision, row: Some(row) }
+    fn of(record: &'a Record) -> Self {
+        Self { key: record.key(), revision: record.revision(), row: record.if_row() }
     }
 }
 
@@ -56,7 +56,7 @@ impl Kv {
     ) -> Result<Vec<(Key, Arc<KvRow>)>, Rejection> {
         self.check_readable(at)?;
         let rows = self.merged(range, at).take(limit);
-        Ok(rows.map(|(key, row)| (key.clone(), row.clone())).collect())
+        Ok(rows.map(Record::entry).collect())
     }
 
     /// Versions of a key that a read at some revision returns, the newest first.
@@ -65,7 +65,7 @@ impl Kv {
         for version in
             self.versions(&KeyRange::one(key.clone()), self.revision, self.revision).into_iter().flatten()
         {
-            versions.insert(version.revision, version.row.cloned());
+            versions.insert(version.revision, version.row.map(Record::shared_row));
         }
         // Compacted versions stay in the table until they are swept.
         let newer = versions.split_off(&self.compacted.next());
@@ -73,33 +73,31 @@ impl Kv {
     }
 
     /// Row of a key at a readable revision.
-    pub(super) fn row_at(&self, key: &Key, at: Revision) -> Option<&Arc<KvRow>> {
-        let present = self.rows.get(key);
-        if at == self.revision || present.is_some_and(|row| row.mod_revision <= at) {
+    pub(super) fn row_at(&self, key: &[u8], at: Revision) -> Option<&Record> {
+        let present = self.record(key);
+        if at == self.revision || present.is_some_and(|row| row.revision() <= at) {
             return present;
         }
         // The same sources in the same order as in `versions`.
         let next = (at.next(), 0);
         let deleted = self.deletions.range(..next).filter(|(_, deletion)| deletion.rows.contains_key(key));
         let tombstones = deleted.map(|((revision, _), _)| (*revision, None));
-        let archived = self.history.range((key.clone(), Revision(0))..=(key.clone(), at)).next_back();
-        let archived = archived.map(|((_, revision), version)| (*revision, version.0.as_ref()));
-        let deleted_later = self.deletions.range(next..).filter_map(|(_, deletion)| deletion.rows.get(key));
+        let archived =
+            self.history.range(ByVersion::at(key, Revision(0))..=ByVersion::at(key, at)).next_back();
+        let archived = archived.map(|(ByVersion(record), ())| (record.revision(), record.if_row()));
+        let deleted_later =
+            self.deletions.range(next..).filter_map(|(_, deletion)| deletion.rows.record(key));
         tombstones
             .chain(archived)
-            .chain(deleted_later.map(|row| (row.mod_revision, Some(row))))
+            .chain(deleted_later.map(|row| (row.revision(), Some(row))))
             .filter(|(revision, _)| *revision <= at)
             .max_by_key(|(revision, _)| *revision)?
             .1
     }
 
     /// Rows of an interval at a readable revision.
-    pub(crate) fn rows_at(
-        &self,
-        range: &KeyRange,
-        at: Revision,
-    ) -> Box<dyn Iterator<Item = (&Key, &Arc<KvRow>)> + '_> {
-        if at == self.revision { Box::new(self.rows(range)) } else { Box::new(self.merged(range, at)) }
+    pub(crate) fn rows_at(&self, range: &KeyRange, at: Revision) -> Box<dyn Iterator<Item = &Record> + '_> {
+        if at == self.revision { Box::new(self.records(range)) } else { Box::new(self.merged(range, at)) }
     }
 
     pub(super) fn check_readable(&self, at: Revision) -> Result<(), Rejection> {
@@ -112,9 +110,8 @@ impl Kv {
         Ok(())
     }
 
-    /// Keys with their rows as they were at a revision: merges the sources and takes the newest version of
-    /// each key.
-    fn merged(&self, range: &KeyRange, at: Revision) -> impl Iterator<Item = (&Key, &Arc<KvRow>)> + use<'_> {
+    /// Rows as they were at a revision: merges the sources and takes the newest version of each key.
+    fn merged(&self, range: &KeyRange, at: Revision) -> impl Iterator<Item = &Record> + use<'_> {
         let mut sources = self.versions(range, at, at);
         std::iter::from_fn(move || {
             loop {
@@ -129,7 +126,7 @@ impl Kv {
                     }
                 }
                 if let Some(row) = newest.and_then(|newest| newest.row) {
-                    return Some((key, row));
+                    return Some(row);
                 }
             }
         })
@@ -139,7 +136,7 @@ impl Kv {
     pub(super) fn each_lifetime<'a>(
         &'a self,
         range: &KeyRange,
-        mut visit: impl FnMut(&'a Key, &'a Arc<KvRow>, Range<Revision>),
+        mut visit: impl FnMut(&'a Record, Range<Revision>),
     ) {
         let mut sources = self.versions(range, Revision(0), self.revision);
         let mut versions = Vec::new();
@@ -157,7 +154,7 @@ impl Kv {
             let ends = versions.iter().skip(1).map(|next| next.revision);
             for (version, end) in versions.iter().zip(ends.chain([self.revision.next()])) {
                 if let Some(row) = version.row {
-                    visit(key, row, version.revision..end);
+                    visit(row, version.revision..end);
                 }
             }
         }
@@ -165,7 +162,7 @@ impl Kv {
 
     /// Number of present rows, old versions and tombstones in an interval.
     pub(super) fn versions_in(&self, range: &KeyRange) -> u64 {
-        let deleted = self.deletions.iter().map(|(_, deletion)| deletion.rows.count(range.bounds()));
+        let deleted = self.deletions.iter().map(|(_, deletion)| deletion.rows.count_within(range));
         (self.history.count(history_bounds(range)) + deleted.sum::<usize>()) as u64 + self.count(range)
     }
 
@@ -203,28 +200,23 @@ impl Kv {
     fn versions(&self, range: &KeyRange, from: Revision, at: Revision) -> Vec<Peekable<Versions<'_>>> {
         let next = (at.next(), 0);
         let tombstones = self.deletions.range(..next).map(|(&(revision, _), deletion)| {
-            let rows = deletion.rows.range(range.bounds());
-            let versions = rows.map(move |(key, _)| KeyVersion { key, revision, row: None });
+            let rows = deletion.rows.records(range);
+            let versions = rows.map(move |row| KeyVersion { key: row.key(), revision, row: None });
             up_to(at, versions)
         });
         let history = self.history.range(history_bounds(range));
-        let history = history.map(|((key, revision), version)| KeyVersion {
-            key,
-            revision: *revision,
-            row: version.0.as_ref(),
-        });
+        let history = history.map(|(version, ())| KeyVersion::of(&version.0));
         let deleted_later = self.deletions.range((from.next(), 0)..).map(|(_, deletion)| &deletion.rows);
-        let deleted_later = deleted_later.map(|rows| rows.range(range.bounds()));
-        let rows = deleted_later.chain([self.rows.range(range.bounds())]);
+        let rows = deleted_later.chain([self.rows.tree()]).map(|rows| rows.records(range));
         tombstones
             .chain([up_to(at, history)])
-            .chain(rows.map(|rows| up_to(at, rows.map(|(key, row)| KeyVersion::of_row(key, row)))))
+            .chain(rows.map(|rows| up_to(at, rows.map(KeyVersion::of))))
             .collect()
     }
 }
 
 /// Bounds of the versions of an interval in the history.
-fn history_bounds(range: &KeyRange) -> impl RangeBounds<(Key, Revision)> + use<> {
+fn history_bounds(range: &KeyRange) -> impl RangeBounds<ByVersion> + use<> {
     let (start, end) = range.bounds();
-    (start.map(|key| (key, Revision(0))), end.map(|key| (key, Revision(0))))
+    (start.map(|key| ByVersion::at(&key, Revision(0))), end.map(|key| ByVersion::at(&key, Revision(0))))
 }

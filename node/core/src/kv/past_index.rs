@@ -5,9 +5,9 @@
 //! the O(log n) tree nodes that together cover the revisions in which it was the newest. The rows at one
 //! revision are those on the path from its leaf to the root.
 
-use std::{ops::Range, sync::Arc};
+use std::ops::Range;
 
-use super::{KeyRange, Kv, KvRow, RangeRead};
+use super::{KeyRange, Kv, RangeRead, Record};
 use crate::id::{Key, Revision};
 
 /// Reads are cheaper with an index if they would scan all their keys at least this often.
@@ -18,7 +18,7 @@ pub(crate) struct PastIndex<'a> {
     /// Revisions in ascending order. Revision number `i` has the leaf `revisions.len() + i`.
     revisions: Vec<Revision>,
     /// Versions that are the newest at one of the revisions, by key.
-    rows: Vec<(&'a Key, &'a Arc<KvRow>)>,
+    rows: Vec<&'a Record>,
     /// Ascending positions in `rows` for each tree node. The parent of node `n` is `n / 2`.
     nodes: Vec<Vec<u32>>,
 }
@@ -44,18 +44,18 @@ impl<'a> PastIndex<'a> {
         revisions.sort_unstable();
         revisions.dedup();
         let mut index = Self { nodes: vec![Vec::new(); 2 * revisions.len()], revisions, rows: Vec::new() };
-        kv.each_lifetime(&cover(reads), |key, row, lifetime| index.add(key, row, lifetime));
+        kv.each_lifetime(&cover(reads), |row, lifetime| index.add(row, lifetime));
         index
     }
 
-    fn add(&mut self, key: &'a Key, row: &'a Arc<KvRow>, lifetime: Range<Revision>) {
+    fn add(&mut self, row: &'a Record, lifetime: Range<Revision>) {
         let mut from = self.leaf(lifetime.start);
         let mut to = self.leaf(lifetime.end);
         if from == to {
             return;
         }
         let position = u32::try_from(self.rows.len()).expect("all rows are in memory");
-        self.rows.push((key, row));
+        self.rows.push(row);
         while from < to {
             if from % 2 == 1 {
                 self.nodes[from].push(position);
@@ -78,14 +78,14 @@ impl<'a> PastIndex<'a> {
     }
 
     /// Rows of the interval of one of the reads, at its revision.
-    pub(super) fn rows(&self, range: &KeyRange, at: Revision) -> Vec<(&'a Key, &'a Arc<KvRow>)> {
+    pub(super) fn rows(&self, range: &KeyRange, at: Revision) -> Vec<&'a Record> {
         let mut positions: Vec<_> = self.positions(range, at).flatten().collect();
         positions.sort_unstable();
         positions.into_iter().map(|at| self.rows[*at as usize]).collect()
     }
 
     fn positions(&self, range: &KeyRange, at: Revision) -> impl Iterator<Item = &[u32]> {
-        let before = |bound: &Key| self.rows.partition_point(|(key, _)| *key < bound);
+        let before = |bound: &Key| self.rows.partition_point(|row| row.key() < &bound[..]);
         let first = before(&range.start);
         let end = range.end.as_ref().map_or(self.rows.len(), before).max(first);
         let path = std::iter::successors(Some(self.leaf(at)), |node| (*node > 1).then_some(node / 2));

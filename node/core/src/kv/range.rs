@@ -1,6 +1,6 @@
 //! Intervals of keys.
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -62,6 +62,11 @@ impl KeyRange {
     /// True if the interval can't contain any key.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| end <= &self.start)
+    }
+
+    /// Bounds for a [`Tree`](crate::tree::Tree) that is searched by slices.
+    pub(super) fn slices(&self) -> impl RangeBounds<[u8]> {
+        (Bound::Included(&self.start[..]), self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
     }
 
     /// Converts the interval to the bounds that ordered maps take.

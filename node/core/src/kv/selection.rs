@@ -1,10 +1,10 @@
 //! Reads of an interval with a revision, filters, an order and a limit.
 
-use std::{cmp::Ordering, ops::RangeInclusive, sync::Arc};
+use std::{cmp::Ordering, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use super::{KeyRange, Kv, KvRow, PastIndex};
+use super::{KeyRange, Kv, KvRow, PastIndex, Record};
 use crate::{
     id::{Key, Revision},
     outcome::Rejection,
@@ -84,11 +84,9 @@ pub struct Selection {
 
 #[derive(Clone, Debug)]
 enum RowSource {
-    Copied(std::vec::IntoIter<(Key, Arc<KvRow>)>),
+    Copied(std::vec::IntoIter<Record>),
     Store { kv: Box<Kv>, rest: KeyRange, at: Revision },
 }
-
-type RowRef<'a> = (&'a Key, &'a Arc<KvRow>);
 
 impl RangeRead {
     /// Read of the present rows of an interval.
@@ -114,20 +112,20 @@ impl RangeRead {
         self.has_filters() || self.order != SortOrder::default()
     }
 
-    fn accepts(&self, row: &KvRow) -> bool {
-        self.created.as_ref().is_none_or(|created| created.contains(&row.create_revision))
-            && self.modified.as_ref().is_none_or(|modified| modified.contains(&row.mod_revision))
+    fn accepts(&self, record: &Record) -> bool {
+        self.created.as_ref().is_none_or(|created| created.contains(&record.head().create_revision))
+            && self.modified.as_ref().is_none_or(|modified| modified.contains(&record.revision()))
     }
 }
 
 impl SortOrder {
-    fn compare(self, (key, row): RowRef<'_>, (other_key, other): RowRef<'_>) -> Ordering {
+    fn compare(self, one: &Record, other: &Record) -> Ordering {
         let ascending = match self.by {
-            SortField::Key => key.cmp(other_key),
-            SortField::Version => row.version.cmp(&other.version),
-            SortField::Created => row.create_revision.cmp(&other.create_revision),
-            SortField::Modified => row.mod_revision.cmp(&other.mod_revision),
-            SortField::Value => row.value.cmp(&other.value),
+            SortField::Key => one.cmp_keys(other),
+            SortField::Version => one.head().version.cmp(&other.head().version),
+            SortField::Created => one.head().create_revision.cmp(&other.head().create_revision),
+            SortField::Modified => one.revision().cmp(&other.revision()),
+            SortField::Value => one.value().cmp(other.value()),
         };
         if self.descending { ascending.reverse() } else { ascending }
     }
@@ -165,7 +163,7 @@ impl Kv {
         };
         if let Some(key) = read.range.single_key() {
             let found = self.row_at(key, at);
-            let matching = found.filter(|row| read.accepts(row)).map(|row| (key, row));
+            let matching = found.filter(|row| read.accepts(row));
             return Ok(selection(found.is_some().into(), matching.is_some().into(), copied(matching, limit)));
         }
         let count = past.map_or_else(|| self.count_at(&read.range, at), |past| past.count(&read.range, at));
@@ -178,8 +176,8 @@ impl Kv {
             None => self.rows_at(&read.range, at),
         };
         if read.visits_all() {
-            let mut rows: Vec<_> = rows.filter(|(_, row)| read.accepts(row)).collect();
-            rows.sort_by(|one, other| read.order.compare(*one, *other));
+            let mut rows: Vec<_> = rows.filter(|row| read.accepts(row)).collect();
+            rows.sort_by(|one, other| read.order.compare(one, other));
             return Ok(selection(count, rows.len() as u64, copied(rows, limit)));
         }
         let source = if count.min(limit) <= COPIED_ROWS || past.is_some() {
@@ -193,9 +191,9 @@ impl Kv {
     }
 }
 
-fn copied<'a>(rows: impl IntoIterator<Item = RowRef<'a>>, limit: u64) -> RowSource {
+fn copied<'a>(rows: impl IntoIterator<Item = &'a Record>, limit: u64) -> RowSource {
     let first = (0..limit).zip(rows);
-    let rows: Vec<_> = first.map(|(_, (key, row))| (key.clone(), row.clone())).collect();
+    let rows: Vec<_> = first.map(|(_, record)| record.clone()).collect();
     RowSource::Copied(rows.into_iter())
 }
 
@@ -210,19 +208,19 @@ impl Selection {
         if self.remaining == 0 {
             return;
         }
-        let mut is_last = |key: &Key, row: &KvRow| {
+        let mut is_last = |record: &&Record| {
             self.remaining -= 1;
-            let wants_more = match self.content {
-                ReadContent::Rows => take(key, row),
-                ReadContent::Keys | ReadContent::Count => take(key, &row.without_value()),
+            let (key, row) = match self.content {
+                ReadContent::Rows => record.key_and_row(),
+                ReadContent::Keys | ReadContent::Count => (record.to_key(), record.head()),
             };
-            !wants_more || self.remaining == 0
+            !take(&key, &row) || self.remaining == 0
         };
         match &mut self.source {
-            RowSource::Copied(rows) => drop(rows.find(|(key, row)| is_last(key, row))),
+            RowSource::Copied(rows) => drop(rows.find(|record| is_last(&record))),
             RowSource::Store { kv, rest, at } => {
-                let last = kv.rows_at(rest, *at).find(|(key, row)| is_last(key, row));
-                let (key, _) = last.expect("the rows were counted in the same store");
+                let last = kv.rows_at(rest, *at).find(is_last);
+                let key = last.expect("the rows were counted in the same store").key();
                 rest.start = [key, &b"\0"[..]].concat().into();
             }
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Kv, KvRow, OpenRevision, mvcc::RowContent};
+use super::{Kv, KvRow, OpenRevision, Record, mvcc::RowContent};
 use crate::{
     command::{Delete, Put, Repeat},
     id::{Index, Key, LeaseId, Revision},
@@ -252,14 +252,15 @@ impl Kv {
         compare: &Compare,
         budget: &mut TxnBudget,
     ) -> Result<bool, Rejection> {
-        let mut rows = self.rows.range(compare.range.bounds()).map(|(_, row)| row).peekable();
+        let mut rows = self.records(&compare.range).peekable();
         if rows.peek().is_none() {
             budget.rows(1)?;
             return Ok(meets(compare, None));
         }
-        for row in rows {
+        for record in rows {
             budget.rows(1)?;
-            if !meets(compare, Some(row)) {
+            let row = if matches!(compare.operand, Operand::Value(_)) { record.row() } else { record.head() };
+            if !meets(compare, Some(&row)) {
                 return Ok(false);
             }
         }
@@ -295,13 +296,14 @@ impl Kv {
         open_revision: &mut OpenRevision,
         put: &Put,
     ) -> Result<OpDone, Unmet> {
-        let before = self.rows.get(&put.key);
-        if !put.guard.holds(before.map(|row| &**row)) {
-            return Err(Unmet::of(before.map(|row| &**row)));
+        let present = self.record(&put.key).cloned();
+        let before = present.as_ref().map(Record::head);
+        if !put.guard.holds(before.as_ref()) {
+            return Err(Unmet::of(before.as_ref()));
         }
         let lock = before.and_then(|row| row.lock);
         let content = RowContent { value: put.value.clone(), flags: put.flags, lease: put.lease, lock };
-        let written = self.store(w, open_revision, &put.key, content, put.repeat);
+        let written = self.store(w, open_revision, &put.key, present.as_ref(), content, put.repeat);
         Ok(self.put_result(&put.key, written))
     }
 
@@ -328,12 +330,15 @@ impl Kv {
         open_revision: &mut OpenRevision,
         locking: &Locking,
     ) -> Result<OpDone, Unmet> {
-        let before = self.rows.get(&locking.key);
-        if let Some(holder) = before.and_then(|row| row.lock).filter(|&holder| holder != locking.lease) {
+        let present = self.record(&locking.key).cloned();
+        let before = present.as_ref().map(Record::row);
+        if let Some(holder) =
+            before.as_ref().and_then(|row| row.lock).filter(|&holder| holder != locking.lease)
+        {
             return Err(Unmet::Locked(holder));
         }
-        let content = RowContent::of_locking(before.map(|row| &**row), locking, Some(locking.lease));
-        let written = self.store(w, open_revision, &locking.key, content, Repeat::Skip);
+        let content = RowContent::of_locking(before.as_ref(), locking, Some(locking.lease));
+        let written = self.store(w, open_revision, &locking.key, present.as_ref(), content, Repeat::Skip);
         Ok(self.put_result(&locking.key, written))
     }
 
@@ -344,16 +349,17 @@ impl Kv {
         open_revision: &mut OpenRevision,
         locking: &Locking,
     ) -> Result<OpDone, Unmet> {
-        let before = self.rows.get(&locking.key);
-        if before.and_then(|row| row.lock) != Some(locking.lease) {
+        let present = self.record(&locking.key).cloned();
+        let before = present.as_ref().map(Record::row);
+        if before.as_ref().and_then(|row| row.lock) != Some(locking.lease) {
             return Err(match before.map(|row| row.lock) {
                 None => Unmet::Absent,
                 Some(None) => Unmet::Unlocked,
                 Some(Some(holder)) => Unmet::Locked(holder),
             });
         }
-        let content = RowContent::of_locking(before.map(|row| &**row), locking, None);
-        let written = self.store(w, open_revision, &locking.key, content, Repeat::Skip);
+        let content = RowContent::of_locking(before.as_ref(), locking, None);
+        let written = self.store(w, open_revision, &locking.key, present.as_ref(), content, Repeat::Skip);
         Ok(self.put_result(&locking.key, written))
     }
 
@@ -363,24 +369,23 @@ impl Kv {
         compare: &Compare,
         budget: &mut TxnBudget,
     ) -> Result<Result<OpDone, Unmet>, Rejection> {
-        let row = self.rows.range(compare.range.bounds()).next();
+        let row = self.records(&compare.range).next().map(Record::head);
         if self.holds(compare, budget)? {
-            let row = row.map(|(_, row)| Arc::new(row.without_value()));
-            return Ok(Ok(OpDone::Checked { row }));
+            return Ok(Ok(OpDone::Checked { row: row.map(Arc::new) }));
         }
         Ok(Err(match compare.operand {
-            Operand::Lock(_) => match row.map(|(_, row)| row.lock) {
+            Operand::Lock(_) => match row.map(|row| row.lock) {
                 None => Unmet::Absent,
                 Some(None) => Unmet::Unlocked,
                 Some(Some(holder)) => Unmet::Locked(holder),
             },
-            _ => Unmet::of(row.map(|(_, row)| &**row)),
+            _ => Unmet::of(row.as_ref()),
         }))
     }
 
     fn put_result(&self, key: &Key, written: bool) -> OpDone {
-        let row = self.rows.get(key).expect("it was just stored");
-        OpDone::Put { row: Arc::new(row.without_value()), written, fence: self.fence(key) }
+        let row = self.head(key).expect("it was just stored");
+        OpDone::Put { row: Arc::new(row), written, fence: self.fence(key) }
     }
 }
 

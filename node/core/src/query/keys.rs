@@ -23,11 +23,11 @@ impl Query for GetKey {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let interest = vec![Topic::Keys(KeyRange::one(self.0.clone()))];
-        Answer::new(state, interest, state.kv().get(&self.0).cloned())
+        Answer::new(state, interest, state.kv().get(&self.0))
     }
 
     fn is_large(&self, state: &State) -> bool {
-        has_long_values(state.kv().get(&self.0))
+        has_long_values(state.kv().record(&self.0))
     }
 
     fn restrict(&self, row: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
@@ -76,8 +76,8 @@ impl Query for ListKeys {
 
     fn is_large(&self, state: &State) -> bool {
         let first = self.limit.unwrap_or(usize::MAX).min(LARGE_ROWS + 1);
-        let rows = state.kv().list(&self.range, Some(first)).rows;
-        rows.len() > LARGE_ROWS || has_long_values(rows.iter().map(|(_, row)| row))
+        let rows = || state.kv().records(&self.range).take(first);
+        rows().count() > LARGE_ROWS || has_long_values(rows())
     }
 
     fn restrict(&self, page: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
@@ -229,8 +229,9 @@ impl Query for KeysAndFolders {
         let KeyNames { prefix, separator } = &self.0;
         let separator = separator.as_ref().filter(|separator| !separator.is_empty());
         let is_folder = |name: &Key| separator.is_some_and(|end| name[prefix.len()..].ends_with(end));
-        let leads_on =
-            |name: &Key| keys.rows(&KeyRange::prefix(name.clone())).any(|(key, _)| reader.may_read_key(key));
+        let leads_on = |name: &Key| {
+            keys.records(&KeyRange::prefix(name.clone())).any(|row| reader.may_read_key(&row.to_key()))
+        };
         names.retain(|name| reader.sees(reader.may_read_key(name) || is_folder(name) && leads_on(name)));
         Ok(FolderListing { names, keys })
     }

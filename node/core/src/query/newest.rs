@@ -48,8 +48,7 @@ impl Query for NewestEvents {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let requests = state.changes().before(self.before.unwrap_or(state.index().next()));
-        let requests =
-            requests.map(|(index, events)| (index, events.iter().take(EVENTS_PER_REQUEST).cloned()));
+        let requests = requests.map(|(index, events)| (index, events.take(EVENTS_PER_REQUEST)));
         Answer::new(state, vec![Topic::All], NewestRows::of(requests))
     }
 

@@ -16,7 +16,7 @@ use crate::{
     access::{Access, NamePattern, Need, Reader, Resource},
     event::Topic,
     id::{Key, Revision},
-    kv::{KeyRange, KvRow},
+    kv::{KeyRange, KvRow, Record},
     outcome::Rejection,
     state::State,
 };
@@ -64,18 +64,19 @@ impl KeyQueue {
     }
 
     /// Rows of all places.
-    fn rows<'a>(&self, state: &'a State) -> impl Iterator<Item = (&'a Key, &'a Arc<KvRow>)> {
+    fn rows<'a>(&self, state: &'a State) -> impl Iterator<Item = &'a Record> {
         let name = self.prefix.len();
         let includes_deeper = self.includes_deeper;
         let KeyRange { start, end } = KeyRange::prefix(self.prefix.clone());
-        let rows_from = move |start| state.kv().rows(&KeyRange { start, end: end.clone() });
+        let rows_from = move |start| state.kv().records(&KeyRange { start, end: end.clone() });
         let mut rest = rows_from(start);
         std::iter::from_fn(move || {
             loop {
-                let (key, row) = rest.next()?;
+                let row = rest.next()?;
+                let key = row.key();
                 let slash = key[name..].iter().position(|&byte| byte == b'/');
                 let Some(slash) = slash.filter(|_| !includes_deeper) else {
-                    return Some((key, row));
+                    return Some(row);
                 };
                 let after = [&key[..name + slash], &[b'/' + 1]].concat();
                 rest = rows_from(after.into());
@@ -85,11 +86,12 @@ impl KeyQueue {
 
     /// Calls `each` for every place.
     fn read(&self, state: &State, mut each: impl FnMut(QueuePlace)) -> Result<(), Rejection> {
-        for (count, (key, row)) in self.rows(state).enumerate() {
+        for (count, record) in self.rows(state).enumerate() {
             if count == self.places_max {
                 return Err(self.too_many());
             }
-            each(QueuePlace { key: key.clone(), row: row.clone() });
+            let (key, row) = record.entry();
+            each(QueuePlace { key, row });
         }
         Ok(())
     }
@@ -190,7 +192,7 @@ impl PlaceInQueue {
         let Some(row) = row.filter(|row| row.create_revision == self.created) else {
             return Ok(None);
         };
-        let place = QueuePlace { key: self.key.clone(), row: row.clone() };
+        let place = QueuePlace { key: self.key.clone(), row };
         let (mut before, mut ahead): (Option<QueuePlace>, usize) = (None, 0);
         self.queue.read(state, |other| {
             if other.age() >= place.age() {

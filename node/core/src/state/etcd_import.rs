@@ -18,7 +18,7 @@ use crate::{
     access::Mode,
     deadline::DeadlineKey,
     id::{Index, Key, LeaseId, Revision},
-    kv::KvRow,
+    kv::{ByVersion, KeyRange, KvRow, Record},
     lease::Lease,
     limits,
     time::Ttl,
@@ -156,7 +156,7 @@ impl EtcdImport {
             ImportedHistory::Kept => self.compacted,
             ImportedHistory::Dropped => Revision(u64::MAX),
         };
-        self.state.kv.import(floor, revision, key, row);
+        self.state.kv.import(floor, revision, &key, row.as_ref());
         Ok(())
     }
 
@@ -219,14 +219,14 @@ impl EtcdImport {
     /// Checks the keys at the end, because a version that isn't kept is no obstacle.
     fn check_keys(&mut self) {
         let kv = &self.state.kv;
-        for (key, row) in kv.rows.iter() {
-            if let Some(excess) = excess(key, &row.value) {
-                self.obstacles.add(|| format!("key {} {excess}", quoted(key)));
+        for row in kv.records(&KeyRange::all()) {
+            if let Some(excess) = excess(row.key(), row.value()) {
+                self.obstacles.add(|| format!("key {} {excess}", quoted(row.key())));
             }
         }
-        for ((key, revision), version) in kv.history.iter() {
-            let value = version.0.as_ref().map_or(&[][..], |row| &row.value);
-            if let Some(excess) = excess(key, value) {
+        for (ByVersion(version), ()) in kv.history.iter() {
+            let (key, revision) = (version.key(), version.revision());
+            if let Some(excess) = excess(key, version.if_row().map_or(&[], Record::value)) {
                 self.obstacles.add(|| {
                     format!("in the history, at revision {}, key {} {excess}", revision.0, quoted(key))
                 });
@@ -248,9 +248,9 @@ impl EtcdImport {
             }
         }
         // etcd keeps such a key for ever. Here a later lease with the same id would take it along.
-        let stranded = kv.rows.iter().filter_map(|(key, row)| {
-            let missing = row.lease.filter(|id| leases.get(*id).is_none())?;
-            Some((key.clone(), missing))
+        let stranded = kv.records(&KeyRange::all()).filter_map(|row| {
+            let missing = row.head().lease.filter(|id| leases.get(*id).is_none())?;
+            Some((row.to_key(), missing))
         });
         for (key, id) in stranded.collect::<Vec<_>>() {
             kv.import_without_lease(&key);

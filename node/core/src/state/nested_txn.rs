@@ -124,7 +124,7 @@ impl Execution<'_> {
     }
 
     fn put(&mut self, put: &KeyPut) -> Result<KeyOpResult, Rejection> {
-        let previous = self.state.kv.get(&put.key).cloned();
+        let previous = self.state.kv.get(&put.key);
         let existing = previous.as_deref().ok_or(EtcdRejection::KeyNotFound);
         let (value, flags) = match &put.value {
             Some(value) => (value.clone(), 0),

@@ -77,7 +77,7 @@ impl State {
     fn keys_to_restore(&self, saved: &Self) -> Vec<Command> {
         let mut commands = Vec::new();
         let mut start = Key::new();
-        let mut rows = saved.kv.rows.iter().filter(|(_, row)| row.lease.is_none()).peekable();
+        let mut rows = saved.kv.rows(&KeyRange::all()).filter(|(_, row)| row.lease.is_none()).peekable();
         loop {
             let mut keys = Vec::new();
             let mut bytes = 0;
@@ -85,13 +85,13 @@ impl State {
                 let Some((key, row)) = rows.next() else { break };
                 bytes += key.len() + row.value.len();
                 keys.push(RestoredKey {
-                    key: key.clone(),
+                    key,
                     value: row.value.clone(),
                     flags: row.flags,
                     lock_index: row.lock_index,
                 });
             }
-            let end = rows.peek().map(|(key, _)| (*key).clone());
+            let end = rows.peek().map(|(key, _)| key.clone());
             let is_last = end.is_none();
             let next = end.clone().unwrap_or_default();
             let range = KeyRange { start: std::mem::replace(&mut start, next), end };
@@ -106,8 +106,8 @@ impl State {
 
     /// True if an interval has exactly these keys, and none of them is locked or ends with a lease.
     fn has_keys(&self, range: &KeyRange, keys: &[RestoredKey]) -> bool {
-        let is_same = |((key, row), restored): ((&Key, &std::sync::Arc<crate::KvRow>), &RestoredKey)| {
-            *key == restored.key
+        let is_same = |((key, row), restored): ((Key, std::sync::Arc<crate::KvRow>), &RestoredKey)| {
+            key == restored.key
                 && row.value == restored.value
                 && row.flags == restored.flags
                 && row.lock_index >= restored.lock_index
@@ -425,7 +425,7 @@ mod tests {
     fn keys(state: &State) -> Vec<(String, String, u64)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         let rows = state.kv.rows(&KeyRange::all());
-        rows.map(|(key, row)| (text(key), text(&row.value), row.lock_index)).collect()
+        rows.map(|(key, row)| (text(&key), text(&row.value), row.lock_index)).collect()
     }
 
     fn services(state: &State) -> Vec<(String, Status)> {

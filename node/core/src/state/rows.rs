@@ -331,6 +331,11 @@ impl State {
         self.changes.dropped = scalars.log_dropped;
     }
 
+    /// Completes a state after its last row.
+    pub(crate) fn finish_loading(&mut self) {
+        self.kv.finish_loading();
+    }
+
     /// Loads a request session. Its deadline must be loaded before.
     pub(super) fn load_session(&mut self, id: SessionId, session: Session) {
         if let Some(ends) = self.deadlines.get(&DeadlineKey::Session(id)) {

@@ -85,11 +85,11 @@ macro_rules! tables {
 /// Decodes a row and stores it in its table, or passes it to a function.
 macro_rules! load_row {
     ($body:ident, $table:expr) => {{
-        let (key, value) = codec::decode_row($body)?;
+        let (key, value) = codec::decode_borrowed($body)?;
         $table.put(key, value);
     }};
     ($body:ident, $table:expr, |$key:pat_param, $value:pat_param| $load:expr) => {{
-        let ($key, $value) = codec::decode_row($body)?;
+        let ($key, $value) = codec::decode_borrowed($body)?;
         $load;
     }};
 }
@@ -106,9 +106,10 @@ macro_rules! load_row {
 // identities after the nodes.
 tables! { state:
     Scalars = 0, None, None, *state, |(), scalars| state.load_scalars(scalars);
-    Keys = 1, Some(0), Some("keys"), state.kv.rows, |key, row| state.kv.load_row(key, row);
-    History = 2, Some(1), Some("old versions of keys"), state.kv.history;
-    Revisions = 3, None, None, state.kv.revisions, |at, key| state.kv.revisions.insert(at, key);
+    Keys = 1, Some(0), Some("keys"), state.kv.rows, |row, ()| state.kv.load_row(row);
+    History = 2, Some(1), Some("old versions of keys"), state.kv.history,
+        |version, ()| state.kv.load_version(version);
+    Revisions = 3, None, None, state.kv.revisions, |at, key| state.kv.load_revision(at, key);
     KeyTombstones = 4, None, None, state.kv.tombstones.by_key,
         |key, index| state.kv.tombstones.insert(key, index);
     Nodes = 5, Some(2), Some("nodes"), state.catalog.nodes,
@@ -128,7 +129,8 @@ tables! { state:
     Touched = 14, Some(11), None, state.touched.live;
     TopicTombstones = 15, None, None, state.touched.gone.by_key,
         |topic, index| state.touched.gone.insert(topic, index);
-    Events = 16, None, Some("events"), state.changes, |at, event| state.changes.load(at, event);
+    Events = 16, None, Some("events"), state.changes,
+        |at, event| state.changes.load(at, &event, &state.kv);
     Liveness = 18, Some(9), None, state.liveness;
     LeaseTerms = 19, Some(5), None, state.leases.terms, |id, row| state.leases.load_terms(id, row);
     Fences = 20, Some(0), None, state.kv.fences;
@@ -138,7 +140,7 @@ tables! { state:
         |key, row| state.check_failures.add(key, row);
     Deletions = 24, Some(1), Some("old versions of keys"), state.kv.deletions,
         |at, row| state.kv.load_deletion(at, row);
-    DeletedKeys = 25, Some(0), None, EncodedWithDeletions, |key, row| state.kv.load_deleted(key, row)?;
+    DeletedKeys = 25, Some(0), None, EncodedWithDeletions, |row, ()| state.kv.load_deleted(row)?;
     GovernanceScalars = 26, Some(12), None, state.governance,
         |(), scalars| state.governance.load_scalars(scalars);
     Policies = 27, Some(13), Some("policies"), state.governance.policies,

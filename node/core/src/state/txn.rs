@@ -96,13 +96,13 @@ impl State {
     /// Checks that a put can attach its key to the lease that it names.
     pub(super) fn check_attaching(&self, put: &Put) -> Result<(), Rejection> {
         let Some(lease) = put.lease else { return Ok(()) };
-        let attached = self.kv.get(&put.key).is_some_and(|row| row.lease == put.lease);
+        let attached = self.kv.head(&put.key).is_some_and(|row| row.lease == put.lease);
         self.check_room_on_lease(lease, attached)
     }
 
     fn check_locking(&self, locking: &Locking) -> Result<(), Rejection> {
         let Locking { key, lease, .. } = locking;
-        let held = self.kv.get(key).is_some_and(|row| row.lock == Some(*lease));
+        let held = self.kv.head(key).is_some_and(|row| row.lock == Some(*lease));
         self.check_room_on_lease(*lease, held)?;
         let delays = self.deadlines.lock_delays();
         if !held && self.kv.locks() + delays >= limits::LOCKS_MAX {

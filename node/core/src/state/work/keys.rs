@@ -115,21 +115,21 @@ impl WorkCounter<'_> {
         // Sorting compares each value with about log2(n) others.
         let rows = kv.rows_at(&read.range, at).zip(0..limits::NESTED_TXN_ROWS_MAX as u64);
         let (rows, bytes) =
-            rows.fold((0_u64, 0), |(rows, bytes), ((_, row), _)| (rows + 1, bytes + row.value.len()));
+            rows.fold((0_u64, 0), |(rows, bytes), (row, _)| (rows + 1, bytes + row.value().len()));
         self.add(rows + work::of_bytes(bytes) * u64::from(rows.max(1).ilog2()))
     }
 }
 
 /// Steps to write a key. Without a new value the key keeps its own, which is hashed again.
 pub(super) fn write(state: &State, key: &Key, value: Option<&Bytes>) -> u64 {
-    let before = state.kv.get(key).map_or(0, |row| row.value.len());
+    let before = state.kv.record(key).map_or(0, |row| row.value().len());
     ROW_WRITE + work::of_bytes(8 * key.len() + before + value.map_or(before, Bytes::len))
 }
 
 /// Steps to delete an interval, if its rows can't be left to later entries.
 pub(super) fn deletion(state: &State, range: &KeyRange) -> u64 {
-    let first = state.kv.rows(range).take(limits::DELETE_ARCHIVED_AT_ONCE_MAX);
-    let bytes = first.map(|(key, row)| 8 * key.len() + row.value.len()).sum();
+    let first = state.kv.records(range).take(limits::DELETE_ARCHIVED_AT_ONCE_MAX);
+    let bytes = first.map(|row| 8 * row.key().len() + row.value().len()).sum();
     4 * LOOKUP + ROW_WRITE * state.kv.count(range) + work::of_bytes(bytes)
 }
 
