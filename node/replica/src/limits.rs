@@ -102,3 +102,9 @@ pub const REFUSALS_REMEMBERED_MAX: usize = 1_024;
 /// Time for the response of a system whose credentials are accepted. It is shorter than the default deadline
 /// of a request, so that the client gets an answer.
 pub const LOGIN_TIME_MAX: Duration = Duration::from_secs(4);
+
+/// Steps of work that Raft's thread spends on committed entries before its other tasks run again: a few
+/// milliseconds. Longer entries are applied on another thread.
+pub const SHORT_APPLY_STEPS_MAX: u64 = 50_000;
+/// Size of an entry that Raft's thread decodes.
+pub const SHORT_APPLY_BYTES_MAX: usize = 128 << 10;

@@ -416,10 +416,11 @@ impl Node {
             Members::new(consensus.clone(), links.clone(), (identity, boot_number), world.clock.clone());
         let members = Arc::new(members);
         let (ask_checkpoint, requests) = mpsc::channel(CHECKPOINT_ASKS_MAX);
+        let leader_client = LeaderConnection::new(links.clone(), identity, boot_number);
         let parts = RegistryParts {
             hub,
             consensus: consensus.clone(),
-            leader_client: Arc::new(LeaderConnection::new(links.clone(), identity, boot_number)),
+            leader_client: Arc::new(leader_client.with_consensus(consensus.clone())),
             checkpoints: ask_checkpoint,
             members: members.clone(),
             condition: condition.clone(),

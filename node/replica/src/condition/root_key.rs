@@ -21,7 +21,6 @@ use std::{
 
 use spine_core::{Index, State};
 use spine_storage::{atomic_file::AtomicFile, files::Files};
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::PeerStatus;
 use crate::{raft::Consensus, world::RaftHome};
@@ -111,8 +110,7 @@ pub(super) async fn run(consensus: Arc<Consensus>, condition: Arc<PeerStatus>) {
     let Some(file) = condition.root_key_file.get().cloned() else {
         return;
     };
-    let mut looks = interval(LOOK_EVERY);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut looks = consensus.every(LOOK_EVERY);
     let mut failed = false;
     loop {
         looks.tick().await;

@@ -2,8 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{MissedTickBehavior, interval};
-
 use super::{
     PeerStatus,
     decide::{DiskView, LeadershipTransfer, TransferDecider, Voter},
@@ -54,8 +52,7 @@ struct DiskMonitor {
 
 impl DiskMonitor {
     async fn run(self) {
-        let mut rounds = interval(ASK_EVERY);
-        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut rounds = self.consensus.every(ASK_EVERY);
         let mut decider = TransferDecider::default();
         let mut asked = None;
         loop {

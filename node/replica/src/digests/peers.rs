@@ -10,7 +10,6 @@ use spine_proto::internal::v1::{
     digests_client::DigestsClient,
     digests_server::{Digests, DigestsServer},
 };
-use tokio::time::{MissedTickBehavior, interval};
 use tonic::{Request, Response, Status};
 
 use super::{Comparison, Difference, DigestAtIndex, Marks};
@@ -119,8 +118,7 @@ impl DigestComparer {
     /// Compares until most of the voters contradict this server. Returns a message that says so.
     pub async fn run(self) -> String {
         let mut comparison = Comparison::default();
-        let mut rounds = interval(COMPARE_EVERY);
-        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut rounds = self.consensus.every(COMPARE_EVERY);
         loop {
             rounds.tick().await;
             if let Some(difference) = self.round(&mut comparison).await {

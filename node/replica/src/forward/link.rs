@@ -10,7 +10,7 @@ use super::{CallError, LeaderClient};
 use crate::{
     limits,
     peer::{Lane, Links, NoAnswer},
-    raft::{Leader, ReadError, header},
+    raft::{Consensus, Leader, ReadError, header},
     startup::identity::Identity,
 };
 
@@ -19,6 +19,8 @@ pub struct LeaderConnection {
     links: Arc<Links>,
     identity: Identity,
     boot_number: u64,
+    /// Raft of this node. Without it, reads and writes are as correct, but slower.
+    consensus: Option<Arc<Consensus>>,
 }
 
 impl fmt::Debug for LeaderConnection {
@@ -30,7 +32,12 @@ impl fmt::Debug for LeaderConnection {
 impl LeaderConnection {
     /// Creates a client that uses `links` and identifies itself as this node.
     pub fn new(links: Arc<Links>, identity: Identity, boot_number: u64) -> Self {
-        Self { links, identity, boot_number }
+        Self { links, identity, boot_number, consensus: None }
+    }
+
+    /// The same client, for the node that runs `consensus`.
+    pub(crate) fn with_consensus(self, consensus: Arc<Consensus>) -> Self {
+        Self { consensus: Some(consensus), ..self }
     }
 
     fn header(&self, to: &Leader) -> proto::Header {
@@ -46,6 +53,10 @@ impl LeaderConnection {
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
+        if let Some(consensus) = &self.consensus {
+            // The client is answered when this node has applied what the leader names.
+            consensus.await_commits();
+        }
         let call = async |channel| {
             call(ForwardClient::new(channel).max_decoding_message_size(limits::FORWARD_ANSWER_BYTES_MAX))
                 .await
@@ -108,7 +119,8 @@ impl LeaderClient for LeaderConnection {
     }
 
     async fn read_index(&self, leader: &Leader, within: Duration) -> Result<u64, ReadError> {
-        let request = proto::ReadIndexRequest { header: Some(self.header(leader)) };
+        let term = self.consensus.as_deref().map(Consensus::known_term);
+        let request = proto::ReadIndexRequest { header: Some(self.header(leader)), term };
         let call = |mut client: ForwardClient<Channel>| async move { client.read_index(request).await };
         match self.call(leader, within, call).await {
             Ok(response) => match response.result {

@@ -135,7 +135,14 @@ impl Forward for ForwardHandler {
         &self,
         request: Request<proto::ReadIndexRequest>,
     ) -> Result<Response<proto::ReadIndexResponse>, Status> {
-        let permit = self.admit(request.into_inner().header)?;
+        let proto::ReadIndexRequest { header, term } = request.into_inner();
+        let follower = header.as_ref().map(|header| header.from);
+        let permit = self.admit(header)?;
+        if let Some((follower, term)) = follower.zip(term)
+            && let Some(index) = self.registry.read_index_with(follower, term)
+        {
+            return Ok(Response::new(proto::ReadIndexResponse { result: Some(ReadResult::Index(index)) }));
+        }
         let registry = self.registry.clone();
         let work = async move {
             let result = match registry.own_read_index().await {

@@ -2,8 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{MissedTickBehavior, interval};
-
 use super::{changes::Members, decide::Steward, health::Moment};
 use crate::raft::ChangeError;
 
@@ -12,8 +10,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// Checks the members whenever this node leads, until its Raft ends.
 pub async fn run(members: Arc<Members>) {
-    let mut looks = interval(LOOK_EVERY);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut looks = members.consensus.every(LOOK_EVERY);
     loop {
         looks.tick().await;
         let consensus = &members.consensus;

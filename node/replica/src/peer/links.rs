@@ -31,8 +31,10 @@ use crate::{
     world::net::{Net, Stream, host_and_port},
 };
 
-/// Silence on a connection after which a ping is sent.
+/// Silence on a connection with an open call after which a ping is sent.
 const PING_EVERY: Duration = Duration::from_millis(500);
+/// The same on [`Lane::Hello`], whose calls come once a second and have short timeouts.
+const HELLO_PING_EVERY: Duration = Duration::from_secs(3);
 /// Time for the answer to a ping. Without one the connection is closed. A machine under load answers late; a
 /// network that lost the connection never does.
 const PING_ANSWER_WITHIN: Duration = Duration::from_millis(1500);
@@ -46,7 +48,7 @@ pub enum Lane {
     Heartbeat,
     /// Snapshots.
     Snapshot,
-    /// Clients' requests that are forwarded to the leader.
+    /// Clients' requests that are forwarded to the leader, and the leader's confirmations of reads.
     Forward,
     /// Introductions of servers, and short requests about members, digests and conditions.
     Hello,
@@ -164,7 +166,7 @@ impl Links {
             return link.clone();
         }
         let link = Link {
-            channel: channel(self.net.clone(), self.timing, address.clone(), tls.cloned()),
+            channel: channel(self.net.clone(), self.timing, lane, address.clone(), tls.cloned()),
             lane,
             address,
             number: self.made.fetch_add(1, Ordering::Relaxed),
@@ -193,16 +195,21 @@ impl Links {
     }
 }
 
-fn channel(net: Arc<dyn Net>, timing: Timing, address: Arc<str>, tls: Option<Arc<PeerTls>>) -> Channel {
+fn channel(
+    net: Arc<dyn Net>,
+    timing: Timing,
+    lane: Lane,
+    address: Arc<str>,
+    tls: Option<Arc<PeerTls>>,
+) -> Channel {
     // The connector knows the real address. The URI is only a header that no server reads.
     Endpoint::from_static("http://peer")
         // Less than an election takes, because the next attempt may succeed.
         .connect_timeout(timing.heartbeat() * 5)
         .initial_stream_window_size(PEER_STREAM_WINDOW)
         .initial_connection_window_size(PEER_CONNECTION_WINDOW)
-        .http2_keep_alive_interval(PING_EVERY)
+        .http2_keep_alive_interval(if lane == Lane::Hello { HELLO_PING_EVERY } else { PING_EVERY })
         .keep_alive_timeout(PING_ANSWER_WITHIN)
-        .keep_alive_while_idle(true)
         .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
             let net = net.clone();
             let address = address.clone();

@@ -14,12 +14,17 @@
 //!   pending requests has none.
 //! - After a failure, the connection is discarded together with the stream.
 
-use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use futures::{
-    Stream, StreamExt,
+    Stream, StreamExt, TryStreamExt,
     channel::mpsc,
-    future::BoxFuture,
     stream::{self, BoxStream},
 };
 use openraft::{
@@ -28,13 +33,13 @@ use openraft::{
     errors::RPCError,
     raft::{AppendEntriesRequest, StreamAppendResult},
 };
-use parking_lot::Mutex;
 use prost::Message;
 use spine_proto::internal::v1 as proto;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
 
 use super::{
+    commit_hold::CommitHold,
     network::{PeerCallError, PeerClient},
     rpc,
     types::Types,
@@ -47,8 +52,6 @@ use crate::{
 /// Deadline for a response. A response normally takes as long as a flush of the follower's disk. The deadline
 /// is for a peer that responds to the pings of the connection, but to nothing else.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval between two checks for an overdue response.
-const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 type AppendResults<'s> = RaftStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
@@ -64,10 +67,10 @@ where
     if Pin::new(&mut requests).peek().await.is_none() {
         return Ok(Box::pin(stream::empty()));
     }
-    let session = AppendSession::open(peer_client, requests);
+    let session = AppendSession::open(peer_client, requests.boxed());
     let answers = stream::unfold(Some(session), move |session| async move {
         let mut session = session?;
-        match session.next().await? {
+        match poll_fn(|cx| session.poll_response(cx)).await? {
             Ok(answer) => Some((Ok(answer), Some(session))),
             Err(failure) => {
                 peer_client.network.links.discard(&session.link);
@@ -79,87 +82,111 @@ where
 }
 
 /// Open stream of requests, with its stream of responses.
-struct AppendSession {
+struct AppendSession<'a> {
+    peer_client: &'a PeerClient,
     link: Link,
-    /// Forwards requests from openraft to the peer. `None` after the last one.
-    pump: Option<BoxFuture<'static, ()>>,
+    /// Header of the first request, until that is sent.
+    header: Option<proto::Header>,
+    /// Requests of openraft. `None` after the last one.
+    requests: Option<BoxStream<'static, AppendEntriesRequest<Types>>>,
+    to_peer: mpsc::Sender<proto::AppendRequest>,
+    held: CommitHold<AppendEntriesRequest<Types>>,
     answers: BoxStream<'static, Result<proto::AppendResponse, Status>>,
-    /// Send time of each request without a response. openraft limits their number.
-    unanswered: Arc<Mutex<VecDeque<Instant>>>,
-    overdue_check: Interval,
+    /// Send time of each request without a response. The windows of the connection limit their number.
+    unanswered: VecDeque<Instant>,
+    /// Timer for `held`, and for the oldest of `unanswered`.
+    timer: Pin<Box<Sleep>>,
 }
 
-impl AppendSession {
-    fn open<S>(peer_client: &PeerClient, requests: S) -> Self
-    where
-        S: Stream<Item = AppendEntriesRequest<Types>> + Send + 'static,
-    {
-        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
+impl<'a> AppendSession<'a> {
+    fn open(peer_client: &'a PeerClient, requests: BoxStream<'static, AppendEntriesRequest<Types>>) -> Self {
         // No buffer, so that a forwarded request is being sent.
         let (to_peer, messages) = mpsc::channel(0);
-        let network = peer_client.network.clone();
-        let mut header = Some(peer_client.header());
-        let passed_on = unanswered.clone();
-        let pump = requests
-            .map(move |request| {
-                passed_on.lock().push_back(Instant::now());
-                let message = rpc::append_message(request, header.take(), &network.contact);
-                network.metrics.raft(RaftEvent::Sent(message.encoded_len()));
-                Ok(message)
-            })
-            .forward(to_peer);
         let (link, mut client) = peer_client.client(Lane::Raft);
         let answers = async move { client.append(messages).await.map(tonic::Response::into_inner) };
-        let mut overdue_check = interval(OVERDUE_CHECK_INTERVAL);
-        overdue_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
+            peer_client,
             link,
-            pump: Some(Box::pin(async move {
-                // An error means that the peer accepts no more requests. Its responses contain the reason.
-                let _ = pump.await;
-            })),
-            answers: stream::once(answers)
-                .map(|opened| match opened {
-                    Ok(answers) => answers.left_stream(),
-                    Err(status) => stream::iter([Err(status)]).right_stream(),
-                })
-                .flatten()
-                .boxed(),
-            unanswered,
-            overdue_check,
+            header: Some(peer_client.header()),
+            requests: Some(requests),
+            to_peer,
+            held: CommitHold::new(),
+            answers: stream::once(answers).try_flatten().boxed(),
+            unanswered: VecDeque::new(),
+            timer: Box::pin(sleep(RESPONSE_TIMEOUT)),
         }
     }
 
-    /// Returns the next response. `None` after the last one.
-    async fn next(&mut self) -> Option<Result<StreamAppendResult<Types>, PeerCallError>> {
+    /// Forwards requests, and returns the next response. `None` after the last one.
+    fn poll_response(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<StreamAppendResult<Types>, PeerCallError>>> {
         loop {
-            tokio::select! {
-                biased;
-                () = async { self.pump.as_mut().expect("polled while there is one").await }, if self.pump.is_some() => {
-                    self.pump = None;
+            let has_room = self.forward_requests(cx);
+            if let Poll::Ready(answer) = self.answers.poll_next_unpin(cx) {
+                return Poll::Ready(answer.map(|answer| self.take(answer)));
+            }
+            let overdue_at = self.unanswered.front().map(|sent| *sent + RESPONSE_TIMEOUT);
+            if overdue_at.is_some_and(|at| at <= Instant::now()) {
+                return Poll::Ready(Some(Err(PeerCallError::Timeout(RESPONSE_TIMEOUT))));
+            }
+            let send_at = self.held.due_at().filter(|_| has_room);
+            let Some(next) = overdue_at.into_iter().chain(send_at).min() else {
+                // A timer that is set would wake an idle server.
+                self.timer.set(sleep(RESPONSE_TIMEOUT));
+                return Poll::Pending;
+            };
+            self.timer.as_mut().reset(next);
+            std::task::ready!(self.timer.as_mut().poll(cx));
+        }
+    }
+
+    /// Forwards the requests that are due. Returns true if the connection would take another one.
+    fn forward_requests(&mut self, cx: &mut Context<'_>) -> bool {
+        // An error means that the peer accepts no more requests. Its responses contain the reason.
+        while self.to_peer.poll_ready(cx) == Poll::Ready(Ok(())) {
+            let next = self.requests.as_mut().map_or(Poll::Ready(None), |all| all.poll_next_unpin(cx));
+            match next {
+                Poll::Ready(Some(request)) if request.entries.is_empty() => {
+                    self.held.hold(request, Instant::now())
                 }
-                answer = self.answers.next() => return Some(self.take(answer?)),
-                _ = self.overdue_check.tick() => {
-                    if self.is_overdue() {
-                        return Some(Err(PeerCallError::Timeout(RESPONSE_TIMEOUT)));
+                Poll::Ready(Some(request)) => {
+                    self.held.take();
+                    self.send(request);
+                }
+                Poll::Ready(None) => {
+                    self.requests = None;
+                    match self.held.take() {
+                        Some(request) => self.send(request),
+                        None => self.to_peer.close_channel(),
                     }
                 }
+                Poll::Pending => match self.held.take_due(Instant::now()) {
+                    Some(request) => self.send(request),
+                    None => return true,
+                },
             }
         }
+        false
+    }
+
+    fn send(&mut self, request: AppendEntriesRequest<Types>) {
+        let network = &self.peer_client.network;
+        let message = network.append_message(request, self.header.take());
+        network.metrics.raft(RaftEvent::Sent(message.encoded_len()));
+        self.unanswered.push_back(Instant::now());
+        let _ = self.to_peer.start_send(message);
     }
 
     fn take(
-        &self,
+        &mut self,
         answer: Result<proto::AppendResponse, Status>,
     ) -> Result<StreamAppendResult<Types>, PeerCallError> {
         let answer = answer?;
-        self.unanswered.lock().pop_front();
+        self.unanswered.pop_front();
         self.link.heard();
+        self.held.may_wait = answer.commit_may_wait;
         Ok(rpc::message_appended(answer)?)
-    }
-
-    fn is_overdue(&self) -> bool {
-        let unanswered = self.unanswered.lock();
-        unanswered.front().is_some_and(|passed_on| passed_on.elapsed() > RESPONSE_TIMEOUT)
     }
 }

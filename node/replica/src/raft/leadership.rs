@@ -16,11 +16,12 @@ use parking_lot::Mutex;
 use spine_core::Time;
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{
     Consensus, Gate, failover,
+    pace::Pace,
     roster::{Roster, Rosters},
     state_machine::StateMachine,
     timing::Timing,
@@ -34,6 +35,9 @@ use crate::{
 
 /// Time limit of a leadership transfer, in election timeouts. It usually takes a few milliseconds.
 const TRANSFER_TIMEOUTS: u32 = 2;
+
+/// Time for which a follower asks for each commit index at once, after a client has waited for one.
+const COMMITS_AWAITED_FOR: Duration = Duration::from_secs(1);
 
 /// Current leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +66,8 @@ pub(super) struct LeaderContact {
     pub(super) stream_ended: Notify,
     /// True while this node has no vote.
     is_learner: AtomicBool,
+    /// Last time at which a client of this node waited for a commit.
+    commit_awaited: Mutex<Option<Instant>>,
 }
 
 /// Last contact with the newest leader.
@@ -83,7 +89,18 @@ impl LeaderContact {
             last_contact: Mutex::default(),
             stream_ended: Notify::new(),
             is_learner: AtomicBool::new(false),
+            commit_awaited: Mutex::default(),
         }
+    }
+
+    /// Records that a client of this node waits for commits: a writer, a reader or a watcher.
+    pub(super) fn await_commits(&self) {
+        *self.commit_awaited.lock() = Some(Instant::now());
+    }
+
+    /// Returns true if the leader needn't send a new commit index at once.
+    pub(super) fn commit_may_wait(&self) -> bool {
+        self.commit_awaited.lock().is_none_or(|at| at.elapsed() > COMMITS_AWAITED_FOR)
     }
 
     /// Returns true if no heartbeats may be sent. See [`Timing::sends_heartbeats`].
@@ -178,6 +195,11 @@ impl Consensus {
                 (*id, ago)
             })
             .collect()
+    }
+
+    /// Asks the leader to send each commit index at once, for some time.
+    pub(crate) fn await_commits(&self) {
+        self.contact.await_commits();
     }
 
     /// Returns true if this node has no vote.
@@ -317,8 +339,8 @@ pub(super) async fn follow(publisher: LeadershipPublisher) {
     }
 }
 
-/// Publishes the leader, the members and the feature level until Raft ends. Runs after each change in Raft,
-/// and at least once per heartbeat interval, because a silent leader causes no change.
+/// Publishes the leader, the members and the feature level, and keeps Raft's [pace](super::pace), until Raft
+/// ends. Runs after each change of role or members, and by a timer, because a silent leader causes no change.
 async fn publish(publisher: LeadershipPublisher) {
     let LeadershipPublisher { raft, cluster, contact, links, observer, gate, applied, leader_sender } =
         publisher;
@@ -327,6 +349,7 @@ async fn publish(publisher: LeadershipPublisher) {
     let mut was_learner = false;
     let mut began = None;
     let mut counted_term = None;
+    let mut pace = Pace::new(contact.timing);
     loop {
         // A clone, because a borrow would block openraft.
         let seen = metrics.borrow_watched().clone();
@@ -364,7 +387,16 @@ async fn publish(publisher: LeadershipPublisher) {
             *known = leader;
             changed
         });
-        if let Ok(Err(_)) = timeout(contact.timing.heartbeat(), metrics.changed()).await {
+        let beat = match seen.state {
+            ServerState::Leader => pace.lead(Instant::now()),
+            // A follower that has left its leader, for example by a vote, may have to campaign sooner.
+            _ => pace.follow(seen.current_leader.and(contact.since_last_contact()), Instant::now()),
+        };
+        raft.runtime_config().tick(beat.may_campaign);
+        if beat.sends_heartbeat && raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+        if let Ok(Err(_)) = timeout_at(beat.next, metrics.changed()).await {
             return;
         }
     }

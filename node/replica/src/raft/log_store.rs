@@ -22,6 +22,7 @@ use spine_storage::log::{LogEntry as StoredEntry, LogError, LogStore, Write};
 use tokio::sync::oneshot;
 
 use super::{
+    read_index::Submitted,
     types::{LogId, RaftEntry, RaftVote, Types},
     wire,
 };
@@ -37,13 +38,14 @@ pub(super) struct RaftLog {
     /// Index after the last entry that openraft has appended since the start. The log has that entry, unless
     /// it has refused it.
     appended_end: Arc<Mutex<u64>>,
+    submitted: Arc<Submitted>,
     home: RaftHome,
 }
 
 impl RaftLog {
     /// Creates the interface for `store`.
-    pub(super) fn new(store: Arc<dyn LogStore>, home: RaftHome) -> Self {
-        Self { store, appended_end: Arc::default(), home }
+    pub(super) fn new(store: Arc<dyn LogStore>, submitted: Arc<Submitted>, home: RaftHome) -> Self {
+        Self { store, appended_end: Arc::default(), submitted, home }
     }
 
     async fn submit(&self, write: Write, done: impl FnOnce(Result<(), LogError>) + Send + 'static) {
@@ -173,7 +175,8 @@ impl RaftLogReader<Types> for RaftLog {
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
         let vote = self.store.state().vote;
-        vote.map(|bytes| wire::decode_vote(&bytes).map_err(io::Error::other)).transpose()
+        let vote = vote.map(|bytes| wire::decode_vote(&bytes).map_err(io::Error::other)).transpose()?;
+        Ok(vote.inspect(|vote| self.submitted.record_vote(vote)))
     }
 }
 
@@ -193,10 +196,12 @@ impl RaftLogStorage<Types> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
+        self.submitted.record_vote(vote);
         self.submit_and_wait(Write::Vote(wire::encode_vote(vote))).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.submitted.record_commit(committed);
         if let Some(committed) = committed {
             self.submit_in_order(Write::Committed(wire::position(&committed))).await;
         }
@@ -212,7 +217,8 @@ impl RaftLogStorage<Types> for RaftLog {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(|entry| StoredEntry {
+        let entries = entries.into_iter().inspect(|entry| self.submitted.record_entry(entry));
+        let entries = entries.map(|entry| StoredEntry {
             position: wire::position(&entry.log_id),
             payload: wire::encode_payload(&entry.payload),
         });

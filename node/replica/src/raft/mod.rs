@@ -12,15 +12,20 @@
 //! [`startup`](crate::startup) opens the storage of a node. [`Consensus`] runs Raft on it.
 
 mod append;
+mod applier;
 mod apply_progress;
 pub mod checkpoint;
 pub mod checkpoint_writer;
+mod commit_hold;
+mod confirm;
 mod failover;
 mod gate;
 mod leadership;
 mod log_store;
 mod membership;
 mod network;
+mod pace;
+mod read_index;
 pub mod recovery;
 pub mod roster;
 mod rpc;
@@ -35,7 +40,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use openraft::{
-    Config, LogIdOptionExt, Raft, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy,
+    Config, LogIdOptionExt, Raft, RaftMetrics, ServerState, SnapshotPolicy,
     async_runtime::watch::WatchReceiver,
     errors::{ClientWriteError, Fatal, InitializeError, RaftError},
     raft::ClientWriteResult,
@@ -47,9 +52,20 @@ use spine_storage::log::LogStore;
 use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot, watch},
+    time::{Instant, Interval, MissedTickBehavior, interval_at},
 };
 
-pub(crate) use self::{apply_progress::ApplyProgress, gate::NodeBoot};
+use self::{
+    applier::Applier,
+    leadership::{LeaderContact, LeadershipPublisher},
+    log_store::RaftLog,
+    network::{Network, PeerClientFactory},
+    read_index::Submitted,
+    snapshot::{SnapshotOffers, SnapshotReceiver},
+    state_machine::StateMachine,
+    types::{Payload, ResponseCallback, SnapshotMeta, Types},
+};
+pub(crate) use self::{apply_progress::ApplyProgress, confirm::Confirmer, gate::NodeBoot};
 pub use self::{
     gate::{Gate, OpenGate, PeerRefusal, admit, header},
     leadership::{Leader, TransferError},
@@ -58,14 +74,6 @@ pub use self::{
     state_machine::Applied,
     timing::Timing,
     types::Peer,
-};
-use self::{
-    leadership::{LeaderContact, LeadershipPublisher},
-    log_store::RaftLog,
-    network::{Network, PeerClientFactory},
-    snapshot::{SnapshotOffers, SnapshotReceiver},
-    state_machine::StateMachine,
-    types::{Payload, ResponseCallback, SnapshotMeta, Types},
 };
 use crate::{
     digests::Marks,
@@ -117,6 +125,10 @@ pub struct Consensus {
     raft: Raft<Types, StateMachine>,
     service: RaftService,
     node: u64,
+    boot: NodeBoot,
+    /// Start of Raft, from which all periodic work is timed.
+    started: Instant,
+    submitted: Arc<Submitted>,
     timing: Timing,
     applied: watch::Receiver<Applied>,
     apply_progress: Arc<ApplyProgress>,
@@ -211,28 +223,22 @@ impl Consensus {
         let timing = links.timing();
         let (checkpointed, checkpoint_receiver) = watch::channel(checkpoint::snapshot_meta(&applied));
         let offers = Arc::new(SnapshotOffers::default());
-        let (machine, apply_task) = state_machine::pair(
-            applied,
-            marks,
-            hub,
-            checkpoint_receiver,
-            offers.clone(),
-            log.clone(),
-            metrics.clone(),
-        );
-        tokio::spawn(apply_task.run()); // Ends when openraft has dropped the state machine.
-        let applied = machine.applied();
-        let apply_progress = machine.progress();
         let contact = Arc::new(LeaderContact::new(timing));
+        let submitted = Arc::new(Submitted::default());
+        let applier = Applier::new(applied, marks, hub, contact.clone(), metrics.clone());
+        let applied = applier.applied();
+        let apply_progress = applier.progress();
+        let machine = StateMachine::new(applier, checkpoint_receiver, offers.clone(), log.clone());
         let (leader_sender, leader) = watch::channel(None);
         let (raft_sender, raft) = oneshot::channel();
-        let log = RaftLog::new(log, home);
+        let log = RaftLog::new(log, submitted.clone(), home);
         let peer_clients = PeerClientFactory(Arc::new(Network {
             metrics: metrics.clone(),
             links: links.clone(),
             identity,
             boot_number,
             contact: contact.clone(),
+            submitted: submitted.clone(),
             offers: offers.clone(),
             main: Handle::current(),
         }));
@@ -271,6 +277,7 @@ impl Consensus {
             identity,
             gate,
             contact: contact.clone(),
+            submitted: submitted.clone(),
             rng,
             metrics,
             snapshot_receiver: snapshot_receiver.clone(),
@@ -281,6 +288,9 @@ impl Consensus {
             raft,
             service,
             node: identity.node,
+            boot: NodeBoot { identity, boot_number },
+            started: Instant::now(),
+            submitted,
             timing,
             applied,
             checkpointed,
@@ -299,6 +309,14 @@ impl Consensus {
         self.timing
     }
 
+    /// Timer for periodic work. Its first tick is immediate. All such timers count from the same moment, so
+    /// that an idle server wakes once for all that are due.
+    pub(crate) fn every(&self, period: Duration) -> Interval {
+        let mut timer = interval_at(self.started, period);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        timer
+    }
+
     /// Sends an additional heartbeat at once, if this node is the leader.
     pub async fn send_heartbeat(&self) {
         let _ = self.raft.trigger().heartbeat().await;
@@ -309,8 +327,8 @@ impl Consensus {
         self.service.clone()
     }
 
-    /// Proposes an entry. `answer` is called with the results of its requests, on the task that applies
-    /// entries. If Raft ends first, `answer` is dropped without being called.
+    /// Proposes an entry. `answer` is called with the results of its requests, and must not block: it may run
+    /// on Raft's thread. If Raft ends first, `answer` is dropped without being called.
     pub async fn propose(
         &self,
         entry: Bytes,
@@ -326,13 +344,12 @@ impl Consensus {
     /// Returns the read index: a linearizable read that starts now must wait until the entry at this index is
     /// applied.
     pub async fn read_index(&self) -> Result<u64, ReadError> {
-        use openraft::errors::LinearizableReadError as E;
-        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-            Ok(linearizer) => Ok(linearizer.read_log_id().index()),
-            Err(RaftError::APIError(E::ForwardToLeader(_))) => Err(ReadError::NotLeader),
-            Err(RaftError::APIError(E::QuorumNotEnough(_))) => Err(ReadError::NoQuorum),
-            Err(RaftError::Fatal(_)) => Err(ReadError::Ended),
-        }
+        Confirmer::new().read_index(self).await
+    }
+
+    /// Returns true if Raft has ended.
+    fn has_ended(&self) -> bool {
+        self.raft.metrics().borrow_watched().running_state.is_err()
     }
 
     /// Progress of the apply loop.
@@ -504,6 +521,8 @@ fn config(timing: Timing) -> Config {
         election_timeout_min: millis(campaign_min),
         election_timeout_max: millis(campaign_max),
         max_payload_entries: MESSAGE_ENTRIES_MAX,
+        // See `pace`.
+        enable_heartbeat: false,
         enable_pre_vote: Some(true),
         // A restarted leader must be elected again, because reads in its old term may be stale.
         enable_leader_restore: Some(false),

@@ -29,6 +29,7 @@ use tonic::{Response, Status, transport::Channel};
 use super::{
     append, gate,
     leadership::LeaderContact,
+    read_index::Submitted,
     rpc,
     snapshot::{self, SnapshotData, SnapshotOffers},
     types::{Peer, RaftVote, Types},
@@ -55,10 +56,24 @@ pub(super) struct Network {
     pub(super) identity: Identity,
     pub(super) boot_number: u64,
     pub(super) contact: Arc<LeaderContact>,
+    pub(super) submitted: Arc<Submitted>,
     /// Snapshot for followers that are too far behind.
     pub(super) offers: Arc<SnapshotOffers>,
     /// Main runtime of the node, on which snapshots are encoded.
     pub(super) main: Handle,
+}
+
+impl Network {
+    /// Creates the message of entries or of a heartbeat.
+    pub(super) fn append_message(
+        &self,
+        request: AppendEntriesRequest<Types>,
+        header: Option<proto::Header>,
+    ) -> proto::AppendRequest {
+        // The follower may apply this commit before the leader does.
+        self.submitted.record_commit(request.leader_commit);
+        rpc::append_message(request, header, &self.contact)
+    }
 }
 
 /// Creates a client for each peer.
@@ -151,7 +166,7 @@ impl PeerClient {
         request: AppendEntriesRequest<Types>,
         within: Duration,
     ) -> Result<StreamAppendResult<Types>, PeerCallError> {
-        let message = rpc::append_message(request, Some(self.header()), &self.network.contact);
+        let message = self.network.append_message(request, Some(self.header()));
         let answer = self.call(within, |mut client| async move { client.heartbeat(message).await }).await?;
         Ok(rpc::message_appended(answer)?)
     }

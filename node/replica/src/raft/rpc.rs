@@ -78,7 +78,7 @@ pub(super) fn appended_message(result: &StreamAppendResult<Types>) -> proto::App
         Err(StreamAppendError::Conflict(log_id)) => R::Conflict(position_message(log_id)),
         Err(StreamAppendError::HigherVote(vote)) => R::HigherVote(vote_message(vote)),
     };
-    proto::AppendResponse { result: Some(result) }
+    proto::AppendResponse { result: Some(result), commit_may_wait: false }
 }
 
 /// Reads the response to an append request.

@@ -27,9 +27,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, codec::CompressionEncoding};
 
 use super::{
+    confirm::CONFIRM_KEY,
     failover::OpenAppendStream,
     gate::{self, Gate},
     leadership::LeaderContact,
+    read_index::Submitted,
     rpc,
     snapshot::SnapshotReceiver,
     state_machine::StateMachine,
@@ -55,6 +57,7 @@ pub(super) struct ServiceContext {
     pub(super) identity: Identity,
     pub(super) gate: Arc<dyn Gate>,
     pub(super) contact: Arc<LeaderContact>,
+    pub(super) submitted: Arc<Submitted>,
     pub(super) rng: Arc<dyn Rng>,
     pub(super) metrics: Arc<dyn NodeMetrics>,
     /// Receiver of snapshots.
@@ -140,10 +143,27 @@ impl RaftHandler {
             if let (Ok(_), Some((term, time_ms))) = (&answer, said) {
                 open.contact().record_leader(term, time_ms);
             }
-            Ok(rpc::appended_message(&answer))
+            let commit_may_wait = open.contact().commit_may_wait();
+            Ok(proto::AppendResponse { commit_may_wait, ..rpc::appended_message(&answer) })
         });
         let last = stream::once(async move { pending.failure.lock().take() });
         answers.chain(last.filter_map(|failure| future::ready(failure.map(Err)))).boxed()
+    }
+
+    /// Responds to a leader that asks whether this node knows a later term: see [`super::confirm`].
+    fn confirm_stream(self, requests: Streaming<proto::AppendRequest>) -> AppendResponses {
+        let confirm = move |(number, message): (usize, Result<proto::AppendRequest, Status>)| {
+            let message = message?;
+            if number == 0 {
+                self.admit(message.header.as_ref())?;
+            }
+            let request = rpc::message_append(message).map_err(malformed)?;
+            if self.0.submitted.term() > request.vote.leader_id.term {
+                return Err(Status::failed_precondition("this server knows a later term"));
+            }
+            Ok(rpc::appended_message(&Ok(None)))
+        };
+        requests.enumerate().map(confirm).boxed()
     }
 
     fn decode_append(
@@ -191,6 +211,9 @@ impl raft_server::Raft for RaftHandler {
         // Sends the response headers now. A leader that had to wait for them until the first response would
         // wait forever.
         let server = self.clone();
+        if request.metadata().contains_key(CONFIRM_KEY) {
+            return Ok(Response::new(server.confirm_stream(request.into_inner())));
+        }
         let answers = self.scoped(async move { server.append_stream(request.into_inner()) }).await;
         Ok(Response::new(answers))
     }

@@ -1,45 +1,35 @@
-//! State machine: applies committed entries, and publishes the new state.
+//! State machine of openraft: passes committed entries and received states to the [`Applier`].
 //!
-//! openraft passes batches of committed entries, on its own runtime. [`StateMachine`] forwards them to the
-//! [`Applier`], a task on the node's main runtime, and waits for it without blocking a thread. The applier
-//! decodes and applies the entries, publishes the new state and its events to the hub, and only then sends
-//! the responses. So a client that has its response also finds the state that belongs to it. Watches are
-//! woken last.
+//! openraft calls it on Raft's thread. Short work is done right there, because a change of threads takes
+//! longer than a put. Everything else goes to the node's main runtime, so that it delays no heartbeat.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
 };
 
 use futures::{Stream, StreamExt};
 use openraft::{
-    EntryPayload, OptionalSend,
-    storage::{ApplyResponder, EntryResponder, RaftStateMachine},
+    OptionalSend,
+    storage::{EntryResponder, RaftStateMachine},
     type_config::alias::SnapshotOf,
 };
-use spine_core::{Entry, Event, Index, RULES_KNOWN, State, codec};
-use spine_registry::hub::Hub;
+use spine_core::{Entry, RULES_KNOWN, State, codec};
 use spine_storage::log::{LogStore, Position};
-use tokio::{
-    sync::{mpsc, oneshot, watch},
-    time::Instant,
-};
+use tokio::{runtime::Handle, sync::watch};
 
 use super::{
-    ApplyProgress,
+    applier::{Applier, CommittedEntries},
     snapshot::{ExistingSnapshot, SnapshotData, SnapshotOffers},
-    types::{LogId, Membership, Peer, RaftEntry, Response, SnapshotMeta, StoredMembership, Types},
+    types::{LogId, Membership, Peer, SnapshotMeta, StoredMembership, Types},
     wire,
 };
-use crate::{digests::Marks, metrics_sink::NodeMetrics, startup::StartError, trace::AppliedBatch};
+use crate::{limits::SHORT_APPLY_STEPS_MAX, startup::StartError};
 
-/// Maximum number of entries, and of requests in them, that are applied between two publications. A response
-/// waits for no more than those, and for the rest of the last entry.
+/// Maximum number of entries that are applied between two publications.
 const BATCH_ENTRIES: usize = 64;
-const BATCH_REQUESTS: usize = 1_024;
-/// Maximum number of batches and received snapshots that wait for the applier.
-const BATCHES: usize = 2;
 
 /// State, with its position in the log.
 #[derive(Clone)]
@@ -83,76 +73,70 @@ impl Applied {
 
 /// Interface of the state machine for openraft.
 pub(super) struct StateMachine {
-    applier: mpsc::Sender<ApplierRequest>,
+    /// `None` while it works on the main runtime, and after it has failed there.
+    applier: Option<Applier>,
+    /// Steps of work that this task may still do before it lets Raft's other tasks run.
+    steps_left: u64,
+    main: Handle,
     applied: watch::Receiver<Applied>,
     checkpointed: watch::Receiver<Option<SnapshotMeta>>,
     offers: Arc<SnapshotOffers>,
     log: Arc<dyn LogStore>,
-    progress: Arc<ApplyProgress>,
-}
-
-/// Task for the applier, with the channel for its result.
-struct ApplierRequest {
-    task: ApplierTask,
-    done: oneshot::Sender<io::Result<()>>,
-}
-
-enum ApplierTask {
-    /// Entries to apply.
-    Entries(Vec<EntryResponder<Types>>),
-    /// State received from another node, which replaces the state of this node.
-    ReplaceState(Box<Applied>),
-}
-
-/// Applies entries, publishes the state, and sends the responses.
-pub(super) struct Applier {
-    requests: mpsc::Receiver<ApplierRequest>,
-    applied: watch::Sender<Applied>,
-    hub: Arc<Hub>,
-    marks: Arc<Marks>,
-    metrics: Arc<dyn NodeMetrics>,
-    progress: Arc<ApplyProgress>,
-}
-
-/// Creates a state machine that begins with `applied`, and its applier. `checkpointed` has the newest
-/// checkpoint.
-pub(super) fn pair(
-    applied: Applied,
-    marks: Arc<Marks>,
-    hub: Arc<Hub>,
-    checkpointed: watch::Receiver<Option<SnapshotMeta>>,
-    offers: Arc<SnapshotOffers>,
-    log: Arc<dyn LogStore>,
-    metrics: Arc<dyn NodeMetrics>,
-) -> (StateMachine, Applier) {
-    let (applier, requests) = mpsc::channel(BATCHES);
-    let (publish, published) = watch::channel(applied);
-    let progress = Arc::new(ApplyProgress::new());
-    let machine =
-        StateMachine { applier, applied: published, checkpointed, offers, log, progress: progress.clone() };
-    (machine, Applier { requests, applied: publish, hub, marks, metrics, progress })
 }
 
 impl StateMachine {
-    /// Watches the applied state.
-    pub(super) fn applied(&self) -> watch::Receiver<Applied> {
-        self.applied.clone()
+    /// Creates the state machine. `checkpointed` has the newest checkpoint. To be called on the node's main
+    /// runtime.
+    pub(super) fn new(
+        applier: Applier,
+        checkpointed: watch::Receiver<Option<SnapshotMeta>>,
+        offers: Arc<SnapshotOffers>,
+        log: Arc<dyn LogStore>,
+    ) -> Self {
+        Self {
+            applied: applier.applied(),
+            applier: Some(applier),
+            steps_left: SHORT_APPLY_STEPS_MAX,
+            main: Handle::current(),
+            checkpointed,
+            offers,
+            log,
+        }
     }
 
-    /// Progress of the applier.
-    pub(super) fn progress(&self) -> Arc<ApplyProgress> {
-        self.progress.clone()
+    async fn apply_batch(&mut self, mut entries: CommittedEntries) -> io::Result<()> {
+        if self.steps_left < SHORT_APPLY_STEPS_MAX / 2 {
+            tokio::task::yield_now().await;
+            self.steps_left = SHORT_APPLY_STEPS_MAX;
+        }
+        let applier = self.applier.as_mut().ok_or_else(ended)?;
+        let apply = || applier.apply_short(&mut entries, &mut self.steps_left, &self.main);
+        // openraft would notice a panic only with the next entry.
+        catch_unwind(AssertUnwindSafe(apply)).map_err(|_| ended())??;
+        if entries.is_empty() {
+            return Ok(());
+        }
+        self.on_main(|mut applier| async move { applier.apply_all(entries).await.map(|()| applier) }).await
     }
 
-    async fn run_on_applier(&self, task: ApplierTask) -> io::Result<()> {
-        let ended = |()| io::Error::other("the state machine has ended");
-        let (done, finished) = oneshot::channel();
-        let request = ApplierRequest { task, done };
-        // The time in which the applier gets no thread counts, too.
-        self.progress.advance();
-        self.applier.send(request).await.map_err(|_| ended(()))?;
-        finished.await.map_err(|_| ended(()))?
+    /// Lends the applier to a task on the main runtime.
+    async fn on_main<F>(&mut self, work: impl FnOnce(Applier) -> F) -> io::Result<()>
+    where
+        F: Future<Output = io::Result<Applier>> + Send + 'static,
+    {
+        let applier = self.applier.take().ok_or_else(ended)?;
+        let progress = applier.progress();
+        // The time in which the task gets no thread counts, too.
+        progress.advance();
+        let returned = self.main.spawn(work(applier)).await;
+        progress.rest();
+        self.applier = Some(returned.map_err(|_| ended())??);
+        Ok(())
     }
+}
+
+fn ended() -> io::Error {
+    io::Error::other("the state machine has ended")
 }
 
 impl RaftStateMachine<Types> for StateMachine {
@@ -170,7 +154,7 @@ impl RaftStateMachine<Types> for StateMachine {
     {
         let mut batches = entries.ready_chunks(BATCH_ENTRIES);
         while let Some(batch) = batches.next().await {
-            self.run_on_applier(ApplierTask::Entries(batch.into_iter().collect::<io::Result<_>>()?)).await?;
+            self.apply_batch(batch.into_iter().collect::<io::Result<_>>()?).await?;
         }
         Ok(())
     }
@@ -194,11 +178,16 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         // The state is already durable: see `SnapshotReceiver`.
-        self.run_on_applier(ApplierTask::ReplaceState(Box::new(Applied {
+        let applied = Applied {
             position: meta.last_log_id,
             membership: Arc::new(meta.last_membership.clone()),
             state: *snapshot.0,
-        })))
+        };
+        // Freeing the old state may take seconds.
+        self.on_main(|mut applier| async move {
+            applier.replace(applied);
+            Ok(applier)
+        })
         .await
     }
 
@@ -210,112 +199,6 @@ impl RaftStateMachine<Types> for StateMachine {
         let purged = self.log.state().purged.map(|purged| purged.index);
         let applied = self.offers.offer(&newest, purged);
         Ok(Some(openraft::Snapshot { meta: applied.meta(), snapshot: SnapshotData(applied.state.into()) }))
-    }
-}
-
-impl Applier {
-    /// Runs until openraft drops the state machine, or until an entry can't be applied.
-    pub(super) async fn run(mut self) {
-        let mut next = self.applied.borrow().clone();
-        while let Some(ApplierRequest { task, done }) = self.requests.recv().await {
-            let result = match task {
-                ApplierTask::Entries(entries) => self.apply_batch(&mut next, entries).await,
-                ApplierTask::ReplaceState(applied) => {
-                    next = *applied;
-                    self.hub.replace(next.state.clone());
-                    self.applied.send_replace(next.clone());
-                    self.metrics.installed();
-                    Ok(())
-                }
-            };
-            self.progress.rest();
-            let failed = result.is_err();
-            let _ = done.send(result);
-            if failed {
-                return;
-            }
-        }
-    }
-
-    async fn apply_batch(&self, next: &mut Applied, entries: Vec<EntryResponder<Types>>) -> io::Result<()> {
-        let mut unpublished = Unpublished::after(&next.state);
-        for (entry, responder) in entries {
-            let before = next.state.index();
-            let response = apply(next, entry, &mut unpublished.events)?;
-            self.marks.record(before, &next.state);
-            self.metrics.applied(response.0.len());
-            self.progress.advance();
-            unpublished.requests += response.0.len();
-            unpublished.answers.extend(responder.map(|responder| (responder, response)));
-            if unpublished.requests >= BATCH_REQUESTS {
-                self.publish(next, unpublished).await;
-                // Lets other tasks use the thread.
-                tokio::task::yield_now().await;
-                unpublished = Unpublished::after(&next.state);
-            }
-        }
-        self.publish(next, unpublished).await;
-        Ok(())
-    }
-
-    async fn publish(&self, next: &Applied, unpublished: Unpublished) {
-        let Unpublished { first, began, events, answers, .. } = unpublished;
-        let applying = began..Instant::now();
-        // The hub is first: when a reader learns that an entry is applied, it must find the state there.
-        let woken = self.hub.publish(next.state.clone(), &events);
-        self.applied.send_replace(next.clone());
-        for (responder, response) in answers {
-            responder.send(response);
-        }
-        if !woken.is_empty() {
-            // There may be thousands of watches. The writer gets its response before they are woken.
-            tokio::task::yield_now().await;
-            drop(woken);
-        }
-        self.metrics.published(AppliedBatch {
-            indexes: first..next.state.index().next(),
-            applying,
-            woken: Instant::now(),
-        });
-    }
-}
-
-/// Results that are not published yet.
-struct Unpublished {
-    /// Index of the first request, and the time at which it began to be applied.
-    first: Index,
-    began: Instant,
-    requests: usize,
-    events: Vec<Event>,
-    answers: Vec<(ApplyResponder<Types>, Response)>,
-}
-
-impl Unpublished {
-    fn after(published: &State) -> Self {
-        Self {
-            first: published.index().next(),
-            began: Instant::now(),
-            requests: 0,
-            events: Vec::new(),
-            answers: Vec::new(),
-        }
-    }
-}
-
-fn apply(next: &mut Applied, entry: RaftEntry, events: &mut Vec<Event>) -> io::Result<Response> {
-    next.position = Some(entry.log_id);
-    match entry.payload {
-        EntryPayload::Blank => Ok(Response::default()),
-        EntryPayload::Membership(membership) => {
-            next.membership = Arc::new(StoredMembership::new(Some(entry.log_id), membership));
-            Ok(Response::default())
-        }
-        EntryPayload::Normal(payload) => {
-            let entry = decode_supported(&payload.0, entry.log_id).map_err(io::Error::other)?;
-            let batch = next.state.apply(&entry);
-            events.extend(batch.events);
-            Ok(Response(batch.applied))
-        }
     }
 }
 

@@ -19,8 +19,8 @@ use tokio::{
 use super::requester::Requester;
 use crate::forward::session::Number;
 
-/// Longest time between two turns of a loop that handles the queue. It is a fraction of the election timeout,
-/// which is the delay that deadlines may have.
+/// Longest time between two turns of a loop that handles the queue, while anything waits. It is a fraction of
+/// the election timeout, which is the delay that deadlines may have.
 pub(super) const TURN_EVERY: Duration = Duration::from_millis(50);
 
 /// A command in progress.
@@ -225,11 +225,13 @@ impl RequestQueue {
     /// future is dropped before its end.
     pub(super) async fn wait(&mut self, has_room: bool, has_enough: impl Fn(&Self) -> bool) {
         loop {
+            // Without requests there is nothing to give up, and the end of the queue can't be near.
+            let needs_turns = self.closed || !self.commands.is_empty() || !self.renewals.is_empty();
             let arrived = tokio::select! {
                 biased;
                 Some(arrived) = self.back.recv(), if has_room => Some(arrived),
                 arrived = self.incoming.recv(), if has_room && !self.closed => arrived,
-                _ = self.turn.tick() => return self.remove_abandoned(Instant::now()),
+                _ = self.turn.tick(), if needs_turns || !has_room => return self.remove_abandoned(Instant::now()),
             };
             match arrived {
                 Some(arrived) => self.push(arrived),

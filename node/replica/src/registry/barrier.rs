@@ -9,19 +9,23 @@ use tokio::{
         mpsc::{self, error::TrySendError},
         oneshot, watch,
     },
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::gather::{Gathering, WaitLimits};
 use crate::{
     forward::LeaderClient,
     limits::READERS_WAITING_MAX,
-    raft::{Consensus, Leader, ReadError},
+    raft::{Confirmer, Consensus, Leader, ReadError},
     tasks::Task,
 };
 
-/// Timeout of a round. Readers that still wait take part in the next one.
+/// Timeout of a follower's round. Readers that still wait take part in the next one.
 const ROUND_WITHIN: Duration = Duration::from_secs(1);
+
+/// Time without readers after which a leader ends its streams to the voters, whose pings cost an idle cluster
+/// processor time.
+const STREAMS_KEPT: Duration = Duration::from_secs(5);
 
 type IndexSender = oneshot::Sender<Result<u64, ReadError>>;
 
@@ -62,7 +66,19 @@ impl ReadRounds {
         let mut leader_watch = self.consensus.leader();
         let mut waiting = Vec::new();
         let mut gathering = Gathering::new(WaitLimits::READS);
-        while readers.recv_many(&mut waiting, READERS_WAITING_MAX).await > 0 {
+        let mut confirmer = Confirmer::new();
+        loop {
+            let arrived = tokio::select! {
+                biased;
+                arrived = readers.recv_many(&mut waiting, READERS_WAITING_MAX) => arrived,
+                () = sleep(STREAMS_KEPT), if confirmer.has_streams() => {
+                    confirmer.close_streams();
+                    continue;
+                }
+            };
+            if arrived == 0 {
+                return;
+            }
             while let Some(due) = gathering.due(waiting.len(), Instant::now()) {
                 let room = READERS_WAITING_MAX - waiting.len();
                 if timeout_at(due.at, readers.recv_many(&mut waiting, room)).await == Ok(0) {
@@ -70,7 +86,7 @@ impl ReadRounds {
                 }
             }
             gathering.sent(waiting.len());
-            let index = self.round(&mut leader_watch).await;
+            let index = self.round(&mut confirmer, &mut leader_watch).await;
             gathering.answered(waiting.len(), readers.len(), Instant::now());
             for sender in waiting.drain(..) {
                 let _ = sender.send(index.clone());
@@ -78,11 +94,14 @@ impl ReadRounds {
         }
     }
 
-    async fn round(&self, leader_watch: &mut watch::Receiver<Option<Leader>>) -> Result<u64, ReadError> {
+    async fn round(
+        &self,
+        confirmer: &mut Confirmer,
+        leader_watch: &mut watch::Receiver<Option<Leader>>,
+    ) -> Result<u64, ReadError> {
         let leader = leader_watch.borrow_and_update().clone().ok_or(ReadError::NotLeader)?;
         if leader.id == self.node {
-            let confirmed = timeout(ROUND_WITHIN, self.consensus.read_index()).await;
-            return confirmed.unwrap_or(Err(ReadError::NoQuorum));
+            return confirmer.read_index(&self.consensus).await;
         }
         tokio::select! {
             biased;

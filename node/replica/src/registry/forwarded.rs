@@ -53,6 +53,11 @@ impl NodeRegistry {
         self.barrier.read_index().await.unwrap_or(Err(ReadError::NoQuorum))
     }
 
+    /// Read index for a follower that knows no later term than `term`, if that confirms this node as leader.
+    pub(crate) fn read_index_with(&self, follower: u64, term: u64) -> Option<u64> {
+        self.consensus.read_index_with(follower, term)
+    }
+
     /// Node id of the leader, as far as this node knows; 0 if there is none.
     pub(crate) fn leader_id(&self) -> u64 {
         self.consensus.leader().borrow().as_ref().map_or(0, |leader| leader.id)

@@ -37,7 +37,7 @@ impl WaitLimits {
     pub(super) const RENEWALS: Self = Self {
         clients_min: 3,
         per_client: Duration::from_millis(5),
-        longest: Duration::from_millis(30),
+        longest: Duration::from_millis(6),
         enough: 512,
     };
 
@@ -168,6 +168,6 @@ mod tests {
     fn requests_that_arrive_one_by_one_wait_for_a_limited_time() {
         let (mut gathering, now) = after_answer(WaitLimits::RENEWALS, 100, 0);
         let sent = (1..=u8::MAX).find(|at| gathering.due((*at).into(), now + ms((*at).into())).is_none());
-        assert_eq!(sent, Some(30));
+        assert_eq!(sent, Some(6));
     }
 }

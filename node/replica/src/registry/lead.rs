@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use spine_core::{
-    Applied, Command, Entry, Index, Outcome, RenewalRequest, Renewed, Request, SessionId, codec, limits,
+    Applied, Command, Entry, Index, Outcome, RenewalRequest, Renewed, Request, SessionId, Time, codec, limits,
 };
 use spine_registry::{Error, hub::Hub};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -39,6 +39,9 @@ const BUSY_ENTRIES: usize = 2;
 /// Pause after openraft refused an entry although this node still seems to lead. Leadership is being handed
 /// over, or its lease has run out.
 const AGAIN_AFTER: Duration = Duration::from_millis(10);
+
+/// Time between two turns while nothing is due soon. A turn advances cluster time and notices lost servers.
+const IDLE_TURN_EVERY: Duration = Duration::from_millis(200);
 
 /// Content of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,6 +145,8 @@ impl LeaderWriter {
             // A new cluster gets its feature level before anything else.
             self.do_duties(&batcher).await;
         }
+        let mut turns = self.consensus.every(TURN_EVERY);
+        let mut idle_turns = self.consensus.every(IDLE_TURN_EVERY);
         loop {
             let leader_now = leader_watch.borrow_and_update().as_ref().map(|leader| (leader.id, leader.term));
             if leader_now != Some((self.node, self.term)) {
@@ -155,13 +160,23 @@ impl LeaderWriter {
                 return StopReason::Drained;
             }
             let has_room = self.has_room(&batcher);
+            let is_idle = self.is_idle();
             tokio::select! {
                 biased;
                 Some(landed) = self.landed_entries.recv() => self.entry_landed(landed, &mut batcher),
                 changed = leader_watch.changed() => if changed.is_err() { return StopReason::Ended },
                 () = batcher.wait(has_room) => {}
+                _ = turns.tick(), if !is_idle => {}
+                _ = idle_turns.tick(), if is_idle => {}
             }
         }
+    }
+
+    /// Returns true if no duty can become urgent before the next idle turn.
+    fn is_idle(&self) -> bool {
+        let state = self.hub.newest();
+        let is_near = |deadline: Time| deadline.since(self.time.stamp()) <= (2 * IDLE_TURN_EVERY).into();
+        self.in_flight == 0 && state.kv().is_swept() && !state.next_deadline().is_some_and(is_near)
     }
 
     /// Returns whether another entry may be proposed now.

@@ -25,7 +25,9 @@ use crate::{
     raft::{self, Consensus, Leader, ReadError},
 };
 
-/// Interval between two checks.
+/// Interval between two checks of a node that is ready. It takes seconds to become unready.
+const READY_LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Interval between two checks of a node that isn't ready.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Longest time between two checks of a node that runs. For the rest of a longer time it was paused.
 const RUNNING_GAP_MAX: Duration = Duration::from_millis(500);
@@ -85,8 +87,13 @@ impl Readiness {
         let unready_after = self.consensus.timing().unready_after();
         let mut troubles = Troubles::default();
         let mut checked = Instant::now();
+        let mut looks = self.consensus.every(READY_LOOK_EVERY);
         loop {
-            self.wait_for_next_check().await?;
+            tokio::select! {
+                biased;
+                changed = self.leader_watch.changed() => changed.ok()?,
+                _ = looks.tick() => {}
+            }
             let obstacle = self.condition.obstacle();
             let hears_cluster = self.consensus.hears_cluster();
             // Measured last, so that it includes a pause that has caused what was seen.

@@ -1,5 +1,6 @@
 //! Tests of nodes and clusters in this process, without ports for clients.
 
+mod apply;
 mod audit;
 mod bootstrap_crash;
 mod cluster;
@@ -19,6 +20,7 @@ mod probe_held;
 mod probe_opinion;
 mod probe_schedule;
 mod probe_support;
+mod reads;
 mod recovery;
 mod registry;
 mod root_key;

@@ -126,7 +126,7 @@ async fn act_as_member(
         vote: Some(proto::Vote::default()),
         ..proto::AppendRequest::default()
     };
-    let read = proto::ReadIndexRequest { header: Some(header) };
+    let read = proto::ReadIndexRequest { header: Some(header), term: None };
     let mut raft = RaftClient::new(channel.clone());
     vec![
         MembersClient::new(channel.clone()).join(join).await.map(drop),

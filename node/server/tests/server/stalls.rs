@@ -17,6 +17,7 @@ use spine_server::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
+    runtime::{Handle, RuntimeFlavor},
     time::{sleep, timeout},
 };
 
@@ -29,8 +30,12 @@ struct Brake(Mutex<Option<mpsc::Receiver<()>>>);
 impl NodeMetrics for Brake {
     fn applied(&self, _requests: usize) {
         let held = self.0.lock().take();
-        // The other tasks of this thread move to another one, so the test doesn't depend on which those are.
-        tokio::task::block_in_place(|| held.map(|held| held.recv()));
+        let wait = || held.map(|held| held.recv());
+        match Handle::current().runtime_flavor() {
+            // The other tasks of this thread move to another one, so the test doesn't depend on which those are.
+            RuntimeFlavor::MultiThread => tokio::task::block_in_place(wait),
+            _ => wait(),
+        };
     }
 }
 
@@ -47,13 +52,17 @@ async fn a_node_is_not_ready_while_its_apply_loop_is_stuck() {
         changed.await.unwrap().unwrap();
         assert_eq!(registry.status().ready, wanted);
     };
-    let (holds, held) = mpsc::channel();
-    *brake.0.lock() = Some(held);
-    let cx = node::cx();
-    let (written, ()) = tokio::join!(registry.propose(&cx, node::put("k", "v")), becomes(false));
-    assert!(written.is_err());
-    drop(holds);
-    becomes(true).await;
+    // Raft's thread applies the first entry, and the main runtime the second.
+    for bytes in [1, limits::SHORT_APPLY_BYTES_MAX] {
+        let (holds, held) = mpsc::channel();
+        *brake.0.lock() = Some(held);
+        let cx = node::cx();
+        let (written, ()) =
+            tokio::join!(registry.propose(&cx, node::put("k", vec![0; bytes])), becomes(false));
+        assert!(written.is_err());
+        drop(holds);
+        becomes(true).await;
+    }
     node.stop().await.unwrap();
 }
 

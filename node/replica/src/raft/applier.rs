@@ -1,0 +1,243 @@
+//! Applies committed entries, and publishes the new state.
+//!
+//! The state and its events are published to the hub before the responses are sent. So a client that has its
+//! response also finds the state that belongs to it. Watchers are woken last.
+
+use std::{collections::VecDeque, io, sync::Arc};
+
+use openraft::{
+    EntryPayload,
+    storage::{ApplyResponder, EntryResponder},
+};
+use spine_core::{Command, Entry, Event, Index, State};
+use spine_registry::hub::{Hub, Woken};
+use tokio::{runtime::Handle, sync::watch, time::Instant};
+
+use super::{
+    ApplyProgress,
+    leadership::LeaderContact,
+    state_machine::{Applied, decode_supported},
+    types::{LogId, RaftEntry, Response, StoredMembership, Types},
+};
+use crate::{
+    digests::Marks,
+    limits::{SHORT_APPLY_BYTES_MAX, SHORT_APPLY_STEPS_MAX},
+    metrics_sink::NodeMetrics,
+    trace::AppliedBatch,
+};
+
+/// Number of requests after which the state is published. A response waits for no more than those, and for
+/// the rest of the last entry.
+const BATCH_REQUESTS: usize = 1_024;
+/// Steps of an entry without its requests, and of one that also drops old versions of keys.
+const ENTRY_STEPS: u64 = 100;
+const SWEEPING_ENTRY_STEPS: u64 = 5_000;
+
+/// Entries in the order of the log, each with the sender of its response if it was proposed here.
+pub(super) type CommittedEntries = VecDeque<EntryResponder<Types>>;
+
+/// Owner of the newest state.
+pub(super) struct Applier {
+    /// State with everything applied, also what isn't published yet. Boxed, because tasks pass it around.
+    next: Box<Applied>,
+    applied: watch::Sender<Applied>,
+    hub: Arc<Hub>,
+    marks: Arc<Marks>,
+    contact: Arc<LeaderContact>,
+    metrics: Arc<dyn NodeMetrics>,
+    progress: Arc<ApplyProgress>,
+}
+
+/// Results that are not published yet.
+struct Unpublished {
+    /// Index of the first request, and the time at which it began to be applied.
+    first: Index,
+    began: Instant,
+    entries: usize,
+    requests: usize,
+    events: Vec<Event>,
+    answers: Vec<(ApplyResponder<Types>, Response)>,
+}
+
+impl Applier {
+    /// Creates an applier that continues from `applied`.
+    pub(super) fn new(
+        applied: Applied,
+        marks: Arc<Marks>,
+        hub: Arc<Hub>,
+        contact: Arc<LeaderContact>,
+        metrics: Arc<dyn NodeMetrics>,
+    ) -> Self {
+        Self {
+            next: Box::new(applied.clone()),
+            applied: watch::Sender::new(applied),
+            hub,
+            marks,
+            contact,
+            metrics,
+            progress: Arc::new(ApplyProgress::new()),
+        }
+    }
+
+    /// Watches the applied state.
+    pub(super) fn applied(&self) -> watch::Receiver<Applied> {
+        self.applied.subscribe()
+    }
+
+    /// Progress of this applier.
+    pub(super) fn progress(&self) -> Arc<ApplyProgress> {
+        self.progress.clone()
+    }
+
+    /// Applies the first of `entries` as far as their work is known to fit into `steps_left`, and subtracts
+    /// it. Watchers are woken on `main`, because there may be thousands.
+    pub(super) fn apply_short(
+        &mut self,
+        entries: &mut CommittedEntries,
+        steps_left: &mut u64,
+        main: &Handle,
+    ) -> io::Result<()> {
+        self.progress.advance();
+        let mut unpublished = self.unpublished();
+        while let Some((RaftEntry { log_id, payload: EntryPayload::Normal(payload) }, _)) = entries.front()
+            && payload.0.len() <= SHORT_APPLY_BYTES_MAX
+        {
+            let log_id = *log_id;
+            let entry = decode_supported(&payload.0, log_id).map_err(io::Error::other)?;
+            let Some(left) = steps(&self.next.state, &entry).and_then(|steps| steps_left.checked_sub(steps))
+            else {
+                break;
+            };
+            *steps_left = left;
+            let responder = entries.pop_front().and_then(|(_, responder)| responder);
+            self.apply(log_id, Some(&entry), responder, &mut unpublished);
+        }
+        if let Some(woken) = self.publish(unpublished) {
+            main.spawn(async move { drop(woken) });
+        }
+        self.progress.rest();
+        Ok(())
+    }
+
+    /// Applies entries of any length.
+    pub(super) async fn apply_all(&mut self, mut entries: CommittedEntries) -> io::Result<()> {
+        while !entries.is_empty() {
+            let mut unpublished = self.unpublished();
+            while unpublished.requests < BATCH_REQUESTS
+                && let Some((RaftEntry { log_id, payload }, responder)) = entries.pop_front()
+            {
+                let entry = match payload {
+                    EntryPayload::Blank => None,
+                    EntryPayload::Membership(membership) => {
+                        self.next.membership = Arc::new(StoredMembership::new(Some(log_id), membership));
+                        None
+                    }
+                    EntryPayload::Normal(payload) => {
+                        Some(decode_supported(&payload.0, log_id).map_err(io::Error::other)?)
+                    }
+                };
+                self.apply(log_id, entry.as_ref(), responder, &mut unpublished);
+            }
+            let woken = self.publish(unpublished);
+            if woken.is_some() || !entries.is_empty() {
+                // The writers get their responses first.
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the state by one that was received from another node.
+    pub(super) fn replace(&mut self, applied: Applied) {
+        *self.next = applied;
+        self.hub.replace(self.next.state.clone());
+        self.applied.send_replace((*self.next).clone());
+        self.metrics.installed();
+    }
+
+    fn unpublished(&self) -> Unpublished {
+        Unpublished {
+            first: self.next.state.index().next(),
+            began: Instant::now(),
+            entries: 0,
+            requests: 0,
+            events: Vec::new(),
+            answers: Vec::new(),
+        }
+    }
+
+    /// Applies one log entry. `entry` is `None` for those of Raft itself.
+    fn apply(
+        &mut self,
+        log_id: LogId,
+        entry: Option<&Entry>,
+        responder: Option<ApplyResponder<Types>>,
+        unpublished: &mut Unpublished,
+    ) {
+        let before = self.next.state.index();
+        self.next.position = Some(log_id);
+        let batch = entry.map(|entry| self.next.state.apply(entry)).unwrap_or_default();
+        self.marks.record(before, &self.next.state);
+        self.metrics.applied(batch.applied.len());
+        self.progress.advance();
+        unpublished.entries += 1;
+        unpublished.requests += batch.applied.len();
+        unpublished.events.extend(batch.events);
+        unpublished.answers.extend(responder.map(|responder| (responder, Response(batch.applied))));
+    }
+
+    /// Publishes the state and sends the responses. Returns the watchers, which are woken when they are
+    /// dropped.
+    fn publish(&self, unpublished: Unpublished) -> Option<Woken> {
+        let Unpublished { first, began, entries, events, answers, .. } = unpublished;
+        if entries == 0 {
+            return None;
+        }
+        let applying = began..Instant::now();
+        // The hub is first: when a reader learns that an entry is applied, it must find the state there.
+        let woken = self.hub.publish(self.next.state.clone(), &events);
+        self.applied.send_replace((*self.next).clone());
+        for (responder, response) in answers {
+            responder.send(response);
+        }
+        let indexes = first..self.next.state.index().next();
+        self.metrics.published(AppliedBatch { indexes, applying, woken: Instant::now() });
+        if woken.is_empty() {
+            return None;
+        }
+        self.contact.await_commits();
+        Some(woken)
+    }
+}
+
+/// Steps of [work](spine_core::Work) that an entry takes. `None` unless it has only frequent commands, whose
+/// work is quickly counted.
+fn steps(state: &State, entry: &Entry) -> Option<u64> {
+    let mut steps = match (state.kv().is_swept(), entry.requests.is_empty()) {
+        (true, _) => ENTRY_STEPS,
+        (false, false) => SWEEPING_ENTRY_STEPS,
+        // It was made to drop many.
+        (false, true) => return None,
+    };
+    for request in &entry.requests {
+        let is_frequent = matches!(
+            request.command,
+            Command::Put(_)
+                | Command::Delete(_)
+                | Command::Txn(_)
+                | Command::NestedTxn(_)
+                | Command::Renew(_)
+                | Command::LeaseGrant(_)
+                | Command::LeaseRevoke(_)
+                | Command::Register(_)
+                | Command::Registration(_)
+                | Command::Deregister(_)
+                | Command::CheckUpdate(_)
+        );
+        if !is_frequent || steps > SHORT_APPLY_STEPS_MAX {
+            return None;
+        }
+        steps += state.check_work(&request.command).ok()?.0;
+    }
+    Some(steps)
+}

@@ -1,0 +1,219 @@
+//! Confirmation of a leader by a majority, for the [read index](super::read_index).
+//!
+//! The leader keeps a stream to each voter. It sends its term, and the voter responds whether it knows a
+//! later one. Neither side involves openraft or a disk. A round asks only the voters that formed the last
+//! majority. If they are late, it asks the others too.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    future::poll_fn,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use spine_proto::internal::v1::{self as proto, append_response, raft_client::RaftClient};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, timeout_at},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Status, metadata::MetadataValue};
+
+use super::{Consensus, ReadError, read_index::UnconfirmedRead, types::RaftVote, wire::vote_message};
+use crate::peer::{Lane, Link};
+
+/// Metadata key that marks a stream of append requests as one of confirmations.
+pub(super) const CONFIRM_KEY: &str = "spine-confirm";
+/// Interval at which a round asks all voters, to find the fastest ones.
+const ASK_ALL_EVERY: Duration = Duration::from_secs(1);
+/// The other voters are asked after twice the time of the last round, plus this time.
+const LATE_AFTER: Duration = Duration::from_millis(3);
+/// Requests that wait for a voter's connection. A voter with more isn't asked.
+const UNSENT_MAX: usize = 8;
+
+/// Gets read indexes while this node leads. Its streams belong to the runtime that uses it, and end with it.
+pub(crate) struct Confirmer {
+    streams: BTreeMap<u64, VoterStream>,
+    /// Nodes that formed the last majority.
+    fastest: Vec<u64>,
+    last_round: Duration,
+    ask_all_at: Instant,
+}
+
+/// Stream of confirmations to one voter.
+struct VoterStream {
+    link: Link,
+    /// Header of the first request, until that is sent.
+    header: Option<proto::Header>,
+    requests: mpsc::Sender<proto::AppendRequest>,
+    responses: BoxStream<'static, Result<proto::AppendResponse, Status>>,
+    /// Send time of each request without a response.
+    unanswered: VecDeque<Instant>,
+}
+
+/// Progress of one round.
+struct Round<'a> {
+    consensus: &'a Consensus,
+    read: UnconfirmedRead,
+    /// Voters that were asked and have not responded.
+    awaited: Vec<u64>,
+    /// Nodes that have confirmed, this one included.
+    confirmed: Vec<u64>,
+}
+
+impl Confirmer {
+    pub(crate) fn new() -> Self {
+        Self {
+            streams: BTreeMap::new(),
+            fastest: Vec::new(),
+            last_round: Duration::ZERO,
+            ask_all_at: Instant::now(),
+        }
+    }
+
+    /// Returns the log index that a linearizable read must wait for, if it began before this call.
+    pub(crate) async fn read_index(&mut self, consensus: &Consensus) -> Result<u64, ReadError> {
+        let began = Instant::now();
+        let Some(read) = consensus.begin_read() else {
+            return Err(if consensus.has_ended() { ReadError::Ended } else { ReadError::NotLeader });
+        };
+        self.streams.retain(|id, _| read.members.get_node(id).is_some());
+        let (_, lease) = consensus.timing.campaign_after();
+        let mut round = Round { consensus, read, awaited: Vec::new(), confirmed: vec![consensus.node] };
+        let mut is_confirmed = false;
+        if began < self.ask_all_at {
+            self.ask(&mut round, self.fastest.clone());
+            let late = (2 * self.last_round + LATE_AFTER).min(lease / 2);
+            is_confirmed = self.await_majority(&mut round, began + late).await;
+        } else {
+            self.ask_all_at = began + ASK_ALL_EVERY;
+        }
+        if !is_confirmed {
+            let voters = round.read.members.voter_ids().collect();
+            self.ask(&mut round, voters);
+            if !self.await_majority(&mut round, began + lease).await {
+                return Err(ReadError::NoQuorum);
+            }
+        }
+        self.last_round = began.elapsed();
+        self.fastest = round.confirmed;
+        Ok(round.read.index)
+    }
+
+    /// Returns true if any stream is open.
+    pub(crate) fn has_streams(&self) -> bool {
+        !self.streams.is_empty()
+    }
+
+    /// Ends the streams. The next round opens new ones.
+    pub(crate) fn close_streams(&mut self) {
+        self.streams.clear();
+    }
+
+    /// Asks those of `voters` that weren't asked in this round.
+    fn ask(&mut self, round: &mut Round<'_>, voters: Vec<u64>) {
+        // Servers of release 0.4.0 take the request for a heartbeat.
+        if round.consensus.contact.heartbeats_paused() {
+            return;
+        }
+        let Consensus { links, node, timing, .. } = round.consensus;
+        let vote = vote_message(&RaftVote::new_committed(round.read.term, *node));
+        for id in voters {
+            let is_asked = round.awaited.contains(&id) || round.confirmed.contains(&id);
+            let Some(peer) = round.read.members.get_node(&id).filter(|_| !is_asked) else {
+                continue;
+            };
+            if self.streams.get_mut(&id).is_some_and(|stream| stream.is_broken(timing.election_timeout()))
+                && let Some(broken) = self.streams.remove(&id)
+            {
+                links.unheard(&broken.link);
+            }
+            let stream = self.streams.entry(id).or_insert_with(|| {
+                let link = links.get(Lane::Forward, &links.addresses().current(id, &peer.address));
+                VoterStream::open(link, round.consensus.boot.header(id))
+            });
+            if stream.send(vote) {
+                round.awaited.push(id);
+            }
+        }
+    }
+
+    /// Waits until a majority has confirmed. Returns false at `deadline`, or if nobody else may respond.
+    async fn await_majority(&mut self, round: &mut Round<'_>, deadline: Instant) -> bool {
+        let responses = poll_fn(|cx| {
+            round.awaited.retain(|id| {
+                let stream = self.streams.get_mut(id).expect("an awaited voter has a stream");
+                match stream.poll_confirmed(cx) {
+                    Poll::Pending => return true,
+                    Poll::Ready(true) => round.confirmed.push(*id),
+                    Poll::Ready(false) => {
+                        round.consensus.links.unheard(&stream.link);
+                        self.streams.remove(id);
+                    }
+                }
+                false
+            });
+            let is_confirmed = round.read.is_confirmed_by(&round.confirmed);
+            if is_confirmed || round.awaited.is_empty() { Poll::Ready(is_confirmed) } else { Poll::Pending }
+        });
+        timeout_at(deadline, responses).await.unwrap_or(false)
+    }
+}
+
+impl VoterStream {
+    fn open(link: Link, header: proto::Header) -> Self {
+        let (requests, unsent) = mpsc::channel(UNSENT_MAX);
+        let mut call = Request::new(ReceiverStream::new(unsent));
+        call.metadata_mut().insert(CONFIRM_KEY, MetadataValue::from_static("true"));
+        let mut client = RaftClient::new(link.channel.clone());
+        let responses = async move { client.append(call).await.map(tonic::Response::into_inner) };
+        Self {
+            link,
+            header: Some(header),
+            requests,
+            responses: stream::once(responses).try_flatten().boxed(),
+            unanswered: VecDeque::new(),
+        }
+    }
+
+    /// Sends a request. Returns false if too many wait for the connection.
+    fn send(&mut self, vote: proto::Vote) -> bool {
+        let Ok(slot) = self.requests.try_reserve() else {
+            return false;
+        };
+        slot.send(proto::AppendRequest {
+            header: self.header.take(),
+            vote: Some(vote),
+            ..Default::default()
+        });
+        self.unanswered.push_back(Instant::now());
+        true
+    }
+
+    /// Reads responses up to that of the last request: those of earlier rounds say nothing about this one.
+    /// False if the voter refuses, or the stream has ended.
+    fn poll_confirmed(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        while !self.unanswered.is_empty() {
+            let response = std::task::ready!(self.responses.poll_next_unpin(cx));
+            let result = response.and_then(Result::ok).and_then(|response| response.result);
+            if !matches!(result, Some(append_response::Result::Matching(_))) {
+                return Poll::Ready(false);
+            }
+            self.link.heard();
+            self.unanswered.pop_front();
+        }
+        Poll::Ready(true)
+    }
+
+    /// Returns true if the stream has ended, or an earlier request has had no response for `patience`.
+    fn is_broken(&mut self, patience: Duration) -> bool {
+        match self.poll_confirmed(&mut Context::from_waker(std::task::Waker::noop())) {
+            Poll::Ready(is_open) => !is_open || self.requests.is_closed(),
+            Poll::Pending => self.unanswered.front().is_some_and(|sent| sent.elapsed() > patience),
+        }
+    }
+}
