@@ -27,7 +27,7 @@ impl Instance {
     /// Body for `/v1/catalog/register`.
     pub(crate) fn registration(self) -> String {
         let (Self { service, node, .. }, tag) = (self, self.tag());
-        let address = format!("10.{}.{}.{}", node >> 16, node >> 8 & 255, node & 255);
+        let address = format!("10.{}.{}.{}", node >> 16, (node >> 8) & 255, node & 255);
         format!(
             r#"{{"Node":"host-{node}","Address":"{address}","Service":{{"Service":"service-{service}","Port":8080,"Tags":[{tag}]}},"Check":{{"CheckID":"service:service-{service}","Name":"alive","ServiceID":"service-{service}","Status":"passing"}}}}"#
         )
