@@ -62,7 +62,8 @@ fn the_files_of_each_version_have_their_keys_and_their_history() {
         let state = snapshot.content.state.unwrap();
         let kv = state.kv();
         assert_eq!((kv.revision(), kv.compacted(), kv.len()), (Revision(12), Revision(5), 95), "{version}");
-        let rows = kv.rows(&KeyRange::all()).take(6).map(|(key, row)| {
+        let first = kv.list(&KeyRange::all(), Some(6)).rows;
+        let rows = first.iter().map(|(key, row)| {
             let (created, modified) = (row.create_revision.0, row.mod_revision.0);
             (&key[..], row.value.len(), created, modified, row.version, row.lease)
         });
