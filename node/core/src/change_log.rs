@@ -4,8 +4,8 @@
 //! and size of all events up to it. So any number of old requests can be dropped in one step, whatever they
 //! hold.
 //!
-//! The event of a key points to the records of the key/value store. It gets the form of an [`Event`] when it is
-//! read.
+//! The event of a key points to the records of the key/value store. It gets the form of an [`Event`] when it
+//! is read.
 
 use std::sync::Arc;
 

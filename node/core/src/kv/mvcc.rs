@@ -269,8 +269,8 @@ impl Kv {
         Outcome::Put { revision: self.revision, written }
     }
 
-    /// Stores a row in place of `present`. Returns false if the key already has this content and `repeat` says
-    /// that it isn't written again.
+    /// Stores a row in place of `present`. Returns false if the key already has this content and `repeat`
+    /// says that it isn't written again.
     pub(super) fn store(
         &mut self,
         w: &mut Writer,
