@@ -111,7 +111,8 @@ pub enum CheckpointError {
     /// another server or a backup.
     #[error("no checkpoint generation verifies: {0}")]
     NoneVerified(String),
-    /// There is not enough disk space to read a checkpoint. The checkpoint itself may be valid.
+    /// The engine needs disk space to read a checkpoint, and there is not enough. The checkpoint itself may be
+    /// valid.
     #[error(
         "the disk is full: {0}; free at least 256 MiB, and restart this server unless that happens automatically"
     )]

@@ -5,15 +5,14 @@
 //! open. So a generation is written, flushed and closed, and then all its files and directories are flushed
 //! here.
 //!
-//! sled also writes to a database when it opens it. So a generation is always read from a copy, both for
-//! verification and at a start, and is itself never opened again. A crash thus never interrupts a write to a
-//! current generation.
+//! sled also writes to a database when it opens it. So it never opens a generation again: `reader` reads its
+//! file, both for verification and at a start. A crash thus never interrupts a write to a current generation.
 //!
 //! Content of the directory:
 //!
 //! - `N/`: generation `N`.
 //! - `current`: the current generations, each with its log index.
-//! - `read-N/`: copy for reading, which can be removed at any time.
+//! - `read-N/`: copy that a release up to 0.4.0 has left. It is removed.
 
 #![expect(
     clippy::disallowed_methods,
@@ -21,6 +20,7 @@
 )]
 
 pub(super) mod db;
+mod reader;
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -35,7 +35,10 @@ use std::{
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 
-use self::db::{guarded, sync, sync_tree};
+use self::{
+    db::{sync, sync_tree},
+    reader::{Row, RowReader},
+};
 use super::checkpoint::{
     CheckpointError, Chunk, Engine, Generation, Header, KeptGeneration, LoadedGeneration, Verifier,
     check_chunk, check_header, newest_good,
@@ -43,7 +46,18 @@ use super::checkpoint::{
 
 /// Bytes between two flushes while a generation is written. The rate is limited in the same steps. A flush of
 /// the log at the same time waits for no more than this.
-const FLUSH_BYTES: u64 = 1024 * 1024;
+const FLUSH_BYTES: u64 = 512 * 1024;
+
+/// Bytes by which the file of an old generation is shortened at a time. A file system that frees a large file
+/// at once holds up the flushes of the log.
+const FREED_BYTES: u64 = 8 * 1024 * 1024;
+
+/// Pause after each of these steps.
+const FREED_PAUSE: Duration = Duration::from_millis(2);
+
+/// Limit of sled's cache in bytes. Nothing is read, so it is as small as can be: each of sled's 256 shards
+/// keeps its last leaves anyway.
+const CACHE_BYTES: u64 = 256;
 
 /// Number of keys that are inserted ahead of their values. sled splits a leaf at 17 keys, and then writes
 /// both halves again. A value that is stored after the last split of its leaf is written once instead of
@@ -162,6 +176,18 @@ impl SledEngine {
         fs::remove_dir_all(dir).map_err(CheckpointError::io("remove an old checkpoint"))
     }
 
+    /// Frees the blocks of a generation that isn't current any more, in small steps.
+    fn shrink(&self, generation: Generation) -> io::Result<()> {
+        let file = db::data_file(&self.generation_dir(generation))?;
+        let mut bytes = file.metadata()?.len();
+        while bytes > FREED_BYTES {
+            bytes -= FREED_BYTES;
+            file.set_len(bytes)?;
+            (self.options.pause)(FREED_PAUSE);
+        }
+        Ok(())
+    }
+
     /// Writes the database of a generation and makes it durable.
     fn fill(
         &self,
@@ -169,7 +195,7 @@ impl SledEngine {
         header: &Header,
         chunks: &mut dyn Iterator<Item = Chunk>,
     ) -> Result<(), CheckpointError> {
-        let db = db::open(dir).map_err(CheckpointError::io("open sled"))?;
+        let db = db::open(dir, CACHE_BYTES).map_err(CheckpointError::io("open sled"))?;
         let file = fs::File::open(dir.join("db")).map_err(CheckpointError::io("open sled's file"))?;
         let mut rate_limit = RateLimit { options: &self.options, unflushed: 0 };
         let mut totals = ChunkTotals::default();
@@ -201,21 +227,21 @@ impl SledEngine {
         sync(&self.dir).map_err(CheckpointError::io("flush the checkpoint directory"))
     }
 
-    /// Reads a copy of a generation through `verify`.
+    /// Reads a generation through `verify`.
     fn load(&self, generation: Generation, verify: &mut Verifier<'_>) -> Result<Header, CheckpointError> {
-        let copy = self.dir.join(format!("read-{:016x}", generation.0));
-        if copy.exists() {
-            Self::remove(&copy)?;
+        let damaged = |what: &dyn fmt::Display| CheckpointError::damaged(generation, what.to_string());
+        let mut rows = RowReader::open(&self.generation_dir(generation)).map_err(|error| damaged(&error))?;
+        let first = rows.next_row().map_err(|error| damaged(&error))?;
+        let header = first.filter(|(key, _)| key == HEADER_KEY).and_then(|(_, row)| decode_header(&row));
+        let (header, expected) = header.ok_or_else(|| damaged(&"its header can't be read"))?;
+        let mut reader =
+            ChunkReader { rows, generation, expected, found: ChunkTotals::default(), ended: false };
+        verify(&header, &mut reader).map_err(|reason| damaged(&reason))?;
+        // The verifier may have stopped early. The remaining chunks must be valid as well.
+        for chunk in reader {
+            chunk?;
         }
-        copy_tree(&self.generation_dir(generation), &copy).map_err(|error| match error.kind() {
-            io::ErrorKind::StorageFull => {
-                CheckpointError::NoRoom(format!("copy a checkpoint to read it: {error}"))
-            }
-            _ => CheckpointError::io("copy a checkpoint to read it")(error),
-        })?;
-        let outcome = read_back(&copy, generation, verify);
-        Self::remove(&copy)?;
-        outcome
+        Ok(header)
     }
 
     /// Makes `kept` the current generations, ordered from new to old.
@@ -251,9 +277,13 @@ impl Engine for SledEngine {
             return Err(error);
         }
         let before = kept.iter().find(|kept| !bad.contains(&kept.generation)).copied();
-        let kept: Vec<KeptGeneration> =
+        let current: Vec<KeptGeneration> =
             [KeptGeneration { generation, log_index: header.log_index }].into_iter().chain(before).collect();
-        self.switch(&kept)?;
+        self.switch(&current)?;
+        for old in kept.iter().filter(|old| !current.contains(old)) {
+            // Whatever remains is removed at once.
+            let _ = self.shrink(old.generation);
+        }
         self.remove_unfinished()?;
         Ok(generation)
     }
@@ -321,46 +351,9 @@ impl ChunkTotals {
     }
 }
 
-/// Reads the database in `dir` through `verify`.
-fn read_back(
-    dir: &Path,
-    generation: Generation,
-    verify: &mut Verifier<'_>,
-) -> Result<Header, CheckpointError> {
-    let damaged = |what: &str| CheckpointError::damaged(generation, what);
-    let db = db::open(dir).map_err(|error| open_error(generation, &error))?;
-    let row = guarded(|| db.get(HEADER_KEY)).map_err(|error| damaged(&error))?;
-    let (header, expected) =
-        row.and_then(|row| decode_header(&row)).ok_or_else(|| damaged("its header can't be read"))?;
-    let mut reader = ChunkReader {
-        rows: db.range([CHUNK_PREFIX]..),
-        generation,
-        expected,
-        found: ChunkTotals::default(),
-        ended: false,
-    };
-    verify(&header, &mut reader).map_err(|reason| damaged(&reason))?;
-    // The verifier may have stopped early. The remaining chunks must be valid as well.
-    for chunk in reader.by_ref() {
-        chunk?;
-    }
-    Ok(header)
-}
-
-/// Error for a copy that sled can't open. Opening writes, so it fails on a full disk although the generation
-/// is valid.
-fn open_error(generation: Generation, error: &str) -> CheckpointError {
-    // sled passes some errors on as text only.
-    if error.contains("No space left on device") {
-        CheckpointError::NoRoom(format!("open the copy of a checkpoint: {error}"))
-    } else {
-        CheckpointError::damaged(generation, error)
-    }
-}
-
 /// Iterator over the chunks of a database. Checks each of them.
 struct ChunkReader {
-    rows: sled::Iter,
+    rows: RowReader,
     generation: Generation,
     expected: ChunkTotals,
     found: ChunkTotals,
@@ -370,9 +363,9 @@ struct ChunkReader {
 impl ChunkReader {
     fn read(&mut self) -> Result<Option<Chunk>, CheckpointError> {
         let damaged = |what: String| CheckpointError::damaged(self.generation, what);
-        match guarded(|| self.rows.next().transpose()).map_err(damaged)? {
-            Some((key, value)) => {
-                let chunk = decode_chunk(&key, &value)
+        match self.rows.next_row().map_err(|error| damaged(error.to_string()))? {
+            Some(row) => {
+                let chunk = decode_chunk(row)
                     .ok_or_else(|| damaged(format!("chunk {} can't be read", self.found.chunks)))?;
                 self.found.add(&chunk);
                 Ok(Some(chunk))
@@ -408,11 +401,10 @@ fn encode_chunk(chunk: &Chunk) -> (Vec<u8>, Vec<u8>) {
     (key, value)
 }
 
-fn decode_chunk(key: &[u8], row: &[u8]) -> Option<Chunk> {
-    let mut value = row;
+fn decode_chunk((key, mut value): Row) -> Option<Chunk> {
     let checksum = value.try_get_u32_le().ok()?;
-    let whole = checksum == crc32c::crc32c_append(crc32c::crc32c(key), value);
-    whole.then(|| Chunk { key: Bytes::copy_from_slice(&key[1..]), value: Bytes::copy_from_slice(value) })
+    let whole = checksum == crc32c::crc32c_append(crc32c::crc32c(&key), &value);
+    (whole && key.first() == Some(&CHUNK_PREFIX)).then(|| Chunk { key: Bytes::from(key).slice(1..), value })
 }
 
 /// Encodes the header as a row: a CRC-32C over the rest, the log index, number and bytes of the chunks, and
@@ -482,20 +474,6 @@ fn check_no_blobs(dir: &Path) -> Result<(), CheckpointError> {
     }
 }
 
-fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_tree(&entry.path(), &target)?;
-        } else {
-            fs::copy(entry.path(), &target)?;
-        }
-    }
-    Ok(())
-}
-
 /// Creates a directory and its missing parents. Durable on return.
 fn make_dir(dir: &Path) -> io::Result<()> {
     use crate::files::{Files, OsFiles};
@@ -505,16 +483,6 @@ fn make_dir(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_full_disk_is_no_damage() {
-        let error = |code| {
-            let error = sled::Error::Io(io::Error::from_raw_os_error(code));
-            open_error(Generation(1), &error.to_string())
-        };
-        assert!(matches!(error(28), CheckpointError::NoRoom(_)));
-        assert!(matches!(error(5), CheckpointError::Damaged { .. }));
-    }
 
     #[test]
     fn sled_writes_each_value_once() {

@@ -16,19 +16,16 @@ use std::{
 /// never flushes. Our records are far shorter.
 pub(crate) const SEGMENT_BYTES: usize = 8 * 1024 * 1024;
 
-/// Size of sled's page cache in bytes.
-const CACHE_BYTES: u64 = 64 * 1024 * 1024;
-
 /// Number of attempts, and the pause between them, until sled must have released a closed database.
 const CLOSE_ATTEMPTS: u32 = 500;
 const CLOSE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Opens the database in `dir`, or creates it.
-pub(crate) fn open(dir: &Path) -> Result<sled::Db, String> {
+/// Opens the database in `dir`, or creates it. `cache_bytes` is the limit of its page cache.
+pub(crate) fn open(dir: &Path, cache_bytes: u64) -> Result<sled::Db, String> {
     let config = sled::Config::new()
         .path(dir)
         .segment_size(SEGMENT_BYTES)
-        .cache_capacity(CACHE_BYTES)
+        .cache_capacity(cache_bytes)
         .flush_every_ms(None);
     guarded(|| config.open())
 }

@@ -58,6 +58,9 @@ use super::{
 };
 use crate::files::{Files, OsFiles};
 
+/// Size of sled's page cache in bytes.
+const CACHE_BYTES: u64 = 64 * 1024 * 1024;
+
 /// Maximum bytes that are written to sled between two flushes. sled writes about three times as much, because
 /// it rewrites whole pages. That is still less than one of its segments, and it reuses a segment only after
 /// it has written a whole one in between.
@@ -103,7 +106,7 @@ impl SledLogDirectory {
             return Err(LogError::Exists(self.dir.display().to_string()));
         }
         self.make_room().map_err(LogError::io("make the log's directory"))?;
-        let db = db::open(&self.sled_dir()).map_err(recovery::sled_failed("make the log"))?;
+        let db = db::open(&self.sled_dir(), CACHE_BYTES).map_err(recovery::sled_failed("make the log"))?;
         let trees = Trees::open(db).map_err(recovery::sled_failed("make the log"))?;
         trees
             .state

@@ -48,7 +48,7 @@ pub(super) fn recover(dir: &Path, sled_dir: &Path, tail_bytes: usize) -> Result<
     }
     let open = MarkContent { closed: false, ..noted };
     mark.note(open).and_then(|()| mark.flush()).map_err(LogError::io("write the log's mark"))?;
-    let db = db::open(sled_dir).map_err(|error| damaged(&error))?;
+    let db = db::open(sled_dir, super::CACHE_BYTES).map_err(|error| damaged(&error))?;
     let trees = Trees::open(db).map_err(|error| damaged(&error))?;
     let identity = read_identity(&trees)?;
     let state = read_state(&trees)?;

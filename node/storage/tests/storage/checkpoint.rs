@@ -276,8 +276,62 @@ fn reading_leaves_the_files_alone() {
     let bench = Sled { dir: tempfile::tempdir().unwrap() };
     write(&*bench.engine(), 10).unwrap();
     let before = fs::read(bench.database(Generation(0))).unwrap();
-    load(&*bench.restarted()).unwrap();
+    bench
+        .restarted()
+        .newest_verified(&mut |_, _| {
+            assert_eq!(directories(&bench.path()), 1, "no copy is made");
+            Ok(())
+        })
+        .unwrap();
     assert!(fs::read(bench.database(Generation(0))).unwrap() == before);
+}
+
+fn open_with_sled(bench: &Sled) -> sled::Db {
+    let dir = bench.database(Generation(0)).with_file_name("");
+    sled::Config::new().path(dir).segment_size(8 << 20).flush_every_ms(None).open().unwrap()
+}
+
+/// Releases up to 0.4.0 read checkpoints with sled itself. The engine must also read each file that sled may
+/// have made of the same rows: with pages that were written again, in segments that were reused.
+#[test]
+fn the_engine_and_sled_read_the_same_rows() {
+    let bench = Sled { dir: tempfile::tempdir().unwrap() };
+    write(&*bench.engine(), 10).unwrap();
+    let db = open_with_sled(&bench);
+    let rows: Vec<_> = db.range([1]..).map(Result::unwrap).collect();
+    let found = rows.iter().map(|(key, value)| (&key[1..], &value[4..]));
+    assert!(found.eq(chunks(10, 900).iter().map(|chunk| (&chunk.key[..], &chunk.value[..]))));
+
+    let mut written = 0;
+    while written < 2 * fs::metadata(bench.database(Generation(0))).unwrap().len() {
+        for (key, value) in &rows {
+            db.insert(key, vec![0; 8 << 10]).unwrap();
+            db.insert(key, value).unwrap();
+        }
+        written += db.flush().unwrap().max(900 * (8 << 10)) as u64;
+        assert!(written < 1 << 30, "sled reuses no segment");
+    }
+    drop(db);
+    assert_eq!(load(&*bench.restarted()).unwrap().unwrap().generation, Generation(0));
+}
+
+#[test]
+fn any_damaged_byte_and_any_cut_of_a_file_is_noticed() {
+    let bench = Sled { dir: tempfile::tempdir().unwrap() };
+    let engine = bench.engine();
+    let small = (0..20_u8).map(|n| Chunk { key: vec![n].into(), value: vec![n; 3].into() });
+    engine.write(&header(1), &mut { small }, &mut accept).unwrap();
+    let path = bench.database(Generation(0));
+    let whole = fs::read(&path).unwrap();
+    for at in 0..whole.len() {
+        let mut flipped = whole.clone();
+        flipped[at] ^= 0xf0;
+        for bytes in [&flipped[..], &whole[..at]] {
+            fs::write(&path, bytes).unwrap();
+            let loaded = engine.newest_verified(&mut accept);
+            assert!(matches!(loaded, Err(CheckpointError::NoneVerified(_))), "{at}: {loaded:?}");
+        }
+    }
 }
 
 #[test]
@@ -304,7 +358,7 @@ fn writing_keeps_the_rate() {
     let began = std::time::Instant::now();
     engine.write(&header(1), &mut { chunks }, &mut accept).unwrap();
     let written = u64::try_from(began.elapsed().as_millis()).unwrap();
-    // 20 MiB at 1 MiB/s. There is no pause for the last part, which is below 4 MiB. The time spent on writing
+    // 20 MiB at 1 MiB/s. There is no pause for the last part, which is below 1 MiB. The time spent on writing
     // shortens the pauses.
     let paused = paused.load(Ordering::Relaxed);
     assert!(paused + written >= 16_000 && paused < 22_000, "{paused} ms asked for, {written} ms spent");
