@@ -47,12 +47,12 @@ pub struct LogOptions {
     /// segments are rare, and filling one with zeros takes well below a second. The sled engine has no
     /// segment files. It only derives the maximum length of an entry from this value.
     pub segment_bytes: u64,
-    /// Number of spare files that are kept for new segments. One is enough as long as a spare is prepared
-    /// faster than a segment is filled. The second one is a segment that the log doesn't need any more, and
-    /// covers a burst.
+    /// Number of old segments that are kept as spare files for new ones. A log that has more segments than
+    /// that keeps as many spares as it has segments, because it needs them until its next purge. With 0, there
+    /// are no spares.
     pub spares: usize,
-    /// Limit of the payload bytes that are kept in memory for reads. Default: 32 MiB, several times the usual
-    /// lag of healthy followers. Entries that aren't flushed are kept even beyond it.
+    /// Limit of the payload bytes that are kept in memory for reads. Default: 32 MiB. Committed entries are
+    /// dropped from 1 MiB on. Entries that aren't flushed are kept even beyond the limit.
     pub tail_bytes: usize,
     /// Limit of the bytes in the queue. Default: 32 MiB, far more than one flush takes.
     pub queue_bytes: usize,

@@ -19,6 +19,10 @@ use super::{
     tail::Tail,
 };
 
+/// Bytes of entries in memory beyond which committed ones are dropped. Only a member that lags needs them,
+/// and the system's page cache has them too.
+const COMMITTED_TAIL_BYTES: usize = 1024 * 1024;
+
 /// Flushed part of the log, as an engine records it.
 pub(crate) trait FlushedLog: fmt::Debug + Send {
     /// State of the log, without the writes that aren't flushed.
@@ -70,9 +74,6 @@ pub(crate) struct LogView<F> {
     /// Flushed part of the log, for finding entries that the tail doesn't have.
     pub(crate) flushed: F,
     phase: LogPhase,
-    /// True if the last wait of the log's thread has a timeout. It then finds a commit position without being
-    /// woken.
-    awaits_idle_time: bool,
     room_waiters: Vec<Box<dyn FnOnce() + Send>>,
 }
 
@@ -86,7 +87,6 @@ impl<F: FlushedLog> LogView<F> {
             committed: None,
             flushed,
             phase: LogPhase::Open,
-            awaits_idle_time: false,
             room_waiters: Vec::new(),
         }
     }
@@ -113,19 +113,18 @@ impl<F: FlushedLog> LogView<F> {
         }
     }
 
-    /// Stores a commit position with the last queued write. Returns false if the position is not new, or if
-    /// the log doesn't reach it.
-    fn commit(&mut self, position: Position) -> bool {
+    /// Stores a commit position with the last queued write. Ignores a position that is not new, or that the
+    /// log doesn't reach.
+    fn commit(&mut self, position: Position) {
         let news = self.submitted.committed.is_none_or(|known| known.index < position.index);
         if !news || !self.submitted.reaches(position.index) {
-            return false;
+            return;
         }
         self.submitted.committed = Some(position);
         match self.queue.back_mut() {
             Some(submission) => submission.committed = Some(position),
             None => self.committed = Some(position),
         }
-        true
     }
 
     /// Checks the records, and accepts all of them or none.
@@ -211,10 +210,8 @@ impl<F: FlushedLog> LogQueue<F> {
             Write::Truncate { after } => vec![Record::Truncate(after)],
             Write::Purge { up_to } => vec![Record::Purge(up_to)],
             Write::Committed(position) => {
-                if view.commit(position) && !view.awaits_idle_time {
-                    drop(view);
-                    self.signal();
-                }
+                // It isn't worth a wakeup: it goes with the next group, the confirmation, or the close.
+                view.commit(position);
                 return Some((done, Ok(())));
             }
         };
@@ -311,8 +308,7 @@ impl<F: FlushedLog> LogQueue<F> {
             if matches!(view.phase, LogPhase::Closing) {
                 return LogTask::Close;
             }
-            view.awaits_idle_time = has_idle_work || view.committed.is_some();
-            if !view.awaits_idle_time {
+            if !has_idle_work {
                 self.work.wait(&mut view);
             } else if self.work.wait_for(&mut view, idle_after).timed_out() && view.queue.is_empty() {
                 return LogTask::Idle;
@@ -361,6 +357,9 @@ impl<F: FlushedLog> LogQueue<F> {
             if view.tail.exceeds(self.options.tail_bytes) {
                 let flushed = view.unflushed_first();
                 view.tail.evict(self.options.tail_bytes, flushed);
+            }
+            if let Some(committed) = view.flushed.summary().committed {
+                view.tail.evict(COMMITTED_TAIL_BYTES, committed.index + 1);
             }
         });
         self.wake_room_waiters();

@@ -191,6 +191,8 @@ impl Driver {
                 driver.write_group(Vec::new(), committed, Vec::new(), 0)?;
                 driver.flush_group()?;
             }
+            // An idle log doesn't keep the memory of its largest group.
+            driver.buffer = Vec::new();
             Ok(())
         })
     }
@@ -317,7 +319,7 @@ impl Driver {
     /// any more.
     fn publish(&self, records: &[Record], offsets: &[u64]) {
         let generation = self.active.header.generation;
-        let retired = self.shared.with(|view| {
+        let (retired, live) = self.shared.with(|view| {
             let flushed = &mut view.flushed;
             flushed.stream_end = self.active.stream_end();
             for (record, offset) in records.iter().zip(offsets) {
@@ -329,10 +331,10 @@ impl Driver {
             }
             let needed = flushed.contents.oldest_generation().unwrap_or(generation);
             let kept = flushed.segments.split_off(&needed);
-            std::mem::replace(&mut flushed.segments, kept)
+            (std::mem::replace(&mut flushed.segments, kept), flushed.segments.len())
         });
         for generation in retired.into_keys() {
-            self.allocator.spares.retire(generation);
+            self.allocator.spares.retire(generation, live);
         }
     }
 

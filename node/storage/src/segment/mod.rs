@@ -113,7 +113,6 @@ impl SegmentLogDirectory {
         Ok(Opened {
             older: Vec::new(),
             contents: Contents::default(),
-            tail: Tail::default(),
             sequence: 0,
             epoch: 1,
             active,
@@ -131,17 +130,16 @@ impl SegmentLogDirectory {
     pub fn open(self) -> Result<Opened, LogError> {
         let options = checked(self.options.clone())?;
         let names = self.names()?;
-        let found = recovery::recover(&*self.files, &self.dir, &names, options.tail_bytes)?;
+        let found = recovery::recover(&*self.files, &self.dir, &names)?;
         recovery::settle(&self.files, &self.dir, &found.active, found.last_group)
             .map_err(LogError::io("flush the log as found"))?;
         let allocator = self.allocator(&options, &names)?;
         for generation in found.leftovers {
-            allocator.spares.retire(generation);
+            allocator.spares.retire(generation, found.older.len() + 1);
         }
         Ok(Opened {
             older: found.older,
             contents: found.contents,
-            tail: found.tail,
             sequence: found.sequence,
             epoch: found.epoch,
             active: found.active,
@@ -182,7 +180,6 @@ impl SegmentLogDirectory {
 pub struct Opened {
     older: Vec<OpenSegment>,
     contents: Contents,
-    tail: Tail,
     sequence: u64,
     epoch: u64,
     active: OpenSegment,
@@ -253,7 +250,7 @@ impl Opened {
         segments.insert(self.active.header.generation, self.active.live());
         let flushed =
             FlushedSegments { contents: self.contents, segments, stream_end: self.active.stream_end() };
-        let view = LogView::new(flushed, self.tail);
+        let view = LogView::new(flushed, Tail::default());
         let identity = self.active.header.identity.clone();
         let shared = Arc::new(LogQueue::new(view, self.options, self.hooks, wake));
         self.allocator.spares.replenish();

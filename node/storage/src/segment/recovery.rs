@@ -30,17 +30,16 @@ use super::{
 };
 use crate::{
     files::{File, Files, Open},
-    log::{LogError, record::Record, tail::Tail},
+    log::LogError,
 };
 
-/// Bytes that are read at a time when searching for groups after an unreadable one.
-const SEARCH_BYTES: u64 = 1024 * 1024;
+/// Bytes that are read at a time, unless a group is longer. They fit into the processor's cache.
+const READ_BYTES: u64 = 128 * 1024;
 
 /// Log that was found on disk.
 #[derive(Debug)]
 pub(super) struct RecoveredLog {
     pub(super) contents: Contents,
-    pub(super) tail: Tail,
     /// Segments before the newest one, from old to new.
     pub(super) older: Vec<OpenSegment>,
     pub(super) active: OpenSegment,
@@ -58,22 +57,16 @@ pub(super) struct RecoveredLog {
 #[derive(Debug)]
 pub(super) struct LastGroup {
     pub(super) offset: u64,
-    pub(super) bytes: Vec<u8>,
+    pub(super) bytes: Bytes,
 }
 
 /// Reads the log in `dir`. `names` are the files in it. Writes nothing.
-pub(super) fn recover(
-    files: &dyn Files,
-    dir: &Path,
-    names: &[String],
-    tail_bytes: usize,
-) -> Result<RecoveredLog, LogError> {
+pub(super) fn recover(files: &dyn Files, dir: &Path, names: &[String]) -> Result<RecoveredLog, LogError> {
     let (mut segments, leftovers) = open_chain(files, dir, names)?;
     let oldest = segments.front().ok_or_else(|| LogError::Absent(dir.display().to_string()))?;
     let mut replay = Replay {
         contents: Contents::new(oldest.header.summary.clone()),
-        tail: Tail::default(),
-        tail_bytes,
+        ahead: ReadAhead::default(),
         sequence: oldest.header.sequence,
         epoch: oldest.header.epoch,
         last_group: None,
@@ -82,6 +75,7 @@ pub(super) fn recover(
     let active = loop {
         let mut segment = segments.pop_front().expect("the loop ends at the last one");
         replay.last_group = None;
+        replay.ahead = ReadAhead::default();
         segment.end = match segments.front() {
             Some(next) => replay.read_full(&segment, &next.header)?,
             None => replay.read_newest(&segment)?,
@@ -91,9 +85,9 @@ pub(super) fn recover(
         }
         older.push(segment);
     };
-    let Replay { contents, tail, sequence, epoch, last_group, .. } = replay;
+    let Replay { contents, sequence, epoch, last_group, .. } = replay;
     check_whole(&contents, &active)?;
-    Ok(RecoveredLog { contents, tail, older, active, sequence, epoch, last_group, leftovers })
+    Ok(RecoveredLog { contents, older, active, sequence, epoch, last_group, leftovers })
 }
 
 /// Opens the newest segment, and those before it up to the first gap. Segments before a gap aren't needed any
@@ -164,8 +158,7 @@ fn check_whole(contents: &Contents, active: &OpenSegment) -> Result<(), LogError
 /// State of the stream that was read so far.
 struct Replay {
     contents: Contents,
-    tail: Tail,
-    tail_bytes: usize,
+    ahead: ReadAhead,
     /// Number of the next group.
     sequence: u64,
     epoch: u64,
@@ -222,7 +215,7 @@ impl Replay {
     fn read_group(&mut self, segment: &OpenSegment, offset: u64) -> Result<GroupRead, LogError> {
         let header = &segment.header;
         let room = header.capacity.saturating_sub(offset);
-        let first_block = read(&*segment.file, offset, as_usize(BLOCK.min(room)))?;
+        let first_block = self.ahead.read(&*segment.file, offset, BLOCK.min(room))?;
         let Some(group) = GroupHeader::decode(header.seal(), offset, &first_block) else {
             return Ok(GroupRead::Stale);
         };
@@ -233,11 +226,7 @@ impl Replay {
             return Err(damaged(header.generation, offset, "a group is missing before this one"));
         }
         let end = offset + round_up(group.bytes());
-        let bytes = Bytes::from(if end - offset > BLOCK {
-            read(&*segment.file, offset, as_usize(end - offset))?
-        } else {
-            first_block
-        });
+        let bytes = self.ahead.read(&*segment.file, offset, end - offset)?;
         let records = bytes.get(GROUP_HEADER_BYTES..as_usize(group.bytes())).and_then(|body| {
             let body = bytes.slice_ref(body);
             decode_body(header.seal(), &group, offset + GROUP_HEADER_BYTES as u64, body)
@@ -248,28 +237,14 @@ impl Replay {
         for (location, record) in records {
             let location =
                 RecordLocation { generation: header.generation, epoch: group.epoch, offset: location };
-            self.take(record, location).map_err(|reason| {
+            self.contents.step(&record, location).map_err(|reason| {
                 damaged(header.generation, location.offset, &format!("impossible: {reason}"))
             })?;
         }
         self.sequence = group.sequence + 1;
         self.epoch = group.epoch;
-        self.last_group = Some(LastGroup { offset, bytes: bytes.to_vec() });
+        self.last_group = Some(LastGroup { offset, bytes });
         Ok(GroupRead::Group { end })
-    }
-
-    fn take(&mut self, record: Record, location: RecordLocation) -> Result<(), &'static str> {
-        self.contents.step(&record, location)?;
-        match record {
-            Record::Entry(entry) => {
-                self.tail.push(entry);
-                self.tail.evict(self.tail_bytes, u64::MAX);
-            }
-            Record::Truncate(after) => self.tail.truncate(after.map_or(0, |after| after.index + 1)),
-            Record::Purge(up_to) => self.tail.purge(up_to.index + 1),
-            Record::Vote(_) | Record::Committed(_) => {}
-        }
-        Ok(())
     }
 
     /// Searches from `from` on for a group that was written when the stream was durable beyond `bad`. Returns
@@ -278,7 +253,7 @@ impl Replay {
         let header = &segment.header;
         let mut start = from;
         while start < header.capacity {
-            let piece = read(&*segment.file, start, as_usize(SEARCH_BYTES.min(header.capacity - start)))?;
+            let piece = read(&*segment.file, start, as_usize(READ_BYTES.min(header.capacity - start)))?;
             if piece.is_empty() {
                 break;
             }
@@ -293,9 +268,27 @@ impl Replay {
                     return Err(damaged(header.generation, bad, &what));
                 }
             }
-            start += SEARCH_BYTES;
+            start += READ_BYTES;
         }
         Ok(())
+    }
+}
+
+/// Piece of the segment that was read last. Most groups are a block or two long.
+#[derive(Default)]
+struct ReadAhead {
+    offset: u64,
+    bytes: Bytes,
+}
+
+impl ReadAhead {
+    /// Returns `length` bytes from `offset` on, or fewer at the end of the file. Offsets must not fall.
+    fn read(&mut self, file: &dyn File, offset: u64, length: u64) -> Result<Bytes, LogError> {
+        if offset + length > self.offset + self.bytes.len() as u64 {
+            *self = Self { offset, bytes: read(file, offset, as_usize(length.max(READ_BYTES)))?.into() };
+        }
+        let start = as_usize(offset - self.offset);
+        Ok(self.bytes.slice(start..self.bytes.len().min(start + as_usize(length))))
     }
 }
 

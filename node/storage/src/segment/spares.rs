@@ -73,8 +73,8 @@ fn unfinished_name(number: u64) -> String {
 enum SpareJob {
     /// Fill a new file.
     Prepare,
-    /// Turn segment `generation` into a spare, or remove it if there are enough.
-    Retire { generation: u64 },
+    /// Turn segment `generation` into a spare, or remove it if there are `enough`.
+    Retire { generation: u64, enough: usize },
 }
 
 /// Spare files of a log, and the queue of jobs for them.
@@ -83,7 +83,7 @@ pub(super) struct Spares {
     files: Arc<dyn Files>,
     dir: PathBuf,
     segment_bytes: u64,
-    /// Number of spares to keep. At most one of them is a new file.
+    /// Number of spares that a short log keeps. At most one of them is a new file.
     wanted: usize,
     state: Mutex<State>,
     work: Condvar,
@@ -100,7 +100,7 @@ struct State {
 }
 
 impl Spares {
-    /// Finds the spares among `names`, the files in `dir`. Keeps those of the right length, up to `wanted`,
+    /// Finds the spares among `names`, the files in `dir`. Keeps those of the right length, if they are needed,
     /// and removes the others.
     pub(super) fn open(
         files: Arc<dyn Files>,
@@ -110,12 +110,13 @@ impl Spares {
         names: &[String],
     ) -> io::Result<Self> {
         let mut state = State::default();
+        let segments = names.iter().filter(|name| matches!(FileKind::of(name), FileKind::Segment(_))).count();
         for name in names {
             match FileKind::of(name) {
                 FileKind::Spare(number) => {
                     state.next = state.next.max(number.saturating_add(1));
                     let fits = files.open(&dir.join(name), Open::Existing)?.len()? == segment_bytes;
-                    if fits && state.ready.len() < wanted {
+                    if fits && state.ready.len() < spares_needed(wanted, segments) {
                         state.ready.push_back(name.clone());
                     } else {
                         files.remove(&dir.join(name))?;
@@ -154,9 +155,10 @@ impl Spares {
     }
 
     /// Queues segment `generation` for recycling, because it isn't needed any more. The record that frees it
-    /// must be flushed.
-    pub(super) fn retire(&self, generation: u64) {
-        self.state.lock().jobs.push_back(SpareJob::Retire { generation });
+    /// must be flushed. The log still has `segments`.
+    pub(super) fn retire(&self, generation: u64, segments: usize) {
+        let enough = spares_needed(self.wanted, segments);
+        self.state.lock().jobs.push_back(SpareJob::Retire { generation, enough });
         self.work.notify_one();
     }
 
@@ -226,7 +228,7 @@ impl Spares {
     fn run(&self, job: SpareJob, pause: Duration) {
         let outcome = match job {
             SpareJob::Prepare => self.prepare(pause),
-            SpareJob::Retire { generation } => self.recycle(generation),
+            SpareJob::Retire { generation, enough } => self.recycle(generation, enough),
         };
         if let Err(error) = outcome {
             tracing::warn!(?job, %error, "a log file could not be made ready");
@@ -288,14 +290,13 @@ impl Spares {
 
     /// Turns a segment into a spare, or removes it. The directory is flushed each time, so that segments
     /// disappear in order.
-    fn recycle(&self, generation: u64) -> io::Result<()> {
+    fn recycle(&self, generation: u64, enough: usize) -> io::Result<()> {
         let segment = self.dir.join(segment_name(generation));
         let fits = self.files.open(&segment, Open::Existing)?.len()? == self.segment_bytes;
         let name = {
             let mut state = self.state.lock();
-            let enough = state.ready.len() >= self.wanted;
             state.next += 1;
-            (fits && !enough).then(|| spare_name(state.next - 1))
+            (fits && state.ready.len() < enough).then(|| spare_name(state.next - 1))
         };
         match &name {
             Some(name) => self.files.rename(&segment, &self.dir.join(name))?,
@@ -309,6 +310,13 @@ impl Spares {
         }
         Ok(())
     }
+}
+
+/// Returns the number of spares for a log of `segments`. After a purge the log reaches back to the checkpoint
+/// before the last one, and grows by as much until the next purge. With fewer spares, each round would remove
+/// files and fill new ones with zeros, which doubles the bytes that the log writes.
+fn spares_needed(wanted: usize, segments: usize) -> usize {
+    if wanted == 0 { 0 } else { wanted.max(segments) }
 }
 
 #[cfg(test)]
@@ -331,7 +339,7 @@ mod tests {
         for generation in 0..3 {
             let segment = std::fs::File::create_new(dir.join(segment_name(generation))).expect("a new file");
             segment.set_len(BYTES).expect("room");
-            spares.retire(generation);
+            spares.retire(generation, 1);
         }
         spares.run_jobs();
         assert_eq!(ready(), 2, "one of three old segments is kept");

@@ -171,6 +171,67 @@ fn only_the_newest_entries_are_read_from_memory() {
 }
 
 #[test]
+fn committed_entries_leave_the_memory_first() {
+    let files = Arc::new(disk::SimDisk::new()) as _;
+    let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() };
+    let place = SegmentLogDirectory { options, ..place(&files, Path::new("/node/log")) };
+    let log = place.create(Bytes::new(), SALT).unwrap().start().unwrap();
+    let append = |index| {
+        let entry = LogEntry { position: at(1, index), payload: vec![1; 100_000].into() };
+        write(&log, Write::Append(vec![entry])).unwrap();
+    };
+    let oldest_in_memory = || (0..40).find(|index| log.read_recent(*index..40, 0).is_some());
+    (0..30).for_each(append);
+    assert_eq!(oldest_in_memory(), Some(0));
+    write(&log, Write::Committed(at(1, 4))).unwrap();
+    append(30);
+    assert_eq!(oldest_in_memory(), Some(5));
+    write(&log, Write::Committed(at(1, 30))).unwrap();
+    append(31);
+    assert_eq!(oldest_in_memory(), Some(22), "the last mebibyte stays");
+}
+
+#[test]
+fn a_commit_position_alone_wakes_nobody() {
+    let files = Arc::new(disk::SimDisk::new()) as _;
+    let (wake, wakeups) = mpsc::channel();
+    let opened = place(&files, Path::new("/node/log")).create(Bytes::new(), SALT).unwrap();
+    let (log, mut driver) = opened.driven(Arc::new(move || wake.send(()).unwrap())).unwrap();
+    log.submit(Write::Append(entries(1, 0..2)), Box::new(Result::unwrap));
+    assert!(driver.write().unwrap());
+    driver.confirm().unwrap();
+    write(&log, Write::Committed(at(1, 1))).unwrap();
+    assert_eq!((wakeups.try_iter().count(), log.durable().committed), (1, None));
+    driver.finish().unwrap();
+    assert_eq!(log.durable().committed, Some(at(1, 1)));
+}
+
+#[test]
+fn a_log_that_is_purged_in_rounds_makes_no_new_files() {
+    const ROUND: u64 = 40;
+    let files: Arc<dyn Files> = Arc::new(disk::SimDisk::new());
+    let dir = Path::new("/node/log");
+    let opened = place(&files, dir).create(Bytes::new(), SALT).unwrap();
+    let (log, mut driver) = opened.driven(Arc::new(|| {})).unwrap();
+    let mut counts = Vec::new();
+    for index in 0..6 * ROUND {
+        // Five of them fill a segment. A purge comes with an entry, so that all rounds are alike.
+        let entry = LogEntry { position: at(1, index), payload: vec![1; 10_000].into() };
+        log.submit(Write::Append(vec![entry]), Box::new(Result::unwrap));
+        if index > ROUND && index % ROUND == 0 {
+            log.submit(Write::Purge { up_to: at(1, index - ROUND - 1) }, Box::new(Result::unwrap));
+        }
+        assert!(driver.write().unwrap());
+        driver.flush().unwrap();
+        driver.housekeep();
+        counts.push((index, files.list(dir).unwrap().len()));
+    }
+    counts.retain(|(index, _)| *index >= 2 * ROUND);
+    counts.dedup_by_key(|(_, count)| *count);
+    assert_eq!(counts, [(2 * ROUND, 18)]);
+}
+
+#[test]
 fn a_shorter_truth_replaces_a_longer_suffix_for_good() {
     on_each_log(|location| {
         let log = location.create();
