@@ -33,11 +33,15 @@ pub const LOGGED_MAX: u64 = 512 << 20;
 /// Minimum bytes of log that are worth a checkpoint at a graceful stop.
 pub const LOGGED_AT_STOP: u64 = 1 << 20;
 
+/// Length of the pieces in which the state is stored, in bytes. Whatever the limit of its cache, sled holds
+/// about 4,000 rows in memory while it writes.
+const PIECE_BYTES: usize = 4 << 10;
+
 /// Returns true if a checkpoint is due after `logged` bytes of log, with a state of `state_bytes`.
-/// Checkpoints are rare enough to cost at most twice as much as the log, and frequent enough that a restart
-/// replays little.
+/// Checkpoints are rare enough to cost about as much as the log, and frequent enough that a restart replays
+/// no more than it loads.
 pub fn due(logged: u64, state_bytes: u64) -> bool {
-    logged > (state_bytes / 2).clamp(LOGGED_MIN, LOGGED_MAX)
+    logged > state_bytes.clamp(LOGGED_MIN, LOGGED_MAX)
 }
 
 /// Metadata in the header of a checkpoint, besides the log index.
@@ -167,11 +171,8 @@ impl Checkpoints {
             meta: meta.encode_to_vec().into(),
         };
         let mut chunks = (0_u64..)
-            .zip(snapshot::chunks(state))
-            .map(|(number, chunk)| Chunk {
-                key: Bytes::copy_from_slice(&number.to_be_bytes()),
-                value: chunk.into(),
-            })
+            .zip(snapshot::chunks(state).flat_map(pieces))
+            .map(|(number, value)| Chunk { key: Bytes::copy_from_slice(&number.to_be_bytes()), value })
             .inspect(count_bytes(Step::Written, progress));
         self.engine.write(&header, &mut chunks, &mut |found, chunks| {
             if *found != header {
@@ -188,6 +189,12 @@ impl Checkpoints {
         // for it.
         Ok(self.engine.log_index_kept()?.filter(|index| *index > 0))
     }
+}
+
+/// Cuts a chunk of a snapshot into pieces. A snapshot may be cut anywhere.
+fn pieces(chunk: Vec<u8>) -> impl Iterator<Item = Bytes> {
+    let mut rest = Bytes::from(chunk);
+    std::iter::from_fn(move || (!rest.is_empty()).then(|| rest.split_to(rest.len().min(PIECE_BYTES))))
 }
 
 /// Returns a function that adds up the bytes of the chunks and reports them.
@@ -277,11 +284,19 @@ mod tests {
     }
 
     #[test]
-    fn due_after_half_the_state_but_between_32_and_512_mb() {
+    fn pieces_are_short_and_keep_the_bytes() {
+        let chunk: Vec<u8> = (0..=u8::MAX).cycle().take(2 * PIECE_BYTES + 1).collect();
+        let cut: Vec<Bytes> = pieces(chunk.clone()).collect();
+        assert_eq!(cut.iter().map(Bytes::len).collect::<Vec<_>>(), [PIECE_BYTES, PIECE_BYTES, 1]);
+        assert_eq!(cut.concat(), chunk);
+    }
+
+    #[test]
+    fn due_after_the_size_of_the_state_but_between_32_and_512_mb() {
         assert!(!due(32 << 20, 0));
-        assert!(due((32 << 20) + 1, 64 << 20));
-        assert!(!due(33 << 20, 100 << 20));
-        assert!(due(51 << 20, 100 << 20));
+        assert!(due((32 << 20) + 1, 32 << 20));
+        assert!(!due(100 << 20, 100 << 20));
+        assert!(due(101 << 20, 100 << 20));
         assert!(!due(512 << 20, 4 << 30));
         assert!(due((512 << 20) + 1, 4 << 30));
     }

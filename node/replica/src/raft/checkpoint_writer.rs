@@ -2,12 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use spine_core::State;
 use spine_storage::log::LogStore;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
     Applied, Consensus,
-    checkpoint::{self, Checkpoints, LOGGED_AT_STOP, Loaded},
+    checkpoint::{Checkpoints, LOGGED_AT_STOP, Loaded},
+    checkpoint_schedule::CheckpointSchedule,
 };
 use crate::{
     metrics_sink::NodeMetrics,
@@ -86,6 +88,7 @@ impl CheckpointWriter {
     pub async fn run(mut self, mut stop: oneshot::Receiver<()>) {
         let mut due_check = tokio::time::interval(DUE_CHECK_INTERVAL);
         due_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut schedule = CheckpointSchedule::new(self.identity.node);
         let mut not_before = Duration::ZERO;
         let is_orderly = loop {
             tokio::select! {
@@ -101,7 +104,7 @@ impl CheckpointWriter {
                 _ = due_check.tick() => {
                     self.consensus.drop_expired_snapshots();
                     let state_bytes = self.consensus.applied().borrow().state.bytes();
-                    let due = checkpoint::due(self.logged(), state_bytes);
+                    let due = schedule.check(self.logged(), state_bytes);
                     if due && self.clock.monotonic() >= not_before && self.write().await.is_err() {
                         not_before = self.clock.monotonic() + FAILURE_DELAY;
                     }
@@ -130,8 +133,10 @@ impl CheckpointWriter {
         if position <= self.newest.position {
             return Ok(self.newest.position);
         }
-        let covered = self.write_timed(applied.clone(), stream_bytes).await?;
-        let reported = self.consensus.checkpointed(&applied, covered, self.exceeds_log_limit());
+        // A state keeps all rows in memory that have changed since. openraft only needs the position.
+        let place = Applied { state: State::new(), ..applied.clone() };
+        let covered = self.write_timed(applied, stream_bytes).await?;
+        let reported = self.consensus.checkpointed(&place, covered, self.exceeds_log_limit());
         reported.await.map_err(|error| Arc::from(error.to_string()))?;
         Ok(position)
     }

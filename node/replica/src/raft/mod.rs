@@ -15,6 +15,7 @@ mod append;
 mod applier;
 mod apply_progress;
 pub mod checkpoint;
+mod checkpoint_schedule;
 pub mod checkpoint_writer;
 mod commit_hold;
 mod confirm;
