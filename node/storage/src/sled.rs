@@ -222,6 +222,7 @@ impl SledEngine {
         drop(db);
         db::wait_until_closed(&file, &*self.options.pause)
             .map_err(CheckpointError::io("wait for sled to close"))?;
+        db::collect_garbage();
         check_no_blobs(dir)?;
         sync_tree(dir).map_err(CheckpointError::io("flush a checkpoint"))?;
         sync(&self.dir).map_err(CheckpointError::io("flush the checkpoint directory"))

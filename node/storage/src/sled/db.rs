@@ -20,6 +20,9 @@ pub(crate) const SEGMENT_BYTES: usize = 8 * 1024 * 1024;
 const CLOSE_ATTEMPTS: u32 = 500;
 const CLOSE_PAUSE: Duration = Duration::from_millis(10);
 
+/// Number of rounds in which sled's garbage is collected.
+const GARBAGE_ROUNDS: u32 = 16;
+
 /// Opens the database in `dir`, or creates it. `cache_bytes` is the limit of its page cache.
 pub(crate) fn open(dir: &Path, cache_bytes: u64) -> Result<sled::Db, String> {
     let config = sled::Config::new()
@@ -54,6 +57,15 @@ pub(crate) fn wait_until_closed(file: &fs::File, pause: &dyn Fn(Duration)) -> io
         }
     }
     Err(io::Error::other("sled has not released its file"))
+}
+
+/// Frees the memory of closed databases. sled defers that until some later calls, and a checkpoint's last
+/// buffer of 8 MiB would stay until the next checkpoint.
+pub(crate) fn collect_garbage() {
+    // Garbage is freed two epochs after it was left. Each round begins an epoch, and frees a part.
+    for _ in 0..GARBAGE_ROUNDS {
+        sled::crossbeam_pin().flush();
+    }
 }
 
 /// Returns the number of values that sled has put into separate files, which it never flushes. None of our
