@@ -8,6 +8,7 @@
 mod addresses;
 mod backups;
 mod clients;
+mod declare;
 mod dns;
 mod etcd;
 mod governance;

@@ -1,6 +1,6 @@
 //! Addresses on which a port listens.
 
-use std::{fmt, iter};
+use std::{fmt, iter, mem};
 
 use serde::{
     Deserialize, Deserializer,
@@ -43,21 +43,64 @@ impl Endpoint {
     }
 }
 
+/// Fields of [`Options`] that give the addresses of one port.
+struct PortFields<'a> {
+    single: &'a mut Option<Listen>,
+    list: &'a mut Option<Vec<Listen>>,
+    parsed: &'a mut Vec<Listen>,
+}
+
 impl Options {
-    /// Moves the single addresses that a program has set into the lists. Only those are read afterwards.
-    pub(crate) fn with_address_lists(mut self) -> Self {
-        for (one, list) in [
+    fn ports(&mut self) -> impl Iterator<Item = PortFields<'_>> {
+        let fields = [
             (&mut self.http_addr, &mut self.http_addrs),
             (&mut self.https_addr, &mut self.https_addrs),
             (&mut self.grpc_addr, &mut self.grpc_addrs),
             (&mut self.etcd_addr, &mut self.etcd_addrs),
             (&mut self.dns_addr, &mut self.dns_addrs),
-        ] {
-            if let Some(one) = one.take() {
-                *list = Some(vec![one]);
+        ];
+        iter::zip(fields, &mut self.parsed_addrs).map(|((single, list), parsed)| PortFields {
+            single,
+            list,
+            parsed,
+        })
+    }
+
+    /// Moves parsed addresses from the lists to the fields that programs read. An empty list stays, and is
+    /// refused later.
+    pub(super) fn with_single_addresses(mut self) -> Self {
+        for port in self.ports() {
+            let Some(list) = port.list.take_if(|list| !list.is_empty()) else { continue };
+            *port.single = list.first().cloned();
+            if list.len() > 1 {
+                *port.parsed = list;
             }
         }
         self
+    }
+
+    /// Moves all addresses into the lists. Only those are read afterwards.
+    pub(crate) fn with_address_lists(mut self) -> Self {
+        for port in self.ports() {
+            let parsed = mem::take(port.parsed);
+            if let Some(single) = port.single.take() {
+                // A program that has replaced the first address means to replace all.
+                port.list.get_or_insert(if parsed.first() == Some(&single) { parsed } else { vec![single] });
+            }
+        }
+        self
+    }
+
+    /// Takes the addresses of the ports for which these options have none, and clears the lists of `other`.
+    pub(super) fn take_missing_addresses(&mut self, other: &mut Self) {
+        for (own, other) in iter::zip(self.ports(), other.ports()) {
+            let list = other.list.take();
+            if own.single.is_none() && own.list.is_none() {
+                *own.single = other.single.take();
+                *own.list = list;
+                *own.parsed = mem::take(other.parsed);
+            }
+        }
     }
 }
 

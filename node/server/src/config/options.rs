@@ -3,7 +3,6 @@
 
 use std::path::PathBuf;
 
-use serde::Deserialize;
 use spine_replica::tls::TlsMode;
 use spine_storage::log::LogEngine;
 
@@ -11,13 +10,11 @@ use super::{
     BackupTo, ClientAuth, Founder, HostPort, Listen, LogFormat, LogLevel, OrAlways, OrOff, Recursor, Secret,
     ServiceTtl, Span, TlsVersion,
     addresses::addresses_in_file,
+    declare::options,
     values::{network, parse_string, size, size_in_file},
 };
 
-/// Options from one source. `None`: this source doesn't set the option.
-#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Options {
+options! {
     /// Name of this server, also its node's name in the catalog [default: the machine's host name]
     #[arg(long, env = "SPINE_NAME", value_name = "NAME")]
     pub name: Option<String>,
@@ -42,6 +39,7 @@ pub struct Options {
 
     /// Addresses for Consul's HTTP API, the web UI, metrics and readiness [default: 127.0.0.1:8500]
     #[arg(
+        id = "http_addr",
         long = "http-addr",
         env = "SPINE_HTTP_ADDR",
         value_name = "HOST:PORT,…|off",
@@ -50,13 +48,9 @@ pub struct Options {
     #[serde(rename = "http-addr", default, deserialize_with = "addresses_in_file")]
     pub http_addrs: Option<Vec<Listen>>,
 
-    /// One address that a program sets. It wins over that list. Parsing fills only the list.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub http_addr: Option<Listen>,
-
     /// Addresses for the same services over TLS; needs --tls-cert and --tls-key [default: off]
     #[arg(
+        id = "https_addr",
         long = "https-addr",
         env = "SPINE_HTTPS_ADDR",
         value_name = "HOST:PORT,…|off",
@@ -64,11 +58,6 @@ pub struct Options {
     )]
     #[serde(rename = "https-addr", default, deserialize_with = "addresses_in_file")]
     pub https_addrs: Option<Vec<Listen>>,
-
-    /// One address that a program sets. It wins over that list. Parsing fills only the list.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub https_addr: Option<Listen>,
 
     /// Addresses for metrics and health alone, without TLS and without credentials [default: off]
     #[arg(long, env = "SPINE_METRICS_ADDR", value_name = "HOST:PORT,…|off", value_delimiter = ',')]
@@ -113,6 +102,7 @@ pub struct Options {
 
     /// Addresses for the native gRPC API [default: 127.0.0.1:8502]
     #[arg(
+        id = "grpc_addr",
         long = "grpc-addr",
         env = "SPINE_GRPC_ADDR",
         value_name = "HOST:PORT,…|off",
@@ -120,11 +110,6 @@ pub struct Options {
     )]
     #[serde(rename = "grpc-addr", default, deserialize_with = "addresses_in_file")]
     pub grpc_addrs: Option<Vec<Listen>>,
-
-    /// One address that a program sets. It wins over that list. Parsing fills only the list.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub grpc_addr: Option<Listen>,
 
     /// TLS on the port of the native API, with the certificate of --tls-cert. `prefer`: also accepts plain
     /// text. `require`: accepts only TLS [default: off]
@@ -138,6 +123,7 @@ pub struct Options {
     /// Addresses for etcd's API. If another process uses the default one, the server starts without it
     /// [default: dev 127.0.0.1:2379, serve off]
     #[arg(
+        id = "etcd_addr",
         long = "etcd-addr",
         env = "SPINE_ETCD_ADDR",
         value_name = "HOST:PORT,…|off",
@@ -145,11 +131,6 @@ pub struct Options {
     )]
     #[serde(rename = "etcd-addr", default, deserialize_with = "addresses_in_file")]
     pub etcd_addrs: Option<Vec<Listen>>,
-
-    /// One address that a program sets. It wins over that list. Parsing fills only the list.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub etcd_addr: Option<Listen>,
 
     /// Address that clients use for etcd's API, if it differs from the one bound
     #[arg(long, env = "SPINE_ADVERTISE_ETCD_ADDR", value_name = "HOST:PORT")]
@@ -173,14 +154,15 @@ pub struct Options {
 
     /// Addresses for DNS, over UDP and TCP. If another process uses the default one, the server starts
     /// without DNS [default: dev 127.0.0.1:8600, serve off]
-    #[arg(long = "dns-addr", env = "SPINE_DNS_ADDR", value_name = "HOST:PORT,…|off", value_delimiter = ',')]
+    #[arg(
+        id = "dns_addr",
+        long = "dns-addr",
+        env = "SPINE_DNS_ADDR",
+        value_name = "HOST:PORT,…|off",
+        value_delimiter = ','
+    )]
     #[serde(rename = "dns-addr", default, deserialize_with = "addresses_in_file")]
     pub dns_addrs: Option<Vec<Listen>>,
-
-    /// One address that a program sets. It wins over that list. Parsing fills only the list.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub dns_addr: Option<Listen>,
 
     /// Address that clients use for DNS, if it differs from the one bound
     #[arg(long, env = "SPINE_ADVERTISE_DNS_ADDR", value_name = "HOST:PORT")]
@@ -437,97 +419,4 @@ pub struct Options {
     /// none]
     #[arg(long, env = "SPINE_OTLP_ENDPOINT", value_name = "URL", hide_env_values = true)]
     pub otlp_endpoint: Option<String>,
-}
-
-impl Options {
-    /// Returns these options. Those that aren't set are taken from `other`.
-    #[must_use]
-    pub fn or(self, other: Self) -> Self {
-        Self {
-            name: self.name.or(other.name),
-            datacenter: self.datacenter.or(other.datacenter),
-            node_meta: self.node_meta.or(other.node_meta),
-            data_dir: self.data_dir.or(other.data_dir),
-            log_engine: self.log_engine.or(other.log_engine),
-            http_addr: self.http_addr.or(other.http_addr.filter(|_| self.http_addrs.is_none())),
-            http_addrs: self.http_addrs.or(other.http_addrs),
-            https_addr: self.https_addr.or(other.https_addr.filter(|_| self.https_addrs.is_none())),
-            https_addrs: self.https_addrs.or(other.https_addrs),
-            metrics_addr: self.metrics_addr.or(other.metrics_addr),
-            tls_min_version: self.tls_min_version.or(other.tls_min_version),
-            tls_cert: self.tls_cert.or(other.tls_cert),
-            tls_key: self.tls_key.or(other.tls_key),
-            tls_client_ca: self.tls_client_ca.or(other.tls_client_ca),
-            tls_client_auth: self.tls_client_auth.or(other.tls_client_auth),
-            http_socket: self.http_socket.or(other.http_socket),
-            advertise_http_addr: self.advertise_http_addr.or(other.advertise_http_addr),
-            grpc_addr: self.grpc_addr.or(other.grpc_addr.filter(|_| self.grpc_addrs.is_none())),
-            grpc_addrs: self.grpc_addrs.or(other.grpc_addrs),
-            grpc_tls: self.grpc_tls.or(other.grpc_tls),
-            advertise_grpc_addr: self.advertise_grpc_addr.or(other.advertise_grpc_addr),
-            etcd_addr: self.etcd_addr.or(other.etcd_addr.filter(|_| self.etcd_addrs.is_none())),
-            etcd_addrs: self.etcd_addrs.or(other.etcd_addrs),
-            advertise_etcd_addr: self.advertise_etcd_addr.or(other.advertise_etcd_addr),
-            etcd_tls: self.etcd_tls.or(other.etcd_tls),
-            etcd_version: self.etcd_version.or(other.etcd_version),
-            etcd_progress_interval: self.etcd_progress_interval.or(other.etcd_progress_interval),
-            etcd_auth_token: self.etcd_auth_token.or(other.etcd_auth_token),
-            tls_crl: self.tls_crl.or(other.tls_crl),
-            peer_tls_crl: self.peer_tls_crl.or(other.peer_tls_crl),
-            dns_addr: self.dns_addr.or(other.dns_addr.filter(|_| self.dns_addrs.is_none())),
-            dns_addrs: self.dns_addrs.or(other.dns_addrs),
-            advertise_dns_addr: self.advertise_dns_addr.or(other.advertise_dns_addr),
-            dns_domain: self.dns_domain.or(other.dns_domain),
-            dns_recursors: self.dns_recursors.or(other.dns_recursors),
-            dns_service_ttl: self.dns_service_ttl.or(other.dns_service_ttl),
-            dns_node_ttl: self.dns_node_ttl.or(other.dns_node_ttl),
-            dns_only_passing: self.dns_only_passing.or(other.dns_only_passing),
-            dns_truncate: self.dns_truncate.or(other.dns_truncate),
-            dns_token_file: self.dns_token_file.or(other.dns_token_file),
-            peer_addr: self.peer_addr.or(other.peer_addr),
-            advertise_peer_addr: self.advertise_peer_addr.or(other.advertise_peer_addr),
-            peer_tls: self.peer_tls.or(other.peer_tls),
-            peer_tls_cert: self.peer_tls_cert.or(other.peer_tls_cert),
-            peer_tls_key: self.peer_tls_key.or(other.peer_tls_key),
-            peer_tls_ca: self.peer_tls_ca.or(other.peer_tls_ca),
-            peer_tls_name: self.peer_tls_name.or(other.peer_tls_name),
-            peer_round_trip: self.peer_round_trip.or(other.peer_round_trip),
-            initial_cluster: self.initial_cluster.or(other.initial_cluster),
-            join: self.join.or(other.join),
-            replace: self.replace.or(other.replace),
-            governance: self.governance.or(other.governance),
-            governance_dry_run: self.governance_dry_run.or(other.governance_dry_run),
-            governance_without_tls: self.governance_without_tls.or(other.governance_without_tls),
-            initial_management_token: self.initial_management_token.or(other.initial_management_token),
-            initial_management_token_file: self
-                .initial_management_token_file
-                .or(other.initial_management_token_file),
-            governance_root: self.governance_root.or(other.governance_root),
-            kubernetes_token_file: self.kubernetes_token_file.or(other.kubernetes_token_file),
-            default_service_ttl: self.default_service_ttl.or(other.default_service_ttl),
-            history_revisions: self.history_revisions.or(other.history_revisions),
-            history_age: self.history_age.or(other.history_age),
-            history_bytes: self.history_bytes.or(other.history_bytes),
-            stop_within: self.stop_within.or(other.stop_within),
-            rules_hold: self.rules_hold.or(other.rules_hold),
-            state_quota_bytes: self.state_quota_bytes.or(other.state_quota_bytes),
-            backup_to: self.backup_to.or(other.backup_to),
-            backup_every: self.backup_every.or(other.backup_every),
-            backup_keep: self.backup_keep.or(other.backup_keep),
-            ca_seal_key: self.ca_seal_key.or(other.ca_seal_key),
-            probe_allow: self.probe_allow.or(other.probe_allow),
-            connections_max: self.connections_max.or(other.connections_max),
-            client_rate: self.client_rate.or(other.client_rate),
-            client_requests_max: self.client_requests_max.or(other.client_requests_max),
-            client_connections_max: self.client_connections_max.or(other.client_connections_max),
-            log_level: self.log_level.or(other.log_level),
-            log_format: self.log_format.or(other.log_format),
-            seal_key: self.seal_key.or(other.seal_key),
-            old_seal_key: self.old_seal_key.or(other.old_seal_key),
-            core_dumps: self.core_dumps.or(other.core_dumps),
-            config_dir: self.config_dir.or(other.config_dir),
-            strict_definitions: self.strict_definitions.or(other.strict_definitions),
-            otlp_endpoint: self.otlp_endpoint.or(other.otlp_endpoint),
-        }
-    }
 }

@@ -322,6 +322,50 @@ fn ports_that_others_reach_in_plain_text_are_known() {
 }
 
 #[test]
+fn a_program_reads_replaces_and_clears_a_parsed_address() {
+    let ports = ["http", "https", "grpc", "etcd", "dns"];
+    let line = ports.map(|port| format!("--{port}-addr {port}:1")).join(" ");
+    let file = ports.map(|port| format!("{port}-addr = '{port}:1'\n")).concat();
+    let [http_addr, https_addr, grpc_addr, etcd_addr, dns_addr] =
+        ports.map(|port| Some(OrOff::On(HostPort::new(port, 1))));
+    let expected = Options { http_addr, https_addr, grpc_addr, etcd_addr, dns_addr, ..Options::default() };
+    assert_eq!(flags(&line), expected);
+    assert_eq!(toml::from_str::<Options>(&file).unwrap(), expected);
+
+    let shown =
+        |options| Config::resolve(Mode::Dev, options, None).unwrap().shown().remove("etcd-addr").unwrap();
+    let address = |host| Some(OrOff::On(HostPort::new(host, 1)));
+    for parsed in [flags("--etcd-addr a:1,b:1"), toml::from_str("etcd-addr = ['a:1', 'b:1']").unwrap()] {
+        assert_eq!(parsed.etcd_addr, address("a"));
+        let with = |etcd_addr| Options { etcd_addr, ..parsed.clone() };
+        assert_eq!(shown(with(address("a"))), "a:1,b:1");
+        assert_eq!(shown(with(address("c"))), "c:1");
+        assert_eq!(shown(with(Some(OrOff::Off))), shown(flags("--etcd-addr off")));
+        assert_eq!(shown(with(None)), "127.0.0.1:2379");
+        assert_eq!(shown(with(None).or(flags("--etcd-addr a:1"))), "a:1");
+        assert_eq!(shown(flags("--etcd-addr a:1").or(parsed.clone())), "a:1");
+        assert_eq!(shown(Options::default().or(parsed.clone())), "a:1,b:1");
+        let etcd_addrs = ["c", "d"].map(address).into_iter().collect();
+        assert_eq!(shown(Options { etcd_addrs, ..parsed }), "c:1,d:1");
+    }
+}
+
+#[test]
+fn a_program_has_optional_options_and_updates_them() {
+    use clap::Parser;
+    #[derive(Parser)]
+    struct Optional {
+        #[command(flatten)]
+        options: Option<Options>,
+    }
+    assert_eq!(Optional::parse_from(["shop"]).options, None);
+    assert_eq!(Optional::parse_from(["shop", "--dns-addr", "a:1"]).options, Some(flags("--dns-addr a:1")));
+    let mut line = CommandLine { options: flags("--name n --dns-addr a:1,b:1") };
+    line.update_from(["shop", "--dns-addr", "a:1"]);
+    assert_eq!(line.options, flags("--name n --dns-addr a:1"));
+}
+
+#[test]
 fn a_port_takes_several_addresses_and_prefers_one_that_others_reach() {
     let shown = |config: Result<Config, ConfigError>| config.unwrap().shown().remove("etcd-addr").unwrap();
     for config in [
