@@ -69,6 +69,22 @@ fn next_line(output: impl Fn() -> String, read: &mut usize, wanted: &str) -> Str
 }
 
 #[test]
+fn an_empty_server_keeps_little_memory() {
+    let directory = tempfile::tempdir().unwrap();
+    // Each worker has pages of its own, and their number follows the machine.
+    let mut server = Server::start(directory.path(), &["dev"], &[("TOKIO_WORKER_THREADS", "2")]);
+    server.out_line("Consul HTTP API");
+    let anonymous_kib = || -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", server.process.id().unwrap())).unwrap();
+        let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();
+        line.split_whitespace().nth(1).unwrap().parse().unwrap()
+    };
+    // Without optimization, sled's tables of metrics take 20 MiB of this.
+    let is_small = wait::until(PATIENCE, || (anonymous_kib() < (48 << 10)).then_some(()));
+    assert!(is_small.is_some(), "{} KiB", anonymous_kib());
+}
+
+#[test]
 fn a_hangup_reads_the_settings_again_and_ends_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("spine.toml");

@@ -25,6 +25,7 @@ mod members;
 mod mesh;
 mod mirror;
 mod objects;
+mod on_demand;
 mod page;
 mod readiness;
 mod scan;
@@ -146,12 +147,17 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
             readiness::service(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
         );
     // Reflection is the only service whose requests are a stream. Many tools only support its older version.
-    let compiled = "the definitions were compiled with this crate";
-    let newer = reflection().build_v1().expect(compiled);
-    let older = reflection().build_v1alpha().expect(compiled);
-    let routes = unread::guarded(single, api.clone())
-        .add_service(newer.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX))
-        .add_service(older.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX));
+    // Its decoded definitions take 1 MiB, and most servers are never asked for them.
+    let newer = on_demand::OnDemand::new(|| {
+        reflection().build_v1().expect(COMPILED).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
+    });
+    let older = on_demand::OnDemand::new(|| {
+        reflection()
+            .build_v1alpha()
+            .expect(COMPILED)
+            .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
+    });
+    let routes = unread::guarded(single, api.clone()).add_service(newer).add_service(older);
     leader::name_leader(routes, api)
 }
 
@@ -170,6 +176,9 @@ fn context_within<T>(request: &Request<T>, deadline: Duration, deadline_max: Dur
         ..Context::new(Dialect::Native)
     }
 }
+
+/// Reason why building the reflection service can't fail.
+const COMPILED: &str = "the definitions were compiled with this crate";
 
 /// Reflection service, which describes the API to clients.
 fn reflection() -> tonic_reflection::server::Builder<'static> {
