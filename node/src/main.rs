@@ -12,7 +12,6 @@ use clap::{
     error::{ContextKind, ContextValue},
 };
 use indicatif::ProgressDrawTarget;
-use mimalloc::MiMalloc;
 use spine_cli::{ClientCommand, Streams, aliases};
 use spine_server::{
     Exit,
@@ -21,9 +20,6 @@ use spine_server::{
 };
 
 use self::program::{agent, fail, on_one_thread, server, setup};
-
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// Service registry and configuration store: register, find, watch and check services
 #[derive(Debug, Parser)]

@@ -1,6 +1,7 @@
 //! Commands of the binary that keep running, and what they ask of the process.
 
 pub(crate) mod agent;
+mod memory;
 pub(crate) mod server;
 pub(crate) mod setup;
 mod summary;

@@ -18,6 +18,7 @@ pub(crate) fn run(options: spine_agent::Options) -> Exit {
         return fail(Exit::Usage, &error);
     }
     raise_open_files();
+    super::memory::return_when_idle();
     on_one_thread(async {
         let [mut terminate, mut interrupt, mut hangup] = match signals() {
             Ok(signals) => signals,

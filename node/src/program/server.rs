@@ -37,6 +37,7 @@ pub(crate) fn serve(
         tracing::warn!(%error, "core dumps can't be disabled, and would contain secrets");
     }
     raise_open_files();
+    super::memory::return_when_idle();
     // Listeners, dialects and probes share this runtime. Raft has its own, so that it never waits for them.
     let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("spine").enable_all().build();
     match runtime {

@@ -148,16 +148,17 @@ pub(crate) fn misplaced(source: &Source) -> Vec<String> {
     found
 }
 
-/// The only file that may have unsafe code, for ioctl and unshare, which have no safe form.
-const UNSAFE: &str = "tests/testbed/src/sys.rs";
+/// The only files that may have unsafe code: for ioctl and unshare, and for one function of the allocator.
+/// These have no safe form.
+const UNSAFE: [&str; 2] = ["tests/testbed/src/sys.rs", "node/src/program/memory.rs"];
 
 /// Unsafe code in other files.
 pub(crate) fn unsafety(source: &Source) -> Vec<String> {
-    if source.path == UNSAFE {
+    if UNSAFE.contains(&source.path.as_str()) {
         return Vec::new();
     }
     let words = source.lines_of("unsafe").into_iter().chain(source.lines_of("unsafe_code"));
-    words.map(|line| format!("{}:{line}: unsafe code belongs in {UNSAFE}", source.path)).collect()
+    words.map(|line| format!("{}:{line}: unsafe code belongs in one of {UNSAFE:?}", source.path)).collect()
 }
 
 #[cfg(test)]
@@ -210,6 +211,6 @@ mod tests {
         let bad = "fn f() { unsafe { g() } }";
         assert_eq!(unsafety(&Source::parse("node/replica/src/a.rs", bad)).len(), 1);
         assert_eq!(unsafety(&Source::parse("node/replica/src/a.rs", "#![allow(unsafe_code)]")).len(), 1);
-        assert_eq!(unsafety(&Source::parse(super::UNSAFE, bad)), [""; 0]);
+        assert_eq!(unsafety(&Source::parse(super::UNSAFE[0], bad)), [""; 0]);
     }
 }

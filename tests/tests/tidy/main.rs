@@ -58,7 +58,7 @@ fn dialects_read_only_through_views() {
 }
 
 #[test]
-fn unsafe_code_is_in_one_module() {
+fn unsafe_code_is_only_where_it_is_allowed() {
     none(Source::all().iter().flat_map(crates::unsafety));
 }
 

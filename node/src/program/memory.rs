@@ -1,0 +1,36 @@
+//! The allocator, and the return of free memory to the system.
+//!
+//! mimalloc keeps free pages for a second, so that a busy process reuses them without a system call. It has
+//! no thread of its own: it returns them during later allocations, which an idle process doesn't make.
+
+use std::{hint::black_box, thread, time::Duration};
+
+use mimalloc::MiMalloc;
+
+#[global_allocator]
+static ALLOCATOR: MiMalloc = MiMalloc;
+
+/// Interval at which free pages are returned.
+const RETURN_EVERY: Duration = Duration::from_secs(5);
+
+#[expect(unsafe_code, reason = "the crate `mimalloc` has no safe form of this function")]
+// SAFETY: this is the signature in mimalloc.h. The function takes no pointer, and any thread may call it.
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+/// Starts the thread that returns free pages. A large amount takes too long for a thread of a runtime.
+pub(super) fn return_when_idle() {
+    let run = || {
+        // mimalloc ignores a thread that has never allocated.
+        drop(black_box(Box::new(0_u8)));
+        loop {
+            thread::sleep(RETURN_EVERY);
+            // Without force, pages that were freed just now stay for reuse.
+            mi_collect(false);
+        }
+    };
+    if let Err(error) = thread::Builder::new().name("spine-memory".into()).spawn(run) {
+        tracing::warn!(%error, "free memory won't be returned to the system while this process is idle");
+    }
+}
