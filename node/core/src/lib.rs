@@ -65,6 +65,7 @@ pub mod query;
 pub mod regex_bounds;
 pub mod rules;
 pub mod secret;
+mod sharing;
 pub mod snapshot;
 pub mod state;
 pub mod stored;

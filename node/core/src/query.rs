@@ -29,6 +29,7 @@ mod secrets;
 mod servers;
 mod shuffled;
 mod sidecar;
+mod summaries;
 mod transactions;
 mod user_events;
 
@@ -70,6 +71,7 @@ pub use self::{
     servers::{NodeOfInstanceCheck, RegisteredThrough, ServiceThrough},
     shuffled::{ShuffledInstances, ShuffledPage},
     sidecar::{PlanSidecar, SidecarChanges, SidecarSource},
+    summaries::{EndpointsOn, ServiceList, ServiceSummaries, ServiceSummariesAfter, ServiceSummary},
     transactions::{ReadCatalogTxn, ReadTxn},
     user_events::NewestUserEvents,
 };
@@ -279,9 +281,8 @@ impl Query for Services {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let mut services = Self::Value::new();
-        for instance in state.catalog().instances() {
-            let tags = services.entry(instance.service.name.clone()).or_default();
-            tags.extend(instance.service.tags.iter().cloned());
+        for (group, _) in state.catalog().groups.all() {
+            services.entry(group.spelling.clone()).or_default().extend(group.tags.iter().cloned());
         }
         self.head(state).with(services)
     }
@@ -291,7 +292,7 @@ impl Query for Services {
     }
 
     fn is_large(&self, state: &State) -> bool {
-        has_many_rows(state.catalog().instances())
+        has_many_rows(state.catalog().groups.all())
     }
 
     fn restrict(&self, mut services: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
@@ -321,11 +322,7 @@ impl Endpoint {
 
     /// Weight for load balancing in its present health. 0 if it is critical.
     pub fn weight(&self) -> u16 {
-        match self.status() {
-            Status::Passing => self.instance.service.weights.passing,
-            Status::Warning => self.instance.service.weights.warning,
-            Status::Critical => 0,
-        }
+        self.instance.weight(self.status())
     }
 
     /// Network address of the instance, or of its node if the instance has none.

@@ -5,6 +5,7 @@
 //! tables.
 
 mod addresses;
+mod groups;
 mod tombstones;
 mod write;
 
@@ -12,11 +13,11 @@ use std::{ops::Range, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use self::addresses::AddressIndex;
 pub use self::tombstones::HostRowId;
 pub(crate) use self::tombstones::HostTombstones;
+use self::{addresses::AddressIndex, groups::Groups};
 use crate::{
-    command::{NodeDefinition, NodeDetails, Service, ServiceDetails},
+    command::{NodeDefinition, NodeDetails, Service, ServiceDetails, Status},
     detailed_row,
     id::{Index, InstanceId, InstanceKey, NodeName, ServiceName},
     mesh::ProxiedCall,
@@ -61,6 +62,15 @@ impl Instance {
     /// Identity of the instance.
     pub fn key(&self) -> InstanceKey {
         InstanceKey { node: self.node.clone(), id: self.service.id.clone() }
+    }
+
+    /// Weight for load balancing with a status.
+    pub(crate) fn weight(&self, status: Status) -> u16 {
+        match status {
+            Status::Passing => self.service.weights.passing,
+            Status::Warning => self.service.weights.warning,
+            Status::Critical => 0,
+        }
     }
 }
 
@@ -123,6 +133,7 @@ pub struct Catalog {
     by_name: Tree<(NodeName, Index, NodeName), ()>,
     by_node_id: Tree<Arc<str>, Arc<Node>>,
     pub(crate) by_address: AddressIndex,
+    pub(crate) groups: Groups,
 }
 
 impl Catalog {

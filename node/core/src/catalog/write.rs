@@ -78,10 +78,7 @@ impl Catalog {
         let same = before
             .as_ref()
             .is_some_and(|instance| instance.service == *service && instance.details == *details);
-        if let Some(before) = &before {
-            self.forget_instance(before);
-        }
-        let instance = Arc::new(Instance {
+        let instance = self.with_shared_texts(Instance {
             node: node.clone(),
             service: service.clone(),
             details: details.clone(),
@@ -89,7 +86,10 @@ impl Catalog {
             create_index: before.as_ref().map_or(w.index, |instance| instance.create_index),
             modify_index: before.as_ref().filter(|_| same).map_or(w.index, |instance| instance.modify_index),
         });
-        self.load_instance(instance.clone());
+        if let Some(before) = &before {
+            self.forget_instance(before);
+        }
+        self.store_instance(instance.clone());
         if !same {
             w.emit(Change::Instance(key, Delta { before, after: Some(instance) }));
         }
@@ -118,6 +118,7 @@ impl Catalog {
     /// Removes an instance from the derived indexes.
     fn forget_instance(&mut self, instance: &Instance) {
         self.by_address.remove_instance(instance);
+        self.groups.remove(&instance.service);
         self.by_service.remove(&(instance.service.name.folded(), instance.key()));
         if let Some(service) = instance.proxied_service() {
             self.by_proxied.remove(&(service, instance.key()));
@@ -143,8 +144,13 @@ impl Catalog {
         self.nodes.put(node.name.clone(), node);
     }
 
-    pub(crate) fn load_instance(&mut self, instance: Arc<Instance>) {
+    pub(crate) fn load_instance(&mut self, instance: Instance) {
+        self.store_instance(self.with_shared_texts(instance));
+    }
+
+    fn store_instance(&mut self, instance: Arc<Instance>) {
         self.by_address.add_instance(&instance);
+        self.groups.add(&instance.service);
         self.by_service.insert((instance.service.name.folded(), instance.key()), ());
         if let Some(service) = instance.proxied_service() {
             self.by_proxied.insert((service, instance.key()), ());

@@ -137,6 +137,8 @@ impl Stamped for Check {
 pub struct Health {
     pub(crate) checks: Table<CheckKey, Arc<Check>>,
     by_instance: Tree<(NodeName, Option<InstanceId>, CheckId), ()>,
+    /// Checks that aren't passing. The worst one of an instance comes last.
+    failing: Tree<(NodeName, Option<InstanceId>, Status, CheckId), ()>,
     /// Alias checks, by the node and the instance whose health they copy.
     aliases: Tree<(NodeName, Option<InstanceId>, CheckKey), ()>,
     /// Number of checks that may have secrets.
@@ -157,6 +159,37 @@ impl Health {
     /// All checks, by node and id.
     pub fn checks(&self) -> impl Iterator<Item = &Arc<Check>> {
         self.checks.iter().map(|(_, check)| check)
+    }
+
+    /// Number of checks that aren't passing.
+    pub(crate) fn failing_count(&self) -> usize {
+        self.failing.len()
+    }
+
+    /// Checks with a status, by node and id. Passing checks are only visited if they are asked for.
+    pub(crate) fn with_status(&self, status: Status) -> Vec<&Arc<Check>> {
+        if status == Status::Passing {
+            return self.checks().filter(|check| check.status == status).collect();
+        }
+        let rows = self.failing.iter().filter(|((_, _, own, _), ())| *own == status);
+        let mut keys: Vec<_> =
+            rows.map(|((node, .., id), ())| CheckKey { node: node.clone(), id: id.clone() }).collect();
+        keys.sort();
+        keys.iter().map(|key| self.checks.get(key).expect("failing names rows of checks")).collect()
+    }
+
+    /// Nodes and instances with a check that isn't passing, each with the worst status of its own checks. A
+    /// node comes before its instances.
+    pub(crate) fn failing(&self) -> impl Iterator<Item = (&NodeName, Option<&InstanceId>, Status)> {
+        let rows = self.failing.iter().map(|((node, id, status, _), ())| (node, id.as_ref(), *status));
+        let mut rows = rows.peekable();
+        std::iter::from_fn(move || {
+            let mut worst = rows.next()?;
+            while let Some(next) = rows.next_if(|next| (next.0, next.1) == (worst.0, worst.1)) {
+                worst = next;
+            }
+            Some(worst)
+        })
     }
 
     /// Alias checks that copy the health of an instance. Without one, those of the node and of all instances

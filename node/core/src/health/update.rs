@@ -6,8 +6,9 @@ use super::{Check, Health};
 use crate::{
     command::{CheckDefinition, CheckDetails, ExistingChecks, Status},
     event::{Change, Delta},
-    id::{CheckKey, NodeName, ServiceName},
+    id::{CheckId, CheckKey, InstanceId, NodeName, ServiceName},
     limits,
+    tree::Tree,
     writer::Writer,
 };
 
@@ -20,18 +21,12 @@ impl Health {
         service: Option<ServiceName>,
         after: Option<Check>,
     ) -> Option<Arc<Check>> {
-        let before = self.checks.remove(key);
-        if let Some(before) = &before {
-            self.by_instance.remove(&index_key(before));
-            self.with_secrets -= usize::from(before.may_have_secrets());
-            if let Some(node) = before.aliased_node() {
-                self.aliases.remove(&(node.clone(), before.details.alias_service.clone(), key.clone()));
-            }
-        }
         let after = after.map(Arc::new);
-        if let Some(after) = &after {
-            self.load(after.clone());
-        }
+        let before = match &after {
+            Some(after) => self.checks.put(after.key(), after.clone()),
+            None => self.checks.remove(key),
+        };
+        self.reindex(before.as_deref(), after.as_deref());
         if before.is_some() || after.is_some() {
             w.emit(Change::Check(key.clone(), service, Delta { before, after: after.clone() }));
         }
@@ -39,12 +34,17 @@ impl Health {
     }
 
     pub(crate) fn load(&mut self, check: Arc<Check>) {
-        self.by_instance.insert(index_key(&check), ());
-        self.with_secrets += usize::from(check.may_have_secrets());
-        if let Some(node) = check.aliased_node() {
-            self.aliases.insert((node.clone(), check.details.alias_service.clone(), check.key()), ());
-        }
+        self.reindex(None, Some(&check));
         self.checks.put(check.key(), check);
+    }
+
+    /// Updates the derived fields after a change of a row.
+    fn reindex(&mut self, before: Option<&Check>, after: Option<&Check>) {
+        replace(&mut self.by_instance, before.map(instance_entry), after.map(instance_entry));
+        replace(&mut self.failing, before.and_then(failing_entry), after.and_then(failing_entry));
+        replace(&mut self.aliases, before.and_then(alias_entry), after.and_then(alias_entry));
+        self.with_secrets += usize::from(after.is_some_and(Check::may_have_secrets));
+        self.with_secrets -= usize::from(before.is_some_and(Check::may_have_secrets));
     }
 
     /// Row that results from registering a definition over the existing row. `None` if nothing changes.
@@ -101,8 +101,33 @@ impl Check {
     }
 }
 
-fn index_key(check: &Check) -> (NodeName, Option<crate::id::InstanceId>, crate::id::CheckId) {
+/// Replaces an entry of an index. An entry that stays the same isn't written, because a write copies the
+/// nodes on its path.
+fn replace<K: Ord + Clone>(index: &mut Tree<K, ()>, before: Option<K>, after: Option<K>) {
+    if before == after {
+        return;
+    }
+    if let Some(before) = before {
+        index.remove(&before);
+    }
+    if let Some(after) = after {
+        index.insert(after, ());
+    }
+}
+
+fn instance_entry(check: &Check) -> (NodeName, Option<InstanceId>, CheckId) {
     (check.node.clone(), check.definition.service.clone(), check.definition.id.clone())
+}
+
+fn failing_entry(check: &Check) -> Option<(NodeName, Option<InstanceId>, Status, CheckId)> {
+    (check.status != Status::Passing).then(|| {
+        let (node, instance, id) = instance_entry(check);
+        (node, instance, check.status, id)
+    })
+}
+
+fn alias_entry(check: &Check) -> Option<(NodeName, Option<InstanceId>, CheckKey)> {
+    Some((check.aliased_node()?.clone(), check.details.alias_service.clone(), check.key()))
 }
 
 /// Cuts an output to its limit, at a character boundary.

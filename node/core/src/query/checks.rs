@@ -147,9 +147,11 @@ impl Query for AllChecks {
     type Value = Vec<CheckView>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let wanted = |check: &&Arc<Check>| self.status.is_none_or(|status| check.status == status);
-        let checks =
-            state.health().checks().filter(wanted).map(|check| CheckView::of(state, check)).collect();
+        let view = |check| CheckView::of(state, check);
+        let checks = match self.status {
+            Some(status) => state.health().with_status(status).into_iter().map(view).collect(),
+            None => state.health().checks().map(view).collect(),
+        };
         self.head(state).with(checks)
     }
 

@@ -167,6 +167,7 @@ impl State {
                 continue;
             };
             changed = true;
+            let check = check.with_shared_texts(&self.catalog, &self.health);
             let key = check.key();
             let moved = self.health.check(&key).map(|before| before.definition.service.clone());
             for id in [moved.flatten(), definition.service.clone()].into_iter().flatten() {

@@ -6,6 +6,8 @@ use super::{
 };
 use crate::{
     codec::{self, DecodeError},
+    deadline::DeadlineKey,
+    health::Check,
     id::{CheckKey, InstanceKey, NodeName},
 };
 
@@ -117,10 +119,12 @@ tables! { state:
     Instances = 6, Some(3), Some("service instances"), state.catalog.instances,
         |InstanceKey { .. }, row| state.catalog.load_instance(row);
     Checks = 7, Some(4), Some("checks"), state.health.checks,
-        |CheckKey { .. }, row| state.health.load(row);
+        |CheckKey { .. }, row|
+            state.health.load(Check::with_shared_texts(row, &state.catalog, &state.health).into());
     Leases = 8, Some(5), Some("leases"), state.leases.rows;
     Heartbeats = 9, Some(6), Some("heartbeats"), state.heartbeats;
-    Deadlines = 10, Some(7), None, state.deadlines.rows, |key, row| state.deadlines.load(key, row);
+    Deadlines = 10, Some(7), None, state.deadlines.rows,
+        |key, row| state.deadlines.load(DeadlineKey::with_shared_texts(key, &state.health), row);
     Sessions = 11, Some(8), Some("request sessions"), state.sessions.rows,
         |id, row| state.load_session(id, row);
     SessionOutcomes = 17, Some(8), None, state.sessions.outcomes;

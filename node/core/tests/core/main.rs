@@ -12,6 +12,7 @@ mod fuzz;
 mod host_model;
 mod hosts;
 mod identities;
+mod large_catalog;
 mod model;
 mod regex_bounds;
 mod restore;

@@ -12,6 +12,7 @@ mod config_entry;
 mod etcd;
 mod governance;
 mod identity;
+pub(crate) mod lists;
 mod mesh;
 mod mirror;
 mod parse;
@@ -165,6 +166,10 @@ impl Script {
         let entry = codec::decode_entry(&codec::encode_entry(&entry, self.state.rules()))
             .expect("an entry comes back");
         let batch = self.state.apply(&entry);
+        // Scripts that reach a bound of the catalog would take minutes.
+        if self.state.catalog().instances().nth(200).is_none() {
+            lists::compare(&self.state);
+        }
         let mut lines: Vec<_> = batch.applied.iter().map(show::applied).collect();
         lines.extend(
             batch.events.iter().flat_map(|event| event.each(&[Topic::All])).map(|event| show::event(&event)),

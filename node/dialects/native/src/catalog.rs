@@ -1,8 +1,8 @@
 //! The catalog: registration, lists and resolution.
 
 use spine_core::{
-    Command, Endpoint, FindInstance, InstanceKey, Nodes, Outcome, ServiceHealth, ServicesAfter,
-    Status as Health,
+    Command, Endpoint, FindInstance, InstanceKey, Nodes, Outcome, ServiceHealth, ServiceSummariesAfter,
+    ServiceSummary, ServicesAfter, Status as Health,
 };
 use spine_proto::{
     v1::{self, catalog_server::Catalog},
@@ -87,9 +87,9 @@ impl Catalog for Api {
             after => Some(decode::service_name(after)?),
         };
         // One row more than requested shows whether more follow.
-        let query = ServicesAfter { after, limit: limit + 1 };
+        let query = ServiceSummariesAfter(ServicesAfter { after, limit: limit + 1 });
         let response = self.answer(&cx, query, move |services, header| {
-            let (services, more) = page::cut(services.iter().map(|service| summary(service)), limit);
+            let (services, more) = page::cut(services.iter().map(summary), limit);
             Response::new(v1::ListServicesResponse { header: Some(header), services, more })
         });
         Ok(response.await?)
@@ -141,21 +141,15 @@ impl Catalog for Api {
     }
 }
 
-/// Summary of a service, computed from all of its instances.
-fn summary(endpoints: &[Endpoint]) -> v1::ServiceSummary {
-    let mut summary = v1::ServiceSummary::default();
-    let mut tags = std::collections::BTreeSet::new();
-    for endpoint in endpoints {
-        let service = &endpoint.instance.service;
-        summary.name = service.name.to_string();
-        tags.extend(service.tags.iter().map(ToString::to_string));
-        match endpoint.status() {
-            Health::Passing => summary.passing += 1,
-            Health::Warning => summary.warning += 1,
-            Health::Critical => summary.critical += 1,
-        }
+fn summary(service: &ServiceSummary) -> v1::ServiceSummary {
+    let count = |status| u32::try_from(service.count(status)).unwrap_or(u32::MAX);
+    v1::ServiceSummary {
+        name: service.name.to_string(),
+        tags: page::cut(service.tags.iter().map(ToString::to_string), usize::MAX).0,
+        passing: count(Health::Passing),
+        warning: count(Health::Warning),
+        critical: count(Health::Critical),
     }
-    v1::ServiceSummary { tags: page::cut(tags.into_iter(), usize::MAX).0, ..summary }
 }
 
 /// Returns true if an instance has this version (any, if it is empty) and all of these tags.

@@ -139,15 +139,15 @@ impl Page {
         items: &[T],
         row: impl Fn(&T) -> [Line; N],
     ) {
-        let pages = items.len().div_ceil(limits::UI_ROWS_MAX);
-        let number = visit.field(name).parse().unwrap_or(1).clamp(1, pages.max(1));
-        let Some(shown) = items.chunks(limits::UI_ROWS_MAX).nth(number - 1) else {
+        let shown = shown_rows(visit, name, items);
+        if shown.is_empty() {
             return self.paragraph(quiet(format!("No {name}.")));
-        };
+        }
         let rows = shown.iter().map(|item| row(item).into()).collect();
         self.blocks.push(Block::Table(Table { name, columns: columns.into(), rows }));
+        let pages = items.len().div_ceil(limits::UI_ROWS_MAX);
         if pages > 1 {
-            self.pager(visit, name, number, pages);
+            self.pager(visit, name, page_number(visit, name, items.len()), pages);
         }
     }
 
@@ -178,6 +178,16 @@ impl Page {
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
         }
     }
+}
+
+/// Items that the table with this name shows in a visit.
+pub(super) fn shown_rows<'a, T>(visit: &Visit, name: &str, items: &'a [T]) -> &'a [T] {
+    items.chunks(limits::UI_ROWS_MAX).nth(page_number(visit, name, items.len()) - 1).unwrap_or_default()
+}
+
+/// Page of a table that a visit asks for. The first is 1.
+fn page_number(visit: &Visit, name: &str, rows: usize) -> usize {
+    visit.field(name).parse().unwrap_or(1).clamp(1, rows.div_ceil(limits::UI_ROWS_MAX).max(1))
 }
 
 impl From<Error> for Page {

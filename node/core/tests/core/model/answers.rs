@@ -9,7 +9,7 @@ use spine_core::{
     InstanceKey, Interest, Key, KeyNames, KeyQueue, KeyRange, KvRow, LeaseId, LeaseUsage, LeaseView,
     ListKeys, Members, Node, NodeChecks, NodeName, NodeServices, Nodes, OneCheck, OneLease, OneMember, Page,
     PlaceInQueue, Query, QueuePlace, Revision, RoomInQueue, ServiceChecks, ServiceHealth, ServiceName,
-    Services, State, Status, Topic, codec,
+    ServiceSummaries, Services, State, Status, Topic, codec,
 };
 
 use super::steps;
@@ -119,6 +119,7 @@ impl AnswerRecorder<'_> {
         self.ask("nodes", &Nodes, |nodes| nodes);
         self.ask("services", &Services, |services| services);
         self.ask("endpoints", &AllEndpoints, endpoints);
+        self.ask("summaries", &ServiceSummaries, |list| format!("{:?}", list.services));
         let member = OneMember(NodeName::parse("s1").expect("a name"));
         self.ask("member", &member, |found| found.map(|view| (view.member, view.liveness)));
         self.ask("members", &Members, |all| -> Vec<_> {

@@ -352,6 +352,8 @@ fn register() -> impl Strategy<Value = Command> {
     let service = (select(&SERVICES[..]), instance(), select(vec![80, 81]), any::<bool>());
     let service = service.prop_map(|(name, id, port, tagged)| spine_core::Service {
         port,
+        meta: (port == 81).then(|| ("version".into(), "2".into())).into_iter().collect(),
+        weights: spine_core::Weights { passing: if tagged { 5 } else { 3 }, warning: port - 79 },
         tags: tagged.then(|| "v1".into()).into_iter().collect(),
         ..naive::service(name, id.as_str())
     });

@@ -2,16 +2,14 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use spine_core::{
-    AllChecks, AllEndpoints, InstanceHealth, NodeChecks, NodeName, NodeServices, Nodes, Status,
-};
+use spine_core::{AllChecks, EndpointsOn, InstanceHealth, NodeChecks, NodeName, NodeServices, Nodes, Status};
 
 use super::{
     PageResult,
     parts::{self, Search, Tally, below, first_tags, missing, node_link, pairs},
 };
 use crate::{
-    page::{Page, cells, code, health, quiet, tag, text},
+    page::{Page, cells, code, health, quiet, shown_rows, tag, text},
     path::PagePath,
     visit::Visit,
 };
@@ -28,10 +26,6 @@ pub(super) fn list(visit: &Visit) -> PageResult {
         );
     }
     let status = |node: &NodeName| statuses.get(node).copied().unwrap_or(Status::Passing);
-    let mut instances = BTreeMap::<_, Tally>::new();
-    for endpoint in visit.ask(&AllEndpoints)? {
-        instances.entry(endpoint.node.name.clone()).or_default().add(endpoint.status());
-    }
     let mut nodes = visit.ask(&Nodes)?;
     let total = nodes.len();
     nodes.retain(|node| {
@@ -39,8 +33,13 @@ pub(super) fn list(visit: &Visit) -> PageResult {
         search.allows(status(&node.name))
             && search.finds(meta.chain([node.name.as_str(), &node.definition.address]))
     });
-    nodes.sort_by_key(|node| Reverse(status(&node.name)));
+    nodes.sort_by_cached_key(|node| Reverse(status(&node.name)));
     page.paragraph(quiet(format!("{} of {total}", nodes.len())));
+    let shown = shown_rows(visit, "nodes", &nodes).iter().map(|node| node.name.clone());
+    let mut instances = BTreeMap::<_, Tally>::new();
+    for endpoint in visit.ask(&EndpointsOn(shown.collect()))? {
+        instances.entry(endpoint.node.name.clone()).or_default().add(endpoint.status());
+    }
     page.table(visit, "nodes", ["State", "Node", "Address", "Instances", "Metadata"], &nodes, |node| {
         cells![
             health(status(&node.name)),

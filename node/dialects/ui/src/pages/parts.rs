@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, fmt::Display, sync::Arc};
 
 use http::StatusCode;
-use spine_core::{Check, Endpoint, Key, LeaseId, NodeName, ServiceName, Status};
+use spine_core::{Check, Endpoint, Key, LeaseId, NodeName, ServiceName, ServiceSummary, Status};
 
 use crate::{
     limits,
@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Statuses, the worst first.
-const STATUSES: [Status; 3] = [Status::Critical, Status::Warning, Status::Passing];
+pub(super) const STATUSES: [Status; 3] = [Status::Critical, Status::Warning, Status::Passing];
 /// Tags that one line of a list shows.
 const TAGS_SHOWN: usize = 4;
 /// Words of a search that count.
@@ -55,6 +55,11 @@ impl Search {
         self.words.iter().all(|word| all.contains(word))
     }
 
+    /// Words of the search, in lower case.
+    pub(super) fn words(&self) -> impl Iterator<Item = &str> {
+        self.words.iter().map(String::as_str)
+    }
+
     pub(super) fn allows(&self, status: Status) -> bool {
         self.status.is_none_or(|wanted| wanted == status)
     }
@@ -69,6 +74,10 @@ impl Tally {
         let mut tally = Self::default();
         statuses.into_iter().for_each(|status| tally.add(status));
         tally
+    }
+
+    pub(super) fn of_service(service: &ServiceSummary) -> Self {
+        Self([Status::Passing, Status::Warning, Status::Critical].map(|status| service.count(status)))
     }
 
     pub(super) fn add(&mut self, status: Status) {
@@ -203,7 +212,7 @@ pub(super) fn address(host: &str, port: u16) -> String {
     }
 }
 
-pub(super) fn version(endpoint: &Endpoint) -> Option<&Arc<str>> {
+fn version(endpoint: &Endpoint) -> Option<&Arc<str>> {
     endpoint.instance.service.meta.get("version")
 }
 

@@ -1,8 +1,8 @@
 //! Pages of one service, and of one of its instances.
 
 use spine_core::{
-    ConfigKind, Endpoint, InstanceHealth, InstanceKey, IntentionsFor, OneConfigEntry, ServiceHealth,
-    ServiceName, Status,
+    ConfigKind, InstanceHealth, InstanceKey, IntentionsFor, OneConfigEntry, ServiceHealth, ServiceName,
+    ServiceSummary, Status,
     mesh::ANY_SERVICE,
     stored::{ChainPart, ConfigKey},
 };
@@ -22,12 +22,12 @@ use crate::{
 pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let mut page = below("Services", &PagePath::Services, name);
     let endpoints = visit.ask(&ServiceHealth(name.clone()))?;
-    if endpoints.is_empty() {
+    let Some(summary) = ServiceSummary::of(&endpoints) else {
         return Ok(missing(page, "service"));
-    }
+    };
     page.facts([
-        ("Instances", Tally::of(endpoints.iter().map(Endpoint::status)).pieces().into()),
-        ("Versions by weight", versions(&endpoints)),
+        ("Instances", Tally::of_service(&summary).pieces().into()),
+        ("Versions by weight", versions(&summary)),
     ]);
     parts::instances(&mut page, visit, endpoints.iter().collect());
     parts::checks(&mut page, visit, endpoints.iter().flat_map(|endpoint| &endpoint.checks).collect());

@@ -5,12 +5,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use spine_core::{AllEndpoints, Endpoint, OneMember};
+use spine_core::{NodeServices, Nodes, OneMember, ServiceName, ServiceSummaries, ServiceSummary};
 use spine_registry::Error;
 
 use super::{
     PageResult,
-    parts::{self, Search, Tally, first_tags, service_link},
+    parts::{STATUSES, Search, Tally, first_tags, service_link},
 };
 use crate::{
     page::{Block, Line, Page, cells, health, quiet, text},
@@ -21,59 +21,84 @@ use crate::{
 pub(super) fn list(visit: &Visit) -> PageResult {
     let mut page = Page::new("Services");
     let search = Search::with_status(&mut page, visit, "Name, tag or node");
-    let answer = visit.view.ask(&AllEndpoints)?;
-    let is_same = |a: &Endpoint, b: &Endpoint| name(a).eq_ignore_ascii_case(name(b));
-    let tallied =
-        answer.value.chunk_by(is_same).map(|all| (Tally::of(all.iter().map(Endpoint::status)), all));
-    let mut services: Vec<_> = tallied.collect();
-    let total = services.len();
-    services
-        .retain(|(tally, all)| search.allows(tally.status()) && search.finds(all.iter().flat_map(searched)));
-    services.sort_by_key(|(tally, _)| Reverse(tally.status()));
+    let answer = visit.view.ask(&ServiceSummaries)?;
+    let all = answer.value.services;
+    let mut services = found(visit, &search, &all)?;
+    services.sort_by_key(|service| Reverse(Tally::of_service(service).status()));
 
-    let by_status = Tally::of(services.iter().map(|(tally, _)| tally.status())).pieces();
+    let by_status = Tally::of(services.iter().map(|service| Tally::of_service(service).status())).pieces();
     let hidden = answer.is_restricted.then(|| quiet("Others are hidden, because you may not read them."));
     page.paragraph(
-        [quiet(format!("{} of {total}", services.len()))].into_iter().chain(by_status).chain(hidden),
+        [quiet(format!("{} of {}", services.len(), all.len()))].into_iter().chain(by_status).chain(hidden),
     );
     let columns = ["State", "Service", "Instances", "Versions by weight", "Tags"];
-    page.table(visit, "services", columns, &services, |(tally, all)| {
-        let tags: BTreeSet<_> = all.iter().flat_map(|endpoint| &endpoint.instance.service.tags).collect();
+    page.table(visit, "services", columns, &services, |service| {
+        let tally = Tally::of_service(service);
         cells![
             health(tally.status()),
-            service_link(&all[0].instance.service.name),
+            service_link(&service.name),
             tally.pieces(),
-            versions(all),
-            first_tags(tags)
+            versions(service),
+            first_tags(&service.tags)
         ]
     });
-    if !answer.is_restricted && answer.value.iter().all(|endpoint| name(endpoint) == "consul") {
+    if !answer.is_restricted && all.iter().all(|service| service.name.as_str() == "consul") {
         add_first_step(&mut page, visit)?;
     }
     Ok(page)
 }
 
-fn name(endpoint: &Endpoint) -> &str {
-    endpoint.instance.service.name.as_str()
+/// Services that a search finds: each word is in the name, a tag, the status of an instance, or the name of a
+/// node.
+fn found<'a>(
+    visit: &Visit,
+    search: &Search,
+    all: &'a [ServiceSummary],
+) -> Result<Vec<&'a ServiceSummary>, Error> {
+    let mut services: Vec<_> =
+        all.iter().filter(|service| search.allows(Tally::of_service(service).status())).collect();
+    let on_nodes = by_word_in_node(visit, search)?;
+    for word in search.words() {
+        services.retain(|service| {
+            let statuses = STATUSES.into_iter().filter(|status| service.count(*status) > 0);
+            let tags = service.tags.iter().map(|tag| &**tag);
+            let mut texts =
+                tags.chain([service.name.as_str()]).chain(statuses.map(|status| -> &str { status.as_str() }));
+            on_nodes.get(word).is_some_and(|names| names.contains(&service.name.folded()))
+                || texts.any(|text| text.to_lowercase().contains(word))
+        });
+    }
+    Ok(services)
 }
 
-/// Texts by which a search finds an instance's service.
-fn searched(endpoint: &Endpoint) -> impl Iterator<Item = &str> {
-    let tags = endpoint.instance.service.tags.iter().map(|tag| &**tag);
-    tags.chain([name(endpoint), endpoint.node.name.as_str(), endpoint.status().as_str()])
+/// For each word of a search, the services on the nodes whose names contain it, in lower case.
+fn by_word_in_node<'a>(
+    visit: &Visit,
+    search: &'a Search,
+) -> Result<BTreeMap<&'a str, BTreeSet<ServiceName>>, Error> {
+    let mut services = BTreeMap::<_, BTreeSet<_>>::new();
+    if search.words().next().is_none() {
+        return Ok(services);
+    }
+    for node in visit.ask(&Nodes)? {
+        let name = node.name.as_str().to_lowercase();
+        for word in search.words().filter(|word| name.contains(word)) {
+            let found = visit.ask(&NodeServices { node: node.name.as_str().into() })?;
+            let instances = found.iter().flat_map(|found| &found.instances);
+            services.entry(word).or_default().extend(instances.map(|row| row.service.name.folded()));
+        }
+    }
+    Ok(services)
 }
 
 /// Versions of a service. If there are several, each has its share of the present weights.
-pub(super) fn versions(endpoints: &[Endpoint]) -> Line {
-    let mut weights = BTreeMap::new();
-    for endpoint in endpoints {
-        *weights.entry(parts::version(endpoint)).or_insert(0) += u64::from(endpoint.weight());
-    }
-    let is_mixed = weights.len() > 1;
-    let total = weights.values().sum::<u64>().max(1);
-    first_tags(weights.into_iter().filter_map(|(version, weight)| {
+pub(super) fn versions(service: &ServiceSummary) -> Line {
+    let is_mixed = service.weights.len() > 1;
+    let total = service.weights.values().sum::<u64>().max(1);
+    first_tags(service.weights.iter().filter_map(|(version, weight)| {
         let share = (100 * weight + total / 2) / total;
-        version.map(|version| if is_mixed { format!("{version} · {share}%") } else { version.to_string() })
+        let version = version.as_ref()?;
+        Some(if is_mixed { format!("{version} · {share}%") } else { version.to_string() })
     }))
 }
 
