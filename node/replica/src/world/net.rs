@@ -42,7 +42,12 @@ pub struct OsNet;
 impl Net for OsNet {
     #[expect(clippy::disallowed_methods, reason = "this is World's network")]
     async fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn Listener>> {
-        Ok(Arc::new(OsListener(tokio::net::TcpListener::bind(address).await?)))
+        let listener = tokio::net::TcpListener::bind(address).await?;
+        // The agents of a lost server all come at once, and one that finds the queue full waits for a second.
+        // The kernel reduces the length to `net.core.somaxconn`.
+        #[cfg(target_os = "linux")]
+        socket2::SockRef::from(&listener).listen(i32::MAX)?;
+        Ok(Arc::new(OsListener(listener)))
     }
 
     #[expect(clippy::disallowed_methods, reason = "this is World's network")]
