@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use spine_consul::host::{HostState, Removed};
+use spine_consul::host::{HostState, Removed, digest};
 use spine_core::{Check, CheckId, Index, Instance, InstanceId};
 
 use super::offers::Row;
@@ -36,6 +36,20 @@ impl Catalog {
         catalog
     }
 
+    /// Rows after the changes that a server has sent. `None` if the server has other rows than those: one was
+    /// removed, or these are from before a restore.
+    pub(super) fn with_changes(&self, changes: HostState<Value, Value>) -> Option<Self> {
+        let expected = changes.digest;
+        let mut after = Self::of_state(changes);
+        for (id, row) in &self.instances {
+            after.instances.entry(id.clone()).or_insert_with(|| row.clone());
+        }
+        for (id, row) in &self.checks {
+            after.checks.entry(id.clone()).or_insert_with(|| row.clone());
+        }
+        (expected == Some(digest(after.instances.values(), after.checks.values()))).then_some(after)
+    }
+
     /// A server of release 0.4.0 lists only the checks that the agent has to run.
     pub(super) fn of_checks(rows: Vec<Value>) -> Self {
         let checks = decoded::<Check>(rows).map(|row| (row.definition.id.clone(), row));
@@ -57,4 +71,43 @@ fn decoded<T: DeserializeOwned>(rows: Vec<Value>) -> impl Iterator<Item = Arc<T>
             |_: &_| tracing::error!("a row of this host is newer than this agent; upgrade the agent");
         serde_json::from_value(row).inspect_err(too_new).ok().map(Arc::new)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use spine_consul::offer::CheckOffer;
+    use spine_core::{NodeName, access::Mode};
+
+    use super::*;
+    use crate::checks::row_of;
+
+    fn check(name: &str, version: u64) -> Arc<Check> {
+        let offer = CheckOffer::decode(format!(r#"{{"Name": "{name}", "TTL": "1m"}}"#).as_bytes()).unwrap();
+        Check { modify_index: Index(version), ..row_of(&NodeName::parse("h").unwrap(), &offer) }.into()
+    }
+
+    /// Response of a server that has these checks, to an agent that has seen an index.
+    fn changes(checks: &[Arc<Check>], seen: u64) -> HostState<Value, Value> {
+        let changed = checks.iter().filter(|row| row.modify_index > Index(seen));
+        HostState {
+            node_id: "id".into(),
+            address: "address".into(),
+            node_created: Index(1),
+            instances: Vec::new(),
+            checks: changed.map(|row| serde_json::to_value(row).unwrap()).collect(),
+            removed: None,
+            mode: Mode::Open,
+            datacenter: "dc1".into(),
+            digest: Some(digest([], checks)),
+        }
+    }
+
+    #[test]
+    fn changes_are_added_unless_a_row_was_removed_or_restored() {
+        let known = Catalog::of_state(changes(&[check("a", 3), check("b", 5)], 0));
+        let now = [check("a", 3), check("b", 6), check("c", 7)];
+        assert_eq!(known.with_changes(changes(&now, 5)), Some(Catalog::of_state(changes(&now, 0))));
+        assert_eq!(known.with_changes(changes(&[check("a", 3), check("c", 7)], 5)), None);
+        assert_eq!(known.with_changes(changes(&[check("a", 3), check("b", 4)], 5)), None);
+    }
 }

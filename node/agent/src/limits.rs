@@ -8,6 +8,13 @@ pub const AGENT_LEASE_MIN: Duration = Duration::from_secs(3);
 pub const AGENT_LEASE_MAX: Duration = Duration::from_hours(1);
 /// Connections to each server that a host agent keeps open without using them.
 pub const AGENT_IDLE_CONNECTIONS_MAX: usize = 16;
+/// Requests of programs that share the multiplexed connection to a server. Further ones get connections of
+/// their own, so that the agent's lease always finds a free stream.
+pub const AGENT_SHARED_REQUESTS_MAX: usize = 512;
+/// Bytes of a request on that connection. A larger one gets its own, so that it delays no other.
+pub const AGENT_SHARED_REQUEST_BYTES_MAX: usize = 32 << 10;
+/// Bytes of a server's list of the members.
+pub const AGENT_SERVER_LIST_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a server's response that a host agent passes on. Snapshots are passed on in pieces, so they may
 /// be larger.
 pub const AGENT_ANSWER_BYTES_MAX: usize = 64 << 20;

@@ -175,19 +175,11 @@ impl Proxy {
     /// waits.
     async fn read_alone(self: Arc<Self>, read: Read, headers: HeaderMap) -> Outcome {
         let until = Instant::now() + read.wait.unwrap_or_default();
-        let mut request = ServerRequest {
-            method: Method::GET,
-            target: read.target.clone(),
-            headers,
-            body: Bytes::new(),
-            within: read.answered_within(),
-            lane: Lane::Programs,
-            is_repeatable: true,
-        };
+        let mut request = read.request(headers);
         loop {
             let asks = !self.host.servers.are_lost() || self.last_answer(&read).is_none();
             let failure = if asks {
-                let outcome = self.host.send(&request).await;
+                let outcome = self.host.send(&request).await.and_then(Answer::unpacked);
                 if let Ok(answer) = &outcome
                     && !answer.has_no_leader()
                 {
@@ -250,7 +242,7 @@ impl Proxy {
     fn headers(&self, parts: &Parts) -> HeaderMap {
         let mut headers = parts.headers.clone();
         remove_all(&mut headers, &OF_CONNECTION);
-        // Responses are kept and shared, so they come without compression.
+        // Responses are kept and shared, so the client doesn't choose their compression.
         remove_all(
             &mut headers,
             &[header::ACCEPT_ENCODING, header::AUTHORIZATION, X_CONSUL_TOKEN, AGENT_TOKEN],

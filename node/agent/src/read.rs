@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, Uri, header};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use serde::{Deserialize, Serialize};
 use spine_consul::limits::{WAIT_DEFAULT, WAIT_MAX};
 
 use super::{
     host::ANSWER_TIME,
+    servers::{Lane, ServerRequest},
     tokens::{Token, TokenHash},
 };
 
@@ -95,6 +97,23 @@ impl Read {
     /// response that is already on its way doesn't have.
     pub(super) fn is_shared(&self) -> bool {
         self.wait.is_some() && self.may_be_old
+    }
+
+    /// Request to a server, whose response may be compressed.
+    pub(super) fn request(&self, mut headers: HeaderMap) -> ServerRequest {
+        // A server compresses a list once for all that wait for it, and then sends a twentieth of the bytes.
+        if self.wait.is_some() && self.question.is_discovery() {
+            headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+        }
+        ServerRequest {
+            method: Method::GET,
+            target: self.target.clone(),
+            headers,
+            body: Bytes::new(),
+            within: self.answered_within(),
+            lane: Lane::Programs,
+            is_repeatable: true,
+        }
     }
 
     /// Path and query of the same read, for a client that waits only so long.

@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use serde_json::json;
 use spine_consul::offer::Put;
-use spine_core::{Check, CheckId, CheckKind, Status};
+use spine_core::{Check, CheckId, CheckKind, Index, Status};
 use spine_replica::probe::OUTPUT_REPORT_INTERVAL;
 use tokio::{
     sync::Notify,
@@ -75,6 +75,9 @@ struct Entry {
     quiet_until: Instant,
     /// Time from which a changed output alone is worth a report.
     output_at: Instant,
+    /// Version of the row to which a server has last accepted a report. A changed output alone makes no new
+    /// version, so the known row may still lack it.
+    reported_to: Option<Index>,
     age: Age,
 }
 
@@ -102,7 +105,8 @@ impl CheckResults {
             Some(_) | None => now,
         };
         let output_at = before.map_or(now + OUTPUT_REPORT_INTERVAL, |before| before.output_at);
-        entries.insert(id, Entry { result, is_sent, quiet_until, output_at, age: Age::Known });
+        let reported_to = before.and_then(|before| before.reported_to);
+        entries.insert(id, Entry { result, is_sent, quiet_until, output_at, reported_to, age: Age::Known });
         if is_news {
             self.news.notify_one();
         }
@@ -115,8 +119,14 @@ impl CheckResults {
             let is_ttl = matches!(row.definition.kind, CheckKind::Ttl(_)) && !row.details.host_lease;
             if is_ttl && row.status != Status::Critical {
                 let result = CheckResult::new(row.status, row.output.clone(), now);
-                let entry =
-                    Entry { result, is_sent: true, quiet_until: now, output_at: now, age: Age::Unknown };
+                let entry = Entry {
+                    result,
+                    is_sent: true,
+                    quiet_until: now,
+                    output_at: now,
+                    reported_to: None,
+                    age: Age::Unknown,
+                };
                 self.entries.lock().entry(id.clone()).or_insert(entry);
             }
         }
@@ -141,7 +151,8 @@ impl CheckResults {
         due.collect()
     }
 
-    fn record_attempt(&self, id: &CheckId, sent: &CheckResult, is_accepted: bool) {
+    fn record_attempt(&self, row: &Check, sent: &CheckResult, is_accepted: bool) {
+        let id = &row.definition.id;
         let now = Instant::now();
         let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(id).filter(|entry| entry.result.status == sent.status) else {
@@ -153,6 +164,7 @@ impl CheckResults {
         } else if is_accepted {
             entry.is_sent |= entry.result == *sent;
             entry.output_at = now + OUTPUT_REPORT_INTERVAL;
+            entry.reported_to = Some(row.modify_index);
         }
     }
 }
@@ -181,7 +193,8 @@ impl Entry {
 
     fn is_due(&self, row: &Check, now: Instant) -> bool {
         let CheckResult { status, output, probe, .. } = &self.result;
-        let has_new_output = row.output != *output && (row.output.is_empty() || now >= self.output_at);
+        let lacks_output = row.output.is_empty() && self.reported_to != Some(row.modify_index);
+        let has_new_output = row.output != *output && (lacks_output || now >= self.output_at);
         self.result.holds_for(&row.definition.kind, now)
             && now >= self.quiet_until
             && (row.status != *status || !self.is_sent || (probe.is_some() && has_new_output))
@@ -204,7 +217,7 @@ pub(super) async fn run(host: Arc<Host>) {
         let mut sent = sent.buffer_unordered(CONCURRENT_REPORTS);
         while let Some((answer, row, result)) = sent.next().await {
             let is_accepted = answer.as_ref().is_ok_and(|answer| answer.status.is_success());
-            host.results.record_attempt(&row.definition.id, &result, is_accepted);
+            host.results.record_attempt(&row, &result, is_accepted);
             match answer {
                 Ok(answer) if answer.status == http::StatusCode::FORBIDDEN => {
                     waiting.because("can't report the status of a check", answer.text());
@@ -239,7 +252,7 @@ fn reported_rows(host: &Host) -> Arc<Catalog> {
     catalog
 }
 
-async fn send(host: &Host, row: &Check, result: &CheckResult) -> Result<Answer, NoAnswer> {
+pub(super) async fn send(host: &Host, row: &Check, result: &CheckResult) -> Result<Answer, NoAnswer> {
     let id = &row.definition.id;
     if result.probe.is_some() {
         let body = json!({
@@ -289,7 +302,8 @@ mod tests {
         let heartbeat = CheckResult::new(Status::Passing, "ok".into(), Instant::now());
         results.set(id.clone(), heartbeat.clone(), false);
         assert_eq!(due(Status::Passing), 1);
-        results.record_attempt(&id, &heartbeat, true);
+        let row = catalog(check, Status::Passing).checks[&id].clone();
+        results.record_attempt(&row, &heartbeat, true);
         assert_eq!(due(Status::Critical), 0, "the catalog may be outdated");
         advance(RETRY_DELAY).await;
         assert_eq!([due(Status::Passing), due(Status::Critical)], [0, 1]);
@@ -298,7 +312,7 @@ mod tests {
         advance(ANSWER_TIME + RETRY_DELAY).await;
         let revived = results.due(&catalog(check, Status::Passing), Instant::now());
         assert_eq!((revived[0].1.status, due(Status::Critical)), (Status::Critical, 0));
-        results.record_attempt(&id, &revived[0].1, true);
+        results.record_attempt(&row, &revived[0].1, true);
         advance(RETRY_DELAY).await;
         assert_eq!(due(Status::Passing), 0, "another way of reporting isn't fought");
     }
@@ -315,6 +329,21 @@ mod tests {
         }
         let due = [&new, &expired, &new].map(|catalog| results.due(catalog, Instant::now()).len());
         assert_eq!(due, [1, 0, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_first_output_is_sent_once_although_the_known_row_goes_on_lacking_it() {
+        let mut known = catalog(r#"{"Name": "c", "TCP": "localhost:80", "Interval": "1s"}"#, Status::Passing);
+        let row = Arc::make_mut(known.checks.values_mut().next().unwrap());
+        row.output = "".into();
+        let (row, results) = (row.clone(), CheckResults::default());
+        let result = CheckResult::new(Status::Passing, "new".into(), Instant::now());
+        let result = result.of_probe(row.definition.kind.clone());
+        results.set(row.definition.id.clone(), result.clone(), true);
+        assert_eq!(results.due(&known, Instant::now()).len(), 1);
+        results.record_attempt(&row, &result, true);
+        advance(2 * RETRY_DELAY).await;
+        assert_eq!(results.due(&known, Instant::now()).len(), 0);
     }
 
     #[tokio::test(start_paused = true)]

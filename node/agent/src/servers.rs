@@ -5,7 +5,10 @@
 //! finds out which servers are healthy, and learns the members from them. `search` finds the first one.
 
 mod address;
+mod beats;
 mod connection;
+mod dialer;
+mod multiplexed;
 mod search;
 #[cfg(test)]
 pub(super) mod tests;
@@ -13,6 +16,7 @@ mod tls;
 mod watchdog;
 
 use std::{
+    io::Read,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -20,7 +24,8 @@ use std::{
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, Method, Response, StatusCode};
+use flate2::read::GzDecoder;
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -34,10 +39,11 @@ use tokio::{
 use self::connection::Server;
 pub(super) use self::{
     address::{ServerAddress, with_port},
-    connection::Dialer,
+    dialer::Dialer,
     tls::{ClientTls, TlsSettings},
 };
 use super::disk;
+use crate::limits::AGENT_ANSWER_BYTES_MAX;
 
 pub(super) const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
@@ -47,6 +53,8 @@ const FILE: &str = "servers.json";
 const QUICK_FAILURE: Duration = Duration::from_millis(200);
 /// Text of a server without a leader.
 const NO_LEADER: &[u8] = b"No cluster leader";
+/// Error for a response above [`AGENT_ANSWER_BYTES_MAX`].
+const TOO_LARGE: &str = "the response is too large for a host agent; ask a server";
 
 /// Servers of the cluster.
 pub(super) struct Servers {
@@ -62,6 +70,8 @@ pub(super) struct Servers {
     own_port: Option<u16>,
     file: PathBuf,
     pub(super) members: watch::Sender<Vec<ServerEntry>>,
+    /// Members that a beat has named, until the watchdog has learned them.
+    announced: Mutex<Option<Vec<ServerEntry>>>,
     /// In the order of [`address::ranked`].
     list: Mutex<Vec<PoolEntry>>,
     /// Asks the watchdog to look at once.
@@ -111,7 +121,7 @@ pub(super) struct ServerRequest {
     pub(super) is_repeatable: bool,
 }
 
-/// Sender of a request. The agent has connections of its own, which programs can't use up.
+/// Sender of a request. The agent has streams and connections of its own, which programs can't use up.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lane {
     Agent,
@@ -146,6 +156,21 @@ impl Answer {
     /// True if the server is of a release without this route.
     pub(super) fn is_unknown_route(&self) -> bool {
         matches!(self.status, StatusCode::NOT_FOUND | StatusCode::NOT_IMPLEMENTED)
+    }
+
+    /// The same response without compression.
+    pub(super) fn unpacked(mut self) -> Result<Self, NoAnswer> {
+        if self.headers.remove(header::CONTENT_ENCODING).is_none() {
+            return Ok(self);
+        }
+        let mut body = Vec::new();
+        let read = GzDecoder::new(&*self.body).take(AGENT_ANSWER_BYTES_MAX as u64 + 1).read_to_end(&mut body);
+        match read {
+            Ok(bytes) if bytes > AGENT_ANSWER_BYTES_MAX => Err(NoAnswer::Unreachable(TOO_LARGE.to_owned())),
+            // Kept responses are counted by their length, so they must have no spare room.
+            Ok(_) => Ok(Self { body: body.into_boxed_slice().into(), ..self }),
+            Err(error) => Err(NoAnswer::Unreachable(format!("the response can't be read: {error}"))),
+        }
     }
 
     pub(super) fn text(&self) -> String {
@@ -205,6 +230,7 @@ impl Servers {
             own_port,
             file,
             members,
+            announced: Mutex::default(),
             list: Mutex::default(),
             recheck: Notify::new(),
         };

@@ -1,8 +1,8 @@
 //! Keeps the catalog equal to what the host offers.
 //!
-//! [`follow`] holds a blocking query for the host's rows. [`run`] compares them with the offers after each
-//! change of either. If they differ, it stops the programs' changes for a round: it reads the rows afresh,
-//! and sends what [`Offers::plan`] says.
+//! [`follow`] holds a blocking query for the host's rows, which returns those that have changed. [`run`]
+//! compares the rows with the offers after each change of either. If they differ, it stops the programs'
+//! changes for a round: it reads all rows afresh, and sends what [`Offers::plan`] says.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -83,9 +83,12 @@ async fn read(host: &Host, seen: u64) -> Result<u64, Interruption> {
     Ok(index)
 }
 
-async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64), Interruption> {
+/// Returns the host's rows with their index. An index other than 0 must be that of the published rows.
+pub(super) async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64), Interruption> {
+    let known = host.known_catalog();
+    let changes = if seen > 0 && known.is_complete { "&changes" } else { "" };
     let get = async |route: &str| {
-        let target = format!("/v1/spine/host/{route}?index={seen}&wait={}s", INTERVAL.as_secs());
+        let target = format!("/v1/spine/host/{route}?index={seen}&wait={}s{changes}", INTERVAL.as_secs());
         // The server adds up to a sixteenth to the time that it waits.
         let wait = if seen == 0 { Duration::ZERO } else { INTERVAL * 17 / 16 };
         let request =
@@ -111,7 +114,13 @@ async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64), Interrupti
             stored.rights.mode = Some(state.mode);
             stored.rights.datacenter = Some(state.datacenter.clone());
         });
-        Catalog::of_state(state)
+        if state.digest.is_none() || changes.is_empty() {
+            Catalog::of_state(state)
+        } else if let Some(catalog) = known.with_changes(state) {
+            catalog
+        } else {
+            return Box::pin(fetch(host, 0)).await;
+        }
     };
     Ok((catalog.into(), index_of(&answer.headers).unwrap_or(0)))
 }

@@ -46,7 +46,7 @@ pub const RESERVE_CONNECTIONS_MAX: u32 = 16;
 /// Time for such a connection to send its first request.
 pub const RESERVE_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Blocking queries of a host agent that an address may have in progress besides its limits for requests. An
-/// agent has one, and for a moment those that it has given up.
+/// agent has two, and for a moment those that it has given up.
 pub const HOST_QUERIES_MAX: u32 = 4;
 /// Bytes of such a response: the keys of an issuer, or a service account.
 pub const LOGIN_ANSWER_BYTES_MAX: usize = 1 << 20;

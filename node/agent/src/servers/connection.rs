@@ -1,65 +1,30 @@
-//! Connections to one server.
+//! Connections to one server: the multiplexed one, and those of HTTP/1.1.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::body::Body;
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::{
     body::{Body as _, Incoming},
-    client::conn::http1::SendRequest,
+    client::conn::{http1::SendRequest, http2},
 };
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use spine_replica::{
-    connector::{self, DialError},
-    world::net::{Net, Stream},
-};
+use spine_replica::world::net::Stream;
 use tokio::{sync::Notify, time::timeout};
 
-use super::{Answer, ClientTls, Lane, NoAnswer, ServerAddress, ServerRequest};
+use super::{
+    Answer, Dialer, Lane, NoAnswer, ServerAddress, ServerRequest, TOO_LARGE, dialer::NEEDS_CERTIFICATE,
+    multiplexed::Multiplexed,
+};
 use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
-
-/// Time for a connection to a server, with its TLS handshake.
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// Opens connections to servers.
-#[derive(Clone)]
-pub(crate) struct Dialer {
-    pub(crate) net: Arc<dyn Net>,
-    pub(crate) tls: Arc<ClientTls>,
-    /// True if the connections lead to the ports for gRPC.
-    pub(crate) is_grpc: bool,
-}
-
-impl Dialer {
-    /// The error names the server.
-    pub(crate) async fn dial(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
-        let host = address.at.host.as_str();
-        let dial = async {
-            let stream = connector::dial(&*self.net, host, address.at.port, None).await.map_err(reason)?;
-            if !address.tls {
-                return Ok(stream);
-            }
-            let config = self.tls.config(self.is_grpc).map_err(|error| error.to_string())?;
-            connector::secure(stream, self.tls.name_of(host)?, config).await.map_err(reason)
-        };
-        let dialed =
-            timeout(CONNECT_TIME_MAX, dial).await.unwrap_or_else(|_| Err("no connection".to_owned()));
-        dialed.map_err(|reason| format!("{address}: {reason}"))
-    }
-}
 
 /// Server with its open connections.
 pub(super) struct Server {
     pub(super) address: ServerAddress,
-    /// Connections that aren't used, for each [`Lane`].
+    pub(super) multiplexed: Multiplexed,
+    /// Connections of HTTP/1.1 that aren't used, for each [`Lane`].
     idle: [Mutex<Vec<SendRequest<Body>>>; 2],
     /// Requests that wait for it.
     open: AtomicUsize,
@@ -78,7 +43,13 @@ impl Drop for OpenRequest<'_> {
 
 impl Server {
     pub(super) fn new(address: ServerAddress) -> Self {
-        Self { address, idle: Default::default(), open: 0.into(), went_silent: Notify::new() }
+        Self {
+            address,
+            multiplexed: Multiplexed::new(),
+            idle: Default::default(),
+            open: 0.into(),
+            went_silent: Notify::new(),
+        }
     }
 
     pub(super) fn begin_request(&self) -> OpenRequest<'_> {
@@ -93,6 +64,17 @@ impl Server {
     /// Gives up a server that doesn't answer. Its connections may lead nowhere.
     pub(super) fn abandon(&self) {
         self.went_silent.notify_waiters();
+        self.multiplexed.distrust();
+        self.close_idle();
+    }
+
+    /// Closes the connections to a server that isn't in use.
+    pub(super) fn release(&self) {
+        self.multiplexed.close();
+        self.close_idle();
+    }
+
+    fn close_idle(&self) {
         for idle in &self.idle {
             idle.lock().clear();
         }
@@ -106,7 +88,14 @@ impl Server {
     ) -> Result<Answer, NoAnswer> {
         let _open = self.begin_request();
         let exchange = async {
-            let (response, connection) = self.attempt(dialer, request, request.body.clone().into()).await?;
+            if let Some(_slot) = self.multiplexed.slot_for(request)
+                && let Some(response) = self.attempt_multiplexed(dialer, request).await?
+            {
+                return collected(response).await.map_err(NoAnswer::Unknown);
+            }
+            // Boxed, because each blocking query would otherwise keep room for a handshake.
+            let attempt = Box::pin(self.attempt(dialer, request, request.body.clone().into()));
+            let (response, connection) = attempt.await?;
             let answer = collected(response).await.map_err(NoAnswer::Unknown)?;
             self.keep(request.lane, connection);
             Ok(answer)
@@ -119,35 +108,64 @@ impl Server {
         }
     }
 
-    /// Sends a request once, over an open connection or a new one. The server may close an open connection at
-    /// any moment, so a request that it hasn't received is sent over a new one.
+    /// Sends a request once over the multiplexed connection. `None` if it wasn't sent: the server offers no
+    /// such connection, or has just closed it.
+    async fn attempt_multiplexed(
+        &self,
+        dialer: &Dialer,
+        request: &ServerRequest,
+    ) -> Result<Option<Response<Incoming>>, NoAnswer> {
+        match self.multiplexed.open(dialer, &self.address).await.map_err(NoAnswer::Unreachable)? {
+            Some(connection) => self.send_over(connection, request).await,
+            None => Ok(None),
+        }
+    }
+
+    /// `None` if the connection was closed before the request was sent.
+    pub(super) async fn send_over(
+        &self,
+        mut connection: http2::SendRequest<Body>,
+        request: &ServerRequest,
+    ) -> Result<Option<Response<Incoming>>, NoAnswer> {
+        let uri = format!("{}{}", self.address, request.target);
+        match connection.try_send_request(self.message(request, &uri, request.body.clone().into())?).await {
+            Ok(response) => Ok(Some(response)),
+            Err(mut error) => error.take_message().map(|_| None).ok_or_else(|| self.lost(error.error())),
+        }
+    }
+
+    /// Sends a request once with HTTP/1.1, over an open connection or a new one. The server may close an open
+    /// connection at any moment, so a request that it hasn't received is sent over a new one.
     pub(super) async fn attempt(
         &self,
         dialer: &Dialer,
         request: &ServerRequest,
         body: Body,
     ) -> Result<(Response<Incoming>, SendRequest<Body>), NoAnswer> {
-        let lost =
-            |error: &hyper::Error| NoAnswer::Unknown(format!("{}: {}", self.address, with_cause(error)));
-        let mut message =
-            self.message(request, body).map_err(|error| NoAnswer::Unreachable(error.to_string()))?;
+        let mut message = self.message(request, &request.target, body)?;
         while let Some(mut connection) = self.idle_connection(request.lane) {
             match connection.try_send_request(message).await {
                 Ok(response) => return Ok((response, connection)),
-                Err(mut error) => message = error.take_message().ok_or_else(|| lost(error.error()))?,
+                Err(mut error) => message = error.take_message().ok_or_else(|| self.lost(error.error()))?,
             }
         }
         let stream = dialer.dial(&self.address).await.map_err(NoAnswer::Unreachable)?;
         let mut connection = handshake(stream).await.map_err(NoAnswer::Unreachable)?;
-        let response = connection.send_request(message).await.map_err(|error| lost(&error))?;
+        let response = connection.send_request(message).await.map_err(|error| self.lost(&error))?;
         Ok((response, connection))
     }
 
-    fn message(&self, request: &ServerRequest, body: Body) -> Result<Request<Body>, http::Error> {
+    fn lost(&self, error: &hyper::Error) -> NoAnswer {
+        NoAnswer::Unknown(format!("{}: {}", self.address, with_cause(error)))
+    }
+
+    fn message(&self, request: &ServerRequest, uri: &str, body: Body) -> Result<Request<Body>, NoAnswer> {
+        let invalid = |error: http::Error| NoAnswer::Unreachable(error.to_string());
         let mut message =
-            Request::builder().method(request.method.clone()).uri(&request.target).body(body)?;
+            Request::builder().method(request.method.clone()).uri(uri).body(body).map_err(invalid)?;
         *message.headers_mut() = request.headers.clone();
-        let host = HeaderValue::from_str(&self.address.at.to_string())?;
+        let host =
+            HeaderValue::from_str(&self.address.at.to_string()).map_err(|error| invalid(error.into()))?;
         message.headers_mut().insert(header::HOST, host);
         Ok(message)
     }
@@ -175,9 +193,7 @@ impl Server {
 /// With TLS 1.3, a server that wants a client certificate says so only in the cause of the first error.
 fn with_cause(error: &hyper::Error) -> String {
     match std::error::Error::source(error).map(ToString::to_string) {
-        Some(cause) if cause.contains("CertificateRequired") => {
-            "it demands a certificate; give --client-cert".to_owned()
-        }
+        Some(cause) if cause.contains("CertificateRequired") => NEEDS_CERTIFICATE.to_owned(),
         Some(cause) => format!("{error}: {cause}"),
         None if error.is_parse() => {
             "this port is for gRPC or for other servers, or it needs https://".to_owned()
@@ -186,35 +202,25 @@ fn with_cause(error: &hyper::Error) -> String {
     }
 }
 
-/// Text of an error without the server's address, which the caller adds.
-fn reason(error: DialError) -> String {
-    match error {
-        DialError::Unresolved(_, error) | DialError::Connect(_, error) => error.to_string(),
-        DialError::NoAddress(_) => "the name has no address".to_owned(),
-        DialError::Tls(ref cause) if cause.to_string().contains("UnknownIssuer") => {
-            format!("{error}; join with an invitation of its cluster, or name its CA with --tls-ca")
-        }
-        DialError::Denied(_) | DialError::Tls(_) => error.to_string(),
-    }
-}
-
 async fn handshake(stream: Box<dyn Stream>) -> Result<SendRequest<Body>, String> {
     let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| error.to_string())?;
-    // It ends with the connection, which closes once the sender is dropped.
-    tokio::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::debug!(%error, "a connection to a server ended");
-        }
-    });
+    tokio::spawn(drive(connection));
     Ok(sender)
+}
+
+/// Runs a connection, which closes once its senders are dropped.
+pub(super) async fn drive(connection: impl Future<Output = hyper::Result<()>>) {
+    if let Err(error) = connection.await {
+        tracing::debug!(%error, "a connection to a server ended");
+    }
 }
 
 async fn collected(response: Response<Incoming>) -> Result<Answer, String> {
     let (parts, body) = response.into_parts();
     if body.size_hint().lower() > AGENT_ANSWER_BYTES_MAX as u64 {
-        return Err("the response is too large for a host agent; ask a server".to_owned());
+        return Err(TOO_LARGE.to_owned());
     }
     let body = Limited::new(body, AGENT_ANSWER_BYTES_MAX).collect().await;
     Ok(Answer {

@@ -118,6 +118,16 @@ async fn a_response_that_is_too_large_is_not_read() {
     assert!(error.to_string().contains("too large for a host agent"), "{error}");
 }
 
+#[test]
+fn a_response_is_unpacked_only_up_to_the_same_limit() {
+    let zeros = std::io::repeat(0).take(AGENT_ANSWER_BYTES_MAX as u64 + 1);
+    let mut body = Vec::new();
+    flate2::read::GzEncoder::new(zeros, flate2::Compression::fast()).read_to_end(&mut body).unwrap();
+    let headers = HeaderMap::from_iter([(header::CONTENT_ENCODING, "gzip".parse().unwrap())]);
+    let error = Answer { status: StatusCode::OK, headers, body: body.into() }.unpacked().unwrap_err();
+    assert!(error.to_string().contains("too large for a host agent"), "{error}");
+}
+
 #[tokio::test]
 async fn an_open_read_moves_on_when_its_server_is_silent() {
     // It accepts connections, and reads nothing.

@@ -49,12 +49,13 @@ impl ClientTls {
         Ok(config)
     }
 
-    /// Configuration of a new connection. That of gRPC must announce HTTP/2.
-    pub(super) fn config(&self, is_grpc: bool) -> Result<Arc<ClientConfig>, TlsError> {
+    /// Configuration of a new connection. It offers these protocols.
+    pub(super) fn config(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, TlsError> {
         let loaded = self.loaded.lock().clone();
         let mut config = loaded.map_or_else(|| self.load(), Ok)?;
-        if is_grpc {
-            Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
+        if !protocols.is_empty() {
+            Arc::make_mut(&mut config).alpn_protocols =
+                protocols.iter().map(|name| name.as_bytes().into()).collect();
         }
         Ok(config)
     }

@@ -1,17 +1,27 @@
 //! Finds out which servers answer, and learns the members from them.
 //!
-//! A blocking query may be silent for minutes, so only a separate request shows that its server hangs. Each
-//! server that is in use gets one at every tick. The others are asked when the best one fails, and now and
-//! then, so that a host returns to the server that it prefers.
+//! A blocking query may be silent for minutes, so it doesn't show that its server hangs. Each server that is
+//! in use sends [beats](super::beats) over its multiplexed connection. Without such a connection, it gets a
+//! request at every tick. The other servers are asked when the best one fails. Those that have failed are
+//! asked now and then, so that a host returns to the server that it prefers. Only servers in use keep their
+//! connections.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
+use axum::body::Body;
 use futures::future::join_all;
 use http::Method;
+use hyper::client::conn::http2::SendRequest;
 use spine_consul::host::{ServerEntry, ServerList};
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep_until},
+};
 
-use super::{Health, Remembered, Server, ServerRequest, Servers};
+use super::{
+    Health, Remembered, Server, ServerRequest, Servers,
+    beats::{self, Beats, End},
+};
 use crate::disk;
 
 /// Interval of the requests. With [`PING_TIME`], a silent server is noticed within 3 s.
@@ -19,54 +29,70 @@ const TICK: Duration = Duration::from_millis(1_250);
 const PING_TIME: Duration = Duration::from_millis(1_500);
 /// Shortest interval, however many requests fail.
 const TICK_MIN: Duration = Duration::from_millis(200);
-/// Interval in which servers that aren't in use are asked.
-const ALL_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval in which servers that have failed are asked.
+const FAILED_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Tasks that read the beats of servers. They end when this is dropped.
+#[derive(Default)]
+struct Followers {
+    tasks: JoinSet<()>,
+    by_server: Vec<(Arc<Server>, AbortHandle)>,
+}
+
+impl Followers {
+    fn follows(&self, server: &Arc<Server>) -> bool {
+        self.by_server.iter().any(|(followed, task)| Arc::ptr_eq(followed, server) && !task.is_finished())
+    }
+
+    /// Follows exactly those of these servers that have a multiplexed connection.
+    fn set(&mut self, servers: &Arc<Servers>, wanted: &[Arc<Server>]) {
+        while self.tasks.try_join_next().is_some() {}
+        let is_over = |(server, task): &mut (_, AbortHandle)| {
+            task.is_finished() || !wanted.iter().any(|it| Arc::ptr_eq(it, server))
+        };
+        self.by_server.extract_if(.., is_over).for_each(|(_, task)| task.abort());
+        for server in wanted {
+            if !self.follows(server)
+                && let Some(connection) = server.multiplexed.current()
+            {
+                let task = self.tasks.spawn(servers.clone().follow(server.clone(), connection));
+                self.by_server.push((server.clone(), task));
+            }
+        }
+    }
+}
 
 impl Servers {
     /// Watches the servers, until it is dropped.
     pub(crate) async fn watch(self: Arc<Self>) {
         let mut reasons = HashMap::new();
-        let mut all_at = Instant::now();
+        let mut followers = Followers::default();
+        let mut failed_at = Instant::now();
+        let mut last_best = None;
         loop {
             let began = Instant::now();
-            let asks_all = began >= all_at || self.best_health() != Health::Ready;
-            if asks_all {
-                all_at = began + ALL_INTERVAL;
+            let best = self.best();
+            // The next one may have failed together with the one before it.
+            let asks_all = !is_same(best.as_ref(), last_best.as_ref()) || self.best_health() != Health::Ready;
+            let asks_failed = began >= failed_at;
+            if asks_all || asks_failed {
+                failed_at = began + FAILED_INTERVAL;
             }
-            let best = self.in_order().into_iter().next();
-            let asked = self.list.lock().clone().into_iter().filter(|known| {
-                let is_best = best.as_ref().is_some_and(|best| Arc::ptr_eq(best, &known.server));
-                asks_all || is_best || known.health == Health::Untried || known.server.has_open_requests()
+            let asked = self.list.lock().clone().into_iter().filter(|known| match known.health {
+                Health::Ready if followers.follows(&known.server) => false,
+                Health::Untried => true,
+                Health::NotReady | Health::Silent if asks_failed => true,
+                Health::Ready | Health::NotReady | Health::Silent => {
+                    asks_all || is_in_use(&known.server, best.as_ref())
+                }
             });
             // Each result takes effect at once, so a silent server doesn't delay the news of another.
             let results =
                 join_all(asked.map(async |known| (self.ask(&known.server).await, known.server))).await;
-            let best_now = self.in_order().into_iter().next();
-            let has_best_changed = best.as_ref().map(Arc::as_ptr) != best_now.as_ref().map(Arc::as_ptr);
-            let mut members = None;
-            for (result, server) in results {
-                let key = server.address.to_string();
-                match result {
-                    Ok(list) => {
-                        members = members.or(list);
-                        if reasons.remove(&key).is_some() {
-                            tracing::info!(server = key, "a server answers again");
-                        }
-                    }
-                    Err(reason) if reasons.get(&key) == Some(&reason) => {}
-                    Err(reason) => {
-                        tracing::warn!(reason, "a server can't be used");
-                        reasons.insert(key, reason);
-                    }
-                }
-            }
-            if let Some(members) = members {
-                self.learn(members).await;
-            }
-            reasons.retain(|key, _| self.addresses().iter().any(|address| address.to_string() == *key));
-            if has_best_changed && !asks_all {
-                // The next one may have failed together with it.
-                all_at = began;
+            last_best = if asks_all { self.best() } else { best };
+            self.record(results, &mut reasons).await;
+            followers.set(&self, &self.release_unused());
+            if !is_same(self.best().as_ref(), last_best.as_ref()) {
                 continue;
             }
             sleep_until(began + TICK_MIN).await;
@@ -77,8 +103,76 @@ impl Servers {
         }
     }
 
-    /// Records the health of a server. Returns its members if it is ready and knows this route.
-    async fn ask(&self, server: &Arc<Server>) -> Result<Option<Vec<ServerEntry>>, String> {
+    fn best(&self) -> Option<Arc<Server>> {
+        self.list.lock().iter().min_by_key(|known| known.health).map(|known| known.server.clone())
+    }
+
+    /// Closes the connections to the servers that are ready and not in use. Returns those in use.
+    fn release_unused(&self) -> Vec<Arc<Server>> {
+        let best = self.best();
+        let list = self.list.lock();
+        let ready =
+            list.iter().filter(|known| known.health == Health::Ready).map(|known| known.server.clone());
+        let (used, unused): (Vec<_>, Vec<_>) = ready.partition(|server| is_in_use(server, best.as_ref()));
+        for server in unused {
+            server.release();
+        }
+        used
+    }
+
+    /// Logs the results that differ from the last ones, and learns the members. `reasons` has the last
+    /// failure of each server.
+    async fn record(&self, results: Vec<(Finding, Arc<Server>)>, reasons: &mut HashMap<String, String>) {
+        let mut members = self.announced.lock().take();
+        for (result, server) in results {
+            let key = server.address.to_string();
+            match result {
+                Ok(list) => {
+                    members = list.or(members);
+                    if reasons.remove(&key).is_some() {
+                        tracing::info!(server = key, "a server answers again");
+                    }
+                }
+                Err(reason) if reasons.get(&key) == Some(&reason) => {}
+                Err(reason) => {
+                    tracing::warn!(reason, "a server can't be used");
+                    reasons.insert(key, reason);
+                }
+            }
+        }
+        if let Some(members) = members {
+            self.learn(members).await;
+        }
+        reasons.retain(|key, _| self.addresses().iter().any(|address| address.to_string() == *key));
+    }
+
+    /// Reads the beats of a server while it is ready.
+    async fn follow(self: Arc<Self>, server: Arc<Server>, connection: SendRequest<Body>) {
+        let mut is_open = false;
+        let read = async {
+            let mut beats = Beats::open(&server, connection).await?;
+            is_open = true;
+            loop {
+                if let Some(list) = beats.next().await?.filter(|list| list.is_ready) {
+                    // The file is written by the watchdog alone, and a slow disk must not hide a silence.
+                    *self.announced.lock() = Some(list.servers);
+                    self.recheck.notify_one();
+                }
+            }
+        };
+        let Err(end): Result<Infallible, End> = read.await;
+        if end == End::Silent {
+            self.set_health(&server, Health::Silent);
+            server.abandon();
+        }
+        // A server that refuses the stream is asked at every tick, and not more often.
+        if is_open || end == End::Silent {
+            self.recheck.notify_one();
+        }
+    }
+
+    /// Records the health of a server.
+    async fn ask(&self, server: &Arc<Server>) -> Finding {
         let get = async |path| {
             let request = ServerRequest { within: PING_TIME, ..ServerRequest::own(Method::GET, path, "") };
             server.exchange(&self.dialer, &request).await.map_err(|error| {
@@ -87,7 +181,7 @@ impl Servers {
                 error.into_reason()
             })
         };
-        let mut answer = get("/v1/spine/host/servers").await?;
+        let mut answer = get(beats::PATH).await?;
         if answer.is_unknown_route() {
             answer = get("/readyz").await?;
         }
@@ -97,6 +191,7 @@ impl Servers {
             if self.best_health() == Health::Ready {
                 // Its blocking queries would miss what the others see.
                 server.abandon();
+                server.release();
             }
             return Err(format!("{} isn't ready: it starts, or has no leader", server.address));
         }
@@ -118,4 +213,15 @@ impl Servers {
             tracing::warn!(file = %self.file.display(), %error, "can't keep the list of servers");
         }
     }
+}
+
+/// Members that a server lists if it knows that route, or the reason why it can't be used.
+type Finding = Result<Option<Vec<ServerEntry>>, String>;
+
+fn is_same(one: Option<&Arc<Server>>, other: Option<&Arc<Server>>) -> bool {
+    one.map(Arc::as_ptr) == other.map(Arc::as_ptr)
+}
+
+fn is_in_use(server: &Arc<Server>, best: Option<&Arc<Server>>) -> bool {
+    is_same(Some(server), best) || server.has_open_requests()
 }

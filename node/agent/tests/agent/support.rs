@@ -54,9 +54,13 @@ pub(crate) fn http(server: &Server) -> SocketAddr {
 
 /// Settings of an agent on free ports, with more options.
 pub(crate) fn settings(data: &Path, name: &str, server: SocketAddr, more: &[&str]) -> spine_agent::Settings {
+    settings_joining(data, name, &server.to_string(), more)
+}
+
+/// The same with any value of `--join`.
+pub(crate) fn settings_joining(data: &Path, name: &str, join: &str, more: &[&str]) -> spine_agent::Settings {
     let data = data.join(name).display().to_string();
-    let join = server.to_string();
-    let fixed = ["agent", "--name", name, "--data-dir", &data, "--join", &join];
+    let fixed = ["agent", "--name", name, "--data-dir", &data, "--join", join];
     let ports = ["--http-addr", "127.0.0.1:0", "--dns-addr", "127.0.0.1:0"];
     let line = fixed.iter().chain(&ports).chain(more);
     let matches = spine_agent::Options::augment_args(Command::new("agent")).get_matches_from(line);

@@ -1,10 +1,20 @@
 //! Bodies of the routes below `/v1/spine/host`, which servers send and host agents read. Agents of every
 //! later release read them, so fields are only added.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use http::HeaderName;
 use serde::{Deserialize, Serialize};
-use spine_core::{CheckId, Index, InstanceId, access::Mode};
+use spine_core::{Check, CheckId, Index, Instance, InstanceId, access::Mode, codec::content_hash};
+
+/// Name in TLS's negotiation of protocols for HTTP/2 between an agent and a server. It isn't `h2`, so other
+/// clients and proxies that end TLS stay with HTTP/1.1.
+pub const MULTIPLEXED: &str = "spine-agent-h2";
+/// Request header that asks for the [`ServerList`] as a stream of lines: one in each [`BEAT_INTERVAL`], which
+/// is empty if the list is unchanged. The stream ends when the server stops or isn't ready.
+pub const FOLLOW: HeaderName = HeaderName::from_static("x-spine-follow");
+/// Longest time between two lines of that stream.
+pub const BEAT_INTERVAL: Duration = Duration::from_millis(1_500);
 
 /// Node of a host with everything on it. Its instances and checks are rows of the core, in the form of the
 /// stored state. An agent decodes each of them apart, because one may be newer than the agent.
@@ -27,6 +37,29 @@ pub struct HostState<I, C> {
     pub mode: Mode,
     /// Name of the datacenter.
     pub datacenter: Arc<str>,
+    /// [`digest`] of all rows, if those were left out that the agent has: `?changes` asks for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<u64>,
+}
+
+impl HostState<Arc<Instance>, Arc<Check>> {
+    /// Leaves out the rows that haven't changed after an index.
+    pub(crate) fn keep_changes_after(&mut self, seen: Index) {
+        self.digest = Some(digest(&self.instances, &self.checks));
+        self.instances.retain(|row| row.modify_index > seen);
+        self.checks.retain(|row| row.modify_index > seen);
+    }
+}
+
+/// Hash of the ids and versions of rows, in any order. An agent that has added the changed rows to its own
+/// finds another digest if a row was removed, or if its own are from before a restore.
+pub fn digest<'a>(
+    instances: impl IntoIterator<Item = &'a Arc<Instance>>,
+    checks: impl IntoIterator<Item = &'a Arc<Check>>,
+) -> u64 {
+    let instances = instances.into_iter().map(|row| (0u8, row.service.id.as_str(), row.modify_index));
+    let checks = checks.into_iter().map(|row| (1, row.definition.id.as_str(), row.modify_index));
+    instances.chain(checks).map(|version| content_hash(&version)).fold(0, u64::wrapping_add)
 }
 
 /// Rows of a host that were removed on purpose, and not through its agent.
@@ -40,7 +73,7 @@ pub struct Removed {
 }
 
 /// Answer of a server to an agent that asks whether it is alive.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ServerList {
     /// True if this server is ready, as `/readyz` says.

@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use spine_consul::host::MULTIPLEXED;
 use spine_identity::x509;
 use spine_replica::{
     World,
@@ -51,7 +52,8 @@ impl Listeners {
     /// Binds every address of the configuration. If one fails, the others are released.
     pub(super) async fn open(world: &World, config: &Config) -> Result<Self, ServeError> {
         // First, because a wrong certificate can be found without any port.
-        let https_tls = config.https.as_ref().map(|https| Acceptor::new(&https.tls, &["http/1.1"]));
+        let https_tls =
+            config.https.as_ref().map(|https| Acceptor::new(&https.tls, &[MULTIPLEXED, "http/1.1"]));
         let https_tls = https_tls.transpose()?;
         let grpc_tls = PortSecurity::of(config.grpc_tls.as_ref(), &["h2"])?;
         let etcd_tls = PortSecurity::of(config.etcd.tls.as_ref(), &["h2", "http/1.1"])?;
@@ -210,6 +212,8 @@ pub(super) struct AcceptedConnection {
 pub(super) enum ClientStream {
     /// The requests are answered. The text is the common name in the client's certificate.
     Accepted(Box<dyn Stream>, Option<String>),
+    /// The same for a host agent that has chosen HTTP/2 on the port for HTTPS.
+    Multiplexed(Box<dyn Stream>),
     /// The client speaks plain text, and the port accepts only TLS.
     TlsRequired(Box<dyn Stream>),
 }
@@ -248,6 +252,9 @@ async fn secure(
         }
     };
     let stream = acceptor.accept(stream).await?;
+    if stream.get_ref().1.alpn_protocol() == Some(MULTIPLEXED.as_bytes()) {
+        return Ok(ClientStream::Multiplexed(Box::new(stream)));
+    }
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let common_name = chain.first().and_then(x509::common_name);
     Ok(ClientStream::Accepted(Box::new(stream), common_name))

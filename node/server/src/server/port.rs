@@ -45,7 +45,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
-    /// HTTP/1.1.
+    /// HTTP/1.1, and HTTP/2 for the host agents that choose it in the handshake of TLS.
     Http1,
     /// HTTP/2, as gRPC uses it.
     Http2,
@@ -164,7 +164,7 @@ impl BoundPort {
         }
     }
 
-    fn server(&self) -> auto::Builder<TokioExecutor> {
+    fn server(&self) -> HttpServers {
         let mut server = auto::Builder::new(TokioExecutor::new());
         server
             .http1()
@@ -183,12 +183,22 @@ impl BoundPort {
             .max_header_list_size(HEAD_BYTES_MAX)
             .keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_ANSWER_TIME_MAX);
-        match self.protocol {
+        let mut of_agents = server.clone().http2_only();
+        // An agent may give up all its blocking queries at once, and must not lose its connection for that.
+        of_agents.http2().max_pending_accept_reset_streams(STREAMS_MAX as usize);
+        let usual = match self.protocol {
             Protocol::Http1 => server.http1_only(),
             Protocol::Http2 => server.http2_only(),
             Protocol::Etcd => server,
-        }
+        };
+        HttpServers { usual, of_agents }
     }
+}
+
+/// Settings of HTTP for the connections of a port.
+struct HttpServers {
+    usual: auto::Builder<TokioExecutor>,
+    of_agents: auto::Builder<TokioExecutor>,
 }
 
 /// Waits for the stop signal. A dropped sender counts as the signal.
@@ -197,7 +207,7 @@ pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
 }
 
 async fn connection(
-    server: Arc<auto::Builder<TokioExecutor>>,
+    servers: Arc<HttpServers>,
     protocol: Protocol,
     client: Client,
     accepted: AcceptedConnection,
@@ -213,7 +223,10 @@ async fn connection(
         // During the handshake there is no request to answer.
         () = stopped(&mut stop) => return,
     };
+    let is_multiplexed = matches!(stream, Ok(ClientStream::Multiplexed(_)));
+    let server = if is_multiplexed { &servers.of_agents } else { &servers.usual };
     let (stream, common_name, refusal) = match stream {
+        Ok(ClientStream::Multiplexed(stream)) => (stream, None, None),
         Ok(ClientStream::Accepted(stream, common_name)) => (stream, common_name, None),
         Ok(ClientStream::TlsRequired(stream)) => (stream, None, Some(tls_required(protocol))),
         Err(error) => {
@@ -225,8 +238,10 @@ async fn connection(
     let stream = Box::new(WatchedSocket::new(stream, backlog.clone()));
     let stream: Box<dyn Stream> = match protocol {
         // For HTTP/1.1, the timeout for the request's head starts with the connection.
-        Protocol::Http1 => stream,
-        Protocol::Http2 | Protocol::Etcd => Box::new(Prefaced::new(stream, PREFACE_TIME_MAX)),
+        Protocol::Http1 if !is_multiplexed => stream,
+        Protocol::Http1 | Protocol::Http2 | Protocol::Etcd => {
+            Box::new(Prefaced::new(stream, PREFACE_TIME_MAX))
+        }
     };
     let (stream, corked): (Box<dyn Stream>, _) = match protocol {
         Protocol::Http1 | Protocol::Http2 => (stream, None),
@@ -249,7 +264,7 @@ async fn connection(
             metrics.client_refused(excess.name);
             Either::Left(future::ok(excess.http_response()))
         } else {
-            Either::Right(answer(router, request, peer, etcd.clone()))
+            Either::Right(answer(router, request, protocol, peer, etcd.clone()))
         };
         response.map_ok(move |mut response| {
             if admission.closes_after(response.status()) {
@@ -297,6 +312,7 @@ async fn stream_of(
 fn answer(
     mut router: PortService,
     mut request: Request<Incoming>,
+    protocol: Protocol,
     peer: ClientAddress,
     etcd: Option<spine_etcd::ClientConnection>,
 ) -> impl Future<Output = Result<Response, Infallible>> {
@@ -320,7 +336,7 @@ fn answer(
     let request = match request.version() {
         // A gRPC call may be silent for long. Pings detect a dead client, and the dialect limits the time for
         // a message.
-        Version::HTTP_2 => request.map(Body::new),
+        Version::HTTP_2 if protocol != Protocol::Http1 => request.map(Body::new),
         _ => request.map(|body| Body::new(TimeoutBody::new(BODY_PAUSE_MAX, body))),
     };
     // A router is always ready, so `poll_ready` isn't needed.

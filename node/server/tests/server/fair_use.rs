@@ -220,6 +220,32 @@ async fn only_a_few_blocking_queries_of_hosts_are_exempt() {
     server.stop().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_of_beats_count_as_queries_of_hosts_and_end_with_the_server() {
+    let server = start(Options { client_requests_max: Some(1), ..Options::default() }).await;
+    let follow = format!("{SERVERS} HTTP/1.1\r\nhost: spine\r\nx-spine-follow: true\r\n\r\n");
+    let (mut streams, mut statuses) = (Vec::new(), Vec::new());
+    for _ in 0..HOST_QUERIES_MAX + 2 {
+        let mut connection = connect(GREEDY, &server).await;
+        connection.write_all(follow.as_bytes()).await.unwrap();
+        let mut status = [0; 12];
+        connection.read_exact(&mut status).await.unwrap();
+        statuses.push(status);
+        streams.push(connection);
+    }
+    assert_eq!(statuses.pop().as_ref(), Some(b"HTTP/1.1 429"));
+    assert!(statuses.iter().all(|status| status == b"HTTP/1.1 200"));
+
+    let mut sent = Vec::new();
+    while !sent.ends_with(b"\r\n1\r\n\n\r\n") {
+        sent.push(timeout(PATIENCE, streams[0].read_u8()).await.unwrap().unwrap());
+    }
+    server.stop().await.unwrap();
+    streams[0].read_to_end(&mut sent).await.unwrap();
+    let sent = String::from_utf8(sent).unwrap();
+    assert!(sent.matches(r#""IsReady":true"#).count() == 1 && sent.ends_with("\r\n0\r\n\r\n"), "{sent}");
+}
+
 async fn get(client: &mut KvClient<Channel>, token: Option<&str>) -> Result<(), Status> {
     let mut request = Request::new(v1::GetRequest { key: "a".into(), ..v1::GetRequest::default() });
     if let Some(token) = token {

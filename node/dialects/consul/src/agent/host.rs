@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use spine_core::{
     AgentProof, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey, CheckKind, CheckUpdate,
-    Command, ExistingChecks, Feature, HostRows, HostView, Index, Instance, Members, NodeDefinition, NodeName,
+    Command, ExistingChecks, Feature, HostRows, HostView, Index, Instance, NodeDefinition, NodeName,
     NodeServices, OneCheck, Register, Registration, Scope, Status, Thresholds, Ttl, UpdateSource,
     access::{Access, Need, Resource},
     catalog::HostRowId,
@@ -15,14 +15,14 @@ use spine_core::{
 };
 use spine_registry::read::Read;
 
-use super::sender::agents_need;
+use super::{sender::agents_need, server_list};
 use crate::{
     body,
     call::{Call, HandlerResult},
     definition,
     duration::GoDuration,
     error::Failure,
-    host::{HostState, Removed, ServerEntry, ServerList},
+    host::{HostState, Removed},
     reply::Reply,
     routes::{Route, route_table},
 };
@@ -32,7 +32,7 @@ pub(crate) static ROUTES: &[Route] = route_table! {
     "/v1/spine/host" PUT register;
     "/v1/spine/host/lease" PUT renew;
     "/v1/spine/host/state" GET state;
-    "/v1/spine/host/servers" GET servers;
+    "/v1/spine/host/servers" GET server_list::answer;
     "/v1/spine/host/checks" GET checks;
     "/v1/spine/host/report" PUT report;
     "/v1/spine/host/control" PUT control;
@@ -191,10 +191,16 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Reads the node of a host with everything on it, or `null`.
+/// Reads the node of a host with everything on it, or `null`. A blocking query with `?changes` gets only the
+/// rows that are newer than its index.
 pub(crate) async fn state(call: Call) -> HandlerResult {
     let found = call.query(&HostRows(agents_node(&call)?)).await?;
-    let state = found.value.map(|host| host_state(host, call.datacenter()));
+    let mut state = found.value.map(|host| host_state(host, call.datacenter()));
+    if call.params.has("changes")
+        && let (Some(state), Some((seen, _))) = (&mut state, call.wait()?)
+    {
+        state.keep_changes_after(seen);
+    }
     Ok(call.json(&state).with_all(found.headers))
 }
 
@@ -218,21 +224,8 @@ fn host_state(host: HostView, datacenter: &str) -> HostState<Arc<Instance>, Arc<
         removed,
         mode: host.mode,
         datacenter: datacenter.into(),
+        digest: None,
     }
-}
-
-/// Lists the servers as this one knows them. Each agent asks about once a second, so this waits for nothing.
-/// Like the members, the list is public.
-pub(crate) async fn servers(call: Call) -> HandlerResult {
-    let members = call.unrestricted_view().ask(&Members)?.value;
-    let servers = members.iter().map(|view| ServerEntry {
-        name: view.member.name.as_str().into(),
-        http: view.member.http_address.clone(),
-        https: view.addresses.get("https").cloned().unwrap_or_default(),
-        grpc: view.member.grpc_address.clone(),
-    });
-    let is_ready = call.registry().status().ready;
-    Ok(call.json(&ServerList { is_ready, servers: servers.collect() }))
 }
 
 /// Lists the checks that an agent of release 0.4.0 has to run, as rows of the core. Their form is that of the

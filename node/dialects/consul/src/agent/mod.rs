@@ -19,6 +19,7 @@ pub(super) mod maintenance;
 mod monitor;
 pub(super) mod sender;
 pub(super) mod server;
+mod server_list;
 pub(super) mod service;
 pub(super) mod starting;
 pub(super) mod token;

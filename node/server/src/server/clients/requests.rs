@@ -10,6 +10,7 @@ use axum::{
     response::Response,
 };
 use parking_lot::Mutex;
+use spine_consul::host::FOLLOW;
 use spine_core::Dialect;
 use spine_registry::{Registry, access::Sender, excess::Excess};
 
@@ -25,7 +26,8 @@ use crate::{
 
 /// Paths of the calls that a host agent makes on its own behalf, and that wait for nothing.
 pub(super) const HOST_CALLS: [&str; 4] =
-    ["/v1/spine/host", "/v1/spine/host/lease", "/v1/spine/host/servers", "/v1/spine/host/report"];
+    ["/v1/spine/host", "/v1/spine/host/lease", HOST_SERVERS, "/v1/spine/host/report"];
+const HOST_SERVERS: &str = "/v1/spine/host/servers";
 /// Paths of its blocking queries. Anybody may ask them, so an address has only a few exempt ones.
 pub(super) const HOST_QUERIES: [&str; 2] = ["/v1/spine/host/state", "/v1/spine/host/checks"];
 /// Path of the DNS questions that an agent passes on. They have no limit, like those at the DNS port.
@@ -55,6 +57,12 @@ const EXEMPT: [&str; 16] = [
 /// True if no limit for clients refuses the requests to a path.
 pub(super) fn is_exempt(path: &str) -> bool {
     HOST_CALLS.contains(&path) || EXEMPT.iter().any(|exempt| path.starts_with(exempt))
+}
+
+/// True for the blocking queries of a host agent, and for its stream of the servers.
+fn is_host_query(request: &Request) -> bool {
+    let path = request.uri().path();
+    HOST_QUERIES.contains(&path) || (path == HOST_SERVERS && request.headers().contains_key(FOLLOW))
 }
 
 /// Limits for the requests of each client, in all dialects together.
@@ -113,7 +121,7 @@ impl ClientRequests {
 impl LimitedDialect {
     /// Takes one of the exempt places for a blocking query of a host. `None` if the request counts as usual.
     fn begin_host_query(&self, request: &Request) -> Option<ClientConnection> {
-        if !HOST_QUERIES.contains(&request.uri().path()) {
+        if !is_host_query(request) {
             return None;
         }
         let ConnectInfo(address) = request.extensions().get::<ConnectInfo<SocketAddr>>()?;
@@ -123,7 +131,7 @@ impl LimitedDialect {
     /// Counts a request. `None` if it is exempt.
     fn begin(&self, request: &Request) -> Result<Option<OpenRequest>, Excess> {
         let path = request.uri().path();
-        if is_exempt(path) || path == HOST_DNS {
+        if (is_exempt(path) && !is_host_query(request)) || path == HOST_DNS {
             return Ok(None);
         }
         let ClientRequests { usage, handles, .. } = &self.requests;
@@ -143,8 +151,8 @@ impl LimitedDialect {
 }
 
 async fn answer(State(limited): State<LimitedDialect>, request: Request, next: Next) -> Response {
-    if let Some(_query) = limited.begin_host_query(&request) {
-        return next.run(request).await;
+    if let Some(query) = limited.begin_host_query(&request) {
+        return next.run(request).await.map(|body| Body::new(GuardedBody { body, _guard: query }));
     }
     let open = match limited.begin(&request) {
         Ok(open) => open,

@@ -1,0 +1,78 @@
+//! Stream on which a server tells that it is alive, and which members there are.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use http::{HeaderValue, Method};
+use http_body_util::BodyExt;
+use hyper::{body::Incoming, client::conn::http2::SendRequest};
+use spine_consul::host::{BEAT_INTERVAL, FOLLOW, ServerList};
+use tokio::time::timeout;
+
+use super::{Server, ServerRequest};
+use crate::limits::AGENT_SERVER_LIST_BYTES_MAX;
+
+pub(super) const PATH: &str = "/v1/spine/host/servers";
+/// Time without a beat after which a server counts as silent.
+const SILENCE: Duration = BEAT_INTERVAL.saturating_add(Duration::from_millis(1_400));
+
+/// Open stream of a server's beats.
+pub(super) struct Beats(Incoming);
+
+/// Reason for which no further beat comes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Silent,
+    /// The server has ended or refused the stream, or the connection is broken. A request shows why.
+    Closed,
+}
+
+impl Beats {
+    pub(super) async fn open(server: &Server, connection: SendRequest<Body>) -> Result<Self, End> {
+        let mut request = ServerRequest::own(Method::GET, PATH, "");
+        request.headers.insert(FOLLOW, HeaderValue::from_static("true"));
+        match timeout(BEAT_INTERVAL, server.send_over(connection, &request)).await {
+            Ok(Ok(Some(response))) if response.status().is_success() => Ok(Self(response.into_body())),
+            Ok(_) => Err(End::Closed),
+            Err(_) => Err(End::Silent),
+        }
+    }
+
+    /// Waits for the next beat. Returns the list if it has changed.
+    pub(super) async fn next(&mut self) -> Result<Option<ServerList>, End> {
+        let lines = timeout(SILENCE, whole_lines(&mut self.0)).await.map_err(|_| End::Silent)?;
+        let lines = lines.ok_or(End::Closed)?;
+        let newest = lines.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
+        newest.map(serde_json::from_slice).transpose().map_err(|_| End::Closed)
+    }
+}
+
+/// Reads until a line ends. `None` at the end of the stream, and if the line is too long.
+async fn whole_lines(body: &mut (impl BodyExt<Data = bytes::Bytes> + Unpin)) -> Option<Vec<u8>> {
+    let mut lines = Vec::new();
+    while !lines.ends_with(b"\n") {
+        lines.extend_from_slice(body.frame().await?.ok()?.data_ref()?);
+        if lines.len() > AGENT_SERVER_LIST_BYTES_MAX {
+            return None;
+        }
+    }
+    Some(lines)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures::stream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_line_may_come_in_pieces_but_not_without_an_end() {
+        let mut pieces = Body::from_stream(stream::iter(["{", "}\n", "\n"].map(Ok::<_, Infallible>)));
+        assert_eq!(whole_lines(&mut pieces).await.unwrap(), b"{}\n");
+        let piece = " ".repeat(crate::limits::AGENT_SERVER_LIST_BYTES_MAX / 4);
+        let mut endless = Body::from_stream(stream::repeat(Ok::<_, Infallible>(piece)));
+        assert_eq!(whole_lines(&mut endless).await, None);
+    }
+}

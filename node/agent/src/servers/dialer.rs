@@ -1,0 +1,98 @@
+//! Opens connections to servers.
+
+use std::{io, sync::Arc, time::Duration};
+
+use spine_consul::host::MULTIPLEXED;
+use spine_replica::{
+    connector::{self, DialError},
+    preface::Prefaced,
+    world::net::{Net, Stream},
+};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use super::{ClientTls, ServerAddress};
+
+/// Time for which a request waits for a connection, with its TLS handshake.
+pub(super) const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
+/// Time for the handshake of a multiplexed connection. A server gets thousands at once when another one is
+/// lost. If each agent began anew after a second, it would finish none.
+pub(super) const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+/// Reason why a server that demands a client certificate can't be used.
+pub(super) const NEEDS_CERTIFICATE: &str = "it demands a certificate; give --client-cert";
+
+/// Opens connections to servers.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    pub(crate) net: Arc<dyn Net>,
+    pub(crate) tls: Arc<ClientTls>,
+    /// True if the connections lead to the ports for gRPC.
+    pub(crate) is_grpc: bool,
+}
+
+impl Dialer {
+    /// The error names the server.
+    pub(crate) async fn dial(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
+        let host = address.at.host.as_str();
+        let dial = async {
+            let stream = self.connect(address).await?;
+            if !address.tls {
+                return Ok(stream);
+            }
+            let protocols: &[_] = if self.is_grpc { &["h2"] } else { &[] };
+            let config = self.tls.config(protocols).map_err(|error| error.to_string())?;
+            connector::secure(stream, self.tls.name_of(host)?, config).await.map_err(reason)
+        };
+        within(CONNECT_TIME_MAX, address, dial).await
+    }
+
+    /// Opens a multiplexed connection. `None` if the server declines: it is of release 0.4.0, or a proxy. The
+    /// error names the server.
+    pub(super) async fn negotiate(&self, address: &ServerAddress) -> Result<Option<Prefaced>, String> {
+        let stream = within(CONNECT_TIME_MAX, address, self.connect(address)).await?;
+        let handshake = async {
+            let config = self.tls.config(&[MULTIPLEXED, "http/1.1"]).map_err(|error| error.to_string())?;
+            let stream = TlsConnector::from(config).connect(self.tls.name_of(&address.at.host)?, stream);
+            let stream = stream.await.map_err(tls_reason)?;
+            if stream.get_ref().1.alpn_protocol() != Some(MULTIPLEXED.as_bytes()) {
+                return Ok(None);
+            }
+            // With TLS 1.3, only the first read shows whether the server accepts the agent's certificate.
+            Prefaced::begun(Box::new(stream)).await.map(Some).map_err(tls_reason)
+        };
+        within(HANDSHAKE_TIME, address, handshake).await
+    }
+
+    async fn connect(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
+        connector::dial(&*self.net, &address.at.host, address.at.port, None).await.map_err(reason)
+    }
+}
+
+/// Limits the time of a step towards a connection, and adds the server to its error.
+async fn within<T>(
+    time: Duration,
+    address: &ServerAddress,
+    step: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let outcome = timeout(time, step).await.unwrap_or_else(|_| Err("no connection".to_owned()));
+    outcome.map_err(|reason| format!("{address}: {reason}"))
+}
+
+fn tls_reason(error: io::Error) -> String {
+    if error.to_string().contains("CertificateRequired") {
+        return NEEDS_CERTIFICATE.to_owned();
+    }
+    reason(DialError::Tls(error))
+}
+
+/// Text of an error without the server's address, which the caller adds.
+fn reason(error: DialError) -> String {
+    match error {
+        DialError::Unresolved(_, error) | DialError::Connect(_, error) => error.to_string(),
+        DialError::NoAddress(_) => "the name has no address".to_owned(),
+        DialError::Tls(ref cause) if cause.to_string().contains("UnknownIssuer") => {
+            format!("{error}; join with an invitation of its cluster, or name its CA with --tls-ca")
+        }
+        DialError::Denied(_) | DialError::Tls(_) => error.to_string(),
+    }
+}

@@ -1,0 +1,139 @@
+//! The one connection to a server that all requests share: HTTP/2 within TLS.
+//!
+//! Requests that would endanger the others use HTTP/1.1, each on a connection of its own: large ones, and
+//! those of programs that have too many open. So do all requests to a server that doesn't offer HTTP/2.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use http::Method;
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
+use spine_replica::limits::HEAD_BYTES_MAX;
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::{Instant, timeout},
+};
+
+use super::{
+    Dialer, Lane, ServerAddress, ServerRequest,
+    dialer::{CONNECT_TIME_MAX, HANDSHAKE_TIME},
+};
+use crate::limits::{AGENT_SHARED_REQUEST_BYTES_MAX, AGENT_SHARED_REQUESTS_MAX};
+
+/// Time after which a server that has declined HTTP/2 is asked again. It may have been upgraded.
+const DECLINED_TIME: Duration = Duration::from_mins(1);
+
+/// Multiplexed connection to one server. It is opened when a request needs it.
+pub(super) struct Multiplexed {
+    newest: Mutex<Option<Attempt>>,
+    /// Permits for the requests of programs.
+    programs: Semaphore,
+}
+
+/// Attempt to connect. It runs in a task, so it outlasts the requests that stop waiting for it.
+struct Attempt {
+    began: Instant,
+    /// `None` if the server has declined.
+    outcome: Shared<BoxFuture<'static, Result<Option<SendRequest<Body>>, String>>>,
+}
+
+/// Room for one request on the connection.
+pub(super) struct Slot<'a> {
+    _permit: Option<SemaphorePermit<'a>>,
+}
+
+impl Multiplexed {
+    pub(super) fn new() -> Self {
+        Self { newest: Mutex::default(), programs: Semaphore::new(AGENT_SHARED_REQUESTS_MAX) }
+    }
+
+    /// `None` if the request needs a connection of its own.
+    pub(super) fn slot_for(&self, request: &ServerRequest) -> Option<Slot<'_>> {
+        let headers = request.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let bytes = request.target.len() + headers.sum::<usize>() + request.body.len();
+        // A request that breaks a rule of HTTP/2 could end the connection, so only the usual ones get on it.
+        let is_usual = [Method::GET, Method::PUT, Method::POST, Method::DELETE].contains(&request.method)
+            && request.target.starts_with('/');
+        if !is_usual || bytes > AGENT_SHARED_REQUEST_BYTES_MAX {
+            return None;
+        }
+        let permit = match request.lane {
+            Lane::Agent => None,
+            Lane::Programs => Some(self.programs.try_acquire().ok()?),
+        };
+        Some(Slot { _permit: permit })
+    }
+
+    /// Returns the connection, or `None` if the server speaks only HTTP/1.1.
+    pub(super) async fn open(
+        &self,
+        dialer: &Dialer,
+        address: &ServerAddress,
+    ) -> Result<Option<SendRequest<Body>>, String> {
+        if !address.tls {
+            return Ok(None);
+        }
+        let outcome = {
+            let mut newest = self.newest.lock();
+            newest.take_if(|attempt| attempt.is_over());
+            newest.get_or_insert_with(|| Attempt::begin(dialer.clone(), address.clone())).outcome.clone()
+        };
+        timeout(CONNECT_TIME_MAX, outcome).await.unwrap_or_else(|_| Err(format!("{address}: no connection")))
+    }
+
+    /// Returns the connection if it is open.
+    pub(super) fn current(&self) -> Option<SendRequest<Body>> {
+        let connection = self.newest.lock().as_ref()?.result()?.ok()??;
+        (!connection.is_closed()).then_some(connection)
+    }
+
+    /// Lets the connection end with its last request.
+    pub(super) fn close(&self) {
+        self.newest.lock().take_if(|attempt| !matches!(attempt.result(), Some(Ok(None))));
+    }
+
+    /// The same after the server was silent. A new connection stays: its server is more likely busy with the
+    /// handshakes of other agents than gone.
+    pub(super) fn distrust(&self) {
+        self.newest.lock().take_if(|attempt| attempt.began.elapsed() > HANDSHAKE_TIME);
+    }
+}
+
+impl Attempt {
+    fn begin(dialer: Dialer, address: ServerAddress) -> Self {
+        let task = tokio::spawn(async move { connect(&dialer, &address).await });
+        let outcome = task.map(|ended| ended.unwrap_or_else(|_| Err("the agent is stopping".to_owned())));
+        Self { began: Instant::now(), outcome: outcome.boxed().shared() }
+    }
+
+    /// `None` while it runs.
+    fn result(&self) -> Option<Result<Option<SendRequest<Body>>, String>> {
+        self.outcome.clone().now_or_never()
+    }
+
+    /// True if the next request needs a new attempt.
+    fn is_over(&self) -> bool {
+        match self.result() {
+            None => false,
+            Some(Ok(Some(connection))) => connection.is_closed(),
+            Some(Ok(None)) => self.began.elapsed() > DECLINED_TIME,
+            Some(Err(_)) => true,
+        }
+    }
+}
+
+async fn connect(dialer: &Dialer, address: &ServerAddress) -> Result<Option<SendRequest<Body>>, String> {
+    let Some(stream) = dialer.negotiate(address).await? else { return Ok(None) };
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.max_header_list_size(HEAD_BYTES_MAX);
+    let handshake = builder.handshake(TokioIo::new(stream)).await;
+    let (sender, connection) = handshake.map_err(|error| format!("{address}: {error}"))?;
+    tokio::spawn(super::connection::drive(connection));
+    Ok(Some(sender))
+}

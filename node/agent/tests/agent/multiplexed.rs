@@ -1,0 +1,222 @@
+//! The one connection of an agent that uses TLS.
+
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use serde_json::json;
+use spine_agent::{
+    Agent,
+    limits::{AGENT_SHARED_REQUEST_BYTES_MAX, AGENT_SHARED_REQUESTS_MAX},
+};
+use spine_fixtures::{certificates::Certificates, wait};
+use spine_replica::{
+    World,
+    tls::{PemFile, provider},
+    world::net::{Listener, Net, OsNet, Stream},
+};
+use spine_server::{
+    config::{ClientAuth, HostPort, Options, OrOff},
+    server::Server,
+};
+use tempfile::TempDir;
+use tokio::{io::copy_bidirectional, sync::Notify};
+use tokio_rustls::TlsAcceptor;
+
+use crate::support::{PATIENCE, REGISTER, ask, dev_server, http, put, read_until, settings_joining};
+
+/// Network of an agent, which counts its connections and can let the open ones lead nowhere.
+#[derive(Debug, Default)]
+struct Wires {
+    made: AtomicUsize,
+    cut: Arc<Notify>,
+}
+
+#[async_trait]
+impl Net for Wires {
+    async fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn Listener>> {
+        OsNet.listen(address).await
+    }
+
+    async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        let mut server = OsNet.connect(address).await?;
+        self.made.fetch_add(1, Ordering::Relaxed);
+        let (near, mut far) = tokio::io::duplex(64 << 10);
+        let cut = self.cut.clone().notified_owned();
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = copy_bidirectional(&mut far, &mut server) => {}
+                () = cut => std::future::pending().await,
+            }
+        });
+        Ok(Box::new(near))
+    }
+
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        OsNet.resolve(host, port).await
+    }
+}
+
+/// Agent that reaches its server with TLS.
+struct TlsAgent {
+    agent: Agent,
+    wires: Arc<Wires>,
+    _place: TempDir,
+}
+
+impl TlsAgent {
+    async fn start(certificates: &Certificates, https: SocketAddr) -> Self {
+        let (place, wires) = (tempfile::tempdir().unwrap(), Arc::<Wires>::default());
+        let ca = certificates.ca();
+        let more = ["--tls-ca", ca.to_str().unwrap()];
+        let settings = settings_joining(place.path(), "web7", &format!("https://{https}"), &more);
+        let agent = Agent::start(settings, World { net: wires.clone(), ..World::real() }).await.unwrap();
+        Self { agent, wires, _place: place }
+    }
+
+    fn http(&self) -> SocketAddr {
+        self.agent.http.unwrap()
+    }
+
+    fn connections_made(&self) -> usize {
+        self.wires.made.load(Ordering::Relaxed)
+    }
+}
+
+fn with_https(certificates: &Certificates) -> Options {
+    let files = certificates.server();
+    Options {
+        https_addr: Some(OrOff::On(HostPort::new("127.0.0.1", 0))),
+        tls_cert: Some(files.certificate),
+        tls_key: Some(files.key),
+        ..Options::default()
+    }
+}
+
+async fn server_and_agent() -> (Server, TlsAgent, Certificates) {
+    let certificates = Certificates::new();
+    let server = dev_server(with_https(&certificates)).await;
+    let agent = TlsAgent::start(&certificates, server.locations().https.unwrap()).await;
+    (server, agent, certificates)
+}
+
+/// Line of a request that waits for the next change of a path's result.
+async fn blocking(address: SocketAddr, path: &str) -> String {
+    let first = ask(address, &format!("GET {path}"), "").await;
+    format!("GET {path}?index={}", first.header("x-consul-index").unwrap())
+}
+
+async fn await_waiters(server: &Server, count: usize) {
+    let registry = server.registry();
+    let reached = wait::until(PATIENCE, async || (registry.hub().waiting() >= count).then_some(()));
+    reached.await.unwrap_or_else(|| panic!("only {} requests wait", registry.hub().waiting()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_requests_share_one_connection_except_large_ones() {
+    let (server, agent, _certificates) = server_and_agent().await;
+    let host = agent.http();
+    let mut lines = Vec::new();
+    for service in ["a", "b", "c"] {
+        lines.push(blocking(host, &format!("/v1/health/service/{service}")).await);
+    }
+    // Long enough for the server to compress it.
+    let tag = "x".repeat(200);
+    let changes = async {
+        await_waiters(&server, lines.len()).await;
+        for service in ["a", "b", "c"] {
+            put(host, REGISTER, &json!({ "Name": service, "Tags": [tag] }).to_string()).await;
+        }
+    };
+    let (answers, ()) = tokio::join!(join_all(lines.iter().map(|line| ask(host, line, ""))), changes);
+    for answer in answers {
+        assert!(answer.body.len() > spine_consul::limits::GZIP_BYTES_MIN);
+        assert_eq!(answer.json()[0]["Service"]["Tags"][0], tag);
+        assert_eq!(answer.header("content-encoding"), None);
+    }
+    assert_eq!(agent.connections_made(), 1);
+    put(host, "/v1/kv/large", &"v".repeat(AGENT_SHARED_REQUEST_BYTES_MAX)).await;
+    assert_eq!(agent.connections_made(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn programs_leave_room_on_the_connection_for_the_agent() {
+    let (server, agent, _certificates) = server_and_agent().await;
+    let host = agent.http();
+    let line = blocking(host, "/v1/kv/a").await;
+    let count = AGENT_SHARED_REQUESTS_MAX + 3;
+    // These aren't shared, so each takes a stream.
+    let line = format!("{line}&consistent");
+    let change = async {
+        // The agent itself waits for its rows and for beats.
+        await_waiters(&server, count + 2).await;
+        assert_eq!(agent.connections_made(), 1 + 3);
+        put(host, "/v1/kv/a", "new").await;
+    };
+    let (answers, ()) = tokio::join!(join_all((0..count).map(|_| ask(host, &line, ""))), change);
+    assert!(answers.iter().all(|answer| answer.status == 200));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_that_leads_nowhere_is_replaced_while_a_query_waits() {
+    let (server, agent, _certificates) = server_and_agent().await;
+    put(http(&server), "/v1/kv/a", "old").await;
+    let line = blocking(agent.http(), "/v1/kv/a").await;
+    let change = async {
+        await_waiters(&server, 3).await;
+        agent.wires.cut.notify_waiters();
+        put(http(&server), "/v1/kv/a", "new").await;
+    };
+    let (answer, ()) = tokio::join!(ask(agent.http(), &line, ""), change);
+    assert_eq!(answer.json()[0]["Value"], "bmV3");
+    assert_eq!(agent.connections_made(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_offers_only_http_1_is_used_with_it() {
+    let (place, certificates) =
+        (OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap(), Certificates::new());
+    let server = dev_server(Options::default()).await;
+    let files = certificates.server();
+    let chain = PemFile::new("certificate", &files.certificate).certificates().unwrap();
+    let builder =
+        rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let key = PemFile::new("key", &files.key).private_key().unwrap();
+    let mut config = builder.unwrap().with_no_client_auth().with_single_cert(chain, key).unwrap();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    let (acceptor, https, behind) =
+        (TlsAcceptor::from(Arc::new(config)), place.address().unwrap(), http(&server));
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = place.accept().await {
+            let accepting = acceptor.accept(stream);
+            tokio::spawn(async move {
+                copy_bidirectional(&mut accepting.await?, &mut OsNet.connect(behind).await?).await
+            });
+        }
+    });
+    let agent = TlsAgent::start(&certificates, https).await;
+    put(agent.http(), REGISTER, r#"{"Name": "web"}"#).await;
+    assert_eq!(ask(behind, "GET /v1/catalog/service/web", "").await.json()[0]["Node"], "web7");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_without_the_certificate_that_a_server_demands_says_so() {
+    let certificates = Certificates::new();
+    let options = Options {
+        tls_client_ca: Some(certificates.ca()),
+        tls_client_auth: Some(ClientAuth::Require),
+        ..with_https(&certificates)
+    };
+    let server = dev_server(options).await;
+    let agent = TlsAgent::start(&certificates, server.locations().https.unwrap()).await;
+    read_until(agent.http(), "/v1/kv/a", |answer| answer.body.contains("give --client-cert")).await;
+}

@@ -1,0 +1,70 @@
+//! `/v1/spine/host/servers`: tells a host agent that this server is alive, and which servers there are.
+//!
+//! An agent must notice a hung server within seconds. A request for that costs several times as much as one
+//! byte on an open stream, and thousands of agents would send more of them than of all other requests.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use spine_core::{Dialect as Api, Members};
+use spine_registry::{Context, read::Read, registry::Error};
+use tokio::time::timeout;
+
+use crate::{
+    Dialect,
+    call::{Call, HandlerResult},
+    host::{BEAT_INTERVAL, FOLLOW, ServerEntry, ServerList},
+    reply::Reply,
+};
+
+/// Beats are sent at multiples of this many milliseconds, so that one wake-up of a thread sends many.
+const BEAT_GRID_MS: u64 = 50;
+
+/// Lists the servers as this one knows them, once or as a stream. Like the members, the list is public.
+pub(super) async fn answer(call: Call) -> HandlerResult {
+    let list = server_list(&call.dialect)?;
+    if !call.headers.contains_key(FOLLOW) {
+        return Ok(call.json(&list));
+    }
+    let first = line(&list);
+    let further = stream::unfold((call.dialect, list), next_line);
+    Ok(Reply::stream("application/x-ndjson", stream::iter([first]).chain(further).map(Ok)))
+}
+
+/// Stream between two lines: the server, and the list that the agent has.
+type Follower = (Arc<Dialect>, ServerList);
+
+async fn next_line((dialect, sent): Follower) -> Option<(Bytes, Follower)> {
+    if !sent.is_ready {
+        return None;
+    }
+    {
+        // The ticket counts the stream among the waiters, and ends it when the server stops.
+        let mut ticket = dialect.registry.hub().enroll(&[]).ok()?;
+        let late = Duration::from_millis(dialect.settings.host.wall().0 % BEAT_GRID_MS);
+        if let Ok(woken) = timeout(BEAT_INTERVAL.saturating_sub(late), ticket.touched()).await {
+            woken.ok()?;
+        }
+    }
+    let list = server_list(&dialect).ok()?;
+    let line = if list == sent { Bytes::from_static(b"\n") } else { line(&list) };
+    Some((line, (dialect, list)))
+}
+
+fn server_list(dialect: &Dialect) -> Result<ServerList, Error> {
+    let members = dialect.registry.newest_view(&Context::new(Api::Internal)).ask(&Members)?.value;
+    let servers = members.iter().map(|view| ServerEntry {
+        name: view.member.name.as_str().into(),
+        http: view.member.http_address.clone(),
+        https: view.addresses.get("https").cloned().unwrap_or_default(),
+        grpc: view.member.grpc_address.clone(),
+    });
+    Ok(ServerList { is_ready: dialect.registry.status().ready, servers: servers.collect() })
+}
+
+fn line(list: &ServerList) -> Bytes {
+    let mut line = serde_json::to_vec(list).expect("it has only texts");
+    line.push(b'\n');
+    line.into()
+}
