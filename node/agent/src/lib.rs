@@ -45,6 +45,8 @@ mod renewal;
 mod reports;
 mod script;
 mod servers;
+#[doc(hidden)]
+pub mod simulated;
 mod store;
 mod sync;
 mod tokens;

@@ -242,7 +242,7 @@ async fn put(
 }
 
 /// Runs a command of the measured binary.
-fn spine(arguments: &[&str]) -> BenchResult {
+pub(crate) fn spine(arguments: &[&str]) -> BenchResult {
     let output = Command::new(spine_process::binary()).args(arguments).output()?;
     if output.status.success() {
         return Ok(());

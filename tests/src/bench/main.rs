@@ -10,6 +10,7 @@
 //! | `--watchers` | one server: writes while a thousand clients watch one large service |
 //! | `--grants` | puts to three servers that use TLS, without credentials and with thousands of grants |
 //! | `--scale [--only install\|fanout]` | limits of three servers: see [`scale`] |
+//! | `--fleet [--hosts N]` | three servers with the agents of 10,000 hosts: see [`fleet`] |
 //! | `--mirror` | first copy of a large registry, and the lag while clients move |
 //! | `--mesh` | one server: changes of single endpoints, while hundreds of proxies are connected |
 //! | `--embedded` | cost of a registry inside another program |
@@ -19,6 +20,7 @@
 #![expect(clippy::print_stdout, reason = "its figures are its output")]
 
 mod embedded;
+mod fleet;
 mod grants;
 mod http;
 mod load;
@@ -37,7 +39,7 @@ use self::paired::Peer;
 type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
 const USAGE: &str = "[--consul | --etcd | --watchers | --grants | --scale [--only install|fanout] | --mesh | \
-                     --mirror | --embedded] [--quick | --smoke]";
+                     --fleet [--hosts N] | --mirror | --embedded] [--quick | --smoke]";
 
 /// Size of a measurement.
 #[derive(Clone, Copy)]
@@ -63,6 +65,9 @@ fn main() -> BenchResult {
     let mut arguments = arguments.iter().map(String::as_str).peekable();
     if arguments.next_if_eq(&paired::do_nothing::ARGUMENT).is_some() {
         return paired::do_nothing::serve(arguments.next().ok_or("the address to listen on is missing")?);
+    }
+    if arguments.next_if_eq(&"--fleet").is_some() {
+        return fleet::measure(arguments);
     }
     if arguments.next_if_eq(&"--etcd").is_some() {
         return paired::measure(Peer::Etcd, arguments);

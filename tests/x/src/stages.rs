@@ -222,6 +222,7 @@ pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
         programs(workspace),
         smoke("bench --watchers, for errors", &["--watchers"]),
         smoke("bench --scale, for errors", &["--scale"]),
+        smoke("bench --fleet, for errors", &["--fleet"]),
         smoke("bench --mesh, for errors", &["--mesh"]),
         smoke("bench --consul, for errors", &["--consul"]),
         smoke("bench --etcd, for errors", &["--etcd"]),
