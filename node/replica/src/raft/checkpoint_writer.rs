@@ -86,8 +86,7 @@ impl CheckpointWriter {
     /// Runs until `stop` receives a message. Then it writes a last checkpoint, if enough was logged. If the
     /// other end of `stop` is dropped instead, the node has ended, and no checkpoint is begun any more.
     pub async fn run(mut self, mut stop: oneshot::Receiver<()>) {
-        let mut due_check = tokio::time::interval(DUE_CHECK_INTERVAL);
-        due_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut due_check = self.consensus.every(DUE_CHECK_INTERVAL);
         let mut schedule = CheckpointSchedule::new(self.identity.node);
         let mut not_before = Duration::ZERO;
         let is_orderly = loop {

@@ -135,6 +135,7 @@ pub struct Consensus {
     apply_progress: Arc<ApplyProgress>,
     checkpointed: watch::Sender<Option<SnapshotMeta>>,
     leader: watch::Receiver<Option<Leader>>,
+    end_reason: watch::Receiver<Option<String>>,
     contact: Arc<LeaderContact>,
     offers: Arc<SnapshotOffers>,
     snapshot_receiver: Arc<SnapshotReceiver>,
@@ -231,6 +232,7 @@ impl Consensus {
         let apply_progress = applier.progress();
         let machine = StateMachine::new(applier, checkpoint_receiver, offers.clone(), log.clone());
         let (leader_sender, leader) = watch::channel(None);
+        let (end_sender, end_reason) = watch::channel(None);
         let (raft_sender, raft) = oneshot::channel();
         let log = RaftLog::new(log, submitted.clone(), home);
         let peer_clients = PeerClientFactory(Arc::new(Network {
@@ -266,7 +268,8 @@ impl Consensus {
             let raft = started.as_ref().ok().cloned();
             let _ = raft_sender.send(started);
             if let Some(raft) = raft {
-                leadership::follow(publisher(raft)).await;
+                let report_end = async { end_sender.send_replace(Some(await_end(&raft).await)) };
+                tokio::join!(leadership::follow(publisher(raft.clone())), report_end);
             }
         };
         let raft_task = DeterministicRng::<TokioRuntime>::scope(rng.bits(), raft_task);
@@ -296,6 +299,7 @@ impl Consensus {
             applied,
             checkpointed,
             leader,
+            end_reason,
             contact,
             offers,
             snapshot_receiver,
@@ -401,15 +405,9 @@ impl Consensus {
 
     /// Waits until Raft has ended, and returns the reason.
     pub async fn ended(&self) -> String {
-        let mut metrics = self.raft.metrics();
-        loop {
-            if let Err(error) = metrics.borrow_watched().running_state.clone() {
-                return error.to_string();
-            }
-            if metrics.changed().await.is_err() {
-                return "raft is gone".to_owned();
-            }
-        }
+        let mut end_reason = self.end_reason.clone();
+        let reason = end_reason.wait_for(Option::is_some).await;
+        reason.ok().and_then(|reason| reason.clone()).unwrap_or_else(|| GONE.to_owned())
     }
 
     /// Reports a checkpoint to openraft and purges the log up to and including `covered`. Entries that a
@@ -481,6 +479,23 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time limit for waiting until the log is purged after a checkpoint.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Reason for the end of a Raft that gave none.
+const GONE: &str = "raft is gone";
+
+/// Waits until Raft has ended, and returns the reason. To be run on Raft's thread: the metrics change several
+/// times for each entry, and each change would wake another thread.
+async fn await_end(raft: &Raft<Types, StateMachine>) -> String {
+    let mut metrics = raft.metrics();
+    loop {
+        if let Err(error) = &metrics.borrow_watched().running_state {
+            return error.to_string();
+        }
+        if metrics.changed().await.is_err() {
+            return GONE.to_owned();
+        }
+    }
+}
 
 /// Starts openraft, on its own runtime.
 async fn start_openraft(
