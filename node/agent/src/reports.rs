@@ -325,7 +325,7 @@ mod tests {
         let new = catalog(check, Status::Critical);
         let mut expired = new.clone();
         for row in expired.checks.values_mut() {
-            Arc::make_mut(row).modify_index = spine_core::Index(9);
+            Arc::make_mut(row).modify_index = Index(9);
         }
         let due = [&new, &expired, &new].map(|catalog| results.due(catalog, Instant::now()).len());
         assert_eq!(due, [1, 0, 0]);

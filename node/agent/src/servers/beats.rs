@@ -10,7 +10,7 @@ use spine_consul::host::{BEAT_INTERVAL, FOLLOW, ServerList};
 use tokio::time::timeout;
 
 use super::{Server, ServerRequest};
-use crate::limits::AGENT_SERVER_LIST_BYTES_MAX;
+use crate::limits;
 
 pub(super) const PATH: &str = "/v1/spine/host/servers";
 /// Time without a beat after which a server counts as silent.
@@ -52,7 +52,7 @@ async fn whole_lines(body: &mut (impl BodyExt<Data = bytes::Bytes> + Unpin)) -> 
     let mut lines = Vec::new();
     while !lines.ends_with(b"\n") {
         lines.extend_from_slice(body.frame().await?.ok()?.data_ref()?);
-        if lines.len() > AGENT_SERVER_LIST_BYTES_MAX {
+        if lines.len() > limits::AGENT_SERVER_LIST_BYTES_MAX {
             return None;
         }
     }
@@ -71,7 +71,7 @@ mod tests {
     async fn a_line_may_come_in_pieces_but_not_without_an_end() {
         let mut pieces = Body::from_stream(stream::iter(["{", "}\n", "\n"].map(Ok::<_, Infallible>)));
         assert_eq!(whole_lines(&mut pieces).await.unwrap(), b"{}\n");
-        let piece = " ".repeat(crate::limits::AGENT_SERVER_LIST_BYTES_MAX / 4);
+        let piece = " ".repeat(limits::AGENT_SERVER_LIST_BYTES_MAX / 4);
         let mut endless = Body::from_stream(stream::repeat(Ok::<_, Infallible>(piece)));
         assert_eq!(whole_lines(&mut endless).await, None);
     }

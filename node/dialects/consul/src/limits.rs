@@ -24,8 +24,9 @@ pub const WAIT_MAX: Duration = Duration::from_mins(10);
 /// Length of a snapshot file that is restored over HTTP, in quotas of the state: it also has the events and
 /// the audit trail.
 pub const RESTORED_FILE_QUOTAS: u64 = 2;
-/// Responses that the Consul API keeps for equal requests.
-pub const SHARED_ANSWERS_MAX: usize = 2_048;
+/// Responses that the Consul API keeps for equal requests. Half of them must cover the services that a large
+/// fleet watches. Otherwise each is dropped before its next watcher asks.
+pub const SHARED_ANSWERS_MAX: usize = 16_384;
 /// Size limit of these responses in bytes, not counting the two longest. Responses that are being sent stay
 /// in memory until that ends.
 pub const SHARED_BYTES_MAX: usize = 64 << 20;

@@ -133,7 +133,7 @@ mod tests {
     use crate::raft::{Peer, types::Membership, wire};
 
     fn at(term: u64, index: u64) -> LogId {
-        wire::log_id(Position { term, index })
+        wire::log_id(Position { term, leader: 1, index })
     }
 
     fn voters(sets: &[&[u64]]) -> Membership {

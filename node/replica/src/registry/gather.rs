@@ -159,9 +159,9 @@ mod tests {
     #[test]
     fn the_wait_ends_when_no_more_requests_arrive() {
         let (mut gathering, now) = after_answer(WaitLimits::RENEWALS, 100, 0);
-        assert!(gathering.due(50, now + ms(5)).is_some());
-        assert!(gathering.due(50, now + ms(7)).is_some());
-        assert_eq!(gathering.due(50, now + ms(8)), None);
+        assert!(gathering.due(50, now + ms(1)).is_some());
+        assert!(gathering.due(50, now + ms(3)).is_some());
+        assert_eq!(gathering.due(50, now + ms(4)), None);
     }
 
     #[test]

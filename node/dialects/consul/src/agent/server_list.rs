@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use spine_core::{Dialect as Api, Members};
-use spine_registry::{Context, read::Read, registry::Error};
-use tokio::time::timeout;
+use spine_registry::{Consistency, Context, read::Read, registry::Error};
+use tokio::time::Instant;
 
 use crate::{
     Dialect,
@@ -39,21 +39,18 @@ async fn next_line((dialect, sent): Follower) -> Option<(Bytes, Follower)> {
     if !sent.is_ready {
         return None;
     }
-    {
-        // The ticket counts the stream among the waiters, and ends it when the server stops.
-        let mut ticket = dialect.registry.hub().enroll(&[]).ok()?;
-        let late = Duration::from_millis(dialect.settings.host.wall().0 % BEAT_GRID_MS);
-        if let Ok(woken) = timeout(BEAT_INTERVAL.saturating_sub(late), ticket.touched()).await {
-            woken.ok()?;
-        }
-    }
+    let late = Duration::from_millis(dialect.settings.host.wall().0 % BEAT_GRID_MS);
+    let beat_at = Instant::now() + BEAT_INTERVAL.saturating_sub(late);
+    // A wait for no change counts the stream among the waiters, and fails when the server stops.
+    let view = dialect.registry.newest_view(&stale());
+    dialect.registry.view_when(view, beat_at, &|_| Ok(Some(Vec::new()))).await.ok()?;
     let list = server_list(&dialect).ok()?;
     let line = if list == sent { Bytes::from_static(b"\n") } else { line(&list) };
     Some((line, (dialect, list)))
 }
 
 fn server_list(dialect: &Dialect) -> Result<ServerList, Error> {
-    let members = dialect.registry.newest_view(&Context::new(Api::Internal)).ask(&Members)?.value;
+    let members = dialect.registry.newest_view(&stale()).ask(&Members)?.value;
     let servers = members.iter().map(|view| ServerEntry {
         name: view.member.name.as_str().into(),
         http: view.member.http_address.clone(),
@@ -61,6 +58,10 @@ fn server_list(dialect: &Dialect) -> Result<ServerList, Error> {
         grpc: view.member.grpc_address.clone(),
     });
     Ok(ServerList { is_ready: dialect.registry.status().ready, servers: servers.collect() })
+}
+
+fn stale() -> Context {
+    Context { consistency: Consistency::Stale, ..Context::new(Api::Internal) }
 }
 
 fn line(list: &ServerList) -> Bytes {
