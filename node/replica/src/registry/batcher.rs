@@ -40,12 +40,12 @@ pub(super) struct Batcher<'a> {
 }
 
 impl<'a> Batcher<'a> {
-    pub(super) fn new(queue: &'a mut RequestQueue, bytes_max: u64) -> Self {
+    pub(super) fn new(queue: &'a mut RequestQueue, bytes_max: u64, renewals: WaitLimits) -> Self {
         Self {
             queue,
             bytes_max,
             commands: Gathering::new(WaitLimits::COMMANDS),
-            renewals: Gathering::new(WaitLimits::RENEWALS),
+            renewals: Gathering::new(renewals),
             commands_due: None,
             renewals_due: None,
             renewals_in_flight: 0,

@@ -25,6 +25,7 @@ use tokio::{
 use super::{
     ask::{Pending, PendingCommand, PendingRenewal, PendingRequest, RequestQueue, WaitingClient, put_back},
     batcher::Batcher,
+    gather::WaitLimits,
     numbers::{self, CommandFate, RequestNumbering},
     requester::Requester,
     submit::StopReason,
@@ -88,7 +89,7 @@ impl Forwarder {
         leader_watch: &mut watch::Receiver<Option<Leader>>,
     ) -> StopReason {
         let leader_forwarder = LeaderForwarder {
-            batcher: Batcher::new(queue, self.bytes_max),
+            batcher: Batcher::new(queue, self.bytes_max, WaitLimits::FORWARDED_RENEWALS),
             forwarder: self,
             leader,
             calls: FuturesUnordered::new(),

@@ -33,13 +33,17 @@ impl WaitLimits {
         enough: 32,
     };
 
-    /// Limits for renewals, which have seconds to arrive.
+    /// Limits for renewals on the leader. They have seconds to arrive.
     pub(super) const RENEWALS: Self = Self {
         clients_min: 3,
         per_client: Duration::from_millis(5),
-        longest: Duration::from_millis(6),
+        longest: Duration::from_millis(12),
         enough: 512,
     };
+
+    /// The same on a follower. Its wait begins with the leader's, at the answer to their last entry. It ends
+    /// earlier, so that its call arrives in time for the leader's next entry.
+    pub(super) const FORWARDED_RENEWALS: Self = Self { longest: Duration::from_millis(9), ..Self::RENEWALS };
 
     /// Limits for linearizable reads, whose batch costs messages but no flush.
     pub(super) const READS: Self = Self {
@@ -168,6 +172,6 @@ mod tests {
     fn requests_that_arrive_one_by_one_wait_for_a_limited_time() {
         let (mut gathering, now) = after_answer(WaitLimits::RENEWALS, 100, 0);
         let sent = (1..=u8::MAX).find(|at| gathering.due((*at).into(), now + ms((*at).into())).is_none());
-        assert_eq!(sent, Some(6));
+        assert_eq!(sent, Some(12));
     }
 }

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{
     admission::Admission, ask::RequestQueue, batcher::Batcher, clock::ClusterClock, follow::Forwarder,
-    lead::LeaderWriter,
+    gather::WaitLimits, lead::LeaderWriter,
 };
 use crate::{
     condition::PeerStatus,
@@ -72,7 +72,8 @@ impl Submitter {
     async fn lead(&mut self, term: u64, leader_watch: &mut watch::Receiver<Option<Leader>>) -> StopReason {
         match self.take_lead(term, leader_watch).await {
             Ok(leading) => {
-                let batcher = Batcher::new(&mut self.queue, self.admission.request_bytes_max);
+                let batcher =
+                    Batcher::new(&mut self.queue, self.admission.request_bytes_max, WaitLimits::RENEWALS);
                 let stop = leading.run(batcher, leader_watch, &mut self.forwarder.numbering).await;
                 tracing::info!("this node does not lead any more");
                 stop
