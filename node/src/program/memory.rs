@@ -20,6 +20,7 @@ unsafe extern "C" {
 }
 
 /// Starts the thread that returns free pages. A large amount takes too long for a thread of a runtime.
+#[expect(clippy::disallowed_methods, reason = "the thread belongs to the process, and to no node")]
 pub(super) fn return_when_idle() {
     let run = || {
         // mimalloc ignores a thread that has never allocated.

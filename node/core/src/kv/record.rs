@@ -171,7 +171,7 @@ impl Record {
     /// True if the record has this row.
     pub(super) fn holds(&self, row: &KvRow) -> bool {
         self.if_row().map(Self::head_and_value).is_some_and(|(head, value)| {
-            head == row.without_value() && (std::ptr::eq(value, &*row.value) || row.value == value)
+            head == row.without_value() && (std::ptr::eq(value, &raw const *row.value) || row.value == value)
         })
     }
 

@@ -30,7 +30,7 @@ fn delete(range: KeyRange) -> Delete {
 }
 
 fn txn(then: Vec<TxnOp>) -> Command {
-    Command::Txn(Txn { then, ..Txn::default() }.into())
+    Command::Txn(Txn { then, ..Txn::default() })
 }
 
 #[test]

@@ -125,7 +125,7 @@ impl EtcdImport {
     pub fn add_change(
         &mut self,
         revision: Revision,
-        key: Key,
+        key: &Key,
         after: Option<ImportedVersion>,
     ) -> Result<(), ImpossibleChange> {
         if revision < self.state.revision() {
@@ -156,7 +156,7 @@ impl EtcdImport {
             ImportedHistory::Kept => self.compacted,
             ImportedHistory::Dropped => Revision(u64::MAX),
         };
-        self.state.kv.import(floor, revision, &key, row.as_ref());
+        self.state.kv.import(floor, revision, key, row.as_ref());
         Ok(())
     }
 

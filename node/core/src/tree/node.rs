@@ -47,6 +47,9 @@ pub(super) struct Child<K, V> {
 /// Upper part of a split node, and the key that separates it from the lower part.
 pub(super) type Split<K, V> = (K, Child<K, V>);
 
+/// Replaced value with the key that isn't kept, and the upper part of the node if it was split.
+type Inserted<K, V> = (Option<(K, V)>, Option<Split<K, V>>);
+
 /// Makes the key that separates two leaves from the first key of the upper one. It is given for keys that
 /// hold content: see [`Tree::replace`](super::Tree::replace). Other keys are cloned.
 pub(super) type Separator<K> = Option<fn(&K) -> K>;
@@ -259,15 +262,14 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
         Self::Branch { lows: Arc::new(vec![low]), children: vec![left, right] }
     }
 
-    /// Inserts the entry. Returns the replaced value with the key that isn't kept, and the upper part of this
-    /// node if it was split. `last` is true if this node is on the right edge of the tree.
+    /// Inserts the entry. `last` is true if this node is on the right edge of the tree.
     pub(super) fn insert(
         &mut self,
         mut key: K,
         value: V,
         last: bool,
         separator: Separator<K>,
-    ) -> (Option<(K, V)>, Option<Split<K, V>>) {
+    ) -> Inserted<K, V> {
         // Sorted rows, as those of a snapshot or a log, need one comparison on each level.
         let follows = |keys: &[K], key: &K| last && keys.last().is_none_or(|greatest| greatest < key);
         match self {

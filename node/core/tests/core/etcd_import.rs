@@ -90,7 +90,7 @@ proptest! {
                     create_revision: row.create_revision,
                     version: row.version,
                 });
-                import.add_change(revision, key, after).expect("a real change");
+                import.add_change(revision, &key, after).expect("a real change");
             }
             import.add_lease(LEASE, TTL);
             import.finish().state.expect("no obstacle")
@@ -112,7 +112,7 @@ fn import() -> EtcdImport {
 fn put(import: &mut EtcdImport, revision: u64, key: impl Into<Key>, bytes: usize, lease: Option<LeaseId>) {
     let version =
         ImportedVersion { value: vec![0; bytes].into(), lease, create_revision: Revision(2), version: 1 };
-    import.add_change(Revision(revision), key.into(), Some(version)).expect("a possible change");
+    import.add_change(Revision(revision), &key.into(), Some(version)).expect("a possible change");
 }
 
 fn obstacles(import: EtcdImport) -> Vec<String> {
@@ -192,7 +192,7 @@ fn impossible_changes_are_refused() {
     {
         let after =
             ImportedVersion { value: Key::new(), lease: None, create_revision: Revision(created), version };
-        let added = import.add_change(Revision(revision), key.into(), Some(after));
+        let added = import.add_change(Revision(revision), &key.into(), Some(after));
         assert!(added.is_err(), "{revision} {key} {created} {version}");
     }
 }

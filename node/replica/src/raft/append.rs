@@ -149,7 +149,7 @@ impl<'a> AppendSession<'a> {
             let next = self.requests.as_mut().map_or(Poll::Ready(None), |all| all.poll_next_unpin(cx));
             match next {
                 Poll::Ready(Some(request)) if request.entries.is_empty() => {
-                    self.held.hold(request, Instant::now())
+                    self.held.hold(request, Instant::now());
                 }
                 Poll::Ready(Some(request)) => {
                     self.held.take();

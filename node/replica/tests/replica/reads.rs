@@ -1,5 +1,7 @@
 //! Confirmation of the leader for linearizable reads.
 
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
 use spine_fixtures::{
     cluster::{Cluster, patient_timing},
     node::{read, write},

@@ -158,7 +158,7 @@ fn add_change(import: &mut EtcdImport, compacted: Revision, key: &[u8], value: &
         }),
         _ => return Err("a key is stored under another revision than its own"),
     };
-    import.add_change(revision, row.key, after).map_err(|impossible| impossible.0)
+    import.add_change(revision, &row.key, after).map_err(|impossible| impossible.0)
 }
 
 fn add_lease(import: &mut EtcdImport, key: &[u8], value: &[u8]) -> Result<(), Damage> {
