@@ -123,8 +123,9 @@ impl Stamped for Instance {
 pub struct Catalog {
     pub(crate) nodes: Table<NodeName, Arc<Node>>,
     pub(crate) instances: Table<InstanceKey, Arc<Instance>>,
-    /// Instances by the service's name in lower case.
-    by_service: Tree<(ServiceName, InstanceKey), ()>,
+    /// Instances by the service's name in lower case. It has the rows themselves: those of one service are far
+    /// apart in `instances`, and finding each there would miss the processor's cache.
+    by_service: Tree<(ServiceName, InstanceKey), Arc<Instance>>,
     /// Proxies by the name of the service that they stand for, in lower case.
     by_proxied: Tree<(ServiceName, InstanceKey), ()>,
     /// Proxies by each of their upstreams.
@@ -182,7 +183,7 @@ impl Catalog {
 
     /// Instances of a service, by node and id. The service's name is matched in any case.
     pub fn of_service(&self, name: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
-        self.keys_of(name).map(|key| self.instances.get(key).expect("by_service names rows of instances"))
+        self.entries_of(name).map(|(_, instance)| instance)
     }
 
     /// Ranks of the instances of a service among [all instances](Self::instances). O(log n).
@@ -194,8 +195,7 @@ impl Catalog {
 
     /// Instance with a rank among [all instances](Self::instances). O(log n).
     pub(crate) fn at_rank(&self, rank: usize) -> Option<&Arc<Instance>> {
-        let ((_, key), ()) = self.by_service.nth(rank)?;
-        self.instances.get(key)
+        self.by_service.nth(rank).map(|(_, instance)| instance)
     }
 
     /// Proxies that stand for a service, by node and id.
@@ -234,7 +234,7 @@ impl Catalog {
     /// Nodes with instances of a service, by name.
     pub fn nodes_of(&self, name: &ServiceName) -> impl Iterator<Item = &NodeName> {
         let mut last = None;
-        let nodes = self.keys_of(name).map(|key| &key.node);
+        let nodes = self.entries_of(name).map(|(key, _)| &key.node);
         nodes.filter(move |node| last.replace(*node) != Some(*node))
     }
 
@@ -243,31 +243,27 @@ impl Catalog {
         let least = InstanceKey { node: node.clone(), id: InstanceId::least() };
         let name = name.folded();
         let first = self.by_service.range((name.clone(), least)..).next();
-        first.is_some_and(|((service, key), ())| *service == name && key.node == *node)
+        first.is_some_and(|((service, key), _)| *service == name && key.node == *node)
     }
 
-    fn keys_of(&self, name: &ServiceName) -> impl Iterator<Item = &InstanceKey> {
+    fn entries_of(&self, name: &ServiceName) -> impl Iterator<Item = (&InstanceKey, &Arc<Instance>)> {
         let name = name.folded();
         let least = InstanceKey { node: NodeName::least(), id: InstanceId::least() };
         self.by_service
             .range((name.clone(), least)..)
-            .take_while(move |((service, _), ())| *service == name)
-            .map(|((_, key), ())| key)
+            .take_while(move |((service, _), _)| *service == name)
+            .map(|((_, key), instance)| (key, instance))
     }
 
     /// Instances of the services after the given one, by service, node and id.
     pub fn instances_after(&self, service: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
         let least = InstanceKey { node: NodeName::least(), id: InstanceId::least() };
         let first = (service.folded().next(), least);
-        self.by_service
-            .range(first..)
-            .map(|((_, key), ())| self.instances.get(key).expect("by_service names rows of instances"))
+        self.by_service.range(first..).map(|(_, instance)| instance)
     }
 
     /// All instances, by service, node and id.
     pub fn instances(&self) -> impl Iterator<Item = &Arc<Instance>> {
-        self.by_service
-            .iter()
-            .map(|((_, key), ())| self.instances.get(key).expect("by_service names rows of instances"))
+        self.by_service.iter().map(|(_, instance)| instance)
     }
 }

@@ -101,7 +101,7 @@ impl Catalog {
     pub(crate) fn forget_content(&mut self, key: &InstanceKey) {
         if let Some(instance) = self.instances.get(key).filter(|instance| instance.content != 0) {
             let instance = Instance { content: 0, ..Instance::clone(instance) };
-            self.instances.put(key.clone(), Arc::new(instance));
+            self.store_row(Arc::new(instance));
         }
     }
 
@@ -151,13 +151,17 @@ impl Catalog {
     fn store_instance(&mut self, instance: Arc<Instance>) {
         self.by_address.add_instance(&instance);
         self.groups.add(&instance.service);
-        self.by_service.insert((instance.service.name.folded(), instance.key()), ());
         if let Some(service) = instance.proxied_service() {
             self.by_proxied.insert((service, instance.key()), ());
         }
         for call in instance.calls() {
             self.by_call.insert((call, instance.key()), ());
         }
+        self.store_row(instance);
+    }
+
+    fn store_row(&mut self, instance: Arc<Instance>) {
+        self.by_service.insert((instance.service.name.folded(), instance.key()), instance.clone());
         self.instances.put(instance.key(), instance);
     }
 }

@@ -136,7 +136,8 @@ impl Stamped for Check {
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     pub(crate) checks: Table<CheckKey, Arc<Check>>,
-    by_instance: Tree<(NodeName, Option<InstanceId>, CheckId), ()>,
+    /// Has the rows themselves, which saves a search for each check of a service.
+    by_instance: Tree<(NodeName, Option<InstanceId>, CheckId), Arc<Check>>,
     /// Checks that aren't passing. The worst one of an instance comes last.
     failing: Tree<(NodeName, Option<InstanceId>, Status, CheckId), ()>,
     /// Alias checks, by the node and the instance whose health they copy.
@@ -220,11 +221,8 @@ impl Health {
         let node = node.clone();
         let instance = instance.cloned();
         let start = (node.clone(), instance.clone(), CheckId::least());
-        self.by_instance.range(start..).take_while(move |((n, i, _), ())| *n == node && *i == instance).map(
-            |((node, _, id), ())| {
-                let key = CheckKey { node: node.clone(), id: id.clone() };
-                self.checks.get(&key).expect("by_instance names rows of checks")
-            },
-        )
+        let own =
+            self.by_instance.range(start..).take_while(move |((n, i, _), _)| *n == node && *i == instance);
+        own.map(|(_, check)| check)
     }
 }

@@ -26,21 +26,29 @@ impl Health {
             Some(after) => self.checks.put(after.key(), after.clone()),
             None => self.checks.remove(key),
         };
-        self.reindex(before.as_deref(), after.as_deref());
+        self.reindex(before.as_deref(), after.as_ref());
         if before.is_some() || after.is_some() {
             w.emit(Change::Check(key.clone(), service, Delta { before, after: after.clone() }));
         }
         after
     }
 
-    pub(crate) fn load(&mut self, check: Arc<Check>) {
-        self.reindex(None, Some(&check));
-        self.checks.put(check.key(), check);
+    /// Writes a row without an event.
+    pub(crate) fn store(&mut self, check: &Arc<Check>) {
+        let before = self.checks.put(check.key(), check.clone());
+        self.reindex(before.as_deref(), Some(check));
     }
 
     /// Updates the derived fields after a change of a row.
-    fn reindex(&mut self, before: Option<&Check>, after: Option<&Check>) {
-        replace(&mut self.by_instance, before.map(instance_entry), after.map(instance_entry));
+    fn reindex(&mut self, before: Option<&Check>, after: Option<&Arc<Check>>) {
+        let entry = after.map(|check| instance_entry(check));
+        if let Some(old) = before.map(instance_entry).filter(|old| Some(old) != entry.as_ref()) {
+            self.by_instance.remove(&old);
+        }
+        if let Some((entry, check)) = entry.zip(after) {
+            self.by_instance.insert(entry, check.clone());
+        }
+        let after = after.map(Arc::as_ref);
         replace(&mut self.failing, before.and_then(failing_entry), after.and_then(failing_entry));
         replace(&mut self.aliases, before.and_then(alias_entry), after.and_then(alias_entry));
         self.with_secrets += usize::from(after.is_some_and(Check::may_have_secrets));

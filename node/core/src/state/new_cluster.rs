@@ -52,7 +52,7 @@ impl State {
         let leases = self.health.checks().filter(|check| check.details.host_lease);
         for mut lease in leases.map(|lease| Check::clone(lease)).collect::<Vec<_>>() {
             lease.definition = lease.definition.into_restored_lease();
-            self.health.checks.put(lease.key(), lease.into());
+            self.health.store(&lease.into());
         }
     }
 

@@ -62,7 +62,7 @@ impl State {
     fn store_output(&mut self, w: &Writer, check: Check) {
         let key = check.key();
         self.set_check_deadlines(w, &key, &check);
-        self.health.checks.put(key.clone(), Arc::new(check));
+        self.health.store(&Arc::new(check));
         self.outputs_changed += 1;
         let deadline = DeadlineKey::Output(key);
         if self.deadlines.get(&deadline).is_none() {

@@ -120,7 +120,7 @@ tables! { state:
         |InstanceKey { .. }, row| state.catalog.load_instance(row);
     Checks = 7, Some(4), Some("checks"), state.health.checks,
         |CheckKey { .. }, row|
-            state.health.load(Check::with_shared_texts(row, &state.catalog, &state.health).into());
+            state.health.store(&Check::with_shared_texts(row, &state.catalog, &state.health).into());
     Leases = 8, Some(5), Some("leases"), state.leases.rows;
     Heartbeats = 9, Some(6), Some("heartbeats"), state.heartbeats;
     Deadlines = 10, Some(7), None, state.deadlines.rows,

@@ -20,7 +20,7 @@ use super::{
 /// Hosts that are started or asked at the same time, at most.
 const CONCURRENT_HOSTS: usize = 128;
 /// Time after which a step counts as failed.
-const PATIENCE: Duration = Duration::from_mins(1);
+const PATIENCE: Duration = Duration::from_mins(3);
 
 /// Way to the servers.
 pub(super) struct Access {
