@@ -39,6 +39,9 @@ pub(super) struct Multiplexed {
 /// Attempt to connect. It runs in a task, so it outlasts the requests that stop waiting for it.
 struct Attempt {
     began: Instant,
+    /// True if the server has declined the last attempt. No request waits for this one, or fails with it: the
+    /// connections of HTTP/1.1 may work although the server accepts no new one.
+    follows_decline: bool,
     /// `None` if the server has declined.
     outcome: Shared<BoxFuture<'static, Result<Option<SendRequest<Body>>, String>>>,
 }
@@ -81,8 +84,14 @@ impl Multiplexed {
         }
         let outcome = {
             let mut newest = self.newest.lock();
-            newest.take_if(|attempt| attempt.is_over());
-            newest.get_or_insert_with(|| Attempt::begin(dialer.clone(), address.clone())).outcome.clone()
+            let last = newest.take_if(|attempt| attempt.is_over());
+            let follows_decline = last.is_some_and(|attempt| attempt.is_declined());
+            let attempt = newest
+                .get_or_insert_with(|| Attempt::begin(dialer.clone(), address.clone(), follows_decline));
+            if attempt.is_declined() {
+                return Ok(None);
+            }
+            attempt.outcome.clone()
         };
         timeout(CONNECT_TIME_MAX, outcome).await.unwrap_or_else(|_| Err(format!("{address}: no connection")))
     }
@@ -95,7 +104,7 @@ impl Multiplexed {
 
     /// Lets the connection end with its last request.
     pub(super) fn close(&self) {
-        self.newest.lock().take_if(|attempt| !matches!(attempt.result(), Some(Ok(None))));
+        self.newest.lock().take_if(|attempt| !attempt.is_declined());
     }
 
     /// The same after the server was silent. A new connection stays: its server is more likely busy with the
@@ -106,15 +115,24 @@ impl Multiplexed {
 }
 
 impl Attempt {
-    fn begin(dialer: Dialer, address: ServerAddress) -> Self {
-        let task = tokio::spawn(async move { connect(&dialer, &address).await });
+    fn begin(dialer: Dialer, address: ServerAddress, follows_decline: bool) -> Self {
+        let task = tokio::spawn(async move {
+            connect(&dialer, &address)
+                .await
+                .or_else(|reason| if follows_decline { Ok(None) } else { Err(reason) })
+        });
         let outcome = task.map(|ended| ended.unwrap_or_else(|_| Err("the agent is stopping".to_owned())));
-        Self { began: Instant::now(), outcome: outcome.boxed().shared() }
+        Self { began: Instant::now(), follows_decline, outcome: outcome.boxed().shared() }
     }
 
     /// `None` while it runs.
     fn result(&self) -> Option<Result<Option<SendRequest<Body>>, String>> {
         self.outcome.clone().now_or_never()
+    }
+
+    /// True if requests use HTTP/1.1 for now.
+    fn is_declined(&self) -> bool {
+        self.result().map_or(self.follows_decline, |result| matches!(result, Ok(None)))
     }
 
     /// True if the next request needs a new attempt.

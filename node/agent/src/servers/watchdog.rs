@@ -148,12 +148,15 @@ impl Servers {
 
     /// Reads the beats of a server while it is ready.
     async fn follow(self: Arc<Self>, server: Arc<Server>, connection: SendRequest<Body>) {
-        let mut is_open = false;
+        let mut lines = 0_u64;
         let read = async {
             let mut beats = Beats::open(&server, connection).await?;
-            is_open = true;
             loop {
-                if let Some(list) = beats.next().await?.filter(|list| list.is_ready) {
+                let list = beats.next().await?;
+                lines += 1;
+                if let Some(list) =
+                    list.filter(|list| list.is_ready && list.servers != *self.members.borrow())
+                {
                     // The file is written by the watchdog alone, and a slow disk must not hide a silence.
                     *self.announced.lock() = Some(list.servers);
                     self.recheck.notify_one();
@@ -165,8 +168,9 @@ impl Servers {
             self.set_health(&server, Health::Silent);
             server.abandon();
         }
-        // A server that refuses the stream is asked at every tick, and not more often.
-        if is_open || end == End::Silent {
+        // A server that refuses the stream, or has no room for it after its first line, is asked at every tick
+        // and not more often.
+        if lines > 1 || end == End::Silent {
             self.recheck.notify_one();
         }
     }

@@ -132,7 +132,8 @@ async fn all_requests_share_one_connection_except_large_ones() {
     // Long enough for the server to compress it.
     let tag = "x".repeat(200);
     let changes = async {
-        await_waiters(&server, lines.len()).await;
+        // The agent itself waits for its rows and for beats.
+        await_waiters(&server, lines.len() + 2).await;
         for service in ["a", "b", "c"] {
             put(host, REGISTER, &json!({ "Name": service, "Tags": [tag] }).to_string()).await;
         }
@@ -157,7 +158,6 @@ async fn programs_leave_room_on_the_connection_for_the_agent() {
     // These aren't shared, so each takes a stream.
     let line = format!("{line}&consistent");
     let change = async {
-        // The agent itself waits for its rows and for beats.
         await_waiters(&server, count + 2).await;
         assert_eq!(agent.connections_made(), 1 + 3);
         put(host, "/v1/kv/a", "new").await;

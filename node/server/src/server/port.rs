@@ -8,11 +8,13 @@ use futures::{
     future::{self, Either},
 };
 use http::{HeaderValue, Request, Version, header};
+use http_body_util::Limited;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::{conn::auto, graceful::GracefulShutdown},
 };
+use spine_consul::host::MULTIPLEXED_REQUEST_BYTES;
 use spine_replica::{
     limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
     preface::Prefaced,
@@ -266,8 +268,9 @@ async fn connection(
         } else {
             Either::Right(answer(router, request, protocol, peer, etcd.clone()))
         };
+        let counted = counted.clone();
         response.map_ok(move |mut response| {
-            if admission.closes_after(response.status()) {
+            if counted.closes_after(admission, response.status()) {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
             let counted = CountedBody::around(response, backlog);
@@ -337,6 +340,9 @@ fn answer(
         // A gRPC call may be silent for long. Pings detect a dead client, and the dialect limits the time for
         // a message.
         Version::HTTP_2 if protocol != Protocol::Http1 => request.map(Body::new),
+        Version::HTTP_2 => request.map(|body| {
+            Body::new(TimeoutBody::new(BODY_PAUSE_MAX, Limited::new(body, MULTIPLEXED_REQUEST_BYTES)))
+        }),
         _ => request.map(|body| Body::new(TimeoutBody::new(BODY_PAUSE_MAX, body))),
     };
     // A router is always ready, so `poll_ready` isn't needed.

@@ -19,7 +19,7 @@ use super::{
     requests::{HOST_CALLS, HOST_QUERIES, is_exempt},
 };
 use crate::{
-    limits::{RESERVE_CONNECTIONS_MAX, RESERVE_SILENCE_MAX},
+    limits::{HEAD_TIME_MAX, RESERVE_CONNECTIONS_MAX, RESERVE_SILENCE_MAX},
     server::listen::ClientAddress,
 };
 
@@ -49,6 +49,8 @@ pub(in crate::server) struct ClientConnection {
     is_reserve: AtomicBool,
     /// True once it has sent a request.
     has_asked: AtomicBool,
+    /// True if it has served a host's agent from the reserve since that was last checked.
+    has_served_host: AtomicBool,
 }
 
 /// Treatment of a request on a connection.
@@ -62,17 +64,6 @@ pub(in crate::server) enum Admission {
     ServeAndClose,
     /// It is refused, and the connection is closed.
     Refuse(Excess),
-}
-
-impl Admission {
-    /// True if the connection is closed after a response with this status.
-    pub(in crate::server) fn closes_after(self, status: StatusCode) -> bool {
-        match self {
-            Self::Serve => false,
-            Self::ServeAndCloseOnError => !status.is_success(),
-            Self::ServeAndClose | Self::Refuse(_) => true,
-        }
-    }
 }
 
 impl ClientConnections {
@@ -97,6 +88,7 @@ impl ClientConnections {
             address,
             is_reserve: AtomicBool::new(is_reserve),
             has_asked: AtomicBool::new(false),
+            has_served_host: AtomicBool::new(false),
         };
         let (Some(limit), ClientAddress::Address(address)) = (self.limit, client) else {
             return Some(connection(None, false));
@@ -136,14 +128,28 @@ impl ClientConnection {
         }
     }
 
-    /// Returns if this connection holds a place of the reserve and sends no first request in time. After that
-    /// it may be idle: an agent renews a long lease rarely.
+    /// Records the status of a response. Returns true if the connection is closed after it.
+    pub(in crate::server) fn closes_after(&self, admission: Admission, status: StatusCode) -> bool {
+        match admission {
+            Admission::Serve => false,
+            Admission::ServeAndCloseOnError if status.is_success() => {
+                self.has_served_host.store(true, Ordering::Relaxed);
+                false
+            }
+            Admission::ServeAndCloseOnError | Admission::ServeAndClose | Admission::Refuse(_) => true,
+        }
+    }
+
+    /// Returns if this connection holds a place of the reserve, and sends no first request in time or serves
+    /// no agent for long. No response can close a connection of HTTP/2.
     pub(in crate::server) async fn wastes_reserve(&self) {
-        if self.is_reserve.load(Ordering::Relaxed) {
-            tokio::time::sleep(RESERVE_SILENCE_MAX).await;
-            if !self.has_asked.load(Ordering::Relaxed) && self.exceeded_limit().is_some() {
+        let (mut within, mut is_used) = (RESERVE_SILENCE_MAX, &self.has_asked);
+        while self.is_reserve.load(Ordering::Relaxed) {
+            tokio::time::sleep(within).await;
+            if !is_used.swap(false, Ordering::Relaxed) && self.exceeded_limit().is_some() {
                 return;
             }
+            (within, is_used) = (HEAD_TIME_MAX, &self.has_served_host);
         }
         std::future::pending::<()>().await;
     }
@@ -202,6 +208,19 @@ mod tests {
         assert!(connections.open(client("10.0.0.1:4")).is_some());
         drop(second);
         assert!(connections.open.lock().is_empty(), "nothing is kept of clients that are gone");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_stays_in_the_reserve_only_while_it_serves_an_agent() {
+        let connections = ClientConnections::new(Some(1));
+        let _ordinary = connections.open(client("10.0.0.1:1")).unwrap();
+        for (path, periods) in [("/v1/kv/a", 1), ("/v1/spine/host/lease", 2)] {
+            let reserve = connections.open_with_reserve(client("10.0.0.1:2")).unwrap();
+            reserve.closes_after(reserve.admit(path), StatusCode::OK);
+            let began = tokio::time::Instant::now();
+            tokio::time::timeout(9 * HEAD_TIME_MAX, reserve.wastes_reserve()).await.unwrap();
+            assert_eq!(began.elapsed(), RESERVE_SILENCE_MAX + periods * HEAD_TIME_MAX);
+        }
     }
 
     #[test]
