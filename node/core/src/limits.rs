@@ -102,7 +102,7 @@ pub const LOG_EVENTS_MAX: usize = bound(100_000, 12);
 pub const LOG_BYTES_MAX: u64 = bound(256 << 20, 4 << 10) as u64;
 /// Greatest number of events in the change log since level 8. They last for seconds under full load.
 pub const SHORT_LOG_EVENTS_MAX: usize = bound(50_000, 11);
-/// Greatest encoded size of the events in the change log since level 8, in bytes, whatever the quota.
+/// Greatest encoded size of the events in the change log since level 8, in bytes. A small quota lowers it.
 pub const SHORT_LOG_BYTES_MAX: u64 = bound(64 << 20, 4_000) as u64;
 /// Greatest number of tombstones of a table. Dropping the oldest one raises the table's floor.
 pub const TOMBSTONES_MAX: usize = bound(100_000, 4);

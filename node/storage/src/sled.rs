@@ -234,7 +234,7 @@ impl SledEngine {
         let mut rows = RowReader::open(&self.generation_dir(generation)).map_err(|error| damaged(&error))?;
         let first = rows.next_row().map_err(|error| damaged(&error))?;
         let header = first.filter(|(key, _)| key == HEADER_KEY).and_then(|(_, row)| decode_header(&row));
-        let (header, expected) = header.ok_or_else(|| damaged(&"its header can't be read"))?;
+        let (header, expected) = header.ok_or_else(|| damaged(&"its file is cut or corrupt"))?;
         let mut reader =
             ChunkReader { rows, generation, expected, found: ChunkTotals::default(), ended: false };
         verify(&header, &mut reader).map_err(|reason| damaged(&reason))?;

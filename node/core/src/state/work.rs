@@ -51,6 +51,22 @@ impl State {
         Ok(Work(counter.steps + counter.exempt))
     }
 
+    /// Most work that a command may cause beyond [`check_work`](Self::check_work): a failing check ends the
+    /// sessions of its node, and may begin or end a hold. No command is refused for it.
+    pub fn side_work(&self, command: &Command) -> Work {
+        let node = match command {
+            Command::Register(register) => &register.node,
+            Command::Deregister(Deregister { node, .. }) | Command::CheckUpdate(CheckUpdate { node, .. }) => {
+                node
+            }
+            Command::Registration(detailed) => &detailed.register.node,
+            _ => return Work(0),
+        };
+        let sessions = self.leases.count_on_node(&self.resolve_node(node));
+        let failures = self.check_failures.rows.len() + self.check_failures.lost.len();
+        Work(ROW_WRITE * sessions as u64 + 4 * LOOKUP * failures as u64)
+    }
+
     /// Refuses a transaction that is being applied, if the feature level in force limits its work.
     pub(super) fn bound_work(
         &self,

@@ -29,9 +29,8 @@ use crate::{
 /// Number of requests after which the state is published. A response waits for no more than those, and for
 /// the rest of the last entry.
 const BATCH_REQUESTS: usize = 1_024;
-/// Steps of an entry without its requests, and of one that also drops old versions of keys.
+/// Steps of an entry without its requests.
 const ENTRY_STEPS: u64 = 100;
-const SWEEPING_ENTRY_STEPS: u64 = 5_000;
 
 /// Entries in the order of the log, each with the sender of its response if it was proposed here.
 pub(super) type CommittedEntries = VecDeque<EntryResponder<Types>>;
@@ -213,12 +212,11 @@ impl Applier {
 /// Steps of [work](spine_core::Work) that an entry takes. `None` unless it has only frequent commands, whose
 /// work is quickly counted.
 fn steps(state: &State, entry: &Entry) -> Option<u64> {
-    let mut steps = match (state.kv().is_swept(), entry.requests.is_empty()) {
-        (true, _) => ENTRY_STEPS,
-        (false, false) => SWEEPING_ENTRY_STEPS,
-        // It was made to drop many.
-        (false, true) => return None,
-    };
+    // Each entry then also drops old versions of keys.
+    if !state.kv().is_swept() {
+        return None;
+    }
+    let mut steps = ENTRY_STEPS;
     for request in &entry.requests {
         let is_frequent = matches!(
             request.command,
@@ -237,7 +235,7 @@ fn steps(state: &State, entry: &Entry) -> Option<u64> {
         if !is_frequent || steps > SHORT_APPLY_STEPS_MAX {
             return None;
         }
-        steps += state.check_work(&request.command).ok()?.0;
+        steps += state.check_work(&request.command).ok()?.0 + state.side_work(&request.command).0;
     }
     Some(steps)
 }

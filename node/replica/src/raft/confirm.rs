@@ -217,3 +217,26 @@ impl VoterStream {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, task::Waker};
+
+    use super::*;
+    use crate::{peer::Links, raft::Timing, world::net::OsNet};
+
+    #[tokio::test]
+    async fn the_response_to_an_earlier_round_confirms_no_later_one() {
+        // The link never connects, because the test supplies the responses.
+        let link = Links::new(Arc::new(OsNet), Timing::default()).get(Lane::Forward, "127.0.0.1:1");
+        let mut voter = VoterStream::open(link, proto::Header::default());
+        let (respond, responses) = mpsc::channel(2);
+        let _call = std::mem::replace(&mut voter.responses, ReceiverStream::new(responses).boxed());
+        assert!(voter.send(proto::Vote::default()) && voter.send(proto::Vote::default()));
+        for expected in [Poll::Pending, Poll::Ready(true)] {
+            let result = Some(append_response::Result::Matching(proto::Matching::default()));
+            respond.try_send(Ok(proto::AppendResponse { result, ..Default::default() })).unwrap();
+            assert_eq!(voter.poll_confirmed(&mut Context::from_waker(Waker::noop())), expected);
+        }
+    }
+}

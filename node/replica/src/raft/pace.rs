@@ -2,7 +2,8 @@
 //!
 //! openraft's own timer fires five times per heartbeat interval on each server, which would be most of what
 //! an idle cluster does. So the leader triggers its heartbeats itself, and that timer runs only while an
-//! election may be near. Elections begin at the same time as with a timer that always runs.
+//! election may be near. Elections begin at the same time as with a timer that always runs, unless a
+//! follower's flush outlasts its leader.
 
 use std::time::Duration;
 

@@ -3,7 +3,9 @@
 use std::{sync::Arc, thread};
 
 use parking_lot::Mutex;
-use spine_core::{Command, Delete, Guard, KeyRange};
+use spine_core::{
+    CheckId, Command, Delete, Deregister, Guard, KeyRange, LeaseId, LeaseOpen, LeaseTerms, Scope, Target,
+};
 use spine_fixtures::node::{self, cx, write};
 use spine_replica::{
     Node, World,
@@ -47,5 +49,29 @@ async fn the_thread_that_sends_heartbeats_applies_only_short_entries() {
     assert_eq!(threads.of(write(&*registry, "large", vec![0; SHORT_APPLY_BYTES_MAX])).await, [false]);
     let delete = Command::Delete(Delete { range: KeyRange::prefix("many/".into()), guard: Guard::default() });
     assert_eq!(threads.of(async { registry.propose(&cx(), delete).await.unwrap() }).await, [false]);
+    node.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_a_check_that_may_end_many_sessions_is_no_short_entry() {
+    let (directory, threads) = (tempfile::tempdir().unwrap(), Arc::new(OnRaftsThread::default()));
+    let node = Node::start(node::settings(directory.path()), World::real(), threads.clone()).await.unwrap();
+    node.ready().await.unwrap();
+    let registry = node.registry();
+    let host = registry.status().name;
+    let propose = async |command| registry.propose(&cx(), command).await.unwrap().result;
+    let removal = || {
+        let target = Target::Check(CheckId::parse("disk").unwrap());
+        Command::Deregister(Deregister { node: host.clone(), target, scope: Scope::Node })
+    };
+    assert_eq!(threads.of(propose(removal())).await, [true]);
+    // Ending a session takes more than 100 steps.
+    for number in 1..=SHORT_APPLY_STEPS_MAX / 100 {
+        let terms = LeaseTerms { node: Some(host.clone()), ..LeaseTerms::default() };
+        propose(Command::LeaseOpen(LeaseOpen { id: LeaseId(number.into()), ttl: None, terms }.into()))
+            .await
+            .unwrap();
+    }
+    assert_eq!(threads.of(propose(removal())).await, [false]);
     node.stop().await.unwrap();
 }

@@ -32,8 +32,13 @@ async fn patient_cluster() -> (Cluster, usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_confirms_no_earlier_term_and_no_stranger() {
-    let (cluster, leader) = patient_cluster().await;
-    let (channel, header) = connect(&cluster, leader, (leader + 1) % 3).await;
+    let (mut cluster, leader) = patient_cluster().await;
+    let voter = (leader + 1) % 3;
+    // It knows the term from its disk alone.
+    cluster.halt(voter).await;
+    cluster.revive(voter).await;
+    cluster.until_ready(voter).await;
+    let (channel, header) = connect(&cluster, leader, voter).await;
     let confirm = async |header: &v1::Header, term| {
         let vote = v1::Vote { leader_id: Some(v1::LeaderId { term, node_id: header.from }), committed: true };
         let request =

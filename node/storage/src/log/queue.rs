@@ -74,6 +74,9 @@ pub(crate) struct LogView<F> {
     /// Flushed part of the log, for finding entries that the tail doesn't have.
     pub(crate) flushed: F,
     phase: LogPhase,
+    /// True if the last wait of the log's thread has a timeout. It then finds a commit position without being
+    /// woken.
+    awaits_idle_time: bool,
     room_waiters: Vec<Box<dyn FnOnce() + Send>>,
 }
 
@@ -87,6 +90,7 @@ impl<F: FlushedLog> LogView<F> {
             committed: None,
             flushed,
             phase: LogPhase::Open,
+            awaits_idle_time: false,
             room_waiters: Vec::new(),
         }
     }
@@ -113,18 +117,19 @@ impl<F: FlushedLog> LogView<F> {
         }
     }
 
-    /// Stores a commit position with the last queued write. Ignores a position that is not new, or that the
-    /// log doesn't reach.
-    fn commit(&mut self, position: Position) {
+    /// Stores a commit position with the last queued write. Returns false if the position is not new, or if
+    /// the log doesn't reach it.
+    fn commit(&mut self, position: Position) -> bool {
         let news = self.submitted.committed.is_none_or(|known| known.index < position.index);
         if !news || !self.submitted.reaches(position.index) {
-            return;
+            return false;
         }
         self.submitted.committed = Some(position);
         match self.queue.back_mut() {
             Some(submission) => submission.committed = Some(position),
             None => self.committed = Some(position),
         }
+        true
     }
 
     /// Checks the records, and accepts all of them or none.
@@ -210,8 +215,10 @@ impl<F: FlushedLog> LogQueue<F> {
             Write::Truncate { after } => vec![Record::Truncate(after)],
             Write::Purge { up_to } => vec![Record::Purge(up_to)],
             Write::Committed(position) => {
-                // It isn't worth a wakeup: it goes with the next group, the confirmation, or the close.
-                view.commit(position);
+                if view.commit(position) && !view.awaits_idle_time {
+                    drop(view);
+                    self.signal();
+                }
                 return Some((done, Ok(())));
             }
         };
@@ -308,7 +315,8 @@ impl<F: FlushedLog> LogQueue<F> {
             if matches!(view.phase, LogPhase::Closing) {
                 return LogTask::Close;
             }
-            if !has_idle_work {
+            view.awaits_idle_time = has_idle_work || view.committed.is_some();
+            if !view.awaits_idle_time {
                 self.work.wait(&mut view);
             } else if self.work.wait_for(&mut view, idle_after).timed_out() && view.queue.is_empty() {
                 return LogTask::Idle;
