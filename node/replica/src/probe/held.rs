@@ -14,8 +14,8 @@ use std::{
 
 use futures::{StreamExt, stream};
 use spine_core::{
-    Assignment, Check, CheckKey, CheckKind, CheckUpdate, Command, Dialect, GrpcProbe, Scope, State, Status,
-    TcpProbe, UpdateSource,
+    Assignment, Check, CheckKey, CheckKind, CheckUpdate, Command, Dialect, GrpcProbe, NodeName, Scope, State,
+    Status, TcpProbe, UpdateSource,
 };
 use spine_registry::{Context, Registry};
 use tokio::time::{sleep, timeout};
@@ -26,6 +26,9 @@ use crate::{limits::PROBE_HELD_RUNS_MAX, world::net::host_and_port};
 
 /// Pause between two rounds of probes, and the time limit of each probe.
 const PACE: Duration = Duration::from_secs(2);
+/// Checks that are listed without a pause, which takes a few milliseconds, and that pause.
+const LISTED_AT_ONCE: usize = 256;
+const LISTING_PAUSE: Duration = Duration::from_millis(20);
 /// Consecutive refusals after which an instance is dead. A single one may be its restart.
 const REFUSALS: u32 = 2;
 
@@ -47,20 +50,29 @@ pub(super) async fn run(registry: Arc<dyn Registry>, prober: Arc<dyn Prober>) {
     let mut earlier: BTreeMap<CheckKey, HeldProbe> = BTreeMap::new();
     loop {
         sleep(PACE).await;
-        let due: Vec<_> = {
-            let state = registry.hub().newest();
-            let mine = state.checks_of_held_hosts().filter(|(_, assignment)| assignment.member == me);
-            mine.filter_map(|(check, assignment)| HeldProbe::of(&state, check, assignment))
-                .map(|probe| earlier.remove(&probe.check).filter(|old| old.is_same(&probe)).unwrap_or(probe))
-                .collect()
-        };
         let mut runs = Vec::new();
-        for probe in due {
+        for probe in due_probes(registry.hub().newest(), &me).await {
+            let probe = earlier.remove(&probe.check).filter(|old| old.is_same(&probe)).unwrap_or(probe);
             runs.push(probe.run(&*registry, &*prober));
         }
         let done: Vec<_> = stream::iter(runs).buffer_unordered(PROBE_HELD_RUNS_MAX).collect().await;
         earlier = done.into_iter().map(|probe| (probe.check.clone(), probe)).collect();
     }
+}
+
+/// Probes that are assigned to a server. Listing those of a whole fleet takes seconds, and the hosts may have
+/// been lost because the servers are overloaded. So it pauses, and leaves the thread to their renewals.
+async fn due_probes(state: Arc<State>, server: &NodeName) -> Vec<HeldProbe> {
+    let mut probes = Vec::new();
+    for (listed, (check, assignment)) in (1..).zip(state.checks_of_held_hosts()) {
+        if assignment.member == *server {
+            probes.extend(HeldProbe::of(&state, check, assignment));
+        }
+        if usize::is_multiple_of(listed, LISTED_AT_ONCE) {
+            sleep(LISTING_PAUSE).await;
+        }
+    }
+    probes
 }
 
 impl HeldProbe {
