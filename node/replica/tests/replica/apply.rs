@@ -4,7 +4,7 @@ use std::{sync::Arc, thread};
 
 use parking_lot::Mutex;
 use spine_core::{
-    CheckId, Command, Delete, Deregister, Guard, KeyRange, LeaseId, LeaseOpen, LeaseTerms, Scope, Target,
+    CheckId, Command, Delete, Deregister, Guard, KeyRange, LeaseId, LeaseOpen, LeaseTerms, Scope, Target, Ttl,
 };
 use spine_fixtures::node::{self, cx, write};
 use spine_replica::{
@@ -64,14 +64,14 @@ async fn a_change_of_a_check_that_may_end_many_sessions_is_no_short_entry() {
         let target = Target::Check(CheckId::parse("disk").unwrap());
         Command::Deregister(Deregister { node: host.clone(), target, scope: Scope::Node })
     };
-    assert_eq!(threads.of(propose(removal())).await, [true]);
-    // Ending a session takes more than 100 steps.
-    for number in 1..=SHORT_APPLY_STEPS_MAX / 100 {
-        let terms = LeaseTerms { node: Some(host.clone()), ..LeaseTerms::default() };
-        propose(Command::LeaseOpen(LeaseOpen { id: LeaseId(number.into()), ttl: None, terms }.into()))
-            .await
-            .unwrap();
+    for (first, on_node) in [(1, None), (1_000_000, Some(host.clone()))] {
+        // Ending a session takes more than 100 steps.
+        for number in first..first + SHORT_APPLY_STEPS_MAX / 100 {
+            let terms = LeaseTerms { node: on_node.clone(), ..LeaseTerms::default() };
+            let open = LeaseOpen { id: LeaseId(number.into()), ttl: Some(Ttl(3_600_000)), terms };
+            propose(Command::LeaseOpen(open.into())).await.unwrap();
+        }
+        assert_eq!(threads.of(propose(removal())).await, [on_node.is_none()]);
     }
-    assert_eq!(threads.of(propose(removal())).await, [false]);
     node.stop().await.unwrap();
 }

@@ -192,7 +192,7 @@ fn committed_entries_leave_the_memory_first() {
 }
 
 #[test]
-fn a_commit_position_alone_wakes_nobody() {
+fn a_commit_position_that_arrives_at_an_idle_log_is_stored() {
     let files = Arc::new(disk::SimDisk::new()) as _;
     let (wake, wakeups) = mpsc::channel();
     let opened = place(&files, Path::new("/node/log")).create(Bytes::new(), SALT).unwrap();
@@ -201,8 +201,8 @@ fn a_commit_position_alone_wakes_nobody() {
     assert!(driver.write().unwrap());
     driver.confirm().unwrap();
     write(&log, Write::Committed(at(1, 1))).unwrap();
-    assert_eq!((wakeups.try_iter().count(), log.durable().committed), (1, None));
-    driver.finish().unwrap();
+    assert_eq!((wakeups.try_iter().count(), log.durable().committed), (2, None));
+    driver.confirm().unwrap();
     assert_eq!(log.durable().committed, Some(at(1, 1)));
 }
 
