@@ -1,5 +1,5 @@
 //! `cargo x bench --consul` and `--etcd`: Spine and a peer side by side, under one load generator.
-//! `docs/benchmark.md` has the method and the options.
+//! `tests/BENCHMARKS.md` has the method and the options.
 //!
 //! A *turn* measures one side. A *pair* is a turn of Spine and a turn of its *peer*: Consul, etcd, rnacos, or
 //! a do-nothing server. A *step* is a [part] in one column, or a single pair of a part that needs new

@@ -206,7 +206,8 @@ pub(crate) async fn large_catalog(step: &mut Step<'_>) -> BenchResult {
         let (listed, list) = timed(SERVICES).await?;
         check_items(SERVICES, &list, catalog.services + 1)?;
         // Consul's page gets all services as JSON. Spine's has the first hundred, as HTML.
-        let (shown, _) = timed(if cluster.is_consul { "/v1/internal/ui/services" } else { "/ui/" }).await?;
+        let (shown, _) =
+            timed(if cluster.is_consul { "/v1/internal/ui/services" } else { "/ui/services" }).await?;
         cluster.processes.await_idle().await;
         Ok(vec![
             Figure::cost("list of services", "ms", listed).target(Target::Median(20.0)),
