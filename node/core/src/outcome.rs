@@ -427,7 +427,7 @@ impl Rejection {
     pub fn row(&self) -> RejectionRow {
         let (code, meaning, remedy, retry) = match self {
             Self::Invalid(_) => {
-                ("invalid", "a field has a value that it can't have", "correct the field named", false)
+                ("invalid", "a field has a value that it can't have", "correct the request", false)
             }
             Self::Name(_) => (
                 "invalid_name",
@@ -441,7 +441,7 @@ impl Rejection {
             Self::TooMany { .. } => (
                 "too_many",
                 "a limit on a number of items is reached",
-                "remove what is no longer needed",
+                "send fewer, or remove some that are stored",
                 true,
             ),
             Self::UnknownNode(_) => {
@@ -450,13 +450,13 @@ impl Rejection {
             Self::UnknownInstance(_) => (
                 "unknown_instance",
                 "there is no such instance",
-                "register it first; pass its ID, not its name",
+                "check the node and the ID, which may differ from the name",
                 false,
             ),
             Self::UnknownCheck(_) => (
                 "unknown_check",
                 "there is no such check",
-                "register it first; pass its ID, not its name",
+                "check the node and the ID, which may differ from the name",
                 false,
             ),
             Self::NotTtl(_) => (
@@ -468,7 +468,7 @@ impl Rejection {
             Self::Ambiguous { .. } => (
                 "ambiguous",
                 "several nodes have this ID",
-                "ask the server that took the registration, or use the catalog call, which names the node",
+                "name the node; Consul's API takes it in the calls of the catalog",
                 false,
             ),
             Self::NodeIdTaken { .. } => (
@@ -486,7 +486,7 @@ impl Rejection {
             Self::UnknownLease(_) => (
                 "unknown_lease",
                 "the lease does not exist: it ended, or was never created",
-                "make a new lease",
+                "check the ID, or create a new lease if it has ended",
                 false,
             ),
             Self::LeaseExists(_) => (
@@ -507,9 +507,12 @@ impl Rejection {
                 "ask for a revision that was seen",
                 true,
             ),
-            Self::QuotaExceeded { .. } => {
-                ("quota_exceeded", "the state has reached its quota", "deletes are always allowed", true)
-            }
+            Self::QuotaExceeded { .. } => (
+                "quota_exceeded",
+                "the state has reached its quota",
+                "deletions still work, and --state-quota-bytes sets the quota",
+                true,
+            ),
             Self::UnknownSession(_) => (
                 "unknown_session",
                 "the request session is not open",
@@ -543,7 +546,7 @@ impl Rejection {
             Self::RulesTooLow { .. } => (
                 "rules_too_low",
                 "a server runs a release that doesn't support this",
-                "upgrade the servers named, if any; then `spine upgrade finalize` makes it available at once",
+                "upgrade every server; then `spine upgrade finalize` makes it available at once",
                 true,
             ),
             Self::Forbidden(refusal) => return refusal.row(),
@@ -566,9 +569,7 @@ impl Rejection {
                 "write it there, or move its prefix here with `spine mirror cutover`",
                 false,
             ),
-            Self::Etcd(_) => {
-                ("etcd", "a condition of etcd's API isn't met", "correct what the message names", false)
-            }
+            Self::Etcd(_) => ("etcd", "a condition of etcd's API isn't met", "correct the request", false),
             Self::MirrorConflict(_) => (
                 "mirror_conflict",
                 "the request doesn't fit the record of the mirror",

@@ -232,8 +232,8 @@ impl Reason {
             Self::TooManyRules => {
                 ("the credential has more rules than are supported", "link it to fewer policies")
             }
-            Self::Denied => ("a rule of the credential refuses the access", "ask for the right named"),
-            Self::NoRule => ("no rule of the credential allows the access", "ask for the right named"),
+            Self::Denied => ("a rule of the credential refuses the access", "ask an operator for this right"),
+            Self::NoRule => ("no rule of the credential allows the access", "ask an operator for this right"),
             Self::WrongSource => (
                 "the grant can't be used from this network address",
                 "send the request from an address that `spine grant inspect` shows",

@@ -108,9 +108,11 @@ impl IdentityRejection {
                 ("unknown_identity", "there is no such identity", "look at the list of identities")
             }
             Self::UnknownPolicy(_) => ("unknown_policy", "there is no such policy", "create it first"),
-            Self::CaRotating(_) => {
-                ("ca_rotating", "the last rotation of the CA isn't finished", "wait for the servers named")
-            }
+            Self::CaRotating(_) => (
+                "ca_rotating",
+                "the last rotation of the CA isn't finished",
+                "wait until every server has a new certificate",
+            ),
             Self::CaConflict(_) => ("ca_conflict", "the CA has changed meanwhile", "read it again"),
         };
         RejectionRow { code, meaning, remedy, retry: matches!(self, Self::CaRotating(_)) }
