@@ -12,7 +12,7 @@ use clap::{
     error::{ContextKind, ContextValue},
 };
 use indicatif::ProgressDrawTarget;
-use spine_cli::{ClientCommand, Streams, aliases};
+use spine_cli::{ClientCommand, Streams, aliases, help};
 use spine_server::{
     Exit,
     config::{Config, Mode, Options},
@@ -21,7 +21,7 @@ use spine_server::{
 
 use self::program::{agent, fail, on_one_thread, server, setup};
 
-/// Service registry and configuration store: register, find, watch and check services
+/// Service registry and configuration store: register, find and check services
 #[derive(Debug, Parser)]
 #[command(name = "spine", version, arg_required_else_help = true)]
 struct Program {
@@ -31,16 +31,15 @@ struct Program {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a server for development: no options required, no access control, reachable from this machine only
+    /// Run a development server: local only, without access control
     Dev(ServerArgs),
-    /// Run a server
+    /// Run a server with the settings that you give it
     Serve(ServerArgs),
-    /// Found a cluster with TLS and credentials, and run its first server
+    /// Create a secure cluster, and run its first server
     Init(setup::InitArgs),
-    /// Run a server that joins a cluster, by the invitation that `spine invite server` prints
+    /// Run a server that joins a cluster with an invitation
     Join(setup::JoinArgs),
-    /// Run the agent of a host, in the place of Consul's: it serves the host's programs, and runs the checks
-    /// of its services
+    /// Run a host's agent: Consul's API, DNS and health checks
     Agent(spine_agent::Options),
     /// Ask a server's plain HTTP port, for the probes of a container. The exit code is 0 for status 200
     #[command(hide = true)]
@@ -56,7 +55,8 @@ enum Command {
 /// takes precedence over the environment, and that over the file.
 #[derive(Args, Debug)]
 struct ServerArgs {
-    /// TOML file with any of the options below. They are named like the flags, without the leading dashes
+    /// TOML file with any of the options below, named like the flags without the leading dashes. A flag
+    /// overrides a variable, and a variable overrides the file
     #[arg(long, env = "SPINE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -71,7 +71,7 @@ impl ServerArgs {
 
 fn main() -> ExitCode {
     spine_cli::completion::answer_shell(|| without_empty_variables(Program::command()));
-    let command = without_empty_variables(Program::command());
+    let command = without_empty_variables(help::arrange(Program::command()));
     let line = aliases::rewrite(&command, std::env::args_os());
     let program = command.try_get_matches_from(line);
     let program = match program.and_then(|matches| Program::from_arg_matches(&matches)) {
@@ -130,7 +130,7 @@ fn client(command: ClientCommand) -> Exit {
         // It draws nothing if stderr is no terminal.
         progress: &ProgressDrawTarget::stderr,
     };
-    on_one_thread(spine_cli::run(command, Program::command(), &mut streams))
+    on_one_thread(spine_cli::run(command, help::arrange(Program::command()), &mut streams))
 }
 
 /// Directory for the addresses of known servers, in the user's cache directory.

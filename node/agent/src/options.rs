@@ -33,6 +33,15 @@ const RECURSOR_PORT: u16 = 53;
 /// Default time to live of the host's lease. An agent may be restarted within this time.
 const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 
+// Headings of the help, which lists them in the order of their first options.
+const CLUSTER: &str = "Joining a cluster";
+const HOST: &str = "This host";
+const SERVICES: &str = "Services and health checks";
+const PORTS: &str = "Ports for local programs";
+const DNS: &str = "DNS";
+const ACCESS: &str = "Credentials and TLS";
+const LOGS: &str = "Logs";
+
 /// Options of the agent on a host.
 #[derive(clap::Args, Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command")]
@@ -45,102 +54,160 @@ pub struct Options {
         env = "SPINE_AGENT_JOIN",
         hide_env_values = true,
         value_name = "INVITATION|HOST[:PORT],…",
-        value_delimiter = ','
+        value_delimiter = ',',
+        help_heading = CLUSTER
     )]
     join: Vec<Secret>,
     /// File with the invitation. It may also be in the variable `SPINE_INVITATION`. Both keep it out of the list
     /// of processes
-    #[arg(long, env = "SPINE_INVITATION_FILE", value_name = "FILE")]
+    #[arg(long, env = "SPINE_INVITATION_FILE", value_name = "FILE", help_heading = CLUSTER)]
     invitation_file: Option<PathBuf>,
-    /// Use the invitation and end. The systemd unit then runs the agent
-    #[arg(long)]
+    /// Join with the invitation and exit. The systemd unit then runs the agent
+    #[arg(long, help_heading = CLUSTER)]
     setup_only: bool,
     /// Name of this host's node in the catalog [default: the one in its identity or invitation, else the
     /// machine's host name]
-    #[arg(long, env = "SPINE_NAME", value_name = "NAME")]
+    #[arg(long, env = "SPINE_NAME", value_name = "NAME", help_heading = HOST)]
     name: Option<String>,
-    /// Directory for the id of this host's node, and for its services with their tokens [default:
-    /// /var/lib/spine-agent for root, else ~/.local/state/spine-agent]
-    #[arg(long, env = "SPINE_AGENT_DATA_DIR", value_name = "DIR")]
-    data_dir: Option<PathBuf>,
-    /// Address for Consul's HTTP API [default: 127.0.0.1:8500]
-    #[arg(long, env = "SPINE_HTTP_ADDR", value_name = "HOST:PORT|off")]
-    http_addr: Option<Listen>,
-    /// Address for DNS [default: 127.0.0.1:8600]
-    #[arg(long, env = "SPINE_DNS_ADDR", value_name = "HOST:PORT|off")]
-    dns_addr: Option<Listen>,
-    /// Address at which the native API and xDS pass through to a server [default: 127.0.0.1:8502 if HTTP has
-    /// port 8500, unless a server on this machine has that port]
-    #[arg(long, env = "SPINE_AGENT_GRPC_ADDR", value_name = "HOST:PORT|off")]
-    grpc_addr: Option<Listen>,
-    /// DNS servers for names outside of --dns-domain [default: those of the servers]
-    #[arg(long, env = "SPINE_AGENT_RECURSORS", value_name = "HOST[:PORT],…", value_delimiter = ',')]
-    recursors: Vec<String>,
-    /// Domains of the cluster, which never go to --recursors [default: consul]
-    #[arg(long, env = "SPINE_AGENT_DNS_DOMAIN", value_name = "DOMAIN,…", value_delimiter = ',')]
-    dns_domain: Vec<String>,
-    /// DNS ports of the servers, which are then asked directly [default: questions use the connections of
-    /// HTTP]
-    #[arg(long, env = "SPINE_AGENT_DNS_SERVERS", value_name = "HOST:PORT,…", value_delimiter = ',')]
-    dns_servers: Option<Vec<HostPort>>,
-    /// Directory with definitions of this host's services and checks, as Consul's agents read them: files in
-    /// JSON and HCL. They are read again at SIGHUP [default: none]
-    #[arg(long, env = "SPINE_AGENT_CONFIG_DIR", value_name = "DIR")]
-    config_dir: Option<PathBuf>,
-    /// Read all definition files strictly, also those that release 0.4.0 read in this data directory
-    #[arg(long, env = "SPINE_STRICT_DEFINITIONS", value_parser = BoolishValueParser::new())]
-    strict_definitions: bool,
-    /// Run the script checks of definition files, as the agent's user
-    #[arg(long, env = "SPINE_ENABLE_LOCAL_SCRIPT_CHECKS", value_parser = BoolishValueParser::new())]
-    enable_local_script_checks: bool,
-    /// Remove this host from the catalog when the agent is stopped
-    #[arg(long, env = "SPINE_LEAVE_ON_STOP", value_parser = BoolishValueParser::new())]
-    leave_on_stop: bool,
     /// Address of this host for the clients of its services [default: the one from which it reaches the
     /// servers]
-    #[arg(long, env = "SPINE_ADVERTISE_ADDR", value_name = "HOST")]
+    #[arg(long, env = "SPINE_ADVERTISE_ADDR", value_name = "HOST", help_heading = HOST)]
     advertise_addr: Option<String>,
     /// Metadata of this host's node, as KEY=VALUE
-    #[arg(long, env = "SPINE_NODE_META", value_name = "KEY=VALUE,…", value_delimiter = ',')]
+    #[arg(
+        long,
+        env = "SPINE_NODE_META",
+        value_name = "KEY=VALUE,…",
+        value_delimiter = ',',
+        help_heading = HOST
+    )]
     node_meta: Vec<NodeMeta>,
+    /// Directory for the id of this host's node, and for its services with their tokens [default:
+    /// /var/lib/spine-agent for root, else ~/.local/state/spine-agent]
+    #[arg(long, env = "SPINE_AGENT_DATA_DIR", value_name = "DIR", help_heading = HOST)]
+    data_dir: Option<PathBuf>,
     /// Time after which the services of this host count as critical if nothing is heard from the agent
     /// [default: 30s]
-    #[arg(long, env = "SPINE_AGENT_LEASE", value_name = "TIME")]
+    #[arg(long, env = "SPINE_AGENT_LEASE", value_name = "TIME", help_heading = HOST)]
     lease: Option<Span>,
+    /// Remove this host from the catalog when the agent is stopped
+    #[arg(long, env = "SPINE_LEAVE_ON_STOP", value_parser = BoolishValueParser::new(), help_heading = HOST)]
+    leave_on_stop: bool,
+    /// Directory with definitions of this host's services and checks, as Consul's agents read them: files in
+    /// JSON and HCL. They are read again at SIGHUP [default: none]
+    #[arg(long, env = "SPINE_AGENT_CONFIG_DIR", value_name = "DIR", help_heading = SERVICES)]
+    config_dir: Option<PathBuf>,
+    /// Read all definition files strictly, also those that are unchanged since the upgrade from 0.4.0
+    #[arg(
+        long,
+        env = "SPINE_STRICT_DEFINITIONS",
+        value_parser = BoolishValueParser::new(),
+        help_heading = SERVICES
+    )]
+    strict_definitions: bool,
+    /// Run the script checks of definition files, as the agent's user
+    #[arg(
+        long,
+        env = "SPINE_ENABLE_LOCAL_SCRIPT_CHECKS",
+        value_parser = BoolishValueParser::new(),
+        help_heading = SERVICES
+    )]
+    enable_local_script_checks: bool,
+    /// Networks that health probes may reach. Link-local addresses and cloud metadata services are always
+    /// denied [default: all others]
+    #[arg(
+        long,
+        env = "SPINE_PROBE_ALLOW",
+        value_name = "CIDR,…",
+        value_delimiter = ',',
+        help_heading = SERVICES
+    )]
+    probe_allow: Option<Vec<ipnet::IpNet>>,
+    /// Address for Consul's HTTP API [default: 127.0.0.1:8500]
+    #[arg(long, env = "SPINE_HTTP_ADDR", value_name = "HOST:PORT|off", help_heading = PORTS)]
+    http_addr: Option<Listen>,
+    /// Address at which the native API and xDS pass through to a server [default: 127.0.0.1:8502 if HTTP has
+    /// port 8500, unless a server on this machine has that port]
+    #[arg(long, env = "SPINE_AGENT_GRPC_ADDR", value_name = "HOST:PORT|off", help_heading = PORTS)]
+    grpc_addr: Option<Listen>,
+    /// Address for DNS [default: 127.0.0.1:8600]
+    #[arg(long, env = "SPINE_DNS_ADDR", value_name = "HOST:PORT|off", help_heading = DNS)]
+    dns_addr: Option<Listen>,
+    /// Domains of the cluster, which never go to --recursors [default: consul]
+    #[arg(
+        long,
+        env = "SPINE_AGENT_DNS_DOMAIN",
+        value_name = "DOMAIN,…",
+        value_delimiter = ',',
+        help_heading = DNS
+    )]
+    dns_domain: Vec<String>,
+    /// DNS servers for names outside of --dns-domain [default: those of the servers]
+    #[arg(
+        long,
+        env = "SPINE_AGENT_RECURSORS",
+        value_name = "HOST[:PORT],…",
+        value_delimiter = ',',
+        help_heading = DNS
+    )]
+    recursors: Vec<String>,
+    /// DNS ports of the servers, which are then asked directly [default: queries use the HTTP connections]
+    #[arg(
+        long,
+        env = "SPINE_AGENT_DNS_SERVERS",
+        value_name = "HOST:PORT,…",
+        value_delimiter = ',',
+        help_heading = DNS
+    )]
+    dns_servers: Option<Vec<HostPort>>,
     /// Credential of the agent itself. It needs `node:write` for this host's node [default: the one that it got
     /// with its invitation]
-    #[arg(long, env = "SPINE_TOKEN", hide_env_values = true)]
+    #[arg(long, env = "SPINE_TOKEN", hide_env_values = true, help_heading = ACCESS)]
     token: Option<String>,
     /// File that holds this credential. It is read again for each call
-    #[arg(long, env = "SPINE_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, env = "SPINE_TOKEN_FILE", value_name = "FILE", help_heading = ACCESS)]
     token_file: Option<PathBuf>,
     /// File with a credential for the services of definition files that have no token, and for services whose
     /// own token has ended
-    #[arg(long, env = "SPINE_AGENT_REGISTRATION_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, env = "SPINE_AGENT_REGISTRATION_TOKEN_FILE", value_name = "FILE", help_heading = ACCESS)]
     registration_token_file: Option<PathBuf>,
     /// Credential for DNS, and for the HTTP requests of programs that send none. Every program of this host
     /// then has its rights
-    #[arg(long, env = "SPINE_AGENT_DEFAULT_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    #[arg(
+        long,
+        env = "SPINE_AGENT_DEFAULT_TOKEN",
+        hide_env_values = true,
+        value_name = "TOKEN",
+        help_heading = ACCESS
+    )]
     default_token: Option<Secret>,
     /// File with the CAs that sign the certificates of the servers [default: those of the cluster that it has
     /// joined, else those of this machine]
-    #[arg(long, alias = "ca-file", env = "SPINE_CA_FILE", value_name = "FILE")]
+    #[arg(long, alias = "ca-file", env = "SPINE_CA_FILE", value_name = "FILE", help_heading = ACCESS)]
     tls_ca: Option<PathBuf>,
     /// File with a certificate that the servers may ask for
-    #[arg(long, env = "SPINE_CLIENT_CERT", value_name = "FILE", requires = "client_key")]
+    #[arg(
+        long,
+        env = "SPINE_CLIENT_CERT",
+        value_name = "FILE",
+        requires = "client_key",
+        help_heading = ACCESS
+    )]
     client_cert: Option<PathBuf>,
     /// File with the private key of that certificate
-    #[arg(long, env = "SPINE_CLIENT_KEY", value_name = "FILE", requires = "client_cert")]
+    #[arg(
+        long,
+        env = "SPINE_CLIENT_KEY",
+        value_name = "FILE",
+        requires = "client_cert",
+        help_heading = ACCESS
+    )]
     client_key: Option<PathBuf>,
-    /// Networks that health probes may reach. Link-local addresses and cloud metadata services are always
-    /// denied [default: all others]
-    #[arg(long, env = "SPINE_PROBE_ALLOW", value_name = "CIDR,…", value_delimiter = ',')]
-    probe_allow: Option<Vec<ipnet::IpNet>>,
     /// Lowest level that is logged: error, warn, info, debug or trace
-    #[arg(long, env = "SPINE_LOG_LEVEL", value_name = "LEVEL", default_value = "info")]
+    #[arg(long, env = "SPINE_LOG_LEVEL", value_name = "LEVEL", hide_possible_values = true, default_value = "info", help_heading = LOGS)]
     pub log_level: LogLevel,
     /// Format of the log on standard error
-    #[arg(long, env = "SPINE_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
+    #[arg(long, env = "SPINE_LOG_FORMAT", value_name = "text|json", default_value = "text", help_heading = LOGS)]
     pub log_format: LogFormat,
 }
 

@@ -24,26 +24,26 @@ const UUID_CHARS: usize = 36;
 #[derive(Debug, Subcommand)]
 #[expect(private_interfaces, reason = "only clap and this module look into the variants")]
 pub enum Administration {
-    /// List, show, write and delete policies: named sets of access rules
+    /// Manage policies: named sets of access rules
     Policy(Box<Objects<definitions::Policy>>),
-    /// List, show, write and delete roles: named sets of policies
+    /// Manage roles: named sets of policies
     Role(Box<Objects<definitions::Role>>),
-    /// List, show, write and delete tokens: credentials with policies and roles
+    /// Manage tokens: credentials with policies and roles
     Token(Box<Objects<definitions::Token>>),
-    /// List, show, write and delete auth methods: whose JWTs can log in
+    /// Manage auth methods: the issuers whose JWTs can log in
     AuthMethod(Box<Objects<definitions::AuthMethod>>),
-    /// List, show, write and delete binding rules: the rights of a login
+    /// Manage binding rules: the rights of a login
     BindingRule(Box<Objects<definitions::BindingRule>>),
-    /// List, show, write and delete prepared queries
+    /// Manage prepared queries
     Query(Box<Objects<definitions::Query>>),
     /// Allow or deny calls between services of the mesh
     Intention(Box<intention::Intention>),
-    /// Take an instance or a node out of the traffic, for maintenance
+    /// Put an instance or a node into maintenance, without traffic
     Maint(Box<maint::Maint>),
     /// Show your credential's holder, expiry and rules
     Whoami(Box<rights::Whoami>),
     /// Say whether a credential allows an access, and by which rule
-    #[command(after_help = "Example: spine can me write key app/x\nThe exit code is 4 if it doesn't.")]
+    #[command(after_help = "The exit code is 4 if the access isn't allowed.")]
     Can(Box<rights::Can>),
 }
 

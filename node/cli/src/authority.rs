@@ -164,6 +164,7 @@ impl From<v1::Authority> for AuthorityReport {
 
 impl Row for AuthorityReport {
     const HEADER: &'static [&'static str] = &["NAME", "KEY", "PARENT", "STATE", "MAY GRANT"];
+    const OPTIONAL: &'static [&'static str] = &["KEY"];
 
     fn cells(&self) -> Vec<String> {
         let key = self.key.get(..8).unwrap_or(&self.key);

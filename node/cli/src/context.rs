@@ -216,8 +216,4 @@ impl Row for ContextRow {
         let servers = self.problem.as_ref().unwrap_or(&self.addresses);
         vec![self.name.clone(), if self.current { "yes" } else { "no" }.to_owned(), servers.clone()]
     }
-
-    fn is_cut() -> bool {
-        false
-    }
 }

@@ -64,8 +64,9 @@ impl Doctor {
                 } else {
                     report::summary(&findings, streams.width)
                 };
+                let is_coloured = print::colour::is_wanted(streams);
                 for line in lines {
-                    print::line(streams, &[line])?;
+                    writeln!(streams.out, "{}", line.render(is_coloured))?;
                 }
             }
         }

@@ -2,7 +2,7 @@
 
 use std::{error::Error as _, io};
 
-use spine_client::Error;
+use spine_client::{Error, Refusal};
 pub use spine_server::Exit;
 
 /// Exit code of [`Failure::Differs`]. It is no variant of [`Exit`], because programs match that completely.
@@ -85,15 +85,9 @@ impl Failure {
 
 fn remedy(error: &Error) -> Option<String> {
     let text = match error {
-        Error::Refused(refusal) if refusal.code == "tls_required" => {
-            "use a context, which `spine context add` makes, or give the cluster's CA with --ca-file"
-        }
-        Error::Refused(refusal) if refusal.remedy.is_empty() => return None,
-        Error::Refused(refusal) => &refusal.remedy,
+        Error::Refused(refusal) => remedy_of_refusal(refusal)?,
         Error::Unknown(_) => "read whether it took effect before trying again",
-        Error::NoLeader => {
-            "retry; if it lasts, look for servers that are down or apart, or read with --stale"
-        }
+        Error::NoLeader => "retry, or run spine doctor; a read also works with --stale",
         Error::Deadline(_) => "retry with a longer --timeout, or read with --stale",
         Error::Overloaded(_) => "retry later",
         _ if is_not_serving(error) => {
@@ -105,7 +99,7 @@ fn remedy(error: &Error) -> Option<String> {
             }
             // A server runs there, and the client has said what is wrong.
             Some(_) => return None,
-            None => "start a node there, or name others with --addr or SPINE_ADDR",
+            None => "check that a server runs there, or name another with --addr",
         },
         Error::BrokenOff(_) => "run the command again",
         Error::Compacted { .. } => "list the current data, and watch without --from",
@@ -113,6 +107,26 @@ fn remedy(error: &Error) -> Option<String> {
         _ => return None,
     };
     Some(text.to_owned())
+}
+
+/// Advice for a refusal. That of the server is written for programs that call an API, and for every case of
+/// its code.
+fn remedy_of_refusal(refusal: &Refusal) -> Option<&str> {
+    Some(match refusal.code.as_str() {
+        // Their messages say what is wrong, or have advice of their own.
+        "invalid" | "etcd" | "unsupported" | "quota_exceeded" | "rules_too_low" | "unknown_invitation"
+        | "unknown_identity" | "unknown_policy" | "ca_rotating" | "ca_conflict" => return None,
+        "tls_required" => {
+            "use a context, which `spine context add` makes, or give the cluster's CA with --ca-file"
+        }
+        "ambiguous" => "name one with --node",
+        "unknown_node" => "spine nodes lists all",
+        "unknown_instance" => "spine service list SERVICE shows the IDs and their nodes",
+        "unknown_lease" => "spine lease list shows those that haven't ended",
+        "unknown_member" | "no_member" => "spine members lists all",
+        _ if refusal.remedy.is_empty() => return None,
+        _ => &refusal.remedy,
+    })
 }
 
 /// Error of TLS that has caused an error.

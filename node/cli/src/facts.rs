@@ -43,13 +43,10 @@ impl Fact {
 
 impl Row for Fact {
     const HEADER: &'static [&'static str] = &["WHAT", "VALUE"];
+    /// A value may be a command that is copied from the terminal.
+    const WRAPS: bool = false;
 
     fn cells(&self) -> Vec<String> {
         vec![self.what.clone(), self.value.clone()]
-    }
-
-    /// Values aren't cut, because a part of a checksum is useless.
-    fn is_cut() -> bool {
-        false
     }
 }

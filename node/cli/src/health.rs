@@ -13,6 +13,11 @@ use super::{
     facts::{self, Fact, Report},
 };
 
+/// Explanation of a hold, for the help.
+pub(super) const HOLD_HELP: &str = "If many instances become critical at once, the checks may be at \
+    fault. The cluster then holds the failures for a limited time: it deregisters none of these instances, \
+    and lookups still return them if their service would lose most of its instances.";
+
 /// Show whether a mass failure is held, end the hold, or limit its duration. During a hold, no critical
 /// instance is deregistered, and a service with less than half of its instances left is served as if they
 /// were passing.
@@ -28,7 +33,7 @@ pub struct Health {
 
 #[derive(Debug, Subcommand)]
 enum HealthCommand {
-    /// End the hold, so that critical instances are served as critical
+    /// End the hold: lookups stop returning the instances that failed together
     Release,
     /// Set the longest duration of a hold; "off" disables holds
     Limit {

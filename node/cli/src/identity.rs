@@ -94,6 +94,7 @@ impl IdentityRow {
 
 impl Row for IdentityRow {
     const HEADER: &'static [&'static str] = &["ROLE", "NAME", "STATE", "JOINED", "INVITATION"];
+    const OPTIONAL: &'static [&'static str] = &["INVITATION"];
 
     fn cells(&self) -> Vec<String> {
         let state = if self.revoked { "revoked" } else { "valid" };

@@ -40,7 +40,7 @@ enum InviteCommand {
     Operator(Terms),
     /// List the invitations, with those that have ended recently
     List,
-    /// End an invitation. Those that have joined with it stay
+    /// Revoke an invitation. Servers, hosts and operators that have used it stay
     Revoke {
         /// ID of the invitation
         id: String,
@@ -49,19 +49,20 @@ enum InviteCommand {
 
 #[derive(Args, Debug)]
 struct Terms {
-    /// Name that the newcomer must have, or a prefix with * at its end [default: any]
+    /// Name that the server, host or operator must join with, or a prefix with * at its end [default: any]
     #[arg(long)]
     name: Option<String>,
-    /// Policy that the newcomer gets; may be repeated [default for an operator: global-management]
+    /// Policy for the host or operator that joins; may be repeated [default for an operator:
+    /// global-management]
     #[arg(long = "policy", value_name = "NAME")]
     policies: Vec<String>,
     /// Time until it expires. For hosts with --name it may be never
     #[arg(long, default_value = "1h", value_parser = ttl_ms, value_name = "TIME")]
     ttl: u64,
-    /// Number of newcomers. For hosts with --name it may be unlimited
+    /// Number of times that it can be used. For hosts with --name it may be unlimited
     #[arg(long, default_value = "1", value_parser = uses, value_name = "NUMBER")]
     uses: u32,
-    /// Let the newcomer take the name although it is in use. The one that has it loses its identity
+    /// Allow joining with a name that is in use. The present holder of the name loses its identity
     #[arg(long, requires = "name")]
     replace: bool,
     /// Write the invitation to this file, which only you can read, instead of printing it
@@ -234,6 +235,7 @@ impl InvitationRow {
 
 impl Row for InvitationRow {
     const HEADER: &'static [&'static str] = &["ID", "ROLE", "STATE", "NAMES", "USES", "EXPIRES", "POLICIES"];
+    const OPTIONAL: &'static [&'static str] = &["USES", "POLICIES"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -245,10 +247,5 @@ impl Row for InvitationRow {
             self.expires.clone().unwrap_or_else(|| "never".to_owned()),
             self.policies.join(","),
         ]
-    }
-
-    /// Cells aren't cut, because a part of an ID is useless.
-    fn is_cut() -> bool {
-        false
     }
 }

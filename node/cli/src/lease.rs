@@ -183,6 +183,8 @@ impl From<v1::LeaseInfo> for LeaseRow {
 
 impl Row for LeaseRow {
     const HEADER: &'static [&'static str] = &["ID", "NAME", "TTL MS", "NODE", "CHECKS"];
+    const OPTIONAL: &'static [&'static str] = &["CHECKS", "NODE"];
+    const FREE_TEXT: Option<&'static str> = Some("NAME");
 
     fn cells(&self) -> Vec<String> {
         vec![

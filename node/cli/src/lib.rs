@@ -28,6 +28,8 @@ mod gateway;
 mod governance;
 mod grant;
 mod health;
+pub mod help;
+mod history;
 mod identity;
 mod invite;
 mod known_servers;
@@ -35,8 +37,10 @@ mod kv;
 mod lease;
 mod lock;
 mod login;
+mod manual;
 mod members;
 mod mirror;
+mod overview;
 mod print;
 mod progress;
 mod recover;
@@ -81,15 +85,15 @@ const BINARY_OUTPUT: &str = "the output is binary: redirect it to a file or a pi
 /// A client command, or one about this program.
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
-    /// List the servers of the cluster, or remove one
+    /// List the servers, remove one, or transfer leadership
     Members(members::Members),
     /// Make a server leave the cluster permanently
     Leave(members::Leave),
     /// Invite a server, a host or an operator
     Invite(invite::Invite),
-    /// List or revoke the servers, hosts and operators that have joined
+    /// List or revoke joined servers, hosts and operators
     Identity(identity::Identity),
-    /// Keep named clusters with their addresses, CA and credential
+    /// Manage named clusters with their addresses, CA and credential
     Context(context::Contexts),
     /// Read and write keys
     Kv(kv::Kv),
@@ -101,37 +105,40 @@ pub enum ClientCommand {
     Service(service::Service),
     /// List the nodes of the catalog
     Nodes(service::Nodes),
-    /// Split the mesh's requests for a service between its versions
+    /// Split a service's traffic between versions, for a canary release
     Split(split::Split),
-    /// Read and write config entries: routes, circuit breakers and intentions of the mesh
+    /// Read and write config entries: routes, circuit breakers and more
     Config(config::Config),
     /// Show or rotate the certificate authority of the mesh
     Ca(ca::Ca),
-    /// Save the state of the cluster in a file, or start a new cluster from one
+    /// Back up the cluster to a file, or restore it from one
     Snapshot(snapshot::Snapshot),
-    /// Start a new cluster from the data of one stopped server, if most voters are lost permanently
+    /// Rebuild a cluster from one server's data, if the quorum is lost
     Recover(recover::Recover),
-    /// Move from Consul or etcd: copy keys and services while both registries run
+    /// Migrate from Consul or etcd while both registries run
     Mirror(mirror::Mirror),
     /// Show the status of an upgrade, or make it final
     Upgrade(upgrade::Upgrade),
     /// Print changes as they happen, one JSON event per line
     Watch(watch::Watch),
-    /// Show whether a mass failure is held, or end the hold
+    /// Show or end the protection against mass failures of checks
+    #[command(after_help = health::HOLD_HELP)]
     Health(health::Health),
-    /// Show or change which requests need a credential, or make the keys with which grants are signed
+    /// Set which requests need a credential; make keys to sign grants
     Governance(governance::Governance),
+    /// Show what is failing, since when, and what changed last
+    Overview(overview::Overview),
     /// Check a cluster for problems and say how to solve them
     Doctor(doctor::Doctor),
-    /// Check definition files, or the file of a server, without starting anything
+    /// Check definition files or a server's configuration file
     Validate(validate::Validate),
     /// Collect data for a bug report in a file, without secrets
     Debug(debug::Debug),
-    /// Register, list and revoke the authorities whose grants the cluster accepts
+    /// Manage the authorities that may sign grants
     Authority(authority::Authority),
-    /// Issue, narrow, show, explain and revoke grants: signed credentials for this registry
+    /// Issue, inspect and revoke grants: credentials signed offline
     Grant(grant::Grant),
-    /// Show or rotate the CA of the cluster, or make certificates for development
+    /// Show or rotate the cluster's CA; make development certificates
     Tls(tls::Tls),
     /// Show who changed what, when, and with which credential
     Audit(audit::Audit),
@@ -139,28 +146,31 @@ pub enum ClientCommand {
     Secret(secret::Secret),
     /// Show or replace the key that protects secrets
     Seal(seal::Seal),
-    /// Get a token for a JWT or for a service account of Kubernetes
+    /// Exchange a JWT or a Kubernetes service account for a token
     Login(login::Login),
-    /// End a login: its token isn't valid any more
+    /// Revoke the token of a login
     Logout(login::Logout),
-    /// Run Envoy as a sidecar, configure a gRPC client, or list the proxies
+    /// Run an Envoy sidecar, configure a gRPC client, or list proxies
     Connect(connect::Connect),
     /// Run Envoy as a gateway for callers from outside of the mesh
     Gateway(Box<gateway::Gateway>),
     #[command(flatten)]
     #[expect(missing_docs, reason = "clap takes the help from the commands themselves")]
     Administration(administration::Administration),
-    /// Make the cluster match files: policies, roles, config entries, keys and more
+    /// Make the cluster match files of policies, config entries, keys
     Apply(apply::Apply),
     /// Print a completion script for a shell
     Completion {
         /// Name of the shell
         shell: clap_complete::Shell,
     },
+    /// Write the manual pages, for a package
+    #[command(hide = true)]
+    Manual(manual::Manual),
     /// Print the version
     Version {
         /// Output format
-        #[arg(short, long, value_enum, default_value_t)]
+        #[arg(short, long, value_enum, default_value_t, value_name = "table|json|yaml")]
         output: Format,
     },
 }
@@ -181,7 +191,9 @@ pub enum Format {
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Printing {
     /// Output format
-    #[arg(short, long, value_enum, default_value_t, global = true)]
+    #[arg(short, long, value_enum, default_value_t, global = true, value_name = "table|json|yaml")]
+    // After the options of a subcommand, whose numbers begin at 0 again.
+    #[arg(display_order = 900)]
     output: Format,
 }
 
@@ -250,6 +262,7 @@ async fn dispatch(
         ClientCommand::Lock(lock) => lock.run(streams).await,
         ClientCommand::Health(health) => health.run(streams).await,
         ClientCommand::Governance(governance) => governance.run(streams).await,
+        ClientCommand::Overview(overview) => overview.run(streams).await,
         ClientCommand::Doctor(doctor) => doctor.run(streams).await,
         ClientCommand::Validate(validate) => validate.run(streams),
         ClientCommand::Debug(debug) => debug.run(streams).await,
@@ -266,6 +279,7 @@ async fn dispatch(
         ClientCommand::Administration(command) => command.run(streams).await,
         ClientCommand::Apply(apply) => apply.run(streams).await,
         ClientCommand::Completion { shell } => completion::print_script(streams, shell, program.get_name()),
+        ClientCommand::Manual(manual) => manual.run(program, streams),
         ClientCommand::Version { output } => {
             let version = env!("CARGO_PKG_VERSION");
             match output {

@@ -167,16 +167,12 @@ struct HttpsRow {
 impl Row for HttpsRow {
     const HEADER: &'static [&'static str] =
         &["NAME", "LEADER", "VOTE", "STATUS", "GRPC", "HTTP", "HTTPS", "PEER", "VERSION", "RULES"];
+    const OPTIONAL: &'static [&'static str] = &["RULES", "HTTP", "PEER", "VERSION", "HTTPS"];
 
     fn cells(&self) -> Vec<String> {
         let mut cells = self.member.cells();
         let at = Self::HEADER.iter().position(|column| *column == "HTTPS").expect("it is in the header");
         cells.insert(at, self.https.clone());
         cells
-    }
-
-    /// Cells aren't cut, because a part of an address is useless.
-    fn is_cut() -> bool {
-        false
     }
 }

@@ -46,7 +46,7 @@ enum MirrorCommand {
     Etcd(MirrorRun),
     /// Show whether the mirror runs, the age of the copies, the owner of each prefix, and held deletions
     Status,
-    /// Make the other side the owner of a prefix. The same command goes back
+    /// Move the ownership of a prefix to the other registry. Run it again to move it back
     Cutover {
         /// Prefix of the keys, such as app/
         prefix: String,
@@ -57,7 +57,7 @@ enum MirrorCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Let the mirror carry out deletions that it holds
+    /// Confirm the deletions that the mirror has held back
     Confirm {
         /// Id of the plan, as `spine mirror status` shows it
         plan: String,

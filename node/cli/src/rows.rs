@@ -85,6 +85,8 @@ impl Key {
 
 impl Row for KeyRow {
     const HEADER: &'static [&'static str] = &["KEY", "VALUE", "INDEX"];
+    const OPTIONAL: &'static [&'static str] = &["INDEX"];
+    const FREE_TEXT: Option<&'static str> = Some("VALUE");
 
     fn cells(&self) -> Vec<String> {
         let value = match &self.value {
@@ -198,6 +200,7 @@ impl MemberRow {
 impl Row for MemberRow {
     const HEADER: &'static [&'static str] =
         &["NAME", "LEADER", "VOTE", "STATUS", "GRPC", "HTTP", "PEER", "VERSION", "RULES"];
+    const OPTIONAL: &'static [&'static str] = &["RULES", "PEER", "HTTP", "VERSION"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -241,6 +244,8 @@ impl From<v1::ServiceSummary> for ServiceRow {
 
 impl Row for ServiceRow {
     const HEADER: &'static [&'static str] = &["SERVICE", "PASSING", "WARNING", "CRITICAL", "TAGS"];
+    const OPTIONAL: &'static [&'static str] = &["TAGS"];
+    const FREE_TEXT: Option<&'static str> = Some("TAGS");
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -282,6 +287,7 @@ impl From<v1::Node> for NodeRow {
 
 impl Row for NodeRow {
     const HEADER: &'static [&'static str] = &["NODE", "ADDRESS", "ID"];
+    const OPTIONAL: &'static [&'static str] = &["ID"];
 
     fn cells(&self) -> Vec<String> {
         vec![self.name.clone(), self.address.clone(), self.id.clone()]
@@ -387,6 +393,7 @@ impl EndpointRow {
 
 impl Row for EndpointRow {
     const HEADER: &'static [&'static str] = &["NODE", "ID", "ADDRESS", "PORT", "STATUS", "TAGS", "REASON"];
+    const OPTIONAL: &'static [&'static str] = &["TAGS"];
 
     fn cells(&self) -> Vec<String> {
         let instance = &self.instance;
@@ -424,6 +431,7 @@ impl From<v1::ResolvedTarget> for TargetRow {
 
 impl Row for TargetRow {
     const HEADER: &'static [&'static str] = &["ADDRESS", "PORT", "WEIGHT", "STATUS", "VERSION", "NODE", "ID"];
+    const OPTIONAL: &'static [&'static str] = &["NODE", "ID"];
 
     fn cells(&self) -> Vec<String> {
         vec![

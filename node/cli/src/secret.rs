@@ -206,6 +206,7 @@ impl From<v1::SecretSummary> for SecretRow {
 
 impl Row for SecretRow {
     const HEADER: &'static [&'static str] = &["NAME", "VERSION", "OLDEST", "WRITTEN"];
+    const OPTIONAL: &'static [&'static str] = &["OLDEST"];
 
     fn cells(&self) -> Vec<String> {
         let written = UNIX_EPOCH + Duration::from_millis(self.written_ms);

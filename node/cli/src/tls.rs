@@ -88,10 +88,6 @@ impl Row for MadeFile {
     fn cells(&self) -> Vec<String> {
         vec![self.file.clone(), self.content.clone()]
     }
-
-    fn is_cut() -> bool {
-        false
-    }
 }
 
 impl Tls {

@@ -24,7 +24,7 @@ const CONTEXT: &str = "local";
 
 #[derive(Args, Debug)]
 pub(crate) struct InitArgs {
-    /// Only write a founding secret and its recovery file, for servers that start without a person
+    /// Only write a founding secret and its recovery file, for servers that start unattended
     #[arg(long, conflicts_with = "setup_only")]
     prepare: bool,
     /// Directory for the files of --prepare [default: the current one]
@@ -38,7 +38,8 @@ pub(crate) struct InitArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct JoinArgs {
-    /// Invitation. For a cluster without identities, the peer addresses of its servers instead
+    /// Invitation from `spine invite server`. For a cluster without identities, the peer addresses of its
+    /// servers instead
     #[arg(value_name = "INVITATION|HOST:PORT")]
     cluster: Vec<Secret>,
     /// File with the invitation, which keeps it out of the list of processes. So does the variable SPINE_INVITATION

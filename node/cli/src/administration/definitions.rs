@@ -76,6 +76,7 @@ impl Definition for Role {
     const COMMAND: &'static str = "role";
     const NAME: &'static str = "Name";
     const HEADER: &'static [&'static str] = &["NAME", "POLICIES", "SERVICES", "DESCRIPTION"];
+    const OPTIONAL: &'static [&'static str] = &["DESCRIPTION"];
     const COLUMNS: &'static [&'static str] = &["/Name", "/Policies", "/ServiceIdentities", "/Description"];
     const CONTENT: &'static [&'static str] =
         &["Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
@@ -126,6 +127,7 @@ impl Definition for Token {
     const COMMAND: &'static str = "token";
     const NAME: &'static str = "AccessorID";
     const HEADER: &'static [&'static str] = &["ACCESSOR", "POLICIES", "ROLES", "EXPIRES", "DESCRIPTION"];
+    const OPTIONAL: &'static [&'static str] = &["ROLES", "POLICIES"];
     const COLUMNS: &'static [&'static str] =
         &["/AccessorID", "/Policies", "/Roles", "/ExpirationTime", "/Description"];
     const CONTENT: &'static [&'static str] =
@@ -287,6 +289,7 @@ impl Definition for Query {
     const COMMAND: &'static str = "query";
     const NAME: &'static str = "Name";
     const HEADER: &'static [&'static str] = &["NAME", "SERVICE", "TAGS", "ID"];
+    const OPTIONAL: &'static [&'static str] = &["TAGS"];
     const COLUMNS: &'static [&'static str] = &["/Name", "/Service/Service", "/Service/Tags", "/ID"];
     const CONTENT: &'static [&'static str] = &["Service"];
 

@@ -43,6 +43,8 @@ pub(super) trait Definition: Args {
     const HEADER: &'static [&'static str];
     /// JSON pointers to the values of these columns.
     const COLUMNS: &'static [&'static str];
+    /// Columns that a narrow terminal may leave out, the least important one first.
+    const OPTIONAL: &'static [&'static str] = &[];
     /// Fields of which the options must set one, so that a forgotten option doesn't empty an object.
     const CONTENT: &'static [&'static str];
 
@@ -68,15 +70,20 @@ pub(super) struct Objects<D: Definition> {
 
 #[derive(Debug, Subcommand)]
 enum Command<D: Definition> {
-    /// List all
+    #[command(about = about::<D>("List every KIND"))]
     List,
-    /// Show one. The output of -o json can be written back with write --json
+    #[command(about = about::<D>("Show one KIND. `write --json` accepts the output of -o json"))]
     #[command(alias = "read")]
     Show(Target),
-    /// Create one, or replace it as a whole
+    #[command(about = about::<D>("Create one KIND, or replace it as a whole"))]
     Write(Write<D>),
-    /// Delete one
+    #[command(about = about::<D>("Delete one KIND"))]
     Delete(Target),
+}
+
+/// Help text with the name of the kind in place of `KIND`.
+fn about<D: Definition>(text: &str) -> String {
+    text.replace("KIND", &D::COMMAND.replace('-', " "))
 }
 
 /// Object that a command is about. The options are those of `consul acl`.
@@ -365,6 +372,7 @@ struct Listed<D>(Value, #[serde(skip)] PhantomData<D>);
 
 impl<D: Definition> Row for Listed<D> {
     const HEADER: &'static [&'static str] = D::HEADER;
+    const OPTIONAL: &'static [&'static str] = D::OPTIONAL;
 
     fn cells(&self) -> Vec<String> {
         D::COLUMNS.iter().map(|pointer| self.0.pointer(pointer).map(text).unwrap_or_default()).collect()

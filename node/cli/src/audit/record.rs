@@ -48,6 +48,7 @@ fn item(item: v1::AuditedItem) -> ReadableItem {
 impl Row for RecordRow {
     const HEADER: &'static [&'static str] =
         &["INDEX", "TIME", "PRINCIPAL", "CREDENTIAL", "COMMAND", "CHANGED"];
+    const OPTIONAL: &'static [&'static str] = &["CREDENTIAL", "INDEX", "COMMAND"];
 
     fn cells(&self) -> Vec<String> {
         let record = &self.0;

@@ -50,6 +50,7 @@ impl ProxyRow {
 impl Row for ProxyRow {
     const HEADER: &'static [&'static str] =
         &["PROXY", "KIND", "ADDRESS", "SERVER", "XDS", "ACKNOWLEDGED", "PENDING"];
+    const OPTIONAL: &'static [&'static str] = &["XDS", "KIND", "SERVER"];
 
     fn cells(&self) -> Vec<String> {
         vec![

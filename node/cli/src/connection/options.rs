@@ -8,39 +8,47 @@ use spine_client::{Context, TlsFiles};
 use super::{ADDR_DEFAULT, Connection};
 use crate::duration;
 
+/// Heading of these options in the help. Each names it, because clap would pass a heading of the structure on
+/// to the options that follow it.
+const HEADING: &str = "Connection";
+
 /// Options for the connection to a cluster.
 #[derive(Args)]
 #[group(skip)]
 struct ConnectionOptions {
     /// Context with the addresses, CA and credential of the cluster, or none [default: the current one]
-    #[arg(long, env = "SPINE_CONTEXT", global = true, value_name = "NAME")]
+    #[arg(long, env = "SPINE_CONTEXT", global = true, help_heading = HEADING, value_name = "NAME")]
     context: Option<String>,
     /// Addresses of the servers to use [default: those of the context, or 127.0.0.1:8502]
     #[arg(long, alias = "endpoints", env = "SPINE_ADDR", global = true, value_name = "H:P,…")]
+    #[arg(help_heading = HEADING)]
     addr: Option<String>,
     /// Credential for the requests
-    #[arg(long, env = "SPINE_TOKEN", hide_env_values = true, global = true)]
+    #[arg(long, env = "SPINE_TOKEN", hide_env_values = true, global = true, help_heading = HEADING)]
     token: Option<String>,
     /// File that holds the credential. It is read again while a command runs
-    #[arg(long, env = "SPINE_TOKEN_FILE", global = true, value_name = "FILE")]
+    #[arg(long, env = "SPINE_TOKEN_FILE", global = true, help_heading = HEADING, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]
     #[arg(long, alias = "cacert", env = "SPINE_CA_FILE", global = true, value_name = "FILE")]
+    #[arg(help_heading = HEADING)]
     ca_file: Option<PathBuf>,
     /// File with a certificate that the servers may ask for
     #[arg(long, alias = "cert", env = "SPINE_CLIENT_CERT", global = true, value_name = "FILE")]
+    #[arg(help_heading = HEADING)]
     client_cert: Option<PathBuf>,
     /// File with the private key of that certificate
-    #[arg(long, env = "SPINE_CLIENT_KEY", global = true, value_name = "FILE")]
+    #[arg(long, env = "SPINE_CLIENT_KEY", global = true, help_heading = HEADING, value_name = "FILE")]
     client_key: Option<PathBuf>,
     /// Name that the certificates of the servers must carry [default: the host in the address]
-    #[arg(long, env = "SPINE_TLS_SERVER_NAME", global = true, value_name = "NAME")]
+    #[arg(long, env = "SPINE_TLS_SERVER_NAME", global = true, help_heading = HEADING, value_name = "NAME")]
     tls_server_name: Option<String>,
     /// Timeout of a call, such as 500ms, 5s or 2m
     #[arg(long, default_value = "5s", value_parser = duration, global = true, value_name = "TIME")]
+    #[arg(help_heading = HEADING)]
     timeout: Duration,
     /// Read from any server without asking the leader; the data may be stale
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = HEADING)]
     stale: bool,
 }
 

@@ -9,9 +9,10 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use unicode_width::UnicodeWidthStr;
+use clap::builder::styling::Style;
 
 use super::finding::{Finding, Verdict};
+use crate::print::{colour, sanitize, wrap};
 
 /// Checks that a summary shows even without a problem.
 const ALWAYS_SHOWN: [&str; 6] = ["quorum", "leader", "peer TLS", "certificates", "backups", "mirror"];
@@ -21,14 +22,39 @@ const RESULT_WIDTH: usize = 9;
 /// Least width of the text, however narrow the terminal is.
 const TEXT_WIDTH_MIN: usize = 20;
 
+/// A line of the report.
+pub(super) struct Line {
+    /// Check and result, in the first line of a finding.
+    head: Option<(&'static str, Verdict)>,
+    text: String,
+}
+
+impl Line {
+    pub(super) fn render(&self, is_coloured: bool) -> String {
+        let text = sanitize(&self.text);
+        let Some((check, result)) = self.head else {
+            return format!("{:CHECK_WIDTH$}{:RESULT_WIDTH$}{text}", "", "");
+        };
+        let style = match result {
+            _ if !is_coloured => Style::new(),
+            Verdict::Ok => colour::GOOD,
+            Verdict::Unknown | Verdict::Warn => colour::DOUBTFUL,
+            Verdict::Fail => colour::BAD,
+        };
+        let result = result.as_str();
+        let blanks = RESULT_WIDTH - result.len();
+        format!("{check:CHECK_WIDTH$}{style}{result}{style:#}{:blanks$}{text}", "")
+    }
+}
+
 /// Lines for all findings, in the order of the checks. Without a `width` nothing is wrapped, so that `grep`
 /// finds whole findings.
-pub(super) fn full(findings: &[Finding], width: Option<usize>) -> Vec<String> {
+pub(super) fn full(findings: &[Finding], width: Option<usize>) -> Vec<Line> {
     lines(&paragraphs(findings), width)
 }
 
 /// Lines for the problems, the worst first, and for a few checks without one. The others are counted.
-pub(super) fn summary(findings: &[Finding], width: Option<usize>) -> Vec<String> {
+pub(super) fn summary(findings: &[Finding], width: Option<usize>) -> Vec<Line> {
     let is_shown = |finding: &&Finding| {
         !finding.remedy.is_empty() || (finding.result == Verdict::Ok && ALWAYS_SHOWN.contains(&finding.check))
     };
@@ -88,7 +114,7 @@ fn paragraphs<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<Paragr
     all
 }
 
-fn lines(paragraphs: &[Paragraph<'_>], width: Option<usize>) -> Vec<String> {
+fn lines(paragraphs: &[Paragraph<'_>], width: Option<usize>) -> Vec<Line> {
     let room = width.unwrap_or(usize::MAX).saturating_sub(CHECK_WIDTH + RESULT_WIDTH).max(TEXT_WIDTH_MIN);
     let mut lines = Vec::new();
     for (at, Paragraph { check, result, servers, text, remedy }) in paragraphs.iter().enumerate() {
@@ -98,24 +124,8 @@ fn lines(paragraphs: &[Paragraph<'_>], width: Option<usize>) -> Vec<String> {
         if !remedy.is_empty() && paragraphs.get(at + 1).is_none_or(|next| next.remedy != *remedy) {
             texts.extend(wrap(&format!("To do: {remedy}"), room));
         }
-        for (number, text) in texts.iter().enumerate() {
-            let (check, result) = if number == 0 { (*check, result.as_str()) } else { ("", "") };
-            lines.push(format!("{check:CHECK_WIDTH$}{result:RESULT_WIDTH$}{text}"));
-        }
-    }
-    lines
-}
-
-/// Breaks a text between its words. A word is never cut, because it may be an address or an id.
-fn wrap(text: &str, room: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.width() + 1 + word.width() <= room => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            Some(_) | None => lines.push(word.to_owned()),
+        for (number, text) in texts.into_iter().enumerate() {
+            lines.push(Line { head: (number == 0).then_some((*check, *result)), text });
         }
     }
     lines

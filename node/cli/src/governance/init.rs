@@ -66,8 +66,4 @@ impl Row for KeyFileRow {
     fn cells(&self) -> Vec<String> {
         vec![self.file.clone(), self.content.clone()]
     }
-
-    fn is_cut() -> bool {
-        false
-    }
 }

@@ -28,10 +28,10 @@ pub(crate) struct Rights {
     /// Allow reading and listing names
     #[arg(long, value_parser = right, value_name = "RESOURCE:NAME")]
     list: Vec<Right>,
-    /// Allow nothing, where a shorter prefix allows something
+    /// Deny access, as an exception to a shorter prefix
     #[arg(long, value_parser = right, value_name = "RESOURCE:NAME")]
     deny: Vec<Right>,
-    /// Take all names for prefixes
+    /// Treat every name as a prefix
     #[arg(long)]
     prefix: bool,
 }

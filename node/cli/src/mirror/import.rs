@@ -158,8 +158,4 @@ impl Row for ItemRow {
         };
         vec![self.kind.clone(), self.name.clone(), state]
     }
-
-    fn is_cut() -> bool {
-        false
-    }
 }

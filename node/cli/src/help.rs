@@ -1,0 +1,126 @@
+//! Layout of `--help`: 80 columns, commands grouped by task, and examples.
+//!
+//! The texts are the doc comments of the commands and their options. The examples are the lines of
+//! `help/examples.txt`; each belongs to the command that its first words name.
+
+use std::fmt::Write;
+
+use clap::{Arg, Command};
+
+use crate::print;
+
+/// Width of the help in columns, also in a pipe and on a wider terminal.
+const WIDTH: usize = 80;
+/// Width of the column with the names in the list of commands, with its indentation.
+const NAME_WIDTH: usize = 16;
+const EXAMPLES: &str = include_str!("help/examples.txt");
+/// Examples of the program itself.
+const FIRST_STEPS: [&str; 4] = [
+    "spine dev                        # start a server to try things",
+    "spine service register photo --address 127.0.0.1 --port 8080",
+    "spine overview                   # see what is failing",
+    "spine service register --help    # options and examples of a command",
+];
+
+/// Commands by task. The help lists those that are missing here under "Other".
+pub(crate) const GROUPS: &[(&str, &[&str])] = &[
+    ("Run a server or an agent", &["dev", "init", "join", "serve", "agent"]),
+    ("Find out what is wrong", &["overview", "doctor", "audit", "health", "debug"]),
+    ("Services", &["service", "nodes", "maint", "query"]),
+    ("Keys, locks and secrets", &["kv", "watch", "lock", "lease", "secret"]),
+    ("Service mesh", &["connect", "split", "intention", "config", "gateway", "ca"]),
+    ("Configuration in files", &["apply", "validate"]),
+    ("Your credential", &["context", "login", "logout", "whoami", "can"]),
+    (
+        "Access control",
+        &["policy", "role", "token", "auth-method", "binding-rule", "grant", "authority", "governance"],
+    ),
+    ("Cluster", &["members", "invite", "identity", "leave", "upgrade", "tls", "seal"]),
+    ("Backup and migration", &["snapshot", "recover", "mirror"]),
+    ("This program", &["completion", "version"]),
+];
+
+/// Lays out the help of the program and of all its commands. It doesn't change how a line is parsed.
+pub fn arrange(program: Command) -> Command {
+    let header = *program.get_styles().get_header();
+    let template = format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{}{header}Options:{header:#}\n{{options}}{{after-help}}",
+        grouped_commands(&program)
+    );
+    let name = program.get_name().to_owned();
+    with_examples(program, &FIRST_STEPS)
+        .help_template(template)
+        .max_term_width(WIDTH)
+        .mut_subcommands(|command| arrange_command(command, &name))
+}
+
+fn arrange_command(command: Command, parent: &str) -> Command {
+    let path = format!("{parent} {}", command.get_name());
+    let examples = examples(&path, &command);
+    with_examples(command, &examples)
+        .mut_args(without_noise)
+        .mut_subcommands(|subcommand| arrange_command(subcommand, &path))
+}
+
+/// Examples of the command that `path` names, such as `spine kv`: its own, and the first one of each
+/// subcommand.
+pub(crate) fn examples(path: &str, command: &Command) -> Vec<&'static str> {
+    let mut seen = Vec::new();
+    let is_shown = |line: &&'static str| {
+        let rest = line.strip_prefix(path).filter(|rest| rest.is_empty() || rest.starts_with(' '));
+        let Some(rest) = rest else { return false };
+        let next = rest.split_whitespace().next().filter(|word| command.find_subcommand(word).is_some());
+        let is_further = next.is_some_and(|name| seen.contains(&name));
+        seen.extend(next);
+        !is_further
+    };
+    EXAMPLES.lines().filter(is_shown).collect()
+}
+
+/// Puts the examples last, where they stay on the screen after a long help.
+fn with_examples(command: Command, examples: &[&str]) -> Command {
+    if examples.is_empty() {
+        return command;
+    }
+    let header = *command.get_styles().get_header();
+    let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+    command.after_help(format!("{before}{header}Examples:{header:#}\n  {}", examples.join("\n  ")))
+}
+
+/// Hides what clap would repeat or needn't say: an empty default, values that the placeholder lists, and the
+/// present value of a variable, which may be long or secret.
+fn without_noise(mut argument: Arg) -> Arg {
+    if matches!(argument.get_default_values(), [value] if value.is_empty()) {
+        argument = argument.hide_default_value(true);
+    }
+    if argument.get_value_names().is_some_and(|names| names.iter().any(|name| name.contains('|'))) {
+        argument = argument.hide_possible_values(true);
+    }
+    argument.hide_env_values(true)
+}
+
+/// Lists the commands under the headings of [`GROUPS`], which clap can't do.
+fn grouped_commands(program: &Command) -> String {
+    let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let is_other = |command: &&Command| {
+        !command.is_hide_set() && GROUPS.iter().all(|(_, names)| !names.contains(&command.get_name()))
+    };
+    let others: Vec<_> = program.get_subcommands().filter(is_other).collect();
+    let groups = GROUPS.iter().map(|(heading, names)| {
+        (*heading, names.iter().filter_map(|name| program.find_subcommand(name)).collect::<Vec<_>>())
+    });
+    // Writing to a string can't fail.
+    let mut text = String::new();
+    for (heading, commands) in groups.chain([("Other", others)]).filter(|(_, found)| !found.is_empty()) {
+        let _ = writeln!(text, "{header}{heading}:{header:#}");
+        for command in commands {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = print::wrap(&about, WIDTH - NAME_WIDTH).join(&format!("\n{:NAME_WIDTH$}", ""));
+            let name = command.get_name();
+            let blanks = NAME_WIDTH.saturating_sub(name.len() + 2);
+            let _ = writeln!(text, "  {literal}{name}{literal:#}{:blanks$}{about}", "");
+        }
+        text.push('\n');
+    }
+    text
+}
