@@ -13,12 +13,15 @@ use std::{
 };
 
 use spine_tests::{
-    console::{Shell, Step, is_as_shown, steps},
+    compat,
+    console::{Shell, Step, is_as_shown, path_with, steps},
     envoy, namespace, spine_process, wait,
 };
 
 /// Time limit for a command, and for its expected output, which may depend on a health check.
 const WITHIN: Duration = Duration::from_mins(1);
+/// Directory of the `spine` that the pages run.
+const BIN: &str = "/tmp/bin";
 /// Beginnings of commands that install Spine. They are left out, because the test has its own binary.
 const INSTALLATION: &[&str] = &["cargo ", "export PATH", "pip "];
 /// Beginnings of commands that run until they are interrupted. The test runs them in the background.
@@ -30,6 +33,7 @@ const SERVERS: &[&str] = &[
     "spine mirror consul",
     "python3 -m http.server",
     "dnsmasq ",
+    "coredns ",
 ];
 /// Words of commands that change data. These run once; others are repeated until their output is right.
 const CHANGES: &[&str] = &["PUT", " put ", " remove ", " transfer ", " lock ", " rotate ", " cutover "];
@@ -63,7 +67,7 @@ fn mount_own_tmp() {
 
 fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
     mount_own_tmp();
-    let bin = Path::new("/tmp/bin");
+    let bin = Path::new(BIN);
     fs::create_dir(bin).expect("an empty directory");
     let script = format!("#!/bin/sh\nexec {} \"$@\"\n", spine_process::binary().display());
     fs::write(bin.join("spine"), script).expect("an empty directory");
@@ -112,9 +116,12 @@ fn helps() -> BTreeMap<Vec<String>, String> {
         let mut help = Command::new(spine_process::binary());
         let help = help.args(&words).arg("--help").output().expect("the binary under test starts");
         let help = String::from_utf8(help.stdout).expect("help is text");
-        let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-        for command in commands.map_while(|line| line.split_whitespace().next()) {
-            if command != "help" {
+        // The program lists its commands under several headings, and a command its own under one.
+        let lines = help.lines().skip_while(|line| !words.is_empty() && *line != "Commands:");
+        let lines = lines.take_while(|line| !["Arguments:", "Options:"].contains(line));
+        // Wrapped descriptions are indented further.
+        for command in lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
+            if !["", "help"].contains(&command) {
                 left.push(words.iter().cloned().chain([command.to_owned()]).collect());
             }
         }
@@ -145,6 +152,7 @@ fn code(page: &str) -> Vec<String> {
 #[test]
 fn commands_and_options_in_the_pages_exist() {
     let helps = helps();
+    assert!(helps.len() > 150, "the commands are found in the help");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let docs = fs::read_dir(root.join("docs")).expect("the folder is there");
     let pages = docs.map(|page| page.expect("it can be read").path());
@@ -234,4 +242,37 @@ fn dns() {
 #[test]
 fn etcd() {
     namespace::sealed("etcd", || run_page("docs/etcd.md"));
+}
+
+#[test]
+fn keys() {
+    namespace::sealed("keys", || run_page("docs/keys.md"));
+}
+
+#[test]
+fn health_checks() {
+    namespace::sealed("health_checks", || run_page("docs/health-checks.md"));
+}
+
+#[test]
+fn policies() {
+    namespace::sealed("policies", || run_page("docs/policies.md"));
+}
+
+#[test]
+fn standby_region() {
+    namespace::sealed("standby_region", || run_page("docs/standby-region.md"));
+}
+
+#[test]
+fn canary() {
+    let environment = vec![("SPINE_ENVOY_BINARY", envoy::install().display().to_string())];
+    namespace::sealed("canary", || run_page_with("docs/canary.md", environment));
+}
+
+#[test]
+fn coredns() {
+    let program = compat::conda_program("coredns", "1.8.4");
+    let path = format!("{BIN}:{}", path_with(program.parent().expect("it is in a directory")));
+    namespace::sealed("coredns", || run_page_with("docs/coredns.md", vec![("PATH", path)]));
 }
