@@ -1,0 +1,230 @@
+//! List of all intentions, and the decision that they make about one call.
+
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+
+use spine_core::{
+    ConfigEntriesOfKind, ConfigEntry, ConfigKind, DefaultIntention, IntentionsFor, MatchingIntentions,
+    ServiceName, Status, StoredRow,
+    access::{Access, Need, Resource},
+    mesh::{ANY_SERVICE, Intention},
+};
+use spine_registry::mesh::permissions::{self, HeaderCondition, Permission};
+
+use super::{
+    PageResult,
+    parts::{Search, excerpt},
+    topology::topology_link,
+};
+use crate::{
+    page::{Line, Page, Piece, cells, code, quiet, shown_rows, text, wrapped},
+    visit::Visit,
+};
+
+/// Permissions that one row of the list shows.
+const PERMISSIONS_SHOWN: usize = 8;
+
+/// Decision about the calls from one service to another, the most restrictive first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Decision {
+    Denied,
+    /// Each request is decided by its path, method and headers.
+    ByPermissions,
+    Allowed,
+    /// The visitor may not read the intentions.
+    Unknown,
+}
+
+impl Decision {
+    fn of(allows: bool, has_permissions: bool) -> Self {
+        match (allows, has_permissions) {
+            (_, true) => Self::ByPermissions,
+            (true, false) => Self::Allowed,
+            (false, false) => Self::Denied,
+        }
+    }
+
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Denied => "denied",
+            Self::ByPermissions => "by permissions",
+            Self::Allowed => "allowed",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// Status with whose colour and symbol the decision is shown.
+    pub(super) fn status(self) -> Option<Status> {
+        match self {
+            Self::Denied => Some(Status::Critical),
+            Self::ByPermissions => Some(Status::Warning),
+            Self::Allowed => Some(Status::Passing),
+            Self::Unknown => None,
+        }
+    }
+
+    pub(super) fn piece(self) -> Piece {
+        let word = self.as_str();
+        self.status().map_or_else(|| quiet(word), |status| Piece::Health(status, word.into()))
+    }
+}
+
+/// Intentions for the calls to one service.
+pub(super) struct Destination {
+    /// The service's own entry, then the one for all services.
+    entries: Vec<Entry>,
+    /// Decision if no intention matches.
+    default: Decision,
+}
+
+struct Entry {
+    row: Arc<StoredRow<ConfigEntry>>,
+    permissions: BTreeMap<String, Vec<Permission>>,
+}
+
+impl Destination {
+    /// Reads the intentions for a service. If the visitor may not, every decision is unknown.
+    pub(super) fn read(visit: &Visit, name: &ServiceName) -> Self {
+        let read = || {
+            let mut rows = visit.ask(&MatchingIntentions::Destination(name.as_str().into())).ok()?;
+            rows.sort_by_key(|row| *row.content.name == *ANY_SERVICE);
+            // An intention for all sources hides the entry after it.
+            let is_for_all = |intention: &Intention| *intention.source == *ANY_SERVICE;
+            if rows.first().is_some_and(|row| row.content.intentions.iter().any(is_for_all)) {
+                rows.truncate(1);
+            }
+            // This is the default unless an intention is for all sources, and then that one decides.
+            let others = visit.ask(&IntentionsFor(name.as_str().into())).ok()?.others;
+            let entry = |row: Arc<StoredRow<ConfigEntry>>| Entry {
+                permissions: permissions::by_source(&row.content),
+                row,
+            };
+            Some(Self {
+                entries: rows.into_iter().map(entry).collect(),
+                default: Decision::of(others, false),
+            })
+        };
+        let is_readable =
+            visit.view.would_allow(&Need::named(Access::Read, Resource::Intention, name.as_str()));
+        is_readable.then(read).flatten().unwrap_or(Self { entries: Vec::new(), default: Decision::Unknown })
+    }
+
+    /// Services that an intention names as its source.
+    pub(super) fn sources(&self) -> impl Iterator<Item = &str> {
+        let intentions = self.entries.iter().flat_map(|entry| &entry.row.content.intentions);
+        intentions.map(|intention| &*intention.source).filter(|source| *source != ANY_SERVICE)
+    }
+
+    /// Decision about a source, and its reason in words. [`ANY_SERVICE`] stands for those that aren't named.
+    pub(super) fn decide(&self, source: &str) -> (Decision, String) {
+        for Entry { row, permissions } in &self.entries {
+            let find = |name| row.content.intentions.iter().find(|it| it.source.eq_ignore_ascii_case(name));
+            if let Some(Intention { source, allows, .. }) = find(source).or_else(|| find(ANY_SERVICE)) {
+                let decision = Decision::of(*allows, permissions.contains_key(&source.to_ascii_lowercase()));
+                return (decision, format!("intention {source} → {}", row.content.name));
+            }
+        }
+        let is_unknown = self.default == Decision::Unknown;
+        (self.default, if is_unknown { "you may not read the intentions" } else { "the default" }.to_owned())
+    }
+}
+
+/// Lists the intentions in the order in which they are tried.
+pub(super) fn list(visit: &Visit) -> PageResult {
+    let mut page = Page::new("Intentions");
+    let search = Search::on(&mut page, visit, "Service");
+    let answer = visit.view.ask(&ConfigEntriesOfKind(ConfigKind::ServiceIntentions))?;
+    let entries = answer.value.iter().map(|row| &row.content);
+    let mut rows: Vec<_> =
+        entries.flat_map(|entry| entry.intentions.iter().map(move |intention| (entry, intention))).collect();
+    let has_none = rows.is_empty();
+    rows.retain(|(entry, intention)| search.finds([&*intention.source, &*entry.name]));
+    rows.sort_by_key(|(entry, intention)| Reverse(intention.precedence(&entry.name)));
+
+    page.paragraph([text("The first intention that matches a call decides. Without one, the call is:"), {
+        let is_readable = visit.view.would_allow(&Need::unnamed(Access::Read, Resource::Mesh));
+        let allows = is_readable.then(|| visit.ask(&DefaultIntention).ok()).flatten();
+        allows.map_or(Decision::Unknown, |allows| Decision::of(allows, false)).piece()
+    }]);
+    if answer.is_restricted {
+        page.paragraph(quiet("Some intentions are hidden, because you may not read them."));
+        if rows.is_empty() {
+            return Ok(page);
+        }
+    }
+
+    // Permissions are in the text of an entry, so only the entries on this page are decoded, each once.
+    let mut decoded = BTreeMap::new();
+    for (entry, _) in shown_rows(visit, "intentions", &rows) {
+        decoded.entry(&entry.name).or_insert_with(|| permissions::by_source(entry));
+    }
+    let columns = ["Source", "Destination", "Calls", "Permissions"];
+    page.table(visit, "intentions", columns, &rows, |(entry, intention)| {
+        let source = intention.source.to_ascii_lowercase();
+        let permissions = decoded.get(&entry.name).and_then(|by_source| by_source.get(&source));
+        cells![
+            service(visit, &intention.source),
+            [quiet("→"), service(visit, &entry.name)],
+            Decision::of(intention.allows, permissions.is_some()).piece(),
+            permissions.map(|all| permission_lines(all)).unwrap_or_default(),
+        ]
+    });
+    if has_none {
+        page.paragraph([
+            text("This command allows the service web to call the service api:"),
+            code("spine intention write web api --allow"),
+        ]);
+    }
+    Ok(page)
+}
+
+fn service(visit: &Visit, name: &str) -> Piece {
+    match ServiceName::parse(name) {
+        Ok(name) if name.as_str() != ANY_SERVICE => topology_link(visit, &name),
+        Ok(_) | Err(_) => quiet("all services"),
+    }
+}
+
+fn permission_lines(all: &[Permission]) -> Line {
+    let mut lines: Vec<_> = all.iter().take(PERMISSIONS_SHOWN).map(|one| excerpt(&describe(one))).collect();
+    if all.len() > PERMISSIONS_SHOWN {
+        lines.push(format!("and {} more", all.len() - PERMISSIONS_SHOWN));
+    }
+    lines.push("other requests: the default".into());
+    wrapped(lines.join("\n")).into()
+}
+
+/// Permission in words, as in `allow GET, POST on path /orders`.
+fn describe(Permission { action, http, .. }: &Permission) -> String {
+    let methods = if http.methods.is_empty() { "any method".into() } else { http.methods.join(", ") };
+    let mut words = vec![action.clone(), methods];
+    let paths = [
+        ("on path", &http.path_exact),
+        ("on paths that begin with", &http.path_prefix),
+        ("on paths that match", &http.path_regex),
+    ];
+    words
+        .extend(paths.iter().filter(|(_, path)| !path.is_empty()).map(|(how, path)| format!("{how} {path}")));
+    if !http.header.is_empty() {
+        words.push(format!(
+            "if {}",
+            http.header.iter().map(describe_header).collect::<Vec<_>>().join(" and ")
+        ));
+    }
+    words.join(" ")
+}
+
+fn describe_header(header: &HeaderCondition) -> String {
+    let tests = [
+        (["is", "is not"], &header.exact),
+        (["begins with", "doesn't begin with"], &header.prefix),
+        (["ends with", "doesn't end with"], &header.suffix),
+        (["contains", "doesn't contain"], &header.contains),
+        (["matches", "doesn't match"], &header.regex),
+    ];
+    let case = if header.ignore_case { " in any case" } else { "" };
+    let test = match tests.iter().find(|(_, value)| !value.is_empty()) {
+        Some((verbs, value)) => format!("{} {value:?}{case}", verbs[usize::from(header.invert)]),
+        None => if header.invert { "is missing" } else { "is present" }.to_owned(),
+    };
+    format!("header {} {test}", header.name)
+}

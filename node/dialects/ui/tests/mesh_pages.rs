@@ -1,0 +1,306 @@
+//! Pages of the mesh and of access control: what they say about calls, and what they hide from whom.
+
+#![expect(clippy::unwrap_used, reason = "all of this is tests")]
+
+use axum::{Router, body::Body};
+use http::{Request, StatusCode};
+use http_body_util::BodyExt;
+use spine_core::{
+    Command, EncryptedValue, GovernanceChange, NewDataKey, SecretPut, SecretUpdate,
+    access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Role, Rule, RuleSet, Token},
+};
+use spine_fixtures::governed::Governed;
+use spine_registry::{Registry, access::hash_secret};
+use spine_ui::limits;
+use tower::ServiceExt;
+
+struct Site(Governed);
+
+impl Site {
+    async fn open() -> Self {
+        Self(Governed::start(Mode::Open, false).await)
+    }
+
+    /// `web` and `batch` call `api`, which calls `db` and `mail`. Only `web` and `db` are allowed.
+    async fn shop() -> Self {
+        let site = Self::open().await;
+        for (name, upstreams) in
+            [("web", &["api"][..]), ("batch", &["api"]), ("api", &["db", "mail"]), ("db", &[])]
+        {
+            site.proxy(name, upstreams).await;
+        }
+        site.intentions("api", r#"{"Name": "Web", "Action": "allow"}, {"Name": "*", "Action": "deny"}"#)
+            .await;
+        site.intentions("db", r#"{"Name": "api", "Action": "allow"}"#).await;
+        site.intentions("*", r#"{"Name": "api", "Action": "deny"}"#).await;
+        site
+    }
+
+    async fn put(&self, path: &str, body: String) {
+        let (status, text) = send(self.0.router.clone(), Request::put(path).body(body.into()).unwrap()).await;
+        assert_eq!(status, StatusCode::OK, "{text}");
+    }
+
+    async fn proxy(&self, name: &str, upstreams: &[&str]) {
+        let upstreams = upstreams.iter().zip(9000..);
+        let upstreams: Vec<_> = upstreams
+            .map(|(name, port)| format!(r#"{{"DestinationName": "{name}", "LocalBindPort": {port}}}"#))
+            .collect();
+        let body = format!(
+            r#"{{"Node": "host", "Address": "10.0.0.1", "Service": {{"Kind": "connect-proxy", "Port": 21000,
+                "Service": "{name}-sidecar-proxy",
+                "Proxy": {{"DestinationServiceName": "{name}", "Upstreams": [{}]}}}}}}"#,
+            upstreams.join(",")
+        );
+        self.put("/v1/catalog/register", body).await;
+    }
+
+    async fn config(&self, kind: &str, name: &str, fields: &str) {
+        self.put("/v1/config", format!(r#"{{"Kind": "{kind}", "Name": "{name}", {fields}}}"#)).await;
+    }
+
+    async fn intentions(&self, destination: &str, sources: &str) {
+        self.config("service-intentions", destination, &format!(r#""Sources": [{sources}]"#)).await;
+    }
+
+    /// Changes to the mode `all`, with a token `reader` that may read all nodes and these items.
+    async fn restrict_to(&self, items: &[(Resource, &'static str)]) {
+        let exact = items.iter().map(|&(resource, name)| (resource, NamePattern::Exact(name.into())));
+        let rules = exact.chain([(Resource::Node, NamePattern::ALL)]);
+        let mut policy = Policy::default();
+        (policy.id, policy.name) = ("reader".into(), "reader".into());
+        policy.rules =
+            RuleSet::new(rules.map(|(resource, names)| Rule { resource, names, access: Access::Read }))
+                .unwrap();
+        self.0.change(GovernanceChange::SetPolicy(policy)).await;
+        self.0.link_token("reader").await;
+        let mut settings = AccessSettings::default();
+        settings.mode = Mode::All;
+        self.0.change(GovernanceChange::SetSettings(settings)).await;
+    }
+
+    async fn get(&self, path: &str, token: Option<&str>) -> (StatusCode, String) {
+        let mut request = Request::get(format!("/ui/dc1/{path}"));
+        if let Some(token) = token {
+            request = request.header("cookie", format!("spine-{}={token}", self.0.local.status().cluster_id));
+        }
+        send(spine_ui::router(self.0.local.clone()), request.body(Body::empty()).unwrap()).await
+    }
+
+    async fn page(&self, path: &str, token: Option<&str>) -> String {
+        let (status, page) = self.get(path, token).await;
+        assert_eq!(status, StatusCode::OK, "{page}");
+        page
+    }
+}
+
+async fn send(router: Router, request: Request<Body>) -> (StatusCode, String) {
+    let response = router.oneshot(request).await.unwrap();
+    let status = response.status();
+    (status, String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap())
+}
+
+/// Rows of the table with this name, as text with a bar between the cells.
+fn rows(page: &str, table: &str) -> Vec<String> {
+    let between = |text, start: &str, end: &str| -> Option<&str> {
+        Some(str::split_once(text, start)?.1.split_once(end)?.0)
+    };
+    let table = between(page, &format!(r#"aria-label="{table}""#), "</table>");
+    let body = table.and_then(|table| between(table, "<tbody>", "</tbody>")).unwrap_or_default();
+    let text = |row: &str| {
+        let row = row.replace("</td>", " | ");
+        let text: String =
+            row.split('<').map(|part| part.split_once('>').map_or(part, |(_, it)| it)).collect();
+        text.split_whitespace().collect::<Vec<_>>().join(" ").trim_end_matches([' ', '|']).to_owned()
+    };
+    body.split("</tr>").map(text).filter(|row| !row.is_empty()).collect()
+}
+
+/// Wide layout of the drawing.
+fn drawing(page: &str) -> &str {
+    page.split_once("graph-wide").unwrap().1.split_once("graph-narrow").unwrap().0
+}
+
+#[tokio::test]
+async fn the_topology_has_each_call_with_the_intention_that_decides_it() {
+    let page = Site::shop().await.page("services/api/topology", None).await;
+    assert_eq!(
+        rows(&page, "callers"),
+        [
+            "batch 1 passing | denied | intention * → api | its proxies",
+            "web 1 passing | allowed | intention Web → api | its proxies",
+            "all other services | denied | intention * → api",
+        ]
+    );
+    assert_eq!(
+        rows(&page, "upstreams"),
+        [
+            "mail no instance | denied | intention api → * | not split",
+            "db 1 passing | allowed | intention api → db | not split",
+        ]
+    );
+    assert_eq!(["✕ denied", "✓ allowed"].map(|label| drawing(&page).matches(label).count()), [3, 2]);
+}
+
+#[tokio::test]
+async fn a_split_leads_to_its_targets_and_their_intentions_decide() {
+    let site = Site::shop().await;
+    site.config("proxy-defaults", "global", r#""Config": {"protocol": "http"}"#).await;
+    site.config("service-resolver", "api", r#""Subsets": {"v1": {"Filter": "Service.Meta.version == v1"}}"#)
+        .await;
+    let splits =
+        r#""Splits": [{"Weight": 87.5, "ServiceSubset": "v1"}, {"Weight": 12.5, "Service": "next"}]"#;
+    site.config("service-splitter", "api", splits).await;
+    let page = site.page("services/batch/topology", None).await;
+    assert_eq!(
+        rows(&page, "upstreams"),
+        [
+            "api 1 passing | denied | intention * → api | v1 87.5%",
+            "next no instance | allowed | the default | 12.5% of api",
+        ]
+    );
+    assert!(drawing(&page).contains("v1 87.5%"));
+
+    let routes =
+        r#""Routes": [{"Match": {"HTTP": {"PathPrefix": "/old"}}, "Destination": {"Service": "old"}}]"#;
+    site.config("service-router", "db", routes).await;
+    let upstreams = rows(&site.page("services/api/topology", None).await, "upstreams");
+    assert_eq!(upstreams[1], "old no instance | denied | intention api → * | for db by a route");
+    assert_eq!(upstreams[2], "db 1 passing | allowed | intention api → db | without a route");
+}
+
+#[tokio::test]
+async fn intentions_are_listed_by_precedence_with_their_permissions() {
+    let site = Site::shop().await;
+    site.config("service-defaults", "orders", r#""Protocol": "http""#).await;
+    let source = r#"{"Name": "web", "Permissions": [
+        {"Action": "allow", "HTTP": {"PathExact": "/orders", "Methods": ["GET", "POST"]}},
+        {"Action": "deny", "HTTP": {"PathPrefix": "/",
+            "Header": [{"Name": "x-user", "Present": true, "Invert": true}]}}]}"#;
+    site.intentions("orders", source).await;
+    assert_eq!(
+        rows(&site.page("intentions", None).await, "intentions"),
+        [
+            "Web | → api | allowed",
+            "api | → db | allowed",
+            "web | → orders | by permissions | allow GET, POST on path /orders deny any method on paths \
+             that begin with / if header x-user is missing other requests: the default",
+            "all services | → api | denied",
+            "api | → all services | denied",
+        ]
+    );
+    assert_eq!(rows(&site.page("intentions?q=db", None).await, "intentions"), ["api | → db | allowed"]);
+    assert_eq!(
+        rows(&site.page("services/web/topology", None).await, "upstreams")[1],
+        "orders no instance | by permissions | intention web → orders | no proxy has this upstream"
+    );
+}
+
+#[tokio::test]
+async fn proxies_are_listed_by_their_service() {
+    let site = Site::shop().await;
+    let check = r#"{"Node": "host", "Address": "10.0.0.1",
+        "Check": {"Name": "port", "Status": "critical", "ServiceID": "db-sidecar-proxy"}}"#;
+    site.put("/v1/catalog/register", check.into()).await;
+    assert_eq!(
+        rows(&site.page("proxies", None).await, "proxies"),
+        [
+            "passing | api | 1 passing | db mail",
+            "passing | batch | 1 passing | api",
+            "critical | db | 1 critical",
+            "passing | web | 1 passing | api",
+        ]
+    );
+    assert!(drawing(&site.page("services/api/topology", None).await).contains("✕ 1 critical"));
+}
+
+#[tokio::test]
+async fn a_reader_sees_no_hidden_caller_and_no_decision_that_it_may_not_read() {
+    let site = Site::shop().await;
+    site.restrict_to(&[(Resource::Service, "api"), (Resource::Service, "web")]).await;
+    let page = site.page("services/api/topology", Some("reader")).await;
+    assert_eq!(
+        rows(&page, "callers"),
+        [
+            "web 1 passing | unknown | you may not read the intentions | its proxies",
+            "all other services | unknown | you may not read the intentions",
+        ]
+    );
+    assert_eq!(
+        rows(&page, "upstreams")[0],
+        "db state unknown | unknown | you may not read the intentions | not split"
+    );
+    for path in ["services/api/topology", "proxies", "intentions"] {
+        let page = site.page(path, Some("reader")).await;
+        assert!(
+            !page.contains("batch") && page.contains("hidden, because") && !page.contains("No intentions")
+        );
+    }
+    for path in ["services/batch/topology", "acls/policies", "acls/policies/reader"] {
+        assert_eq!(site.get(path, Some("reader")).await.0, StatusCode::FORBIDDEN, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn the_drawing_and_its_tables_are_bounded() {
+    let site = Site::open().await;
+    let names: Vec<_> = (0..=limits::UI_ROWS_MAX).map(|number| format!("s{number}")).collect();
+    let sources: Vec<_> =
+        names.iter().map(|name| format!(r#"{{"Name": "{name}", "Action": "allow"}}"#)).collect();
+    site.intentions("hub", &sources.join(",")).await;
+    site.proxy("hub", &names.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    let page = site.page("services/hub/topology", None).await;
+    let callers = rows(&page, "callers");
+    assert_eq!(callers.len(), limits::UI_ROWS_MAX);
+    assert_eq!(callers.last().unwrap(), "all other services | allowed | the default");
+    assert_eq!(rows(&page, "upstreams").len(), limits::UI_ROWS_MAX - 1);
+    assert_eq!(page.matches("There are more than this table shows.").count(), 2);
+    assert_eq!(drawing(&page).matches("graph-box").count(), 18);
+    assert!(drawing(&page).contains("Callers: 8 of 99"));
+}
+
+#[tokio::test]
+async fn names_stay_text_in_the_drawing() {
+    let site = Site::open().await;
+    site.proxy("web", &[r#"<marquee a=\"b\">"#]).await;
+    let page = site.page("services/web/topology", None).await;
+    assert!(drawing(&page).contains("marquee") && !page.contains("<marquee") && !page.contains("a=\"b"));
+}
+
+#[tokio::test]
+async fn a_policy_shows_its_rules_and_who_has_it() {
+    let site = Site::open().await;
+    site.0.token("photo", "app/photo/").await;
+    let mut role = Role::default();
+    (role.id, role.name) = ("r".into(), "team".into());
+    role.links.policies = vec!["photo".into()];
+    site.0.change(GovernanceChange::SetRole(role)).await;
+    let mut token = Token::default();
+    (token.accessor, token.secret, token.description) = ("t".into(), hash_secret("t"), "deploy-bot".into());
+    token.roles = vec!["r".into()];
+    site.0.change(GovernanceChange::SetToken(token)).await;
+
+    assert_eq!(rows(&site.page("acls/policies?q=photo", None).await, "policies"), ["photo | | 1 | 1 | 1"]);
+    let page = site.page("acls/policies/photo", None).await;
+    assert_eq!(rows(&page, "rules"), ["read | key | prefix &#34;app/photo/&#34;"]);
+    assert_eq!(rows(&page, "tokens"), ["| photo | never | directly", "deploy-bot | t | never | role team"]);
+    let builtin = rows(&site.page("acls/policies/builtin%2Fglobal-read-only", None).await, "rules");
+    assert!(builtin.contains(&"read | key | all".into()) && !builtin.concat().contains("secret"));
+    assert_eq!(site.get("acls/policies/nothing", None).await.0, StatusCode::NOT_FOUND);
+}
+
+#[tokio::test]
+async fn secrets_are_listed_by_name_for_those_who_may_read_them() {
+    let site = Site::open().await;
+    let key = NewDataKey { id: "k".into(), sealed: "sealed".into(), after: None };
+    site.0.apply(Command::Secret(SecretUpdate::AddDataKey(key).into())).await;
+    for name in ["photo/db", "web/db"] {
+        let value = EncryptedValue { data_key: "k".into(), bytes: "ciphertext".into() };
+        let put = SecretPut { name: name.into(), version: 1, value };
+        site.0.apply(Command::Secret(SecretUpdate::Put(put).into())).await;
+    }
+    site.restrict_to(&[(Resource::Secret, "photo/db")]).await;
+    let page = site.page("secrets", Some("reader")).await;
+    assert!(matches!(&rows(&page, "secrets")[..], [row] if row.starts_with("photo/db | 1 |")), "{page}");
+    assert!(page.contains("Some secrets are hidden") && !page.contains("ciphertext"));
+}
