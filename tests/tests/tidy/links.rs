@@ -1,6 +1,8 @@
-//! Check that links and paths in documents refer to existing files.
+//! Check that links and paths in documents refer to existing files, and that an index lists its pages.
 
 use std::path::{Component, Path, PathBuf};
+
+use crate::tree;
 
 /// Folders of the repository. A word in backticks that begins with one of them is a path.
 const FOLDERS: &[&str] = &["node/", "proto/", "client/", "tests/", "jepsen/", "deploy/", ".ci/", ".cargo/"];
@@ -33,8 +35,19 @@ pub(crate) fn violations(path: &str, text: &str, files: &[String]) -> Vec<String
     found
 }
 
+/// Documents in the folder of an index, or below it, to which the index has no link.
+pub(crate) fn unlisted(index: &str, text: &str, files: &[String]) -> Vec<String> {
+    let folder = Path::new(index).parent().unwrap_or(Path::new(""));
+    let listed: Vec<String> =
+        links(text).map(|target| join(folder, target.split('#').next().unwrap_or_default())).collect();
+    let pages =
+        files.iter().filter(|file| Path::new(file).starts_with(folder) && tree::has_extension(file, "md"));
+    let missing = pages.filter(|page| *page != index && !listed.contains(page));
+    missing.map(|page| format!("{index} has no link to {page}")).collect()
+}
+
 /// Targets of `[text](target)`.
-fn links(line: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn links(line: &str) -> impl Iterator<Item = &str> {
     line.split("](").skip(1).filter_map(|rest| rest.split_once(')').map(|(target, _)| target))
 }
 
@@ -49,7 +62,7 @@ fn paths(line: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Relative path with `..` resolved.
-fn join(folder: &Path, target: &str) -> String {
+pub(crate) fn join(folder: &Path, target: &str) -> String {
     let mut joined = PathBuf::new();
     for part in folder.join(target).components() {
         match part {
@@ -65,7 +78,7 @@ fn join(folder: &Path, target: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::violations;
+    use super::{unlisted, violations};
 
     #[test]
     fn finds_dead_links_and_paths() {
@@ -74,5 +87,12 @@ mod tests {
         assert_eq!(violations("node/ARCHITECTURE.md", good, &files), [""; 0]);
         let bad = "[a](README.md) `node/src/gone.rs`";
         assert_eq!(violations("node/ARCHITECTURE.md", bad, &files).len(), 2);
+    }
+
+    #[test]
+    fn finds_pages_that_the_index_leaves_out() {
+        let files = ["README.md", "docs/README.md", "docs/a.md", "docs/a.png", "docs/more/a.md"];
+        let found = unlisted("docs/README.md", "[a](a.md#top) more/a.md", &files.map(str::to_owned));
+        assert_eq!(found, ["docs/README.md has no link to docs/more/a.md"]);
     }
 }

@@ -8,6 +8,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 
+mod anchors;
 mod bounds;
 mod coverage;
 mod crates;
@@ -77,6 +78,18 @@ fn links_and_paths_in_documents_lead_somewhere() {
     let files = tree::files();
     let documents = files.iter().filter(|path| tree::has_extension(path, "md") && !tree::is_verbatim(path));
     none(documents.flat_map(|path| links::violations(path, &tree::read(path), &files)));
+}
+
+#[test]
+fn anchors_of_links_lead_to_headings() {
+    let mut documents = tree::files();
+    documents.retain(|path| tree::has_extension(path, "md") && !tree::is_verbatim(path));
+    none(anchors::violations(&documents.iter().map(|path| (path.as_str(), tree::read(path))).collect()));
+}
+
+#[test]
+fn the_index_of_the_manual_lists_every_page() {
+    none(links::unlisted("docs/README.md", &tree::read("docs/README.md"), &tree::files()));
 }
 
 #[test]
