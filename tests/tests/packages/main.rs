@@ -10,6 +10,7 @@ mod chart;
 mod compose;
 mod containers;
 mod image;
+mod manual;
 mod old_release;
 mod static_link;
 mod wheel;

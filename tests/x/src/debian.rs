@@ -24,6 +24,10 @@ const NEEDED: &[(&[&str], &str)] = &[
     (&["systemd-analyze", "--version"], "systemd"),
     (&["/usr/bin/python3", "-c", "import yaml"], "python3-yaml"),
     (&["python3", "-m", "pip", "--version"], "python3-pip"),
+    // Manual pages and completions of the Debian package.
+    (&["man", "--version"], "man-db"),
+    (&["zsh", "--version"], "zsh"),
+    (&["fish", "--version"], "fish"),
     // Network devices in the namespaces of tests.
     (&["ip", "-V"], "iproute2"),
     // The move of a Kubernetes cluster waits for the end of processes.

@@ -28,6 +28,14 @@ const DEB_FILES: &[(&str, &str, u32)] = &[
     ("deploy/systemd/spine-agent.service", "usr/lib/systemd/system/spine-agent.service", PUBLIC),
 ];
 
+/// Shells, each with the file from which it loads the completion, and lines to append to its script.
+const COMPLETIONS: &[(&str, &str, &str)] = &[
+    ("bash", "usr/share/bash-completion/completions/spine", ""),
+    ("fish", "usr/share/fish/vendor_completions.d/spine.fish", ""),
+    // Zsh runs this file at the first Tab. The script only registers its function, for the second one.
+    ("zsh", "usr/share/zsh/vendor-completions/_spine", "\"$_comps[spine]\" \"$@\"\n"),
+];
+
 /// Public CAs, for health checks and backups over HTTPS. The image gets those of the machine that builds it.
 const CA_BUNDLE: &str = "etc/ssl/certs/ca-certificates.crt";
 
@@ -39,12 +47,18 @@ pub fn deb(root: &Path, spine: &Path, out: &Path) -> io::Result<PathBuf> {
         copy(&root.join(source), &tree.join(destination), *mode)?;
     }
     create_directory(&tree.join("etc/spine/agent.d"))?;
+    write_manual_pages(spine, &tree.join("usr/share/man/man1"))?;
+    for (shell, destination, appendix) in COMPLETIONS {
+        let script = output(Command::new(spine).args(["completion", shell]))?;
+        write(&tree.join(destination), format!("{script}\n{appendix}").as_bytes(), PUBLIC)?;
+    }
 
     // Debian sorts 1.0.0~rc.1 before 1.0.0, but 1.0.0-rc.1 after it.
     let version = output(Command::new(spine).arg("--version"))?;
     let version = version.trim_start_matches("spine ").replace('-', "~");
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
-    let kib = fs::metadata(spine)?.len().div_ceil(1024);
+    let size = output(Command::new("du").args(["--summarize", "--apparent-size", "-k"]).arg(&tree))?;
+    let kib = size.split_whitespace().next().unwrap_or_default();
     let fields = fs::read_to_string(root.join("deploy/debian/control"))?;
     let control =
         format!("{fields}Version: {version}\nArchitecture: {architecture}\nInstalled-Size: {kib}\n");
@@ -84,6 +98,11 @@ pub fn wheel(root: &Path, out: &Path) -> io::Result<PathBuf> {
 pub fn copy(source: &Path, destination: &Path, mode: u32) -> io::Result<()> {
     let content =
         fs::read(source).map_err(|error| io::Error::other(format!("{}: {error}", source.display())))?;
+    write(destination, &content, mode)
+}
+
+/// Writes a file, and creates the directories above it.
+fn write(destination: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     destination.parent().map_or(Ok(()), create_directory)?;
     fs::write(destination, content)?;
     fs::set_permissions(destination, Permissions::from_mode(mode))
@@ -95,6 +114,15 @@ fn copy_program(root: &Path, spine: &Path, tree: &Path) -> io::Result<()> {
     copy(&root.join("LICENSE"), &documents.join("LICENSE"), PUBLIC)?;
     copy(&root.join("NOTICE"), &documents.join("copyright"), PUBLIC)?;
     copy(spine, &tree.join("usr/bin/spine"), PROGRAM)
+}
+
+/// Writes the manual pages of the binary `spine`, compressed as Debian's policy asks.
+fn write_manual_pages(spine: &Path, directory: &Path) -> io::Result<()> {
+    create_directory(directory)?;
+    output(Command::new(spine).arg("manual").arg(directory))?;
+    output(Command::new("gzip").args(["--best", "--no-name", "--recursive"]).arg(directory))?;
+    fs::read_dir(directory)?
+        .try_for_each(|page| fs::set_permissions(page?.path(), Permissions::from_mode(PUBLIC)))
 }
 
 /// Creates a directory and those above it, readable by everybody whatever the umask is.
