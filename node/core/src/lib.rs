@@ -72,6 +72,7 @@ pub mod stored;
 pub mod table;
 mod tagged;
 pub mod time;
+pub mod timeline;
 pub mod touched;
 pub mod tree;
 mod validate;
@@ -101,4 +102,5 @@ pub use self::{
     state::{Batch, Hold, Restoration, State},
     stored::{ConfigEntry, ConfigKind, DiscoveryChain, PreparedQuery, StoredDone, StoredItem, StoredRow},
     time::{Time, Ttl, WallTime},
+    timeline::{CountSeries, InstanceCounts},
 };

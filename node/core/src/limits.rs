@@ -331,6 +331,25 @@ pub const FORMER_SERVERS_MAX: usize = bound(64, 2);
 /// Greatest size of the cluster's CA in its sealed form, in bytes.
 pub const CLUSTER_CA_BYTES_MAX: usize = bound(32 << 10, 64);
 
+// The timeline isn't replicated, so the following bounds may change with any release.
+/// Greatest number of rows in the timeline. A further one replaces the oldest.
+pub const TIMELINE_ROWS_MAX: usize = 10_000;
+/// The same for each of these: a service's changes of status, its registrations, its config entries, and a
+/// node's changes of status.
+pub const TIMELINE_SUBJECT_ROWS_MAX: usize = 200;
+/// Greatest number of the timeline's rows in one answer.
+pub const TIMELINE_PAGE_ROWS_MAX: usize = 500;
+/// Size in bytes at which the timeline and the list of failures cut the output of a check.
+pub const TIMELINE_OUTPUT_BYTES_MAX: usize = 300;
+/// Greatest number of shares or intentions that the timeline keeps of one config entry.
+pub const TIMELINE_DETAILS_MAX: usize = 4;
+/// Greatest number of seconds with changes whose time the timeline keeps.
+pub const TIMELINE_MARKS_MAX: usize = 20_000;
+/// Greatest number of minutes with changes whose numbers of instances the timeline keeps.
+pub const TIMELINE_MINUTES_MAX: usize = 400;
+/// Greatest number of failing services and nodes in one answer.
+pub const FAILURES_LISTED_MAX: usize = 50;
+
 /// Earlier name of [`SESSION_REPLACEABLE_AFTER`].
 #[deprecated(since = "0.4.0", note = "renamed to `SESSION_REPLACEABLE_AFTER`")]
 pub const SESSION_SPARED: Ttl = SESSION_REPLACEABLE_AFTER;

@@ -14,6 +14,7 @@ mod cluster;
 mod config_entries;
 mod etcd;
 mod events;
+mod failures;
 mod governance;
 mod held_checks;
 mod hosts;
@@ -24,12 +25,14 @@ mod mesh;
 mod mirror;
 mod newest;
 mod prepared_queries;
+mod proxies;
 mod queue;
 mod secrets;
 mod servers;
 mod shuffled;
 mod sidecar;
 mod summaries;
+mod timeline;
 mod transactions;
 mod user_events;
 
@@ -50,6 +53,7 @@ pub use self::{
     config_entries::{ChainOf, ChainView, ConfigEntriesOfKind, OneConfigEntry},
     etcd::{ChangesFrom, StoreStatus, StoreStatusView, TimedLease, TimedLeases, UserToken},
     events::{Compacted, EventBatch, EventsFrom},
+    failures::{FailingSince, Failure, FailureList, FailureTime, Failures},
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
     held_checks::{CheckVisitor, HoldsChecks, VisitChecks},
     hosts::{AgentProof, HostAgent, HostProblems, HostRows, HostView, OldHostAgents, host_lease_output},
@@ -66,12 +70,14 @@ pub use self::{
         AllPreparedQueries, ExecutePreparedQuery, Execution, ExecutionPage, OnePreparedQuery,
         ResolvePreparedQuery, UncompiledTemplate,
     },
+    proxies::{ReadableCallers, ServicesWithProxies},
     queue::{FirstInQueue, KeyQueue, PlaceInQueue, QueueFront, QueuePlace, QueuePosition, RoomInQueue},
     secrets::{ListSecrets, OneSecret, SealedKeys, SealedKeysView, SecretWithKeys},
     servers::{NodeOfInstanceCheck, RegisteredThrough, ServiceThrough},
     shuffled::{ShuffledInstances, ShuffledPage},
     sidecar::{PlanSidecar, SidecarChanges, SidecarSource},
     summaries::{EndpointsOn, ServiceList, ServiceSummaries, ServiceSummariesAfter, ServiceSummary},
+    timeline::{AuthorOf, CountsUntil, RecentChanges, TimeOf, TimelinePage},
     transactions::{ReadCatalogTxn, ReadTxn},
     user_events::NewestUserEvents,
 };

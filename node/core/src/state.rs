@@ -38,6 +38,7 @@ mod skip;
 mod stored;
 mod tables;
 mod takeover;
+mod timeline;
 mod tombstones;
 mod txn;
 mod work;
@@ -70,6 +71,7 @@ use crate::{
     stored::Stored,
     table::Table,
     time::{Time, Ttl, WallTime},
+    timeline::Timeline,
     touched::Touched,
     tree::Stamped,
     writer::Writer,
@@ -106,6 +108,8 @@ pub struct State {
     touched: Touched,
     /// Not replicated. See [`State::outputs_changed`].
     outputs_changed: u64,
+    /// Not replicated. See [`crate::timeline`].
+    timeline: Timeline,
 }
 
 /// Heartbeat of a registration without checks: the client repeats the registration.
@@ -175,6 +179,7 @@ impl Default for State {
             changes: ChangeLog::default(),
             touched: Touched::default(),
             outputs_changed: 0,
+            timeline: Timeline::default(),
         }
     }
 }
@@ -188,9 +193,11 @@ impl State {
     /// Applies an entry.
     pub fn apply(&mut self, entry: &Entry) -> Batch {
         self.time = self.time.max(entry.time);
+        self.prepare_timeline(entry.wall);
         let mut batch = Batch::default();
         for request in &entry.requests {
             let (applied, events) = self.apply_request(request, entry.wall);
+            self.extend_timeline(request, entry.wall, &events);
             batch.applied.push(applied);
             batch.events.extend(events);
         }

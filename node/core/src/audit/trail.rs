@@ -105,6 +105,11 @@ impl AuditTrail {
         })
     }
 
+    /// Record of the request with this index.
+    pub(crate) fn at(&self, index: Index) -> Option<AuditRecord> {
+        self.records.get(&index).map(|row| row.record())
+    }
+
     /// Records before an index, the newest first.
     pub(crate) fn before(&self, index: Index) -> impl Iterator<Item = AuditRecord> {
         self.records.range(..index).rev().map(|(_, row)| row.record())

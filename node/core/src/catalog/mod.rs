@@ -181,6 +181,12 @@ impl Catalog {
         self.instances.range(start..).take_while(move |(key, _)| key.node == node).map(|(_, row)| row)
     }
 
+    /// Number of the instances on a node. O(log n).
+    pub(crate) fn count_on_node(&self, node: &NodeName) -> usize {
+        let first = |node| InstanceKey { node, id: InstanceId::least() };
+        self.instances.count(first(node.clone())..first(node.next()))
+    }
+
     /// Instances of a service, by node and id. The service's name is matched in any case.
     pub fn of_service(&self, name: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
         self.entries_of(name).map(|(_, instance)| instance)

@@ -167,6 +167,14 @@ impl Health {
         self.failing.len()
     }
 
+    /// Checks that aren't passing, by node and instance.
+    pub(crate) fn failing_checks(&self) -> impl Iterator<Item = &Check> {
+        self.failing.iter().map(|((node, instance, _, id), ())| {
+            let key = (node.clone(), instance.clone(), id.clone());
+            &**self.by_instance.get(&key).expect("failing names rows of checks")
+        })
+    }
+
     /// Checks with a status, by node and id. Passing checks are only visited if they are asked for.
     pub(crate) fn with_status(&self, status: Status) -> Vec<&Arc<Check>> {
         if status == Status::Passing {

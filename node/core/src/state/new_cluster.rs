@@ -12,6 +12,7 @@ use crate::{
     limits,
     table::Tombstones,
     time::Ttl,
+    timeline::Timeline,
     touched::Touched,
 };
 
@@ -31,6 +32,7 @@ impl State {
         next.index = Index(self.index.0.saturating_add(skipped));
         next.changes = ChangeLog::default();
         next.changes.dropped = next.index;
+        next.timeline = Timeline::default();
         next.touch_all();
         next.kv.revision = Revision(self.kv.revision.0.saturating_add(skipped));
         next.kv.compacted = next.kv.revision;

@@ -18,4 +18,5 @@ mod regex_bounds;
 mod restore;
 mod revocation;
 mod scripts;
+mod timeline;
 mod work;

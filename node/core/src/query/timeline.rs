@@ -1,0 +1,151 @@
+//! Queries on the [timeline](crate::timeline). Servers may answer them differently, because each has its own.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use super::{Answer, Query};
+use crate::{
+    access::{Access, Need, Reader, Resource, Secrecy},
+    event::Topic,
+    id::{Index, ServiceName},
+    limits,
+    state::State,
+    time::WallTime,
+    timeline::{Author, CountSeries, InstanceCounts, Subject, TimelineRow, TimelineStart},
+};
+
+/// Newest rows of the timeline.
+#[derive(Clone, Debug)]
+pub struct RecentChanges {
+    /// Service whose changes are read, with those of its sidecars, its present nodes and the whole mesh.
+    /// `None` reads all changes.
+    pub service: Option<ServiceName>,
+    /// Greatest number of rows. It is reduced to [`limits::TIMELINE_PAGE_ROWS_MAX`].
+    pub limit: usize,
+}
+
+/// Value of [`RecentChanges`].
+#[derive(Clone, Debug)]
+pub struct TimelinePage {
+    /// Rows, the newest first.
+    pub rows: Vec<Arc<TimelineRow>>,
+    /// Point before which rows may be missing. `None` if the timeline hasn't begun.
+    pub start: Option<TimelineStart>,
+    /// Source of the rows. Hidden rows mustn't take the places of those that the reader may see.
+    state: State,
+}
+
+impl Query for RecentChanges {
+    type Value = TimelinePage;
+
+    fn ask(&self, state: &State) -> Answer<TimelinePage> {
+        Answer::new(state, interest(), self.read(state, &|_| true))
+    }
+
+    fn is_large(&self, _state: &State) -> bool {
+        true
+    }
+
+    fn restrict(&self, page: TimelinePage, reader: &Reader<'_>) -> Result<TimelinePage, Need> {
+        if let Some(service) = &self.service {
+            reader.require(Need::named(Access::Read, Resource::Service, service.as_str()))?;
+        }
+        Ok(self.read(&page.state, &|row| reader.sees(row.change.is_readable(reader))))
+    }
+}
+
+impl RecentChanges {
+    fn read(&self, state: &State, is_seen: &dyn Fn(&TimelineRow) -> bool) -> TimelinePage {
+        let timeline = state.timeline();
+        let limit = self.limit.min(limits::TIMELINE_PAGE_ROWS_MAX);
+        let mut start = timeline.start();
+        let mut rows: Vec<Arc<TimelineRow>> = if let Some(service) = &self.service {
+            let name = service.folded();
+            let subjects = [Subject::Health, Subject::Instances, Subject::Config].map(|of| of(name.clone()));
+            let own = subjects.iter().chain([&Subject::Mesh]).flat_map(|subject| timeline.of(subject));
+            let of_nodes = timeline.of_nodes().filter(
+                |(_, row)| matches!(&row.subject, Subject::Node(node) if state.catalog().is_on(&name, node)),
+            );
+            let mut rows: Vec<_> = own.chain(of_nodes).filter(|(_, row)| is_seen(row)).collect();
+            rows.sort_unstable_by_key(|(key, _)| Reverse(*key));
+            rows.into_iter().take(limit + 1).map(|(_, row)| row.clone()).collect()
+        } else {
+            timeline.newest_first().filter(|row| is_seen(row)).take(limit + 1).cloned().collect()
+        };
+        if rows.len() > limit {
+            let left_out = rows.pop().map(|row| TimelineStart { index: row.index.next(), wall: row.wall });
+            start = start.max(left_out);
+        }
+        // A subject at its bound has lost older rows. If they belong into the page, its newer rows are there.
+        let start = rows.iter().map(|row| timeline.start_of(&row.subject)).fold(start, Option::max);
+        TimelinePage { rows, start, state: state.clone() }
+    }
+}
+
+fn interest() -> Vec<Topic> {
+    vec![Topic::Instances, Topic::Checks, Topic::ConfigEntries]
+}
+
+/// Wall time of a request that changed something. It is at most a second early.
+#[derive(Clone, Copy, Debug)]
+pub struct TimeOf(pub Index);
+
+impl Query for TimeOf {
+    type Value = Option<WallTime>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let marked = || state.timeline().marks.wall_of_index(self.0).filter(|_| self.0 <= state.index());
+        let recorded = state.audit().at(self.0).map(|record| record.wall);
+        Answer::new(state, vec![Topic::All], recorded.or_else(marked))
+    }
+
+    // Every client can watch the index grow.
+    fn restrict(&self, time: Self::Value, _reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        Ok(time)
+    }
+}
+
+/// Name of a request's author, from the timeline or the audit trail. It needs the right to read the trail.
+#[derive(Clone, Copy, Debug)]
+pub struct AuthorOf(pub Index);
+
+impl Query for AuthorOf {
+    type Value = Option<String>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let recorded = || state.audit().at(self.0).map(|record| Author::from(&record.author));
+        let author = state.timeline().author_at(self.0).cloned().or_else(recorded);
+        Answer::new(state, vec![Topic::All], author.map(|author| author.name(state.governance())))
+    }
+
+    fn restrict(&self, name: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        reader.require(Need::unnamed(Access::Read, Resource::Governance)).map(|()| name)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Secret
+    }
+}
+
+/// Numbers of all instances by status: at present, and over the last hours up to this wall time.
+#[derive(Clone, Copy, Debug)]
+pub struct CountsUntil(pub WallTime);
+
+impl CountsUntil {
+    /// Rights that a reader needs.
+    pub fn needs() -> [Need; 2] {
+        [Resource::Service, Resource::Node].map(|resource| Need::all(Access::Read, resource))
+    }
+}
+
+impl Query for CountsUntil {
+    type Value = (InstanceCounts, CountSeries);
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let present = state.instance_counts();
+        Answer::new(state, interest(), (present, state.timeline().counts.series(self.0, present)))
+    }
+
+    fn restrict(&self, counts: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        Self::needs().into_iter().try_for_each(|need| reader.require(need)).map(|()| counts)
+    }
+}

@@ -1,0 +1,183 @@
+//! Timeline: its rows, its bounds, the counts of instances, and what a restart keeps.
+
+use spine_core::{
+    CountsUntil, Entry, Failures, Index, InstanceCounts, Query, RecentChanges, ServiceName, State, Status,
+    Time, TimeOf, TimelinePage, WallTime, limits,
+    snapshot::{self, Header, Restore},
+    timeline::TimelineChange,
+};
+
+use crate::script::requests_of;
+
+/// Wall time at the cluster's bootstrap, in seconds. It is a whole minute.
+const EPOCH: u64 = 1_800_000_000;
+
+fn wall(second: u64) -> WallTime {
+    WallTime((EPOCH + second) * 1_000)
+}
+
+/// Applies a line of a script, this many seconds after the bootstrap.
+fn apply(state: &mut State, second: u64, line: &str) {
+    let entry = Entry {
+        time: Time(second * 1_000),
+        wall: wall(second),
+        requests: requests_of(line).expect("commands"),
+    };
+    let batch = state.apply(&entry);
+    assert!(batch.applied.iter().all(|applied| applied.result.is_ok()), "{line}: {:?}", batch.applied);
+}
+
+/// State with passing instances of `web` and `api` on `n1`. Each has a check of its name.
+fn two_services() -> State {
+    let mut state = State::new().with_newest_rules();
+    for name in ["web", "api"] {
+        apply(
+            &mut state,
+            0,
+            &format!("register n1 node-address=h service={name} '{name}@{name}:ttl,status=passing'"),
+        );
+    }
+    state
+}
+
+fn page(state: &State, service: Option<&str>) -> TimelinePage {
+    let service = service.map(|name| ServiceName::parse(name).expect("a name"));
+    RecentChanges { service, limit: usize::MAX }.ask(state).value
+}
+
+/// Changes of a service in short, the newest first.
+fn changes(state: &State, service: &str) -> Vec<String> {
+    let short = |change: &TimelineChange| match change {
+        TimelineChange::Status(it) => {
+            format!("{} {}", it.check.id, it.after.map_or("removed", Status::as_str))
+        }
+        TimelineChange::Instance { key, change, .. } => format!("{} {change:?}", key.id),
+        TimelineChange::Config { key, intentions, more, .. } => {
+            format!("{} {}+{more}", key.kind.as_str(), intentions.len())
+        }
+        TimelineChange::Hold(_, begins) => format!("hold {begins}"),
+    };
+    page(state, Some(service)).rows.iter().map(|row| short(&row.change)).collect()
+}
+
+fn restarted(state: &State) -> State {
+    let mut restore = Restore::new(Header::of(state)).expect("a header");
+    for chunk in snapshot::chunks(state) {
+        restore.push(&chunk).expect("rows");
+    }
+    restore.finish().expect("the same digest")
+}
+
+#[test]
+fn a_service_has_its_own_changes_and_those_of_its_nodes() {
+    let mut state = two_services();
+    for line in [
+        "config_entry set service-intentions web allow='a,b,c,d,e,f'",
+        "check_update n1/web critical output=first",
+        "check_update n1/web critical output=second",
+        "put key value=value",
+        "register n1 'disk:ttl,status=warning,output=full'",
+        "register n2 node-address=h 'other:ttl,status=warning,output=full'",
+        "deregister n1 check=disk",
+    ] {
+        apply(&mut state, 1, line);
+    }
+    let intentions = format!("service-intentions {}+2", limits::TIMELINE_DETAILS_MAX);
+    assert_eq!(
+        changes(&state, "WEB"),
+        ["disk removed", "disk warning", "web critical", &intentions, "web Registered"]
+    );
+    assert_eq!(changes(&state, "api"), ["disk removed", "disk warning", "api Registered"]);
+    apply(&mut state, 2, "deregister n1 instance=web");
+    assert_eq!(changes(&state, "web")[..2], ["web Removed", "web critical"]);
+}
+
+#[test]
+fn a_flapping_check_pushes_out_only_its_own_changes_of_status() {
+    let mut state = two_services();
+    apply(&mut state, 1, "check_update n1/api warning");
+    for round in 0..limits::TIMELINE_SUBJECT_ROWS_MAX as u64 {
+        apply(&mut state, 10 + round, "check_update n1/web critical");
+        apply(&mut state, 10 + round, "check_update n1/web passing");
+    }
+    let web = changes(&state, "web");
+    assert_eq!(web.len(), limits::TIMELINE_SUBJECT_ROWS_MAX + 1);
+    assert_eq!(web.last().unwrap(), "web Registered");
+    let first_kept = 10 + limits::TIMELINE_SUBJECT_ROWS_MAX as u64 / 2;
+    assert_eq!(page(&state, Some("web")).start.unwrap().wall, wall(first_kept));
+    assert_eq!(changes(&state, "api"), ["api warning", "api Registered"]);
+    assert_eq!(page(&state, Some("api")).start.unwrap().wall, wall(0));
+}
+
+#[test]
+fn rows_and_failures_of_many_services_are_bounded() {
+    let mut state = two_services();
+    for number in 0..limits::TIMELINE_ROWS_MAX {
+        let check = if number <= limits::FAILURES_LISTED_MAX {
+            format!("'c{number}@s{number}:ttl'")
+        } else {
+            String::new()
+        };
+        apply(&mut state, 5, &format!("register m{} node-address=h service=s{number} {check}", number % 100));
+    }
+    assert!(changes(&state, "web").is_empty());
+    assert_eq!(changes(&state, "s0"), ["s0 Registered"]);
+    assert_eq!(page(&state, Some("web")).start.unwrap().index, Index(3));
+    let all = page(&state, None);
+    assert_eq!((all.rows.len(), all.start.unwrap().wall), (limits::TIMELINE_PAGE_ROWS_MAX, wall(5)));
+    let list = Failures.ask(&state).value;
+    assert_eq!((list.failures.len(), list.more), (limits::FAILURES_LISTED_MAX, 1));
+}
+
+#[test]
+fn a_restart_keeps_the_time_of_a_critical_check_and_no_rows() {
+    let mut state = two_services();
+    apply(&mut state, 30, "check_update n1/web critical output='x*1000'");
+    apply(&mut state, 40, "check_update n1/api warning");
+    let times = |state: &State| Vec::from_iter(Failures.ask(state).value.failures.iter().map(|it| it.since));
+    assert_eq!(times(&state), [Some(wall(30)), Some(wall(40))]);
+    let output = Failures.ask(&state).value.failures[0].output.clone();
+    assert_eq!(*output, "x".repeat(limits::TIMELINE_OUTPUT_BYTES_MAX) + "…");
+
+    let mut state = restarted(&state);
+    assert_eq!(times(&state), [None, None]);
+    assert_eq!(page(&state, None).start, None);
+    apply(&mut state, 500, "put key value=value");
+    assert_eq!(times(&state), [Some(wall(30)), None]);
+    assert!(changes(&state, "web").is_empty());
+    assert_eq!(page(&state, None).start.unwrap().wall, wall(500));
+}
+
+#[test]
+fn the_newest_changes_of_keys_have_a_time() {
+    let mut state = State::new().with_newest_rules();
+    for second in 0..=limits::TIMELINE_MARKS_MAX as u64 {
+        apply(&mut state, second, &format!("put key value=v{second}"));
+    }
+    let times = [Index(1), Index(2), state.index().next()].map(|index| TimeOf(index).ask(&state).value);
+    assert_eq!(times, [None, Some(wall(1)), None]);
+}
+
+#[test]
+fn counts_show_the_worst_of_each_step_and_nothing_before_the_start() {
+    let counts = |passing, warning, critical| Some(InstanceCounts { passing, warning, critical });
+    let mut state = two_services();
+    apply(&mut state, 70, "check_update n1/web critical");
+    apply(&mut state, 75, "check_update n1/web passing");
+    apply(&mut state, 190, "register n1 'disk:ttl,status=warning'");
+    apply(&mut state, 191, "check_update n1/api critical");
+    let (present, series) = CountsUntil(wall(250)).ask(&state).value;
+    assert_eq!(Some(present), counts(0, 1, 1));
+    let known = [counts(2, 0, 0), counts(1, 0, 1), counts(2, 0, 0), counts(0, 1, 1), counts(0, 1, 1)];
+    assert_eq!(series.counts[55..], known);
+    assert_eq!(series.counts[54], None);
+
+    let minutes = limits::TIMELINE_MINUTES_MAX as u64 + 10;
+    for minute in 5..minutes {
+        let status = if minute % 2 == 0 { "warning" } else { "passing" };
+        apply(&mut state, minute * 60, &format!("check_update n1/api {status}"));
+    }
+    let (_, series) = CountsUntil(wall(minutes * 60)).ask(&state).value;
+    assert_eq!(series.step.0 * series.counts.len() as u64, 6 * 3_600_000);
+    assert_eq!(series.counts, [counts(0, 2, 0); 60]);
+}
