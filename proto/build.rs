@@ -18,6 +18,7 @@ const NATIVE: &[&str] = &[
     "spine/v1/members.proto",
     "spine/v1/mesh.proto",
     "spine/v1/objects.proto",
+    "spine/v1/overview.proto",
     "spine/v1/proxies.proto",
     "spine/v1/mirror.proto",
     "spine/v1/secret.proto",

@@ -29,6 +29,18 @@ impl Admin {
         self.0.pool.call(Kind::Read, v1::DiagnoseRequest {}).await
     }
 
+    /// Reads the overview from one server, the first that answers: the state of the cluster, what is failing,
+    /// and the latest changes. Needs no leader.
+    pub async fn overview(&self) -> Result<v1::GetOverviewResponse> {
+        self.0.pool.call(Kind::Read, v1::GetOverviewRequest {}).await
+    }
+
+    /// Reads up to `limit` recent changes of a service from one server, the first that answers. Needs no
+    /// leader.
+    pub async fn service_history(&self, service: &str, limit: u32) -> Result<v1::GetServiceHistoryResponse> {
+        self.0.pool.call(Kind::Read, v1::GetServiceHistoryRequest { service: service.into(), limit }).await
+    }
+
     /// Reads the data for a bug report from one server, the first that answers. It contains no secrets.
     pub async fn debug(&self) -> Result<v1::DebugResponse> {
         self.0.pool.call(Kind::Read, v1::DebugRequest {}).await

@@ -125,6 +125,10 @@ methods! {
         retire_ca_roots(v1::RetireCaRootsRequest) -> v1::RetireCaRootsResponse;
         rotate_ca(v1::RotateCaRequest) -> v1::RotateCaResponse;
     }
+    overview_client::OverviewClient {
+        get_overview(v1::GetOverviewRequest) -> v1::GetOverviewResponse;
+        get_service_history(v1::GetServiceHistoryRequest) -> v1::GetServiceHistoryResponse;
+    }
     proxies_client::ProxiesClient {
         list_proxies(v1::ListProxiesRequest) -> v1::ListProxiesResponse;
     }

@@ -12,6 +12,7 @@ use spine_client::{
 use super::{
     Connection, Format, Printing, Streams, duration,
     exit::Failure,
+    history::History,
     print,
     rows::{EndpointRow, NodeRow, ServiceRow, TargetRow},
 };
@@ -46,6 +47,8 @@ enum ServiceCommand {
         /// Name of a service, to list its instances
         service: Option<String>,
     },
+    /// Show recent changes of status, instances and config entries
+    History(History),
     /// Show the targets for a service's traffic: its passing instances
     Resolve {
         /// Name of the service
@@ -184,6 +187,7 @@ impl Service {
                 let rows: Vec<_> = endpoints.into_iter().map(EndpointRow::from).collect();
                 Ok(print::rows(streams, format, &rows)?)
             }
+            ServiceCommand::History(history) => history.run(&client, streams, format).await,
             ServiceCommand::Resolve { service, version, tags, include_warning } => {
                 let request = v1::ResolveRequest {
                     service,
@@ -200,7 +204,7 @@ impl Service {
 
 fn unregistered(service: &str) -> Failure {
     Failure::NotFound(format!(
-        "no instance of {service:?} is registered; list what is with spine service list"
+        "no instance of {service:?} is registered; spine service list shows all services"
     ))
 }
 

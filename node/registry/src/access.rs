@@ -344,6 +344,23 @@ impl AccessControl {
         authorizer.decide(principal, std::slice::from_ref(need), (self.wall)())
     }
 
+    /// Name of the sender for people: the description of its token, or else its principal. `None` without a
+    /// valid credential.
+    pub(crate) fn name_of(&self, state: &State, sender: Sender<'_>) -> Option<String> {
+        let holder = self.holders.find(state, sender);
+        let principal = principal(&holder).ok().filter(|principal| !principal.is_anonymous())?;
+        if principal.expires.is_some_and(|end| end < self.wall()) {
+            return None;
+        }
+        let description = match principal.credentials.first()? {
+            CredentialId::Token(accessor) => {
+                state.governance().tokens().get(accessor).map(|token| &token.content.description)
+            }
+            CredentialId::User(_) | CredentialId::Grant(_) | CredentialId::Identity { .. } => None,
+        };
+        Some(description.filter(|text| !text.is_empty()).unwrap_or(&principal.id).to_string())
+    }
+
     /// Rights that restrict the answer to a query. `None` if everybody may read it, or the sender may read
     /// everything.
     pub(crate) fn reading<Q: Query>(&self, state: &State, cx: &Context, query: &Q) -> Option<ReadRights<'_>> {

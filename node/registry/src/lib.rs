@@ -34,6 +34,9 @@ pub mod gateway;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod grpc_status;
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
+pub mod history;
 pub mod hub;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
@@ -51,6 +54,9 @@ pub mod mesh;
 pub mod objects;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
+pub mod overview;
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod queue;
 pub mod read;
 pub mod registry;
@@ -59,6 +65,9 @@ pub mod registry;
 pub mod restore;
 pub mod seal;
 pub mod secrets;
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
+pub mod shares;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod snapshot_file;

@@ -110,6 +110,18 @@ impl View {
         settings.mode == Mode::Open || settings.dry_run || self.explain(need).allowed
     }
 
+    /// True if a query with this need wouldn't be refused in the present mode. No refusal is logged.
+    #[doc(hidden)]
+    pub fn would_allow(&self, need: &Need) -> bool {
+        !self.state.governance().settings().content.mode.requires(need) || self.allows_protected(need)
+    }
+
+    /// Name of the sender for people. `None` without a valid credential.
+    #[doc(hidden)]
+    pub fn sender_name(&self) -> Option<String> {
+        self.access.name_of(&self.state, (&self.cx).into())
+    }
+
     /// Topic of the changes that may alter the sender's rights. `None` if they don't restrict the answer to a
     /// query.
     pub(crate) fn rights_topic<Q: Query>(&self, query: &Q) -> Option<Topic> {

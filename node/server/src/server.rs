@@ -341,6 +341,7 @@ impl Server {
             clock,
             rng: world.rng.clone(),
             data_dir: locations.data_dir.clone(),
+            backup_interval: config.backups.as_ref().map(|backups| backups.every),
         };
         if let Some(backups) = config.backups.clone() {
             let schedule = Schedule {

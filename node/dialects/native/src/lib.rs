@@ -26,6 +26,7 @@ mod mesh;
 mod mirror;
 mod objects;
 mod on_demand;
+mod overview;
 mod page;
 mod readiness;
 mod scan;
@@ -46,6 +47,7 @@ use spine_registry::{
     grpc_status as status,
     mesh::{ConfigDecoder, ca::Leaves},
     objects::ObjectStore,
+    overview::Upkeep,
     read::Read,
     registry::{Consistency, Context, Credential, Error, Registry},
     view::View,
@@ -69,6 +71,11 @@ pub trait Host: Debug + Send + Sync + 'static {
     /// Ports that other machines reach without TLS, unless the configuration says that this is intended. With
     /// them, no mode but `open` protects anything.
     fn unprotected_ports(&self) -> Vec<String>;
+
+    /// Certificates and backups, for the overview. It must not block. `None` if they are unknown.
+    fn upkeep(&self) -> Option<Upkeep> {
+        None
+    }
 }
 
 /// Settings of the native API.
@@ -142,6 +149,7 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
         .add_service(bounded!(v1::secrets_server::SecretsServer<Api>))
         .add_service(bounded!(v1::mirror_server::MirrorServer<Api>))
         .add_service(bounded!(v1::objects_server::ObjectsServer<Api>))
+        .add_service(bounded!(v1::overview_server::OverviewServer<Api>))
         .add_service(administration.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX))
         .add_service(
             readiness::service(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),

@@ -106,6 +106,10 @@ impl spine_native::Host for Host {
         self.unprotected_ports.clone()
     }
 
+    fn upkeep(&self) -> Option<spine_registry::overview::Upkeep> {
+        Some(self.metrics.upkeep(self.upkeep.backup_interval))
+    }
+
     async fn diagnose(&self) -> v1::DiagnoseResponse {
         let arrived = self.clock.monotonic();
         let status = self.registry.status();

@@ -1,6 +1,6 @@
 //! HTTP endpoints for operators: liveness, readiness and metrics.
 
-use std::{fs, path::PathBuf, sync::Arc};
+use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -12,7 +12,7 @@ use axum::{
 use futures::{FutureExt, future::BoxFuture};
 use spine_consul::{HostQuestion, ServerTokens};
 use spine_core::WallTime;
-use spine_registry::{NodeStatus, Registry};
+use spine_registry::{NodeStatus, Registry, overview::Upkeep};
 use spine_replica::{
     condition::PeerStatus,
     world::{clock::Clock, rng::Rng},
@@ -35,6 +35,8 @@ pub(super) struct ServerHandles {
     pub(super) dns: Arc<dns::Parts>,
     pub(super) tokens: watch::Sender<ServerTokens>,
     pub(super) listeners: spine_consul::Listeners,
+    /// Interval of the scheduled backups. `None` if there are none.
+    pub(super) backup_interval: Option<Duration>,
 }
 
 /// File in the data directory with the number that allows another first management token. Its name is that of
@@ -70,6 +72,10 @@ impl spine_ui::Host for ServerHandles {
     fn disk_space(&self) -> Option<(u64, u64)> {
         let disk = Disk::of(&self.data_dir).ok()?;
         Some((disk.available_bytes, disk.total_bytes))
+    }
+
+    fn upkeep(&self) -> Option<Upkeep> {
+        Some(self.metrics.upkeep(self.backup_interval))
     }
 }
 

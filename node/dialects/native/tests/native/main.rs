@@ -12,6 +12,7 @@ mod lease;
 mod lock;
 mod lock_repeats;
 mod numbered;
+mod overview;
 mod secrets;
 mod served;
 mod statuses;

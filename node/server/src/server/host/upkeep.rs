@@ -27,7 +27,7 @@ pub(super) struct Upkeep {
     files: Arc<ServerFiles>,
     /// Ports that use the certificate of the server's identity, which it renews itself.
     renewed_ports: Vec<&'static str>,
-    backup_interval: Option<Duration>,
+    pub(super) backup_interval: Option<Duration>,
     /// Allows one reader of the files at once. A disk that hangs then blocks one thread.
     reading: Arc<Semaphore>,
 }

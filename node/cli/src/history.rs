@@ -1,0 +1,120 @@
+//! `spine service history`: the recent changes of a service, as sentences.
+
+use clap::Args;
+use serde::Serialize;
+use spine_client::{Client, proto as v1};
+use spine_core::WallTime;
+
+use super::{
+    Format, Streams,
+    exit::Failure,
+    print::{self, Row},
+};
+
+#[derive(Args, Debug)]
+pub(super) struct History {
+    /// Name of the service
+    service: String,
+    /// Greatest number of changes, up to 500
+    #[arg(long, default_value_t = 50, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=500))]
+    limit: u32,
+}
+
+impl History {
+    pub(super) async fn run(
+        self,
+        client: &Client,
+        streams: &mut Streams<'_>,
+        format: Format,
+    ) -> Result<(), Failure> {
+        let answer = client.admin.service_history(&self.service, self.limit).await?;
+        let report = HistoryReport::new(answer.history.unwrap_or_default(), answer.wall_ms);
+        match format {
+            Format::Json | Format::Yaml => print::data(streams, format, &report)?,
+            Format::Table => report.print(streams, &answer.server)?,
+        }
+        Ok(())
+    }
+}
+
+/// Recent changes, the newest first.
+#[derive(Serialize)]
+pub(super) struct HistoryReport {
+    complete_since: Option<String>,
+    changes: Vec<ChangeRow>,
+}
+
+#[derive(Serialize)]
+struct ChangeRow {
+    index: u64,
+    time: Option<String>,
+    #[serde(skip)]
+    age: String,
+    kind: String,
+    author: Option<String>,
+    text: String,
+    output: String,
+}
+
+impl HistoryReport {
+    /// Converts the history of a server whose clock shows `now_ms`.
+    pub(super) fn new(history: v1::ChangeHistory, now_ms: u64) -> Self {
+        let row = |change: v1::DescribedChange| ChangeRow {
+            index: change.index,
+            time: change.time_ms.map(exact),
+            age: age(change.time_ms, now_ms),
+            kind: change.kind,
+            author: Some(change.author).filter(|author| !author.is_empty()),
+            text: change.text,
+            output: change.output,
+        };
+        Self {
+            complete_since: history.complete_since_ms.map(exact),
+            changes: history.changes.into_iter().map(row).collect(),
+        }
+    }
+
+    /// Prints the table, and a note on the time that it covers.
+    pub(super) fn print(&self, streams: &mut Streams<'_>, server: &str) -> std::io::Result<()> {
+        if self.changes.is_empty() {
+            writeln!(streams.out, "no changes are known")?;
+        } else {
+            print::rows(streams, Format::Table, &self.changes)?;
+        }
+        let server = print::sanitize(server);
+        match &self.complete_since {
+            Some(since) => writeln!(streams.err, "note: complete since {since}, as {server} knows it"),
+            None => writeln!(streams.err, "note: {server} has applied no change since its start"),
+        }
+    }
+}
+
+impl Row for ChangeRow {
+    const HEADER: &'static [&'static str] = &["TIME", "AGE", "CHANGE"];
+
+    fn cells(&self) -> Vec<String> {
+        let time = self.time.clone().unwrap_or_else(|| "unknown".into());
+        vec![time, self.age.clone(), with_output(&self.text, &self.output)]
+    }
+}
+
+/// Text followed by the output of a check, in one line.
+pub(super) fn with_output(text: &str, output: &str) -> String {
+    let words: Vec<_> = output.split_whitespace().collect();
+    if words.is_empty() { text.to_owned() } else { format!("{text}: {}", words.join(" ")) }
+}
+
+pub(super) fn exact(time_ms: u64) -> String {
+    WallTime(time_ms).to_string()
+}
+
+/// Time that has passed, in the largest unit of which it has at least two.
+pub(super) fn age(time_ms: Option<u64>, now_ms: u64) -> String {
+    let Some(seconds) = time_ms.map(|time| now_ms.saturating_sub(time) / 1_000) else {
+        return "unknown".into();
+    };
+    let units = [(86_400, "d"), (3_600, "h"), (60, "m")];
+    let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / length)
+}

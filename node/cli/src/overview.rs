@@ -1,0 +1,171 @@
+//! `spine overview`: the state of the cluster, what is failing, and the latest changes.
+
+use clap::Args;
+use serde::Serialize;
+use spine_client::proto as v1;
+
+use super::{
+    Connection, Format, Printing, Streams,
+    exit::Failure,
+    history::{HistoryReport, age, exact, with_output},
+    print::{self, Row},
+};
+
+/// Show what is failing, since when, and what changed last.
+#[derive(Args, Debug)]
+pub struct Overview {
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+impl Overview {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let report = OverviewReport::from(self.connection.client(streams).await?.admin.overview().await?);
+        match self.printing.output {
+            format @ (Format::Json | Format::Yaml) => print::data(streams, format, &report)?,
+            Format::Table => report.print(streams)?,
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct OverviewReport {
+    server: String,
+    time: String,
+    findings: Vec<FindingRow>,
+    instances: Option<InstanceCounts>,
+    failures: Vec<FailureRow>,
+    more_failures: u64,
+    #[serde(flatten)]
+    history: HistoryReport,
+}
+
+#[derive(Clone, Serialize)]
+struct FindingRow {
+    subject: String,
+    status: &'static str,
+    text: String,
+}
+
+#[derive(Clone, Copy, Serialize)]
+struct InstanceCounts {
+    passing: u64,
+    warning: u64,
+    critical: u64,
+}
+
+#[derive(Serialize)]
+struct FailureRow {
+    status: &'static str,
+    service: Option<String>,
+    node: String,
+    instance: Option<String>,
+    instances: u64,
+    check: String,
+    since: Option<String>,
+    #[serde(skip)]
+    age: String,
+    output: String,
+}
+
+impl From<v1::GetOverviewResponse> for OverviewReport {
+    fn from(answer: v1::GetOverviewResponse) -> Self {
+        let now = answer.wall_ms;
+        let given = |name: String| Some(name).filter(|name| !name.is_empty());
+        let finding = |it: v1::OverviewFinding| FindingRow {
+            status: word(it.status()),
+            subject: it.subject,
+            text: it.text,
+        };
+        let failure = |it: v1::FailingSubject| FailureRow {
+            status: word(it.status()),
+            service: given(it.service),
+            node: it.node,
+            instance: given(it.instance),
+            instances: it.instances,
+            check: it.check,
+            since: it.since_ms.map(exact),
+            age: age(it.since_ms, now),
+            output: it.output,
+        };
+        let counts =
+            |v1::InstanceCounts { passing, warning, critical }| InstanceCounts { passing, warning, critical };
+        Self {
+            server: answer.server,
+            time: exact(now),
+            findings: answer.findings.into_iter().map(finding).collect(),
+            instances: answer.instances.map(counts),
+            failures: answer.failures.into_iter().map(failure).collect(),
+            more_failures: answer.more_failures,
+            history: HistoryReport::new(answer.history.unwrap_or_default(), now),
+        }
+    }
+}
+
+impl OverviewReport {
+    fn print(&self, streams: &mut Streams<'_>) -> std::io::Result<()> {
+        let findings: Vec<_> = self.findings.iter().cloned().chain([instances(self.instances)]).collect();
+        print::rows(streams, Format::Table, &findings)?;
+        writeln!(streams.out)?;
+        match (self.failures.is_empty(), self.instances) {
+            (true, Some(_)) => writeln!(streams.out, "nothing is failing")?,
+            (true, None) => writeln!(streams.out, "nothing that you may read is failing")?,
+            (false, _) => print::rows(streams, Format::Table, &self.failures)?,
+        }
+        if self.more_failures > 0 {
+            writeln!(streams.out, "and {} more; spine service list shows all services", self.more_failures)?;
+        }
+        writeln!(streams.out)?;
+        self.history.print(streams, &self.server)
+    }
+}
+
+fn instances(counts: Option<InstanceCounts>) -> FindingRow {
+    let (status, text) = match counts {
+        None => ("unknown", "unknown without the right to read all services and nodes".to_owned()),
+        Some(InstanceCounts { passing, warning, critical }) => {
+            let status = match (critical, warning) {
+                (0, 0) => "passing",
+                (0, _) => "warning",
+                _ => "critical",
+            };
+            (status, format!("{passing} passing, {warning} warning, {critical} critical"))
+        }
+    };
+    FindingRow { subject: "instances".into(), status, text }
+}
+
+fn word(status: v1::Status) -> &'static str {
+    match status {
+        v1::Status::Unspecified => "unknown",
+        v1::Status::Passing => "passing",
+        v1::Status::Warning => "warning",
+        v1::Status::Critical => "critical",
+    }
+}
+
+impl Row for FindingRow {
+    const HEADER: &'static [&'static str] = &["SUBJECT", "STATUS", "FINDING"];
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.subject.clone(), self.status.into(), self.text.clone()]
+    }
+}
+
+impl Row for FailureRow {
+    const HEADER: &'static [&'static str] = &["FAILING", "STATUS", "FOR", "CAUSE"];
+
+    fn cells(&self) -> Vec<String> {
+        let Self { node, check, .. } = self;
+        let name = self.service.clone().unwrap_or_else(|| format!("node {node}"));
+        let place = match (&self.instance, self.instances) {
+            (None, _) => check.clone(),
+            (Some(id), 0 | 1) => format!("{id} on {node}"),
+            (Some(id), count) => format!("{count} instances, such as {id} on {node}"),
+        };
+        vec![name, self.status.into(), self.age.clone(), with_output(&place, &self.output)]
+    }
+}

@@ -1,0 +1,98 @@
+//! Overview of the cluster, and the history of a service. Both are read from this server's newest state,
+//! because they are needed most while there is no leader.
+
+use spine_core::Failure;
+use spine_proto::v1;
+use spine_registry::{
+    Error, Read,
+    history::{self, Described, History},
+    overview::{self, Finding},
+    workers::Effort,
+};
+use tonic::{Request, Response, Status};
+
+use super::{Api, encode};
+
+/// Number of changes for a request without a limit.
+const CHANGES_DEFAULT: usize = 50;
+
+#[tonic::async_trait]
+impl v1::overview_server::Overview for Api {
+    async fn get_overview(
+        &self,
+        request: Request<v1::GetOverviewRequest>,
+    ) -> Result<Response<v1::GetOverviewResponse>, Status> {
+        let (cx, _) = self.open(request);
+        let view = self.registry.newest_view(&cx);
+        view.require_credential()?;
+        let servers = overview::ask_leader(&*self.registry, &view).await;
+        let (status, wall) = (self.registry.status(), view.wall());
+        let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());
+        let read = move || overview::of(&view, &status, servers.as_ref(), upkeep.as_ref());
+        let found = self.workers.make(Effort::Brief, read).await?;
+        Ok(Response::new(v1::GetOverviewResponse {
+            server: self.name().to_string(),
+            wall_ms: wall.0,
+            findings: [found.cluster, found.restart].into_iter().chain(found.upkeep).map(finding).collect(),
+            instances: found.instances.map(|counts| v1::InstanceCounts {
+                passing: counts.passing as u64,
+                warning: counts.warning as u64,
+                critical: counts.critical as u64,
+            }),
+            failures: found.failures.iter().map(failure).collect(),
+            more_failures: found.more_failures as u64,
+            history: Some(changes(found.history)),
+        }))
+    }
+
+    async fn get_service_history(
+        &self,
+        request: Request<v1::GetServiceHistoryRequest>,
+    ) -> Result<Response<v1::GetServiceHistoryResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let service = spine_core::ServiceName::parse(&request.service).map_err(Error::from)?;
+        let limit = if request.limit == 0 { CHANGES_DEFAULT } else { request.limit as usize };
+        let view = self.registry.newest_view(&cx);
+        let wall = view.wall();
+        let found =
+            self.workers.make(Effort::Brief, move || history::of_service(&view, &service, limit)).await?;
+        Ok(Response::new(v1::GetServiceHistoryResponse {
+            server: self.name().to_string(),
+            wall_ms: wall.0,
+            history: Some(changes(found)),
+        }))
+    }
+}
+
+fn finding(Finding { subject, status, text }: Finding) -> v1::OverviewFinding {
+    let status = status.map_or(v1::Status::Unspecified, encode::status).into();
+    v1::OverviewFinding { subject: subject.into(), status, text }
+}
+
+fn failure(failure: &Failure) -> v1::FailingSubject {
+    v1::FailingSubject {
+        service: failure.service.as_ref().map(ToString::to_string).unwrap_or_default(),
+        node: failure.node.to_string(),
+        instance: failure.instance.as_ref().map(ToString::to_string).unwrap_or_default(),
+        check: failure.check.to_string(),
+        status: encode::status(failure.status).into(),
+        since_ms: failure.since.map(|since| since.0),
+        output: failure.output.to_string(),
+        instances: failure.instances as u64,
+    }
+}
+
+fn changes(history: History) -> v1::ChangeHistory {
+    let change = |change: Described| v1::DescribedChange {
+        index: change.index.0,
+        time_ms: change.time.map(|time| time.0),
+        kind: change.kind.as_str().into(),
+        author: change.author.unwrap_or_default(),
+        text: change.sentence.to_string(),
+        output: change.output.to_string(),
+    };
+    v1::ChangeHistory {
+        changes: history.changes.into_iter().map(change).collect(),
+        complete_since_ms: history.complete_since.map(|since| since.0),
+    }
+}

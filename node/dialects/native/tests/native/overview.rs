@@ -1,0 +1,231 @@
+//! Tests of the overview, and of the history of a service.
+
+use spine_core::{
+    Command, ConfigEntry, ConfigKind, Dialect, GovernanceChange, GovernanceUpdate, Guard, NewestAuditRecords,
+    NewestEvents, RULES_KNOWN, ServiceSummaries, Ttl,
+    access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet, Token},
+    stored::{ChainPart, ConfigChange, ConfigUpdate, ServiceSplit, ServiceSubset},
+};
+use spine_proto::v1::{self, overview_client::OverviewClient};
+use spine_registry::{
+    Context, Read, Registry, View,
+    access::hash_secret,
+    history,
+    overview::{self, Backups, Upkeep},
+    registry::{Credential, ServerReport, ServersReport},
+    shares,
+};
+use tonic::{Code, Request, Status};
+
+use super::served::{TestServer, photo, put, ttl_check};
+
+async fn apply(served: &TestServer, command: Command) {
+    served.registry.local.propose(&Context::new(Dialect::Internal), command).await.unwrap().result.unwrap();
+}
+
+/// View of the holder of the token `admin`.
+fn view(served: &TestServer) -> View {
+    let cx = Context { credential: Some(Credential("admin".into())), ..Context::new(Dialect::Native) };
+    served.registry.local.newest_view(&cx)
+}
+
+fn with_token<T>(message: T, token: &str) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("authorization", token.parse().unwrap());
+    request
+}
+
+/// Server in a mode, with the tokens `admin`, described as "deploy-bot", and `reader`, for `photo` and nodes.
+async fn governed(mode: Mode) -> TestServer {
+    let served = TestServer::start().await;
+    apply(&served, Command::RulesRaise(RULES_KNOWN)).await;
+    let govern = |change| apply(&served, Command::Governance(Box::new(GovernanceUpdate::always(change))));
+    let rule = |access, resource, prefix: &'static str| Rule {
+        resource,
+        names: NamePattern::Prefix(prefix.into()),
+        access,
+    };
+    let all = [Resource::Service, Resource::Node, Resource::Key, Resource::Operator, Resource::Governance];
+    let admin = all.map(|resource| rule(Access::Write, resource, "")).to_vec();
+    let reader = vec![rule(Access::Read, Resource::Service, "photo"), rule(Access::Read, Resource::Node, "")];
+    for (name, rules) in [("admin", admin), ("reader", reader)] {
+        let mut policy = Policy::default();
+        (policy.id, policy.name, policy.rules) = (name.into(), name.into(), RuleSet::new(rules).unwrap());
+        govern(GovernanceChange::SetPolicy(policy)).await;
+        let mut token = Token::default();
+        (token.accessor, token.secret, token.description) =
+            (name.into(), hash_secret(name), "deploy-bot".into());
+        token.links.policies = vec![name.into()];
+        govern(GovernanceChange::SetToken(token)).await;
+    }
+    let mut settings = AccessSettings::default();
+    settings.mode = mode;
+    govern(GovernanceChange::SetSettings(settings)).await;
+    served
+}
+
+/// Registers `SERVICE-1`, and lets its check fail a second later.
+async fn register_and_fail(served: &TestServer, service: &str) {
+    let mut request = photo(&format!("{service}-1"), "v1", 1);
+    request.service.as_mut().unwrap().name = service.into();
+    request.checks = vec![v1::CheckDefinition { name: "alive".into(), ..ttl_check() }];
+    served.catalog().register(with_token(request, "admin")).await.unwrap();
+    for (status, output) in [(v1::Status::Passing, "fine"), (v1::Status::Critical, "disk full")] {
+        let (check, status, output) = (format!("service:{service}-1"), status.into(), output.into());
+        let report = v1::UpdateCheckRequest { node: String::new(), check, status, output };
+        served.health().update_check(with_token(report, "admin")).await.unwrap();
+        served.registry.local.advance(Ttl::seconds(1));
+    }
+}
+
+async fn split_photo(served: &TestServer) {
+    let to = |service: &str| ServiceSubset { service: service.into(), subset: "".into() };
+    let splits =
+        vec![ServiceSplit { weight: 9_950, to: to("") }, ServiceSplit { weight: 50, to: to("next") }];
+    for (kind, name, part) in [
+        (ConfigKind::ProxyDefaults, "global", ChainPart::Protocol("http".into())),
+        (ConfigKind::ServiceSplitter, "photo", ChainPart::Splitter(splits)),
+    ] {
+        let mut entry = ConfigEntry::default();
+        (entry.kind, entry.name, entry.part) = (kind, name.into(), part);
+        let update = ConfigUpdate { change: ConfigChange::Set(entry), guard: Guard::Always };
+        apply(served, Command::ConfigEntry(Box::new(update))).await;
+    }
+}
+
+async fn history_of(served: &TestServer, service: &str, token: &str) -> Result<Vec<String>, Status> {
+    let request = with_token(v1::GetServiceHistoryRequest { service: service.into(), limit: 0 }, token);
+    let answer = OverviewClient::new(served.channel.clone()).get_service_history(request).await?;
+    Ok(answer.into_inner().history.unwrap().changes.into_iter().map(|change| change.text).collect())
+}
+
+async fn overview_for(served: &TestServer, token: &str) -> Result<v1::GetOverviewResponse, Status> {
+    let request = with_token(v1::GetOverviewRequest {}, token);
+    Ok(OverviewClient::new(served.channel.clone()).get_overview(request).await?.into_inner())
+}
+
+#[tokio::test]
+async fn a_history_names_authors_only_to_those_who_may_read_the_audit_trail() {
+    for mode in [Mode::Writes, Mode::All] {
+        let served = governed(mode).await;
+        register_and_fail(&served, "photo").await;
+        split_photo(&served).await;
+        assert_eq!(
+            history_of(&served, "photo", "admin").await.unwrap(),
+            [
+                "Spine set the split of photo to photo 99.5%, next 0.5%",
+                "Spine set the default config of all proxies",
+                "photo-1 on n1 became critical in the check \"alive\"",
+                "photo-1 on n1 became passing in the check \"alive\"",
+                "deploy-bot registered photo-1 on n1 with version v1",
+            ]
+        );
+        let restricted = history_of(&served, "photo", "reader").await.unwrap();
+        assert_eq!(restricted[4], "photo-1 was registered on n1 with version v1");
+    }
+}
+
+#[tokio::test]
+async fn an_overview_has_only_what_its_reader_may_see() {
+    let served = governed(Mode::All).await;
+    register_and_fail(&served, "photo").await;
+    register_and_fail(&served, "payroll").await;
+    let failing = |overview: &v1::GetOverviewResponse| -> Vec<_> {
+        overview.failures.iter().map(|it| format!("{} {:?} {}", it.service, it.since_ms, it.output)).collect()
+    };
+    let whole = overview_for(&served, "admin").await.unwrap();
+    assert_eq!(failing(&whole), ["payroll Some(3000) disk full", "photo Some(1000) disk full"]);
+    assert_eq!(whole.instances.unwrap().critical, 2);
+    assert_eq!(whole.findings[0].text, "1 server, survives no loss of a server");
+
+    let part = overview_for(&served, "reader").await.unwrap();
+    assert_eq!((failing(&part), part.instances), (vec!["photo Some(1000) disk full".to_owned()], None));
+    assert!(part.findings.iter().all(|finding| finding.status() == v1::Status::Unspecified), "{part:?}");
+    assert!(!format!("{part:?}").contains("payroll") && !format!("{part:?}").contains("deploy-bot"));
+    assert_eq!(history_of(&served, "payroll", "reader").await.unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(overview_for(&served, "wrong").await.unwrap_err().code(), Code::Unauthenticated);
+    assert_eq!(history_of(&served, "", "admin").await.unwrap_err().code(), Code::InvalidArgument);
+}
+
+#[tokio::test]
+async fn an_overview_needs_no_leader() {
+    let served = governed(Mode::Open).await;
+    served.registry.local.set_leaderless(true);
+    let findings = overview_for(&served, "admin").await.unwrap().findings;
+    assert_eq!([findings[0].status(), findings[1].status()], [v1::Status::Critical; 2], "{findings:?}");
+}
+
+#[tokio::test]
+async fn records_and_events_read_as_sentences() {
+    let served = governed(Mode::Writes).await;
+    served.catalog().register(with_token(photo("a1", "v1", 1), "admin")).await.unwrap();
+    served.kv().put(with_token(put("app/size", "1"), "admin")).await.unwrap();
+    let view = view(&served);
+    let expected = ["deploy-bot registered a1 of photo on n1", "Spine set the config of access control"];
+    let records = view.ask(&NewestAuditRecords { before: None }).unwrap().value.rows;
+    let told: Vec<_> =
+        records.iter().map(|record| history::of_record(&view, record).sentence.to_string()).collect();
+    assert_eq!((&*told[0], &told[1..]), ("deploy-bot set the key app/size", &expected.map(String::from)[..]));
+    let events = view.ask(&NewestEvents { before: None }).unwrap().value.rows;
+    let told = history::of_event(&view, &events[0]).sentence.to_string();
+    assert_eq!(told, "deploy-bot created the key app/size");
+}
+
+#[tokio::test]
+async fn a_split_decides_the_shares_before_the_weights() {
+    let served = governed(Mode::Open).await;
+    for request in [photo("a", "v1", 7), photo("b", "v2", 3)] {
+        served.catalog().register(request).await.unwrap();
+    }
+    let shown = || {
+        let view = view(&served);
+        let services = view.ask(&ServiceSummaries).unwrap().value.services;
+        let found =
+            shares::of(&view, services.iter().find(|it| it.name.as_str() == "photo").unwrap()).unwrap();
+        format!("{}: {}, {}", found.source.as_str(), found.shares[0], found.shares[1])
+    };
+    assert_eq!(shown(), "weights: v1 70%, v2 30%");
+    split_photo(&served).await;
+    assert_eq!(shown(), "split: photo 99.5%, next 0.5%");
+}
+
+#[tokio::test]
+async fn the_reserve_of_a_cluster_counts_healthy_voters() {
+    let served = TestServer::start().await;
+    // A healthy voter is `+`, another voter `-`, and a healthy learner `l`.
+    for (servers, cluster, restart) in [
+        ("+++", "3 servers, survives the loss of 1", "any one server can be restarted now"),
+        ("++-", "3 servers, n3 down or behind, survives no further loss", "don't restart n1 or n2 now"),
+        ("++++-", "5 servers, n5 down or behind, survives the loss of 1", "any one server"),
+        ("++l", "3 servers, 1 without a vote, survives no loss of a server", "a restart of n1 or n2 stops"),
+        ("+--", "3 servers, n2 and n3 down or behind, no healthy majority", "don't restart n1 now"),
+    ] {
+        let server = |(kind, number)| ServerReport {
+            name: format!("n{number}").into(),
+            votes: kind != 'l',
+            healthy: kind != '-',
+            ..ServerReport::default()
+        };
+        let report = ServersReport {
+            servers: servers.chars().zip(1..).map(server).collect(),
+            ..ServersReport::default()
+        };
+        let found = overview::cluster(&view(&served), &served.registry.status(), Some(&report));
+        assert_eq!(found[0].text, cluster);
+        assert!(found[1].text.starts_with(restart), "{found:?}");
+    }
+}
+
+#[tokio::test]
+async fn late_backups_and_certificates_near_their_end_are_warnings() {
+    let served = TestServer::start().await;
+    let hours = std::time::Duration::from_hours;
+    let upkeep = Upkeep {
+        certificates: vec![("grpc".into(), spine_core::WallTime(3 * 86_400_000))],
+        backups: Some(Backups { every: hours(2), age: Some(hours(5)), is_failing: false }),
+    };
+    let found = overview::of(&view(&served), &served.registry.status(), None, Some(&upkeep)).unwrap().upkeep;
+    assert_eq!(found[1].text, "this server's grpc certificate expires first, in 3 days");
+    assert_eq!(found[2].text, "the newest is 5 h old, but one is due every 2 h");
+    assert!(found[1..].iter().all(|finding| finding.status == Some(spine_core::Status::Warning)));
+}

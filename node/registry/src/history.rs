@@ -1,0 +1,149 @@
+//! Recent changes as sentences, for the web page and the native API.
+//!
+//! Each change has a time and an author as far as they are known and the sender may read them. Sources are
+//! the [timeline](spine_core::timeline), the audit trail and the change log.
+
+mod events;
+mod records;
+mod rows;
+mod sentence;
+
+use std::sync::Arc;
+
+use spine_core::{
+    AuthorOf, Check, Event, FailingSince, Index, NewestAuditRecords, RecentChanges, ServiceName, Status,
+    TimeOf, WallTime, audit::AuditRecord, limits,
+};
+
+use self::sentence::Clause;
+pub use self::sentence::{Part, Sentence};
+use crate::{Error, View};
+
+/// Recent changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// Changes, the newest first.
+    pub changes: Vec<Described>,
+    /// Time before which changes may be missing. `None` if it is unknown.
+    pub complete_since: Option<WallTime>,
+}
+
+/// Change in words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Described {
+    /// Index of its request.
+    pub index: Index,
+    /// Time. `None` if it is unknown.
+    pub time: Option<WallTime>,
+    /// Kind of the change.
+    pub kind: ChangeKind,
+    /// Author, who is also in the sentence. `None` if there is none, or it is unknown or hidden.
+    pub author: Option<String>,
+    /// Description, without the time.
+    pub sentence: Sentence,
+    /// Output of the check whose status changed, or empty.
+    pub output: Arc<str>,
+}
+
+/// Kind of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeKind {
+    /// A check got this status.
+    Status(Status),
+    /// An instance was registered or updated.
+    Registration,
+    /// An instance was removed.
+    Removal,
+    /// A config entry was stored or removed.
+    Config,
+    /// The hold of a mass failure began or ended.
+    Hold,
+    /// Any other change.
+    Other,
+}
+
+impl ChangeKind {
+    /// Name of the kind. That of a change of status is the new status.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Status(status) => status.as_str(),
+            Self::Registration => "registration",
+            Self::Removal => "removal",
+            Self::Config => "config",
+            Self::Hold => "hold",
+            Self::Other => "other",
+        }
+    }
+}
+
+/// Changes of a service: of its instances, its sidecars, its nodes' checks and its config entries.
+///
+/// # Errors
+/// The sender may not read the service.
+pub fn of_service(view: &View, service: &ServiceName, limit: usize) -> Result<History, Error> {
+    read(view, Some(service), limit)
+}
+
+/// Changes of all services that the sender may read.
+///
+/// # Errors
+/// The sender's credential isn't valid.
+pub fn latest(view: &View, limit: usize) -> Result<History, Error> {
+    read(view, None, limit)
+}
+
+fn read(view: &View, service: Option<&ServiceName>, limit: usize) -> Result<History, Error> {
+    let limit = limit.min(limits::TIMELINE_PAGE_ROWS_MAX);
+    let page = view.ask(&RecentChanges { service: service.cloned(), limit })?.value;
+    let described =
+        page.rows.iter().map(|row| describe(view, row.index, Some(row.wall), rows::clause(&row.change)));
+    let mut changes: Vec<_> = described.collect();
+    // The audit trail outlives a restart. It lacks what the cluster's own checks have found.
+    if changes.len() < limit && sees_authors(view) {
+        let oldest = page.rows.last().map(|row| row.index);
+        let before = page.start.map(|start| start.index).into_iter().chain(oldest).min();
+        let records = view.ask(&NewestAuditRecords { before })?.value.rows;
+        let older = records.into_iter().filter_map(|record| records::about_services(record, service));
+        changes.extend(older.take(limit - changes.len()).map(|record| of_record(view, &record)));
+    }
+    Ok(History { changes, complete_since: page.start.map(|start| start.wall) })
+}
+
+/// Describes an event that the sender has read.
+pub fn of_event(view: &View, event: &Event) -> Described {
+    describe(view, event.index, time_of(view, event.index), events::clause(view, &event.change))
+}
+
+/// Describes an audit record that the sender has read.
+pub fn of_record(view: &View, record: &AuditRecord) -> Described {
+    describe(view, record.index, Some(record.wall), records::clause(view, record))
+}
+
+fn describe(view: &View, index: Index, time: Option<WallTime>, clause: Clause) -> Described {
+    let author = clause.has_author().then(|| author_of(view, index)).flatten();
+    let (kind, output) = (clause.kind, clause.output.clone());
+    Described { index, time, kind, sentence: clause.sentence(author.as_deref()), author, output }
+}
+
+/// Time of a request that changed something. `None` if it is unknown.
+pub fn time_of(view: &View, index: Index) -> Option<WallTime> {
+    view.ask(&TimeOf(index)).ok()?.value
+}
+
+/// Name of a request's author. `None` if it is unknown, or the sender may not read the audit trail.
+pub fn author_of(view: &View, index: Index) -> Option<String> {
+    sees_authors(view).then(|| view.ask(&AuthorOf(index)).ok()?.value).flatten()
+}
+
+/// Time since which a check has had its status. `None` if it is passing, or the time is unknown.
+pub fn failing_since(view: &View, check: &Check) -> Option<WallTime> {
+    if check.status == Status::Passing {
+        return None;
+    }
+    view.ask(&FailingSince(check.key())).ok()?.value.since
+}
+
+/// A query without the right would be logged as a refusal, with each update of a page.
+fn sees_authors(view: &View) -> bool {
+    view.would_allow(&NewestAuditRecords::need())
+}

@@ -1,0 +1,153 @@
+//! Words for audit records. A record lists all that its request changed; the sentence names the main item.
+
+use spine_core::{
+    ConfigKind, GovernanceTables, InstanceId, InstanceKey, LeaseId, NodeName, ServiceName,
+    audit::{AuditRecord, ChangedItem, ItemKind},
+    stored::ConfigKey,
+    timeline::InstanceChange,
+};
+
+use super::{
+    ChangeKind, rows, sees_authors,
+    sentence::{Clause, Part, text},
+};
+use crate::View;
+
+/// The record if it is about the instances or config entries of any service, or of this one. Instances of
+/// other services are taken out.
+pub(super) fn about_services(mut record: AuditRecord, service: Option<&ServiceName>) -> Option<AuditRecord> {
+    let is_it = |name: &str| service.is_none_or(|service| name.eq_ignore_ascii_case(service.as_str()));
+    // The items of an instance follow that of its service.
+    let mut is_of_service = false;
+    record.items.retain(|item| match item.kind {
+        ItemKind::Service => {
+            is_of_service = is_it(&name_of(item));
+            is_of_service
+        }
+        ItemKind::Instance => is_of_service,
+        ItemKind::ConfigEntry => config_key(item).is_some_and(|key| is_it(&key.name)),
+        _ => false,
+    });
+    (!record.items.is_empty()).then_some(record)
+}
+
+pub(super) fn clause(view: &View, record: &AuditRecord) -> Clause {
+    let Some(main) = record.items.iter().min_by_key(|item| rank(record, item)) else {
+        return Clause::action(ChangeKind::Other, "changed", vec![text("something")]);
+    };
+    let changes = |item: &ChangedItem| item.range.as_ref().map_or(1, |range| range.count);
+    let alike = record.items.iter().filter(|item| item.kind == main.kind).map(changes).sum::<u64>();
+    let more = (alike > 1).then(|| text(format!("(and {} more)", alike - 1)));
+    let exact = match main.kind {
+        ItemKind::Instance => instance(record, main),
+        ItemKind::ConfigEntry => config_key(main).map(|key| rows::config(&key, !main.is_removed)),
+        _ => None,
+    };
+    exact.unwrap_or_else(|| plain(view, record, main)).then(more)
+}
+
+/// Order in which items are taken as the subject of a request. Later ones are mostly consequences.
+fn rank(record: &AuditRecord, item: &ChangedItem) -> u8 {
+    match item.kind {
+        ItemKind::Setting => 0,
+        ItemKind::Lease if record.command.starts_with("lease_") => 1,
+        ItemKind::Server => 1,
+        ItemKind::Instance | ItemKind::Governance | ItemKind::Secret | ItemKind::ConfigEntry => 2,
+        ItemKind::Key | ItemKind::Query | ItemKind::Event | ItemKind::CaRoot => 3,
+        ItemKind::Service => 4,
+        ItemKind::Node | ItemKind::Lease => 5,
+    }
+}
+
+fn instance(record: &AuditRecord, item: &ChangedItem) -> Option<Clause> {
+    let before = record.items.iter().take_while(|other| *other != item);
+    let service = before.filter(|other| other.kind == ItemKind::Service).last()?;
+    let name = name_of(item);
+    let (node, id) = name.split_once('/')?;
+    let key = InstanceKey { node: NodeName::parse(node).ok()?, id: InstanceId::parse(id).ok()? };
+    let change = if item.is_removed { InstanceChange::Removed } else { InstanceChange::Registered };
+    Some(rows::instance(&ServiceName::parse(&name_of(service)).ok()?, &key, change))
+}
+
+fn plain(view: &View, record: &AuditRecord, item: &ChangedItem) -> Clause {
+    let name = name_of(item);
+    let named = |words: &str, link: Option<Part>| {
+        vec![text(words), link.filter(|_| !item.is_removed).unwrap_or_else(|| text(&name))]
+    };
+    let node = || NodeName::parse(&name).ok().map(Part::Node);
+    let or_removed = |verb| if item.is_removed { "removed" } else { verb };
+    let (verb, object) = match item.kind {
+        ItemKind::Key => (or_removed("set"), named("the key", Some(Part::Key(item.name.clone())))),
+        ItemKind::Service => {
+            ("updated", named("a check of", ServiceName::parse(&name).ok().map(Part::Service)))
+        }
+        ItemKind::Instance => (or_removed("registered"), named("the instance", None)),
+        ItemKind::Node => (or_removed("updated"), named("the node", node())),
+        ItemKind::Lease => {
+            let id = u128::from_str_radix(&name, 16).ok().map(|id| Part::Lease(LeaseId(id)));
+            (if item.is_removed { "ended" } else { "created" }, named("the lease", id))
+        }
+        ItemKind::Server
+            if record.command.starts_with("operator_") && record.command != "operator_transfer" =>
+        {
+            ("requested", named("the removal of the server", None))
+        }
+        ItemKind::Server => (or_removed("updated"), named("the server", node())),
+        ItemKind::CaRoot => ("changed", vec![text("the CA of the mesh")]),
+        ItemKind::Governance => {
+            let (table, id) = name.split_once('/').unwrap_or((&name, ""));
+            (or_removed("set"), vec![governance_row(view, table, id.as_bytes())])
+        }
+        ItemKind::Setting => setting(&name),
+        ItemKind::Secret => (or_removed("set"), named("the secret", None)),
+        ItemKind::Query => (or_removed("stored"), named("the prepared query", None)),
+        ItemKind::ConfigEntry => (or_removed("set"), named("the config entry", None)),
+        ItemKind::Event => ("fired", named("the event", None)),
+    };
+    Clause::action(ChangeKind::Other, verb, object)
+}
+
+fn setting(name: &str) -> (&'static str, Vec<Part>) {
+    let (verb, words) = match name {
+        "history" => ("compacted", "the history of keys"),
+        "rules" => ("finalized", "the upgrade"),
+        "hold" => ("released", "the hold of a mass failure"),
+        "hold-limit" => ("changed", "the time limit of holds"),
+        "leader" => ("transferred", "the leadership"),
+        "seal" => ("rotated", "the sealing key"),
+        "ca" => ("changed", "the CA of the mesh"),
+        "audit" => ("changed", "the retention of audit records"),
+        other => return ("changed", vec![text(format!("the {other} setting"))]),
+    };
+    (verb, vec![text(words)])
+}
+
+/// Row of a governance table, by its name or description if it still exists.
+pub(super) fn governance_row(view: &View, table: &str, id: &[u8]) -> Part {
+    let id: std::sync::Arc<str> = String::from_utf8_lossy(id).into();
+    let tables = sees_authors(view).then(|| view.ask(&GovernanceTables).ok()).flatten();
+    let name = tables.and_then(|tables| match table {
+        "token" => tables.value.tokens().get(&id).map(|row| row.content.description.clone()),
+        "policy" => tables.value.policies().get(&id).map(|row| row.content.name.clone()),
+        "role" => tables.value.roles().get(&id).map(|row| row.content.name.clone()),
+        _ => None,
+    });
+    text(match (table, name.filter(|name| !name.is_empty())) {
+        ("settings", _) => "the config of access control".to_owned(),
+        ("expired", _) => "a list of expired credentials".to_owned(),
+        ("cluster ca", _) => "the CA of the cluster".to_owned(),
+        ("revocation", _) => "the revocation of a grant".to_owned(),
+        (_, Some(name)) => format!("the {table} \"{name}\""),
+        (_, None) => format!("the {table} {id}"),
+    })
+}
+
+fn config_key(item: &ChangedItem) -> Option<ConfigKey> {
+    let name = name_of(item);
+    let (kind, name) = name.split_once('/')?;
+    Some(ConfigKey::new(ConfigKind::parse(kind)?, name))
+}
+
+fn name_of(item: &ChangedItem) -> String {
+    String::from_utf8_lossy(&item.name).into_owned()
+}
