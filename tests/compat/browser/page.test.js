@@ -5,7 +5,7 @@ const assert = require("node:assert/strict");
 const { execSync } = require("node:child_process");
 const { after, afterEach, before, test } = require("node:test");
 const { chromium } = require("playwright-core");
-const { MARKUP, TOKEN, call, fill, put, register, registerMany, spine } = require("./registry");
+const { MARKUP, TOKEN, call, fill, put, register, registerMany, releaseCanary, report, spine } = require("./registry");
 const { DESKTOP, inspect, walk } = require("./walk");
 
 const errors = [];
@@ -35,8 +35,11 @@ test("an empty registry shows a command that works", async () => {
   await walk(page, "0");
   await page.goto("/ui/");
   spine(...(await page.locator("pre").textContent()).split(" ").slice(1));
+  await link("photo@127.0.0.1:8001").waitFor();
+  await link("Services").click();
   await link("photo").click();
-  await link("photo@127.0.0.1:8001").click();
+  await page.locator("summary").click();
+  await page.locator("details").getByRole("link", { name: "photo@" }).click();
   await link("Deregister…").click();
   await press("Deregister");
   assert.deepEqual(JSON.parse(await call("GET", "catalog/service/photo")), []);
@@ -46,14 +49,51 @@ test("markup stays text on every page", async () => {
   ({ grant } = await fill());
   await logIn(TOKEN);
   const texts = await walk(page, "3");
-  const kinds = "services services-x-instances services-x-instances-x nodes nodes-x kv-x-view kv-x-edit kv-x-revision leases leases-x access events";
+  const kinds = "overview search acls-policies services services-x-instances services-x-instances-x nodes nodes-x kv-x-view kv-x-edit kv-x-revision leases leases-x access events";
   assert.deepEqual(kinds.split(" ").filter((kind) => !texts[kind]?.includes(MARKUP)), []);
+  await page.goto("/ui/dc1/acls/policies/readers");
+  await inspect(page, "3/policy");
+  await see(MARKUP);
 });
 
 test("Consul's link to a service shows its split and its callers", async () => {
   await page.goto("/ui/dc1/services/photo/instances");
   await inspect(page, "3/photo");
-  assert.match(await page.locator("main").innerText(), /warning[^]*host-2[^]*80[^]*20[^]*web/);
+  assert.match(await page.locator("main").innerText(), /warning[^]*v1 80% · v2 20%\s+By the split[^]*host-2[^]*web/);
+});
+
+test("the pages tell which change broke a service, who may call it, and whether a server can be restarted", async () => {
+  await logIn(await releaseCanary());
+  assert.match(await page.locator("header").innerText(), /on-call/);
+  await inspect(page, "canary/overview");
+  await see("no connection to the database");
+  await see(/restart/);
+  await link("checkout").click();
+  await see("1 of 4 instances is critical");
+  const [failure, cause] = await page.locator(".feed li").allInnerTexts();
+  assert.match(failure, /checkout-4[^]*critical/);
+  assert.match(cause, /deploy-bot[^]*80/);
+  await page.getByRole("row", { name: /reports.*denied/ }).waitFor();
+  await page.getByRole("row", { name: /storefront.*allowed/ }).waitFor();
+  // The source of docs/images/service.png.
+  await page.setViewportSize({ width: 1280, height: 900 });
+  await page.screenshot({ path: `${process.env.SCREENSHOTS}/service.png` });
+  await inspect(page, "canary/service");
+  await link("Topology").click();
+  await inspect(page, "canary/topology");
+});
+
+test("a failing sidecar counts for its service, and an opened row stays open", async () => {
+  await page.goto("/ui/dc1/services/payments/instances");
+  await page.locator("summary").click();
+  await report("payments-3-sidecar-proxy", "critical", "connection refused");
+  await page.locator("details[open]").getByText("connection refused").waitFor();
+  await see("1 of 1 instance is critical");
+  await link("Services").click();
+  await page.getByRole("row", { name: /^critical payments/ }).waitFor();
+  assert.deepEqual((await listed()).filter((name) => name.includes("sidecar")), []);
+  await inspect(page, "canary/services");
+  await report("payments-3-sidecar-proxy", "passing", "200 OK");
 });
 
 test("an edit doesn't overwrite another one, and an earlier value can be restored", async () => {
@@ -66,7 +106,7 @@ test("an edit doesn't overwrite another one, and an earlier value can be restore
   assert.equal(await stored(), "theirs");
   await press("Save");
   assert.equal(await stored(), "\nmine\n");
-  await page.getByRole("row", { name: "small" }).getByRole("link").click();
+  await page.getByRole("listitem").filter({ hasText: "created" }).getByRole("link").click();
   await press("Restore");
   assert.equal(await stored(), "small");
 });
@@ -77,11 +117,11 @@ test("the page and its forms follow the rights of a grant", async () => {
     await page.goto("/ui/dc1/access/check");
     await page.getByLabel("Token, grant").fill(grant);
     await page.getByLabel("Resource").selectOption("key");
-    await page.getByLabel("Name").fill(key);
+    await page.getByLabel("Name", { exact: true }).fill(key);
     await press("Check");
     await see(decision);
     await page.goto("/ui/dc1/kv/create");
-    await page.getByLabel("Key").fill(key);
+    await page.getByLabel("Key", { exact: true }).fill(key);
     await press("Create");
     await see(result);
   }
@@ -93,7 +133,7 @@ test("a keyboard is enough, and the script isn't needed", async () => {
   const plain = await open({ javaScriptEnabled: false });
   const tabTo = async (selector) => {
     for (let presses = 0; !(await plain.locator(`${selector}:focus`).count()); presses++) {
-      assert(presses < 20, `Tab doesn't reach ${selector}`);
+      assert(presses < 25, `Tab doesn't reach ${selector}`);
       await plain.keyboard.press("Tab");
     }
   };
@@ -107,24 +147,24 @@ test("a keyboard is enough, and the script isn't needed", async () => {
   await plain.close();
 });
 
-test("3,000 services come in pages, forty on a screen, the critical ones first", async () => {
+test("3,000 services come in pages, 25 on a screen, the critical ones first", async () => {
   await registerMany(2997);
   await logIn(TOKEN);
   await walk(page, "3000");
-  await page.goto("/ui/");
-  const fortieth = await page.locator("tbody tr").nth(39).boundingBox();
-  assert(fortieth.y + fortieth.height <= DESKTOP.height, `it begins at ${fortieth.y}`);
+  await page.goto("/ui/dc1/services");
+  const last = await page.locator("tbody tr").nth(24).boundingBox();
+  assert(last.y + last.height <= DESKTOP.height, `it begins at ${last.y}`);
   const first = await listed();
   await link("Next").click();
   await link("Previous").waitFor();
   assert.equal(new Set([...first, ...(await listed())]).size, 200);
   await page.locator("select").selectOption("critical");
-  await press("Search");
+  await press("Filter");
   assert.deepEqual(await listed(), first.slice(0, 31));
 });
 
 test("a change among 3,000 services is on the page within a second", async (t) => {
-  await page.goto("/ui/");
+  await page.goto("/ui/dc1/services");
   const delays = [];
   for (let number = 0; number < 9; number++) {
     await register(`new-${number}`, { status: "critical" });
@@ -135,4 +175,14 @@ test("a change among 3,000 services is on the page within a second", async (t) =
   delays.sort((a, b) => a - b);
   t.diagnostic(`delays in ms: ${delays}`);
   assert(delays[4] < 1000, "the median is too long");
+});
+
+test("in the mode all, a link leads through the login form to its page", async () => {
+  spine("governance", "mode", "all");
+  await press("Log out");
+  await page.goto("/ui/dc1/services/checkout/instances");
+  await inspect(page, "all/login");
+  await page.getByLabel("Token or grant").fill(TOKEN);
+  await press("Log in");
+  await page.getByRole("heading", { name: "checkout" }).waitFor();
 });

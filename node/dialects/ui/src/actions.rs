@@ -36,7 +36,7 @@ pub(super) async fn run(visit: &Visit) -> Result<Response, Error> {
         },
         PagePath::Logout => {
             return Ok(
-                ([(header::SET_COOKIE, visit.cookie(""))], go_to(visit, &PagePath::Services)).into_response()
+                ([(header::SET_COOKIE, visit.cookie(""))], go_to(visit, &PagePath::Overview)).into_response()
             );
         }
         PagePath::AccessCheck => pages::credentials::decision(visit),
@@ -76,7 +76,7 @@ fn check_login(visit: &Visit) -> Result<String, &'static str> {
 
 fn page_after_login(visit: &Visit) -> PagePath {
     let next = PagePath::within_datacenter(&visit.field("next").split('/').collect::<Vec<_>>());
-    next.filter(|next| next.section() != PagePath::Unknown).unwrap_or(PagePath::Services)
+    next.filter(|next| next.section() != PagePath::Unknown).unwrap_or(PagePath::Overview)
 }
 
 /// Makes the change that a form asks for, and returns the page that shows it. `None` if a key is no longer as

@@ -1,14 +1,14 @@
 //! The web page under `/ui/`.
 //!
 //! ```text
-//!  request ──► visit ──► path ──► pages ──► page ──► templates/page.html
+//!  request ──► visit ──► path ──► pages ──► page ──► frame ──► templates/page.html
 //!                          └────► actions (POST)
 //!  live: tells the script in the browser when to fetch its page again
 //! ```
 //!
 //! A function in [`pages`] turns a view into a [`Page`]: tables, facts and forms, without any markup. One
-//! template renders them all, so text of users is escaped in one place. Every page and form works without the
-//! script.
+//! template renders them all, and each drawing has a template of its own. Only templates write markup, and
+//! they escape the text of users. Every page and form works without the script.
 //!
 //! Pages show the state that this server has applied. So they also work while the cluster has no leader, and
 //! then say so.
@@ -16,6 +16,10 @@
 //! The crate depends on `spine-registry` and `spine-core`, and on nothing that implements the registry.
 
 mod actions;
+mod chart;
+mod diff;
+mod frame;
+mod graph;
 pub mod limits;
 mod live;
 mod page;
@@ -33,7 +37,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
     routing::get,
 };
-use spine_registry::Registry;
+use spine_registry::{Registry, overview};
 use tokio::sync::Semaphore;
 
 use self::{page::Page, path::PagePath, visit::Visit};
@@ -50,6 +54,12 @@ const RENDERED_AT_ONCE: usize = 2;
 pub trait Host: Send + Sync {
     /// Available and total bytes on the disk with the server's data. It may block.
     fn disk_space(&self) -> Option<(u64, u64)>;
+
+    /// State of this server's certificates and backups. It must not block. `None` if it is unknown.
+    #[doc(hidden)]
+    fn upkeep(&self) -> Option<overview::Upkeep> {
+        None
+    }
 }
 
 /// State that all requests share.
@@ -81,6 +91,10 @@ pub fn router_with_host(registry: Arc<dyn Registry>, host: Option<Arc<dyn Host>>
             get(async |headers: HeaderMap| asset(&headers, "text/css", include_str!("assets/style.css"))),
         )
         .route(
+            "/ui/assets/graph.css",
+            get(async |headers: HeaderMap| asset(&headers, "text/css", include_str!("assets/graph.css"))),
+        )
+        .route(
             "/ui/assets/icon.svg",
             get(async |headers: HeaderMap| asset(&headers, "image/svg+xml", include_str!("assets/icon.svg"))),
         )
@@ -92,13 +106,16 @@ pub fn router_with_host(registry: Arc<dyn Registry>, host: Option<Arc<dyn Host>>
 async fn show(State(site): State<Site>, request: Request) -> Response {
     let visit = Visit::new(site, &request.into_parts().0);
     let report = match visit.path {
-        PagePath::Cluster => pages::cluster::report(&visit).await,
+        PagePath::Overview | PagePath::Cluster => {
+            overview::ask_leader(&*visit.site.registry, &visit.view).await
+        }
         _ => None,
     };
     let permit = visit.site.rendering.clone().acquire_owned().await;
     let rendering = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        pages::of(&visit, report).unwrap_or_else(Page::from).respond(&visit)
+        let page = pages::of(&visit, report.as_ref()).unwrap_or_else(Page::from);
+        pages::credentials::or_login(&visit, page).respond(&visit)
     });
     rendering.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }

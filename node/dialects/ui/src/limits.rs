@@ -10,3 +10,8 @@ pub const UI_ROWS_MAX: usize = 100;
 pub const UI_FORM_BYTES_MAX: usize = 7 * VALUE_BYTES_MAX;
 /// Bytes of a check's output, or of a value, in a table of the web page. Its own page shows all of it.
 pub const UI_OUTPUT_BYTES_MAX: usize = 300;
+/// Size of a value that the history of a key compares with the one before it.
+pub const UI_DIFF_BYTES_MAX: usize = 64 << 10;
+/// Lines from the first difference between two versions of a value to the last, up to which they are
+/// compared.
+pub const UI_DIFF_LINES_MAX: usize = 300;

@@ -79,6 +79,14 @@ impl Subscription {
             PagePath::Services | PagePath::Nodes => {
                 vec![Topic::Instances, Topic::Nodes, Topic::Checks, Topic::ConfigEntries]
             }
+            PagePath::Overview | PagePath::Intentions => vec![
+                Topic::Instances,
+                Topic::Nodes,
+                Topic::Checks,
+                Topic::ConfigEntries,
+                Topic::Members,
+                Topic::Governance,
+            ],
             PagePath::Folder(_) | PagePath::Leases => vec![Topic::Keys(KeyRange::all()), Topic::Leases],
             _ => vec![Topic::All],
         }

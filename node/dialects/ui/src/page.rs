@@ -1,18 +1,18 @@
-//! Content of a page, without markup, and the response that `templates/page.html` makes of it.
+//! Content of a page, without markup.
 
 use std::fmt::Display;
 
-use askama::Template;
-use axum::response::{Html, IntoResponse, Response};
-use http::{StatusCode, header};
-use spine_core::{GovernanceStatus, MassFailure, Rejection, Status, access::Mode};
+use http::StatusCode;
+use spine_core::{Rejection, Status, WallTime};
 use spine_registry::Error;
 
-use super::{
-    path::{self, PagePath, SECTIONS},
+use crate::{
+    chart::{self, Chart, Lanes, Segment},
+    diff::DiffLine,
+    graph::Graph,
+    limits,
     visit::Visit,
 };
-use crate::limits;
 
 /// Content of a page.
 #[derive(Default)]
@@ -23,14 +23,23 @@ pub(super) struct Page {
     pub(super) trail: Vec<Piece>,
     /// Form beside the title, which selects what the blocks show.
     pub(super) search: Option<Form>,
+    /// Buttons beside the title.
+    pub(super) actions: Vec<Piece>,
     pub(super) blocks: Vec<Block>,
     /// Form below the blocks. A page with one isn't updated, so the form concerns what its user has seen.
     pub(super) form: Option<Form>,
+    /// True for the login form, which is shown without the navigation, at any address.
+    pub(super) is_login: bool,
 }
 
-/// Part of a page that takes its whole width.
+/// Part of a page.
 pub(super) enum Block {
+    /// Beginning of a card, which holds the blocks up to the next heading.
     Heading(&'static str),
+    /// Beginning of a card that takes half of a wide screen.
+    HalfHeading(&'static str),
+    Verdict(Verdict),
+    Figures(Vec<Figure>),
     Paragraph(Line),
     /// Problem that the reader must notice.
     Notice(String),
@@ -38,12 +47,51 @@ pub(super) enum Block {
     Verbatim(String),
     Facts(Vec<(String, Line)>),
     Table(Table),
+    Rows(Vec<FoldedRow>),
+    Feed(Vec<FeedItem>),
+    Chart(Chart),
+    Lanes(Lanes),
+    Graph(Graph),
+}
+
+/// Answer to the first question of a page's reader, such as "is anything failing?".
+pub(super) struct Verdict {
+    /// `None` if it is unknown.
+    pub(super) status: Option<Status>,
+    pub(super) headline: String,
+    pub(super) detail: Line,
+}
+
+/// Value in large type.
+pub(super) struct Figure {
+    pub(super) label: &'static str,
+    pub(super) value: Line,
+    pub(super) detail: Line,
 }
 
 pub(super) struct Table {
-    name: &'static str,
-    columns: Vec<&'static str>,
-    rows: Vec<Vec<Line>>,
+    pub(super) name: &'static str,
+    pub(super) columns: Vec<&'static str>,
+    pub(super) rows: Vec<Vec<Line>>,
+}
+
+/// Row that opens to show more.
+pub(super) struct FoldedRow {
+    /// Identity by which the row stays open when the page is updated.
+    pub(super) key: String,
+    /// Cells without links, because a click on them opens the row.
+    pub(super) summary: [Line; 5],
+    pub(super) facts: Vec<(String, Line)>,
+}
+
+/// Change or failure in a list that is ordered by time.
+#[derive(Default)]
+pub(super) struct FeedItem {
+    /// `None` for a change that isn't one of health.
+    pub(super) status: Option<Status>,
+    pub(super) sentence: Line,
+    pub(super) when: Line,
+    pub(super) diff: Vec<DiffLine>,
 }
 
 /// Content of a paragraph or a cell.
@@ -56,8 +104,14 @@ pub(super) enum Piece {
     Text(&'static str, String),
     /// Text, and an address behind the datacenter.
     Link(String, String),
+    /// Link that looks like a button.
+    Button(String, String),
     /// Text with the colour and the symbol of a status.
     Health(Status, String),
+    /// Exact time, and its distance from the present in words.
+    Time(WallTime, String),
+    /// Drawing of proportions. Screen readers skip it, so the numbers must stand beside it.
+    Bar(Vec<Segment>),
 }
 
 pub(super) struct Form {
@@ -66,10 +120,10 @@ pub(super) struct Form {
 }
 
 pub(super) struct Field {
-    name: &'static str,
-    label: &'static str,
-    input: Input,
-    value: String,
+    pub(super) name: &'static str,
+    pub(super) label: &'static str,
+    pub(super) input: Input,
+    pub(super) value: String,
 }
 
 pub(super) enum Input {
@@ -115,8 +169,23 @@ impl Page {
         self.with_notice(code, format!("Error: {error}; {remedy}."))
     }
 
+    /// True if the page has rows, a value or a form.
+    pub(super) fn has_content(&self) -> bool {
+        let is_content = |block: &Block| match block {
+            Block::Verdict(verdict) => verdict.status.is_some(),
+            Block::Table(_) | Block::Rows(_) | Block::Feed(_) | Block::Verbatim(_) => true,
+            Block::Facts(_) => !self.trail.is_empty(),
+            _ => false,
+        };
+        self.form.is_some() || self.blocks.iter().any(is_content)
+    }
+
     pub(super) fn heading(&mut self, text: &'static str) {
         self.blocks.push(Block::Heading(text));
+    }
+
+    pub(super) fn half_heading(&mut self, text: &'static str) {
+        self.blocks.push(Block::HalfHeading(text));
     }
 
     pub(super) fn paragraph(&mut self, line: impl Into<Line>) {
@@ -125,8 +194,7 @@ impl Page {
 
     /// Adds names with their values. Empty values are left out.
     pub(super) fn facts<const N: usize>(&mut self, facts: [(&str, Line); N]) {
-        let facts = facts.into_iter().filter(|(_, value)| !value.0.is_empty());
-        self.blocks.push(Block::Facts(facts.map(|(name, value)| (name.to_owned(), value)).collect()));
+        self.blocks.push(Block::Facts(filled(facts)));
     }
 
     /// Adds one page of a list, with links to its neighbours. `name` is also the parameter with the number of
@@ -139,12 +207,25 @@ impl Page {
         items: &[T],
         row: impl Fn(&T) -> [Line; N],
     ) {
+        self.paged(visit, name, items, |shown| {
+            let rows = shown.iter().map(|item| row(item).into()).collect();
+            Block::Table(Table { name, columns: columns.into(), rows })
+        });
+    }
+
+    /// Like [`table`](Self::table), with any block for the items that are shown.
+    pub(super) fn paged<T>(
+        &mut self,
+        visit: &Visit,
+        name: &str,
+        items: &[T],
+        block: impl FnOnce(&[T]) -> Block,
+    ) {
         let shown = shown_rows(visit, name, items);
         if shown.is_empty() {
             return self.paragraph(quiet(format!("No {name}.")));
         }
-        let rows = shown.iter().map(|item| row(item).into()).collect();
-        self.blocks.push(Block::Table(Table { name, columns: columns.into(), rows }));
+        self.blocks.push(block(shown));
         let pages = items.len().div_ceil(limits::UI_ROWS_MAX);
         if pages > 1 {
             self.pager(visit, name, page_number(visit, name, items.len()), pages);
@@ -154,30 +235,17 @@ impl Page {
     fn pager(&mut self, visit: &Visit, name: &str, number: usize, pages: usize) {
         let neighbours = [("Previous", number - 1), ("Next", number + 1)].into_iter();
         let links = neighbours.filter(|(_, to)| (1..=pages).contains(to));
-        let links = links.map(|(label, to)| link(label, visit.with_field(name, to)));
+        let links = links.map(|(label, to)| button(label, visit.with_field(name, to)));
         self.paragraph(
             [quiet(format!("Page {number} of {pages}"))].into_iter().chain(links).collect::<Line>(),
         );
     }
+}
 
-    pub(super) fn respond(&self, visit: &Visit) -> Response {
-        let is_open = visit.ask(&GovernanceStatus).is_ok_and(|status| status.settings.mode == Mode::Open);
-        let is_logged_in = visit.view.context().credential.is_some();
-        let document = Document {
-            page: self,
-            visit,
-            base: visit.base(),
-            section: visit.path.section(),
-            warnings: warnings(visit),
-            is_logged_in,
-            login: (!is_open && !is_logged_in)
-                .then(|| format!("login?next={}", path::encode(visit.path.to_string()))),
-        };
-        match document.render() {
-            Ok(text) => (self.code, [(header::CACHE_CONTROL, "no-store")], Html(text)).into_response(),
-            Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
-        }
-    }
+/// Facts that have a value.
+pub(super) fn filled<const N: usize>(facts: [(&str, Line); N]) -> Vec<(String, Line)> {
+    let facts = facts.into_iter().filter(|(_, value)| !value.0.is_empty());
+    facts.map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
 /// Items that the table with this name shows in a visit.
@@ -197,47 +265,22 @@ impl From<Error> for Page {
     }
 }
 
-/// Page with the frame that all pages share.
-#[derive(Template)]
-#[template(path = "page.html")]
-struct Document<'a> {
-    page: &'a Page,
-    visit: &'a Visit,
-    base: String,
-    section: PagePath,
-    warnings: Vec<String>,
-    is_logged_in: bool,
-    /// Address of the login form, if a credential would make a difference.
-    login: Option<String>,
-}
-
-impl Document<'_> {
-    /// Label and address of each section, and whether this page belongs to it.
-    fn navigation(&self) -> Vec<(&'static str, &'static PagePath, bool)> {
-        SECTIONS.iter().map(|(label, path)| (*label, path, *path == self.section)).collect()
-    }
-
-    fn is_live(&self) -> bool {
-        let is_readable = matches!(self.page.code, StatusCode::OK | StatusCode::NOT_FOUND);
-        is_readable && self.page.form.is_none() && self.section != PagePath::Unknown
+impl Verdict {
+    pub(super) fn class(&self) -> &'static str {
+        self.status.map_or("unknown", Status::as_str)
     }
 }
 
-/// Problems of the cluster that every page shows.
-fn warnings(visit: &Visit) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if visit.status.leader.is_none() {
-        warnings.push(
-            "This server knows no leader: what you see may be old, and nothing can be changed.".to_owned(),
-        );
+impl Figure {
+    pub(super) fn new(label: &'static str, value: impl Into<Line>, detail: impl Into<Line>) -> Self {
+        Self { label, value: value.into(), detail: detail.into() }
     }
-    if let Some(hold) = visit.ask(&MassFailure).ok().and_then(|failure| failure.hold) {
-        warnings.push(format!(
-            "A mass failure is held: {} failed instances may be shown as passing. \"spine health release\" ends the hold.",
-            hold.suspects
-        ));
+}
+
+impl FeedItem {
+    pub(super) fn class(&self) -> &'static str {
+        self.status.map_or("changed", Status::as_str)
     }
-    warnings
 }
 
 impl Field {
@@ -249,7 +292,7 @@ impl Field {
         Self::new(name, "", Input::Hidden, value)
     }
 
-    fn has_value(&self, value: &str) -> bool {
+    pub(super) fn has_value(&self, value: &str) -> bool {
         self.value == value
     }
 }
@@ -293,6 +336,16 @@ pub(super) fn quiet(text: impl Display) -> Piece {
     Piece::Text("quiet", text.to_string())
 }
 
+/// Text of more importance.
+pub(super) fn strong(text: impl Display) -> Piece {
+    Piece::Text("strong", text.to_string())
+}
+
+/// Output of a check, on a line of its own.
+pub(super) fn output(text: impl Display) -> Piece {
+    Piece::Text("output", text.to_string())
+}
+
 /// Address, id or value.
 pub(super) fn code(text: impl Display) -> Piece {
     Piece::Text("code", text.to_string())
@@ -313,4 +366,18 @@ pub(super) fn link(text: impl Display, to: impl Display) -> Piece {
 
 pub(super) fn health(status: Status) -> Piece {
     Piece::Health(status, status.as_str().to_owned())
+}
+
+pub(super) fn button(text: impl Display, to: impl Display) -> Piece {
+    Piece::Button(text.to_string(), to.to_string())
+}
+
+/// Time such as "4 min ago" or "in 3 d".
+pub(super) fn time(visit: &Visit, wall: WallTime) -> Piece {
+    Piece::Time(wall, chart::relative(wall, visit.view.wall()))
+}
+
+/// Time that has passed since `start`, such as "for 4 min".
+pub(super) fn lasting(visit: &Visit, start: WallTime) -> Piece {
+    Piece::Time(start, format!("for {}", chart::span(visit.view.wall().0.saturating_sub(start.0))))
 }

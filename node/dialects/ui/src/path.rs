@@ -9,8 +9,11 @@ use uuid::Uuid;
 /// Page, with the names in its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PagePath {
+    Overview,
+    Search,
     Services,
     Service(ServiceName),
+    Topology(ServiceName),
     Instance(ServiceName, InstanceKey),
     Deregister(ServiceName, InstanceKey),
     Nodes,
@@ -25,33 +28,28 @@ pub(super) enum PagePath {
     KeyVersion(Key, u64),
     Leases,
     Lease(LeaseId),
+    Intentions,
+    Proxies,
     Cluster,
     Transfer(NodeName),
     Access,
     AccessCheck,
+    Policies,
+    Policy(String),
+    Secrets,
     Events,
     Login,
     Logout,
     Unknown,
 }
 
-/// Pages in the navigation, with their labels.
-pub(super) static SECTIONS: [(&str, PagePath); 7] = [
-    ("Services", PagePath::Services),
-    ("Nodes", PagePath::Nodes),
-    ("Keys", PagePath::Folder(Key::new())),
-    ("Locks", PagePath::Leases),
-    ("Cluster", PagePath::Cluster),
-    ("Access", PagePath::Access),
-    ("Events", PagePath::Events),
-];
-
 impl PagePath {
     /// Parses the path of a request.
     pub(super) fn parse(path: &str, datacenter: &str) -> Self {
         let parts: Vec<_> = path.split('/').skip(2).collect();
         let found = match &parts[..] {
-            ["" | "services"] => Some(Self::Services),
+            [""] => Some(Self::Overview),
+            ["services"] => Some(Self::Services),
             [first, rest @ ..] if decode(first) == datacenter.as_bytes() => Self::within_datacenter(rest),
             _ => None,
         };
@@ -69,7 +67,10 @@ impl PagePath {
         };
         Some(match parts {
             ["kv", rest @ ..] => return Self::of_keys(rest),
-            [] | ["" | "services"] | ["services", ""] => Self::Services,
+            [] | ["" | "overview"] => Self::Overview,
+            ["search"] => Self::Search,
+            ["services"] | ["services", ""] => Self::Services,
+            ["services", name, "topology"] => Self::Topology(service(name)?),
             ["services", name, "instances", host, id, "deregister"] => {
                 Self::Deregister(service(name)?, instance(host, id)?)
             }
@@ -83,6 +84,11 @@ impl PagePath {
             ["leases", id] => Self::Lease(LeaseId(Uuid::parse_str(id).ok()?.as_u128())),
             ["cluster"] | ["overview", ..] => Self::Cluster,
             ["cluster", "transfer", name] => Self::Transfer(node(name)?),
+            ["intentions", ..] => Self::Intentions,
+            ["proxies"] => Self::Proxies,
+            ["acls", "policies"] | ["acls", "policies", ""] => Self::Policies,
+            ["acls", "policies", name] => Self::Policy(text(name)?),
+            ["secrets"] => Self::Secrets,
             ["access"] | ["acls", ..] => Self::Access,
             ["access", "check"] => Self::AccessCheck,
             ["events"] => Self::Events,
@@ -109,7 +115,14 @@ impl PagePath {
     /// Page in the navigation to which this one belongs.
     pub(super) fn section(&self) -> Self {
         match self {
-            Self::Services | Self::Service(_) | Self::Instance(..) | Self::Deregister(..) => Self::Services,
+            Self::Overview => Self::Overview,
+            Self::Search => Self::Search,
+            Self::Services
+            | Self::Service(_)
+            | Self::Topology(_)
+            | Self::Instance(..)
+            | Self::Deregister(..) => Self::Services,
+            Self::Intentions | Self::Proxies => Self::Intentions,
             Self::Nodes | Self::Node(_) => Self::Nodes,
             Self::Folder(_)
             | Self::NewKey(_)
@@ -119,9 +132,24 @@ impl PagePath {
             | Self::KeyVersion(..) => Self::Folder(Key::new()),
             Self::Leases | Self::Lease(_) => Self::Leases,
             Self::Cluster | Self::Transfer(_) => Self::Cluster,
-            Self::Access | Self::AccessCheck => Self::Access,
+            Self::Access | Self::AccessCheck | Self::Policies | Self::Policy(_) | Self::Secrets => {
+                Self::Access
+            }
             Self::Events => Self::Events,
             Self::Login | Self::Logout | Self::Unknown => Self::Unknown,
+        }
+    }
+
+    /// Page to which the form on this one returns if it is cancelled.
+    pub(super) fn before_form(&self) -> Option<Self> {
+        match self {
+            Self::NewKey(prefix) => Some(Self::Folder(prefix.clone())),
+            Self::EditKey(key) | Self::DeleteKey(key) | Self::KeyVersion(key, _) => {
+                Some(Self::Key(key.clone()))
+            }
+            Self::Deregister(name, instance) => Some(Self::Instance(name.clone(), instance.clone())),
+            Self::Transfer(_) => Some(Self::Cluster),
+            _ => None,
         }
     }
 }
@@ -131,7 +159,15 @@ impl fmt::Display for PagePath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = |key: &Key| key.split(|byte| *byte == b'/').map(encode).collect::<Vec<_>>().join("/");
         match self {
-            Self::Services | Self::Unknown => write!(f, "services"),
+            Self::Overview | Self::Unknown => write!(f, "overview"),
+            Self::Search => write!(f, "search"),
+            Self::Services => write!(f, "services"),
+            Self::Topology(name) => write!(f, "services/{}/topology", encode(name.as_str())),
+            Self::Intentions => write!(f, "intentions"),
+            Self::Proxies => write!(f, "proxies"),
+            Self::Policies => write!(f, "acls/policies"),
+            Self::Policy(name) => write!(f, "acls/policies/{}", encode(name)),
+            Self::Secrets => write!(f, "secrets"),
             Self::Service(name) => write!(f, "services/{}/instances", encode(name.as_str())),
             Self::Instance(name, InstanceKey { node, id }) => {
                 write!(f, "{}/{}/{}", Self::Service(name.clone()), encode(node.as_str()), encode(id.as_str()))

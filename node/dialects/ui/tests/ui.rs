@@ -95,7 +95,7 @@ async fn only_the_login_gives_rights_and_only_those_of_its_credential() {
         Some("credential=photo&next=//elsewhere.example"),
     )
     .await;
-    assert_eq!(login.headers()["location"], "/ui/dc1/services");
+    assert_eq!(login.headers()["location"], "/ui/dc1/overview");
     let (cookie, attributes) = login.headers()["set-cookie"].to_str().unwrap().split_once("; ").unwrap();
     assert_eq!(attributes, "Path=/ui; HttpOnly; SameSite=Strict; Secure");
 
@@ -110,9 +110,59 @@ async fn only_the_login_gives_rights_and_only_those_of_its_credential() {
     ] {
         assert_eq!(visit(path, form).await.status(), StatusCode::FORBIDDEN, "{path}");
     }
-    for path in ["dc1/kv/app/", "dc1/kv/?q=a", "dc1/events"] {
+    for path in ["dc1/kv/app/", "dc1/kv/?q=a", "dc1/search?q=app", "dc1/events"] {
         let list = text(visit(path, None).await).await;
         assert!(list.contains("app/photo/") && !list.contains("app/web"), "{path}: {list}");
+    }
+}
+
+#[tokio::test]
+async fn the_login_form_replaces_pages_that_need_a_credential() {
+    let site = Governed::start(Mode::All, false).await;
+    for path in ["", "dc1/services", "dc1/nodes", "dc1/kv/app/photo/a/view", "dc1/cluster", "dc1/events"] {
+        let shown = page(&site, path).await;
+        assert!(
+            shown.contains("<h1>Log in</h1>") && shown.contains("action=\"/ui/dc1/login\""),
+            "{path}: {shown}"
+        );
+    }
+    assert!(page(&site, "dc1/nodes").await.contains("name=\"next\" value=\"nodes\""));
+
+    site.token("photo", "app/photo/").await;
+    let login = send(&site, "dc1/login", &[], Some("credential=photo")).await;
+    let (cookie, _) = login.headers()["set-cookie"].to_str().unwrap().split_once("; ").unwrap();
+    let overview = async |cookie: &str| text(send(&site, "", &[("cookie", cookie)], None).await).await;
+    let shown = overview(cookie).await;
+    assert!(shown.contains("Logged in as") && shown.contains("no service that you may read"), "{shown}");
+    assert!(overview(&format!("{cookie}-forged")).await.contains("Log in again"));
+}
+
+#[tokio::test]
+async fn the_history_of_a_key_shows_the_changed_lines_within_bounds() {
+    let site = open().await;
+    let after_change = async |key: &str, old: String, new: String| {
+        put(&site, key, &old).await;
+        put(&site, key, &new).await;
+        page(&site, &format!("dc1/kv/{key}/view")).await
+    };
+    let shown = after_change("short", "a\nb\nc\nd".into(), "a\nB\nc\nd\ne".into()).await;
+    assert!(
+        shown.contains("<span>a</span><del>b</del><ins>B</ins><span>c</span><span>d</span><ins>e</ins>"),
+        "{shown}"
+    );
+    assert!(shown.contains("<time datetime="), "{shown}");
+
+    for (lines, is_compared) in
+        [(spine_ui::limits::UI_DIFF_LINES_MAX, true), (spine_ui::limits::UI_DIFF_LINES_MAX + 1, false)]
+    {
+        let shown = after_change(&format!("lines-{lines}"), "a\n".repeat(lines), "b\n".repeat(lines)).await;
+        assert_eq!(shown.contains("<del>"), is_compared, "{lines}");
+    }
+    for (bytes, is_compared) in
+        [(spine_ui::limits::UI_DIFF_BYTES_MAX, true), (spine_ui::limits::UI_DIFF_BYTES_MAX + 1, false)]
+    {
+        let shown = after_change(&format!("bytes-{bytes}"), "a".repeat(bytes), "b".repeat(bytes)).await;
+        assert_eq!(shown.contains("<del>"), is_compared, "{bytes}");
     }
 }
 

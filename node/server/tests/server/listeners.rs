@@ -159,7 +159,7 @@ async fn https_answers_what_http_answers() {
         ("GET /v1/kv/color", "\"Flags\":7"),
         ("GET /readyz", "HTTP/1.1 200"),
         ("GET /metrics", "spine_connections{port=\"https\"} "),
-        ("GET /ui/", "<h1>Services</h1>"),
+        ("GET /ui/", "<h1>Overview</h1>"),
     ] {
         let found = certified.ask(&server, request).await.unwrap();
         assert!(found.contains(answer), "{request}: {found}");
@@ -328,7 +328,7 @@ async fn a_unix_socket_answers_what_http_answers_and_goes_with_its_server() {
         ("GET /v1/kv/color", "\"Flags\":7"),
         ("GET /readyz", "HTTP/1.1 200"),
         ("GET /metrics", "spine_connections{port=\"unix\"} "),
-        ("GET /ui/", "<h1>Services</h1>"),
+        ("GET /ui/", "<h1>Overview</h1>"),
     ] {
         let found = ask(connect().await, request).await;
         assert!(found.contains(answer), "{request}: {found}");

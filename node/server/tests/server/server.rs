@@ -64,7 +64,7 @@ async fn a_server_answers_when_it_has_started_and_leaves_nothing_behind() {
     assert!(metrics.contains("openmetrics-text") && metrics.contains("spine_raft_is_leader 1"), "{metrics}");
     assert!(ask(address, "GET /v1/status/leader").await.contains(':'));
     assert!(ask(address, "GET /v1/agent/connect/ca/roots").await.contains("BEGIN CERTIFICATE"));
-    assert!(ask(address, "GET /ui/").await.contains("<h1>Services</h1>"));
+    assert!(ask(address, "GET /ui/").await.contains("<h1>Overview</h1>"));
     assert!(ask(address, "GET /").await.contains("location: /ui/"));
     let data = server.locations().data_dir.clone();
     assert!(data.exists());

@@ -5,17 +5,26 @@
   const RETRY_MS = 2000;
   /** Silence after which the connection counts as lost. The server sends an event at least every 5 s. */
   const SILENCE_MS = 12000;
+  /** Age at which a page is loaded again without a change, so that times such as "4 min ago" stay true. */
+  const AGE_MS = 30000;
   const content = document.getElementById("content");
   const live = document.getElementById("live");
+
+  document.addEventListener("keydown", (event) => {
+    if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.matches("input, textarea, select")) return;
+    event.preventDefault();
+    document.getElementById("search")?.focus();
+  });
   if (!content.dataset.section) return;
 
   let source;
   let timer;
+  let loaded = Date.now();
 
   const show = (isLive) => {
     const text = isLive ? "Live" : "No connection: what you see may be old";
     if (live.textContent !== text) live.textContent = text;
-    live.classList.toggle("notice", !isLive);
+    live.classList.toggle("lost", !isLive);
   };
 
   // Changes only the nodes that differ, so that selected text and scrolled tables stay as they are.
@@ -35,9 +44,14 @@
     const answer = await fetch(location.href, { signal: AbortSignal.timeout(SILENCE_MS) });
     const fresh = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("content");
     const focused = document.activeElement;
+    const rows = (root) => [...root.querySelectorAll("details")];
+    const opened = new Set(rows(content).filter((row) => row.open).map((row) => row.dataset.key));
+    for (const row of rows(fresh)) row.open = opened.has(row.dataset.key);
     update(content, fresh);
+    loaded = Date.now();
     // The row with the focus may have moved.
-    if (!focused.isConnected) [...content.querySelectorAll("a")].find((link) => link.href === focused.href)?.focus();
+    const target = (element) => element.href ?? element.parentElement?.dataset.key;
+    if (!focused.isConnected) [...content.querySelectorAll("a, summary")].find((one) => target(one) === target(focused))?.focus();
   };
 
   // One load at a time; changes meanwhile lead to one more.
@@ -76,6 +90,7 @@
     source = new EventSource(`/ui/events?${new URLSearchParams({ from: index, section })}`);
     source.addEventListener("open", () => show(true));
     source.addEventListener("changed", refresh);
+    source.addEventListener("alive", () => Date.now() - loaded > AGE_MS && refresh());
     source.addEventListener("error", lose);
     for (const name of ["open", "changed", "alive"]) source.addEventListener(name, () => after(SILENCE_MS, lose));
   };

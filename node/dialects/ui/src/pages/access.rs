@@ -10,13 +10,12 @@ use spine_core::{
 
 use super::{PageResult, parts::first_tags};
 use crate::{
-    page::{Page, Piece, cells, code, link, quiet, text},
-    path::PagePath,
+    page::{Page, Piece, cells, code, quiet, text, time},
     visit::Visit,
 };
 
 pub(super) fn overview(visit: &Visit) -> PageResult {
-    let mut page = Page::new("Access");
+    let mut page = Page::new("Access control");
     let settings = visit.ask(&GovernanceStatus)?.settings;
     let meaning = match settings.mode {
         Mode::Open => "everybody who reaches a port may do everything",
@@ -24,10 +23,7 @@ pub(super) fn overview(visit: &Visit) -> PageResult {
         Mode::Writes => "every write needs a credential",
         Mode::All => "every request needs a credential",
     };
-    page.paragraph([
-        text(format!("Mode {}: {meaning}.", settings.mode.as_str())),
-        link("Check a right", PagePath::AccessCheck),
-    ]);
+    page.paragraph(text(format!("Mode {}: {meaning}.", settings.mode.as_str())));
     match visit.ask(&GovernanceTables) {
         Ok(tables) => {
             add_authorities(&mut page, visit, &tables);
@@ -81,8 +77,8 @@ fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance, mut records: 
                 validity(visit, is_revoked, author.expires),
                 text(&author.principal),
                 author.authority.as_ref().map(text),
-                quiet(record.wall),
-                author.expires.map(quiet),
+                time(visit, record.wall),
+                author.expires.map(|wall| time(visit, wall)),
                 ids.last().map(|id| code(hex::encode(id))),
             ]
         },
@@ -90,7 +86,11 @@ fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance, mut records: 
     let revocations: Vec<_> = tables.revocations().iter().collect();
     page.heading("Revoked grants");
     page.table(visit, "revocations", ["Index", "Kept until", "ID"], &revocations, |(id, row)| {
-        cells![text(row.create_index), row.content.expires.map(quiet), code(hex::encode(id))]
+        cells![
+            text(row.create_index),
+            row.content.expires.map(|wall| time(visit, wall)),
+            code(hex::encode(id))
+        ]
     });
 }
 
@@ -100,7 +100,7 @@ fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
     page.table(
         visit,
         "tokens",
-        ["State", "Accessor ID", "Description", "Expires", "Rights from"],
+        ["State", "Description", "Accessor ID", "Expires", "Rights from"],
         &tokens,
         |row| {
             let token = &row.content;
@@ -121,9 +121,9 @@ fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
                 templates.map(|it| format!("{} {}", it.template.as_str(), it.name).trim_end().to_owned());
             cells![
                 validity(visit, false, token.expires),
-                code(&token.accessor),
                 text(&token.description),
-                token.expires.map(quiet),
+                code(&token.accessor),
+                token.expires.map(|wall| time(visit, wall)),
                 first_tags(policies.chain(roles).chain(services).chain(nodes).chain(templates)),
             ]
         },

@@ -1,40 +1,35 @@
 //! Page of the servers, and the transfer of leadership.
 
-use std::time::Duration;
-
 use spine_core::{
     MemberStatus, MemberView, Members, NodeName, Status,
     access::{Access, Need, Resource},
 };
-use spine_registry::{AdminCommand, AdminOutcome, registry::ServersReport};
-use tokio::time::timeout;
+use spine_registry::{overview, registry::ServersReport};
 
 use super::{
     PageResult,
-    parts::{below, node_link, size},
+    parts::{below, capitalized, node_link, size},
 };
 use crate::{
-    page::{Form, Page, Piece, cells, code, link, quiet, text},
+    page::{Block, Form, Page, Piece, Verdict, cells, code, link, quiet, text},
     path::PagePath,
     visit::Visit,
 };
 
-/// Longest wait for the leader's report. The page is needed most when the leader doesn't answer.
-const REPORT_TIME: Duration = Duration::from_millis(700);
-
-/// Servers as the leader sees them. `None` if it doesn't say.
-pub(crate) async fn report(visit: &Visit) -> Option<ServersReport> {
-    match timeout(REPORT_TIME, visit.site.registry.admin(&visit.context(), AdminCommand::ReportServers)).await
-    {
-        Ok(Ok(AdminOutcome::Servers(report))) => Some(report),
-        _ => None,
-    }
-}
-
-pub(super) fn overview(visit: &Visit, report: &ServersReport) -> PageResult {
+/// Shows the servers. `report` is `None` if the leader didn't answer.
+pub(super) fn overview(visit: &Visit, report: Option<&ServersReport>) -> PageResult {
     visit.view.require(Need::unnamed(Access::Read, Resource::Operator))?;
     let mut page = Page::new("Cluster");
     let status = &visit.status;
+    let [cluster, restart] = overview::cluster(&visit.view, status, report);
+    page.blocks.push(Block::Verdict(Verdict {
+        status: cluster.status,
+        headline: capitalized(&cluster.text),
+        detail: text(format!("{}.", capitalized(&restart.text))).into(),
+    }));
+    page.heading("Servers");
+    add_servers(&mut page, visit, &visit.ask(&Members)?, report.unwrap_or(&ServersReport::default()));
+    page.half_heading("Replicated state");
     page.facts([
         (
             "Leader",
@@ -46,15 +41,13 @@ pub(super) fn overview(visit: &Visit, report: &ServersReport) -> PageResult {
         ),
         ("Term", text(status.term).into()),
         (
-            "State",
-            text(format!("{} of at most {}", size(status.state_bytes), size(status.state_quota))).into(),
+            "Size",
+            text(format!("{}, of a quota of {}", size(status.state_bytes), size(status.state_quota))).into(),
         ),
-        ("Rules", text(status.rules).into()),
-        ("ID", code(&status.cluster_id).into()),
+        ("Feature level", text(status.rules).into()),
+        ("Cluster ID", code(&status.cluster_id).into()),
     ]);
-    page.heading("Servers");
-    add_servers(&mut page, visit, &visit.ask(&Members)?, report);
-    page.heading("This server");
+    page.half_heading("This server");
     let disk = visit.site.host.as_ref().and_then(|host| host.disk_space());
     page.facts([
         ("Name", text(&status.name).into()),

@@ -1,12 +1,12 @@
 //! Forms that take a credential: the login, and the question "may X write Y?". No page repeats the
 //! credential.
 
+use http::StatusCode;
 use spine_core::{
-    GovernanceTables, Status,
-    access::{Access, Decision, Need, Resource},
+    GovernanceStatus, GovernanceStatusView, GovernanceTables, Status,
+    access::{Access, Decision, Mode, Need, Reason, Resource},
 };
 
-use super::parts::below;
 use crate::{
     page::{Field, Form, Input, Page, Piece, code, quiet, text},
     path::PagePath,
@@ -17,15 +17,43 @@ use crate::{
 const ACCESSES: [Access; 3] = [Access::Write, Access::Read, Access::List];
 
 pub(super) fn login(visit: &Visit) -> Page {
+    login_before(visit.field("next"))
+}
+
+/// Replaces a page by the login form if the page has nothing to show for want of a valid credential. Pages
+/// that the anonymous token may read stay.
+pub(crate) fn or_login(visit: &Visit, page: Page) -> Page {
+    let restricts_reads =
+        |status: GovernanceStatusView| status.settings.mode == Mode::All && !status.settings.dry_run;
+    let is_shown = page.has_content() && page.code != StatusCode::FORBIDDEN;
+    if is_shown
+        || visit.path.section() == PagePath::Unknown
+        || !visit.ask(&GovernanceStatus).is_ok_and(restricts_reads)
+    {
+        return page;
+    }
+    let login = Page { code: page.code, ..login_before(&visit.path.to_string()) };
+    match visit.view.explain(&Need::all(Access::Read, Resource::Service)).reason {
+        Reason::Open | Reason::Granted | Reason::Denied | Reason::NoRule => page,
+        Reason::NoCredential => login,
+        invalid => {
+            let meaning = invalid.row().map_or("the credential isn't valid", |row| row.meaning);
+            login.with_notice(StatusCode::FORBIDDEN, format!("Log in again: {meaning}."))
+        }
+    }
+}
+
+/// Login form that leads to the page at the address `next`.
+fn login_before(next: &str) -> Page {
     let fields = vec![
         Field::new("credential", "Token or grant", Input::Typed("password"), ""),
-        Field::hidden("next", visit.field("next")),
+        Field::hidden("next", next),
     ];
-    Page { form: Some(Form { fields, button: "Log in" }), ..Page::new("Log in") }
+    Page { form: Some(Form { fields, button: "Log in" }), is_login: true, ..Page::new("Log in") }
 }
 
 pub(super) fn question(visit: &Visit) -> Page {
-    let mut page = below("Access", &PagePath::Access, "Check a right");
+    let mut page = Page::new("Check a right");
     page.paragraph(quiet(
         "The answer is that of the mode \"all\", for a request from your address. Nothing is changed.",
     ));

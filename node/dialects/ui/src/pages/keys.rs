@@ -1,13 +1,17 @@
 //! Pages that show keys: a folder, and one key with its history.
 
-use spine_core::{GetKey, Key, KeyHistory, KeyNames, KvRow};
+use std::sync::Arc;
+
+use spine_core::{GetKey, Key, KeyHistory, KeyNames, KvRow, Revision};
+use spine_registry::history;
 
 use super::{
     PageResult,
     parts::{Search, excerpt, lease_link, missing, readable, size},
 };
 use crate::{
-    page::{Block, Page, Piece, cells, code, link, quiet, text},
+    diff,
+    page::{Block, FeedItem, Page, Piece, button, cells, code, link, output, quiet, strong, text, time},
     path::PagePath,
     visit::Visit,
 };
@@ -29,7 +33,7 @@ pub(super) fn folder(visit: &Visit, prefix: &Key) -> PageResult {
     } else if listed.is_restricted {
         names = readable_children(visit, prefix)?;
     }
-    page.paragraph(link("New key", PagePath::NewKey(prefix.clone())));
+    page.actions = vec![button("New key", PagePath::NewKey(prefix.clone()))];
     page.table(visit, "keys", ["Name", "Size", "Lock or lease", "Value"], &names, |name| {
         let label = readable(if name == prefix { name } else { &name[prefix.len()..] });
         let is_folder = name.ends_with(b"/") && name != prefix;
@@ -66,10 +70,11 @@ pub(super) fn one(visit: &Visit, key: &Key) -> PageResult {
         None => return Ok(missing(page, "key")),
         Some((_, None)) => page.paragraph(text("This key is deleted. You can restore an earlier version.")),
         Some((_, Some(row))) => {
-            page.paragraph([
-                link("Edit", PagePath::EditKey(key.clone())),
-                link("Delete…", PagePath::DeleteKey(key.clone())),
-            ]);
+            page.actions = vec![
+                button("Edit", PagePath::EditKey(key.clone())),
+                button("Delete…", PagePath::DeleteKey(key.clone())),
+            ];
+            page.heading("Value");
             add_value(&mut page, row);
             page.facts([
                 ("Size", text(size(row.value.len() as u64)).into()),
@@ -80,17 +85,36 @@ pub(super) fn one(visit: &Visit, key: &Key) -> PageResult {
         }
     }
     page.heading("History");
-    page.table(visit, "versions", ["Revision", "Index", "Action", "Value"], &history, |(revision, row)| {
-        let is_present = *revision == history[0].0;
-        let restore = || link("Restore…", PagePath::KeyVersion(key.clone(), revision.0));
-        cells![
-            text(revision),
-            row.as_ref().map(|row| text(row.modify_index)),
-            row.as_ref().filter(|_| !is_present).map(|_| restore()),
-            row.as_deref().map_or_else(|| quiet("deleted"), preview),
-        ]
+    let positions: Vec<_> = (0..history.len()).collect();
+    page.paged(visit, "versions", &positions, |shown| {
+        Block::Feed(shown.iter().map(|at| version(visit, key, &history, *at)).collect())
     });
     Ok(page)
+}
+
+/// Describes the version at one position of a key's history, and how it differs from the one before it.
+fn version(visit: &Visit, key: &Key, versions: &[(Revision, Option<Arc<KvRow>>)], at: usize) -> FeedItem {
+    let (revision, row) = &versions[at];
+    let number = quiet(format!("(revision {revision})"));
+    let Some(row) = row else {
+        return FeedItem { sentence: [text("The key was deleted"), number].into(), ..FeedItem::default() };
+    };
+    let is_first = row.version == 1;
+    let verb = if is_first { "created" } else { "changed" };
+    let mut sentence = match history::author_of(&visit.view, row.modify_index) {
+        Some(author) => vec![strong(author), text(format!("{verb} the key"))],
+        None => vec![text(format!("The key was {verb}"))],
+    };
+    sentence.push(number);
+    sentence.extend((at > 0).then(|| link("Restore…", PagePath::KeyVersion(key.clone(), revision.0))));
+    let before = versions.get(at + 1).and_then(|(_, row)| as_text(&row.as_ref()?.value));
+    let texts = if is_first { Some("") } else { before }.zip(as_text(&row.value));
+    let diff = texts.and_then(|(old, new)| diff::between(old, new)).unwrap_or_default();
+    if diff.is_empty() {
+        sentence.push(as_text(&row.value).map_or_else(|| quiet("not text"), |value| output(excerpt(value))));
+    }
+    let when = history::time_of(&visit.view, row.modify_index).map(|wall| time(visit, wall));
+    FeedItem { status: None, sentence: sentence.into(), when: when.into(), diff }
 }
 
 /// Page with the last part of a key as its title, and links to the folders above.

@@ -1,31 +1,49 @@
 //! The pages. Each function reads a view and returns a [`Page`].
 
 mod access;
-pub(super) mod cluster;
+mod changes;
+mod cluster;
 pub(super) mod credentials;
 mod events;
+mod instances;
+mod intentions;
 pub(super) mod key_forms;
 mod keys;
 mod leases;
 mod nodes;
+mod overview;
 mod parts;
+mod policies;
+mod proxies;
+mod search;
+mod secrets;
 mod service;
 mod services;
+mod topology;
 
 use http::StatusCode;
 use spine_registry::{Error, registry::ServersReport};
 
+pub(super) use self::parts::excerpt;
 use super::{page::Page, path::PagePath, visit::Visit};
 
 type PageResult = Result<Page, Error>;
 
-/// Page that a visit asks for. `report` is for the page of the cluster.
-pub(super) fn of(visit: &Visit, report: Option<ServersReport>) -> PageResult {
+/// Page that a visit asks for. `report` is for the overview and the page of the cluster.
+pub(super) fn of(visit: &Visit, report: Option<&ServersReport>) -> PageResult {
     match &visit.path {
+        PagePath::Overview => overview::page(visit, report),
+        PagePath::Search => search::page(visit),
+        PagePath::Topology(name) => topology::page(visit, name),
+        PagePath::Intentions => intentions::list(visit),
+        PagePath::Proxies => proxies::list(visit),
+        PagePath::Policies => policies::list(visit),
+        PagePath::Policy(name) => policies::one(visit, name),
+        PagePath::Secrets => secrets::list(visit),
         PagePath::Services => services::list(visit),
         PagePath::Service(name) => service::one(visit, name),
         PagePath::Instance(service, key) | PagePath::Deregister(service, key) => {
-            service::instance(visit, service, key)
+            instances::one(visit, service, key)
         }
         PagePath::Nodes => nodes::list(visit),
         PagePath::Node(name) => nodes::one(visit, name),
@@ -37,7 +55,7 @@ pub(super) fn of(visit: &Visit, report: Option<ServersReport>) -> PageResult {
         PagePath::KeyVersion(key, revision) => key_forms::restore(visit, key, *revision),
         PagePath::Leases => leases::list(visit),
         PagePath::Lease(id) => leases::one(visit, *id),
-        PagePath::Cluster => cluster::overview(visit, &report.unwrap_or_default()),
+        PagePath::Cluster => cluster::overview(visit, report),
         PagePath::Transfer(server) => Ok(cluster::transfer(server)),
         PagePath::Access => access::overview(visit),
         PagePath::AccessCheck => Ok(credentials::question(visit)),

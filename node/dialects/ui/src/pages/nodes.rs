@@ -6,6 +6,7 @@ use spine_core::{AllChecks, EndpointsOn, InstanceHealth, NodeChecks, NodeName, N
 
 use super::{
     PageResult,
+    instances::{self, Served},
     parts::{self, Search, Tally, below, first_tags, missing, node_link, pairs},
 };
 use crate::{
@@ -28,13 +29,10 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     let status = |node: &NodeName| statuses.get(node).copied().unwrap_or(Status::Passing);
     let mut nodes = visit.ask(&Nodes)?;
     let total = nodes.len();
-    nodes.retain(|node| {
-        let meta = node.definition.meta.values().map(|value| &**value);
-        search.allows(status(&node.name))
-            && search.finds(meta.chain([node.name.as_str(), &node.definition.address]))
-    });
+    nodes.retain(|node| search.allows(status(&node.name)) && search.finds_node(node));
     nodes.sort_by_cached_key(|node| Reverse(status(&node.name)));
-    page.paragraph(quiet(format!("{} of {total}", nodes.len())));
+    let by_status = Tally::of(nodes.iter().map(|node| status(&node.name))).pieces();
+    page.paragraph([quiet(format!("{} of {total}", nodes.len()))].into_iter().chain(by_status));
     let shown = shown_rows(visit, "nodes", &nodes).iter().map(|node| node.name.clone());
     let mut instances = BTreeMap::<_, Tally>::new();
     for endpoint in visit.ask(&EndpointsOn(shown.collect()))? {
@@ -45,7 +43,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
             health(status(&node.name)),
             node_link(&node.name),
             code(&node.definition.address),
-            instances.get(&node.name).copied().unwrap_or_default().pieces(),
+            instances.get(&node.name).copied().unwrap_or_default().with_bar(),
             first_tags(pairs(&node.definition.meta)),
         ]
     });
@@ -68,7 +66,8 @@ pub(super) fn one(visit: &Visit, name: &NodeName) -> PageResult {
     ]);
     let endpoints = found.instances.iter().map(|instance| visit.ask(&InstanceHealth(instance.key())));
     let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
-    parts::instances(&mut page, visit, endpoints.iter().flatten().collect());
+    let instances = endpoints.iter().flatten().map(|endpoint| Served { endpoint, sidecar: None });
+    instances::add_rows(&mut page, visit, instances.collect());
     let checks = visit.ask(&NodeChecks(found.node.name.clone()))?;
     parts::checks(&mut page, visit, checks.iter().map(|view| &view.check).collect());
     Ok(page)

@@ -1,13 +1,14 @@
-//! Parts that several pages have: searches, counts by health, and the tables of instances and checks.
+//! Parts that several pages have: searches, counts by health, links, and the table of checks.
 
-use std::{cmp::Reverse, collections::BTreeMap, fmt::Display, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, fmt::Display, iter, sync::Arc};
 
 use http::StatusCode;
-use spine_core::{Check, Endpoint, Key, LeaseId, NodeName, ServiceName, ServiceSummary, Status};
+use spine_core::{Check, Endpoint, Key, LeaseId, Node, NodeName, ServiceName, ServiceSummary, Status};
+use spine_registry::history;
 
 use crate::{
-    limits,
-    page::{Field, Form, Input, Line, Page, Piece, cells, code, health, link, quiet, tag, text, wrapped},
+    chart, limits,
+    page::{Field, Form, Input, Line, Page, Piece, cells, health, lasting, link, quiet, tag, text, wrapped},
     path::PagePath,
     visit::Visit,
 };
@@ -29,7 +30,12 @@ impl Search {
     /// Reads the search of a visit, and adds its form to the page.
     pub(super) fn on(page: &mut Page, visit: &Visit, label: &'static str) -> Self {
         let field = Field::new("q", label, Input::Typed("search"), visit.field("q"));
-        page.search = Some(Form { fields: vec![field], button: "Search" });
+        page.search = Some(Form { fields: vec![field], button: "Filter" });
+        Self::of(visit)
+    }
+
+    /// Reads the search of a visit.
+    pub(super) fn of(visit: &Visit) -> Self {
         Self {
             words: visit.field("q").split_whitespace().take(WORDS_MAX).map(str::to_lowercase).collect(),
             status: Status::parse(visit.field("state")),
@@ -53,6 +59,12 @@ impl Search {
         }
         let all = texts.into_iter().collect::<Vec<_>>().join(" ").to_lowercase();
         self.words.iter().all(|word| all.contains(word))
+    }
+
+    /// True if each word is in the name, the address or the metadata of a node.
+    pub(super) fn finds_node(&self, node: &Node) -> bool {
+        let meta = node.definition.meta.values().map(|value| &**value);
+        self.finds(meta.chain([node.name.as_str(), &node.definition.address]))
     }
 
     /// Words of the search, in lower case.
@@ -80,6 +92,12 @@ impl Tally {
         Self([Status::Passing, Status::Warning, Status::Critical].map(|status| service.count(status)))
     }
 
+    pub(super) fn sum(tallies: impl IntoIterator<Item = Self>) -> Self {
+        tallies
+            .into_iter()
+            .fold(Self::default(), |sum, tally| Self([0, 1, 2].map(|at| sum.0[at] + tally.0[at])))
+    }
+
     pub(super) fn add(&mut self, status: Status) {
         self.0[status as usize] += 1;
     }
@@ -93,6 +111,20 @@ impl Tally {
         }
     }
 
+    pub(super) fn count(self, status: Status) -> usize {
+        self.0[status as usize]
+    }
+
+    pub(super) fn total(self) -> usize {
+        self.0.iter().sum()
+    }
+
+    /// Bar of the proportions, followed by the counts.
+    pub(super) fn with_bar(self) -> impl Iterator<Item = Piece> {
+        let amounts = STATUSES.map(|status| (status.as_str(), self.count(status) as u64));
+        iter::once(Piece::Bar(chart::segments(&amounts))).chain(self.pieces())
+    }
+
     /// Counts that aren't zero, the worst first.
     pub(super) fn pieces(self) -> impl Iterator<Item = Piece> {
         STATUSES.into_iter().filter_map(move |status| {
@@ -100,34 +132,6 @@ impl Tally {
             (count > 0).then(|| Piece::Health(status, format!("{count} {}", status.as_str())))
         })
     }
-}
-
-/// Adds a table of instances, the least healthy first.
-pub(super) fn instances(page: &mut Page, visit: &Visit, mut endpoints: Vec<&Endpoint>) {
-    endpoints.sort_by_key(|endpoint| Reverse(endpoint.status()));
-    let is_of_node = matches!(visit.path, PagePath::Node(_));
-    let columns = [
-        "State",
-        "Instance",
-        if is_of_node { "Service" } else { "Node" },
-        "Address",
-        "Version",
-        "Weight",
-        "Tags",
-    ];
-    page.heading("Instances");
-    page.table(visit, "instances", columns, &endpoints, |endpoint| {
-        let service = &endpoint.instance.service;
-        cells![
-            [health(endpoint.status()), quiet(if endpoint.held { "held" } else { "" })],
-            instance_link(endpoint),
-            if is_of_node { service_link(&service.name) } else { node_link(&endpoint.node.name) },
-            code(address(endpoint.address(), service.port)),
-            version(endpoint).map(text),
-            text(endpoint.weight()),
-            first_tags(&service.tags),
-        ]
-    });
 }
 
 /// Adds a table of checks, the failing ones first. Only the page of an instance has long texts completely.
@@ -142,7 +146,7 @@ pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>
     page.table(
         visit,
         "checks",
-        ["State", "Check", "Instance", "Node", "Kind", "Notes", "Output"],
+        ["State", "Check", "Instance", "Kind", "Failing", "Output"],
         &checks,
         |check| {
             let definition = &check.definition;
@@ -150,10 +154,9 @@ pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>
                 health(check.status),
                 text(if definition.name.is_empty() { definition.id.as_str() } else { &definition.name }),
                 definition.service.as_ref().map_or_else(|| quiet("all"), text),
-                text(&check.node),
                 quiet(definition.kind.as_str()),
-                shown(&definition.notes),
-                shown(&check.output),
+                history::failing_since(&visit.view, check).map(|wall| lasting(visit, wall)),
+                [shown(&check.output), shown(&definition.notes)],
             ]
         },
     );
@@ -184,7 +187,7 @@ pub(super) fn pairs(map: &BTreeMap<Arc<str>, Arc<str>>) -> impl Iterator<Item = 
 }
 
 /// Beginning of a long text.
-pub(super) fn excerpt(text: &str) -> String {
+pub(crate) fn excerpt(text: &str) -> String {
     let end = text.floor_char_boundary(limits::UI_OUTPUT_BYTES_MAX);
     format!("{}{}", &text[..end], if end < text.len() { "…" } else { "" })
 }
@@ -212,8 +215,15 @@ pub(super) fn address(host: &str, port: u16) -> String {
     }
 }
 
-fn version(endpoint: &Endpoint) -> Option<&Arc<str>> {
-    endpoint.instance.service.meta.get("version")
+/// Text with a capital as its first letter.
+pub(super) fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+}
+
+/// Number with its noun, such as "1 node" or "3 nodes".
+pub(super) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 pub(super) fn service_link(name: &ServiceName) -> Piece {

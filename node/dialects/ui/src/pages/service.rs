@@ -1,125 +1,145 @@
-//! Pages of one service, and of one of its instances.
+//! Page of one service: its state and traffic, what has changed, its instances, and its neighbours.
 
-use spine_core::{
-    ConfigKind, InstanceHealth, InstanceKey, IntentionsFor, OneConfigEntry, ServiceHealth, ServiceName,
-    ServiceSummary, Status,
-    mesh::ANY_SERVICE,
-    stored::{ChainPart, ConfigKey},
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use spine_core::{Endpoint, MeshEndpoints, ServiceHealth, ServiceName, ServiceSummary, Status};
+use spine_registry::{
+    history::{self, ChangeKind, Described, History},
+    shares::{self, ShareSource},
 };
-use spine_registry::mesh::permissions;
 
 use super::{
-    PageResult,
-    parts::{self, Tally, address, below, instance_link, missing, node_link, pairs, service_link},
-    services::versions,
+    PageResult, changes,
+    instances::{self, Served, check_line},
+    parts::{Tally, below, counted, excerpt, instance_link, missing},
+    services::share_bar,
+    topology,
 };
 use crate::{
-    page::{Form, Page, Piece, cells, code, health, link, quiet, tag, text, wrapped},
+    chart::Lanes,
+    limits,
+    page::{Block, Figure, Line, Page, Verdict, button, link, quiet, text},
     path::PagePath,
     visit::Visit,
 };
 
+/// Changes that the timeline lists until the reader asks for more. Its drawing has all.
+const CHANGES_SHOWN: usize = 6;
+/// Shares that are named in large type.
+const SHARES_SHOWN: usize = 4;
+
 pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let mut page = below("Services", &PagePath::Services, name);
     let endpoints = visit.ask(&ServiceHealth(name.clone()))?;
+    let history = history::of_service(&visit.view, name, limits::UI_ROWS_MAX);
     let Some(summary) = ServiceSummary::of(&endpoints) else {
+        // The history tells who removed the last instance.
+        if let Some(history) = history.ok().filter(|history| !history.changes.is_empty()) {
+            add_timeline(&mut page, visit, &history);
+        }
         return Ok(missing(page, "service"));
     };
-    page.facts([
-        ("Instances", Tally::of_service(&summary).pieces().into()),
-        ("Versions by weight", versions(&summary)),
-    ]);
-    parts::instances(&mut page, visit, endpoints.iter().collect());
-    parts::checks(&mut page, visit, endpoints.iter().flat_map(|endpoint| &endpoint.checks).collect());
+    let proxies = visit.ask(&MeshEndpoints(name.clone()))?;
+    let instances = with_sidecars(&endpoints, &proxies);
+    let tally = Tally::of(instances.iter().map(Served::status));
+    page.actions = vec![button("Topology", PagePath::Topology(name.clone()))];
+    page.blocks.push(Block::Verdict(verdict(visit, tally, &instances)));
 
-    let described: Vec<_> =
-        endpoints.iter().filter(|endpoint| !endpoint.instance.service.meta.is_empty()).collect();
-    page.heading("Metadata");
-    page.table(visit, "metadata", ["Instance", "Node", "Metadata"], &described, |endpoint| {
-        cells![
-            instance_link(endpoint),
-            text(&endpoint.node.name),
-            pairs(&endpoint.instance.service.meta).map(wrapped)
-        ]
-    });
+    let sidecars = Tally::of(instances.iter().filter_map(|instance| instance.sidecar).map(Endpoint::status));
+    let mut figures =
+        vec![Figure::new("Instances", text(tally.total()), Tally::of_service(&summary).with_bar())];
+    figures.extend(
+        (sidecars.total() > 0).then(|| Figure::new("Sidecars", text(sidecars.total()), sidecars.with_bar())),
+    );
+    figures.extend(traffic(visit, &summary));
+    page.blocks.push(Block::Figures(figures));
 
-    let splitter = visit.ask(&OneConfigEntry(ConfigKey::new(ConfigKind::ServiceSplitter, name.as_str())))?;
-    let splits = match splitter.as_ref().map(|row| &row.content.part) {
-        Some(ChainPart::Splitter(splits)) => &splits[..],
-        _ => &[],
-    };
-    page.heading("Split of the traffic in the mesh");
-    page.table(visit, "splits", ["Share", "Service", "Subset"], splits, |split| {
-        let service = if split.to.service.is_empty() { name.as_str() } else { &split.to.service };
-        cells![text(format!("{}%", f64::from(split.weight) / 100.0)), text(service), text(&split.to.subset)]
-    });
-    add_callers(&mut page, visit, name);
+    add_timeline(&mut page, visit, &history?);
+    instances::add_rows(&mut page, visit, instances);
+    topology::neighbours(&mut page, visit, name);
     Ok(page)
 }
 
-fn add_callers(page: &mut Page, visit: &Visit, name: &ServiceName) {
-    page.heading("Who may call it in the mesh");
-    let Ok(callers) = visit.ask(&IntentionsFor(name.as_str().into())) else {
-        return page.paragraph(quiet("You may not read its intentions."));
+fn with_sidecars<'a>(endpoints: &'a [Endpoint], proxies: &'a [Endpoint]) -> Vec<Served<'a>> {
+    let by_instance = |sidecar: &'a Endpoint| {
+        Some(((&sidecar.node.name, &*sidecar.instance.details.proxy.as_ref()?.destination_id), sidecar))
     };
-    let named = callers.named.iter().map(|(caller, allowed)| (Some(caller), *allowed));
-    let rows: Vec<_> = named.chain([(None, callers.others)]).collect();
-    let others = if rows.len() > 1 { "all other services" } else { "all services" };
-    let entry = visit.ask(&OneConfigEntry(ConfigKey::new(ConfigKind::ServiceIntentions, name.as_str())));
-    let permissions =
-        entry.ok().flatten().map(|row| permissions::by_source(&row.content)).unwrap_or_default();
-    page.table(visit, "callers", ["Decision", "Caller"], &rows, |(caller, allowed)| {
-        let (status, word) = if permissions.contains_key(caller.map_or(ANY_SERVICE, |name| &**name)) {
-            (Status::Warning, "by permissions")
-        } else if *allowed {
-            (Status::Passing, "allowed")
+    let sidecars: BTreeMap<_, _> = proxies.iter().filter_map(by_instance).collect();
+    let served = |endpoint: &'a Endpoint| Served {
+        endpoint,
+        sidecar: sidecars.get(&(&endpoint.node.name, endpoint.instance.service.id.as_str())).copied(),
+    };
+    endpoints.iter().map(served).collect()
+}
+
+/// State of the service, with the worst check of its worst instance.
+fn verdict(visit: &Visit, tally: Tally, instances: &[Served<'_>]) -> Verdict {
+    let worst = instances.iter().min_by_key(|instance| Reverse(instance.status()));
+    let Some(worst) = worst.filter(|worst| worst.status() != Status::Passing) else {
+        let held = instances.iter().filter(|instance| instance.endpoint.held).count();
+        let (status, headline, detail) = if held > 0 {
+            (
+                Status::Warning,
+                "Failures are held",
+                format!("Critical, but served as passing: {}.", counted(held, "instance")),
+            )
+        } else if instances.iter().all(|instance| instance.checks().is_empty()) {
+            (
+                Status::Passing,
+                "Passing",
+                "No instance has a health check, so a failure would go unnoticed.".to_owned(),
+            )
         } else {
-            (Status::Critical, "denied")
+            (Status::Passing, "Passing", "All health checks pass.".to_owned())
         };
-        cells![Piece::Health(status, word.into()), caller.map_or_else(|| quiet(others), text)]
-    });
+        return Verdict { status: Some(status), headline: headline.to_owned(), detail: text(detail).into() };
+    };
+    let status = worst.status();
+    let verb = match (status, tally.count(status)) {
+        (Status::Critical, 1) => "is critical",
+        (Status::Critical, _) => "are critical",
+        (Status::Warning | Status::Passing, 1) => "has a warning",
+        (Status::Warning | Status::Passing, _) => "have a warning",
+    };
+    let culprit = worst.sidecar.filter(|_| worst.endpoint.status() != status).unwrap_or(worst.endpoint);
+    let check = worst.checks().first().map(|check| check_line(visit, check)).unwrap_or_default();
+    Verdict {
+        status: Some(tally.status()),
+        headline: format!("{} of {} {verb}", tally.count(status), counted(tally.total(), "instance")),
+        detail: [instance_link(culprit)].into_iter().chain(check.0).collect(),
+    }
 }
 
-/// Shows everything about an instance, or asks whether it is to be deregistered.
-pub(super) fn instance(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageResult {
-    let mut page = below("Services", &PagePath::Services, &key.id);
-    page.trail.push(service_link(name));
-    let Some(endpoint) = visit.ask(&InstanceHealth(key.clone()))? else {
-        return Ok(missing(page, "instance"));
+fn traffic(visit: &Visit, summary: &ServiceSummary) -> Option<Figure> {
+    let shares = shares::of(&visit.view, summary)?;
+    let source = match shares.source {
+        ShareSource::Split => "By the split of the traffic in the mesh",
+        ShareSource::Resolver => "By the resolver of the service in the mesh",
+        ShareSource::Weights => "By the weights of the instances that aren't critical",
     };
-    let service = &endpoint.instance.service;
-    let details = &endpoint.instance.details;
-    let addresses =
-        service.tagged_addresses.iter().map(|(name, at)| format!("{name}={}", address(&at.address, at.port)));
-    page.facts([
-        ("State", health(endpoint.status()).into()),
-        ("Service", service_link(&service.name).into()),
-        ("Kind", text(&service.kind).into()),
-        ("Node", node_link(&endpoint.node.name).into()),
-        ("Address", [code(address(endpoint.address(), service.port)), code(&service.socket_path)].into()),
-        ("Other addresses", addresses.map(tag).into()),
-        ("Named ports", details.ports.iter().map(|port| tag(format!("{}={}", port.name, port.port))).into()),
-        ("Locality", [text(&details.locality.region), text(&details.locality.zone)].into()),
-        (
-            "Weight",
-            text(format!(
-                "{} if passing, {} with a warning",
-                service.weights.passing, service.weights.warning
-            ))
-            .into(),
-        ),
-        ("Tags", service.tags.iter().map(tag).into()),
-        ("Metadata", pairs(&service.meta).map(tag).into()),
-        ("Changed at index", text(endpoint.instance.modify_index).into()),
-    ]);
-    if matches!(visit.path, PagePath::Deregister(..)) {
-        page.paragraph(text(
-            "Clients will no longer find this instance. A program that still runs may register it again.",
+    let mut named: Vec<_> =
+        shares.shares.iter().take(SHARES_SHOWN).map(|share| excerpt(&share.to_string())).collect();
+    named.extend(
+        shares.shares.len().checked_sub(SHARES_SHOWN).filter(|more| *more > 0).map(|more| format!("+{more}")),
+    );
+    Some(Figure::new("Traffic", text(named.join(" · ")), Line::from([share_bar(&shares), quiet(source)])))
+}
+
+fn add_timeline(page: &mut Page, visit: &Visit, history: &History) {
+    page.heading("Timeline");
+    let mark = |change: &Described| {
+        let status = if let ChangeKind::Status(status) = change.kind { Some(status) } else { None };
+        change.time.map(|wall| (wall, status, format!("{wall}: {}", excerpt(&change.sentence.to_string()))))
+    };
+    page.blocks.extend(
+        Lanes::new(history.changes.iter().filter_map(mark).collect(), visit.view.wall()).map(Block::Lanes),
+    );
+    let limit = if visit.field("timeline") == "all" { limits::UI_ROWS_MAX } else { CHANGES_SHOWN };
+    changes::add(page, visit, history, limit);
+    if let Some(more) = history.changes.len().checked_sub(limit).filter(|more| *more > 0) {
+        page.paragraph(link(
+            format!("Show {}", counted(more, "earlier change")),
+            visit.with_field("timeline", "all"),
         ));
-        page.form = Some(Form { fields: Vec::new(), button: "Deregister" });
-    } else {
-        page.paragraph(link("Deregister…", PagePath::Deregister(name.clone(), key.clone())));
-        parts::checks(&mut page, visit, endpoint.checks.iter().collect());
     }
-    Ok(page)
 }

@@ -5,68 +5,135 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use spine_core::{NodeServices, Nodes, OneMember, ServiceName, ServiceSummaries, ServiceSummary};
-use spine_registry::Error;
+use spine_core::{
+    NodeServices, Nodes, OneMember, ServiceName, ServiceSummaries, ServiceSummary, Status,
+    access::{Access, Need, Resource},
+    mesh::SIDECAR_SUFFIX,
+};
+use spine_registry::{
+    Error,
+    shares::{self, Shares},
+};
 
 use super::{
     PageResult,
     parts::{STATUSES, Search, Tally, first_tags, service_link},
 };
 use crate::{
-    page::{Block, Line, Page, cells, health, quiet, text},
+    chart,
+    page::{Block, Line, Page, Piece, cells, health, quiet, text},
     visit::Visit,
 };
+
+/// Classes of the colours of shares.
+const SHARE_CLASSES: [&str; 4] = ["share-0", "share-1", "share-2", "share-3"];
+
+/// Service with its sidecars, which the catalog has as a service of their own.
+#[derive(Clone, Copy)]
+pub(super) struct Listed<'a> {
+    pub(super) own: &'a ServiceSummary,
+    sidecars: Option<&'a ServiceSummary>,
+}
+
+impl<'a> Listed<'a> {
+    /// Joins each service with the one that has the default name of its sidecars.
+    pub(super) fn all(summaries: &'a [ServiceSummary]) -> Vec<Self> {
+        let by_owner = |summary: &'a ServiceSummary| {
+            Some((summary.name.as_str().strip_suffix(SIDECAR_SUFFIX)?, summary))
+        };
+        let sidecars: BTreeMap<_, _> = summaries.iter().filter_map(by_owner).collect();
+        let with_sidecars = |own: &'a ServiceSummary| {
+            let name = own.name.as_str();
+            // A sidecar has no sidecar. A service with such a name keeps a row of its own.
+            Self { own, sidecars: sidecars.get(name).copied().filter(|_| !name.ends_with(SIDECAR_SUFFIX)) }
+        };
+        let mut listed: Vec<_> = summaries.iter().map(with_sidecars).collect();
+        let joined: BTreeSet<_> = listed.iter().filter_map(|service| Some(&service.sidecars?.name)).collect();
+        listed.retain(|service| !joined.contains(&service.own.name));
+        listed
+    }
+
+    /// Health of the instances or of their sidecars, whichever is worse.
+    pub(super) fn status(&self) -> Status {
+        let own = Tally::of_service(self.own).status();
+        self.sidecars.map_or(own, |sidecars| own.max(Tally::of_service(sidecars).status()))
+    }
+
+    fn summaries(&self) -> impl Iterator<Item = &'a ServiceSummary> + use<'a> {
+        [self.own].into_iter().chain(self.sidecars)
+    }
+}
 
 /// Lists the services, one on each line, the least healthy first.
 pub(super) fn list(visit: &Visit) -> PageResult {
     let mut page = Page::new("Services");
     let search = Search::with_status(&mut page, visit, "Name, tag or node");
     let answer = visit.view.ask(&ServiceSummaries)?;
-    let all = answer.value.services;
-    let mut services = found(visit, &search, &all)?;
-    services.sort_by_key(|service| Reverse(Tally::of_service(service).status()));
+    let all = Listed::all(&answer.value.services);
+    let services = found(visit, &search, &all)?;
 
-    let by_status = Tally::of(services.iter().map(|service| Tally::of_service(service).status())).pieces();
+    let by_status = Tally::of(services.iter().map(Listed::status)).pieces();
     let hidden = answer.is_restricted.then(|| quiet("Others are hidden, because you may not read them."));
     page.paragraph(
         [quiet(format!("{} of {}", services.len(), all.len()))].into_iter().chain(by_status).chain(hidden),
     );
-    let columns = ["State", "Service", "Instances", "Versions by weight", "Tags"];
-    page.table(visit, "services", columns, &services, |service| {
-        let tally = Tally::of_service(service);
-        cells![
-            health(tally.status()),
-            service_link(&service.name),
-            tally.pieces(),
-            versions(service),
-            first_tags(&service.tags)
-        ]
-    });
-    if !answer.is_restricted && all.iter().all(|service| service.name.as_str() == "consul") {
-        add_first_step(&mut page, visit)?;
+    add_table(&mut page, visit, services);
+    if !answer.is_restricted {
+        add_first_step(&mut page, visit, &all)?;
     }
     Ok(page)
 }
 
+pub(super) fn add_table(page: &mut Page, visit: &Visit, mut services: Vec<Listed<'_>>) {
+    services.sort_by_key(|service| Reverse(service.status()));
+    let columns = ["State", "Service", "Instances", "Sidecars", "Traffic", "Tags"];
+    page.table(visit, "services", columns, &services, |service| {
+        cells![
+            health(service.status()),
+            service_link(&service.own.name),
+            Tally::of_service(service.own).with_bar(),
+            service.sidecars.map(Tally::of_service).unwrap_or_default().pieces(),
+            shares::of(&visit.view, service.own).map(|shares| traffic(&shares)).unwrap_or_default(),
+            first_tags(&service.own.tags)
+        ]
+    });
+}
+
+/// Shares with their source. A single target gets everything, whatever decides that.
+fn traffic(shares: &Shares) -> Line {
+    if let [only] = &shares.shares[..] {
+        return first_tags([&only.target]);
+    }
+    let mut line = first_tags(&shares.shares);
+    line.0.push(quiet(format!("by {}", shares.source.as_str())));
+    line
+}
+
+pub(super) fn share_bar(shares: &Shares) -> Piece {
+    let amounts = shares.shares.iter().map(|share| u64::from(share.hundredths));
+    Piece::Bar(chart::segments(&SHARE_CLASSES.into_iter().cycle().zip(amounts).collect::<Vec<_>>()))
+}
+
 /// Services that a search finds: each word is in the name, a tag, the status of an instance, or the name of a
 /// node.
-fn found<'a>(
+pub(super) fn found<'a>(
     visit: &Visit,
     search: &Search,
-    all: &'a [ServiceSummary],
-) -> Result<Vec<&'a ServiceSummary>, Error> {
+    all: &[Listed<'a>],
+) -> Result<Vec<Listed<'a>>, Error> {
     let mut services: Vec<_> =
-        all.iter().filter(|service| search.allows(Tally::of_service(service).status())).collect();
+        all.iter().filter(|service| search.allows(service.status())).copied().collect();
     let on_nodes = by_word_in_node(visit, search)?;
     for word in search.words() {
-        services.retain(|service| {
+        let has_word = |service: &ServiceSummary| {
             let statuses = STATUSES.into_iter().filter(|status| service.count(*status) > 0);
             let tags = service.tags.iter().map(|tag| &**tag);
             let mut texts =
                 tags.chain([service.name.as_str()]).chain(statuses.map(|status| -> &str { status.as_str() }));
             on_nodes.get(word).is_some_and(|names| names.contains(&service.name.folded()))
                 || texts.any(|text| text.to_lowercase().contains(word))
-        });
+        };
+        services.retain(|service| service.summaries().any(has_word));
     }
     Ok(services)
 }
@@ -91,19 +158,12 @@ fn by_word_in_node<'a>(
     Ok(services)
 }
 
-/// Versions of a service. If there are several, each has its share of the present weights.
-pub(super) fn versions(service: &ServiceSummary) -> Line {
-    let is_mixed = service.weights.len() > 1;
-    let total = service.weights.values().sum::<u64>().max(1);
-    first_tags(service.weights.iter().filter_map(|(version, weight)| {
-        let share = (100 * weight + total / 2) / total;
-        let version = version.as_ref()?;
-        Some(if is_mixed { format!("{version} · {share}%") } else { version.to_string() })
-    }))
-}
-
-/// Shows how to register the first service.
-fn add_first_step(page: &mut Page, visit: &Visit) -> Result<(), Error> {
+/// Shows how to register the first service, if there is none.
+pub(super) fn add_first_step(page: &mut Page, visit: &Visit, all: &[Listed<'_>]) -> Result<(), Error> {
+    let sees_all = visit.view.would_allow(&Need::all(Access::Read, Resource::Service));
+    if !sees_all || all.iter().any(|service| service.own.name.as_str() != "consul") {
+        return Ok(());
+    }
     let server = visit.ask(&OneMember(visit.status.name.clone()))?;
     let address =
         server.map(|server| server.member.grpc_address.clone()).filter(|address| !address.is_empty());

@@ -1,0 +1,164 @@
+//! Rows of instances, and the page of one instance.
+
+use std::cmp::Reverse;
+
+use spine_core::{Check, Endpoint, InstanceHealth, InstanceKey, ServiceName, Status};
+use spine_registry::history;
+
+use super::{
+    PageResult,
+    parts::{
+        self, address, below, excerpt, first_tags, instance_link, missing, node_link, pairs, service_link,
+    },
+};
+use crate::{
+    page::{
+        Block, FoldedRow, Form, Line, Page, Piece, button, cells, code, filled, health, lasting, output,
+        quiet, strong, tag, text,
+    },
+    path::PagePath,
+    visit::Visit,
+};
+
+/// Checks, tags or pairs of metadata that an opened row shows. The instance's page has all.
+const DETAILS_SHOWN: usize = 12;
+
+/// Instance with the sidecar through which the mesh reaches it.
+pub(super) struct Served<'a> {
+    pub(super) endpoint: &'a Endpoint,
+    pub(super) sidecar: Option<&'a Endpoint>,
+}
+
+impl Served<'_> {
+    pub(super) fn status(&self) -> Status {
+        self.endpoint.status().max(self.sidecar.map_or(Status::Passing, Endpoint::status))
+    }
+
+    /// Checks of both, the worst first.
+    pub(super) fn checks(&self) -> Vec<&Check> {
+        // Both have the checks of their node.
+        let of_sidecar = self
+            .sidecar
+            .iter()
+            .flat_map(|sidecar| &sidecar.checks)
+            .filter(|check| check.definition.service.is_some());
+        let mut checks: Vec<&Check> =
+            self.endpoint.checks.iter().chain(of_sidecar).map(|check| &**check).collect();
+        checks.sort_by_key(|check| Reverse(check.status));
+        checks
+    }
+}
+
+/// Adds one row for each instance, the least healthy first.
+pub(super) fn add_rows(page: &mut Page, visit: &Visit, mut instances: Vec<Served<'_>>) {
+    instances.sort_by_cached_key(|instance| Reverse(instance.status()));
+    page.heading("Instances");
+    page.paged(visit, "instances", &instances, |shown| {
+        Block::Rows(shown.iter().map(|instance| row(visit, instance)).collect())
+    });
+}
+
+fn row(visit: &Visit, instance: &Served<'_>) -> FoldedRow {
+    let Served { endpoint, sidecar } = *instance;
+    let service = &endpoint.instance.service;
+    let version = service.meta.get("version");
+    let mut remarks =
+        first_tags(version.into_iter().chain(service.tags.iter().filter(|tag| Some(*tag) != version)));
+    remarks.0.extend(endpoint.held.then(|| quiet("held")));
+    let failing = sidecar.map(Endpoint::status).filter(|status| *status != Status::Passing);
+    remarks.0.extend(failing.map(|status| Piece::Health(status, "sidecar".to_owned())));
+    let mut facts = filled([
+        (
+            "Instance",
+            [
+                instance_link(endpoint),
+                quiet("of"),
+                service_link(&service.name),
+                quiet("on"),
+                node_link(&endpoint.node.name),
+            ]
+            .into(),
+        ),
+        (
+            "Sidecar",
+            sidecar.iter().flat_map(|sidecar| [health(sidecar.status()), instance_link(sidecar)]).into(),
+        ),
+        ("Weight", text(endpoint.weight()).into()),
+        ("Tags", service.tags.iter().take(DETAILS_SHOWN).map(|name| tag(excerpt(name))).into()),
+        ("Metadata", pairs(&service.meta).take(DETAILS_SHOWN).map(|pair| tag(excerpt(&pair))).into()),
+    ]);
+    let checks = instance.checks();
+    facts.extend(checks.iter().take(DETAILS_SHOWN).map(|check| {
+        let is_own = check.definition.service.as_ref().is_none_or(|id| *id == service.id);
+        (if is_own { "Check" } else { "Sidecar check" }.to_owned(), check_line(visit, check))
+    }));
+    FoldedRow {
+        key: PagePath::Instance(service.name.clone(), endpoint.instance.key()).to_string(),
+        summary: cells![
+            health(instance.status()),
+            strong(&service.id),
+            quiet(if matches!(visit.path, PagePath::Node(_)) {
+                service.name.as_str()
+            } else {
+                endpoint.node.name.as_str()
+            }),
+            code(address(endpoint.address(), service.port)),
+            remarks,
+        ],
+        facts,
+    }
+}
+
+/// Name of a check, since when it fails, and its output.
+pub(super) fn check_line(visit: &Visit, check: &Check) -> Line {
+    let definition = &check.definition;
+    let name = if definition.name.is_empty() { definition.id.as_str() } else { &definition.name };
+    let since = history::failing_since(&visit.view, check);
+    let since = since.map(|wall| lasting(visit, wall));
+    let status = [text(excerpt(name)), health(check.status)];
+    status.into_iter().chain(since).chain([output(excerpt(check.output.trim()))]).collect()
+}
+
+/// Shows everything about an instance, or asks whether it is to be deregistered.
+pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageResult {
+    let mut page = below("Services", &PagePath::Services, &key.id);
+    page.trail.push(service_link(name));
+    let Some(endpoint) = visit.ask(&InstanceHealth(key.clone()))? else {
+        return Ok(missing(page, "instance"));
+    };
+    let service = &endpoint.instance.service;
+    let details = &endpoint.instance.details;
+    let addresses =
+        service.tagged_addresses.iter().map(|(name, at)| format!("{name}={}", address(&at.address, at.port)));
+    page.facts([
+        ("State", health(endpoint.status()).into()),
+        ("Service", service_link(&service.name).into()),
+        ("Kind", text(&service.kind).into()),
+        ("Node", node_link(&endpoint.node.name).into()),
+        ("Address", [code(address(endpoint.address(), service.port)), code(&service.socket_path)].into()),
+        ("Other addresses", addresses.map(tag).into()),
+        ("Named ports", details.ports.iter().map(|port| tag(format!("{}={}", port.name, port.port))).into()),
+        ("Locality", [text(&details.locality.region), text(&details.locality.zone)].into()),
+        (
+            "Weight",
+            text(format!(
+                "{} if passing, {} with a warning",
+                service.weights.passing, service.weights.warning
+            ))
+            .into(),
+        ),
+        ("Tags", service.tags.iter().map(tag).into()),
+        ("Metadata", pairs(&service.meta).map(tag).into()),
+        ("Changed at index", text(endpoint.instance.modify_index).into()),
+    ]);
+    if matches!(visit.path, PagePath::Deregister(..)) {
+        page.paragraph(text(
+            "Clients will no longer find this instance. A program that still runs may register it again.",
+        ));
+        page.form = Some(Form { fields: Vec::new(), button: "Deregister" });
+    } else {
+        page.actions = vec![button("Deregister…", PagePath::Deregister(name.clone(), key.clone()))];
+        parts::checks(&mut page, visit, endpoint.checks.iter().collect());
+    }
+    Ok(page)
+}

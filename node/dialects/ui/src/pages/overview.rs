@@ -1,0 +1,155 @@
+//! First page: what is failing, since when, and what has changed just before.
+
+use spine_core::{Failure, InstanceKey, ServiceSummaries, Status};
+use spine_registry::{
+    overview::{self, Finding, Overview},
+    registry::ServersReport,
+};
+
+use super::{
+    PageResult, changes,
+    parts::{Tally, capitalized, counted, excerpt, node_link, service_link},
+    services::{self, Listed},
+};
+use crate::{
+    chart::Chart,
+    page::{Block, FeedItem, Figure, Line, Page, Piece, Verdict, health, lasting, link, output, quiet, text},
+    path::PagePath,
+    visit::Visit,
+};
+
+/// Failures that are listed. The lists of services and nodes have all.
+const FAILURES_SHOWN: usize = 6;
+const CHANGES_SHOWN: usize = 6;
+
+pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult {
+    let mut page = Page::new("Overview");
+    let upkeep = visit.site.host.as_ref().and_then(|host| host.upkeep());
+    let overview = overview::of(&visit.view, &visit.status, report, upkeep.as_ref())?;
+    let summaries = visit.ask(&ServiceSummaries)?.services;
+    let services = Listed::all(&summaries);
+    let by_service = Tally::of(services.iter().map(Listed::status));
+    let by_instance = Tally::sum(summaries.iter().map(Tally::of_service));
+
+    page.blocks.push(Block::Verdict(verdict(&overview, by_service)));
+    page.blocks.push(Block::Figures(vec![
+        Figure::new("Services", link(by_service.total(), PagePath::Services), by_service.with_bar()),
+        Figure::new("Instances and sidecars", text(by_instance.total()), by_instance.with_bar()),
+    ]));
+    if !overview.is_restricted {
+        services::add_first_step(&mut page, visit, &services)?;
+    }
+    add_failures(&mut page, visit, &overview);
+    if overview.failures.is_empty() {
+        page.heading("Latest changes");
+    } else {
+        page.half_heading("Latest changes");
+    }
+    changes::add(&mut page, visit, &overview.history, CHANGES_SHOWN);
+
+    page.half_heading("Instances by state");
+    match &overview.chart {
+        Some(series) => {
+            page.blocks.push(Block::Chart(Chart::new(series)));
+            if series.counts.contains(&None) {
+                page.paragraph(quiet("Grey: unknown to this server."));
+            }
+        }
+        None => page.paragraph(quiet("The chart needs the right to read all services and nodes.")),
+    }
+    page.half_heading("Cluster");
+    let findings = [&overview.restart].into_iter().chain(&overview.upkeep);
+    page.blocks.push(Block::Facts(
+        findings.map(|finding| (capitalized(finding.subject), state_of(finding))).collect(),
+    ));
+    Ok(page)
+}
+
+fn verdict(overview: &Overview, services: Tally) -> Verdict {
+    let down = services.count(Status::Critical);
+    let degraded = services.count(Status::Warning);
+    let (status, headline) = match (down, degraded) {
+        (0, 0) if !overview.failures.is_empty() => {
+            (Some(Status::Warning), "Some checks are failing".to_owned())
+        }
+        (0, 0) if !overview.is_restricted => (Some(Status::Passing), "All services are passing".to_owned()),
+        (0, 0) if services.total() == 0 => (None, "There is no service that you may read".to_owned()),
+        (0, 0) => (Some(Status::Passing), "All services that you may read are passing".to_owned()),
+        (0, _) => (Some(Status::Warning), format!("{} degraded", counted(degraded, "service"))),
+        (_, 0) => (Some(Status::Critical), format!("{} down", counted(down, "service"))),
+        _ => (Some(Status::Critical), format!("{} down, {degraded} degraded", counted(down, "service"))),
+    };
+    // A cluster that can't write, or an expired certificate, mustn't hide behind healthy services.
+    let mut findings = [&overview.cluster].into_iter().chain(&overview.upkeep);
+    let urgent = findings.find(|finding| finding.status == Some(Status::Critical));
+    match urgent.filter(|_| status != Some(Status::Critical)) {
+        Some(finding) => Verdict {
+            status: finding.status,
+            headline: capitalized(&finding.text),
+            detail: text(headline).into(),
+        },
+        None => {
+            let sentence = capitalized(&overview.cluster.text);
+            match overview.cluster.status.filter(|own| *own != Status::Passing) {
+                Some(own) => Verdict {
+                    status: status.max(Some(own)),
+                    headline,
+                    detail: Piece::Health(own, sentence).into(),
+                },
+                None => Verdict { status, headline, detail: text(sentence).into() },
+            }
+        }
+    }
+}
+
+fn state_of(finding: &Finding) -> Line {
+    match finding.status {
+        Some(status) => Piece::Health(status, finding.text.clone()).into(),
+        None => quiet(&finding.text).into(),
+    }
+}
+
+fn add_failures(page: &mut Page, visit: &Visit, overview: &Overview) {
+    if overview.failures.is_empty() {
+        return;
+    }
+    page.half_heading("Failing now");
+    let shown = overview.failures.iter().take(FAILURES_SHOWN);
+    page.blocks.push(Block::Feed(shown.map(|failure| failure_item(visit, failure)).collect()));
+    let more = overview.more_failures + overview.failures.len().saturating_sub(FAILURES_SHOWN);
+    if more > 0 {
+        page.paragraph([
+            quiet(format!("And {more} more:")),
+            link("all services", PagePath::Services),
+            link("all nodes", PagePath::Nodes),
+        ]);
+    }
+}
+
+fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
+    let mut sentence = match (&failure.service, &failure.instance) {
+        (Some(service), Some(id)) => {
+            let key = InstanceKey { node: failure.node.clone(), id: id.clone() };
+            let instance = link(id, PagePath::Instance(service.clone(), key));
+            vec![service_link(service), quiet("›"), instance, quiet(format!("on {}", failure.node))]
+        }
+        _ => vec![text("Node"), node_link(&failure.node)],
+    };
+    sentence.push(health(failure.status));
+    let others = failure.instances.saturating_sub(1);
+    if failure.service.is_some() && others > 0 {
+        sentence.push(quiet(format!("and {others} more")));
+    }
+    let said = failure.output.trim();
+    sentence.push(output(excerpt(&if said.is_empty() {
+        failure.check.to_string()
+    } else {
+        format!("{}: {said}", failure.check)
+    })));
+    FeedItem {
+        status: Some(failure.status),
+        sentence: sentence.into(),
+        when: failure.since.map_or_else(|| quiet("start unknown"), |wall| lasting(visit, wall)).into(),
+        diff: Vec::new(),
+    }
+}
