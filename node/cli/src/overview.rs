@@ -164,7 +164,7 @@ impl Row for FailureRow {
         let place = match (&self.instance, self.instances) {
             (None, _) => check.clone(),
             (Some(id), 0 | 1) => format!("{id} on {node}"),
-            (Some(id), count) => format!("{count} instances, such as {id} on {node}"),
+            (Some(id), count) => format!("{count} instances or sidecars, such as {id} on {node}"),
         };
         vec![name, self.status.into(), self.age.clone(), with_output(&place, &self.output)]
     }

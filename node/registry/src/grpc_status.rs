@@ -136,7 +136,7 @@ impl From<CursorError> for Status {
 /// state `view` shows.
 pub fn of_other_history(index: Index, view: &View) -> Status {
     let text = format!(
-        "index {index} is of another life of the cluster, which stands at {}: its data were restored or begun anew",
+        "index {index} is ahead of the cluster, which is at {}: its data were restored or replaced",
         view.index()
     );
     compacted(text, view.oldest_event())
@@ -147,7 +147,7 @@ fn compacted(text: String, oldest: Index) -> Status {
     let mut status = Status::out_of_range(text);
     let row = RejectionRow {
         code: "compacted",
-        meaning: "what lies behind the index is no longer kept, or the index is of another life of the cluster",
+        meaning: "the changes after the index are no longer kept, or the index is from before the data were replaced",
         remedy: "read the present state and watch from its applied_index",
         retry: false,
     };
@@ -191,7 +191,7 @@ fn row(error: &Error) -> RejectionRow {
             ("unsupported", "this release can't do that", "see the documentation of this release", false)
         }
         Error::NoMember(_) => ("no_member", "no server has this name", "look at the list of members", false),
-        Error::Unsafe(_) => ("unsafe", "the cluster could not go on", "", false),
+        Error::Unsafe(_) => ("unsafe", "the change would leave the cluster unable to work", "", false),
         Error::NoSealKey(_) => (
             "no_seal_key",
             "the server doesn't have the sealing key that protects secrets",

@@ -121,7 +121,7 @@ pub fn cluster(view: &View, status: &NodeStatus, servers: Option<&ServersReport>
     match servers {
         Some(report) if !report.servers.is_empty() => servers::judge(&report.servers),
         _ if status.leader.is_none() => servers::without_leader(),
-        _ if is_operator(view) => servers::unknown("unknown, because the leader didn't answer in time"),
+        _ if is_operator(view) => servers::silent_leader(),
         _ => servers::unknown(NEEDS_RIGHT),
     }
 }

@@ -107,7 +107,8 @@ fn by_weight(service: &ServiceSummary) -> Option<Shares> {
     }
     let shares = service.weights.iter().map(|(version, weight)| {
         // Whole percents are enough, except that a small share mustn't look like none or all.
-        let exact = (u64::from(WHOLE) * weight).div_ceil(total);
+        let exact =
+            (u64::from(WHOLE) * weight).div_ceil(total).min(u64::from(WHOLE) - u64::from(*weight < total));
         let rounded = if (100..=9_900).contains(&exact) { (exact + 50) / 100 * 100 } else { exact };
         Share {
             target: version.as_deref().unwrap_or("no version").to_owned(),

@@ -1,5 +1,7 @@
 //! The help of every command of the program.
 
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
 use std::collections::BTreeMap;
 
 use clap::{Command, Subcommand};

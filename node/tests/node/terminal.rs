@@ -1,5 +1,7 @@
 //! Tables of the program on a terminal and in a pipe.
 
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
 use std::process::Stdio;
 
 use crate::support::user::{SPINE, Server, TOKEN, User};

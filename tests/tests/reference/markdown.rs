@@ -33,7 +33,7 @@ impl Page {
         for word in words.filter(|word| !word.is_empty()) {
             match lines.last_mut() {
                 Some(line) if line.chars().count() + word.chars().count() < COLUMNS => {
-                    line.extend([" ", word])
+                    line.extend([" ", word]);
                 }
                 _ => lines.push(word.to_owned()),
             }

@@ -64,7 +64,12 @@ impl Query for Failures {
 
     fn restrict(&self, all: FailureList, reader: &Reader<'_>) -> Result<FailureList, Need> {
         let state = &all.state;
-        Ok(list(state, &|check| reader.sees(reader.may_read_check(check, service_of(state, check)))))
+        let may_read = |check: &Check| {
+            reader.may_read_check(check, service_of(state, check))
+                // As in `MeshEndpoints`, the right to a service suffices for its proxies.
+                || matches!(subject_of(state, check), Some(Subject::Health(owner)) if reader.may_read_check(check, Some(&owner)))
+        };
+        Ok(list(state, &|check| reader.sees(may_read(check))))
     }
 }
 

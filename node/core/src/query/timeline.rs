@@ -60,7 +60,14 @@ impl RecentChanges {
         let mut start = timeline.start();
         let mut rows: Vec<Arc<TimelineRow>> = if let Some(service) = &self.service {
             let name = service.folded();
-            let subjects = [Subject::Health, Subject::Instances, Subject::Config].map(|of| of(name.clone()));
+            // The rows of a proxy are those of the service that it stands for.
+            let owner = state.catalog().of_service(&name).next().and_then(|first| first.proxied_service());
+            let names = std::iter::once(name.clone()).chain(owner.filter(|owner| *owner != name));
+            let subjects: Vec<_> = names
+                .flat_map(|name| {
+                    [Subject::Health, Subject::Instances, Subject::Config].map(|of| of(name.clone()))
+                })
+                .collect();
             let own = subjects.iter().chain([&Subject::Mesh]).flat_map(|subject| timeline.of(subject));
             let of_nodes = timeline.of_nodes().filter(
                 |(_, row)| matches!(&row.subject, Subject::Node(node) if state.catalog().is_on(&name, node)),

@@ -134,7 +134,8 @@ fn a_restart_keeps_the_time_of_a_critical_check_and_no_rows() {
     let mut state = two_services();
     apply(&mut state, 30, "check_update n1/web critical output='x*1000'");
     apply(&mut state, 40, "check_update n1/api warning");
-    let times = |state: &State| Vec::from_iter(Failures.ask(state).value.failures.iter().map(|it| it.since));
+    let times =
+        |state: &State| Failures.ask(state).value.failures.iter().map(|it| it.since).collect::<Vec<_>>();
     assert_eq!(times(&state), [Some(wall(30)), Some(wall(40))]);
     let output = Failures.ask(&state).value.failures[0].output.clone();
     assert_eq!(*output, "x".repeat(limits::TIMELINE_OUTPUT_BYTES_MAX) + "…");

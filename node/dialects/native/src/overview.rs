@@ -28,8 +28,10 @@ impl v1::overview_server::Overview for Api {
         let servers = overview::ask_leader(&*self.registry, &view).await;
         let (status, wall) = (self.registry.status(), view.wall());
         let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());
+        // In a mass failure it visits all failing checks.
+        let effort = if view.is_large(&spine_core::Failures) { Effort::Costly } else { Effort::Brief };
         let read = move || overview::of(&view, &status, servers.as_ref(), upkeep.as_ref());
-        let found = self.workers.make(Effort::Brief, read).await?;
+        let found = self.workers.make(effort, read).await?;
         Ok(Response::new(v1::GetOverviewResponse {
             server: self.name().to_string(),
             wall_ms: wall.0,

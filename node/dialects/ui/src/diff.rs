@@ -4,6 +4,8 @@ use crate::{limits, pages::excerpt};
 
 /// Unchanged lines that are shown on each side of a change.
 const CONTEXT: usize = 2;
+/// Unchanged bytes that are shown before the change in a long line.
+const CONTEXT_BYTES: usize = 40;
 /// Lines that one comparison shows.
 const LINES_SHOWN: usize = 40;
 
@@ -26,6 +28,15 @@ pub(super) fn between(old: &str, new: &str) -> Option<Vec<DiffLine>> {
     // The work grows with the square of the lines between the first difference and the last.
     if old.len().max(new.len()) - start - end > limits::UI_DIFF_LINES_MAX {
         return None;
+    }
+    if let ([before], [after]) = (&old[start..old.len() - end], &new[start..new.len() - end]) {
+        // Two long lines, such as compact JSON, would be cut before their difference.
+        let same = before.bytes().zip(after.bytes()).take_while(|(old, new)| old == new).count();
+        if same > limits::UI_OUTPUT_BYTES_MAX / 2 {
+            let rest =
+                |line: &str| format!("…{}", excerpt(&line[line.floor_char_boundary(same - CONTEXT_BYTES)..]));
+            return Some(vec![DiffLine::Removed(rest(before)), DiffLine::Added(rest(after))]);
+        }
     }
     let kept = |line: &&str| DiffLine::Kept(excerpt(line));
     let mut lines: Vec<_> = old[start.saturating_sub(CONTEXT)..start].iter().map(kept).collect();
@@ -83,4 +94,17 @@ fn without_distant_lines(lines: &[DiffLine]) -> Vec<DiffLine> {
         }
     });
     shown.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_line_is_shown_where_it_differs() {
+        let line = |same: usize, end: &str| format!("{}{end}", "é".repeat(same));
+        let shown = |end| format!("…{}", line(CONTEXT_BYTES / 2, end));
+        let expected = vec![DiffLine::Removed(shown("old")), DiffLine::Added(shown("new"))];
+        assert_eq!(between(&line(1_000, "old"), &line(1_000, "new")), Some(expected));
+    }
 }

@@ -15,7 +15,7 @@ use askama::Template;
 use spine_core::Status;
 
 /// Neighbours that are drawn on each side. The narrow layout has no room for more lines.
-const DRAWN_MAX: usize = 8;
+pub(super) const DRAWN_MAX: usize = 8;
 /// Distance between lines that end at the service.
 const LANE: usize = 5;
 /// Space between two boxes.

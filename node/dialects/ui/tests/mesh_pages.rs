@@ -304,3 +304,23 @@ async fn secrets_are_listed_by_name_for_those_who_may_read_them() {
     assert!(matches!(&rows(&page, "secrets")[..], [row] if row.starts_with("photo/db | 1 |")), "{page}");
     assert!(page.contains("Some secrets are hidden") && !page.contains("ciphertext"));
 }
+
+#[tokio::test]
+async fn a_tenant_sees_that_the_proxy_of_its_service_fails() {
+    let site = Site::open().await;
+    site.proxy("api", &[]).await;
+    let node = r#""Node": "host", "Address": "10.0.0.1""#;
+    site.put("/v1/catalog/register", format!(r#"{{{node}, "Service": {{"Service": "api"}}}}"#)).await;
+    let check =
+        r#"{"Name": "port", "ServiceID": "api-sidecar-proxy", "Status": "critical", "Output": "refused"}"#;
+    site.put("/v1/catalog/register", format!(r#"{{{node}, "Check": {check}}}"#)).await;
+    let history = site.page("services/api-sidecar-proxy/instances", None).await;
+    assert!(history.contains("registered"), "{history}");
+    site.config("proxy-defaults", "global", r#""Config": {"protocol": "http"}"#).await;
+    site.restrict_to(&[(Resource::Service, "api")]).await;
+
+    assert!(site.page("services/api/instances", Some("reader")).await.contains("Failing proxies: 1 of 1"));
+    assert!(site.page("overview", Some("reader")).await.contains("port: refused"));
+    // Everybody may read `proxy-defaults`.
+    assert!(site.get("overview", None).await.1.contains("<h1>Log in</h1>"));
+}

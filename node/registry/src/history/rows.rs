@@ -35,7 +35,7 @@ pub(super) fn clause(change: &TimelineChange) -> Clause {
 /// An intention that doesn't allow everything may have permissions, which only the entry's text has.
 fn intention(intention: &Intention) -> String {
     let source = if *intention.source == *ANY_SERVICE { "all others" } else { &intention.source };
-    format!("{} {source}", if intention.allows { "allow" } else { "restrict" })
+    format!("{} {source}", if intention.allows { "allow" } else { "deny or limit" })
 }
 
 pub(super) fn status(change: &StatusChange) -> Clause {

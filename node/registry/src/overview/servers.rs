@@ -61,7 +61,23 @@ pub(super) fn without_leader() -> [Finding; 2] {
 
 pub(super) fn unknown(reason: &str) -> [Finding; 2] {
     [
-        Finding::new(CLUSTER, None, format!("the cluster has a leader; its reserve is {reason}")),
+        Finding::new(
+            CLUSTER,
+            None,
+            format!("this server knows a leader; how many servers may fail is {reason}"),
+        ),
         Finding::new(RESTART, None, reason),
+    ]
+}
+
+/// Findings of a server that knows a leader, and has no answer from it.
+pub(super) fn silent_leader() -> [Finding; 2] {
+    [
+        Finding::new(
+            CLUSTER,
+            Status::Warning,
+            "the leader didn't answer in time, so this may be out of date",
+        ),
+        Finding::new(RESTART, None, "unknown; run spine doctor before you restart a server"),
     ]
 }

@@ -321,12 +321,15 @@ peer TLS      ok       the servers accept only each other's certificates
 certificates  ok       they renew themselves
 backups       ok       the newest is 60 s old
 other checks  ok       15 more; --all shows every check";
-    assert_eq!(report::summary(&diagnose(&three()), None).join("\n"), healthy);
+    let summary = |facts: &_, width| -> Vec<_> {
+        report::summary(&diagnose(facts), width).iter().map(|line| line.render(false)).collect()
+    };
+    assert_eq!(summary(&three(), None).join("\n"), healthy);
     assert_eq!(report::full(&diagnose(&three()), None).len(), 20);
 
     let mut facts = three();
     facts.servers[1..].iter_mut().for_each(|server| hide(server, Cause::Credential));
-    let lines = report::summary(&diagnose(&facts), Some(80));
+    let lines = summary(&facts, Some(80));
     let begin = "\
 diagnosis     unknown  n2, n3: no way
                        To do: give a credential that may read `operator`, with

@@ -229,3 +229,10 @@ async fn late_backups_and_certificates_near_their_end_are_warnings() {
     assert_eq!(found[2].text, "the newest is 5 h old, but one is due every 2 h");
     assert!(found[1..].iter().all(|finding| finding.status == Some(spine_core::Status::Warning)));
 }
+
+#[tokio::test]
+async fn a_leader_that_does_not_answer_is_a_warning() {
+    let served = governed(Mode::All).await;
+    let [cluster, restart] = overview::cluster(&view(&served), &served.registry.local.status(), None);
+    assert_eq!((cluster.status, restart.status), (Some(spine_core::Status::Warning), None));
+}

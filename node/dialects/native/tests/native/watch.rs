@@ -157,7 +157,7 @@ async fn an_index_from_before_a_restore_is_rejected() {
     assert_eq!(ended.metadata().get("spine-code").unwrap(), "compacted");
     assert!(ended.metadata().contains_key("spine-oldest-index"));
     assert!(
-        ended.message().contains("another life") && ended.message().contains(&newest.to_string()),
+        ended.message().contains("ahead of the cluster") && ended.message().contains(&newest.to_string()),
         "{ended:?}"
     );
     // Its index may also have passed the client's in the meantime.

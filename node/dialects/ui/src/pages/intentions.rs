@@ -1,6 +1,6 @@
 //! List of all intentions, and the decision that they make about one call.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{cell::OnceCell, cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use spine_core::{
     ConfigEntriesOfKind, ConfigEntry, ConfigKind, DefaultIntention, IntentionsFor, MatchingIntentions,
@@ -78,7 +78,8 @@ pub(super) struct Destination {
 
 struct Entry {
     row: Arc<StoredRow<ConfigEntry>>,
-    permissions: BTreeMap<String, Vec<Permission>>,
+    /// Decoded when a decision needs them, because an entry may be large.
+    permissions: OnceCell<BTreeMap<String, Vec<Permission>>>,
 }
 
 impl Destination {
@@ -94,10 +95,7 @@ impl Destination {
             }
             // This is the default unless an intention is for all sources, and then that one decides.
             let others = visit.ask(&IntentionsFor(name.as_str().into())).ok()?.others;
-            let entry = |row: Arc<StoredRow<ConfigEntry>>| Entry {
-                permissions: permissions::by_source(&row.content),
-                row,
-            };
+            let entry = |row: Arc<StoredRow<ConfigEntry>>| Entry { permissions: OnceCell::new(), row };
             Some(Self {
                 entries: rows.into_iter().map(entry).collect(),
                 default: Decision::of(others, false),
@@ -119,7 +117,9 @@ impl Destination {
         for Entry { row, permissions } in &self.entries {
             let find = |name| row.content.intentions.iter().find(|it| it.source.eq_ignore_ascii_case(name));
             if let Some(Intention { source, allows, .. }) = find(source).or_else(|| find(ANY_SERVICE)) {
-                let decision = Decision::of(*allows, permissions.contains_key(&source.to_ascii_lowercase()));
+                let permissions = || permissions.get_or_init(|| permissions::by_source(&row.content));
+                let has_permissions = !allows && permissions().contains_key(&source.to_ascii_lowercase());
+                let decision = Decision::of(*allows, has_permissions);
                 return (decision, format!("intention {source} → {}", row.content.name));
             }
         }

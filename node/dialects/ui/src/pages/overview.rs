@@ -27,6 +27,11 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
     let upkeep = visit.site.host.as_ref().and_then(|host| host.upkeep());
     let overview = overview::of(&visit.view, &visit.status, report, upkeep.as_ref())?;
     let summaries = visit.ask(&ServiceSummaries)?.services;
+    // Without a credential such a page is replaced by the login form.
+    if overview.is_restricted && summaries.is_empty() && visit.view.context().credential.is_none() {
+        page.paragraph(quiet("There is no service that you may read."));
+        return Ok(page);
+    }
     let services = Listed::all(&summaries);
     let by_service = Tally::of(services.iter().map(Listed::status));
     let by_instance = Tally::sum(summaries.iter().map(Tally::of_service));
@@ -74,7 +79,7 @@ fn verdict(overview: &Overview, services: Tally) -> Verdict {
         }
         (0, 0) if !overview.is_restricted => (Some(Status::Passing), "All services are passing".to_owned()),
         (0, 0) if services.total() == 0 => (None, "There is no service that you may read".to_owned()),
-        (0, 0) => (Some(Status::Passing), "All services that you may read are passing".to_owned()),
+        (0, 0) => (Some(Status::Passing), "All instances that you may read are passing".to_owned()),
         (0, _) => (Some(Status::Warning), format!("{} degraded", counted(degraded, "service"))),
         (_, 0) => (Some(Status::Critical), format!("{} down", counted(down, "service"))),
         _ => (Some(Status::Critical), format!("{} down, {degraded} degraded", counted(down, "service"))),
@@ -82,23 +87,16 @@ fn verdict(overview: &Overview, services: Tally) -> Verdict {
     // A cluster that can't write, or an expired certificate, mustn't hide behind healthy services.
     let mut findings = [&overview.cluster].into_iter().chain(&overview.upkeep);
     let urgent = findings.find(|finding| finding.status == Some(Status::Critical));
-    match urgent.filter(|_| status != Some(Status::Critical)) {
-        Some(finding) => Verdict {
-            status: finding.status,
-            headline: capitalized(&finding.text),
-            detail: text(headline).into(),
-        },
-        None => {
-            let sentence = capitalized(&overview.cluster.text);
-            match overview.cluster.status.filter(|own| *own != Status::Passing) {
-                Some(own) => Verdict {
-                    status: status.max(Some(own)),
-                    headline,
-                    detail: Piece::Health(own, sentence).into(),
-                },
-                None => Verdict { status, headline, detail: text(sentence).into() },
-            }
+    if let Some(finding) = urgent.filter(|_| status != Some(Status::Critical)) {
+        let detail = text(headline).into();
+        return Verdict { status: finding.status, headline: capitalized(&finding.text), detail };
+    }
+    let sentence = capitalized(&overview.cluster.text);
+    match overview.cluster.status.filter(|own| *own != Status::Passing) {
+        Some(own) => {
+            Verdict { status: status.max(Some(own)), headline, detail: Piece::Health(own, sentence).into() }
         }
+        None => Verdict { status, headline, detail: text(sentence).into() },
     }
 }
 
@@ -130,7 +128,10 @@ fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
     let mut sentence = match (&failure.service, &failure.instance) {
         (Some(service), Some(id)) => {
             let key = InstanceKey { node: failure.node.clone(), id: id.clone() };
-            let instance = link(id, PagePath::Instance(service.clone(), key));
+            // The right to a service shows the failures of its sidecars, but not their pages.
+            let is_readable = matches!(visit.ask(&spine_core::InstanceHealth(key.clone())), Ok(Some(_)));
+            let instance =
+                if is_readable { link(id, PagePath::Instance(service.clone(), key)) } else { text(id) };
             vec![service_link(service), quiet("›"), instance, quiet(format!("on {}", failure.node))]
         }
         _ => vec![text("Node"), node_link(&failure.node)],

@@ -1,6 +1,6 @@
 //! Lists of the proxies of the mesh: by service, and those of one service.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{cell::Cell, cmp::Reverse, collections::BTreeSet};
 
 use spine_core::{Answer, Endpoint, MeshEndpoints, ServicesWithProxies};
 
@@ -14,6 +14,9 @@ use crate::{
     visit::Visit,
 };
 
+/// Number of proxies after which a list counts no further service, so that it never reads a whole catalog.
+const PROXIES_COUNTED: usize = 10_000;
+
 /// Lists the services that have proxies, by name. Health is read only for the rows that are shown.
 pub(super) fn list(visit: &Visit) -> PageResult {
     let mut page = Page::new("Proxies");
@@ -26,10 +29,20 @@ pub(super) fn list(visit: &Visit) -> PageResult {
             return Ok(page);
         }
     }
+    let counted = Cell::new(0);
     page.table(visit, "proxies", ["State", "Service", "Proxies", "Upstreams"], &services, |name| {
+        if counted.get() >= PROXIES_COUNTED {
+            return cells![
+                quiet("not counted"),
+                topology_link(visit, name),
+                quiet("see its topology"),
+                quiet("")
+            ];
+        }
         let answer = visit.view.ask(&MeshEndpoints((*name).clone())).ok();
         let is_complete = answer.as_ref().is_some_and(|answer| !answer.is_restricted);
         let endpoints = answer.map(|answer| answer.value).unwrap_or_default();
+        counted.set(counted.get() + endpoints.len());
         let proxies = || endpoints.iter().filter_map(|it| Some((it, it.instance.details.proxy.as_ref()?)));
         let tally = Tally::of(proxies().map(|(endpoint, _)| endpoint.status()));
         let upstreams = proxies().flat_map(|(_, proxy)| &proxy.upstreams).map(|upstream| &upstream.service);

@@ -1,6 +1,9 @@
 //! List of the names of secrets. No page decrypts a value.
 
-use spine_core::ListSecrets;
+use spine_core::{
+    ListSecrets,
+    access::{Access, Need, Resource},
+};
 
 use super::{PageResult, parts::Search};
 use crate::{
@@ -10,6 +13,12 @@ use crate::{
 
 pub(super) fn list(visit: &Visit) -> PageResult {
     let mut page = Page::new("Secrets");
+    // A visitor without a credential isn't told whether any secret exists.
+    let may_read_all = visit.view.would_allow(&Need::all(Access::Read, Resource::Secret));
+    if visit.view.context().credential.is_none() && !may_read_all {
+        page.paragraph(quiet("Log in to see the names of secrets."));
+        return Ok(page);
+    }
     let search = Search::on(&mut page, visit, "Name");
     let answer = visit.view.ask(&ListSecrets::default())?;
     let secrets: Vec<_> = answer.value.iter().filter(|(name, _)| search.finds([&**name])).collect();

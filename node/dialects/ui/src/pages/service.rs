@@ -30,7 +30,8 @@ const SHARES_SHOWN: usize = 4;
 
 pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let mut page = below("Services", &PagePath::Services, name);
-    let endpoints = visit.ask(&ServiceHealth(name.clone()))?;
+    let answer = visit.view.ask(&ServiceHealth(name.clone()))?;
+    let (is_partial, endpoints) = (answer.is_restricted, answer.value);
     let history = history::of_service(&visit.view, name, limits::UI_ROWS_MAX);
     let Some(summary) = ServiceSummary::of(&endpoints) else {
         // The history tells who removed the last instance.
@@ -43,7 +44,9 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let instances = with_sidecars(&endpoints, &proxies);
     let tally = Tally::of(instances.iter().map(Served::status));
     page.actions = vec![button("Topology", PagePath::Topology(name.clone()))];
-    page.blocks.push(Block::Verdict(verdict(visit, tally, &instances)));
+    let verdict = verdict(visit, tally, &instances);
+    let doubt = doubt(name, &proxies, is_partial).filter(|_| verdict.status == Some(Status::Passing));
+    page.blocks.push(Block::Verdict(doubt.unwrap_or(verdict)));
 
     let sidecars = Tally::of(instances.iter().filter_map(|instance| instance.sidecar).map(Endpoint::status));
     let mut figures =
@@ -108,6 +111,24 @@ fn verdict(visit: &Visit, tally: Tally, instances: &[Served<'_>]) -> Verdict {
         headline: format!("{} of {} {verb}", tally.count(status), counted(tally.total(), "instance")),
         detail: [instance_link(culprit)].into_iter().chain(check.0).collect(),
     }
+}
+
+/// Reason for which a service isn't called passing, although the instances that are shown pass.
+fn doubt(name: &ServiceName, proxies: &[Endpoint], is_partial: bool) -> Option<Verdict> {
+    // A proxy need not name an instance.
+    let failing = proxies.iter().filter(|proxy| proxy.status() != Status::Passing).count();
+    if failing > 0 {
+        return Some(Verdict {
+            status: Some(Status::Warning),
+            headline: format!("Failing proxies: {failing} of {}", proxies.len()),
+            detail: link("See the proxies", PagePath::Topology(name.clone())).into(),
+        });
+    }
+    is_partial.then(|| Verdict {
+        status: None,
+        headline: "The instances that you may read are passing".to_owned(),
+        detail: text("Others are hidden, because you may not read their nodes.").into(),
+    })
 }
 
 fn traffic(visit: &Visit, summary: &ServiceSummary) -> Option<Figure> {

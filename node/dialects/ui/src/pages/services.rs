@@ -110,7 +110,8 @@ fn traffic(shares: &Shares) -> Line {
 }
 
 pub(super) fn share_bar(shares: &Shares) -> Piece {
-    let amounts = shares.shares.iter().map(|share| u64::from(share.hundredths));
+    let amounts =
+        shares.shares.iter().take(crate::limits::UI_ROWS_MAX).map(|share| u64::from(share.hundredths));
     Piece::Bar(chart::segments(&SHARE_CLASSES.into_iter().cycle().zip(amounts).collect::<Vec<_>>()))
 }
 

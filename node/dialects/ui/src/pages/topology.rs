@@ -131,8 +131,19 @@ fn others(all: &Neighbours) -> &'static str {
 }
 
 fn side(visit: &Visit, all: &Neighbours) -> Side {
-    let edge = |call: &Call| Edge {
+    // Counting all neighbours of a large service could read the whole catalog.
+    let is_costly = |name: &ServiceName| {
+        visit.view.is_large(&MeshEndpoints(name.clone())) || visit.view.is_large(&ServiceHealth(name.clone()))
+    };
+    let edge = |(at, call): (usize, &Call)| Edge {
         vertex: match &call.service {
+            Some(service)
+                if at >= crate::graph::DRAWN_MAX
+                    && may_read_service(visit, service)
+                    && is_costly(service) =>
+            {
+                Vertex { name: service.to_string(), state: "not counted".into(), ..Vertex::default() }
+            }
             Some(service) => Vertex { shares: call.shares.join(" · "), ..vertex(visit, service) },
             None => Vertex { name: others(all).into(), ..Vertex::default() },
         },
@@ -141,13 +152,13 @@ fn side(visit: &Visit, all: &Neighbours) -> Side {
         is_configured: call.is_configured,
     };
     Side {
-        named: all.calls.iter().filter(|call| call.service.is_some()).map(edge).collect(),
-        others: all.calls.iter().find(|call| call.service.is_none()).map(edge),
+        named: all.calls.iter().filter(|call| call.service.is_some()).enumerate().map(edge).collect(),
+        others: all.calls.iter().find(|call| call.service.is_none()).map(|call| edge((0, call))),
     }
 }
 
-/// Box of a service. Its health is that of its proxies, if it has some: calls arrive there, and a sidecar
-/// fails with its instance.
+/// Box of a service. Its health is that of its proxies, where calls arrive, unless it has none or its
+/// instances are worse.
 fn vertex(visit: &Visit, name: &ServiceName) -> Vertex {
     let unknown = Vertex { name: name.to_string(), state: "state unknown".into(), ..Vertex::default() };
     if !may_read_service(visit, name) {
@@ -156,7 +167,10 @@ fn vertex(visit: &Visit, name: &ServiceName) -> Vertex {
     let unknown = Vertex { address: Some(PagePath::Topology(name.clone()).to_string()), ..unknown };
     let proxies = visit.view.ask(&MeshEndpoints(name.clone()));
     let is_outside = proxies.as_ref().is_ok_and(|answer| answer.value.is_empty() && !answer.is_restricted);
-    let answer = if is_outside { visit.view.ask(&ServiceHealth(name.clone())) } else { proxies };
+    let instances = visit.view.ask(&ServiceHealth(name.clone()));
+    let [of_instances, of_proxies] =
+        [&instances, &proxies].map(|all| all.iter().flat_map(|all| &all.value).map(Endpoint::status).max());
+    let answer = if is_outside || of_instances > of_proxies { instances } else { proxies };
     match answer {
         Ok(answer) if answer.is_restricted => unknown,
         Ok(answer) if answer.value.is_empty() => Vertex { state: "no instance".into(), ..unknown },
