@@ -34,6 +34,14 @@ impl History {
             Format::Json | Format::Yaml => print::data(streams, format, &report)?,
             Format::Table => report.print(streams, &answer.server)?,
         }
+        if report.changes.is_empty() {
+            writeln!(
+                streams.err,
+                "note: check the name with spine service list, and your right to read nodes"
+            )?;
+        } else if report.changes.len() == self.limit as usize {
+            writeln!(streams.err, "note: a greater --limit may show older changes")?;
+        }
         Ok(())
     }
 }

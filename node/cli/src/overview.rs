@@ -112,7 +112,10 @@ impl OverviewReport {
         writeln!(streams.out)?;
         match (self.failures.is_empty(), self.instances) {
             (true, Some(_)) => writeln!(streams.out, "nothing is failing")?,
-            (true, None) => writeln!(streams.out, "nothing that you may read is failing")?,
+            (true, None) => writeln!(
+                streams.out,
+                "nothing that you may read is failing; instances need the right to their nodes"
+            )?,
             (false, _) => print::rows(streams, Format::Table, &self.failures)?,
         }
         if self.more_failures > 0 {

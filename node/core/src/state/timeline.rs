@@ -157,23 +157,41 @@ fn changes_counts(change: &Change) -> bool {
 }
 
 fn instance_changes(Delta { before, after }: &Delta<Arc<Instance>>) -> Vec<(Subject, TimelineChange)> {
-    let row = |instance: &Arc<Instance>, change| {
+    let row = |instance: &Arc<Instance>, change, differences| {
         let change = TimelineChange::Instance {
             service: instance.service.name.clone(),
             key: instance.key(),
             version: instance.service.version().cloned(),
             change,
+            differences,
         };
         (Subject::Instances(owner(instance)), change)
     };
     match (before, after) {
         (Some(old), Some(new)) if old.service == new.service && old.details == new.details => Vec::new(),
-        (Some(old), Some(new)) if owner(old) == owner(new) => vec![row(new, InstanceChange::Updated)],
+        (Some(old), Some(new)) if owner(old) == owner(new) => {
+            vec![row(new, InstanceChange::Updated, differences(old, new))]
+        }
         _ => {
-            let removed = before.iter().map(|old| row(old, InstanceChange::Removed));
-            removed.chain(after.iter().map(|new| row(new, InstanceChange::Registered))).collect()
+            let removed = before.iter().map(|old| row(old, InstanceChange::Removed, Vec::new()));
+            removed.chain(after.iter().map(|new| row(new, InstanceChange::Registered, Vec::new()))).collect()
         }
     }
+}
+
+/// Parts in which two forms of an instance differ. Only short ones have their values.
+fn differences(old: &Instance, new: &Instance) -> Vec<String> {
+    let (before, after) = (&old.service, &new.service);
+    let port = (before.port != after.port).then(|| format!("port {} → {}", before.port, after.port));
+    let others = [
+        ("address", before.address != after.address || before.tagged_addresses != after.tagged_addresses),
+        ("tags", before.tags != after.tags),
+        ("metadata", before.meta != after.meta),
+        ("weights", before.weights != after.weights),
+        ("proxy settings", old.details.proxy != new.details.proxy),
+    ];
+    let others = others.into_iter().filter(|(_, differs)| *differs).map(|(part, _)| part.to_owned());
+    port.into_iter().chain(others).collect()
 }
 
 /// Service to which an instance belongs, in lower case: its own, or the one that it is a proxy for.

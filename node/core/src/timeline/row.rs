@@ -69,6 +69,8 @@ pub enum TimelineChange {
         version: Option<Arc<str>>,
         /// Kind of the change.
         change: InstanceChange,
+        /// Parts that an update has changed, such as `port 80 → 81`.
+        differences: Vec<String>,
     },
     /// A config entry was stored or removed.
     Config {

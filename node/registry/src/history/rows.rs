@@ -16,10 +16,13 @@ use crate::shares::Share;
 pub(super) fn clause(change: &TimelineChange) -> Clause {
     match change {
         TimelineChange::Status(change) => status(change),
-        TimelineChange::Instance { service, key, version, change } => {
+        TimelineChange::Instance { service, key, version, change, differences } => {
             let version = version.iter().filter(|_| *change != InstanceChange::Removed);
             instance(service, key, *change)
                 .then(version.map(|version| text(format!("with version {version}"))))
+                .then(
+                    (!differences.is_empty()).then(|| text(format!("(changed: {})", differences.join(", ")))),
+                )
         }
         TimelineChange::Config { key, is_stored, splits, intentions, more } => {
             let shares = splits.iter().map(|split| Share::of_split(&key.name, split).to_string());

@@ -44,7 +44,11 @@ pub(super) fn judge(servers: &[ServerReport]) -> [Finding; 2] {
             let text = format!("a restart of {sound_names} stops writes until it is back");
             Finding::new(RESTART, Status::Warning, text)
         }
-        Some(0) | None => {
+        None => {
+            let text = format!("don't restart {sound_names} now; bring back {}", unhealthy.join(" or "));
+            Finding::new(RESTART, Status::Critical, text)
+        }
+        Some(0) => {
             let text = format!("don't restart {sound_names} now: the cluster would have no majority");
             Finding::new(RESTART, Status::Critical, text)
         }

@@ -236,3 +236,15 @@ async fn a_leader_that_does_not_answer_is_a_warning() {
     let [cluster, restart] = overview::cluster(&view(&served), &served.registry.local.status(), None);
     assert_eq!((cluster.status, restart.status), (Some(spine_core::Status::Warning), None));
 }
+
+#[tokio::test]
+async fn an_update_names_what_it_has_changed() {
+    let served = governed(Mode::All).await;
+    for port in [8002, 8009] {
+        let mut request = photo("photo-1", "v1", 1);
+        request.service.as_mut().unwrap().port = port;
+        served.catalog().register(with_token(request, "admin")).await.unwrap();
+    }
+    let newest = history_of(&served, "photo", "admin").await.unwrap().remove(0);
+    assert_eq!(newest, "deploy-bot updated photo-1 on n1 with version v1 (changed: port 8002 → 8009)");
+}
