@@ -128,6 +128,8 @@ fn a_snapshot_of_etcdctl_is_restored() {
     compat::must(restore.arg("--data-dir").arg(servers.cluster.data(0)));
     servers.cluster.begin_alone(0);
     servers.cluster.start_all();
+    // The others join as learners, which refuse most of etcd's calls.
+    (1..3).for_each(|at| servers.cluster.await_voter(at));
 
     for at in 0..3 {
         servers.at(at).fails(list, "user name is empty");
