@@ -25,13 +25,13 @@ pub struct ChangeLog {
     /// Totals of the dropped events.
     dropped_totals: EventTotals,
     pub(crate) dropped: Index,
-    /// Dropped requests that still take memory. A few are freed with each new request, because freeing all at
-    /// once can take as long as thousands of writes.
+    /// Dropped requests that still take memory. Each entry frees some, because freeing all at once can take
+    /// as long as thousands of writes.
     leftover: Tree<Index, LoggedRequest>,
 }
 
-/// Number of dropped requests that are freed with each new request.
-const FREED_PER_APPEND: usize = 256;
+/// Greatest number of requests that are freed as soon as they are dropped. Each entry frees as many anyway.
+const FREED_AT_ONCE_MAX: usize = limits::COMPACT_VERSIONS_PER_ENTRY;
 
 /// Events of one request.
 #[derive(Clone, Debug)]
@@ -261,7 +261,6 @@ impl ChangeLog {
 
     /// Adds the events of one request, which has changed `kv` already.
     pub(crate) fn append(&mut self, events: &[Event], bounds: LogBounds, kv: &Kv) {
-        self.free_dropped_requests();
         if let Some(first) = events.first() {
             let before = self.through();
             let mut through = before;
@@ -339,13 +338,14 @@ impl ChangeLog {
             return;
         }
         let dropped = self.requests.take_range(..=last);
-        if dropped.len() > FREED_PER_APPEND {
+        if dropped.len() > FREED_AT_ONCE_MAX {
             self.leftover = dropped;
         }
     }
 
-    fn free_dropped_requests(&mut self) {
-        match self.leftover.nth(FREED_PER_APPEND).map(|(index, _)| *index) {
+    /// Frees up to `budget` dropped requests. No result, digest or snapshot depends on it.
+    pub(crate) fn free_dropped(&mut self, budget: usize) {
+        match self.leftover.nth(budget).map(|(index, _)| *index) {
             Some(stays) => drop(self.leftover.take_range(..stays)),
             None if self.leftover.is_empty() => {}
             None => self.leftover = Tree::new(),

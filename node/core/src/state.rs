@@ -206,6 +206,9 @@ impl State {
         let changes = if is_idle { limits::ENTRY_REQUESTS_MAX } else { batch.events.len() };
         let archived = self.kv.archive(self.sweep_budget(changes));
         self.kv.sweep(self.sweep_budget(changes + archived));
+        // At the pace of the archiving, so that the entries that finish a large deletion also free the events
+        // that it has pushed out of the log.
+        self.changes.free_dropped(self.sweep_budget(changes));
         self.prune_audit(entry.requests.len());
         batch
     }

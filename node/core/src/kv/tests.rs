@@ -14,6 +14,13 @@ fn apply(state: &mut State, command: Command) {
     assert!(state.apply(&entry).applied[0].result.is_ok());
 }
 
+/// Applies the entries without requests that an idle leader proposes.
+fn sweep(state: &mut State) {
+    while !state.kv().is_swept() {
+        state.apply(&Entry { time: Time(0), wall: WallTime(0), requests: Vec::new() });
+    }
+}
+
 fn put(key: &str, value: &'static str) -> Put {
     Put {
         key: key.to_owned().into(),
@@ -69,10 +76,22 @@ fn nothing_keeps_a_compacted_row_alive() {
         apply(&mut state, Command::Put(put("z", "")));
     }
     apply(&mut state, Command::Compact(floor));
-    while !state.kv().is_swept() {
-        state.apply(&Entry { time: Time(0), wall: WallTime(0), requests: Vec::new() });
-    }
+    sweep(&mut state);
     assert_eq!(old.iter().map(Record::holders).collect::<Vec<_>>(), [1; 200]);
+}
+
+#[test]
+fn events_that_a_deletion_pushes_out_are_freed_without_further_requests() {
+    const KEYS: usize = limits::SHORT_LOG_EVENTS_MAX + 1;
+    let mut state = State::new().with_newest_rules();
+    for number in 0..KEYS {
+        apply(&mut state, Command::Put(put(&format!("k{number}"), "1")));
+    }
+    let old: Vec<_> = state.kv().records(&KeyRange::all()).cloned().collect();
+    apply(&mut state, Command::Delete(delete(KeyRange::prefix("k".into()))));
+    sweep(&mut state);
+    // A row is held by the history, its revision and this test.
+    assert_eq!(old.iter().map(Record::holders).collect::<Vec<_>>(), [3; KEYS]);
 }
 
 #[test]
