@@ -254,19 +254,27 @@ impl Kv {
     }
 
     pub(crate) fn put(&mut self, w: &mut Writer, open_revision: &mut OpenRevision, put: &Put) -> Outcome {
-        let before = self.record(&put.key).cloned();
-        let head = before.as_ref().map(Record::head);
-        if !put.guard.holds(head.as_ref()) {
-            return Outcome::GuardFailed { revision: self.revision };
+        match self.store_guarded(w, open_revision, put) {
+            Ok(written) => Outcome::Put { revision: self.revision, written },
+            Err(_) => Outcome::GuardFailed { revision: self.revision },
         }
-        let content = RowContent {
-            value: put.value.clone(),
-            flags: put.flags,
-            lease: put.lease,
-            lock: head.and_then(|row| row.lock),
-        };
-        let written = self.store(w, open_revision, &put.key, before.as_ref(), content, put.repeat);
-        Outcome::Put { revision: self.revision, written }
+    }
+
+    /// [Stores](Self::store) the row of a put, if its guard holds. The key keeps its lock.
+    pub(super) fn store_guarded(
+        &mut self,
+        w: &mut Writer,
+        open_revision: &mut OpenRevision,
+        put: &Put,
+    ) -> Result<bool, Unmet> {
+        let present = self.record(&put.key).cloned();
+        let before = present.as_ref().map(Record::head);
+        if !put.guard.holds(before.as_ref()) {
+            return Err(Unmet::of(before.as_ref()));
+        }
+        let lock = before.and_then(|row| row.lock);
+        let content = RowContent { value: put.value.clone(), flags: put.flags, lease: put.lease, lock };
+        Ok(self.store(w, open_revision, &put.key, present.as_ref(), content, put.repeat))
     }
 
     /// Stores a row in place of `present`. Returns false if the key already has this content and `repeat`

@@ -296,14 +296,7 @@ impl Kv {
         open_revision: &mut OpenRevision,
         put: &Put,
     ) -> Result<OpDone, Unmet> {
-        let present = self.record(&put.key).cloned();
-        let before = present.as_ref().map(Record::head);
-        if !put.guard.holds(before.as_ref()) {
-            return Err(Unmet::of(before.as_ref()));
-        }
-        let lock = before.and_then(|row| row.lock);
-        let content = RowContent { value: put.value.clone(), flags: put.flags, lease: put.lease, lock };
-        let written = self.store(w, open_revision, &put.key, present.as_ref(), content, put.repeat);
+        let written = self.store_guarded(w, open_revision, put)?;
         Ok(self.put_result(&put.key, written))
     }
 
@@ -400,7 +393,7 @@ impl RowContent {
 
 impl Unmet {
     /// Reason why the guard of a row, or of a missing row, doesn't hold.
-    fn of(row: Option<&KvRow>) -> Self {
+    pub(super) fn of(row: Option<&KvRow>) -> Self {
         row.map_or(Self::Absent, |row| Self::Changed {
             modify_index: row.modify_index,
             mod_revision: row.mod_revision,
