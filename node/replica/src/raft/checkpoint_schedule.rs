@@ -3,12 +3,15 @@
 //! Each checkpoint writes the whole state, and a restart replays the log after the last one. So checkpoints
 //! are rare while the disk is needed for writes, and one follows when the writes have ended.
 
-use super::checkpoint::{self, LOGGED_MAX, LOGGED_MIN};
+use super::checkpoint::{self, LOGGED_MAX};
 
 /// Number of checks in a row after which a quiet log counts as resting.
 const QUIET_CHECKS: u32 = 3;
 /// Greatest growth of a quiet log between two checks, in bytes: a few writes.
 const QUIET_BYTES: u64 = 32 << 10;
+/// Minimum bytes of a resting log that are worth a checkpoint: about 25,000 small puts, which a restart would
+/// replay.
+const LOGGED_AT_REST: u64 = 8 << 20;
 /// Greatest share by which a server's checkpoint is early or late, in percent. All servers log the same. If
 /// they wrote their checkpoints together, no majority would have an undisturbed disk.
 const SPREAD_PERCENT: u64 = 20;
@@ -39,7 +42,7 @@ impl CheckpointSchedule {
         self.quiet_checks = if is_quiet { self.quiet_checks.saturating_add(1) } else { 0 };
         self.logged = logged;
         if self.quiet_checks >= QUIET_CHECKS {
-            return logged > (state_bytes / 4).clamp(LOGGED_MIN, LOGGED_MAX);
+            return logged > (state_bytes / 4).clamp(LOGGED_AT_REST, LOGGED_MAX);
         }
         let percent = 100 - SPREAD_PERCENT + self.spread % (2 * SPREAD_PERCENT + 1);
         checkpoint::due(logged / percent * 100, state_bytes)
@@ -73,6 +76,7 @@ mod tests {
         };
         assert_eq!(checks(101 << 20, STATE_BYTES), [false, false, false, true]);
         assert_eq!(checks(99 << 20, STATE_BYTES), [false; 4]);
-        assert_eq!(checks(31 << 20, 0), [false; 4]);
+        assert_eq!(checks(9 << 20, 0), [false, false, false, true]);
+        assert_eq!(checks(7 << 20, 0), [false; 4]);
     }
 }
