@@ -62,6 +62,8 @@ pub(super) struct LeaderContact {
     /// Last term in which this node was leader, and its latest cluster time in that term, in milliseconds.
     own_time: Mutex<(u64, u64)>,
     last_contact: Mutex<Option<LastContact>>,
+    /// Notified by a leader's message if [`has_leader`](Self::has_leader) was false before it.
+    leader_returned: Notify,
     /// Notified when a leader's stream of entries ends.
     pub(super) stream_ended: Notify,
     /// True while this node has no vote.
@@ -87,6 +89,7 @@ impl LeaderContact {
             heartbeats_paused: AtomicBool::new(false),
             own_time: Mutex::default(),
             last_contact: Mutex::default(),
+            leader_returned: Notify::new(),
             stream_ended: Notify::new(),
             is_learner: AtomicBool::new(false),
             commit_awaited: Mutex::default(),
@@ -126,6 +129,7 @@ impl LeaderContact {
     /// only this node. The new leader's clock started without that time and has set deadlines since. They
     /// would expire too early if the old time counted again.
     pub(super) fn record_leader(&self, term: u64, time_ms: u64) {
+        let had_leader = self.has_leader();
         let mut heard = self.last_contact.lock();
         let time_ms = match *heard {
             Some(before) if before.term > term => return,
@@ -133,6 +137,9 @@ impl LeaderContact {
             _ => time_ms,
         };
         *heard = Some(LastContact { term, time_ms, at: Instant::now() });
+        if !had_leader {
+            self.leader_returned.notify_one();
+        }
     }
 
     /// Greatest cluster time received from the newest leader, in milliseconds.
@@ -387,17 +394,24 @@ async fn publish(publisher: LeadershipPublisher) {
             *known = leader;
             changed
         });
-        let beat = match seen.state {
+        let decision = match seen.state {
             ServerState::Leader => pace.lead(Instant::now()),
             // A follower that has left its leader, for example by a vote, may have to campaign sooner.
             _ => pace.follow(seen.current_leader.and(contact.since_last_contact()), Instant::now()),
         };
-        raft.runtime_config().tick(beat.may_campaign);
-        if beat.sends_heartbeat && raft.trigger().heartbeat().await.is_err() {
+        raft.runtime_config().tick(decision.may_campaign);
+        if decision.sends_heartbeat && raft.trigger().heartbeat().await.is_err() {
             return;
         }
-        if let Ok(Err(_)) = timeout_at(beat.next, metrics.changed()).await {
-            return;
+        tokio::select! {
+            biased;
+            changed = timeout_at(decision.next, metrics.changed()) => {
+                if let Ok(Err(_)) = changed {
+                    return;
+                }
+            }
+            // After a restart or a silence the vote names the leader already, so no metric changes.
+            () = contact.leader_returned.notified() => {}
         }
     }
 }
@@ -454,7 +468,25 @@ fn rosters(cluster: ClusterId, newest: &StoredMembership, committed: &StoredMemb
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+    use tokio::time::advance;
+
     use super::{LeaderContact, Timing};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_first_message_after_a_start_or_a_silence_wakes_the_publisher() {
+        let timing = Timing::default();
+        let contact = LeaderContact::new(timing);
+        let message_wakes = || {
+            contact.record_leader(1, 0);
+            contact.leader_returned.notified().now_or_never().is_some()
+        };
+        assert!(message_wakes());
+        advance(timing.heartbeat()).await;
+        assert!(!message_wakes());
+        advance(timing.election_timeout() + timing.heartbeat()).await;
+        assert!(message_wakes());
+    }
 
     #[test]
     fn the_time_of_an_earlier_leader_is_ignored() {

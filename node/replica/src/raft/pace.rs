@@ -2,8 +2,8 @@
 //!
 //! openraft's own timer fires five times per heartbeat interval on each server, which would be most of what
 //! an idle cluster does. So the leader triggers its heartbeats itself, and that timer runs only while an
-//! election may be near. Elections begin at the same time as with a timer that always runs, unless a
-//! follower's flush outlasts its leader.
+//! election may be near. Elections begin at the same time as with a timer that always runs. Only a
+//! follower that is still flushing when its leader dies campaigns later, by the rest of that flush.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(super) struct Pace {
 
 /// Decision of [`Pace`].
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Beat {
+pub(super) struct PaceDecision {
     /// Set if a heartbeat must be sent now.
     pub(super) sends_heartbeat: bool,
     /// Set if openraft's timer must run, so that it begins an election in time.
@@ -36,20 +36,20 @@ impl Pace {
     }
 
     /// Decides for a node that leads.
-    pub(super) fn lead(&mut self, now: Instant) -> Beat {
+    pub(super) fn lead(&mut self, now: Instant) -> PaceDecision {
         let pending = self.heartbeat_at.filter(|at| now < *at);
         let next = *self.heartbeat_at.insert(pending.unwrap_or(now + self.timing.heartbeat()));
-        Beat { sends_heartbeat: pending.is_none(), may_campaign: false, next }
+        PaceDecision { sends_heartbeat: pending.is_none(), may_campaign: false, next }
     }
 
     /// Decides for a node that doesn't lead. `silence` is the time since a leader's last message.
-    pub(super) fn follow(&mut self, silence: Option<Duration>, now: Instant) -> Beat {
+    pub(super) fn follow(&mut self, silence: Option<Duration>, now: Instant) -> PaceDecision {
         self.heartbeat_at = None;
         // Nobody campaigns within the leader's lease.
         let (_, lease) = self.timing.campaign_after();
         let left = silence.map(|silence| lease.saturating_sub(silence)).filter(|left| !left.is_zero());
         let next = now + left.unwrap_or(self.timing.heartbeat());
-        Beat { sends_heartbeat: false, may_campaign: left.is_none(), next }
+        PaceDecision { sends_heartbeat: false, may_campaign: left.is_none(), next }
     }
 }
 
@@ -74,9 +74,10 @@ mod tests {
     #[test]
     fn a_follower_sleeps_until_the_lease_of_its_leader_ends() {
         let (mut pace, now) = (Pace::new(Timing::default()), Instant::now());
-        let beat = |may_campaign, wait| Beat { sends_heartbeat: false, may_campaign, next: now + ms(wait) };
-        assert_eq!(pace.follow(Some(ms(40)), now), beat(false, 260));
-        assert_eq!(pace.follow(Some(ms(300)), now), beat(true, 100));
-        assert_eq!(pace.follow(None, now), beat(true, 100));
+        let decision =
+            |may_campaign, wait| PaceDecision { sends_heartbeat: false, may_campaign, next: now + ms(wait) };
+        assert_eq!(pace.follow(Some(ms(40)), now), decision(false, 260));
+        assert_eq!(pace.follow(Some(ms(300)), now), decision(true, 100));
+        assert_eq!(pace.follow(None, now), decision(true, 100));
     }
 }
