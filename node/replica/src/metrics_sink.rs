@@ -31,7 +31,8 @@ pub trait NodeMetrics: Send + Sync + 'static {
     /// Reports that a traced write was answered.
     fn traced(&self, _write: TracedWrite) {}
 
-    /// Reports that applied requests were published, and their watchers woken.
+    /// Reports that applied requests were published, and their watchers woken. A batch may be reported before
+    /// an earlier one whose watchers are still being woken.
     fn published(&self, _batch: AppliedBatch) {}
 
     /// Reports that a request was refused because of missing rights. In a dry run it was executed all the

@@ -58,6 +58,21 @@ struct Unpublished {
     answers: Vec<(ApplyResponder<Types>, Response)>,
 }
 
+/// Waiters of a published batch. They are also woken if this is dropped.
+struct Wakeup {
+    waiters: Woken,
+    batch: AppliedBatch,
+    metrics: Arc<dyn NodeMetrics>,
+}
+
+impl Wakeup {
+    /// Wakes the waiters, and reports the batch with the time that this took.
+    fn run(self) {
+        drop(self.waiters);
+        self.metrics.published(AppliedBatch { woken: Instant::now(), ..self.batch });
+    }
+}
+
 impl Applier {
     /// Creates an applier that continues from `applied`.
     pub(super) fn new(
@@ -90,36 +105,46 @@ impl Applier {
 
     /// Applies the first of `entries` as far as their work is known to fit into `steps_left`, and subtracts
     /// it. Watchers are woken on `main`, because there may be thousands.
+    ///
+    /// Returns the first of the remaining entries if it was decoded, for [`apply_all`](Self::apply_all).
     pub(super) fn apply_short(
         &mut self,
         entries: &mut CommittedEntries,
         steps_left: &mut u64,
         main: &Handle,
-    ) -> io::Result<()> {
+    ) -> io::Result<Option<Entry>> {
         self.progress.advance();
         let mut unpublished = self.unpublished();
+        let mut decoded = None;
+        // Until the keys are swept, each entry also drops old versions.
         while let Some((RaftEntry { log_id, payload: EntryPayload::Normal(payload) }, _)) = entries.front()
             && payload.0.len() <= SHORT_APPLY_BYTES_MAX
+            && self.next.state.kv().is_swept()
         {
             let log_id = *log_id;
             let entry = decode_supported(&payload.0, log_id).map_err(io::Error::other)?;
             let Some(left) = steps(&self.next.state, &entry).and_then(|steps| steps_left.checked_sub(steps))
             else {
+                decoded = Some(entry);
                 break;
             };
             *steps_left = left;
             let responder = entries.pop_front().and_then(|(_, responder)| responder);
             self.apply(log_id, Some(&entry), responder, &mut unpublished);
         }
-        if let Some(woken) = self.publish(unpublished) {
-            main.spawn(async move { drop(woken) });
+        if let Some(wakeup) = self.publish(unpublished) {
+            main.spawn(async move { wakeup.run() });
         }
         self.progress.rest();
-        Ok(())
+        Ok(decoded)
     }
 
-    /// Applies entries of any length.
-    pub(super) async fn apply_all(&mut self, mut entries: CommittedEntries) -> io::Result<()> {
+    /// Applies entries of any length. `decoded` is the first of them, if it is decoded already.
+    pub(super) async fn apply_all(
+        &mut self,
+        mut entries: CommittedEntries,
+        mut decoded: Option<Entry>,
+    ) -> io::Result<()> {
         while !entries.is_empty() {
             let mut unpublished = self.unpublished();
             while unpublished.requests < BATCH_REQUESTS
@@ -131,16 +156,20 @@ impl Applier {
                         self.next.membership = Arc::new(StoredMembership::new(Some(log_id), membership));
                         None
                     }
-                    EntryPayload::Normal(payload) => {
-                        Some(decode_supported(&payload.0, log_id).map_err(io::Error::other)?)
-                    }
+                    EntryPayload::Normal(payload) => Some(match decoded.take() {
+                        Some(entry) => entry,
+                        None => decode_supported(&payload.0, log_id).map_err(io::Error::other)?,
+                    }),
                 };
                 self.apply(log_id, entry.as_ref(), responder, &mut unpublished);
             }
-            let woken = self.publish(unpublished);
-            if woken.is_some() || !entries.is_empty() {
+            let wakeup = self.publish(unpublished);
+            if wakeup.is_some() || !entries.is_empty() {
                 // The writers get their responses first.
                 tokio::task::yield_now().await;
+            }
+            if let Some(wakeup) = wakeup {
+                wakeup.run();
             }
         }
         Ok(())
@@ -185,37 +214,33 @@ impl Applier {
         unpublished.answers.extend(responder.map(|responder| (responder, Response(batch.applied))));
     }
 
-    /// Publishes the state and sends the responses. Returns the watchers, which are woken when they are
-    /// dropped.
-    fn publish(&self, unpublished: Unpublished) -> Option<Woken> {
+    /// Publishes the state and sends the responses. Returns the waiters to be woken, if there are any.
+    fn publish(&self, unpublished: Unpublished) -> Option<Wakeup> {
         let Unpublished { first, began, entries, events, answers, .. } = unpublished;
         if entries == 0 {
             return None;
         }
         let applying = began..Instant::now();
         // The hub is first: when a reader learns that an entry is applied, it must find the state there.
-        let woken = self.hub.publish(self.next.state.clone(), &events);
+        let waiters = self.hub.publish(self.next.state.clone(), &events);
         self.applied.send_replace((*self.next).clone());
         for (responder, response) in answers {
             responder.send(response);
         }
         let indexes = first..self.next.state.index().next();
-        self.metrics.published(AppliedBatch { indexes, applying, woken: Instant::now() });
-        if woken.is_empty() {
+        let batch = AppliedBatch { indexes, applying, woken: Instant::now() };
+        if waiters.is_empty() {
+            self.metrics.published(batch);
             return None;
         }
         self.contact.await_commits();
-        Some(woken)
+        Some(Wakeup { waiters, batch, metrics: self.metrics.clone() })
     }
 }
 
 /// Steps of [work](spine_core::Work) that an entry takes. `None` unless it has only frequent commands, whose
 /// work is quickly counted.
 fn steps(state: &State, entry: &Entry) -> Option<u64> {
-    // Each entry then also drops old versions of keys.
-    if !state.kv().is_swept() {
-        return None;
-    }
     let mut steps = ENTRY_STEPS;
     for request in &entry.requests {
         let is_frequent = matches!(
@@ -238,4 +263,86 @@ fn steps(state: &State, entry: &Entry) -> Option<u64> {
         steps += state.check_work(&request.command).ok()?.0 + state.side_work(&request.command).0;
     }
     Some(steps)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use parking_lot::Mutex;
+    use spine_core::{Guard, Put, Repeat, Request, Time, Topic, WallTime, codec};
+    use spine_storage::log::Position;
+    use tokio::time::{advance, sleep};
+
+    use super::*;
+    use crate::raft::{Timing, types::Payload, wire};
+
+    /// Time that the waking took for each reported batch.
+    #[derive(Default)]
+    struct WakingTimes(Mutex<Vec<Duration>>);
+
+    impl NodeMetrics for WakingTimes {
+        fn published(&self, batch: AppliedBatch) {
+            self.0.lock().push(batch.woken - batch.applying.end);
+        }
+    }
+
+    fn applier(hub: Arc<Hub>, metrics: Arc<WakingTimes>) -> Applier {
+        let applied = Applied { position: None, membership: Arc::default(), state: State::new() };
+        Applier::new(applied, Arc::default(), hub, Arc::new(LeaderContact::new(Timing::default())), metrics)
+    }
+
+    fn put(key: &'static str) -> Entry {
+        entry(Command::Put(Put {
+            key: key.into(),
+            value: "v".into(),
+            flags: 0,
+            lease: None,
+            guard: Guard::Always,
+            repeat: Repeat::Write,
+        }))
+    }
+
+    fn entry(command: Command) -> Entry {
+        Entry { time: Time(1), wall: WallTime(1), requests: vec![Request::internal(command)] }
+    }
+
+    fn committed(entries: &[Entry]) -> CommittedEntries {
+        let logged = (1..).zip(entries).map(|(index, entry)| {
+            let payload = Payload(codec::encode_entry(entry, State::new().rules()).into());
+            let log_id = wire::log_id(Position { term: 1, leader: 1, index });
+            (RaftEntry { log_id, payload: EntryPayload::Normal(payload) }, None)
+        });
+        logged.collect()
+    }
+
+    #[tokio::test]
+    async fn each_entry_is_applied_once_across_the_change_of_threads() {
+        let hub = Arc::new(Hub::new(State::new()));
+        let mut applier = applier(hub.clone(), Arc::default());
+        let entries = [put("a"), entry(Command::Pulse), put("b")];
+        let (mut rest, mut steps_left) = (committed(&entries), SHORT_APPLY_STEPS_MAX);
+        let decoded = applier.apply_short(&mut rest, &mut steps_left, &Handle::current()).unwrap();
+        assert_eq!((rest.len(), decoded.as_ref()), (2, Some(&entries[1])));
+        applier.apply_all(rest, decoded).await.unwrap();
+        let mut expected = State::new();
+        for entry in &entries {
+            expected.apply(entry);
+        }
+        assert_eq!(hub.newest().digest(), expected.digest());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_is_reported_once_its_watchers_are_woken() {
+        const DELAY: Duration = Duration::from_millis(7);
+        let (hub, times) = (Arc::new(Hub::new(State::new())), Arc::new(WakingTimes::default()));
+        let mut applier = applier(hub.clone(), times.clone());
+        let _watcher = hub.enroll(&[Topic::All]).unwrap();
+        let (mut entries, mut steps_left) = (committed(&[put("a")]), SHORT_APPLY_STEPS_MAX);
+        applier.apply_short(&mut entries, &mut steps_left, &Handle::current()).unwrap();
+        // The task that wakes gets the thread only after this time, and ends before the clock goes on.
+        advance(DELAY).await;
+        sleep(DELAY).await;
+        assert_eq!(*times.0.lock(), [DELAY]);
+    }
 }

@@ -112,11 +112,12 @@ impl StateMachine {
         let applier = self.applier.as_mut().ok_or_else(ended)?;
         let apply = || applier.apply_short(&mut entries, &mut self.steps_left, &self.main);
         // openraft would notice a panic only with the next entry.
-        catch_unwind(AssertUnwindSafe(apply)).map_err(|_| ended())??;
+        let decoded = catch_unwind(AssertUnwindSafe(apply)).map_err(|_| ended())??;
         if entries.is_empty() {
             return Ok(());
         }
-        self.on_main(|mut applier| async move { applier.apply_all(entries).await.map(|()| applier) }).await
+        self.on_main(|mut applier| async move { applier.apply_all(entries, decoded).await.map(|()| applier) })
+            .await
     }
 
     /// Lends the applier to a task on the main runtime.

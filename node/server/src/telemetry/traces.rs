@@ -88,7 +88,10 @@ impl Tracer {
         if batches.len() == BATCHES_KEPT {
             batches.pop_front();
         }
-        batches.push_back(batch);
+        // A batch without watchers can overtake one that has some.
+        let order = |batch: &AppliedBatch| (batch.indexes.start, batch.indexes.end);
+        let before = batches.iter().rposition(|known| order(known) <= order(&batch));
+        batches.insert(before.map_or(0, |at| at + 1), batch);
     }
 
     /// Sends the spans to a collector, until it is dropped.
@@ -202,6 +205,17 @@ fn push_bounded<T>(waiting: &mut Vec<T>, item: T) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn batches_are_found_in_whatever_order_they_are_reported() {
+        let (tracer, now) = (Tracer::new(spine_replica::World::real().rng), Instant::now());
+        for (start, end) in [(3, 4), (1, 3), (4, 5), (3, 3)] {
+            let indexes = Index(start)..Index(end);
+            tracer.add_batch(AppliedBatch { indexes, applying: now..now, woken: now });
+        }
+        let first_of_batch = |index| tracer.batch_with(Index(index)).map(|batch| batch.indexes.start.0);
+        assert_eq!([1, 2, 3, 4, 5].map(first_of_batch), [Some(1), Some(1), Some(3), Some(4), None]);
+    }
 
     #[test]
     fn requests_without_a_trace_leave_room_for_those_with_one() {
