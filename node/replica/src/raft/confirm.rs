@@ -23,8 +23,11 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, metadata::MetadataValue};
 
-use super::{Consensus, ReadError, read_index::UnconfirmedRead, types::RaftVote, wire::vote_message};
-use crate::peer::{Lane, Link};
+use super::{
+    Consensus, NodeBoot, ReadError, leadership::LeaderContact, read_index::UnconfirmedRead, types::RaftVote,
+    wire::vote_message,
+};
+use crate::peer::{Lane, Link, Links};
 
 /// Metadata key that marks a stream of append requests as one of confirmations.
 pub(super) const CONFIRM_KEY: &str = "spine-confirm";
@@ -57,12 +60,20 @@ struct VoterStream {
 
 /// Progress of one round.
 struct Round<'a> {
-    consensus: &'a Consensus,
+    boot: NodeBoot,
+    links: &'a Links,
+    contact: &'a LeaderContact,
     read: UnconfirmedRead,
     /// Voters that were asked and have not responded.
     awaited: Vec<u64>,
     /// Nodes that have confirmed, this one included.
     confirmed: Vec<u64>,
+}
+
+impl<'a> Round<'a> {
+    fn new(boot: NodeBoot, links: &'a Links, contact: &'a LeaderContact, read: UnconfirmedRead) -> Self {
+        Self { boot, links, contact, read, awaited: Vec::new(), confirmed: vec![boot.identity.node] }
+    }
 }
 
 impl Confirmer {
@@ -77,13 +88,17 @@ impl Confirmer {
 
     /// Returns the log index that a linearizable read must wait for, if it began before this call.
     pub(crate) async fn read_index(&mut self, consensus: &Consensus) -> Result<u64, ReadError> {
-        let began = Instant::now();
         let Some(read) = consensus.begin_read() else {
             return Err(if consensus.has_ended() { ReadError::Ended } else { ReadError::NotLeader });
         };
-        self.streams.retain(|id, _| read.members.get_node(id).is_some());
-        let (_, lease) = consensus.timing.campaign_after();
-        let mut round = Round { consensus, read, awaited: Vec::new(), confirmed: vec![consensus.node] };
+        self.confirm(Round::new(consensus.boot, &consensus.links, &consensus.contact, read)).await
+    }
+
+    /// Runs a round, and returns its read index once a majority has confirmed it.
+    async fn confirm(&mut self, mut round: Round<'_>) -> Result<u64, ReadError> {
+        let began = Instant::now();
+        self.streams.retain(|id, _| round.read.members.get_node(id).is_some());
+        let (_, lease) = round.links.timing().campaign_after();
         let mut is_confirmed = false;
         if began < self.ask_all_at {
             self.ask(&mut round, self.fastest.clone());
@@ -117,11 +132,12 @@ impl Confirmer {
     /// Asks those of `voters` that weren't asked in this round.
     fn ask(&mut self, round: &mut Round<'_>, voters: Vec<u64>) {
         // Servers of release 0.4.0 take the request for a heartbeat.
-        if round.consensus.contact.heartbeats_paused() {
+        if round.contact.heartbeats_paused() {
             return;
         }
-        let Consensus { links, node, timing, .. } = round.consensus;
-        let vote = vote_message(&RaftVote::new_committed(round.read.term, *node));
+        let links = round.links;
+        let timing = links.timing();
+        let vote = vote_message(&RaftVote::new_committed(round.read.term, round.boot.identity.node));
         for id in voters {
             let is_asked = round.awaited.contains(&id) || round.confirmed.contains(&id);
             let Some(peer) = round.read.members.get_node(&id).filter(|_| !is_asked) else {
@@ -134,7 +150,7 @@ impl Confirmer {
             }
             let stream = self.streams.entry(id).or_insert_with(|| {
                 let link = links.get(Lane::Forward, &links.addresses().current(id, &peer.address));
-                VoterStream::open(link, round.consensus.boot.header(id))
+                VoterStream::open(link, round.boot.header(id))
             });
             if stream.send(vote) {
                 round.awaited.push(id);
@@ -151,7 +167,7 @@ impl Confirmer {
                     Poll::Pending => return true,
                     Poll::Ready(true) => round.confirmed.push(*id),
                     Poll::Ready(false) => {
-                        round.consensus.links.unheard(&stream.link);
+                        round.links.unheard(&stream.link);
                         self.streams.remove(id);
                     }
                 }
@@ -220,23 +236,73 @@ impl VoterStream {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Arc, task::Waker};
+    use std::{collections::BTreeSet, sync::Arc};
+
+    use tokio::time::sleep;
 
     use super::*;
-    use crate::{peer::Links, raft::Timing, world::net::OsNet};
+    use crate::{
+        raft::{
+            Peer, Timing, rpc,
+            types::{Membership, StoredMembership},
+        },
+        startup::identity::Identity,
+        world::{net::OsNet, rng::OsRng},
+    };
 
-    #[tokio::test]
-    async fn the_response_to_an_earlier_round_confirms_no_later_one() {
-        // The link never connects, because the test supplies the responses.
-        let link = Links::new(Arc::new(OsNet), Timing::default()).get(Lane::Forward, "127.0.0.1:1");
-        let mut voter = VoterStream::open(link, proto::Header::default());
-        let (respond, responses) = mpsc::channel(2);
-        let _call = std::mem::replace(&mut voter.responses, ReceiverStream::new(responses).boxed());
-        assert!(voter.send(proto::Vote::default()) && voter.send(proto::Vote::default()));
-        for expected in [Poll::Pending, Poll::Ready(true)] {
-            let result = Some(append_response::Result::Matching(proto::Matching::default()));
-            respond.try_send(Ok(proto::AppendResponse { result, ..Default::default() })).unwrap();
-            assert_eq!(voter.poll_confirmed(&mut Context::from_waker(Waker::noop())), expected);
+    /// Delay of a voter that keeps its connection open and doesn't respond, in milliseconds.
+    const SILENT: u64 = 3_600_000;
+
+    fn links() -> Links {
+        Links::new(Arc::new(OsNet), Timing::default())
+    }
+
+    /// Voter that confirms its requests after these numbers of milliseconds. Its link never connects.
+    fn voter(links: &Links, delays: Vec<u64>) -> VoterStream {
+        let (requests, unsent) = mpsc::channel(UNSENT_MAX);
+        let responses = ReceiverStream::new(unsent).zip(stream::iter(delays)).then(|(_, delay)| async move {
+            sleep(Duration::from_millis(delay)).await;
+            Ok(rpc::appended_message(&Ok(None)))
+        });
+        let link = links.get(Lane::Forward, "");
+        VoterStream {
+            link,
+            header: None,
+            requests,
+            responses: responses.boxed(),
+            unanswered: VecDeque::new(),
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_response_to_an_earlier_round_confirms_no_later_one() {
+        let mut voter = voter(&links(), vec![1, 10]);
+        let began = Instant::now();
+        assert!(voter.send(proto::Vote::default()) && voter.send(proto::Vote::default()));
+        assert!(poll_fn(|cx| voter.poll_confirmed(cx)).await);
+        assert_eq!(began.elapsed().as_millis(), 11);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_other_voters_are_asked_when_the_fastest_one_is_silent() {
+        let (links, contact) = (links(), LeaderContact::new(Timing::default()));
+        let boot = NodeBoot { identity: Identity { node: 1, ..Identity::random(&OsRng) }, boot_number: 1 };
+        let nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, Peer::default())).collect();
+        let voters = Membership::new(vec![BTreeSet::from([1, 2, 3])], nodes).unwrap();
+        let members = Arc::new(StoredMembership::new(None, voters));
+        let mut confirmer = Confirmer::new();
+        confirmer.streams.insert(2, voter(&links, vec![1, 1, SILENT]));
+        confirmer.streams.insert(3, voter(&links, vec![2, 2, 2, SILENT]));
+        let mut round = async || {
+            let began = Instant::now();
+            let read = UnconfirmedRead { index: 40, term: 1, members: members.clone() };
+            let index = confirmer.confirm(Round::new(boot, &links, &contact, read)).await;
+            (index, began.elapsed().as_millis())
+        };
+        assert_eq!(round().await, (Ok(40), 1), "both are asked");
+        assert_eq!(round().await, (Ok(40), 1), "only 2 is asked");
+        assert_eq!(round().await, (Ok(40), 5 + 2), "2 is late, so 3 is asked");
+        assert_eq!(round().await, (Ok(40), 2), "3 is asked first");
+        assert_eq!(round().await, (Err(ReadError::NoQuorum), 300), "both are silent");
     }
 }

@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -27,6 +27,7 @@ use spine_replica::{
     probe::{Guard, NetProber, PortState, ProbeOptions, ProbeResult, Prober, Probes},
     world::{net::OsNet, rng::OsRng},
 };
+use tokio::time::Instant;
 
 use crate::probe_support::{PACE, ScriptedServers, local, node, propose, wait};
 
@@ -38,6 +39,7 @@ struct Ports {
     states: Mutex<BTreeMap<String, PortState>>,
     tried: Mutex<BTreeSet<String>>,
     connects: AtomicUsize,
+    first_connect: OnceLock<Instant>,
 }
 
 #[async_trait]
@@ -47,6 +49,7 @@ impl Prober for Ports {
     }
 
     async fn connect(&self, address: SocketAddr) -> PortState {
+        self.first_connect.get_or_init(Instant::now);
         self.connects.fetch_add(1, Ordering::SeqCst);
         self.tried.lock().insert(address.to_string());
         let state = self.states.lock().get(&address.to_string()).copied();
@@ -167,6 +170,20 @@ async fn probes_of_held_instances_are_bounded() {
     tokio::time::advance(Duration::from_secs(1)).await;
     assert_eq!(connects(), PROBE_HELD_RUNS_MAX);
     wait("the last one follows", || connects() > PROBE_HELD_RUNS_MAX).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_many_held_checks_leaves_the_thread_to_others() {
+    // The clock stands still while a task runs, so only a pause takes time.
+    let time_to_first_probe = async |hosts| {
+        let local = with_silent_hosts(hosts).await;
+        let (ports, began) = (Arc::new(Ports::default()), Instant::now());
+        let _probes = lose_hosts(&local, &ports);
+        wait("the first round begins", || ports.first_connect.get().is_some()).await;
+        *ports.first_connect.get().unwrap() - began
+    };
+    assert_eq!(time_to_first_probe(20).await, Duration::from_secs(2));
+    assert_eq!(time_to_first_probe(300).await, Duration::from_millis(2_020), "one pause after 256 checks");
 }
 
 #[tokio::test]
