@@ -111,8 +111,8 @@ pub enum CheckpointError {
     /// another server or a backup.
     #[error("no checkpoint generation verifies: {0}")]
     NoneVerified(String),
-    /// The engine needs disk space to read a checkpoint, and there is not enough. The checkpoint itself may be
-    /// valid.
+    /// The engine needs disk space to read a checkpoint, and there is not enough. The checkpoint itself may
+    /// be valid. Only an embedder's [`Engine`] returns this: those of this crate need no space for reading.
     #[error(
         "the disk is full: {0}; free at least 256 MiB, and restart this server unless that happens automatically"
     )]
@@ -182,7 +182,6 @@ pub(super) fn newest_good(
             Ok(header) => {
                 return Ok(LoadedGeneration { generation: *generation, header, passed_over });
             }
-            Err(error @ CheckpointError::NoRoom(_)) => return Err(error),
             Err(error) => {
                 tracing::warn!(generation = generation.0, %error, "skipping an invalid checkpoint generation");
                 bad.insert(*generation);

@@ -1,8 +1,8 @@
 //! Groups of instances that are alike in everything that a list of services shows. They are derived from the
 //! rows, and never stored.
 //!
-//! A service has few groups, however many instances it has. So a list reads the groups instead of the
-//! instances, and a registration changes one counter.
+//! A service usually has few groups, however many instances it has. So a list reads the groups instead of the
+//! instances, and a registration changes one counter. An instance with a tag of its own is a group by itself.
 
 use std::sync::Arc;
 

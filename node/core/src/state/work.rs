@@ -51,8 +51,9 @@ impl State {
         Ok(Work(counter.steps + counter.exempt))
     }
 
-    /// Most work that a command may cause beyond [`check_work`](Self::check_work): a failing check ends the
-    /// sessions of its node, and may begin or end a hold. No command is refused for it.
+    /// Most work that a command may cause beyond [`check_work`](Self::check_work): a failing check marks
+    /// sessions of its node for the next pulse to end, and may begin or end a hold. No command is refused for
+    /// it.
     pub fn side_work(&self, command: &Command) -> Work {
         let node = match command {
             Command::Register(register) => &register.node,

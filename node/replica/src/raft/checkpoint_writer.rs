@@ -133,9 +133,9 @@ impl CheckpointWriter {
             return Ok(self.newest.position);
         }
         // A state keeps all rows in memory that have changed since. openraft only needs the position.
-        let place = Box::new(Applied { state: State::new(), ..applied.clone() });
+        let without_state = Box::new(Applied { state: State::new(), ..applied.clone() });
         let covered = Box::pin(self.write_timed(applied, stream_bytes)).await?;
-        let reported = self.consensus.checkpointed(&place, covered, self.exceeds_log_limit());
+        let reported = self.consensus.checkpointed(&without_state, covered, self.exceeds_log_limit());
         reported.await.map_err(|error| Arc::from(error.to_string()))?;
         Ok(position)
     }
