@@ -75,9 +75,9 @@ struct Entry {
     quiet_until: Instant,
     /// Time from which a changed output alone is worth a report.
     output_at: Instant,
-    /// Version of the row to which a server has last accepted a report. A changed output alone makes no new
-    /// version, so the known row may still lack it.
-    reported_to: Option<Index>,
+    /// Output that a server has last accepted, and the version of the row before that. A changed output alone
+    /// makes no new version for minutes, so the known row lacks it.
+    reported: Option<(Index, Arc<str>)>,
     age: Age,
 }
 
@@ -105,8 +105,8 @@ impl CheckResults {
             Some(_) | None => now,
         };
         let output_at = before.map_or(now + OUTPUT_REPORT_INTERVAL, |before| before.output_at);
-        let reported_to = before.and_then(|before| before.reported_to);
-        entries.insert(id, Entry { result, is_sent, quiet_until, output_at, reported_to, age: Age::Known });
+        let reported = before.and_then(|before| before.reported.clone());
+        entries.insert(id, Entry { result, is_sent, quiet_until, output_at, reported, age: Age::Known });
         if is_news {
             self.news.notify_one();
         }
@@ -124,7 +124,7 @@ impl CheckResults {
                     is_sent: true,
                     quiet_until: now,
                     output_at: now,
-                    reported_to: None,
+                    reported: None,
                     age: Age::Unknown,
                 };
                 self.entries.lock().entry(id.clone()).or_insert(entry);
@@ -164,7 +164,7 @@ impl CheckResults {
         } else if is_accepted {
             entry.is_sent |= entry.result == *sent;
             entry.output_at = now + OUTPUT_REPORT_INTERVAL;
-            entry.reported_to = Some(row.modify_index);
+            entry.reported = Some((row.modify_index, sent.output.clone()));
         }
     }
 }
@@ -193,8 +193,11 @@ impl Entry {
 
     fn is_due(&self, row: &Check, now: Instant) -> bool {
         let CheckResult { status, output, probe, .. } = &self.result;
-        let lacks_output = row.output.is_empty() && self.reported_to != Some(row.modify_index);
-        let has_new_output = row.output != *output && (lacks_output || now >= self.output_at);
+        let stored = match &self.reported {
+            Some((version, reported)) if *version == row.modify_index => reported,
+            Some(_) | None => &row.output,
+        };
+        let has_new_output = stored != output && (stored.is_empty() || now >= self.output_at);
         self.result.holds_for(&row.definition.kind, now)
             && now >= self.quiet_until
             && (row.status != *status || !self.is_sent || (probe.is_some() && has_new_output))
@@ -332,18 +335,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_first_output_is_sent_once_although_the_known_row_goes_on_lacking_it() {
-        let mut known = catalog(r#"{"Name": "c", "TCP": "localhost:80", "Interval": "1s"}"#, Status::Passing);
-        let row = Arc::make_mut(known.checks.values_mut().next().unwrap());
-        row.output = "".into();
-        let (row, results) = (row.clone(), CheckResults::default());
-        let result = CheckResult::new(Status::Passing, "new".into(), Instant::now());
-        let result = result.of_probe(row.definition.kind.clone());
-        results.set(row.definition.id.clone(), result.clone(), true);
-        assert_eq!(results.due(&known, Instant::now()).len(), 1);
-        results.record_attempt(&row, &result, true);
-        advance(2 * RETRY_DELAY).await;
-        assert_eq!(results.due(&known, Instant::now()).len(), 0);
+    async fn each_output_is_sent_once_although_the_known_row_keeps_an_older_one() {
+        for (in_row, outputs, expected) in
+            [("", ["a", "a", "a"], [1, 0, 0]), ("a", ["b", "b", "a"], [1, 0, 1])]
+        {
+            let mut known =
+                catalog(r#"{"Name": "c", "TCP": "localhost:80", "Interval": "1s"}"#, Status::Passing);
+            let row = Arc::make_mut(known.checks.values_mut().next().unwrap());
+            row.output = in_row.into();
+            let (row, results) = (row.clone(), CheckResults::default());
+            for (output, expected) in outputs.into_iter().zip(expected) {
+                let result = CheckResult::new(Status::Passing, output.into(), Instant::now());
+                let result = result.of_probe(row.definition.kind.clone());
+                results.set(row.definition.id.clone(), result.clone(), true);
+                // A first output doesn't wait.
+                if !in_row.is_empty() {
+                    advance(OUTPUT_REPORT_INTERVAL).await;
+                }
+                assert_eq!(results.due(&known, Instant::now()).len(), expected, "{in_row:?}, then {output}");
+                results.record_attempt(&row, &result, true);
+                advance(2 * RETRY_DELAY).await;
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]
