@@ -74,20 +74,20 @@ fn decoded<T: DeserializeOwned>(rows: Vec<Value>) -> impl Iterator<Item = Arc<T>
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use spine_consul::offer::CheckOffer;
     use spine_core::{NodeName, access::Mode};
 
     use super::*;
     use crate::checks::row_of;
 
-    fn check(name: &str, version: u64) -> Arc<Check> {
+    pub(crate) fn check(name: &str, version: u64) -> Arc<Check> {
         let offer = CheckOffer::decode(format!(r#"{{"Name": "{name}", "TTL": "1m"}}"#).as_bytes()).unwrap();
         Check { modify_index: Index(version), ..row_of(&NodeName::parse("h").unwrap(), &offer) }.into()
     }
 
     /// Response of a server that has these checks, to an agent that has seen an index.
-    fn changes(checks: &[Arc<Check>], seen: u64) -> HostState<Value, Value> {
+    pub(crate) fn changes(checks: &[Arc<Check>], seen: u64) -> HostState<Value, Value> {
         let changed = checks.iter().filter(|row| row.modify_index > Index(seen));
         HostState {
             node_id: "id".into(),

@@ -250,7 +250,7 @@ impl Agent {
         if let Some(ports) = dns {
             tasks.spawn(Arc::new(DnsRelay::new(host.clone(), memory.clone(), settings.dns)).serve(ports));
         }
-        let dialer = Dialer { is_grpc: true, ..host.servers.dialer.clone() };
+        let dialer = host.servers.dialer.for_grpc();
         if let Some(listener) = grpc {
             tasks.spawn(grpc::serve(listener, host.servers.clone(), dialer));
         } else if settings.grpc.is_none() {
@@ -325,7 +325,7 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
     if settings.servers.iter().any(|server| server.tls) {
         tls.load()?;
     }
-    let dialer = Dialer { net: world.net.clone(), tls, is_grpc: false };
+    let dialer = Dialer::new(world.net.clone(), tls, settings.lease);
     let definitions = settings.files.read_at_start()?;
 
     // The files come first: a directory with nothing but an id counts as one of release 0.4.0.

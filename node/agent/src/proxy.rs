@@ -333,17 +333,39 @@ mod tests {
     use futures::future::join_all;
 
     use super::*;
-    use crate::servers::tests::{MockServer, OK};
+    use crate::servers::tests::{MockServer, OK, gzip, ok_with};
+
+    async fn proxy_for(server: &MockServer) -> (Arc<Proxy>, tempfile::TempDir) {
+        let (host, place) = server.host().await;
+        let memory = Memory::open(place.path(), spine_replica::World::real().clock);
+        (Arc::new(Proxy::new(host.into(), memory.into())), place)
+    }
+
+    #[tokio::test]
+    async fn only_a_watch_of_services_travels_compressed_and_no_program_sees_that() {
+        let server = MockServer::answering(|head| {
+            if head.contains("accept-encoding: gzip") {
+                ok_with("content-encoding: gzip\r\n", &gzip(&b"packed"[..]))
+            } else {
+                ok_with("", b"plain")
+            }
+        });
+        let (proxy, _place) = proxy_for(&server.await).await;
+        for (target, body) in [
+            ("/v1/health/service/web?index=7", "packed"),
+            ("/v1/health/service/web", "plain"),
+            ("/v1/kv/a?index=7", "plain"),
+        ] {
+            let read = Read::of(&target.parse().unwrap(), &HeaderMap::new());
+            let answer = proxy.clone().read(read, HeaderMap::new()).await.unwrap();
+            assert_eq!((&*answer.text(), answer.headers.get(header::CONTENT_ENCODING)), (body, None));
+        }
+    }
 
     #[tokio::test]
     async fn equal_reads_that_wait_share_one_request() {
         let server = MockServer::start(OK).await;
-        let place = tempfile::tempdir().unwrap();
-        let line = ["--join", &server.address.to_string(), "--data-dir", place.path().to_str().unwrap()];
-        let settings = crate::options::tests::parse(&line).unwrap();
-        let world = spine_replica::World::real();
-        let host = crate::open_host(&settings, &world).await.unwrap();
-        let proxy = Arc::new(Proxy::new(host.into(), Memory::open(place.path(), world.clock).into()));
+        let (proxy, _place) = proxy_for(&server).await;
         for (target, requests) in
             [("/v1/kv/a?index=7&wait=5s", 1), ("/v1/kv/a", 20), ("/v1/kv/a?index=7&consistent", 20)]
         {

@@ -9,6 +9,7 @@ mod beats;
 mod connection;
 mod dialer;
 mod multiplexed;
+mod patience;
 mod search;
 #[cfg(test)]
 pub(super) mod tests;

@@ -352,3 +352,38 @@ impl Pauses {
         self.0.iter().filter(|(_, pause)| pause.refusal.is_some()).map(|(row, _)| row)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::{
+        catalog::tests::{changes, check},
+        servers::tests::{MockServer, ok_with},
+    };
+
+    #[tokio::test]
+    async fn only_changed_rows_are_read_until_one_is_removed() {
+        let (rows, asked) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(Vec::new())));
+        let (served, log) = (rows.clone(), asked.clone());
+        let server = MockServer::answering(move |head| {
+            let seen = if head.contains("&changes") { 5 } else { 0 };
+            log.lock().push(seen);
+            ok_with("", &serde_json::to_vec(&changes(&served.lock().clone(), seen)).unwrap())
+        });
+        let (mut host, _place) = server.await.host().await;
+        (host.node.id, host.node.address) = ("id".into(), "address".into());
+        host.presence.send_replace(Presence::Registered);
+        for (now, seen, requests) in [
+            (vec![check("a", 3), check("b", 5)], 0, vec![0]),
+            (vec![check("a", 3), check("b", 6)], 5, vec![5]),
+            (vec![check("b", 6)], 5, vec![5, 0]),
+        ] {
+            rows.lock().clone_from(&now);
+            read(&host, seen).await.unwrap();
+            assert_eq!(host.known_catalog().checks.values().cloned().collect::<Vec<_>>(), now);
+            assert_eq!(std::mem::take(&mut *asked.lock()), requests);
+        }
+    }
+}

@@ -1,20 +1,21 @@
 //! Stream on which a server tells that it is alive, and which members there are.
 
-use std::time::Duration;
+use std::pin::pin;
 
 use axum::body::Body;
 use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
 use hyper::{body::Incoming, client::conn::http2::SendRequest};
 use spine_consul::host::{BEAT_INTERVAL, FOLLOW, ServerList};
-use tokio::time::timeout;
+use tokio::time::Instant;
 
-use super::{Server, ServerRequest};
+use super::{
+    Dialer, Server, ServerRequest,
+    patience::{BEAT_DELAY_MAX, fair_timeout},
+};
 use crate::limits;
 
 pub(super) const PATH: &str = "/v1/spine/host/servers";
-/// Time without a beat after which a server counts as silent.
-const SILENCE: Duration = BEAT_INTERVAL.saturating_add(Duration::from_millis(1_400));
 
 /// Open stream of a server's beats.
 pub(super) struct Beats(Incoming);
@@ -28,20 +29,27 @@ pub(super) enum End {
 }
 
 impl Beats {
-    pub(super) async fn open(server: &Server, connection: SendRequest<Body>) -> Result<Self, End> {
+    pub(super) async fn open(
+        dialer: &Dialer,
+        server: &Server,
+        connection: SendRequest<Body>,
+    ) -> Result<Self, End> {
         let mut request = ServerRequest::own(Method::GET, PATH, "");
         request.headers.insert(FOLLOW, HeaderValue::from_static("true"));
-        match timeout(BEAT_INTERVAL, server.send_over(connection, &request)).await {
-            Ok(Ok(Some(response))) if response.status().is_success() => Ok(Self(response.into_body())),
-            Ok(_) => Err(End::Closed),
-            Err(_) => Err(End::Silent),
+        let sent = pin!(server.send_over(connection, &request));
+        match fair_timeout(dialer.allowed(BEAT_INTERVAL), sent).await {
+            Some(Ok(Some(response))) if response.status().is_success() => Ok(Self(response.into_body())),
+            Some(_) => Err(End::Closed),
+            None => Err(End::Silent),
         }
     }
 
     /// Waits for the next beat. Returns the list if it has changed.
-    pub(super) async fn next(&mut self) -> Result<Option<ServerList>, End> {
-        let lines = timeout(SILENCE, whole_lines(&mut self.0)).await.map_err(|_| End::Silent)?;
+    pub(super) async fn next(&mut self, dialer: &Dialer) -> Result<Option<ServerList>, End> {
+        let (began, within) = (Instant::now(), BEAT_INTERVAL + dialer.allowed(BEAT_DELAY_MAX));
+        let lines = fair_timeout(within, pin!(whole_lines(&mut self.0))).await.ok_or(End::Silent)?;
         let lines = lines.ok_or(End::Closed)?;
+        dialer.record_delay(began.elapsed().saturating_sub(BEAT_INTERVAL));
         let newest = lines.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
         newest.map(serde_json::from_slice).transpose().map_err(|_| End::Closed)
     }

@@ -1,6 +1,10 @@
 //! Connections to one server: the multiplexed one, and those of HTTP/1.1.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{
+    pin::pin,
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
 
 use axum::body::Body;
 use http::{HeaderValue, Request, Response, header};
@@ -12,11 +16,11 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use spine_replica::world::net::Stream;
-use tokio::{sync::Notify, time::timeout};
+use tokio::sync::Notify;
 
 use super::{
     Answer, Dialer, Lane, NoAnswer, ServerAddress, ServerRequest, TOO_LARGE, dialer::NEEDS_CERTIFICATE,
-    multiplexed::Multiplexed,
+    multiplexed::Multiplexed, patience::fair_timeout,
 };
 use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
 
@@ -30,6 +34,8 @@ pub(super) struct Server {
     open: AtomicUsize,
     /// Ends those requests.
     pub(super) went_silent: Notify,
+    /// Time for which the watchdog has last waited in vain. Zero once the server has answered again.
+    pub(super) unanswered: Mutex<Duration>,
 }
 
 /// Counts as an open request until it is dropped.
@@ -49,6 +55,7 @@ impl Server {
             idle: Default::default(),
             open: 0.into(),
             went_silent: Notify::new(),
+            unanswered: Mutex::default(),
         }
     }
 
@@ -64,7 +71,7 @@ impl Server {
     /// Gives up a server that doesn't answer. Its connections may lead nowhere.
     pub(super) fn abandon(&self) {
         self.went_silent.notify_waiters();
-        self.multiplexed.distrust();
+        self.multiplexed.close_unless_new();
         self.close_idle();
     }
 
@@ -87,7 +94,7 @@ impl Server {
         request: &ServerRequest,
     ) -> Result<Answer, NoAnswer> {
         let _open = self.begin_request();
-        let exchange = async {
+        let exchange = pin!(async {
             if let Some(_slot) = self.multiplexed.slot_for(request)
                 && let Some(response) = self.attempt_multiplexed(dialer, request).await?
             {
@@ -99,10 +106,10 @@ impl Server {
             let answer = collected(response).await.map_err(NoAnswer::Unknown)?;
             self.keep(request.lane, connection);
             Ok(answer)
-        };
+        });
         let silent = || Err(NoAnswer::Unknown(format!("{} doesn't answer", self.address)));
         tokio::select! {
-            answer = timeout(request.within, exchange) => answer.unwrap_or_else(|_| silent()),
+            answer = fair_timeout(request.within, exchange) => answer.unwrap_or_else(silent),
             // A write that can't be repeated waits, because its outcome would be unknown otherwise.
             () = self.went_silent.notified(), if request.is_repeatable => silent(),
         }

@@ -1,17 +1,21 @@
-//! Opens connections to servers.
+//! Opens connections to servers, and knows how long to wait for them.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use spine_consul::host::MULTIPLEXED;
 use spine_replica::{
     connector::{self, DialError},
     preface::Prefaced,
     world::net::{Net, Stream},
 };
-use tokio::time::timeout;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
-use super::{ClientTls, ServerAddress};
+use super::{
+    ClientTls, ServerAddress,
+    patience::{Patience, fair_timeout},
+};
 
 /// Time for which a request waits for a connection, with its TLS handshake.
 pub(super) const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -27,10 +31,33 @@ pub(crate) struct Dialer {
     pub(crate) net: Arc<dyn Net>,
     pub(crate) tls: Arc<ClientTls>,
     /// True if the connections lead to the ports for gRPC.
-    pub(crate) is_grpc: bool,
+    is_grpc: bool,
+    patience: Arc<Mutex<Patience>>,
 }
 
 impl Dialer {
+    /// Dialer of a host with this lease.
+    pub(crate) fn new(net: Arc<dyn Net>, tls: Arc<ClientTls>, lease: Duration) -> Self {
+        Self { net, tls, is_grpc: false, patience: Arc::new(Patience::new(lease, Instant::now()).into()) }
+    }
+
+    pub(crate) fn for_grpc(&self) -> Self {
+        Self { is_grpc: true, ..self.clone() }
+    }
+
+    /// Present length of a timeout: the usual one, or more while the servers are slow.
+    pub(super) fn allowed(&self, usual: Duration) -> Duration {
+        usual.mul_f64(self.patience.lock().factor(Instant::now()))
+    }
+
+    pub(super) fn is_backing_off(&self) -> bool {
+        self.patience.lock().factor(Instant::now()) > 1.0
+    }
+
+    pub(super) fn record_delay(&self, delay: Duration) {
+        self.patience.lock().record(delay, Instant::now());
+    }
+
     /// The error names the server.
     pub(crate) async fn dial(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
         let host = address.at.host.as_str();
@@ -43,13 +70,13 @@ impl Dialer {
             let config = self.tls.config(protocols).map_err(|error| error.to_string())?;
             connector::secure(stream, self.tls.name_of(host)?, config).await.map_err(reason)
         };
-        within(CONNECT_TIME_MAX, address, dial).await
+        within(self.allowed(CONNECT_TIME_MAX), address, pin!(dial)).await
     }
 
     /// Opens a multiplexed connection. `None` if the server declines: it is of release 0.4.0, or a proxy. The
     /// error names the server.
     pub(super) async fn negotiate(&self, address: &ServerAddress) -> Result<Option<Prefaced>, String> {
-        let stream = within(CONNECT_TIME_MAX, address, self.connect(address)).await?;
+        let stream = within(self.allowed(CONNECT_TIME_MAX), address, pin!(self.connect(address))).await?;
         let handshake = async {
             let config = self.tls.config(&[MULTIPLEXED, "http/1.1"]).map_err(|error| error.to_string())?;
             let stream = TlsConnector::from(config).connect(self.tls.name_of(&address.at.host)?, stream);
@@ -60,7 +87,7 @@ impl Dialer {
             // With TLS 1.3, only the first read shows whether the server accepts the agent's certificate.
             Prefaced::begun(Box::new(stream)).await.map(Some).map_err(tls_reason)
         };
-        within(HANDSHAKE_TIME, address, handshake).await
+        within(self.allowed(HANDSHAKE_TIME), address, pin!(handshake)).await
     }
 
     async fn connect(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
@@ -72,9 +99,9 @@ impl Dialer {
 async fn within<T>(
     time: Duration,
     address: &ServerAddress,
-    step: impl Future<Output = Result<T, String>>,
+    step: impl Future<Output = Result<T, String>> + Unpin,
 ) -> Result<T, String> {
-    let outcome = timeout(time, step).await.unwrap_or_else(|_| Err("no connection".to_owned()));
+    let outcome = fair_timeout(time, step).await.unwrap_or_else(|| Err("no connection".to_owned()));
     outcome.map_err(|reason| format!("{address}: {reason}"))
 }
 

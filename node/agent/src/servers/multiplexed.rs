@@ -17,12 +17,13 @@ use parking_lot::Mutex;
 use spine_replica::limits::HEAD_BYTES_MAX;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
-    time::{Instant, timeout},
+    time::Instant,
 };
 
 use super::{
     Dialer, Lane, ServerAddress, ServerRequest,
     dialer::{CONNECT_TIME_MAX, HANDSHAKE_TIME},
+    patience::fair_timeout,
 };
 use crate::limits::{AGENT_SHARED_REQUEST_BYTES_MAX, AGENT_SHARED_REQUESTS_MAX};
 
@@ -39,6 +40,8 @@ pub(super) struct Multiplexed {
 /// Attempt to connect. It runs in a task, so it outlasts the requests that stop waiting for it.
 struct Attempt {
     began: Instant,
+    /// Time that its handshake may take.
+    handshake_time: Duration,
     /// True if the server has declined the last attempt. No request waits for this one, or fails with it: the
     /// connections of HTTP/1.1 may work although the server accepts no new one.
     follows_decline: bool,
@@ -93,7 +96,8 @@ impl Multiplexed {
             }
             attempt.outcome.clone()
         };
-        timeout(CONNECT_TIME_MAX, outcome).await.unwrap_or_else(|_| Err(format!("{address}: no connection")))
+        let outcome = fair_timeout(dialer.allowed(CONNECT_TIME_MAX), outcome).await;
+        outcome.unwrap_or_else(|| Err(format!("{address}: no connection")))
     }
 
     /// Returns the connection if it is open.
@@ -109,20 +113,21 @@ impl Multiplexed {
 
     /// The same after the server was silent. A new connection stays: its server is more likely busy with the
     /// handshakes of other agents than gone.
-    pub(super) fn distrust(&self) {
-        self.newest.lock().take_if(|attempt| attempt.began.elapsed() > HANDSHAKE_TIME);
+    pub(super) fn close_unless_new(&self) {
+        self.newest.lock().take_if(|attempt| attempt.began.elapsed() > attempt.handshake_time);
     }
 }
 
 impl Attempt {
     fn begin(dialer: Dialer, address: ServerAddress, follows_decline: bool) -> Self {
+        let handshake_time = dialer.allowed(HANDSHAKE_TIME);
         let task = tokio::spawn(async move {
             connect(&dialer, &address)
                 .await
                 .or_else(|reason| if follows_decline { Ok(None) } else { Err(reason) })
         });
         let outcome = task.map(|ended| ended.unwrap_or_else(|_| Err("the agent is stopping".to_owned())));
-        Self { began: Instant::now(), follows_decline, outcome: outcome.boxed().shared() }
+        Self { began: Instant::now(), handshake_time, follows_decline, outcome: outcome.boxed().shared() }
     }
 
     /// `None` while it runs.
@@ -154,4 +159,22 @@ async fn connect(dialer: &Dialer, address: &ServerAddress) -> Result<Option<Send
     let (sender, connection) = handshake.map_err(|error| format!("{address}: {error}"))?;
     tokio::spawn(super::connection::drive(connection));
     Ok(Some(sender))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn programs_leave_room_on_the_connection_for_the_agent() {
+        let connection = Multiplexed::new();
+        let own = ServerRequest::own(Method::GET, "/", "");
+        let of_program = ServerRequest { lane: Lane::Programs, ..own.clone() };
+        let mut slots: Vec<_> =
+            (0..=AGENT_SHARED_REQUESTS_MAX).filter_map(|_| connection.slot_for(&of_program)).collect();
+        assert_eq!(slots.len(), AGENT_SHARED_REQUESTS_MAX);
+        assert!(connection.slot_for(&own).is_some());
+        slots.pop();
+        assert!(connection.slot_for(&of_program).is_some());
+    }
 }

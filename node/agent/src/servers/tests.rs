@@ -3,12 +3,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::future::join_all;
 use spine_replica::world::net::{Net, OsNet, Stream};
 use spine_server::config::HostPort;
+use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
+use crate::{
+    host::Host,
+    limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX},
+};
 
-/// Server that answers every request with the same head and without a body, or ends the connection.
+/// Server for requests without a body. It ends the connection instead of an empty response.
 pub(crate) struct MockServer {
     pub(crate) address: ServerAddress,
     /// Number of requests that it has received.
@@ -17,26 +21,40 @@ pub(crate) struct MockServer {
 
 impl MockServer {
     pub(crate) async fn start(answer: &'static str) -> Self {
+        Self::answering(move |_| answer.into()).await
+    }
+
+    /// Starts one that makes each response from the head of its request.
+    pub(crate) async fn answering(answer: impl Fn(&str) -> Vec<u8> + Clone + Send + 'static) -> Self {
         let listener = OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let at = HostPort::new("127.0.0.1", listener.address().unwrap().port());
         let requests = Arc::new(AtomicUsize::new(0));
         let count = requests.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(converse(stream, answer, count.clone()));
+                tokio::spawn(converse(stream, answer.clone(), count.clone()));
             }
         });
         Self { address: ServerAddress { tls: false, at }, requests }
     }
+
+    /// Host that has joined this server, with its data directory.
+    pub(crate) async fn host(&self) -> (Host, TempDir) {
+        let place = tempfile::tempdir().unwrap();
+        let line = ["--join", &self.address.to_string(), "--data-dir", place.path().to_str().unwrap()];
+        let settings = crate::options::tests::parse(&line).unwrap();
+        (crate::open_host(&settings, &spine_replica::World::real()).await.unwrap(), place)
+    }
 }
 
-async fn converse(mut stream: Box<dyn Stream>, answer: &'static str, requests: Arc<AtomicUsize>) {
+async fn converse(mut stream: Box<dyn Stream>, answer: impl Fn(&str) -> Vec<u8>, requests: Arc<AtomicUsize>) {
     let mut head = Vec::new();
     while let Ok(byte) = stream.read_u8().await {
         head.push(byte);
         if head.ends_with(b"\r\n\r\n") {
             requests.fetch_add(1, Ordering::Relaxed);
-            if answer.is_empty() || stream.write_all(answer.as_bytes()).await.is_err() {
+            let answer = answer(&String::from_utf8_lossy(&head));
+            if answer.is_empty() || stream.write_all(&answer).await.is_err() {
                 return;
             }
             head.clear();
@@ -50,9 +68,21 @@ async fn server(answer: &'static str) -> ServerAddress {
 
 pub(crate) const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
 
+/// Response with status 200, and with these lines of headers.
+pub(crate) fn ok_with(headers: &str, body: &[u8]) -> Vec<u8> {
+    let head = format!("HTTP/1.1 200 OK\r\n{headers}content-length: {}\r\n\r\n", body.len());
+    [head.as_bytes(), body].concat()
+}
+
+pub(crate) fn gzip(content: impl Read) -> Vec<u8> {
+    let mut packed = Vec::new();
+    flate2::read::GzEncoder::new(content, flate2::Compression::fast()).read_to_end(&mut packed).unwrap();
+    packed
+}
+
 /// Pool that prefers the servers in this order.
 pub(crate) fn servers(addresses: Vec<ServerAddress>) -> Servers {
-    let dialer = Dialer { net: Arc::new(OsNet), tls: Arc::default(), is_grpc: false };
+    let dialer = Dialer::new(Arc::new(OsNet), Arc::default(), Duration::from_secs(30));
     let servers =
         Servers::new(dialer, NodeName::parse("web7").unwrap(), Vec::new(), None, Path::new("/nowhere"));
     let known = |address| PoolEntry { server: Server::new(address).into(), health: Health::Ready };
@@ -120,12 +150,16 @@ async fn a_response_that_is_too_large_is_not_read() {
 
 #[test]
 fn a_response_is_unpacked_only_up_to_the_same_limit() {
-    let zeros = std::io::repeat(0).take(AGENT_ANSWER_BYTES_MAX as u64 + 1);
-    let mut body = Vec::new();
-    flate2::read::GzEncoder::new(zeros, flate2::Compression::fast()).read_to_end(&mut body).unwrap();
-    let headers = HeaderMap::from_iter([(header::CONTENT_ENCODING, "gzip".parse().unwrap())]);
-    let error = Answer { status: StatusCode::OK, headers, body: body.into() }.unpacked().unwrap_err();
-    assert!(error.to_string().contains("too large for a host agent"), "{error}");
+    let unpacked = |body: Vec<u8>| {
+        let headers = HeaderMap::from_iter([(header::CONTENT_ENCODING, "gzip".parse().unwrap())]);
+        Answer { status: StatusCode::OK, headers, body: body.into() }.unpacked().map(|it| it.body.len())
+    };
+    let zeros = |bytes: usize| gzip(std::io::repeat(0).take(bytes as u64));
+    assert_eq!(unpacked(zeros(9)), Ok(9));
+    assert_eq!(unpacked(zeros(AGENT_ANSWER_BYTES_MAX + 1)), Err(NoAnswer::Unreachable(TOO_LARGE.into())));
+    let mut cut_off = zeros(9);
+    cut_off.pop();
+    assert!(unpacked(cut_off).is_err());
 }
 
 #[tokio::test]

@@ -2,11 +2,14 @@
 //!
 //! A blocking query may be silent for minutes, so it doesn't show that its server hangs. Each server that is
 //! in use sends [beats](super::beats) over its multiplexed connection. Without such a connection, it gets a
-//! request at every tick. The other servers are asked when the best one fails. Those that have failed are
-//! asked now and then, so that a host returns to the server that it prefers. Only servers in use keep their
-//! connections.
+//! request at every tick. Another server is asked when it becomes the best one. Those that have failed are
+//! asked now and then, so that a host returns to the server that it prefers. Ready servers that aren't in use
+//! keep no connection. The timeouts [grow](super::patience) while the servers are slow.
 
-use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
+#[cfg(test)]
+mod tests;
+
+use std::{collections::HashMap, convert::Infallible, mem, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use futures::future::join_all;
@@ -19,8 +22,9 @@ use tokio::{
 };
 
 use super::{
-    Health, Remembered, Server, ServerRequest, Servers,
+    Health, QUICK_FAILURE, Remembered, Server, ServerRequest, Servers,
     beats::{self, Beats, End},
+    patience::BEAT_DELAY_MAX,
 };
 use crate::disk;
 
@@ -34,17 +38,17 @@ const FAILED_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Tasks that read the beats of servers. They end when this is dropped.
 #[derive(Default)]
-struct Followers {
+struct BeatReaders {
     tasks: JoinSet<()>,
     by_server: Vec<(Arc<Server>, AbortHandle)>,
 }
 
-impl Followers {
-    fn follows(&self, server: &Arc<Server>) -> bool {
-        self.by_server.iter().any(|(followed, task)| Arc::ptr_eq(followed, server) && !task.is_finished())
+impl BeatReaders {
+    fn reads(&self, server: &Arc<Server>) -> bool {
+        self.by_server.iter().any(|(read, task)| Arc::ptr_eq(read, server) && !task.is_finished())
     }
 
-    /// Follows exactly those of these servers that have a multiplexed connection.
+    /// Reads the beats of exactly those of these servers that have a multiplexed connection.
     fn set(&mut self, servers: &Arc<Servers>, wanted: &[Arc<Server>]) {
         while self.tasks.try_join_next().is_some() {}
         let is_over = |(server, task): &mut (_, AbortHandle)| {
@@ -52,10 +56,10 @@ impl Followers {
         };
         self.by_server.extract_if(.., is_over).for_each(|(_, task)| task.abort());
         for server in wanted {
-            if !self.follows(server)
+            if !self.reads(server)
                 && let Some(connection) = server.multiplexed.current()
             {
-                let task = self.tasks.spawn(servers.clone().follow(server.clone(), connection));
+                let task = self.tasks.spawn(servers.clone().read_beats(server.clone(), connection));
                 self.by_server.push((server.clone(), task));
             }
         }
@@ -66,20 +70,23 @@ impl Servers {
     /// Watches the servers, until it is dropped.
     pub(crate) async fn watch(self: Arc<Self>) {
         let mut reasons = HashMap::new();
-        let mut followers = Followers::default();
-        let mut failed_at = Instant::now();
-        let mut last_best = None;
+        let mut readers = BeatReaders::default();
+        let mut ask_failed_at = Instant::now();
+        let mut last_best: Option<Arc<Server>> = None;
         loop {
             let began = Instant::now();
             let best = self.best();
-            // The next one may have failed together with the one before it.
-            let asks_all = !is_same(best.as_ref(), last_best.as_ref()) || self.best_health() != Health::Ready;
-            let asks_failed = began >= failed_at;
+            // After a timeout the others may be cut off too, and clients can't wait for each in turn. But
+            // servers that are slow must be spared the handshakes.
+            let has_timed_out = last_best.as_ref().is_some_and(|it| *it.unanswered.lock() > QUICK_FAILURE);
+            let asks_all =
+                self.best_health() != Health::Ready || (has_timed_out && !self.dialer.is_backing_off());
+            let asks_failed = began >= ask_failed_at;
             if asks_all || asks_failed {
-                failed_at = began + FAILED_INTERVAL;
+                ask_failed_at = began + FAILED_INTERVAL;
             }
             let asked = self.list.lock().clone().into_iter().filter(|known| match known.health {
-                Health::Ready if followers.follows(&known.server) => false,
+                Health::Ready if readers.reads(&known.server) => false,
                 Health::Untried => true,
                 Health::NotReady | Health::Silent if asks_failed => true,
                 Health::Ready | Health::NotReady | Health::Silent => {
@@ -91,7 +98,7 @@ impl Servers {
                 join_all(asked.map(async |known| (self.ask(&known.server).await, known.server))).await;
             last_best = if asks_all { self.best() } else { best };
             self.record(results, &mut reasons).await;
-            followers.set(&self, &self.release_unused());
+            readers.set(&self, &self.release_unused());
             if !is_same(self.best().as_ref(), last_best.as_ref()) {
                 continue;
             }
@@ -147,26 +154,27 @@ impl Servers {
     }
 
     /// Reads the beats of a server while it is ready.
-    async fn follow(self: Arc<Self>, server: Arc<Server>, connection: SendRequest<Body>) {
+    async fn read_beats(self: Arc<Self>, server: Arc<Server>, connection: SendRequest<Body>) {
         let mut lines = 0_u64;
         let read = async {
-            let mut beats = Beats::open(&server, connection).await?;
+            let mut beats = Beats::open(&self.dialer, &server, connection).await?;
+            let mut newest = None;
             loop {
-                let list = beats.next().await?;
+                // An unchanged list counts too: another server may have named outdated members meanwhile.
+                newest = beats.next(&self.dialer).await?.or(newest);
                 lines += 1;
                 if let Some(list) =
-                    list.filter(|list| list.is_ready && list.servers != *self.members.borrow())
+                    newest.as_ref().filter(|list| list.is_ready && list.servers != *self.members.borrow())
                 {
                     // The file is written by the watchdog alone, and a slow disk must not hide a silence.
-                    *self.announced.lock() = Some(list.servers);
+                    *self.announced.lock() = Some(list.servers.clone());
                     self.recheck.notify_one();
                 }
             }
         };
         let Err(end): Result<Infallible, End> = read.await;
         if end == End::Silent {
-            self.set_health(&server, Health::Silent);
-            server.abandon();
+            self.call_silent(&server, self.dialer.allowed(BEAT_DELAY_MAX));
         }
         // A server that refuses the stream, or has no room for it after its first line, is asked at every tick
         // and not more often.
@@ -177,11 +185,11 @@ impl Servers {
 
     /// Records the health of a server.
     async fn ask(&self, server: &Arc<Server>) -> Finding {
+        let (began, within) = (Instant::now(), self.dialer.allowed(PING_TIME));
         let get = async |path| {
-            let request = ServerRequest { within: PING_TIME, ..ServerRequest::own(Method::GET, path, "") };
+            let request = ServerRequest { within, ..ServerRequest::own(Method::GET, path, "") };
             server.exchange(&self.dialer, &request).await.map_err(|error| {
-                self.set_health(server, Health::Silent);
-                server.abandon();
+                self.call_silent(server, began.elapsed());
                 error.into_reason()
             })
         };
@@ -189,6 +197,9 @@ impl Servers {
         if answer.is_unknown_route() {
             answer = get("/readyz").await?;
         }
+        // A server that answers after a timeout was only slow.
+        let unanswered = mem::take(&mut *server.unanswered.lock());
+        self.dialer.record_delay(began.elapsed().max(unanswered));
         let list = serde_json::from_slice::<ServerList>(&answer.body).ok();
         if list.as_ref().map_or(answer.status.is_server_error(), |list| !list.is_ready) {
             self.set_health(server, Health::NotReady);
@@ -201,6 +212,17 @@ impl Servers {
         }
         self.set_health(server, Health::Ready);
         Ok(list.map(|list| list.servers))
+    }
+
+    /// Gives up a server for which the watchdog has waited so long in vain.
+    fn call_silent(&self, server: &Arc<Server>, waited: Duration) {
+        *server.unanswered.lock() = waited;
+        self.set_health(server, Health::Silent);
+        server.abandon();
+        // One silent server may be dead. If all are silent, no haste finds a better one.
+        if self.are_lost() {
+            self.dialer.record_delay(waited);
+        }
     }
 
     async fn learn(&self, members: Vec<ServerEntry>) {

@@ -33,9 +33,9 @@ pub(super) async fn answer(call: Call) -> HandlerResult {
 }
 
 /// Stream between two lines: the server, and the list that the agent has.
-type Follower = (Arc<Dialect>, ServerList);
+type BeatStream = (Arc<Dialect>, ServerList);
 
-async fn next_line((dialect, sent): Follower) -> Option<(Bytes, Follower)> {
+async fn next_line((dialect, sent): BeatStream) -> Option<(Bytes, BeatStream)> {
     if !sent.is_ready {
         return None;
     }

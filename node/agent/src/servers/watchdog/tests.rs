@@ -1,0 +1,269 @@
+//! The watchdog before mock servers with TLS. The network is in memory, so that time can be paused.
+
+use std::{io, net::SocketAddr};
+
+use async_trait::async_trait;
+use futures::{StreamExt, stream};
+use http::{Request, Response, StatusCode};
+use hyper::{
+    body::Incoming,
+    server::conn::{http1, http2},
+    service::service_fn,
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
+use rustls::ServerConfig;
+use spine_consul::host::{BEAT_INTERVAL, FOLLOW, MULTIPLEXED};
+use spine_core::NodeName;
+use spine_fixtures::{certificates::Certificates, wait};
+use spine_replica::{
+    tls::{PemFile, provider},
+    world::net::{Listener, Net, Stream},
+};
+use tokio::{
+    io::{DuplexStream, duplex},
+    time::sleep,
+};
+use tokio_rustls::TlsAcceptor;
+
+use super::*;
+use crate::servers::{ClientTls, Dialer, TlsSettings};
+
+const MINUTE: Duration = Duration::from_mins(1);
+/// Delay of a server that hangs.
+const HUNG: Duration = Duration::from_hours(1);
+const LIST: &str = "{\"IsReady\": true, \"Servers\": []}\n";
+
+/// Behaviour of a mock server, and what it has received.
+#[derive(Debug, Default)]
+struct Mock {
+    /// Time by which each handshake, response and beat is late.
+    delay: Duration,
+    refuses_connections: bool,
+    beats: BeatMode,
+    connections: JoinSet<Option<()>>,
+    handshakes: usize,
+    pings: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum BeatMode {
+    #[default]
+    Sent,
+    Refused,
+    EndedAfterFirstLine,
+}
+
+type SharedMock = Arc<Mutex<Mock>>;
+
+/// Network on which the port is the number of a mock server, from 1.
+#[derive(Debug)]
+struct MockNet {
+    tls: Arc<ServerConfig>,
+    mocks: Vec<SharedMock>,
+}
+
+#[async_trait]
+impl Net for MockNet {
+    async fn listen(&self, _: SocketAddr) -> io::Result<Arc<dyn Listener>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        let shared = &self.mocks[usize::from(address.port()) - 1];
+        let mut mock = shared.lock();
+        if mock.refuses_connections {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        let (near, far) = duplex(64 << 10);
+        mock.handshakes += 1;
+        mock.connections.spawn(serve(shared.clone(), self.tls.clone().into(), far));
+        Ok(Box::new(near))
+    }
+
+    async fn resolve(&self, _: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        Ok(vec![([127, 0, 0, 1], port).into()])
+    }
+}
+
+async fn lag(mock: &SharedMock) {
+    let delay = mock.lock().delay;
+    sleep(delay).await;
+}
+
+async fn serve(mock: SharedMock, acceptor: TlsAcceptor, stream: DuplexStream) -> Option<()> {
+    lag(&mock).await;
+    let stream = acceptor.accept(stream).await.ok()?;
+    let service = service_fn(move |request| respond(mock.clone(), request));
+    if stream.get_ref().1.alpn_protocol() == Some(MULTIPLEXED.as_bytes()) {
+        http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await.ok()
+    } else {
+        http1::Builder::new().serve_connection(TokioIo::new(stream), service).await.ok()
+    }
+}
+
+async fn respond(mock: SharedMock, request: Request<Incoming>) -> http::Result<Response<Body>> {
+    lag(&mock).await;
+    if !request.headers().contains_key(FOLLOW) {
+        mock.lock().pings += 1;
+        return Ok(Response::new(LIST.into()));
+    }
+    let mode = mock.lock().beats;
+    let beats = stream::unfold(mock, |mock| async move {
+        sleep(BEAT_INTERVAL).await;
+        lag(&mock).await;
+        Some(("\n", mock))
+    });
+    let lines = stream::iter([LIST]).chain(beats).map(Ok::<_, Infallible>);
+    match mode {
+        BeatMode::Sent => Ok(Response::new(Body::from_stream(lines))),
+        BeatMode::Refused => Response::builder().status(StatusCode::TOO_MANY_REQUESTS).body(Body::empty()),
+        BeatMode::EndedAfterFirstLine => Ok(Response::new(LIST.into())),
+    }
+}
+
+/// Pool of a host with a lease of 30 s.
+struct Pool {
+    servers: Arc<Servers>,
+    /// In the order in which the host prefers them.
+    mocks: Vec<SharedMock>,
+    _certificates: Certificates,
+}
+
+impl Pool {
+    fn new(count: usize, protocol: &str) -> Self {
+        let certificates = Certificates::new();
+        let files = certificates.server();
+        let chain = PemFile::new("certificate", &files.certificate).certificates().unwrap();
+        let key = PemFile::new("key", &files.key).private_key().unwrap();
+        let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+        let mut config = builder.unwrap().with_no_client_auth().with_single_cert(chain, key).unwrap();
+        config.alpn_protocols = vec![protocol.into()];
+        let mocks: Vec<_> = (0..count).map(|_| SharedMock::default()).collect();
+        let net = MockNet { tls: config.into(), mocks: mocks.clone() };
+
+        let tls = ClientTls::new(TlsSettings { ca: Some(certificates.ca()), ..TlsSettings::default() });
+        let dialer = Dialer::new(Arc::new(net), tls.into(), MINUTE / 2);
+        let joined = (1..=count).map(|port| format!("https://127.0.0.1:{port}").parse().unwrap()).collect();
+        let name = NodeName::parse("web7").unwrap();
+        let servers = Servers::new(dialer, name, joined, None, certificates.directory());
+        let mocks = servers.addresses().iter().map(|it| mocks[usize::from(it.at.port) - 1].clone()).collect();
+        Self { servers: servers.into(), mocks, _certificates: certificates }
+    }
+
+    /// Three servers, of which the first has just sent a beat.
+    async fn watched() -> Self {
+        let pool = Self::new(3, MULTIPLEXED);
+        tokio::spawn(pool.servers.clone().watch());
+        sleep(2 * BEAT_INTERVAL + TICK_MIN).await;
+        assert_eq!(pool.handshakes(), [1; 3]);
+        pool
+    }
+
+    fn handshakes(&self) -> Vec<usize> {
+        self.mocks.iter().map(|mock| mock.lock().handshakes).collect()
+    }
+
+    fn delay_all(&self, delay: Duration) {
+        for mock in &self.mocks {
+            mock.lock().delay = delay;
+        }
+    }
+
+    /// Waits until the server that the host prefers has this health.
+    async fn first_becomes(&self, health: Health, within: Duration) {
+        let has_it = async || self.servers.list.lock()[0].health == health;
+        wait::until_true(&format!("the server is {health:?}"), within, has_it).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_silence_of_all_servers_is_noticed_after_two_timeouts() {
+    let pool = Pool::watched().await;
+    pool.delay_all(HUNG);
+    pool.first_becomes(Health::Silent, Duration::from_secs(3)).await;
+    wait::until_true("all are silent", PING_TIME, async || pool.servers.are_lost()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_servers_get_no_further_handshakes_and_the_backoff_ends_with_the_overload() {
+    let pool = Pool::watched().await;
+    pool.delay_all(Duration::from_millis(2_500));
+    sleep(2 * MINUTE).await;
+    let settled = pool.handshakes();
+    assert_eq!(wait::until(5 * MINUTE, async || pool.servers.are_lost().then_some(())).await, None);
+    assert_eq!(pool.handshakes(), settled);
+
+    pool.delay_all(Duration::ZERO);
+    sleep(2 * MINUTE).await;
+    pool.mocks[0].lock().delay = HUNG;
+    pool.first_becomes(Health::Silent, Duration::from_secs(3)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_slows_down_gradually_is_never_left() {
+    let pool = Pool::watched().await;
+    for seconds in [1.0, 1.7, 3.0, 5.0] {
+        pool.delay_all(Duration::from_secs_f64(seconds));
+        sleep(MINUTE).await;
+    }
+    assert_eq!(pool.handshakes(), [1; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_server_starts_the_backoff_only_if_it_answers_again() {
+    let pool = Pool::watched().await;
+    pool.mocks[0].lock().delay = HUNG;
+    sleep(MINUTE / 4).await;
+    assert!(!pool.servers.dialer.is_backing_off());
+    pool.mocks[0].lock().delay = Duration::ZERO;
+    pool.first_becomes(Health::Ready, FAILED_INTERVAL).await;
+    assert!(pool.servers.dialer.is_backing_off());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_of_a_server_costs_one_handshake_with_the_next_one_and_no_backoff() {
+    let pool = Pool::watched().await;
+    pool.mocks[0].lock().refuses_connections = true;
+    pool.mocks[0].lock().connections.abort_all();
+    sleep(2 * TICK).await;
+    assert_eq!(pool.handshakes(), [1, 2, 1]);
+    pool.mocks[0].lock().refuses_connections = false;
+    pool.first_becomes(Health::Ready, FAILED_INTERVAL).await;
+    sleep(2 * TICK).await;
+    assert_eq!(pool.handshakes(), [2, 2, 1]);
+    assert!(!pool.servers.dialer.is_backing_off());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_without_beats_is_asked_once_in_each_tick() {
+    for (beats, pings) in [(BeatMode::Sent, 1), (BeatMode::Refused, 10), (BeatMode::EndedAfterFirstLine, 10)]
+    {
+        let pool = Pool::new(1, MULTIPLEXED);
+        pool.mocks[0].lock().beats = beats;
+        tokio::spawn(pool.servers.clone().watch());
+        sleep(9 * TICK + TICK / 2).await;
+        assert_eq!(pool.mocks[0].lock().pings, pings, "{beats:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_empty_beat_corrects_the_members_that_another_server_has_named() {
+    let pool = Pool::watched().await;
+    let gone = ServerEntry { name: "gone".into(), http: "".into(), https: "".into(), grpc: "".into() };
+    pool.servers.members.send_replace(vec![gone]);
+    wait::until_true("no members", 2 * BEAT_INTERVAL, async || pool.servers.members.borrow().is_empty())
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_with_only_http_1_is_used_also_while_it_accepts_no_new_connection() {
+    let pool = Pool::new(1, "http/1.1");
+    for _ in 0..4 {
+        let answer = pool.servers.send(&ServerRequest::own(Method::GET, "/", "")).await.unwrap();
+        assert_eq!(answer.body, LIST);
+        pool.mocks[0].lock().refuses_connections = true;
+        // The agent offers HTTP/2 again after a minute.
+        sleep(2 * MINUTE).await;
+    }
+}
