@@ -12,7 +12,7 @@ pub const AGENT_IDLE_CONNECTIONS_MAX: usize = 16;
 /// their own, so that the agent's lease always finds a free stream.
 pub const AGENT_SHARED_REQUESTS_MAX: usize = 512;
 /// Bytes of a request on that connection. A larger one gets its own, so that it delays no other.
-pub const AGENT_SHARED_REQUEST_BYTES_MAX: usize = spine_consul::host::MULTIPLEXED_REQUEST_BYTES;
+pub const AGENT_SHARED_REQUEST_BYTES_MAX: usize = spine_consul::limits::MULTIPLEXED_BODY_BYTES_MAX;
 /// Bytes of a server's list of the members.
 pub const AGENT_SERVER_LIST_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a server's response that a host agent passes on. Snapshots are passed on in pieces, so they may

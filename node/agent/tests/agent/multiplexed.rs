@@ -13,6 +13,9 @@ use std::{
 
 use async_trait::async_trait;
 use futures::future::join_all;
+use http::Request;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 use spine_agent::{
     Agent,
@@ -20,8 +23,8 @@ use spine_agent::{
 };
 use spine_fixtures::{certificates::Certificates, wait};
 use spine_replica::{
-    World,
-    tls::{PemFile, provider},
+    World, connector,
+    tls::PemFile,
     world::net::{Listener, Net, OsNet, Stream},
 };
 use spine_server::{
@@ -29,8 +32,11 @@ use spine_server::{
     server::Server,
 };
 use tempfile::TempDir;
-use tokio::{io::copy_bidirectional, sync::Notify};
-use tokio_rustls::TlsAcceptor;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional},
+    sync::Notify,
+    time::timeout,
+};
 
 use crate::support::{PATIENCE, REGISTER, ask, dev_server, http, put, read_until, settings_joining};
 
@@ -109,6 +115,16 @@ async fn server_and_agent() -> (Server, TlsAgent, Certificates) {
     (server, agent, certificates)
 }
 
+/// Server, and a connection to it on which the protocol of agents is chosen.
+async fn server_and_connection() -> (Server, Box<dyn Stream>) {
+    let certificates = Certificates::new();
+    let server = dev_server(with_https(&certificates)).await;
+    let mut config = connector::trusting(PemFile::new("CA", &certificates.ca()).authorities().unwrap());
+    Arc::make_mut(&mut config).alpn_protocols = vec![spine_consul::host::MULTIPLEXED.into()];
+    let stream = OsNet.connect(server.locations().https.unwrap()).await.unwrap();
+    (server, connector::secure(stream, "localhost".try_into().unwrap(), config).await.unwrap())
+}
+
 /// Line of a request that waits for the next change of a path's result.
 async fn blocking(address: SocketAddr, path: &str) -> String {
     let first = ask(address, &format!("GET {path}"), "").await;
@@ -150,23 +166,6 @@ async fn all_requests_share_one_connection_except_large_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_leave_room_on_the_connection_for_the_agent() {
-    let (server, agent, _certificates) = server_and_agent().await;
-    let host = agent.http();
-    let line = blocking(host, "/v1/kv/a").await;
-    let count = AGENT_SHARED_REQUESTS_MAX + 3;
-    // These aren't shared, so each takes a stream.
-    let line = format!("{line}&consistent");
-    let change = async {
-        await_waiters(&server, count + 2).await;
-        assert_eq!(agent.connections_made(), 1 + 3);
-        put(host, "/v1/kv/a", "new").await;
-    };
-    let (answers, ()) = tokio::join!(join_all((0..count).map(|_| ask(host, &line, ""))), change);
-    assert!(answers.iter().all(|answer| answer.status == 200));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_leads_nowhere_is_replaced_while_a_query_waits() {
     let (server, agent, _certificates) = server_and_agent().await;
     put(http(&server), "/v1/kv/a", "old").await;
@@ -182,30 +181,51 @@ async fn a_connection_that_leads_nowhere_is_replaced_while_a_query_waits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_offers_only_http_1_is_used_with_it() {
-    let (place, certificates) =
-        (OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap(), Certificates::new());
-    let server = dev_server(Options::default()).await;
-    let files = certificates.server();
-    let chain = PemFile::new("certificate", &files.certificate).certificates().unwrap();
-    let builder =
-        rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let key = PemFile::new("key", &files.key).private_key().unwrap();
-    let mut config = builder.unwrap().with_no_client_auth().with_single_cert(chain, key).unwrap();
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let (acceptor, https, behind) =
-        (TlsAcceptor::from(Arc::new(config)), place.address().unwrap(), http(&server));
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = place.accept().await {
-            let accepting = acceptor.accept(stream);
-            tokio::spawn(async move {
-                copy_bidirectional(&mut accepting.await?, &mut OsNet.connect(behind).await?).await
-            });
+async fn a_server_reads_no_large_body_from_the_shared_connection() {
+    let (server, stream) = server_and_connection().await;
+    let (mut sender, connection) =
+        http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+    tokio::spawn(connection);
+    let most = spine_consul::limits::MULTIPLEXED_BODY_BYTES_MAX;
+    for (bytes, status) in [(most, 200), (most + 1, 400)] {
+        let request = Request::put("https://localhost/v1/kv/a").body("v".repeat(bytes)).unwrap();
+        assert_eq!(sender.send_request(request).await.unwrap().status(), status);
+    }
+    assert_eq!(ask(http(&server), "GET /v1/kv/a?raw", "").await.body.len(), most);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_may_give_up_all_its_requests_before_the_server_has_read_them() {
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const GOAWAY: u8 = 7;
+    // A client library would send nothing of a request that is given up so early.
+    let frame = |kind: u8, flags: u8, stream: usize, payload: &[u8]| {
+        let [length, stream] = [payload.len(), stream].map(|it| u32::try_from(it).unwrap().to_be_bytes());
+        [&length[1..], &[kind, flags], &stream, payload].concat()
+    };
+    let mut frames = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    frames.extend(frame(SETTINGS, 0, 0, &[]));
+    for stream in (1..).step_by(2).take(AGENT_SHARED_REQUESTS_MAX) {
+        // A complete `GET /` with https, and its cancellation.
+        frames.extend(frame(HEADERS, 5, stream, &[0x82, 0x87, 0x84]));
+        frames.extend(frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]));
+    }
+    frames.extend(frame(PING, 0, 0, &[0; 8]));
+    let (_server, mut stream) = server_and_connection().await;
+    stream.write_all(&frames).await.unwrap();
+    stream.flush().await.unwrap();
+    loop {
+        let mut head = [0; 9];
+        timeout(PATIENCE, stream.read_exact(&mut head)).await.unwrap().unwrap();
+        assert_ne!(head[3], GOAWAY);
+        if head[3] == PING {
+            break;
         }
-    });
-    let agent = TlsAgent::start(&certificates, https).await;
-    put(agent.http(), REGISTER, r#"{"Name": "web"}"#).await;
-    assert_eq!(ask(behind, "GET /v1/catalog/service/web", "").await.json()[0]["Node"], "web7");
+        stream.read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()]).await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,9 +10,6 @@ use spine_core::{Check, CheckId, Index, Instance, InstanceId, access::Mode, code
 /// Name in TLS's negotiation of protocols for HTTP/2 between an agent and a server. It isn't `h2`, so other
 /// clients and proxies that end TLS stay with HTTP/1.1.
 pub const MULTIPLEXED: &str = "spine-agent-h2";
-/// Size of the largest request on such a connection. A server reads no longer body from it, because one
-/// connection carries many requests.
-pub const MULTIPLEXED_REQUEST_BYTES: usize = 32 << 10;
 /// Request header that asks for the [`ServerList`] as a stream of lines: one in each [`BEAT_INTERVAL`], which
 /// is empty if the list is unchanged. The stream ends when the server stops or isn't ready.
 pub const FOLLOW: HeaderName = HeaderName::from_static("x-spine-follow");

@@ -15,6 +15,9 @@ pub const HEX_BODY_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + 64;
 /// A body above its size limit is read to its end if it is at most this many times the limit. Otherwise a
 /// client that is still sending would not read the error.
 pub const BODY_DRAINED_TIMES: usize = 8;
+/// Size limit of a body on the HTTP/2 connection of a host agent, in bytes. It is small, as one connection
+/// carries many requests.
+pub const MULTIPLEXED_BODY_BYTES_MAX: usize = 32 << 10;
 /// Size in bytes above which a response is compressed if the client accepts it.
 pub const GZIP_BYTES_MIN: usize = 1 << 10;
 /// Default wait of a blocking query.
@@ -24,8 +27,8 @@ pub const WAIT_MAX: Duration = Duration::from_mins(10);
 /// Length of a snapshot file that is restored over HTTP, in quotas of the state: it also has the events and
 /// the audit trail.
 pub const RESTORED_FILE_QUOTAS: u64 = 2;
-/// Responses that the Consul API keeps for equal requests. Half of them must cover the services that a large
-/// fleet watches. Otherwise each is dropped before its next watcher asks.
+/// Responses that the Consul API keeps for equal requests. They are kept in two generations, and the older
+/// one is dropped as a whole. So half of this must cover the services that a large fleet watches.
 pub const SHARED_ANSWERS_MAX: usize = 16_384;
 /// Size limit of these responses in bytes, not counting the two longest. Responses that are being sent stay
 /// in memory until that ends.

@@ -14,7 +14,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::{conn::auto, graceful::GracefulShutdown},
 };
-use spine_consul::host::MULTIPLEXED_REQUEST_BYTES;
+use spine_consul::limits::MULTIPLEXED_BODY_BYTES_MAX;
 use spine_replica::{
     limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
     preface::Prefaced,
@@ -341,7 +341,7 @@ fn answer(
         // a message.
         Version::HTTP_2 if protocol != Protocol::Http1 => request.map(Body::new),
         Version::HTTP_2 => request.map(|body| {
-            Body::new(TimeoutBody::new(BODY_PAUSE_MAX, Limited::new(body, MULTIPLEXED_REQUEST_BYTES)))
+            Body::new(TimeoutBody::new(BODY_PAUSE_MAX, Limited::new(body, MULTIPLEXED_BODY_BYTES_MAX)))
         }),
         _ => request.map(|body| Body::new(TimeoutBody::new(BODY_PAUSE_MAX, body))),
     };
