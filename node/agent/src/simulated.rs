@@ -8,7 +8,7 @@ use std::{error::Error, sync::Arc};
 use clap::{Args, Command, FromArgMatches};
 use http::{HeaderMap, Uri};
 use spine_consul::{HOST, offer::ServiceOffer};
-use spine_core::{CheckId, Index, Status};
+use spine_core::{CheckId, Status};
 use spine_replica::World;
 use tokio::{
     task::JoinSet,
@@ -84,16 +84,6 @@ impl SimulatedAgent {
         headers.extend(token.map(|token| (X_CONSUL_TOKEN, token)));
         let request = Read::of(target, &headers).request(headers);
         answered(|| self.host.send(&request)).await.map(Response)
-    }
-
-    /// Reads the index at which the host's lease has last begun or ended.
-    ///
-    /// # Errors
-    /// No server answers, or the host has no lease.
-    pub async fn lease_changed(&self) -> Outcome<Index> {
-        let (catalog, _) = sync::fetch(&self.host, 0).await?;
-        let lease = catalog.checks.values().find(|row| row.details.host_lease);
-        Ok(lease.ok_or("the host has no lease")?.modify_index)
     }
 }
 

@@ -6,7 +6,6 @@
 use std::{
     collections::BTreeMap,
     path::Path,
-    process::Command,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -21,10 +20,7 @@ use spine_core::{
 };
 use spine_grant::{NewGrant, Restrictions, SigningKey, issue};
 use spine_proto::v1::{PutRequest, kv_client::KvClient};
-use spine_tests::{
-    cluster::{Cluster, SERVERS},
-    spine_process,
-};
+use spine_tests::cluster::{Cluster, SERVERS};
 use tokio::task::JoinSet;
 use tonic::{
     Request, Status,
@@ -32,7 +28,13 @@ use tonic::{
     transport::{Certificate, Channel, ClientTlsConfig, Endpoint},
 };
 
-use crate::{BenchResult, load::Figures, server::cpu_seconds, table::Table};
+use crate::{
+    BenchResult,
+    load::Figures,
+    secure::{Keys, ROOT_TOKEN, spine},
+    server::cpu_seconds,
+    table::Table,
+};
 
 const VALUE_BYTES: usize = 256;
 /// Largest number of connections. More clients than that share them.
@@ -67,18 +69,18 @@ impl Plan {
 /// Measures both modes in turn.
 pub(crate) fn measure(plan: &Plan) -> BenchResult {
     let place = tempfile::tempdir()?;
-    let path = |name: &str| place.path().join(name);
-    spine(&["tls", "init", "--dir", text(&path("tls"))?])?;
-    spine(&["governance", "init", "--out", text(&path("keys"))?])?;
-    let grants = Arc::new(authorizations(&path("keys/root.key"), plan.grants)?);
+    let keys = Keys::create(place.path())?;
+    let grants = Arc::new(authorizations(Path::new(&keys.path("root.key")), plan.grants)?);
 
-    let cluster = start(place.path())?;
+    let options = keys.server_options();
+    let options: Vec<_> = options.iter().map(String::as_str).chain(["--grpc-tls", "require"]).collect();
+    let cluster = Cluster::start_with(place.path(), &options);
     let runtime = tokio::runtime::Runtime::new()?;
-    let ca = std::fs::read(path("tls/ca.pem"))?;
+    let ca = std::fs::read(keys.path("ca.pem"))?;
     let connections =
         runtime.block_on(async { connect(&cluster, &ca, plan.clients.min(CONNECTIONS_MAX)) })?;
     let mut table = Table::default();
-    switch(&cluster, place.path(), "writes")?;
+    switch(&cluster, &keys, "writes")?;
     table.add(
         "first use of each grant at each server: puts/s",
         runtime.block_on(introduce(&connections, &grants))?,
@@ -90,7 +92,7 @@ pub(crate) fn measure(plan: &Plan) -> BenchResult {
         // The state grows, so no mode may always be the later one.
         modes.reverse();
         for (mode, grants) in modes {
-            switch(&cluster, place.path(), mode)?;
+            switch(&cluster, &keys, mode)?;
             let (figures, cpu_seconds) =
                 runtime.block_on(put(&cluster, &connections, grants.cloned(), plan))?;
             rates.insert(mode, figures.rate());
@@ -108,38 +110,10 @@ pub(crate) fn measure(plan: &Plan) -> BenchResult {
     Ok(())
 }
 
-/// Starts three servers that use TLS with each other and with clients, and accept grants of the key in
-/// `keys`.
-fn start(place: &Path) -> BenchResult<Cluster> {
-    let path = |name: &str| place.join(name);
-    let (certificate, key, ca) = (path("tls/server.pem"), path("tls/server.key"), path("tls/ca.pem"));
-    let (certificate, key, ca) = (text(&certificate)?, text(&key)?, text(&ca)?);
-    let root_token = path("root.token");
-    std::fs::write(&root_token, ROOT)?;
-    std::fs::set_permissions(&root_token, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-    let options = [
-        ["--grpc-tls", "require"],
-        ["--tls-cert", certificate],
-        ["--tls-key", key],
-        ["--peer-tls", "require"],
-        ["--peer-tls-cert", certificate],
-        ["--peer-tls-key", key],
-        ["--peer-tls-ca", ca],
-        ["--governance-root", text(&path("keys/root.pub"))?],
-        ["--initial-management-token-file", text(&root_token)?],
-    ]
-    .map(|option| option.map(str::to_owned));
-    let options: Vec<_> = options.as_flattened().iter().map(String::as_str).collect();
-    Ok(Cluster::start_with(place, &options))
-}
-
-/// Secret of the first management token.
-const ROOT: &str = "5ec2e700-0000-4000-8000-000000000002";
-
-fn switch(cluster: &Cluster, place: &Path, mode: &str) -> BenchResult {
-    let address = format!("https://{}", cluster.grpc(0));
-    let ca = place.join("tls/ca.pem");
-    spine(&["governance", "mode", mode, "--addr", &address, "--ca-file", text(&ca)?, "--token", ROOT])
+fn switch(cluster: &Cluster, keys: &Keys, mode: &str) -> BenchResult {
+    let (address, ca) = (format!("https://{}", cluster.grpc(0)), keys.path("ca.pem"));
+    spine(&["governance", "mode", mode, "--addr", &address, "--ca-file", &ca, "--token", ROOT_TOKEN])?;
+    Ok(())
 }
 
 /// Values of the metadata `authorization` for this number of different grants.
@@ -239,17 +213,4 @@ async fn put(
         latencies.append(&mut done??);
     }
     Ok((Figures::new(seconds, latencies), after - before))
-}
-
-/// Runs a command of the measured binary.
-pub(crate) fn spine(arguments: &[&str]) -> BenchResult {
-    let output = Command::new(spine_process::binary()).args(arguments).output()?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(format!("spine {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr)).into())
-}
-
-fn text(path: &Path) -> BenchResult<&str> {
-    path.to_str().ok_or_else(|| "a path isn't UTF-8".into())
 }

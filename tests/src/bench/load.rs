@@ -25,7 +25,16 @@ impl Figures {
     }
 
     pub(crate) fn percentile_ms(&self, percent: usize) -> f64 {
-        let place = (self.latencies.len() * percent / 100).min(self.latencies.len().saturating_sub(1));
-        self.latencies.get(place).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
+        percentile(&self.latencies, percent * 10).map_or(f64::NAN, millis)
     }
+}
+
+/// Smallest of the ascending values that this many of a thousand don't exceed.
+pub(crate) fn percentile<T: Copy>(ascending: &[T], per_mille: usize) -> Option<T> {
+    let rank = (ascending.len() * per_mille).div_ceil(1000);
+    ascending.get(rank.saturating_sub(1)).copied()
+}
+
+pub(crate) fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
 }

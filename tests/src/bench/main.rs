@@ -28,6 +28,7 @@ mod mesh;
 mod mirror;
 mod paired;
 mod scale;
+mod secure;
 mod server;
 mod table;
 mod watchers;
@@ -61,6 +62,7 @@ impl Size {
 }
 
 fn main() -> BenchResult {
+    server::raise_open_files();
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     let mut arguments = arguments.iter().map(String::as_str).peekable();
     if arguments.next_if_eq(&paired::do_nothing::ARGUMENT).is_some() {

@@ -2,6 +2,7 @@
 
 use std::{ffi::OsStr, net::SocketAddr, path::Path, process::Command, time::Duration};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use spine_testbed::{
     process::Signal,
     server::{self, ServerSettings},
@@ -98,4 +99,20 @@ impl Usage {
 pub(crate) fn cpu_seconds(cluster: &Cluster) -> BenchResult<f64> {
     let ids = (0..SERVERS).filter_map(|at| cluster.process_id(at));
     ids.map(|id| Ok(Usage::of(id)?.cpu_seconds)).sum()
+}
+
+/// Runs a program that must succeed, and returns its output.
+pub(crate) fn output_of(command: &mut Command) -> BenchResult<String> {
+    let output = command.output().map_err(|error| format!("{}: {error}", command.get_program().display()))?;
+    if !output.status.success() {
+        return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr)).into());
+    }
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Raises the limit of open files as far as it is allowed, because loads have thousands of connections.
+pub(crate) fn raise_open_files() {
+    let limit = getrlimit(Resource::Nofile);
+    // If the limit can't be raised, the error of a refused connection will show it.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }

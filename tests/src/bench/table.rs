@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::load::percentile;
+
 /// Rows in the order of their first figures.
 #[derive(Default)]
 pub(crate) struct Table {
@@ -19,8 +21,7 @@ impl Table {
     /// Adds many figures of one kind, and their 99th percentile in a row of its own.
     pub(crate) fn add_all(&mut self, name: &str, mut figures: Vec<f64>) {
         figures.sort_unstable_by(f64::total_cmp);
-        let place = (figures.len() * 99 / 100).min(figures.len().saturating_sub(1));
-        let Some(&p99) = figures.get(place) else { return };
+        let Some(p99) = percentile(&figures, 990) else { return };
         println!("  {name}: {} figures", figures.len());
         self.row(name.to_owned()).append(&mut figures);
         self.add(format!("{name}, p99"), p99);
@@ -42,9 +43,9 @@ impl fmt::Display for Table {
         for (name, figures) in &self.rows {
             let mut figures = figures.clone();
             figures.sort_unstable_by(f64::total_cmp);
-            let (least, greatest) = (figures[0], figures[figures.len() - 1]);
-            let median = figures[figures.len() / 2];
-            writeln!(f, "| {name} | {} | {} | {} |", short(least), short(median), short(greatest))?;
+            let [least, median, greatest] =
+                [0, 500, 1000].map(|per_mille| percentile(&figures, per_mille).map_or("-".into(), short));
+            writeln!(f, "| {name} | {least} | {median} | {greatest} |")?;
         }
         Ok(())
     }

@@ -22,9 +22,7 @@ use serde_json::{Value, json};
 use spine_tests::{http::metric, wait};
 use tokio::{runtime::Runtime, sync::mpsc, task::JoinSet};
 
-use crate::{
-    BenchResult, http::Connection, load::Figures, scale::raise_open_files, server::Server, table::Table,
-};
+use crate::{BenchResult, http::Connection, load::Figures, server::Server, table::Table};
 
 /// Name of the watched service.
 const WATCHED: &str = "watched";
@@ -65,7 +63,6 @@ impl Plan {
 
 /// Measures it on a server of its own.
 pub(crate) fn measure(plan: &Plan, binary: &Path) -> BenchResult {
-    raise_open_files();
     let (place, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let server = Server::start(binary, place.path())?;
     let mut table = Table::default();

@@ -4,11 +4,11 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
-use spine_core::{Index, Status};
+use spine_core::Status;
 use spine_node::{World, agent::simulated::SimulatedAgent};
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
@@ -16,25 +16,23 @@ use super::{
     deliveries::Deliveries,
     plan::{Placement, Plan},
 };
+use crate::secure::ROOT_TOKEN;
 
 /// Hosts that are started or asked at the same time, at most.
 const CONCURRENT_HOSTS: usize = 128;
-/// Time after which a step counts as failed.
-const PATIENCE: Duration = Duration::from_mins(3);
 
 /// Way to the servers.
 pub(super) struct Access {
     /// Addresses for `--join`.
     pub(super) join: String,
     pub(super) ca: String,
-    /// Port without TLS, and the management token with which the hosts' tokens are made there.
+    /// Port without TLS, on which the hosts' tokens are made.
     pub(super) http: SocketAddr,
-    pub(super) root_token: &'static str,
     /// Directory for the directories of the agents.
     pub(super) directory: PathBuf,
 }
 
-/// Running hosts.
+/// Running hosts. Their methods have no time limits: the caller sets one for each step.
 pub(super) struct Hosts {
     plan: Plan,
     agents: Vec<Arc<SimulatedAgent>>,
@@ -108,31 +106,18 @@ impl Hosts {
         let agent = self.agents[self.plan.changed(service, number).host].clone();
         let status = if number.is_multiple_of(2) { Status::Critical } else { Status::Passing };
         let check = format!("service:{}", name(service));
-        async move { timeout(PATIENCE, agent.report(&check, status, &output)).await? }
+        async move { agent.report(&check, status, &output).await }
     }
 
     /// Waits until all watchers know all changes.
     pub(super) async fn await_deliveries(&mut self) -> Outcome {
-        let until = Instant::now() + PATIENCE;
         while self.deliveries.missing() > 0 {
             if let Some(ended) = self.watches.try_join_next() {
                 ended??;
             }
-            if Instant::now() > until {
-                return Err(format!("{} deliveries of changes are missing", self.deliveries.missing()).into());
-            }
             sleep(Duration::from_millis(20)).await;
         }
         Ok(())
-    }
-
-    /// Index at which the lease of each host has last begun or ended.
-    pub(super) async fn leases(&self) -> Outcome<Vec<Index>> {
-        concurrently(
-            &self.plan,
-            self.agents.iter().cloned().map(|agent| async move { agent.lease_changed().await }),
-        )
-        .await
     }
 }
 
@@ -140,10 +125,9 @@ impl Access {
     /// Creates a policy or a token. A busy cluster may have no leader for a moment.
     async fn create(&self, client: &reqwest::Client, kind: &str, body: Value) -> Outcome<Value> {
         let url = format!("http://{}/v1/acl/{kind}", self.http);
-        let until = Instant::now() + PATIENCE;
         loop {
-            let response = client.put(&url).bearer_auth(self.root_token).json(&body).send().await?;
-            if !response.status().is_server_error() || Instant::now() > until {
+            let response = client.put(&url).bearer_auth(ROOT_TOKEN).json(&body).send().await?;
+            if !response.status().is_server_error() {
                 return Ok(response.error_for_status()?.json().await?);
             }
             sleep(Duration::from_secs(1)).await;
@@ -203,6 +187,6 @@ async fn concurrently<T: Send + 'static>(
     plan: &Plan,
     steps: impl Iterator<Item = impl Future<Output = Outcome<T>> + Send + 'static>,
 ) -> Outcome<Vec<T>> {
-    let tasks = stream::iter(steps).map(async |step| tokio::spawn(timeout(PATIENCE, step)).await??);
+    let tasks = stream::iter(steps).map(async |step| tokio::spawn(step).await?);
     tasks.buffered(CONCURRENT_HOSTS.min(plan.hosts() / 8)).try_collect().await
 }

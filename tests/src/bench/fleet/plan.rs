@@ -15,6 +15,9 @@ const HOST_CHANGES_EVERY: Duration = Duration::from_secs(100);
 /// Smallest fleet in which the instances of a host belong to different services.
 const HOSTS_MIN: u32 = 85;
 
+/// Time by which a step may be late before it counts as failed.
+pub(super) const PATIENCE: Duration = Duration::from_mins(1);
+
 const USAGE: &str = "--fleet [--hosts N] [--quick | --smoke]";
 
 /// Size of the load.
@@ -72,6 +75,16 @@ impl Plan {
     /// Interval between two changes in the fleet.
     pub(super) fn change_interval(&self) -> Duration {
         HOST_CHANGES_EVERY / self.hosts
+    }
+
+    /// Time limit for the registration of all hosts. On two cores, a host takes up to 25 ms.
+    pub(super) fn registered_within(&self) -> Duration {
+        PATIENCE + Duration::from_millis(40) * self.hosts
+    }
+
+    /// Time limit for the first responses of all watches.
+    pub(super) fn watching_within(&self) -> Duration {
+        PATIENCE + Duration::from_millis(10) * self.hosts
     }
 
     /// Services that have an instance on a host.

@@ -113,6 +113,7 @@ impl Row {
         let judged = samples.quartile(if is_lower { quarters } else { 4 - quarters });
         Some(Verdict {
             judged,
+            is_by_quartile: quarters == 3,
             is_met: if is_lower { judged <= bound + allowance } else { judged >= bound - allowance },
             is_decisive: self.has_full_size && samples.0.len() >= PAIRS_MIN,
         })
@@ -124,6 +125,8 @@ impl Row {
 pub(crate) struct Verdict {
     /// Number that was compared with the bound.
     pub(crate) judged: f64,
+    /// True if that number is the worst quartile, which no other cell shows.
+    pub(crate) is_by_quartile: bool,
     pub(crate) is_met: bool,
     /// False if the load was smaller than the target's, or had too few pairs.
     pub(crate) is_decisive: bool,

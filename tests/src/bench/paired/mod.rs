@@ -9,6 +9,9 @@ mod consul;
 pub(crate) mod do_nothing;
 mod etcd;
 mod figure;
+mod idle;
+mod loads;
+mod member;
 mod options;
 mod part;
 mod plan;
@@ -25,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) use self::options::Peer;
 use self::{options::Options, report::Report, step::Step};
-use crate::{BenchResult, scale::raise_open_files};
+use crate::BenchResult;
 
 /// File in the output directory with the figures of all finished steps.
 const PROGRESS: &str = "progress.json";
@@ -33,7 +36,6 @@ const PROGRESS: &str = "progress.json";
 /// Runs the benchmark with the arguments after `--consul` or `--etcd`.
 pub(crate) fn measure<'a>(peer: Peer, arguments: impl Iterator<Item = &'a str>) -> BenchResult {
     let options = Options::parse(peer, arguments)?;
-    raise_open_files();
     fs::create_dir_all(&options.out)?;
     let conditions = conditions(&options)?;
     println!("{conditions}");

@@ -4,8 +4,8 @@ use std::{env, fmt, fs, num::NonZero, path::PathBuf, process::Command};
 
 use serde::{Deserialize, Serialize};
 
-use super::{consul, etcd, part::Part, plan::Plan, processes::output_of};
-use crate::BenchResult;
+use super::{consul, etcd, part::Part, plan::Plan};
+use crate::{BenchResult, server::output_of};
 
 const USAGE: &str = "bench --consul|--etcd [--quick | --smoke] [--only PART,…] [--pairs N] \
                      [--column open|production] [--load TEXT]… [--json FILE] [--out DIR] [--resume]";

@@ -31,6 +31,9 @@ pub(crate) struct Plan {
     pub(crate) expiring_leases: usize,
     /// Time for which leases are kept alive in each phase.
     pub(crate) kept_alive: Duration,
+    /// Time without requests after which servers count as at rest. Spine begins a checkpoint within 4 s of
+    /// the last write, and gives free memory back every 5 s.
+    pub(crate) rest: Duration,
     /// Time that servers get to give memory back after a deletion.
     pub(crate) given_back_within: Duration,
 }
@@ -64,6 +67,7 @@ impl Plan {
         many_leases: 200_000,
         expiring_leases: 50_000,
         kept_alive: Duration::from_secs(20),
+        rest: Duration::from_secs(5),
         given_back_within: Duration::from_mins(2),
     };
     /// Shorter turns, and a single, smaller pair of the long parts.
@@ -99,6 +103,7 @@ impl Plan {
         many_leases: 20,
         expiring_leases: 8,
         kept_alive: Duration::from_millis(200),
+        rest: Duration::ZERO,
         given_back_within: Duration::from_millis(100),
         ..Self::QUICK
     };

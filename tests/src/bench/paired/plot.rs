@@ -4,9 +4,10 @@
 use std::{fmt::Write, fs, path::Path};
 
 use super::{
-    etcd::kv::{CLIENTS, LINEARIZABLE, PUT, load_name},
+    etcd::kv::{CLIENTS, LINEARIZABLE, PUT},
     figure::{Row, Samples},
     float,
+    loads::load_name,
     options::Column,
     report::Report,
     turn::{P50, P99, THROUGHPUT},

@@ -30,12 +30,14 @@ pub(crate) struct Processes {
     servers: Vec<Server>,
     directory: TempDir,
     is_measured: bool,
+    rest: Duration,
 }
 
 struct Server {
     process: Process,
     command: Command,
     address: SocketAddr,
+    was_stopped: bool,
 }
 
 impl Processes {
@@ -44,6 +46,7 @@ impl Processes {
             servers: Vec::new(),
             directory: TempDir::with_prefix("spine-bench-")?,
             is_measured: plan.is_measurement,
+            rest: plan.rest,
         })
     }
 
@@ -60,7 +63,7 @@ impl Processes {
     pub(crate) fn add(&mut self, command: Command, address: SocketAddr) -> BenchResult {
         let at = self.servers.len();
         let process = Process::new(&format!("n{at}"), self.data(at).with_extension("log"));
-        self.servers.push(Server { process, command, address });
+        self.servers.push(Server { process, command, address, was_stopped: false });
         self.start(at)
     }
 
@@ -76,7 +79,8 @@ impl Processes {
 
     /// Sends a signal to a server, and waits for its end.
     pub(crate) async fn stop(&mut self, at: usize, signal: Signal) -> BenchResult {
-        let process = &mut self.servers[at].process;
+        let Server { process, was_stopped, .. } = &mut self.servers[at];
+        *was_stopped = true;
         process.signal(signal)?;
         within(READY_WITHIN, "the end of a server", async {
             while process.await_end(Duration::ZERO)?.is_none() {
@@ -131,10 +135,11 @@ impl Processes {
         self.ids().map(|id| Ok(Usage::of(id)?.rss_mib)).sum()
     }
 
-    /// Mean of one number over the servers.
+    /// Mean of one number over the servers that have run from the start, and so have taken the whole load.
     pub(crate) fn mean(&self, number: fn(&Usage) -> f64) -> BenchResult<f64> {
-        let sum: BenchResult<f64> = self.ids().map(|id| Ok(number(&Usage::of(id)?))).sum();
-        Ok(sum? / float(self.servers.len()))
+        let servers = (0..self.servers.len()).filter(|&at| !self.servers[at].was_stopped);
+        let numbers = servers.map(|at| Ok(number(&self.usage(at)?))).collect::<BenchResult<Vec<_>>>()?;
+        Ok(numbers.iter().sum::<f64>() / float(numbers.len()))
     }
 
     /// Counters of the threads of all servers.
@@ -173,6 +178,12 @@ impl Processes {
         Ok(float(blocks.try_into()?) * 512.0)
     }
 
+    /// Waits for the work that servers begin some seconds after the last request, and for its end.
+    pub(crate) async fn await_rest(&self) {
+        sleep(self.rest).await;
+        self.await_idle().await;
+    }
+
     /// Waits until the servers have finished the work that a turn left, so that it doesn't fall into the
     /// other side's turn.
     pub(crate) async fn await_idle(&self) {
@@ -199,12 +210,4 @@ fn blocks(path: &Path) -> u64 {
         Ok(entries) => entries.flatten().map(|entry| blocks(&entry.path())).sum(),
         Err(_) => fs::metadata(path).map_or(0, |file| file.blocks()),
     }
-}
-
-/// Runs a program that must succeed, and returns its output.
-pub(crate) fn output_of(command: &mut Command) -> BenchResult<String> {
-    let program = command.get_program().display().to_string();
-    let output = command.output().map_err(|error| format!("{program}: {error}"))?;
-    ensure(output.status.success(), || format!("{program}: {}", String::from_utf8_lossy(&output.stderr)))?;
-    Ok(String::from_utf8(output.stdout)?)
 }

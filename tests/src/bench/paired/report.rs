@@ -89,6 +89,7 @@ impl Report {
                 "peer": summary(row.of_peer()),
                 "ratio": summary(row.ratios()),
                 "target": target_text(&row.label),
+                "judged": row.verdict().map(|verdict| verdict.judged),
                 "met": row.verdict().filter(|verdict| verdict.is_decisive).map(|verdict| verdict.is_met),
                 "pairs": row.pairs,
             })
@@ -161,7 +162,8 @@ fn verdict_text(row: &Row) -> String {
     let Some(verdict) = row.verdict() else {
         return "not measured".into();
     };
-    let text = format!("{}: {}", if verdict.is_met { "yes" } else { "NO" }, rounded(verdict.judged));
+    let rule = if verdict.is_by_quartile { "worst quartile " } else { "" };
+    let text = format!("{}: {rule}{}", if verdict.is_met { "yes" } else { "NO" }, rounded(verdict.judged));
     if verdict.is_decisive { text } else { format!("({text})") }
 }
 
@@ -178,7 +180,7 @@ pub(crate) fn rounded(number: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::figure::tests::row, Better, Report, Target, json};
+    use super::{super::figure::tests::row, Better, Report, Target, json, verdict_text};
 
     #[test]
     fn a_resumed_run_adds_its_pairs() {
@@ -197,6 +199,13 @@ mod tests {
         let found = &second.to_json()[0];
         assert_eq!(found["ratio"], json!({"min": 0.1, "median": 0.3, "max": 0.9}));
         assert_eq!(found["met"], true);
-        assert!(second.to_string().ends_with("| 0.100 / 0.300 / 0.900 | yes: 0.500 |\n"));
+        assert!(second.to_string().ends_with("| 0.100 / 0.300 / 0.900 | yes: worst quartile 0.500 |\n"));
+    }
+
+    #[test]
+    fn a_miss_shows_the_number_that_has_missed() {
+        let text = |target| verdict_text(&row(Better::Higher, target, &[10.0, 19.0, 22.0, 23.0, 24.0]));
+        assert_eq!(text(Target::Ratio(2.0)), "NO: worst quartile 1.90");
+        assert_eq!(text(Target::MedianRatio(2.5)), "NO: 2.20");
     }
 }

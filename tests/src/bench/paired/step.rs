@@ -83,6 +83,13 @@ impl<'a> Step<'a> {
         self.add_pair(load, self.options.peer.name(), [figures, missing]);
     }
 
+    /// Records turns that one side took after the other, as pairs.
+    pub(crate) fn add_pairs(&mut self, load: &str, [ours, theirs]: [Vec<Vec<Figure>>; 2]) {
+        for pair in ours.into_iter().zip(theirs) {
+            self.add_pair(load, self.options.peer.name(), pair.into());
+        }
+    }
+
     /// Records a pair. Both turns have the same figures in the same order.
     pub(crate) fn add_pair(&mut self, load: &str, peer: &str, [ours, theirs]: [Vec<Figure>; 2]) {
         let beside =

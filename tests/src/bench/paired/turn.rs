@@ -14,7 +14,11 @@ use super::{
     processes::Processes,
     threads::Threads,
 };
-use crate::{BenchResult, server::Usage};
+use crate::{
+    BenchResult,
+    load::{millis, percentile},
+    server::Usage,
+};
 
 /// Endings of the names of rows that the plots show.
 pub(crate) const THROUGHPUT: &str = "throughput";
@@ -35,13 +39,9 @@ impl Calls {
     /// Latency that this many calls of a thousand don't exceed. NaN if there are no calls.
     pub(crate) fn latency_ms(&self, per_mille: usize) -> f64 {
         let mut latencies: Vec<_> = self.0.iter().map(|call| call.end - call.start).collect();
-        let rank = (latencies.len() * per_mille).div_ceil(1000).checked_sub(1);
-        rank.map_or(f64::NAN, |rank| millis(*latencies.select_nth_unstable(rank).1))
+        latencies.sort_unstable();
+        percentile(&latencies, per_mille).map_or(f64::NAN, millis)
     }
-}
-
-pub(crate) fn millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e3
 }
 
 /// Targets for the figures of a turn.
@@ -156,32 +156,6 @@ impl<'a, C> Clients<'a, C> {
     }
 }
 
-/// Measures servers without clients.
-pub(crate) async fn idle(
-    processes: &Processes,
-    time: Duration,
-    targets: IdleTargets,
-) -> BenchResult<Vec<Figure>> {
-    let (began, before) = (Instant::now(), processes.threads());
-    tokio::time::sleep(time).await;
-    let (seconds, used) = (began.elapsed().as_secs_f64(), processes.threads().since(&before));
-    Ok(vec![
-        Figure::cost("CPU of all servers", "% of a core", used.time.as_secs_f64() * 100.0 / seconds)
-            .target(targets.cpu),
-        Figure::cost("thread wakeups", "1/s", float(used.wakeups) / seconds),
-        Figure::cost("memory of a server", "MiB", processes.mean(|usage| usage.rss_mib)?)
-            .target(targets.memory),
-        Figure::cost("anonymous memory of a server", "MiB", processes.mean(|usage| usage.anonymous_mib)?),
-    ])
-}
-
-/// Targets for servers without clients.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct IdleTargets {
-    pub(crate) cpu: Option<Target>,
-    pub(crate) memory: Option<Target>,
-}
-
 /// Makes one call for each number. Each client takes the next number when its last call is answered.
 pub(crate) async fn each_once<C>(
     clients: impl IntoIterator<Item = C>,
@@ -200,6 +174,21 @@ pub(crate) async fn each_once<C>(
     }))
     .await?;
     Ok(calls.take())
+}
+
+/// Makes `count` calls, one every `interval`. Calls for which no client was free are made up for.
+pub(crate) async fn at_interval<C>(
+    clients: impl IntoIterator<Item = C>,
+    interval: Duration,
+    count: usize,
+    call: impl AsyncFn(&mut C, usize) -> BenchResult,
+) -> BenchResult {
+    let began = tokio::time::Instant::now();
+    let when_due = async |client: &mut C, number: usize| {
+        tokio::time::sleep_until(began + interval * u32::try_from(number)?).await;
+        call(client, number).await
+    };
+    each_once(clients, 0..count, when_due).await.map(drop)
 }
 
 /// Runs all futures at the same time, until the first error.

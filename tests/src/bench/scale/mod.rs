@@ -174,7 +174,6 @@ impl fmt::Display for Part {
 
 /// Measures these parts, one after the other.
 pub(crate) fn measure(plan: &Plan, parts: &[Part]) -> BenchResult {
-    raise_open_files();
     for part in parts {
         println!("{part}");
         let began = Instant::now();
@@ -251,12 +250,4 @@ impl BenchContext<'_> {
     fn follower(&self) -> usize {
         (self.cluster.leader() + 1) % SERVERS
     }
-}
-
-/// Raises the limit of open files, because each blocking query has a connection of its own.
-pub(crate) fn raise_open_files() {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    let raised = rustix::process::Rlimit { current: limit.maximum, ..limit };
-    // If the limit can't be raised, the error of a refused connection will show it.
-    let _ = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised);
 }

@@ -8,11 +8,8 @@ use serde_json::Value;
 use crate::{
     BenchResult,
     http::Connection,
-    paired::{ensure, etcd::cluster::OPENED_AT_ONCE, processes::Processes},
+    paired::{ensure, loads::OPENED_AT_ONCE, processes::Processes},
 };
-
-/// TTL of checks. No instance expires between two turns of its side.
-pub(crate) const TTL_SECONDS: i64 = 60;
 
 /// Instance in the catalog, with a passing check. A node has at most one instance of each service.
 #[derive(Clone, Copy)]
@@ -41,14 +38,6 @@ impl Instance {
     pub(crate) async fn register(self, connection: &mut Connection) -> BenchResult {
         put(connection, "/v1/catalog/register", &self.registration()).await
     }
-}
-
-/// Body for `/v1/agent/service/register`, with a TTL check. A hundred instances belong to one service.
-pub(crate) fn with_ttl(number: usize) -> String {
-    format!(
-        r#"{{"ID":"web-{number}","Name":"web-{}","Address":"10.0.0.1","Port":8080,"Tags":["v1"],"Check":{{"TTL":"{TTL_SECONDS}s","Status":"passing"}}}}"#,
-        number / 100
-    )
 }
 
 /// Sends a write that must be answered with `true`.

@@ -13,7 +13,7 @@ use crate::{
     BenchResult,
     http::Connection,
     paired::{
-        etcd::cluster::Member,
+        member::Member,
         options::Program,
         plan::Plan,
         processes::Processes,
@@ -46,8 +46,7 @@ impl Cluster {
             if cluster.is_consul {
                 cluster.configure_consul(&mut command, at, &data, http, &gossip)?;
             } else {
-                Member { at, peers: &cluster.peers, data: &data, credentials: None }
-                    .configure_spine(&mut command, http);
+                Member { at, peers: &cluster.peers, data: &data }.configure_spine(&mut command, http, "open");
                 command.args(["--dns-addr", &cluster.dns[at].to_string()]);
             }
             cluster.processes.add(command, http)?;

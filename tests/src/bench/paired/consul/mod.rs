@@ -1,6 +1,6 @@
 //! Parts beside Consul: the registry's own work, over Consul's HTTP API and DNS.
 
-pub(crate) mod calls;
+mod calls;
 mod cluster;
 mod dns;
 mod others;

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    calls::{Instance, connect, send, with_ttl},
+    calls::{Instance, connect, send},
     cluster::Cluster,
 };
 use crate::{
@@ -18,6 +18,7 @@ use crate::{
     http::Connection,
     paired::{
         do_nothing, ensure,
+        loads::with_ttl,
         options::Program,
         plan::Plan,
         processes::Processes,

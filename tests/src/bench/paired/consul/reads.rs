@@ -1,6 +1,9 @@
 //! Finding services: health queries, lists, DNS and blocking queries, and the memory of the catalog.
 
-use std::{cell::Cell, time::Instant};
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 use futures::future::try_join_all;
 use spine_tests::cluster::SERVERS;
@@ -13,21 +16,25 @@ use super::{
 };
 use crate::{
     BenchResult,
+    http::Connection,
+    load::millis,
     paired::{
         ensure,
-        etcd::kv::load_name,
         figure::{Figure, Target},
+        idle::{self, IdleTargets},
+        loads::load_name,
         plan::Plan,
         step::{LONG_TURN_WITHIN, Step, both},
-        turn::{self, Clients, IdleTargets, Targets, millis, within},
+        turn::{self, Clients, Targets, within},
     },
 };
 
 pub(crate) const CLIENTS: usize = 64;
-const QUERIED: &str = "service-0";
-const HEALTH: &str = "/v1/health/service/service-0?passing";
 const SERVICES: &str = "/v1/catalog/services";
 const BLOCKING_QUERIES: usize = 10_000;
+/// Time between two changes of a changing catalog, and the number of connections that make them.
+const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
+const CHANGERS: usize = 16;
 
 /// Size of a catalog.
 #[derive(Clone, Copy)]
@@ -44,37 +51,53 @@ impl Catalog {
         self.services * self.instances
     }
 
+    /// Instance with this number. The first ones belong to one service each.
+    fn instance(self, number: usize, version: u64) -> Instance {
+        Instance { service: number % self.services, node: number / self.on_node.min(self.services), version }
+    }
+
     /// Starts both clusters with this catalog, and measures their memory.
     async fn start(self, step: &mut Step<'_>) -> BenchResult<[Cluster; 2]> {
         let (clusters, plan) = (Cluster::pair(step).await?, step.plan);
-        for cluster in &clusters {
+        let mut memory = [vec![], vec![]];
+        for (side, cluster) in clusters.iter().enumerate() {
             let leader = std::iter::repeat_n(cluster.leader().await?, plan.clients(256));
             let clients = connect(&cluster.processes, leader).await?;
-            let on_node = self.on_node.min(self.services);
             let registrations = turn::each_once(clients, 0..self.size(), async |connection, number| {
-                let instance =
-                    Instance { service: number % self.services, node: number / on_node, version: 0 };
-                instance.register(connection).await
+                self.instance(number, 0).register(connection).await
             });
             within(LONG_TURN_WITHIN, "the registrations", registrations).await?;
-            cluster.processes.await_idle().await;
+            memory[side] = idle::after_load(step, &cluster.processes, IdleTargets::default()).await?;
         }
-        step.alternate(&format!("{} instances", self.size()), NAME, clusters.each_ref(), async |side| {
-            turn::idle(&side.processes, plan.turn / 2, IdleTargets::default()).await
-        })
-        .await?;
+        step.add_pairs(&format!("{} instances", self.size()), memory);
         Ok(clusters)
+    }
+
+    /// Changes the tag of an instance of one service after the other, at a fixed rate. `changes` counts them.
+    async fn change_for(
+        self,
+        time: Duration,
+        changers: &mut [Connection],
+        changes: &Cell<usize>,
+    ) -> BenchResult {
+        let count = usize::try_from(time.as_millis() / CHANGE_INTERVAL.as_millis())?;
+        turn::at_interval(changers, CHANGE_INTERVAL, count, async |connection, _| {
+            let number = changes.replace(changes.get() + 1);
+            let version = 1 + number / self.services;
+            self.instance(number % self.services, version as u64).register(connection).await
+        })
+        .await
     }
 }
 
+fn health_path(service: usize, mode: &str) -> String {
+    format!("/v1/health/service/service-{service}?passing{mode}")
+}
+
 pub(crate) async fn idle(step: &mut Step<'_>) -> BenchResult {
-    let (clusters, time) = (Cluster::pair(step).await?, step.plan.turn * 2);
-    tokio::time::sleep(time).await;
-    let targets = IdleTargets { cpu: Some(Target::MedianRatio(0.5)), memory: None };
-    step.alternate("idle cluster", NAME, clusters, async |side| {
-        turn::idle(&side.processes, time, targets).await
-    })
-    .await
+    let [spine, consul] = Cluster::pair(step).await?;
+    let targets = IdleTargets { cpu: Some(Target::MedianRatio(0.5)), ..IdleTargets::default() };
+    idle::empty(step, [&spine.processes, &consul.processes], targets).await
 }
 
 pub(crate) async fn queries(step: &mut Step<'_>) -> BenchResult {
@@ -91,69 +114,103 @@ pub(crate) async fn queries(step: &mut Step<'_>) -> BenchResult {
         Query::health("stale health query", "&stale", CLIENTS, catalog),
         Query {
             name: load_name("list of services", 1),
-            path: SERVICES.into(),
+            paths: vec![SERVICES.into()],
             // The servers are a service, too.
             items: catalog.services + 1,
             clients: 1,
+            is_changing: false,
             targets: Targets::NONE,
         },
+        Query { is_changing: true, ..Query::health("health query during changes", "", CLIENTS, catalog) },
     ];
     for load in loads {
-        load.run(step, clusters).await?;
+        load.run(step, clusters, catalog).await?;
     }
 
     let sides = both(clusters.each_ref(), async |cluster| {
-        let resolvers =
-            (0..plan.clients(CLIENTS)).map(|at| Resolver::open(cluster.dns[at % SERVERS], QUERIED));
+        let resolvers = (0..plan.clients(CLIENTS)).map(|at| Resolver::open(cluster.dns[at % SERVERS]));
         Ok(Clients::new(&cluster.processes, try_join_all(resolvers).await?))
     })
     .await?;
+    let ask = async |resolver: &mut Resolver, number: usize| {
+        resolver.ask(&format!("service-{}", number % catalog.services), number).await
+    };
     let name = load_name("DNS query", CLIENTS);
-    step.alternate(&name, NAME, sides, async |side| side.turn(plan.turn, Targets::NONE, Resolver::ask).await)
-        .await?;
+    step.alternate(&name, NAME, sides, async |side| side.turn(plan.turn, Targets::NONE, &ask).await).await?;
     let name = format!("wake of {BLOCKING_QUERIES} blocking queries");
     step.alternate(&name, NAME, clusters.each_ref(), async |side| wake(side, plan).await).await
 }
 
-/// One query that clients repeat. They are spread over all servers, beginning with the leader.
+/// Queries that clients make in turn. They are spread over all servers, beginning with the leader.
 struct Query {
     name: String,
-    path: String,
-    /// Number of items in the response.
+    paths: Vec<String>,
+    /// Number of items in each response.
     items: usize,
     clients: usize,
+    /// True if the catalog changes meanwhile.
+    is_changing: bool,
     targets: Targets,
+}
+
+/// Clients of one side of a [`Query`].
+struct Side<'a> {
+    clients: Clients<'a, Connection>,
+    /// Length of the first response for each path.
+    lengths: Vec<u64>,
+    changers: Vec<Connection>,
+    changes: Cell<usize>,
 }
 
 impl Query {
     fn health(operation: &str, mode: &str, clients: usize, catalog: Catalog) -> Self {
-        let (name, path) = (load_name(operation, clients), format!("{HEALTH}{mode}"));
-        Self { name, path, items: catalog.instances, clients, targets: Targets::NONE }
+        Self {
+            name: load_name(operation, clients),
+            paths: (0..catalog.services).map(|service| health_path(service, mode)).collect(),
+            items: catalog.instances,
+            clients,
+            is_changing: false,
+            targets: Targets::NONE,
+        }
     }
 
-    /// The first response of each client is decoded. The others must be as long.
-    async fn run(self, step: &mut Step<'_>, clusters: &[Cluster; 2]) -> BenchResult {
+    async fn run(self, step: &mut Step<'_>, clusters: &[Cluster; 2], catalog: Catalog) -> BenchResult {
+        if !step.wants(&self.name) {
+            return Ok(());
+        }
         let plan = step.plan;
-        let sides = both(clusters.each_ref(), async |cluster| {
-            let servers = (cluster.leader().await?..).take(plan.clients(self.clients));
-            let mut clients = Vec::new();
-            for mut connection in connect(&cluster.processes, servers).await? {
-                let length = get_items(&mut connection, &self.path, self.items).await?.len() as u64;
-                clients.push((connection, length));
-            }
-            Ok(Clients::new(&cluster.processes, clients))
-        })
-        .await?;
-        step.alternate(&self.name, NAME, sides, async |side| {
-            side.turn(plan.turn, self.targets, async |(connection, length), _| {
-                let response = connection.call("GET", &self.path, "").await?;
-                ensure((response.status, response.length) == (200, *length), || {
-                    format!("{} got {response:?}", self.path)
-                })
-            })
-            .await
+        let sides = both(clusters.each_ref(), async |cluster| self.prepare(cluster, plan).await).await?;
+        // The changes also go on during the warm-up.
+        let changed_for = if self.is_changing { plan.turn * 5 / 4 } else { Duration::ZERO };
+        step.alternate(&self.name, NAME, sides, async |Side { clients, lengths, changers, changes }| {
+            let queries = clients.turn(plan.turn, self.targets, async |connection, number| {
+                let at = number % self.paths.len();
+                self.ask(connection, &self.paths[at], lengths[at]).await
+            });
+            Ok(tokio::try_join!(queries, catalog.change_for(changed_for, changers, changes))?.0)
         })
         .await
+    }
+
+    /// Opens the connections, and decodes one response for each path.
+    async fn prepare<'a>(&self, cluster: &'a Cluster, plan: &Plan) -> BenchResult<Side<'a>> {
+        let (processes, leader) = (&cluster.processes, cluster.leader().await?);
+        let mut connections = connect(processes, (leader..).take(plan.clients(self.clients))).await?;
+        let mut lengths = Vec::new();
+        for path in &self.paths {
+            lengths.push(get_items(&mut connections[0], path, self.items).await?.len() as u64);
+        }
+        let changers = connect(processes, 0..if self.is_changing { CHANGERS } else { 0 }).await?;
+        processes.await_idle().await;
+        Ok(Side { clients: Clients::new(processes, connections), lengths, changers, changes: Cell::new(0) })
+    }
+
+    /// Decoding would slow the generator, so only the length is checked. A change moves it by a few digits,
+    /// which is less than half an item.
+    async fn ask(&self, connection: &mut Connection, path: &str, length: u64) -> BenchResult {
+        let response = connection.call("GET", path, "").await?;
+        let is_whole = response.length.abs_diff(length) <= length / self.items as u64 / 2;
+        ensure(response.status == 200 && is_whole, || format!("{path} got {response:?}"))
     }
 }
 
@@ -161,9 +218,10 @@ impl Query {
 async fn wake(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let (processes, mut writer) = (&cluster.processes, cluster.connection(cluster.leader().await?).await?);
     let mut connections = connect(processes, 0..plan.clients(BLOCKING_QUERIES)).await?;
-    let index = writer.call("GET", HEALTH, "").await?.index;
+    let health = health_path(0, "");
+    let index = writer.call("GET", &health, "").await?.index;
     let changed = Instance { service: 0, node: 0, version: index };
-    let (path, tag) = (&format!("{HEALTH}&index={index}"), &changed.tag());
+    let (path, tag) = (&format!("{health}&index={index}"), &changed.tag());
     let queries = turn::all(connections.iter_mut().map(async |connection| {
         let response = connection.text("GET", path, "").await?;
         ensure(response.contains(tag), || format!("{path} was answered without the change"))

@@ -14,7 +14,7 @@ use crate::{
     http::Connection,
     paired::{
         ensure,
-        etcd::{calls::VALUE_BYTES, kv::load_name},
+        loads::{VALUE_BYTES, load_name},
         step::{Step, both},
         turn::{Clients, Targets},
     },

@@ -13,11 +13,13 @@ use spine_etcd_proto::{
 };
 
 use super::grpc::{Channel, Stream};
-use crate::{BenchResult, paired::ensure};
+use crate::{
+    BenchResult,
+    paired::{ensure, loads::VALUE_BYTES},
+};
 
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-pub(crate) const VALUE_BYTES: usize = 256;
 pub(crate) const LARGE_VALUE_BYTES: usize = 64 << 10;
 /// Number of different values of each size.
 const VALUES: usize = 1 << 16;

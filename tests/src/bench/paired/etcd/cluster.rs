@@ -3,14 +3,12 @@
 use std::{
     net::SocketAddr,
     ops::Range,
-    path::Path,
     process::Command,
     time::{Duration, Instant},
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
 use spine_etcd_proto::etcdserverpb::StatusResponse;
-use spine_testbed::server::{Peers, ServerSettings, founders};
 use spine_tests::{cluster::SERVERS, spine_process::free_address};
 
 use super::{
@@ -23,6 +21,8 @@ use crate::{
     BenchResult,
     paired::{
         ensure,
+        loads::OPENED_AT_ONCE,
+        member::Member,
         options::{Column, Options, Program},
         processes::Processes,
         step::{Step, both},
@@ -34,8 +34,6 @@ use crate::{
 pub(crate) const SPINE_ELECTION: &[&str] = &["--heartbeat-interval", "100", "--election-timeout", "600"];
 /// Keys of the requests that check whether a server is ready.
 const READY: KeySet = KeySet("ready");
-/// Number of connections that are opened at the same time.
-pub(crate) const OPENED_AT_ONCE: usize = 32;
 
 /// Servers that speak etcd's API.
 pub(crate) struct Cluster {
@@ -71,24 +69,23 @@ impl Cluster {
         let mut cluster = Self::from(Processes::new(&options.plan)?);
         cluster.is_etcd = program.is_etcd();
         if column == Column::Production {
-            let credentials = Credentials::new(&options.spine, cluster.processes.directory())?;
+            let credentials = Credentials::new(cluster.processes.directory())?;
             if !cluster.is_etcd {
-                credentials.issue_grant(program)?;
+                credentials.issue_grant()?;
             }
             cluster.credentials = Some(credentials);
         }
         let peers = [(); SERVERS].map(|()| free_address());
         for at in 0..SERVERS {
             let (address, data) = (free_address(), cluster.processes.data(at));
-            let member = Member { at, peers: &peers, data: &data, credentials: cluster.credentials.as_ref() };
+            let member = Member { at, peers: &peers, data: &data };
             let mut command = program.command();
             if cluster.is_etcd {
-                member.configure_etcd(&mut command, address);
+                cluster.configure_etcd(&mut command, &member, address);
                 command.args(etcd_options);
             } else {
                 cluster.http.push(free_address());
-                member.configure_spine(&mut command, cluster.http[at]);
-                command.args(["--etcd-addr", &address.to_string()]);
+                cluster.configure_spine(&mut command, &member, address);
             }
             cluster.processes.add(command, address)?;
         }
@@ -96,6 +93,31 @@ impl Cluster {
         cluster.require_tokens().await?;
         cluster.processes.announce(if cluster.is_etcd { NAME } else { "Spine" });
         Ok(cluster)
+    }
+
+    fn configure_spine(&self, command: &mut Command, member: &Member<'_>, client: SocketAddr) {
+        let governance = if self.credentials.is_some() { "writes" } else { "open" };
+        member.configure_spine(command, self.http[member.at], governance);
+        command.args(["--etcd-addr", &client.to_string()]);
+        if let Some(credentials) = &self.credentials {
+            credentials.configure_spine(command);
+        }
+    }
+
+    fn configure_etcd(&self, command: &mut Command, member: &Member<'_>, client: SocketAddr) {
+        let scheme = if self.credentials.is_some() { "https://" } else { "http://" };
+        let [client, peer] = [client, member.peers[member.at]].map(|address| format!("{scheme}{address}"));
+        command
+            .args(["--name", &format!("n{}", member.at), "--data-dir"])
+            .arg(member.data)
+            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
+            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args(["--initial-cluster", &member.founders(scheme)])
+            // Spine's default. Large values would fill etcd's own default on a fast disk.
+            .args(["--quota-backend-bytes", "4294967296"]);
+        if let Some(credentials) = &self.credentials {
+            credentials.configure_etcd(command);
+        }
     }
 
     async fn await_writes(&self) -> BenchResult {
@@ -227,50 +249,4 @@ impl From<Processes> for Cluster {
 pub(crate) struct MemberIds {
     pub(crate) own: u64,
     leader: u64,
-}
-
-/// Settings of one server of a new cluster.
-pub(crate) struct Member<'a> {
-    pub(crate) at: usize,
-    /// Peer addresses of all servers.
-    pub(crate) peers: &'a [SocketAddr],
-    pub(crate) data: &'a Path,
-    pub(crate) credentials: Option<&'a Credentials>,
-}
-
-impl Member<'_> {
-    pub(crate) fn configure_spine(&self, command: &mut Command, http: SocketAddr) {
-        let settings = ServerSettings {
-            peer: self.peers[self.at],
-            peers: Peers::Founders(self.founders("")),
-            governance: if self.credentials.is_some() { "writes" } else { "open" },
-            ..ServerSettings::new(&format!("n{}", self.at), self.data, http, free_address())
-        };
-        command.arg("serve").args(settings.arguments());
-        if let Some(credentials) = self.credentials {
-            credentials.configure_spine(command);
-        }
-    }
-
-    fn configure_etcd(&self, command: &mut Command, client: SocketAddr) {
-        let scheme = if self.credentials.is_some() { "https://" } else { "http://" };
-        let [client, peer] = [client, self.peers[self.at]].map(|address| format!("{scheme}{address}"));
-        command
-            .args(["--name", &format!("n{}", self.at), "--data-dir"])
-            .arg(self.data)
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &self.founders(scheme)])
-            // Spine's default. Large values would fill etcd's own default on a fast disk.
-            .args(["--quota-backend-bytes", "4294967296"]);
-        if let Some(credentials) = self.credentials {
-            credentials.configure_etcd(command);
-        }
-    }
-
-    fn founders(&self, scheme: &str) -> String {
-        founders(
-            self.peers.iter().enumerate().map(|(at, peer)| (format!("n{at}"), format!("{scheme}{peer}"))),
-        )
-    }
 }

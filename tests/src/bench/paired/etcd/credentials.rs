@@ -1,14 +1,7 @@
 //! Certificates and tokens of the production column. On both sides, the clients may only read and write
 //! `bench/`.
 
-use std::{
-    cell::RefCell,
-    fs::{self, Permissions},
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-    process::Command,
-    sync::Arc,
-};
+use std::{cell::RefCell, path::Path, process::Command, sync::Arc};
 
 use http::HeaderValue;
 use rustls::{
@@ -27,11 +20,11 @@ use tokio_rustls::TlsConnector;
 use super::grpc::Channel;
 use crate::{
     BenchResult,
-    paired::{options::Program, processes::output_of},
+    secure::{Keys, ROOT_TOKEN, spine},
 };
 
-/// Spine's management token, and the password of etcd's users.
-const SECRET: &str = "5ec2e700-0000-4000-8000-000000000003";
+/// Password of etcd's users.
+const PASSWORD: &str = ROOT_TOKEN;
 
 /// Sender of a request.
 #[derive(Clone, Copy)]
@@ -54,57 +47,42 @@ impl User {
 
 /// Credentials of one cluster.
 pub(crate) struct Credentials {
-    directory: PathBuf,
+    keys: Keys,
     pub(crate) tls: TlsConnector,
     /// Token of each [`User`].
     tokens: RefCell<[Option<HeaderValue>; 2]>,
 }
 
 impl Credentials {
-    /// Makes a CA and a certificate for the servers. There are no tokens yet.
-    pub(crate) fn new(spine: &Program, directory: &Path) -> BenchResult<Self> {
-        output_of(spine.command().args(["tls", "init", "--dir"]).arg(directory))?;
+    /// Makes the keys. There are no tokens yet.
+    pub(crate) fn new(directory: &Path) -> BenchResult<Self> {
+        let keys = Keys::create(directory)?;
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(directory.join("ca.pem"))?)?;
+        roots.add(CertificateDer::from_pem_file(keys.path("ca.pem"))?)?;
         let mut config =
             ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
                 .with_safe_default_protocol_versions()?
                 .with_root_certificates(roots)
                 .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".into()];
-        Ok(Self { directory: directory.into(), tls: Arc::new(config).into(), tokens: RefCell::default() })
+        Ok(Self { keys, tls: Arc::new(config).into(), tokens: RefCell::default() })
     }
 
     pub(crate) fn token(&self, user: User) -> Option<HeaderValue> {
         self.tokens.borrow()[user as usize].clone()
     }
 
-    /// Makes Spine's root authority, its management token, and the clients' grant.
-    pub(crate) fn issue_grant(&self, spine: &Program) -> BenchResult {
-        output_of(spine.command().args(["governance", "init", "--out"]).arg(&self.directory))?;
-        let token_file = self.directory.join("root.token");
-        fs::write(&token_file, SECRET)?;
-        fs::set_permissions(token_file, Permissions::from_mode(0o600))?;
-        let mut issue = spine.command();
-        issue.args("grant issue --subject client --write key:bench/ --ttl 1d".split(' '));
-        self.add_files(&mut issue, &[("--authority", "root.key")]);
-        let grant = output_of(&mut issue)?;
-        self.tokens.replace([Some(grant.trim().parse()?), Some(SECRET.parse()?)]);
+    /// Makes the tokens for Spine: a grant for the clients, and the management token.
+    pub(crate) fn issue_grant(&self) -> BenchResult {
+        let authority = self.keys.path("root.key");
+        let issue = "grant issue --subject client --write key:bench/ --ttl 1d --authority".split(' ');
+        let grant = spine(&issue.chain([authority.as_str()]).collect::<Vec<_>>())?;
+        self.tokens.replace([Some(grant.trim().parse()?), Some(ROOT_TOKEN.parse()?)]);
         Ok(())
     }
 
     pub(crate) fn configure_spine(&self, command: &mut Command) {
-        command.args(["--etcd-tls", "require", "--peer-tls", "require"]);
-        let files = [
-            ("--tls-cert", "server.pem"),
-            ("--tls-key", "server.key"),
-            ("--peer-tls-cert", "server.pem"),
-            ("--peer-tls-key", "server.key"),
-            ("--peer-tls-ca", "ca.pem"),
-            ("--governance-root", "root.pub"),
-            ("--initial-management-token-file", "root.token"),
-        ];
-        self.add_files(command, &files);
+        command.args(["--etcd-tls", "require"]).args(self.keys.server_options());
     }
 
     pub(crate) fn configure_etcd(&self, command: &mut Command) {
@@ -116,19 +94,13 @@ impl Credentials {
             ("--peer-key-file", "server.key"),
             ("--peer-trusted-ca-file", "ca.pem"),
         ];
-        self.add_files(command, &files);
-    }
-
-    fn add_files(&self, command: &mut Command, files: &[(&str, &str)]) {
-        for (option, file) in files {
-            command.arg(option).arg(self.directory.join(file));
-        }
+        command.args(self.keys.options(&files));
     }
 
     /// Gets new tokens from etcd. A server forgets them when it restarts.
     pub(crate) async fn log_in(&self, channel: &Channel) -> BenchResult {
         for user in User::ALL {
-            let request = AuthenticateRequest { name: user.name(), password: SECRET.into() };
+            let request = AuthenticateRequest { name: user.name(), password: PASSWORD.into() };
             let response: AuthenticateResponse =
                 channel.call("/etcdserverpb.Auth/Authenticate", &request).await?;
             self.tokens.borrow_mut()[user as usize] = Some(response.token.parse()?);
@@ -142,7 +114,7 @@ pub(crate) async fn enable_auth(channel: &Channel) -> BenchResult {
     for name in User::ALL.map(User::name) {
         let user = AuthUserAddRequest {
             name: name.clone(),
-            password: SECRET.into(),
+            password: PASSWORD.into(),
             ..AuthUserAddRequest::default()
         };
         channel.call::<()>("/etcdserverpb.Auth/UserAdd", &user).await?;

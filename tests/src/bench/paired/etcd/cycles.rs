@@ -1,10 +1,10 @@
-//! Steady state: 100 clients overwrite keys in turn, and one of them compacts the history.
+//! Steady state: clients overwrite keys and compact the history, and Spine's servers write checkpoints.
 //!
 //! Spine's cost for the disk comes in checkpoints, so its turn is a *cycle*: it lasts until each server has
 //! written one. Only the servers' metrics tell when they do.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::Cell,
     net::SocketAddr,
     ops::Range,
     time::{Duration, Instant},
@@ -15,10 +15,12 @@ use spine_tests::cluster::SERVERS;
 
 use super::{
     NAME,
-    calls::{VALUE_BYTES, value},
+    calls::{KeySet, value},
     cluster::Cluster,
+    credentials::User,
     grpc::Channel,
     state::KEYS,
+    steady_puts::puts_during,
 };
 use crate::{
     BenchResult,
@@ -33,9 +35,10 @@ use crate::{
 };
 
 const CLIENTS: usize = 100;
-/// Size of the values under which checkpoints of a large state are awaited. With the usual size, each would
-/// take a minute to become due.
-const FILLING_BYTES: usize = 1 << 10;
+/// Size and interval of the puts that make checkpoints of a large state due. Saturated servers would hide a
+/// stall, and at a rate below that, each checkpoint would take minutes with values of the usual size.
+const FILLING_BYTES: usize = 16 << 10;
+const FILLING_INTERVAL: Duration = Duration::from_millis(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Measures the bytes that reach the disk while the state keeps its size.
@@ -45,21 +48,22 @@ pub(crate) async fn disk(step: &mut Step<'_>, clusters: &[Cluster; 2], keys: usi
         return Ok(());
     }
     let sides = both(clusters.each_ref(), async |cluster| {
-        let writers = Writers::connect(cluster, plan, keys, VALUE_BYTES).await?;
+        let channels = cluster.channels(0..plan.clients(CLIENTS)).await?;
+        let writers = Writers { cluster, channels, keys, made: Cell::new(0) };
         // Log files are reused only after the second checkpoint, and etcd's pages after a compaction.
         for _ in 0..2 {
             writers.cycle(plan).await?;
         }
-        cluster.processes.await_idle().await;
+        writers.await_last_writes().await;
         Ok(writers)
     })
     .await?;
     step.alternate(&name, NAME, sides, async |writers| {
         let processes = &writers.cluster.processes;
-        let before = processes.written_bytes()?;
-        let puts = writers.cycle(plan).await?.puts;
-        processes.await_idle().await;
-        let payload = float(SERVERS * puts.0.len() * KEYS.payload_bytes());
+        let (before, made_before) = (processes.written_bytes()?, writers.made.get());
+        writers.cycle(plan).await?;
+        writers.await_last_writes().await;
+        let payload = float(SERVERS * (writers.made.get() - made_before) * KEYS.payload_bytes());
         let written = (processes.written_bytes()? - before) / payload;
         let figure = Figure::cost("disk writes of a server for each byte of payload", "B", written);
         Ok(vec![figure.target(Target::MedianRatio(1.0))])
@@ -67,74 +71,87 @@ pub(crate) async fn disk(step: &mut Step<'_>, clusters: &[Cluster; 2], keys: usi
     .await
 }
 
-/// Compares Spine's puts while any server writes a checkpoint with the other puts of the same cycle. etcd has
-/// no such phases.
+/// Compares Spine's steady puts during each checkpoint with those while no server writes one. etcd has no
+/// such phases.
 pub(crate) async fn checkpoints(step: &mut Step<'_>, spine: &Cluster, keys: usize) -> BenchResult {
-    let (name, plan) = (format!("{keys} keys, checkpoints"), step.plan);
+    let (name, plan, count) = (format!("{keys} keys, checkpoints"), step.plan, step.pairs);
     if !step.wants(&name) {
         return Ok(());
     }
-    let writers = Writers::connect(spine, plan, keys / 10, FILLING_BYTES).await?;
-    for _ in 0..step.pairs {
-        let Cycle { puts, checkpoints } = within(LONG_TURN_WITHIN, "a cycle", writers.cycle(plan)).await?;
-        let meets =
-            |put: &Range<Instant>| checkpoints.iter().any(|it| put.start < it.end && it.start < put.end);
-        let (during, otherwise) = puts.0.into_iter().partition(meets);
-        let [during, otherwise] = [during, otherwise].map(|puts| Calls(puts).latency_ms(990));
-        let longest = checkpoints.iter().map(|it| (it.end - it.start).as_secs_f64()).fold(f64::NAN, f64::max);
+    let leader = spine.leader().await?;
+    let fillers = spine.channels(std::iter::repeat_n(leader, plan.clients(20))).await?;
+    let filled = async {
+        tokio::select! {
+            checkpoints = await_checkpoints(&spine.http, plan, count) => checkpoints,
+            Err(error) = fill_log(&fillers) => Err(error),
+        }
+    };
+    let channel = spine.channel(leader, User::Client).await?;
+    let (checkpoints, puts) =
+        within(LONG_TURN_WITHIN, "the checkpoints", puts_during(&channel, filled)).await?;
+    let otherwise = undisturbed(&puts, &checkpoints).latency_ms(990);
+    for checkpoint in checkpoints.iter().flatten() {
+        let during = Calls(puts.0.iter().filter(|put| overlap(put, checkpoint)).cloned().collect());
+        let p99 = during.latency_ms(990);
         let figures = vec![
-            Figure::cost("put p99 during them, against that otherwise", "times", during / otherwise)
+            Figure::cost("put p99 during one, against that otherwise", "times", p99 / otherwise)
                 .target(Target::Median(2.0)),
-            Figure::cost("put p99 during them", "ms", during),
+            Figure::cost("put p99 during one", "ms", p99),
+            Figure::cost("longest put during one", "ms", during.latency_ms(1000)),
             Figure::cost("put p99 otherwise", "ms", otherwise),
-            Figure::cost("duration", "s", longest),
+            Figure::cost("duration", "s", (checkpoint.end - checkpoint.start).as_secs_f64()),
         ];
         step.add_own(&name, figures);
     }
     Ok(())
 }
 
-/// Clients of one side.
+/// Lets the log grow at a fixed rate, while the state keeps its size. Ends only with an error.
+async fn fill_log(channels: &[Channel]) -> BenchResult {
+    turn::at_interval(channels, FILLING_INTERVAL, usize::MAX, async |channel, number| {
+        let value = value(number, FILLING_BYTES);
+        let revision = channel.put(&PutRequest { value, ..KeySet("filling").put(number % 100) }).await?;
+        if number.is_multiple_of(1_000) { channel.compact(revision).await } else { Ok(()) }
+    })
+    .await
+}
+
+/// Puts during which no server wrote a checkpoint. After the last finished checkpoint of a server, that is
+/// unknown: it may have begun another.
+fn undisturbed(puts: &Calls, checkpoints: &[Vec<Range<Instant>>]) -> Calls {
+    let is_undisturbed = |put: &&Range<Instant>| {
+        checkpoints.iter().all(|of_server| {
+            of_server.last().is_some_and(|last| put.end <= last.end)
+                && !of_server.iter().any(|checkpoint| overlap(put, checkpoint))
+        })
+    };
+    Calls(puts.0.iter().filter(is_undisturbed).cloned().collect())
+}
+
+fn overlap(one: &Range<Instant>, other: &Range<Instant>) -> bool {
+    one.start < other.end && other.start < one.end
+}
+
+/// Clients of one side, which overwrite the keys in turn.
 struct Writers<'a> {
     cluster: &'a Cluster,
     channels: Vec<Channel>,
     keys: usize,
-    value_bytes: usize,
     /// Number of puts in all cycles so far.
     made: Cell<usize>,
 }
 
-struct Cycle {
-    puts: Calls,
-    checkpoints: Vec<Range<Instant>>,
-}
-
-impl<'a> Writers<'a> {
-    async fn connect(
-        cluster: &'a Cluster,
-        plan: &Plan,
-        keys: usize,
-        value_bytes: usize,
-    ) -> BenchResult<Self> {
-        let channels = cluster.channels(0..plan.clients(CLIENTS)).await?;
-        Ok(Self { cluster, channels, keys, value_bytes, made: Cell::new(0) })
-    }
-
+impl Writers<'_> {
     /// Writes until each of Spine's servers has finished a checkpoint, but at least from one compaction to
     /// the next.
-    async fn cycle(&self, plan: &Plan) -> BenchResult<Cycle> {
+    async fn cycle(&self, plan: &Plan) -> BenchResult {
         // Each client has several puts between two compactions, so that these can't overtake each other.
         let compacted_every = (self.keys / 10).max(self.channels.len() * 10);
-        let least = self.made.get() + compacted_every;
-        let (puts, are_written) = (RefCell::new(Calls::default()), Cell::new(false));
+        let (least, are_written) = (self.made.get() + compacted_every, Cell::new(false));
         let writers = turn::all(self.channels.iter().map(async |channel| {
             while !are_written.get() || self.made.get() < least {
                 let number = self.made.replace(self.made.get() + 1);
-                let key = number % self.keys;
-                let request = PutRequest { value: value(key, self.value_bytes), ..KEYS.put(key) };
-                let sent = Instant::now();
-                let revision = channel.put(&request).await?;
-                puts.borrow_mut().0.push(sent..Instant::now());
+                let revision = channel.put(&KEYS.put(number % self.keys)).await?;
                 if number.is_multiple_of(compacted_every) {
                     channel.compact(revision).await?;
                 }
@@ -142,33 +159,46 @@ impl<'a> Writers<'a> {
             Ok(())
         }));
         let observed = async {
-            let checkpoints = await_checkpoints(&self.cluster.http, plan).await;
+            let checkpoints = await_checkpoints(&self.cluster.http, plan, 0).await;
             are_written.set(true);
             checkpoints
         };
-        let (checkpoints, ()) = tokio::try_join!(observed, writers)?;
-        Ok(Cycle { puts: puts.take(), checkpoints })
+        tokio::try_join!(observed, writers).map(drop)
+    }
+
+    /// Waits until a cycle has left nothing to write. The disk has one counter for both sides, so a
+    /// checkpoint that Spine begins at rest would count for etcd.
+    async fn await_last_writes(&self) {
+        if self.cluster.is_etcd {
+            self.cluster.processes.await_idle().await;
+        } else {
+            self.cluster.processes.await_rest().await;
+        }
     }
 }
 
-/// Waits until each server has finished a checkpoint, and returns the times of all that were finished
-/// meanwhile. A check for errors writes too little for one, and only reads the metrics.
-async fn await_checkpoints(servers: &[SocketAddr], plan: &Plan) -> BenchResult<Vec<Range<Instant>>> {
+/// Waits until each server has finished a checkpoint, and all together at least `count`. Returns the times of
+/// each server's. A check for errors writes too little for one, and only reads the metrics.
+async fn await_checkpoints(
+    servers: &[SocketAddr],
+    plan: &Plan,
+    count: usize,
+) -> BenchResult<Vec<Vec<Range<Instant>>>> {
     let mut observed = Vec::new();
     for &server in servers {
         let mut connection = Connection::open(server).await?;
         let written = Written::read(&mut connection).await?;
-        observed.push((connection, written, false));
+        observed.push((connection, written));
     }
-    let mut checkpoints = Vec::new();
-    while plan.is_measurement && observed.iter().any(|(_, _, has_written)| !has_written) {
+    let mut checkpoints = vec![Vec::new(); servers.len()];
+    let are_missing = |all: &[Vec<_>]| all.iter().any(Vec::is_empty) || all.iter().flatten().count() < count;
+    while plan.is_measurement && are_missing(&checkpoints) {
         tokio::time::sleep(POLL_INTERVAL).await;
-        for (connection, before, has_written) in &mut observed {
+        for ((connection, before), of_server) in observed.iter_mut().zip(&mut checkpoints) {
             let now = Written::read(connection).await?;
             if now.count > before.count {
                 let took = Duration::try_from_secs_f64(now.seconds - before.seconds)?;
-                checkpoints.extend(now.ended.checked_sub(took).map(|began| began..now.ended));
-                *has_written = true;
+                of_server.extend(now.ended.checked_sub(took).map(|began| began..now.ended));
             }
             *before = now;
         }
@@ -198,5 +228,20 @@ impl Written {
             seconds: metric("spine_checkpoint_duration_seconds_sum")?,
             ended: Instant::now().checked_sub(age).ok_or("a checkpoint is older than the clock")?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Calls, Duration, Instant, undisturbed};
+
+    #[test]
+    fn a_put_that_may_have_met_a_checkpoint_is_not_undisturbed() {
+        let now = Instant::now();
+        let span = |start, end| now + Duration::from_secs(start)..now + Duration::from_secs(end);
+        let puts = Calls([0, 2, 4, 6, 8, 10].map(|start| span(start, start + 1)).into());
+        // The second server may have begun another checkpoint after its first.
+        let checkpoints = [vec![span(2, 3), span(10, 11)], vec![span(6, 7)]];
+        assert_eq!(undisturbed(&puts, &checkpoints).0, [span(0, 1), span(4, 5)]);
     }
 }

@@ -20,12 +20,12 @@ use super::{
 };
 use crate::{
     BenchResult,
+    load::millis,
     paired::{
         ensure,
         figure::{Figure, Target},
         plan::Plan,
         step::Step,
-        turn::millis,
     },
 };
 

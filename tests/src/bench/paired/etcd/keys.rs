@@ -14,12 +14,12 @@ use super::{
 };
 use crate::{
     BenchResult,
+    load::millis,
     paired::{
         ensure,
         figure::{Figure, Samples, Target},
         float,
         plan::Plan,
-        turn::millis,
     },
 };
 

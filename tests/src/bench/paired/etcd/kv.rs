@@ -17,6 +17,7 @@ use crate::{
     paired::{
         do_nothing, ensure,
         figure::Target::{Median, MedianRatio, Ratio},
+        loads::load_name,
         step::{Step, both},
         turn::{Clients, Targets},
     },
@@ -30,10 +31,6 @@ pub(crate) const LINEARIZABLE: &str = "linearizable range";
 const WRITTEN_KEYS: usize = 100_000;
 const READ_KEYS: usize = 1_000;
 const READ: KeySet = KeySet("read");
-
-pub(crate) fn load_name(operation: &str, clients: usize) -> String {
-    format!("{operation}, {clients} client{}", if clients == 1 { "" } else { "s" })
-}
 
 /// Clients and connections of a load.
 pub(crate) struct Load {
@@ -124,16 +121,8 @@ pub(crate) async fn puts(step: &mut Step<'_>) -> BenchResult {
             },
         ),
         Load::new(PUT, 10, Targets::NONE),
-        Load::new(
-            PUT,
-            100,
-            Targets {
-                throughput: Some(MedianRatio(1.8)),
-                p99: Some(Ratio(0.6)),
-                cpu: Some(MedianRatio(0.4)),
-                ..Targets::NONE
-            },
-        ),
+        // The targets for its rate and its processor time are set for etcd's own tool `benchmark`.
+        Load::new(PUT, 100, Targets { p99: Some(Ratio(0.6)), ..Targets::NONE }),
         Load {
             connections: 100,
             only_leader: true,

@@ -1,7 +1,7 @@
 //! Parts beside etcd: keys, watches and leases, over etcd's API.
 
 pub(crate) mod calls;
-pub(crate) mod cluster;
+mod cluster;
 mod credentials;
 mod cycles;
 mod failover;

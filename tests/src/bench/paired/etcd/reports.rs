@@ -22,10 +22,10 @@ use crate::{
     BenchResult,
     http::Connection,
     paired::{
-        consul::calls::{TTL_SECONDS, with_ttl},
         ensure,
         figure::{Figure, Target},
         float,
+        loads::{TTL_SECONDS, with_ttl},
         plan::Plan,
         step::{Step, both},
         turn::{self, Calls, P50, P99},
@@ -62,11 +62,16 @@ async fn report(cluster: &Cluster, reporters: &mut [Reporter], plan: &Plan) -> B
     turn::all(reporters.iter_mut().enumerate().map(async |(at, reporter)| {
         let mut due = began + INTERVAL.mul_f64(float(at));
         while due < end {
-            sleep_until(due.into()).await;
+            // A report that the one before it has delayed counts from the time when it was due, so that a
+            // stall shows in everything that it delays. The lateness of the timer doesn't count.
+            let start = if Instant::now() < due {
+                sleep_until(due.into()).await;
+                Instant::now()
+            } else {
+                due
+            };
             reporter.report().await?;
-            // A latency counts from the time when the report was due, so that a stall shows in everything
-            // that it delays.
-            calls.borrow_mut().0.push(due..Instant::now());
+            calls.borrow_mut().0.push(start..Instant::now());
             due += pause;
         }
         Ok(())

@@ -3,12 +3,12 @@
 //! Keys are loaded once for all pairs, by single puts. Transactions would be faster, but etcd keeps its last
 //! thousands of entries in memory, whatever their size.
 
-use std::{ops::Range, time::Instant};
+use std::time::Instant;
 
 use spine_etcd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 use spine_testbed::process::Signal;
 use spine_tests::cluster::SERVERS;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep_until;
 
 use super::{
     NAME,
@@ -19,25 +19,23 @@ use super::{
 };
 use crate::{
     BenchResult,
+    load::millis,
     paired::{
         ensure,
         figure::{Figure, Target},
+        idle::{self, IdleTargets},
         plan::Plan,
         step::{LONG_TURN_WITHIN, Step},
-        turn::{self, IdleTargets, millis, within},
+        turn::within,
     },
 };
 
 pub(crate) const KEYS: KeySet = KeySet("keys");
 
 pub(crate) async fn idle(step: &mut Step<'_>) -> BenchResult {
-    let (clusters, time) = (Cluster::pair(step).await?, step.plan.turn * 2);
-    sleep(time).await;
-    let targets = IdleTargets { cpu: None, memory: Some(Target::MedianRatio(1.0)) };
-    step.alternate("idle cluster", NAME, clusters, async |side| {
-        turn::idle(&side.processes, time, targets).await
-    })
-    .await
+    let [spine, etcd] = Cluster::pair(step).await?;
+    let targets = IdleTargets { memory: Some(Target::MedianRatio(1.0)), ..IdleTargets::default() };
+    idle::empty(step, [&spine.processes, &etcd.processes], targets).await
 }
 
 pub(crate) async fn small(step: &mut Step<'_>) -> BenchResult {
@@ -57,39 +55,40 @@ async fn loaded(step: &mut Step<'_>, keys: usize) -> BenchResult<[Cluster; 2]> {
     let (mut clusters, plan) = (Cluster::pair(step).await?, step.plan);
     step.pairs = plan.long_pairs;
     step.has_full_size = plan.keys == Plan::WHOLE.keys;
-    // Each turn puts the last of the keys, so that it reads the memory of a server that has just written.
-    // Overwriting would need a compaction, which maps etcd's whole database into its resident set.
-    let each = (keys / 500).div_ceil(step.pairs);
-    let first = keys.saturating_sub(each * step.pairs).max(1);
-    for cluster in &clusters {
-        load(cluster, plan, 0..first).await?;
+    let targets = IdleTargets {
+        cpu: None,
+        memory: Some(Target::MedianRatio(1.0)),
+        peak: Some(Target::MedianRatio(1.3)),
+    };
+    let (mut restarts, mut memory) = ([vec![], vec![]], [vec![], vec![]]);
+    for (side, cluster) in clusters.iter_mut().enumerate() {
+        load(cluster, plan, keys).await?;
+        // Under load a server has the longest log to replay. The memory is that of the other two servers.
+        restarts[side].push(restart(cluster).await?);
+        memory[side] = idle::after_load(step, &cluster.processes, targets).await?;
     }
-    let sides = clusters.each_ref().map(|cluster| (cluster, first));
-    step.alternate(&format!("{keys} keys"), NAME, sides, async |(cluster, loaded)| {
-        load(cluster, plan, *loaded..*loaded + each).await?;
-        *loaded += each;
-        let [now, peak] =
-            [cluster.processes.mean(|it| it.rss_mib)?, cluster.processes.mean(|it| it.peak_mib)?];
-        Ok(vec![
-            Figure::cost("memory of a server", "MiB", now).target(Target::MedianRatio(1.0)),
-            Figure::cost("peak memory of a server", "MiB", peak).target(Target::MedianRatio(1.3)),
-        ])
+    step.add_pairs(&format!("{keys} keys"), memory);
+    step.add_pairs(&format!("{keys} keys, restart after kill -9 right after the load"), restarts);
+    let name = format!("{keys} keys, restart after kill -9 at rest");
+    // Each side rests during the other's turn, too.
+    let sides = clusters.each_mut().map(|cluster| (cluster, Instant::now()));
+    step.alternate(&name, NAME, sides, async |(cluster, rested)| {
+        sleep_until((*rested).into()).await;
+        cluster.processes.await_idle().await;
+        let figures = restart(cluster).await?;
+        *rested = Instant::now() + plan.rest;
+        Ok(figures)
     })
     .await?;
-    let name = format!("{keys} keys, restart after kill -9");
-    step.alternate(&name, NAME, clusters.each_mut(), async |side| restart(side).await).await?;
     Ok(clusters)
 }
 
 /// Puts keys by 1,000 clients on 100 connections to the leader, which is the fastest way for both sides.
-async fn load(cluster: &Cluster, plan: &Plan, numbers: Range<usize>) -> BenchResult {
+async fn load(cluster: &Cluster, plan: &Plan, keys: usize) -> BenchResult {
     let leader = cluster.leader().await?;
     let channels = cluster.channels(std::iter::repeat_n(leader, plan.clients(100))).await?;
     let clients = channels.iter().cycle().take(plan.clients(1_000));
-    within(LONG_TURN_WITHIN, "the load", cluster.fill_by(clients, KEYS, numbers)).await?;
-    drop(channels);
-    cluster.processes.await_idle().await;
-    Ok(())
+    within(LONG_TURN_WITHIN, "the load", cluster.fill_by(clients, KEYS, 0..keys)).await.map(drop)
 }
 
 async fn restart(cluster: &mut Cluster) -> BenchResult<Vec<Figure>> {
@@ -115,7 +114,8 @@ pub(crate) async fn deletion(step: &mut Step<'_>) -> BenchResult {
     let emptied = async || {
         let cluster = Cluster::of(step, &step.options.spine).await?;
         let empty = cluster.processes.mean(|usage| usage.rss_mib)?;
-        load(&cluster, plan, 0..keys).await?;
+        load(&cluster, plan, keys).await?;
+        cluster.processes.await_idle().await;
         delete_all(&cluster, keys).await?;
         BenchResult::Ok((cluster, empty, Instant::now()))
     };

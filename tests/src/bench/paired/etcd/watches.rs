@@ -12,7 +12,7 @@ use spine_etcd_proto::etcdserverpb::{PutRequest, WatchResponse};
 
 use super::{
     NAME,
-    calls::{KeySet, VALUE_BYTES, value},
+    calls::{KeySet, value},
     cluster::Cluster,
     grpc::{Channel, Stream},
 };
@@ -22,6 +22,7 @@ use crate::{
         ensure,
         figure::{Figure, Target},
         float,
+        loads::VALUE_BYTES,
         plan::Plan,
         step::{Step, both},
         turn::{self, Calls, Meter, Targets},
