@@ -29,12 +29,19 @@ pub struct Governance {
 #[derive(Debug, Subcommand)]
 enum GovernanceCommand {
     /// Set the mode of the whole cluster
+    ///
+    /// Before you lower the mode, restart the servers with the lower --governance: a server whose setting is
+    /// stricter than the cluster's mode takes no writes.
     Mode {
         /// Requests that need rights
         mode: Mode,
-        /// Only count and log what would be refused
+        /// Refuse nothing, and only count and log what the mode would refuse. This also ends the protection
+        /// of the present mode, so use it only to leave the mode open
         #[arg(long)]
         dry_run: bool,
+        /// Don't ask for confirmation before access control is turned off
+        #[arg(long)]
+        yes: bool,
     },
     /// Make the key pair of an authority: root.key signs grants, and root.pub verifies them
     Init(init::Init),
@@ -103,7 +110,10 @@ impl Governance {
         };
         let governance = self.connection.client(streams).await?.governance;
         match command {
-            Some(GovernanceCommand::Mode { mode, dry_run }) => {
+            Some(GovernanceCommand::Mode { mode, dry_run, yes }) => {
+                if dry_run || matches!(mode, Mode::Open) {
+                    confirm_no_protection(&governance.status().await?, yes, streams)?;
+                }
                 let mode = match mode {
                     Mode::Open => v1::GovernanceMode::Open,
                     Mode::Writes => v1::GovernanceMode::Writes,
@@ -130,6 +140,26 @@ impl Governance {
         };
         facts::print_report(streams, self.printing.output, &report)
     }
+}
+
+/// Warns if the cluster enforces a mode, and asks on a terminal. Scripts that lower the mode keep working.
+fn confirm_no_protection(
+    present: &v1::GovernanceStatusResponse,
+    yes: bool,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    if present.dry_run || present.mode() == v1::GovernanceMode::Open {
+        return Ok(());
+    }
+    writeln!(
+        streams.err,
+        "warning: this turns access control off: every client may then write, read secrets and create tokens\n\
+         warning: a server with --governance writes or all, as after `spine init`, then takes no writes"
+    )?;
+    if !yes && streams.terminal && !streams.confirm("Go on?")? {
+        return Err(Failure::Other("the mode wasn't changed".into()));
+    }
+    Ok(())
 }
 
 /// Parses a time, or `none` for the earliest one.

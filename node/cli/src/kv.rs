@@ -169,7 +169,8 @@ impl Kv {
                 put(&client, streams, format, request).await
             }
             KvCommand::Delete { key, prefix: true, yes, .. } => {
-                if key.is_empty() && !yes && streams.terminal && !confirm(streams)? {
+                let asks = key.is_empty() && !yes && streams.terminal;
+                if asks && !streams.confirm("This deletes every key. Go on?")? {
                     return Err(Failure::Other("nothing was deleted".into()));
                 }
                 delete_prefix(&client, streams, format, key).await
@@ -208,18 +209,6 @@ fn value_to_put(
         )?;
     }
     Ok(value.into_bytes())
-}
-
-/// Asks for confirmation before all keys are deleted.
-fn confirm(streams: &mut Streams<'_>) -> Result<bool, Failure> {
-    write!(streams.err, "This deletes every key. Go on? [y/N] ")?;
-    streams.err.flush()?;
-    let mut answer = Vec::new();
-    let mut byte = [0];
-    while streams.input.read(&mut byte)? == 1 && byte != *b"\n" && answer.len() < 8 {
-        answer.push(byte[0]);
-    }
-    Ok(answer.trim_ascii().eq_ignore_ascii_case(b"y") || answer.trim_ascii().eq_ignore_ascii_case(b"yes"))
 }
 
 fn read_input(streams: &mut Streams<'_>) -> Result<Vec<u8>, Failure> {

@@ -71,6 +71,8 @@ use indicatif::ProgressDrawTarget;
 use spine_server::config::{Malformed, Span};
 
 use self::exit::Failure;
+#[doc(hidden)]
+pub use self::exit::{ADVICE, DIFFERS};
 pub use self::{connection::Connection, exit::Exit};
 
 /// Former name of [`aliases`].
@@ -213,6 +215,21 @@ pub struct Streams<'a> {
     pub known: Option<&'a Path>,
     /// Creates the target that progress bars are drawn on.
     pub progress: &'a (dyn Fn() -> ProgressDrawTarget + Send + Sync),
+}
+
+impl Streams<'_> {
+    /// Asks a question before a dangerous step. Only `y` and `yes` agree.
+    fn confirm(&mut self, question: &str) -> Result<bool, Failure> {
+        write!(self.err, "{question} [y/N] ")?;
+        self.err.flush()?;
+        let mut answer = Vec::new();
+        let mut byte = [0];
+        while self.input.read(&mut byte)? == 1 && byte != *b"\n" && answer.len() < 8 {
+            answer.push(byte[0]);
+        }
+        let answer = answer.trim_ascii();
+        Ok(answer.eq_ignore_ascii_case(b"y") || answer.eq_ignore_ascii_case(b"yes"))
+    }
 }
 
 /// Runs a command. `program` is the definition of the whole command line, for which completion scripts are

@@ -104,6 +104,24 @@ impl ConfiguredGovernance {
         Some(text.into())
     }
 
+    /// Reason against a command that begins a dry run: this server would take no writes afterwards, which
+    /// nobody expects of a trial.
+    pub(crate) fn objection_to_dry_run(self, state: &State, command: &Command) -> Option<Arc<str>> {
+        let Command::Governance(update) = command else { return None };
+        let GovernanceChange::SetSettings(settings) = &update.change else { return None };
+        // In a dry run that has begun, other settings may change.
+        let begins = settings.dry_run && !state.governance().settings().content.dry_run;
+        (begins && strictness(self.mode, self.dry_run) > 0).then(|| {
+            let text = format!(
+                "a dry run turns access control off, and this server, which has --governance {}, would then \
+                 take no writes; switch the mode without a dry run, or first restart the servers with \
+                 --governance open",
+                self.mode.as_str()
+            );
+            text.into()
+        })
+    }
+
     /// True if the cluster checks more than this server is configured to.
     pub fn is_laxer_than(self, in_force: &AccessSettings) -> bool {
         strictness(self.mode, self.dry_run) < strictness(in_force.mode, in_force.dry_run)
@@ -180,6 +198,19 @@ mod tests {
         }
         let objection = configured(Mode::Writes).objection(&in_mode(Mode::All, true));
         assert!(objection.is_some_and(|text| text.contains("`spine governance mode writes`")));
+    }
+
+    #[test]
+    fn only_a_server_that_would_take_no_writes_objects_to_a_dry_run() {
+        let trial = ConfiguredGovernance { dry_run: true, ..configured(Mode::All) };
+        let (begin, enforced) = (trial.first_settings().expect("it is due"), in_mode(Mode::Writes, false));
+        let strict = configured(Mode::Writes);
+        assert!(strict.objection_to_dry_run(&enforced, &begin).is_some());
+        assert_eq!(configured(Mode::Open).objection_to_dry_run(&enforced, &begin), None);
+        assert_eq!(trial.objection_to_dry_run(&enforced, &begin), None);
+        assert_eq!(strict.objection_to_dry_run(&in_mode(Mode::All, true), &begin), None, "it has begun");
+        let raise = configured(Mode::All).first_settings().expect("it is due");
+        assert_eq!(strict.objection_to_dry_run(&enforced, &raise), None);
     }
 
     #[test]

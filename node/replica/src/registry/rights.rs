@@ -43,6 +43,17 @@ impl NodeRegistry {
         }
     }
 
+    /// Refuses to begin a dry run that would make this server stricter than its cluster.
+    pub(super) fn check_dry_run(&self, command: &Command) -> Result<(), Error> {
+        if !is_governance(command) {
+            return Ok(());
+        }
+        match self.settings.policy.governance.objection_to_dry_run(&self.hub.newest(), command) {
+            None => Ok(()),
+            Some(objection) => Err(Error::Unsafe(objection)),
+        }
+    }
+
     /// Client of a write, as the leader gets it. A forged credential never gets there.
     pub(super) fn checked_requester(&self, cx: &Context, write: Write<'_>) -> Result<Requester, Error> {
         let mut requester = Requester::from(cx);

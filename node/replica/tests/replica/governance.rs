@@ -259,6 +259,21 @@ async fn a_server_with_a_stricter_flag_takes_no_writes_until_the_cluster_agrees(
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_that_would_stop_all_writes_is_refused() {
+    let cluster = governed_cluster(Mode::Writes).await;
+    let (registry, root) = (cluster.registry(0), client(Some(ROOT)));
+    let mut settings = AccessSettings::default();
+    (settings.mode, settings.dry_run) = (Mode::All, true);
+    match registry.propose(&root, update(GovernanceChange::SetSettings(settings))).await {
+        Err(Error::Unsafe(text)) => assert!(text.contains("--governance writes"), "{text}"),
+        other => panic!("{other:?}"),
+    }
+    registry.propose(&root, put("a", "x")).await.unwrap().result.unwrap();
+    assert_eq!(refusal(registry.propose(&client(None), put("a", "y")).await).0, Reason::NoCredential);
+    cluster.stop().await;
+}
+
 /// Credential that [`Issuer`] knows.
 const JWT: &str = "ey.jwt.x";
 
