@@ -560,7 +560,7 @@ impl Rejection {
             Self::AlreadyBootstrapped { .. } => (
                 "already_bootstrapped",
                 "the first management token was created before",
-                "use a management token; if all are lost, reset the bootstrap as the documentation says",
+                "use a management token; if all are lost, write the reset index to the file `acl-bootstrap-reset` in a server's data directory, and ask that server again",
                 false,
             ),
             Self::KeyMirrored(_) => (

@@ -73,18 +73,29 @@ impl Argument {
     pub(crate) fn default_value(&self) -> String {
         let values = self.defaults.join(",");
         match self.split_help().1.unwrap_or(&values) {
-            words @ ("" | "none" | "never" | "any") => words.to_owned(),
+            words @ ("" | "none" | "never" | "any" | "now") => words.to_owned(),
             words if words.contains([' ', '`']) => from_plain(words),
             value => format!("`{value}`"),
         }
     }
 
-    /// Cuts `[default: …]` off the help. Options that have several sources describe their default there.
+    /// Cuts `[default: …]` off the help. Options that have several sources describe their default there. A
+    /// default with a condition, as in `[default for an operator: …]`, stays in the help.
     fn split_help(&self) -> (&str, Option<&str>) {
-        let parts = self.help.strip_suffix(']').and_then(|help| {
-            let (help, default) = help.rsplit_once(" [default")?;
-            Some((help, default.split_once(": ")?.1))
-        });
+        let parts = self.help.strip_suffix(']').and_then(|help| help.rsplit_once(" [default: "));
         parts.map_or((&self.help, None), |(help, default)| (help, Some(default)))
+    }
+}
+
+#[test]
+fn a_default_keeps_its_condition_and_only_a_value_is_code() {
+    for (help, meaning, default) in [
+        ("Policy [default for an operator: all]", "Policy [default for an operator: all]", ""),
+        ("Start [default: now]", "Start", "now"),
+        ("Size [default: 4GiB]", "Size", "`4GiB`"),
+    ] {
+        let argument = serde_json::json!({ "syntax": "--x", "help": help, "defaults": [], "choices": [] });
+        let argument: Argument = serde_json::from_value(argument).unwrap();
+        assert_eq!([argument.meaning(), argument.default_value()], [meaning, default]);
     }
 }

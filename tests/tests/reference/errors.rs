@@ -9,7 +9,7 @@ use spine_core::{
     etcd::EtcdRejection,
     identity::{IdentityRejection, IdentityRole},
 };
-use spine_node::cli::Exit;
+use spine_node::cli::{ADVICE, DIFFERS, Exit};
 use tonic::Status;
 
 use crate::{
@@ -30,7 +30,9 @@ pub(crate) fn page() -> Page {
     page.paragraph(
         "Each error of the [gRPC API](grpc.md#conventions) has one of these codes in the metadata `spine-code`.
         Codes never change. *Retry* says whether the same request may succeed later. The APIs of
-        [Consul](../consul.md) and [etcd](../etcd.md) answer with the errors that their clients expect.",
+        [Consul](../consul.md) and [etcd](../etcd.md) answer with the errors that their clients expect. Codes
+        that begin with `rules_` are about the set of features that is in force during an
+        [upgrade](../upgrading.md#rollback), and not about access rules.",
     );
     page.heading(3, "Server and transport");
     page.table(["code", "meaning", "what to do", "retry"], of_server());
@@ -48,9 +50,6 @@ pub(crate) fn page() -> Page {
 }
 
 fn exit_codes() -> [[String; 2]; 9] {
-    let differs = Regex::new(r"const DIFFERS: u8 = (\d+);").unwrap();
-    let differs =
-        Exit::Command(differs.captures(&source("node/cli/src/exit.rs")).unwrap()[1].parse().unwrap());
     let meaning = |exit| match exit {
         Exit::Ok => "success",
         Exit::Error => "any other error, such as a server that can't be reached",
@@ -71,7 +70,7 @@ fn exit_codes() -> [[String; 2]; 9] {
         Exit::NoQuorum,
         Exit::Unknown,
         Exit::LockLost,
-        differs,
+        Exit::Command(DIFFERS),
     ]
     .map(|exit| [exit.code().to_string(), meaning(exit).to_owned()])
 }
@@ -186,6 +185,14 @@ fn yes(retry: bool) -> String {
 
 fn source(path: &str) -> String {
     fs::read_to_string(in_repository(path)).unwrap()
+}
+
+#[test]
+fn the_program_has_advice_only_for_codes_that_exist() {
+    let text = page().text();
+    for (code, _) in ADVICE {
+        assert!(text.contains(&format!("\n| `{code}` |")), "no error has the code {code}");
+    }
 }
 
 #[test]

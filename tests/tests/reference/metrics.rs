@@ -19,7 +19,9 @@ pub(crate) fn page() -> Page {
     let mut page = Page::new("Metrics reference");
     page.paragraph(
         "Each server shows these metrics at `/metrics`, for Prometheus. A metric with labels appears once it has
-        a value. [Monitoring](../monitoring.md) has alerts and a dashboard.",
+        a value. [Monitoring](../monitoring.md) has alerts and a dashboard, and says where the metrics under
+        etcd's names are. *Rules* are the number of the set of features that an
+        [upgrade](../upgrading.md#rollback) raises.",
     );
     for (title, _) in SECTIONS {
         page.heading(2, title);

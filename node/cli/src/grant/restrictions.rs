@@ -118,7 +118,7 @@ pub(super) fn resources_help() -> String {
         resources.map(Resource::as_str).collect::<Vec<_>>().join(", ")
     };
     format!(
-        "Resources with names, as in --write service:photo or --read 'key:*':\n  {}\n\
+        "Resources with names, as in --write service:photo or --read 'key:*':\n  {}\n\n\
          Resources without names, as in --read operator:\n  {}",
         list(true),
         list(false)

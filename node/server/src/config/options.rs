@@ -49,7 +49,8 @@ options! {
     )]
     pub node_meta: Option<Vec<String>>,
 
-    /// Directory of the log and the checkpoints [dev: a temporary one, removed at the end]
+    /// Directory of the log and the checkpoints [default: serve needs it; dev a temporary one, removed at the
+    /// end; init and join /var/lib/spine for root, else ~/.local/state/spine/server]
     #[arg(long, env = "SPINE_DATA_DIR", value_name = "DIR", help_heading = SERVER)]
     pub data_dir: Option<PathBuf>,
 
@@ -218,7 +219,8 @@ options! {
 
     /// Requests that need a credential. `open`: none, so every client that reaches a port may do everything.
     /// `writes`: all writes. `all`: reads as well. It applies only when the cluster is created; `spine
-    /// governance mode` changes it later
+    /// governance mode` changes it later [default: serve needs it, unless the server has an identity; dev
+    /// open; init writes]
     #[arg(long, env = "SPINE_GOVERNANCE", value_name = "open|writes|all", help_heading = ACCESS)]
     pub governance: Option<String>,
 
@@ -455,7 +457,7 @@ options! {
     pub log_engine: Option<LogEngine>,
 
     /// Size of the state in bytes, history included, above which this server rejects writes that make it
-    /// grow, while it leads; at least 16MiB [default and at most: 4GiB]
+    /// grow, while it leads; from 16MiB to 4GiB [default: 4GiB]
     #[arg(
         long,
         env = "SPINE_STATE_QUOTA_BYTES",
