@@ -101,6 +101,6 @@ pub use self::{
     secret::{DataKey, Secret, SecretVersion},
     state::{Batch, Hold, Restoration, State},
     stored::{ConfigEntry, ConfigKind, DiscoveryChain, PreparedQuery, StoredDone, StoredItem, StoredRow},
-    time::{Time, Ttl, WallTime},
+    time::{Time, Ttl, WallTime, span},
     timeline::{CountSeries, InstanceCounts},
 };

@@ -91,9 +91,38 @@ impl fmt::Display for Ttl {
     }
 }
 
+/// Formats a duration for people, in the largest unit of which it has at least two, such as `4 min`. Less
+/// than a second is given in milliseconds.
+#[must_use]
+pub fn span(time: Duration) -> String {
+    let seconds = time.as_secs();
+    if seconds == 0 && time.subsec_millis() > 0 {
+        return format!("{} ms", time.subsec_millis());
+    }
+    let units = [(365 * 86_400, "years"), (86_400, "days"), (3_600, "h"), (60, "min")];
+    let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
+    format!("{} {unit}", seconds / length)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn span_has_one_unit() {
+        for (millis, text) in [
+            (0, "0 s"),
+            (999, "999 ms"),
+            (13_057, "13 s"),
+            (119_999, "119 s"),
+            (120_000, "2 min"),
+            (47 * 3_600_000, "47 h"),
+            (48 * 3_600_000, "2 days"),
+            (730 * 86_400_000, "2 years"),
+        ] {
+            assert_eq!(span(Duration::from_millis(millis)), text);
+        }
+    }
 
     #[test]
     fn wall_time_is_shown_as_a_date() {

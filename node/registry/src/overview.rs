@@ -12,7 +12,7 @@ use spine_core::{
 };
 use tokio::time::timeout;
 
-pub use self::upkeep::{Backups, Upkeep};
+pub use self::upkeep::{Backups, Certificate, Upkeep};
 use crate::{
     AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, View,
     history::{self, History},
@@ -34,7 +34,7 @@ pub struct Overview {
     pub restart: Finding,
     /// Mass failure, certificates and backups.
     pub upkeep: Vec<Finding>,
-    /// Present numbers of instances. `None` unless the sender may read all services and nodes.
+    /// Present numbers of instances and sidecars. `None` unless the sender may read all services and nodes.
     pub instances: Option<InstanceCounts>,
     /// The same over the last hours.
     pub chart: Option<CountSeries>,

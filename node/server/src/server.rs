@@ -37,6 +37,7 @@ mod stop;
 pub mod systemd;
 mod tls;
 pub mod unsent;
+mod upkeep;
 
 use std::{
     io,
@@ -341,7 +342,7 @@ impl Server {
             clock,
             rng: world.rng.clone(),
             data_dir: locations.data_dir.clone(),
-            backup_interval: config.backups.as_ref().map(|backups| backups.every),
+            upkeep: upkeep::UpkeepSchedule::of(&config),
         };
         if let Some(backups) = config.backups.clone() {
             let schedule = Schedule {

@@ -15,8 +15,6 @@ mod network;
 mod protection;
 mod state;
 
-use std::time::Duration;
-
 pub(super) use self::machine::untrusted;
 use super::{
     cluster_facts::{ClusterFacts, Diagnosis},
@@ -103,16 +101,6 @@ fn some_of(names: &[String], count: u64) -> String {
     match count.saturating_sub(names.len() as u64) {
         0 => names.join(", "),
         more => format!("{} and {more} more", names.join(", ")),
-    }
-}
-
-/// Formats a long time for people, rounded down.
-fn span(time: Duration) -> String {
-    match time.as_secs() {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ 120..7_200 => format!("{} min", seconds / 60),
-        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
-        seconds => format!("{} days", seconds / 86_400),
     }
 }
 

@@ -1,8 +1,9 @@
-//! Assessment of what needs an operator's attention over time: holds, certificates and backups.
+//! Assessment of what needs an operator's attention over time: holds, certificates and backups. `spine doctor`
+//! judges by the same rules.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
-use spine_core::{MassFailureView, Status, WallTime};
+use spine_core::{MassFailureView, Status, WallTime, span};
 
 use super::Finding;
 use crate::{NodeStatus, Role};
@@ -12,17 +13,41 @@ const CERTIFICATES: &str = "certificates";
 const BACKUPS: &str = "backups";
 pub(super) const SUBJECTS: [&str; 3] = [MASS_FAILURE, CERTIFICATES, BACKUPS];
 
-/// Remaining life at which a certificate causes a warning. A server renews its own before that.
+/// Remaining life at which a certificate that an operator must replace causes a warning.
 const EXPIRY_WARN: Duration = Duration::from_hours(14 * 24);
 const EMBEDDED: &str = "unknown, because this registry is embedded in another program";
 
 /// Facts that only the process of a server knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Upkeep {
-    /// Ports with TLS, each with the time at which its certificate expires.
-    pub certificates: Vec<(String, WallTime)>,
+    /// Ports with TLS, each with its certificate.
+    pub certificates: Vec<(&'static str, Certificate)>,
     /// Scheduled backups. `None` if there are none.
     pub backups: Option<Backups>,
+}
+
+/// End of a certificate's life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Certificate {
+    /// Time at which it expires.
+    pub expires: WallTime,
+    /// Time before that at which the server renews it. `None` if an operator must replace it.
+    pub renewal_margin: Option<Duration>,
+}
+
+impl Certificate {
+    /// Status and remaining life.
+    pub fn assess(self, now: WallTime) -> (Status, Duration) {
+        let left = Duration::from_millis(self.expires.0.saturating_sub(now.0));
+        // A renewal is overdue once half of the time for it has passed.
+        let warn_below = self.renewal_margin.map_or(EXPIRY_WARN, |margin| margin / 2);
+        let status = match left {
+            Duration::ZERO => Status::Critical,
+            _ if left < warn_below => Status::Warning,
+            _ => Status::Passing,
+        };
+        (status, left)
+    }
 }
 
 /// Scheduled backups. Only the leader writes them.
@@ -34,6 +59,24 @@ pub struct Backups {
     pub age: Option<Duration>,
     /// True if the last attempt failed.
     pub is_failing: bool,
+}
+
+impl Backups {
+    /// Status of the leader's backups, and the reason. The status is `None` if it is unknown.
+    pub fn assess(self) -> (Option<Status>, String) {
+        let Self { every, age, is_failing } = self;
+        let newest =
+            age.map_or_else(|| "none is known".into(), |age| format!("the newest is {} old", span(age)));
+        match age {
+            _ if is_failing => (Some(Status::Critical), format!("the last backup failed; {newest}")),
+            None => (None, "the leader hasn't finished or found one since its election".into()),
+            // The second interval is for writing it.
+            Some(age) if age > every.saturating_mul(2) => {
+                (Some(Status::Warning), format!("{newest}, but one is due every {}", span(every)))
+            }
+            Some(_) => (Some(Status::Passing), newest),
+        }
+    }
 }
 
 pub(super) fn mass_failure(view: &MassFailureView) -> Finding {
@@ -53,48 +96,39 @@ pub(super) fn certificates(upkeep: Option<&Upkeep>, mesh_root: Option<WallTime>,
         return Finding::new(CERTIFICATES, None, EMBEDDED);
     };
     let ports =
-        upkeep.certificates.iter().map(|(port, end)| (*end, format!("this server's {port} certificate")));
-    let root = mesh_root.map(|end| (end, "the root certificate of the mesh".to_owned()));
-    let Some((end, which)) = ports.chain(root).min() else {
+        upkeep.certificates.iter().map(|(port, it)| (*it, format!("this server's {port} certificate")));
+    let root = mesh_root.map(|expires| {
+        (Certificate { expires, renewal_margin: None }, "the root certificate of the mesh".to_owned())
+    });
+    let most_urgent = ports.chain(root).min_by_key(|(it, _)| (Reverse(it.assess(now).0), it.expires));
+    let Some((certificate, which)) = most_urgent else {
         return Finding::new(CERTIFICATES, Status::Passing, "this server uses none");
     };
-    let left = Duration::from_millis(end.0.saturating_sub(now.0));
-    if left.is_zero() {
-        return Finding::new(CERTIFICATES, Status::Critical, format!("{which} has expired"));
-    }
-    let status = if left < EXPIRY_WARN { Status::Warning } else { Status::Passing };
-    Finding::new(CERTIFICATES, status, format!("{which} expires first, in {}", span(left)))
+    let (status, left) = certificate.assess(now);
+    let text = match (status, certificate.renewal_margin) {
+        (Status::Critical, _) => format!("{which} has expired"),
+        (Status::Warning, Some(_)) => {
+            format!("{which} wasn't renewed in time, and expires in {}", span(left))
+        }
+        (Status::Warning, None) => format!("{which} expires in {}", span(left)),
+        (Status::Passing, Some(_)) => format!("{which} expires first, in {}, and renews itself", span(left)),
+        (Status::Passing, None) => format!("{which} expires first, in {}", span(left)),
+    };
+    Finding::new(CERTIFICATES, status, text)
 }
 
 pub(super) fn backups(upkeep: Option<&Upkeep>, server: &NodeStatus) -> Finding {
-    let Some(Backups { every, age, is_failing }) = upkeep.and_then(|upkeep| upkeep.backups) else {
-        return Finding::new(BACKUPS, None, upkeep.map_or(EMBEDDED, |_| "none are scheduled (--backup-to)"));
+    let Some(upkeep) = upkeep else {
+        return Finding::new(BACKUPS, None, EMBEDDED);
     };
-    let newest =
-        age.map_or_else(|| "none is known yet".into(), |age| format!("the newest is {} old", span(age)));
-    match age {
-        _ if server.role != Role::Leader => {
-            let leader = server.leader.as_ref().map(|name| format!(", {name},")).unwrap_or_default();
-            Finding::new(
-                BACKUPS,
-                None,
-                format!("one is due every {}; only the leader{leader} knows the newest", span(every)),
-            )
+    let leader = server.leader.as_ref().map(|name| format!(", {name},")).unwrap_or_default();
+    let (status, text) = match (upkeep.backups, server.role == Role::Leader) {
+        (Some(backups), true) => backups.assess(),
+        (None, true) => (None, "none are scheduled (--backup-to)".into()),
+        (Some(Backups { every, .. }), false) => {
+            (None, format!("one is due every {}; only the leader{leader} knows the newest", span(every)))
         }
-        _ if is_failing => Finding::new(BACKUPS, Status::Critical, format!("the last one failed; {newest}")),
-        None => Finding::new(BACKUPS, None, newest),
-        // The second interval is for writing it.
-        Some(age) if age > every.saturating_mul(2) => {
-            Finding::new(BACKUPS, Status::Warning, format!("{newest}, but one is due every {}", span(every)))
-        }
-        Some(_) => Finding::new(BACKUPS, Status::Passing, newest),
-    }
-}
-
-/// Duration in the largest unit of which it has at least two.
-fn span(time: Duration) -> String {
-    let seconds = time.as_secs();
-    let units = [(365 * 86_400, "years"), (86_400, "days"), (3_600, "h"), (60, "min")];
-    let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
-    format!("{} {unit}", seconds / length)
+        (None, false) => (None, format!("this server has no --backup-to; the leader{leader} may write some")),
+    };
+    Finding::new(BACKUPS, status, text)
 }

@@ -78,7 +78,7 @@ impl StoredOptions {
 }
 
 impl Settings {
-    pub(super) fn certificate_lifetime(&self) -> Duration {
+    pub(crate) fn certificate_lifetime(&self) -> Duration {
         self.certificate_seconds.map_or(LIFETIME, Duration::from_secs)
     }
 

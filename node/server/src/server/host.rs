@@ -107,7 +107,7 @@ impl spine_native::Host for Host {
     }
 
     fn upkeep(&self) -> Option<spine_registry::overview::Upkeep> {
-        Some(self.metrics.upkeep(self.upkeep.backup_interval))
+        Some(self.upkeep.schedule.read(&self.metrics))
     }
 
     async fn diagnose(&self) -> v1::DiagnoseResponse {

@@ -1,6 +1,6 @@
 //! HTTP endpoints for operators: liveness, readiness and metrics.
 
-use std::{fs, path::PathBuf, sync::Arc, time::Duration};
+use std::{fs, path::PathBuf, sync::Arc};
 
 use axum::{
     Router,
@@ -19,7 +19,7 @@ use spine_replica::{
 };
 use tokio::sync::watch;
 
-use super::dns;
+use super::{dns, upkeep::UpkeepSchedule};
 use crate::{control::ProcessControl, machine::Disk, telemetry::metrics::Metrics};
 
 /// Handles to the parts of a running server, for its dialects and for the endpoints of this module.
@@ -35,8 +35,7 @@ pub(super) struct ServerHandles {
     pub(super) dns: Arc<dns::Parts>,
     pub(super) tokens: watch::Sender<ServerTokens>,
     pub(super) listeners: spine_consul::Listeners,
-    /// Interval of the scheduled backups. `None` if there are none.
-    pub(super) backup_interval: Option<Duration>,
+    pub(super) upkeep: UpkeepSchedule,
 }
 
 /// File in the data directory with the number that allows another first management token. Its name is that of
@@ -75,7 +74,7 @@ impl spine_ui::Host for ServerHandles {
     }
 
     fn upkeep(&self) -> Option<Upkeep> {
-        Some(self.metrics.upkeep(self.backup_interval))
+        Some(self.upkeep.read(&self.metrics))
     }
 }
 

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use spine_client::proto as v1;
+use spine_core::Status;
+use spine_registry::overview::Backups;
 
-use super::{ClusterFacts, Finding, span};
+use super::{ClusterFacts, Finding};
 
 const CHECK: &str = "backups";
 
@@ -32,22 +34,14 @@ fn of_leader(name: &str, backups: v1::BackupSchedule) -> Finding {
     const REMEDY: &str = "read the leader's log, and check the destination (--backup-to)";
     let every = Duration::from_millis(backups.every_ms);
     let age = backups.age_ms.map(Duration::from_millis);
-    let newest =
-        age.map_or_else(|| "none is known".to_owned(), |age| format!("the newest is {} old", span(age)));
-    match age {
-        _ if backups.failing => {
-            Finding::fail(CHECK, name, format!("the last backup failed; {newest}"), REMEDY)
+    let (status, text) = Backups { every, age, is_failing: backups.failing }.assess();
+    match status {
+        Some(Status::Passing) => Finding::ok(CHECK, text),
+        Some(Status::Warning) => Finding::warn(CHECK, name, text, REMEDY),
+        Some(Status::Critical) => Finding::fail(CHECK, name, text, REMEDY),
+        None => {
+            let remedy = "run this again in a minute; if this remains, check the destination (--backup-to)";
+            Finding::unknown(CHECK, name, text, remedy)
         }
-        None => Finding::unknown(
-            CHECK,
-            name,
-            "it hasn't finished or found one since it leads",
-            "run this again in a minute; if this remains, check the destination (--backup-to)",
-        ),
-        // The second interval is for writing it.
-        Some(age) if age > every.saturating_mul(2) => {
-            Finding::warn(CHECK, name, format!("{newest}, but one is due every {}", span(every)), REMEDY)
-        }
-        Some(_) => Finding::ok(CHECK, newest),
     }
 }

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{ClusterFacts, Diagnosis, Finding, not_answered, or_ok, span};
+use spine_core::{Status, WallTime, span};
+use spine_registry::overview::Certificate;
 
-/// Remaining life at which a certificate that an operator must replace causes a warning.
-const EXPIRY_WARN: Duration = Duration::from_hours(14 * 24);
+use super::{ClusterFacts, Diagnosis, Finding, not_answered, or_ok};
 
 /// Checks that no certificate of a port has expired, or will soon.
 pub(super) fn expiry(facts: &ClusterFacts) -> Vec<Finding> {
@@ -26,27 +26,23 @@ pub(super) fn expiry(facts: &ClusterFacts) -> Vec<Finding> {
         }
         for ((expires_ms, margin_ms), ports) in certificates {
             has_any = true;
-            let left = Duration::from_millis(expires_ms.saturating_sub(answer.wall_ms));
-            let (warn_below, remedy) = if let Some(margin_ms) = margin_ms {
-                // It is overdue once half of the time for its renewal has passed.
-                let remedy =
-                    "it should have renewed itself: read the server's log, and check its clock and its disk";
-                (Duration::from_millis(margin_ms / 2), remedy)
+            let renewal_margin = margin_ms.map(Duration::from_millis);
+            let certificate = Certificate { expires: WallTime(expires_ms), renewal_margin };
+            let (status, left) = certificate.assess(WallTime(answer.wall_ms));
+            let remedy = if renewal_margin.is_some() {
+                "it should have renewed itself: read the server's log, and check its clock and its disk"
             } else {
                 manual.push(left);
-                (EXPIRY_WARN, "replace the file, and send the server SIGHUP: see docs/tls.md")
+                "replace the file, and send the server SIGHUP: see docs/tls.md"
             };
             let which = format!("the certificate for {}", ports.join(", "));
-            if left.is_zero() {
-                findings.push(Finding::fail(CHECK, name, format!("{which} has expired"), remedy));
-            } else if left < warn_below {
-                findings.push(Finding::warn(
-                    CHECK,
-                    name,
-                    format!("{which} expires in {}", span(left)),
-                    remedy,
-                ));
-            }
+            findings.push(match status {
+                Status::Passing => continue,
+                Status::Warning => {
+                    Finding::warn(CHECK, name, format!("{which} expires in {}", span(left)), remedy)
+                }
+                Status::Critical => Finding::fail(CHECK, name, format!("{which} has expired"), remedy),
+            });
         }
     }
     facts.conclude(findings, CHECK, || match manual.into_iter().min() {

@@ -1,6 +1,6 @@
 //! Tests that put a single fault into a healthy cluster.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use spine_client::proto as v1;
 

@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-use spine_core::WallTime;
-use spine_registry::overview::{Backups, Upkeep};
-
 use super::Metrics;
 
 /// Result of the last attempts of this server to write a backup.
@@ -36,18 +33,6 @@ impl Metrics {
     /// Records that no backup is due any more: it was written, or another server leads.
     pub(crate) fn backup_settled(&self) {
         self.backups.lock().is_failing = false;
-    }
-
-    /// Certificates and backups for the overview, given the interval of the scheduled backups.
-    pub(crate) fn upkeep(&self, backup_interval: Option<Duration>) -> Upkeep {
-        let BackupProgress { age, is_failing, .. } = self.backup_progress();
-        let certificates = self.certificate_expiries().into_iter().map(|(port, seconds)| {
-            (port.to_owned(), WallTime(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)))
-        });
-        Upkeep {
-            certificates: certificates.collect(),
-            backups: backup_interval.map(|every| Backups { every, age, is_failing }),
-        }
     }
 
     /// Progress at this moment. The age grows also while a backup hangs.
