@@ -1,9 +1,11 @@
 //! `spine service history`: the recent changes of a service, as sentences.
 
+use std::time::Duration;
+
 use clap::Args;
 use serde::Serialize;
 use spine_client::{Client, proto as v1};
-use spine_core::WallTime;
+use spine_core::{WallTime, limits::TIMELINE_PAGE_ROWS_MAX, span};
 
 use super::{
     Format, Streams,
@@ -29,7 +31,7 @@ impl History {
         format: Format,
     ) -> Result<(), Failure> {
         let answer = client.admin.service_history(&self.service, self.limit).await?;
-        let report = HistoryReport::new(answer.history.unwrap_or_default(), answer.wall_ms);
+        let report = HistoryReport::new(answer.history.unwrap_or_default(), answer.wall_ms, answer.stale);
         match format {
             Format::Json | Format::Yaml => print::data(streams, format, &report)?,
             Format::Table => report.print(streams, &answer.server)?,
@@ -39,7 +41,8 @@ impl History {
                 streams.err,
                 "note: check the name with spine service list, and your right to read nodes"
             )?;
-        } else if report.changes.len() == self.limit as usize {
+        } else if report.changes.len() == self.limit as usize && report.changes.len() < TIMELINE_PAGE_ROWS_MAX
+        {
             writeln!(streams.err, "note: a greater --limit may show older changes")?;
         }
         Ok(())
@@ -49,6 +52,8 @@ impl History {
 /// Recent changes, the newest first.
 #[derive(Serialize)]
 pub(super) struct HistoryReport {
+    /// True if the server knows no leader.
+    pub(super) stale: bool,
     complete_since: Option<String>,
     changes: Vec<ChangeRow>,
 }
@@ -67,7 +72,7 @@ struct ChangeRow {
 
 impl HistoryReport {
     /// Converts the history of a server whose clock shows `now_ms`.
-    pub(super) fn new(history: v1::ChangeHistory, now_ms: u64) -> Self {
+    pub(super) fn new(history: v1::ChangeHistory, now_ms: u64, stale: bool) -> Self {
         let row = |change: v1::DescribedChange| ChangeRow {
             index: change.index,
             time: change.time_ms.map(exact),
@@ -78,6 +83,7 @@ impl HistoryReport {
             output: change.output,
         };
         Self {
+            stale,
             complete_since: history.complete_since_ms.map(exact),
             changes: history.changes.into_iter().map(row).collect(),
         }
@@ -92,6 +98,10 @@ impl HistoryReport {
         }
         let server = print::sanitize(server);
         match &self.complete_since {
+            _ if self.stale => writeln!(
+                streams.err,
+                "note: {server} knows no leader, so newer changes may be missing; run spine doctor"
+            ),
             Some(since) => writeln!(streams.err, "note: complete since {since}, as {server} knows it"),
             None => writeln!(streams.err, "note: {server} has applied no change since its start"),
         }
@@ -117,12 +127,7 @@ pub(super) fn exact(time_ms: u64) -> String {
     WallTime(time_ms).to_string()
 }
 
-/// Time that has passed, in the largest unit of which it has at least two.
 pub(super) fn age(time_ms: Option<u64>, now_ms: u64) -> String {
-    let Some(seconds) = time_ms.map(|time| now_ms.saturating_sub(time) / 1_000) else {
-        return "unknown".into();
-    };
-    let units = [(86_400, "d"), (3_600, "h"), (60, "m")];
-    let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
-    format!("{}{unit}", seconds / length)
+    let seconds = time_ms.map(|time| now_ms.saturating_sub(time) / 1_000);
+    seconds.map_or_else(|| "unknown".into(), |seconds| span(Duration::from_secs(seconds)))
 }

@@ -100,23 +100,28 @@ impl From<v1::GetOverviewResponse> for OverviewReport {
             instances: answer.instances.map(counts),
             failures: answer.failures.into_iter().map(failure).collect(),
             more_failures: answer.more_failures,
-            history: HistoryReport::new(answer.history.unwrap_or_default(), now),
+            history: HistoryReport::new(answer.history.unwrap_or_default(), now, answer.stale),
         }
     }
 }
 
 impl OverviewReport {
     fn print(&self, streams: &mut Streams<'_>) -> std::io::Result<()> {
-        let findings: Vec<_> = self.findings.iter().cloned().chain([instances(self.instances)]).collect();
+        let stale = self.history.stale;
+        let findings: Vec<_> =
+            self.findings.iter().cloned().chain([instances(self.instances, stale)]).collect();
         print::rows(streams, Format::Table, &findings)?;
         writeln!(streams.out)?;
-        match (self.failures.is_empty(), self.instances) {
-            (true, Some(_)) => writeln!(streams.out, "nothing is failing")?,
-            (true, None) => writeln!(
-                streams.out,
-                "nothing that you may read is failing; instances need the right to their nodes"
-            )?,
-            (false, _) => print::rows(streams, Format::Table, &self.failures)?,
+        if self.failures.is_empty() {
+            let nothing = if self.instances.is_some() { "nothing" } else { "nothing that you may read" };
+            let failing =
+                if stale { "was failing when this server last heard a leader" } else { "is failing" };
+            writeln!(streams.out, "{nothing} {failing}")?;
+            if self.instances.is_none() {
+                writeln!(streams.out, "to see an instance, you must also be allowed to read its node")?;
+            }
+        } else {
+            print::rows(streams, Format::Table, &self.failures)?;
         }
         if self.more_failures > 0 {
             writeln!(streams.out, "and {} more; spine service list shows all services", self.more_failures)?;
@@ -126,16 +131,18 @@ impl OverviewReport {
     }
 }
 
-fn instances(counts: Option<InstanceCounts>) -> FindingRow {
+fn instances(counts: Option<InstanceCounts>, stale: bool) -> FindingRow {
     let (status, text) = match counts {
         None => ("unknown", "unknown without the right to read all services and nodes".to_owned()),
         Some(InstanceCounts { passing, warning, critical }) => {
-            let status = match (critical, warning) {
-                (0, 0) => "passing",
-                (0, _) => "warning",
-                _ => "critical",
-            };
-            (status, format!("{passing} passing, {warning} warning, {critical} critical"))
+            let text =
+                format!("{passing} passing, {warning} warning, {critical} critical, sidecars included");
+            match (critical, warning) {
+                _ if stale => ("unknown", format!("last known: {text}")),
+                (0, 0) => ("passing", text),
+                (0, _) => ("warning", text),
+                _ => ("critical", text),
+            }
         }
     };
     FindingRow { subject: "instances".into(), status, text }
@@ -170,5 +177,66 @@ impl Row for FailureRow {
             (Some(id), count) => format!("{count} instances or sidecars, such as {id} on {node}"),
         };
         vec![name, self.status.into(), self.age.clone(), with_output(&place, &self.output)]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use indicatif::ProgressDrawTarget;
+
+    use super::*;
+
+    /// Output and notes of an overview.
+    fn printed(answer: v1::GetOverviewResponse) -> String {
+        let (mut out, mut err) = (Vec::new(), Vec::new());
+        let mut streams = Streams {
+            out: &mut out,
+            err: &mut err,
+            input: &mut std::io::empty(),
+            terminal: false,
+            width: None,
+            known: None,
+            progress: &ProgressDrawTarget::hidden,
+        };
+        OverviewReport::from(answer).print(&mut streams).unwrap();
+        String::from_utf8([out, err].concat()).unwrap()
+    }
+
+    #[test]
+    fn a_server_without_a_leader_calls_nothing_passing() {
+        let instances = Some(v1::InstanceCounts { passing: 2, warning: 0, critical: 0 });
+        let answer =
+            v1::GetOverviewResponse { server: "n1".into(), instances, stale: true, ..Default::default() };
+        assert_eq!(
+            printed(answer).lines().skip(1).filter(|line| !line.is_empty()).collect::<Vec<_>>(),
+            [
+                "instances  unknown  last known: 2 passing, 0 warning, 0 critical, sidecars included",
+                "nothing was failing when this server last heard a leader",
+                "no changes are known",
+                "note: n1 knows no leader, so newer changes may be missing; run spine doctor",
+            ]
+        );
+    }
+
+    #[test]
+    fn no_text_of_an_answer_controls_the_terminal() {
+        let text = || "a\u{202e}b\u{9b}c\x1bd".to_owned();
+        let failure = |instance| v1::FailingSubject {
+            node: text(),
+            instance,
+            check: text(),
+            output: text(),
+            ..Default::default()
+        };
+        let change = v1::DescribedChange { text: text(), output: text(), ..Default::default() };
+        let shown = printed(v1::GetOverviewResponse {
+            server: text(),
+            findings: vec![v1::OverviewFinding { subject: text(), status: 0, text: text() }],
+            failures: vec![failure(String::new()), v1::FailingSubject { service: text(), ..failure(text()) }],
+            history: Some(v1::ChangeHistory { changes: vec![change], complete_since_ms: None }),
+            ..Default::default()
+        });
+        assert!(!shown.contains(['\u{202e}', '\u{9b}', '\x1b']), "{shown:?}");
+        assert_eq!(shown.matches("a·b·c·d").count(), 12, "{shown}");
     }
 }

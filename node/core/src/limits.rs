@@ -339,7 +339,8 @@ pub const TIMELINE_ROWS_MAX: usize = 10_000;
 pub const TIMELINE_SUBJECT_ROWS_MAX: usize = 200;
 /// Greatest number of the timeline's rows in one answer.
 pub const TIMELINE_PAGE_ROWS_MAX: usize = 500;
-/// Size in bytes at which the timeline and the list of failures cut the output of a check.
+/// Size in bytes at which the timeline and the list of failures cut the output and the name of a check, and
+/// the name of an author.
 pub const TIMELINE_OUTPUT_BYTES_MAX: usize = 300;
 /// Greatest number of shares or intentions that the timeline keeps of one config entry.
 pub const TIMELINE_DETAILS_MAX: usize = 4;

@@ -65,12 +65,12 @@ pub use self::{
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease, TtlTexts, WithTtlTexts},
     mesh::{IntentionsFor, MatchingIntentions, MayCall, MeshCa, MeshEndpoints},
     mirror::{MirrorSafeguards, MirrorStatus, MirrorView, SafeguardsView},
-    newest::{NewestAuditRecords, NewestEvents, NewestRows},
+    newest::{NewestAuditRecords, NewestEvents, NewestRows, ServiceAuditRecords},
     prepared_queries::{
         AllPreparedQueries, ExecutePreparedQuery, Execution, ExecutionPage, OnePreparedQuery,
         ResolvePreparedQuery, UncompiledTemplate,
     },
-    proxies::{ReadableCallers, ServicesWithProxies},
+    proxies::{ReadableCallers, ReadableDestinations, ServicesWithProxies},
     queue::{FirstInQueue, KeyQueue, PlaceInQueue, QueueFront, QueuePlace, QueuePosition, RoomInQueue},
     secrets::{ListSecrets, OneSecret, SealedKeys, SealedKeysView, SecretWithKeys},
     servers::{NodeOfInstanceCheck, RegisteredThrough, ServiceThrough},
@@ -119,6 +119,16 @@ pub trait Query: Send + Sync {
     /// The need without which there is no answer. A page of a list needs the right to the whole list: with
     /// rows left out, it would look like the last one.
     fn restrict(&self, value: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need>;
+
+    /// Reads the answer for a reader. A query whose value can't be restricted afterwards, such as the newest
+    /// rows up to a limit, implements this, and refuses in [`restrict`](Self::restrict).
+    ///
+    /// # Errors
+    /// The need without which there is no answer.
+    fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<Self::Value>, Need> {
+        let Answer { value, index, interest, is_restricted } = self.ask(state);
+        Ok(Answer { value: self.restrict(value, reader)?, index, interest, is_restricted })
+    }
 
     /// Modes in which reading the answer needs rights.
     fn secrecy(&self) -> Secrecy {

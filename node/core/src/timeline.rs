@@ -14,7 +14,8 @@
 //! - Each of the three is bounded.
 //! - Changes of status have a bound of their own for each service. So a flapping check pushes out neither the
 //!   history of other services nor the change that broke it.
-//! - A request without events costs nothing. One that changes only keys adds at most one mark a second.
+//! - A request without events costs nothing, unless it brings the first result of a check. One that changes
+//!   only keys adds at most one mark a second.
 
 mod counts;
 mod marks;
@@ -25,13 +26,13 @@ use std::sync::Arc;
 pub(crate) use self::{
     counts::CountHistory,
     marks::TimeMarks,
-    row::{Author, Subject, shown_output},
+    row::{Subject, author_name, awaits_result, shortened, shown_output},
 };
 pub use self::{
     counts::{CountSeries, InstanceCounts},
     row::{InstanceChange, StatusChange, TimelineChange, TimelineRow},
 };
-use crate::{id::Index, limits, time::WallTime, tree::Tree};
+use crate::{health::Check, id::Index, limits, time::WallTime, tree::Tree};
 
 /// Identity of a row: the index of its request, and its position among the rows of that request.
 type RowKey = (Index, usize);
@@ -67,8 +68,9 @@ impl Timeline {
     }
 
     /// Appends a row, and drops the oldest one of a bound that is exceeded.
-    pub(crate) fn push(&mut self, position: usize, row: TimelineRow) {
-        let key = (row.index, position);
+    pub(crate) fn push(&mut self, row: TimelineRow) {
+        let previous = self.rows.last().map(|(key, _)| *key).filter(|(index, _)| *index == row.index);
+        let key = (row.index, previous.map_or(0, |(_, position)| position + 1));
         let subject = row.subject.clone();
         let row = Arc::new(row);
         self.rows.insert(key, row.clone());
@@ -105,6 +107,16 @@ impl Timeline {
         self.by_subject.range(all_of(subject)).rev().map(|((_, key), row)| (*key, row))
     }
 
+    /// Newest row of a check since its creation, with its time.
+    pub(crate) fn last_status(&self, subject: &Subject, check: &Check) -> Option<(WallTime, &StatusChange)> {
+        let key = check.key();
+        let mut rows = self.of(subject).take_while(|(_, row)| row.index >= check.create_index);
+        rows.find_map(|(_, row)| match &row.change {
+            TimelineChange::Status(change) if change.check == key => Some((row.wall, change)),
+            _ => None,
+        })
+    }
+
     /// Rows of the checks of all nodes, with their keys.
     pub(crate) fn of_nodes(&self) -> impl Iterator<Item = (RowKey, &Arc<TimelineRow>)> {
         let first = (Subject::Node(crate::NodeName::least()), (Index(0), 0));
@@ -119,9 +131,9 @@ impl Timeline {
     }
 
     /// Author of a request that has rows.
-    pub(crate) fn author_at(&self, index: Index) -> Option<&Author> {
+    pub(crate) fn author_at(&self, index: Index) -> Option<&Arc<str>> {
         let (_, row) = self.rows.range((index, 0)..(index.next(), 0)).next()?;
-        Some(&row.author)
+        row.author.as_ref()
     }
 }
 

@@ -344,21 +344,14 @@ impl AccessControl {
         authorizer.decide(principal, std::slice::from_ref(need), (self.wall)())
     }
 
-    /// Name of the sender for people: the description of its token, or else its principal. `None` without a
-    /// valid credential.
+    /// Name of the sender for people. `None` without a valid credential.
     pub(crate) fn name_of(&self, state: &State, sender: Sender<'_>) -> Option<String> {
         let holder = self.holders.find(state, sender);
         let principal = principal(&holder).ok().filter(|principal| !principal.is_anonymous())?;
         if principal.expires.is_some_and(|end| end < self.wall()) {
             return None;
         }
-        let description = match principal.credentials.first()? {
-            CredentialId::Token(accessor) => {
-                state.governance().tokens().get(accessor).map(|token| &token.content.description)
-            }
-            CredentialId::User(_) | CredentialId::Grant(_) | CredentialId::Identity { .. } => None,
-        };
-        Some(description.filter(|text| !text.is_empty()).unwrap_or(&principal.id).to_string())
+        Some(state.governance().display_name(principal.credentials.first()?, &principal.id).to_string())
     }
 
     /// Rights that restrict the answer to a query. `None` if everybody may read it, or the sender may read
@@ -466,14 +459,13 @@ impl ReadRights<'_> {
             self.refuse_without_rows(query, state)?;
         }
         let reader = Reader::new(self.mode, rules);
-        let Answer { value, index, interest, .. } = query.ask(state);
-        let restricted = query.restrict(value, &reader);
+        let restricted = query.ask_as(state, &reader);
         if let Err(need) = &restricted {
             self.enforce(state, std::slice::from_ref(need))?;
         }
         let answer = match restricted {
-            Ok(value) if !(reader.has_hidden() && self.is_dry_run) => {
-                Answer { value, index, interest, is_restricted: reader.has_hidden() }
+            Ok(answer) if !(reader.has_hidden() && self.is_dry_run) => {
+                Answer { is_restricted: reader.has_hidden(), ..answer }
             }
             // Nothing is left out in a dry run.
             Ok(_) | Err(_) => query.ask(state),
@@ -486,7 +478,7 @@ impl ReadRights<'_> {
         static EMPTY: LazyLock<State> = LazyLock::new(State::new);
 
         let rules = principal(&self.holder).ok().map(|principal| &*principal.rules);
-        match query.restrict(query.ask(&EMPTY).value, &Reader::new(self.mode, rules)) {
+        match query.ask_as(&EMPTY, &Reader::new(self.mode, rules)) {
             Ok(_) => Ok(()),
             Err(need) => self.enforce(state, &[need]),
         }

@@ -11,8 +11,8 @@ mod sentence;
 use std::sync::Arc;
 
 use spine_core::{
-    AuthorOf, Check, Event, FailingSince, Index, NewestAuditRecords, RecentChanges, ServiceName, Status,
-    TimeOf, WallTime, audit::AuditRecord, limits,
+    AuthorOf, Check, Event, FailingSince, Index, NewestAuditRecords, RecentChanges, ServiceAuditRecords,
+    ServiceName, Status, TimeOf, WallTime, audit::AuditRecord, limits,
 };
 
 use self::sentence::Clause;
@@ -102,9 +102,8 @@ fn read(view: &View, service: Option<&ServiceName>, limit: usize) -> Result<Hist
     if changes.len() < limit && sees_authors(view) {
         let oldest = page.rows.last().map(|row| row.index);
         let before = page.start.map(|start| start.index).into_iter().chain(oldest).min();
-        let records = view.ask(&NewestAuditRecords { before })?.value.rows;
-        let older = records.into_iter().filter_map(|record| records::about_services(record, service));
-        changes.extend(older.take(limit - changes.len()).map(|record| of_record(view, &record)));
+        let older = ServiceAuditRecords { service: service.cloned(), before, limit: limit - changes.len() };
+        changes.extend(view.ask(&older)?.value.iter().map(|record| of_record(view, record)));
     }
     Ok(History { changes, complete_since: page.start.map(|start| start.wall) })
 }

@@ -110,10 +110,11 @@ impl View {
         settings.mode == Mode::Open || settings.dry_run || self.explain(need).allowed
     }
 
-    /// True if a query with this need wouldn't be refused in the present mode. No refusal is logged.
+    /// True if a query with this need wouldn't be refused in the present mode. No refusal is logged. A dry run
+    /// counts as enforced: it would report the query as a refusal, although the enforced mode never asks it.
     #[doc(hidden)]
     pub fn would_allow(&self, need: &Need) -> bool {
-        !self.state.governance().settings().content.mode.requires(need) || self.allows_protected(need)
+        !self.state.governance().settings().content.mode.requires(need) || self.explain(need).allowed
     }
 
     /// Name of the sender for people. `None` without a valid credential.

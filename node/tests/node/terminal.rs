@@ -38,11 +38,13 @@ fn a_narrow_terminal_loses_columns_and_no_part_of_an_id_an_address_a_time_or_a_r
     let shown = |columns, line| {
         let seen = on_terminal(&user, columns, "NO_COLOR=1", line);
         assert!(seen.lines().all(|line| line.chars().count() <= columns) && !seen.contains('…'), "{seen}");
-        seen.split_whitespace().collect::<Vec<_>>().join(" ")
+        seen
     };
-    // The reason stands below its row, and beside it.
-    for columns in [80, 100] {
+    for (columns, is_beside_its_row) in [(80, false), (100, true)] {
         let seen = shown(columns, "service list checkout");
+        let row = seen.lines().find(|line| line.contains(ID)).unwrap();
+        assert_eq!(row.contains("Get"), is_beside_its_row, "{seen}");
+        let seen = seen.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!([ID, "10.77.0.12", REASON].iter().all(|whole| seen.contains(whole)), "{seen}");
         assert!(!seen.contains("europe-west") && seen.contains("no room for TAGS"), "{seen}");
     }
@@ -67,6 +69,18 @@ fn a_pipe_gets_everything_and_a_terminal_the_beginning_of_a_value() {
     assert!(listed.contains(&value) && listed.len() < value.len() + 500, "other rows aren't padded to it");
     let seen = on_terminal(&user, 80, "", "kv list app/");
     assert!(seen.contains("xxx…") && seen.lines().all(|line| line.chars().count() <= 80), "{seen}");
+}
+
+#[test]
+fn overview_and_history_show_a_harmless_beginning_of_an_output() {
+    let (user, _server) = with_failing_instance();
+    let note = format!("a\u{202e}b\u{9b}c\x1b[2J{}", "x".repeat(4_000));
+    user.succeeds(&format!("service heartbeat {ID} --status=warning --note {note}"));
+    for line in ["overview", "service history checkout"] {
+        let seen = user.succeeds(line).out;
+        assert!(seen.contains("a·b·c·[2Jxxx") && !seen.contains(&"x".repeat(300)), "{seen}");
+        assert!(!seen.contains(['\u{202e}', '\u{9b}', '\x1b']), "{seen:?}");
+    }
 }
 
 #[test]

@@ -4,15 +4,15 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use super::{Answer, Query, has_many_rows};
 use crate::{
-    access::{Need, Reader},
-    command::Status,
+    access::{Access, Need, Reader, Resource},
+    command::{CheckKind, Status},
     event::Topic,
     health::Check,
     id::{CheckKey, InstanceId, NodeName, ServiceName},
     limits,
     state::State,
     time::{Time, WallTime},
-    timeline::{Subject, TimelineChange, shown_output},
+    timeline::{Subject, awaits_result, shortened, shown_output},
 };
 
 /// Services and nodes with a check that isn't passing. Held instances are among them.
@@ -26,8 +26,6 @@ pub struct FailureList {
     pub failures: Vec<Failure>,
     /// Number of further ones.
     pub more: usize,
-    /// Source of the failures, because hidden checks can't be taken out of one.
-    state: State,
 }
 
 /// Failing service or node, with the worst and oldest of its failing checks.
@@ -39,15 +37,17 @@ pub struct Failure {
     pub node: NodeName,
     /// Instance that the check monitors.
     pub instance: Option<InstanceId>,
+    /// Service as which that instance is registered. That of a sidecar differs from `service`.
+    pub instance_service: Option<ServiceName>,
     /// Name of the check.
     pub check: Arc<str>,
     /// Status of the check.
     pub status: Status,
     /// Time since which it has this status. `None` if that is unknown.
     pub since: Option<WallTime>,
-    /// Beginning of its output.
+    /// Beginning of its output. For a new check without one, the reason why it is critical.
     pub output: Arc<str>,
-    /// Number of the service's instances with a failing check of their own. 0 for a node.
+    /// Number of the service's instances and sidecars with a failing check of their own. 0 for a node.
     pub instances: usize,
 }
 
@@ -62,14 +62,14 @@ impl Query for Failures {
         has_many_rows(state.health().failing_checks())
     }
 
-    fn restrict(&self, all: FailureList, reader: &Reader<'_>) -> Result<FailureList, Need> {
-        let state = &all.state;
-        let may_read = |check: &Check| {
-            reader.may_read_check(check, service_of(state, check))
-                // As in `MeshEndpoints`, the right to a service suffices for its proxies.
-                || matches!(subject_of(state, check), Some(Subject::Health(owner)) if reader.may_read_check(check, Some(&owner)))
-        };
-        Ok(list(state, &|check| reader.sees(may_read(check))))
+    // Hidden checks can't be taken out of a failure.
+    fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<FailureList>, Need> {
+        let is_seen = |check: &Check| reader.sees(may_read(reader, &check.node, &services_of(state, check)));
+        Ok(Answer::new(state, vec![Topic::Checks], list(state, &is_seen)))
+    }
+
+    fn restrict(&self, _all: FailureList, _reader: &Reader<'_>) -> Result<FailureList, Need> {
+        Err(Need::all(Access::Read, Resource::Service))
     }
 }
 
@@ -83,35 +83,50 @@ struct FailingGroup<'a> {
 fn list(state: &State, is_seen: &dyn Fn(&Check) -> bool) -> FailureList {
     let mut groups = BTreeMap::new();
     for check in state.health().failing_checks().filter(|check| is_seen(check)) {
-        let Some(subject) = subject_of(state, check) else { continue };
+        let Some(subject) = state.subject_of(check) else { continue };
         let instances = usize::from(check.definition.service.is_some());
         let group = groups.entry(subject).or_insert(FailingGroup { worst: check, last: check, instances });
         // The checks of an instance follow each other.
         group.instances += usize::from(group.last.instance_key() != check.instance_key());
         group.last = check;
-        if (check.status, Reverse(age(check))) > (group.worst.status, Reverse(age(group.worst))) {
+        if (check.status, Reverse(onset(check))) > (group.worst.status, Reverse(onset(group.worst))) {
             group.worst = check;
         }
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by_key(|(_, group)| Reverse((group.worst.status, age(group.worst))));
+    groups.sort_by_key(|(_, group)| Reverse((group.worst.status, onset(group.worst))));
     let more = groups.len().saturating_sub(limits::FAILURES_LISTED_MAX);
     let failure = |(subject, FailingGroup { worst, instances, .. }): (Subject, FailingGroup<'_>)| Failure {
         service: if let Subject::Health(service) = subject { Some(service) } else { None },
         node: worst.node.clone(),
         instance: worst.definition.service.clone(),
-        check: worst.definition.name.clone(),
+        instance_service: services_of(state, worst).into_iter().next(),
+        check: shortened(&worst.definition.name),
         status: worst.status,
         since: failing_since(state, worst),
-        output: shown_output(worst),
+        output: cause(state, worst),
         instances,
     };
     let failures = groups.into_iter().take(limits::FAILURES_LISTED_MAX).map(failure).collect();
-    FailureList { failures, more, state: state.clone() }
+    FailureList { failures, more }
+}
+
+/// A new check is critical from its beginning, so it has no output even after its TTL.
+fn cause(state: &State, check: &Check) -> Arc<str> {
+    if !awaits_result(check) || check.modify_index != check.create_index {
+        return shown_output(check);
+    }
+    match (&check.definition.kind, check.critical_since) {
+        (CheckKind::Ttl(ttl), Some(since)) if state.time().since(since) >= *ttl => {
+            "TTL expired before the first passing heartbeat".into()
+        }
+        (CheckKind::Ttl(_), _) => "no passing heartbeat since the registration".into(),
+        _ => "no result since the registration".into(),
+    }
 }
 
 /// Order of checks with one status, the oldest failure first. For a warning its last change counts.
-fn age(check: &Check) -> (Option<Time>, crate::Index) {
+fn onset(check: &Check) -> (Option<Time>, crate::Index) {
     (check.critical_since, check.modify_index)
 }
 
@@ -124,8 +139,8 @@ pub struct FailingSince(pub CheckKey);
 pub struct FailureTime {
     /// Wall time.
     pub since: Option<WallTime>,
-    /// Service of the check, for the reader's rights.
-    service: Option<ServiceName>,
+    /// Services of the check, for the reader's rights.
+    services: Vec<ServiceName>,
 }
 
 impl Query for FailingSince {
@@ -134,15 +149,14 @@ impl Query for FailingSince {
     fn ask(&self, state: &State) -> Answer<FailureTime> {
         let found = state.health().check(&self.0).map(|check| FailureTime {
             since: failing_since(state, check),
-            service: service_of(state, check).cloned(),
+            services: services_of(state, check),
         });
         Answer::new(state, vec![Topic::Checks], found.unwrap_or_default())
     }
 
     fn restrict(&self, found: FailureTime, reader: &Reader<'_>) -> Result<FailureTime, Need> {
-        let may_read = reader.may_read_node(&self.0.node)
-            && found.service.as_ref().is_none_or(|service| reader.may_read_service(service));
-        Ok(if reader.sees(may_read) { found } else { FailureTime::default() })
+        let is_seen = reader.sees(may_read(reader, &self.0.node, &found.services));
+        Ok(if is_seen { found } else { FailureTime::default() })
     }
 }
 
@@ -151,27 +165,27 @@ fn failing_since(state: &State, check: &Check) -> Option<WallTime> {
     if check.status == Status::Passing {
         return None;
     }
-    let key = check.key();
-    let recorded = subject_of(state, check).and_then(|subject| {
-        let mut rows = state.timeline().of(&subject).take_while(|(_, row)| row.index >= check.create_index);
-        rows.find(|(_, row)| matches!(&row.change, TimelineChange::Status(change) if change.check == key))
-    });
+    let recorded = state.subject_of(check).and_then(|subject| state.timeline().last_status(&subject, check));
+    // A check whose first result is a failure was critical before that.
+    let recorded = recorded.filter(|(_, change)| change.before != change.after);
     let marks = &state.timeline().marks;
     match (recorded, check.critical_since) {
-        (Some((_, row)), _) => Some(row.wall),
+        (Some((wall, _)), _) => Some(wall),
         (None, Some(since)) => marks.wall_of_time(since),
         (None, None) if check.modify_index == check.create_index => marks.wall_of_index(check.create_index),
         (None, None) => None,
     }
 }
 
-fn subject_of(state: &State, check: &Check) -> Option<Subject> {
-    match check.instance_key() {
-        Some(key) => state.monitored_service(check, &key).map(Subject::Health),
-        None => Some(Subject::Node(check.node.clone())),
-    }
+/// Services whose readers may see a check: that of its instance, and the one that this is a proxy for, as in
+/// `MeshEndpoints`. Empty for a check of a node.
+fn services_of(state: &State, check: &Check) -> Vec<ServiceName> {
+    let instance = check.instance_key().and_then(|key| state.catalog().instance(&key));
+    let own = instance.map(|instance| instance.service.name.clone());
+    own.into_iter().chain(instance.and_then(|instance| instance.proxied_service())).collect()
 }
 
-fn service_of<'a>(state: &'a State, check: &Check) -> Option<&'a ServiceName> {
-    state.catalog().instance(&check.instance_key()?).map(|instance| &instance.service.name)
+fn may_read(reader: &Reader<'_>, node: &NodeName, services: &[ServiceName]) -> bool {
+    reader.may_read_node(node)
+        && (services.is_empty() || services.iter().any(|service| reader.may_read_service(service)))
 }

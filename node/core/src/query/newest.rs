@@ -3,10 +3,12 @@
 use super::{Answer, HoldsChecks, Query, VisitChecks, events::may_read};
 use crate::{
     access::{Access, Need, Reader, Resource, Secrecy},
-    audit::AuditRecord,
+    audit::{AuditRecord, ChangedItem, ItemKind},
     event::{Event, Topic},
-    id::Index,
+    id::{Index, ServiceName},
+    kv::KeyRange,
     limits,
+    mesh::SIDECAR_SUFFIX,
     state::State,
 };
 
@@ -91,5 +93,56 @@ impl Query for NewestAuditRecords {
 
     fn secrecy(&self) -> Secrecy {
         Secrecy::Secret
+    }
+}
+
+/// Records of changes of instances and config entries, the newest first. It looks at no more than
+/// [`limits::AUDIT_SCANNED_MAX`] records, and needs the same right as [`NewestAuditRecords`].
+#[derive(Clone, Debug)]
+pub struct ServiceAuditRecords {
+    /// Service whose records are read, with those of its sidecars. `None` reads those of all services.
+    pub service: Option<ServiceName>,
+    /// Index before which the trail is read. `None` reads from its end.
+    pub before: Option<Index>,
+    /// Greatest number of records.
+    pub limit: usize,
+}
+
+impl Query for ServiceAuditRecords {
+    type Value = Vec<AuditRecord>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let names = self.service.as_ref().map(|service| {
+            ["", SIDECAR_SUFFIX].map(|suffix| KeyRange::one(format!("{}{suffix}", service.folded()).into()))
+        });
+        let is_service = |item: &ChangedItem| {
+            names
+                .as_ref()
+                .is_none_or(|names| names.iter().any(|name| item.may_be_in(ItemKind::Service, name)))
+        };
+        let is_wanted = |record: &AuditRecord| {
+            let has_instance = record.items.iter().any(|item| item.kind == ItemKind::Instance);
+            record.items.iter().any(|item| has_instance && is_service(item) || self.is_config_entry(item))
+        };
+        let records = state.audit().before(self.before.unwrap_or(state.index().next()));
+        let wanted = records.take(limits::AUDIT_SCANNED_MAX).filter(is_wanted).take(self.limit);
+        Answer::new(state, vec![Topic::Audit], wanted.collect())
+    }
+
+    fn restrict(&self, records: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        reader.require(NewestAuditRecords::need()).map(|()| records)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Secret
+    }
+}
+
+impl ServiceAuditRecords {
+    fn is_config_entry(&self, item: &ChangedItem) -> bool {
+        // The item's name is `KIND/NAME`.
+        let name = item.name.splitn(2, |byte| *byte == b'/').nth(1).unwrap_or_default();
+        let is_named = |service: &ServiceName| name.eq_ignore_ascii_case(service.as_str().as_bytes());
+        item.kind == ItemKind::ConfigEntry && self.service.as_ref().is_none_or(is_named)
     }
 }

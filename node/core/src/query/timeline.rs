@@ -10,7 +10,7 @@ use crate::{
     limits,
     state::State,
     time::WallTime,
-    timeline::{Author, CountSeries, InstanceCounts, Subject, TimelineRow, TimelineStart},
+    timeline::{CountSeries, InstanceCounts, Subject, TimelineRow, TimelineStart, author_name},
 };
 
 /// Newest rows of the timeline.
@@ -30,8 +30,6 @@ pub struct TimelinePage {
     pub rows: Vec<Arc<TimelineRow>>,
     /// Point before which rows may be missing. `None` if the timeline hasn't begun.
     pub start: Option<TimelineStart>,
-    /// Source of the rows. Hidden rows mustn't take the places of those that the reader may see.
-    state: State,
 }
 
 impl Query for RecentChanges {
@@ -45,11 +43,16 @@ impl Query for RecentChanges {
         true
     }
 
-    fn restrict(&self, page: TimelinePage, reader: &Reader<'_>) -> Result<TimelinePage, Need> {
+    // Hidden rows mustn't take the places of those that the reader may see.
+    fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<TimelinePage>, Need> {
         if let Some(service) = &self.service {
             reader.require(Need::named(Access::Read, Resource::Service, service.as_str()))?;
         }
-        Ok(self.read(&page.state, &|row| reader.sees(row.change.is_readable(reader))))
+        Ok(Answer::new(state, interest(), self.read(state, &|row| reader.sees(row.is_readable(reader)))))
+    }
+
+    fn restrict(&self, _page: TimelinePage, _reader: &Reader<'_>) -> Result<TimelinePage, Need> {
+        Err(Need::all(Access::Read, Resource::Service))
     }
 }
 
@@ -68,7 +71,11 @@ impl RecentChanges {
                     [Subject::Health, Subject::Instances, Subject::Config].map(|of| of(name.clone()))
                 })
                 .collect();
-            let own = subjects.iter().chain([&Subject::Mesh]).flat_map(|subject| timeline.of(subject));
+            // A misspelt name mustn't get the history of the mesh as its own.
+            let is_known = state.catalog().of_service(&name).next().is_some()
+                || subjects.iter().any(|subject| timeline.of(subject).next().is_some());
+            let mesh = is_known.then_some(&Subject::Mesh);
+            let own = subjects.iter().chain(mesh).flat_map(|subject| timeline.of(subject));
             let of_nodes = timeline.of_nodes().filter(
                 |(_, row)| matches!(&row.subject, Subject::Node(node) if state.catalog().is_on(&name, node)),
             );
@@ -84,7 +91,7 @@ impl RecentChanges {
         }
         // A subject at its bound has lost older rows. If they belong into the page, its newer rows are there.
         let start = rows.iter().map(|row| timeline.start_of(&row.subject)).fold(start, Option::max);
-        TimelinePage { rows, start, state: state.clone() }
+        TimelinePage { rows, start }
     }
 }
 
@@ -119,9 +126,9 @@ impl Query for AuthorOf {
     type Value = Option<String>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let recorded = || state.audit().at(self.0).map(|record| Author::from(&record.author));
+        let recorded = || Some(author_name(&state.audit().at(self.0)?.author, state.governance()));
         let author = state.timeline().author_at(self.0).cloned().or_else(recorded);
-        Answer::new(state, vec![Topic::All], author.map(|author| author.name(state.governance())))
+        Answer::new(state, vec![Topic::All], author.map(|name| name.to_string()))
     }
 
     fn restrict(&self, name: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {

@@ -44,6 +44,7 @@ impl State {
         if after == *check && !created {
             self.set_check_deadlines(w, &check.key(), &check);
         } else if after.status == check.status && !created && self.has(Feature::OutputEventsDelayed) {
+            self.note_output(w, &check, &after);
             self.store_output(w, after);
         } else {
             let after = Check { modify_index: w.index, ..after };

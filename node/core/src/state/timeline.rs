@@ -1,6 +1,6 @@
 //! Derivation of the [timeline](crate::timeline) from the events of requests.
 
-use std::sync::Arc;
+use std::{cell::OnceCell, sync::Arc};
 
 use super::State;
 use crate::{
@@ -8,15 +8,16 @@ use crate::{
     command::{Request, Status},
     event::{Change, Delta, Event},
     health::Check,
-    id::{InstanceKey, ServiceName},
+    id::ServiceName,
     limits,
     mesh::ANY_SERVICE,
     stored::{ChainPart, ConfigKey, ConfigKind, StoredItem},
     time::WallTime,
     timeline::{
-        Author, InstanceChange, InstanceCounts, StatusChange, Subject, Timeline, TimelineChange, TimelineRow,
-        TimelineStart,
+        InstanceChange, InstanceCounts, StatusChange, Subject, Timeline, TimelineChange, TimelineRow,
+        TimelineStart, author_name, awaits_result,
     },
+    writer::Writer,
 };
 
 impl State {
@@ -44,24 +45,38 @@ impl State {
             return;
         }
         self.timeline.marks.note(self.index, self.time, wall);
-        let mut position = 0;
+        // The name is kept, because a token may be changed or deleted later.
+        let name = OnceCell::new();
         for event in events {
             if changes_counts(&event.change) {
                 self.timeline.counts.note_change(wall);
             }
             for (subject, change) in self.timeline_changes(&event.change) {
-                let author = Author::from(&request.authorization.author);
-                self.timeline
-                    .push(position, TimelineRow { index: event.index, wall, change, subject, author });
-                position += 1;
+                let author =
+                    name.get_or_init(|| author_name(&request.authorization.author, &self.governance));
+                let author = Some(author.clone());
+                self.timeline.push(TimelineRow { index: event.index, wall, change, subject, author });
             }
+        }
+    }
+
+    /// Adds a row if an output that is stored without an event is the first result of a check. Its event
+    /// comes minutes later, when an instance that never passed may be deregistered.
+    pub(super) fn note_output(&mut self, w: &Writer, before: &Check, after: &Check) {
+        if awaits_result(before)
+            && let Some((subject, change)) =
+                self.status_change(self.service_of(after).as_ref(), Some(before), Some(after))
+        {
+            self.timeline.push(TimelineRow { index: w.index, wall: w.wall, change, subject, author: None });
         }
     }
 
     fn timeline_changes(&self, change: &Change) -> Vec<(Subject, TimelineChange)> {
         match change {
             Change::Instance(_, delta) => instance_changes(delta),
-            Change::Check(_, service, delta) => Vec::from_iter(self.status_change(service.as_ref(), delta)),
+            Change::Check(_, service, Delta { before, after }) => {
+                Vec::from_iter(self.status_change(service.as_ref(), before.as_deref(), after.as_deref()))
+            }
             Change::Stored(StoredItem::ConfigEntry(key), _) => vec![self.config_change(key)],
             Change::Hold(service, begins) => {
                 vec![(Subject::Health(service.folded()), TimelineChange::Hold(service.clone(), *begins))]
@@ -82,30 +97,35 @@ impl State {
     fn status_change(
         &self,
         service: Option<&ServiceName>,
-        Delta { before, after }: &Delta<Arc<Check>>,
+        before: Option<&Check>,
+        after: Option<&Check>,
     ) -> Option<(Subject, TimelineChange)> {
-        let (before, after) = (before.as_deref(), after.as_deref());
         let status = |check: Option<&Check>| check.map_or(Status::Passing, |check| check.status);
+        let keeps_status = status(before) == status(after);
+        let (was_waiting, is_waiting) = (before.is_some_and(awaits_result), after.is_some_and(awaits_result));
+        let has_result = was_waiting && !is_waiting;
         // A new check is critical until its first result, which is no failure.
-        let has_not_run = before.is_none() && after.is_some_and(|check| check.output.is_empty());
-        if status(before) == status(after) || has_not_run {
+        if keeps_status && !has_result || before.is_none() && is_waiting {
             return None;
         }
         let check = after.or(before)?;
-        // A check that was removed with its instance or node has no row.
-        let subject = match check.instance_key() {
-            Some(key) => Subject::Health(self.monitored_service(check, &key)?),
-            None => Subject::Node(self.catalog.node(&check.node)?.name.clone()),
-        };
+        let subject = self.subject_of(check)?;
+        // A check that has failed without an output has its row already.
+        if keeps_status && self.timeline.last_status(&subject, check).is_some() {
+            return None;
+        }
         Some((subject, TimelineChange::Status(StatusChange::of(service, before, after)?)))
     }
 
-    /// Service for which the check of an instance counts, in lower case. `None` if the instance is gone, and
-    /// for the alias check of a sidecar, which only repeats the status of its instance.
-    pub(crate) fn monitored_service(&self, check: &Check, instance: &InstanceKey) -> Option<ServiceName> {
-        let instance = self.catalog.instance(instance)?;
+    /// Service or node for which a check counts. `None` if that is gone, and for the alias check of a sidecar,
+    /// which only repeats the status of its instance.
+    pub(crate) fn subject_of(&self, check: &Check) -> Option<Subject> {
+        let Some(key) = check.instance_key() else {
+            return Some(Subject::Node(self.catalog.node(&check.node)?.name.clone()));
+        };
+        let instance = self.catalog.instance(&key)?;
         let is_copy = check.details.is_alias() && instance.details.proxy.is_some();
-        (!is_copy).then(|| owner(instance))
+        (!is_copy).then(|| Subject::Health(owner(instance)))
     }
 
     fn config_change(&self, key: &ConfigKey) -> (Subject, TimelineChange) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    access::{CredentialId, Governance, Reader, RequestAuthor},
+    access::{Governance, Reader, RequestAuthor},
     command::{CheckKind, Status},
     health::{Check, without_password},
     id::{CheckKey, Index, InstanceId, InstanceKey, NodeName, ServiceName},
@@ -13,9 +13,6 @@ use crate::{
     time::WallTime,
     tree::Stamped,
 };
-
-/// Length of the part of an accessor id that stands for a token without a description.
-const ACCESSOR_SHOWN: usize = 8;
 
 /// One change with its time. [`AuthorOf`](crate::AuthorOf) gives its author, which needs another right.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +24,30 @@ pub struct TimelineRow {
     /// Content of the change.
     pub change: TimelineChange,
     pub(crate) subject: Subject,
-    pub(crate) author: Author,
+    /// Name of the author at the time of the change. `None` for the first result of a check.
+    pub(crate) author: Option<Arc<str>>,
+}
+
+impl TimelineRow {
+    /// True if a reader may see the row: by the same rules as for its event. As in `MeshEndpoints`, the right
+    /// to a service suffices for its proxies.
+    pub(crate) fn is_readable(&self, reader: &Reader<'_>) -> bool {
+        let may_read = |service| {
+            reader.may_read_service(service)
+                || self.subject.service().is_some_and(|owner| reader.may_read_service(owner))
+        };
+        match &self.change {
+            TimelineChange::Status(StatusChange { check, instance, .. }) => {
+                reader.may_read_node(&check.node)
+                    && instance.as_ref().is_none_or(|(service, _)| may_read(service))
+            }
+            TimelineChange::Instance { service, key, .. } => {
+                reader.may_read_node(&key.node) && may_read(service)
+            }
+            TimelineChange::Config { key, .. } => key.is_readable(reader),
+            TimelineChange::Hold(service, _) => reader.may_read_service(service),
+        }
+    }
 }
 
 impl Stamped for TimelineRow {
@@ -54,10 +74,21 @@ pub(crate) enum Subject {
     Node(NodeName),
 }
 
+impl Subject {
+    /// Service to which the rows belong.
+    pub(crate) fn service(&self) -> Option<&ServiceName> {
+        match self {
+            Self::Health(service) | Self::Instances(service) | Self::Config(service) => Some(service),
+            Self::Mesh | Self::OtherConfig | Self::Node(_) => None,
+        }
+    }
+}
+
 /// Change that the timeline records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TimelineChange {
-    /// A check got another status, or a failing one was added or removed.
+    /// A check got another status, or a failing one was added or removed. If the status is the same before
+    /// and afterwards, the first result of a new check was a failure.
     Status(StatusChange),
     /// An instance was registered, changed or removed.
     Instance {
@@ -123,7 +154,7 @@ impl StatusChange {
         let check = after.or(before)?;
         Some(Self {
             check: check.key(),
-            name: check.definition.name.clone(),
+            name: shortened(&check.definition.name),
             instance: service.cloned().zip(check.definition.service.clone()),
             before: before.map(|check| check.status),
             after: after.map(|check| check.status),
@@ -132,76 +163,44 @@ impl StatusChange {
     }
 }
 
-impl TimelineChange {
-    /// True if a reader may see the change: by the same rules as for its event.
-    pub(crate) fn is_readable(&self, reader: &Reader<'_>) -> bool {
-        match self {
-            Self::Status(StatusChange { check, instance, .. }) => {
-                reader.may_read_node(&check.node)
-                    && instance.as_ref().is_none_or(|(service, _)| reader.may_read_service(service))
-            }
-            Self::Instance { service, key, .. } => {
-                reader.may_read_node(&key.node) && reader.may_read_service(service)
-            }
-            Self::Config { key, .. } => key.is_readable(reader),
-            Self::Hold(service, _) => reader.may_read_service(service),
-        }
+/// Name of a request's author for people. For a client without a credential it is the host.
+pub(crate) fn author_name(author: &RequestAuthor, governance: &Governance) -> Arc<str> {
+    match (author.credentials.first(), &author.peer) {
+        (Some(credential), _) => shortened(&governance.display_name(credential, &author.principal)),
+        (None, _) if author.is_cluster => "Spine".into(),
+        (None, Some(peer)) => peer.rsplit_once(':').map_or(&**peer, |(host, _)| host).into(),
+        (None, None) => "a client".into(),
     }
 }
 
-/// Part of a request's author that names it to people.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Author {
-    Cluster,
-    /// Token, by its accessor id.
-    Token(Arc<str>),
-    /// User, or subject of a grant or a JWT.
-    Named(Arc<str>),
-    /// Client without a credential, with its address.
-    Anonymous(Option<Arc<str>>),
-}
-
-impl From<&RequestAuthor> for Author {
-    fn from(author: &RequestAuthor) -> Self {
-        match author.credentials.first() {
-            Some(CredentialId::Token(accessor)) => Self::Token(accessor.clone()),
-            Some(CredentialId::User(_) | CredentialId::Grant(_) | CredentialId::Identity { .. }) => {
-                Self::Named(author.principal.clone())
-            }
-            None if author.is_cluster => Self::Cluster,
-            None => Self::Anonymous(author.peer.clone()),
-        }
-    }
-}
-
-impl Author {
-    /// Name for people: a token's description, a principal, or the host of a client without a credential.
-    pub(crate) fn name(&self, governance: &Governance) -> String {
-        match self {
-            Self::Cluster => "Spine".into(),
-            Self::Named(name) => name.to_string(),
-            Self::Token(accessor) => match governance.tokens().get(accessor) {
-                Some(token) if !token.content.description.is_empty() => token.content.description.to_string(),
-                _ => format!("token {}", &accessor[..accessor.floor_char_boundary(ACCESSOR_SHOWN)]),
-            },
-            Self::Anonymous(None) => "a client".into(),
-            Self::Anonymous(Some(peer)) => peer.rsplit_once(':').map_or(&**peer, |(host, _)| host).into(),
-        }
-    }
+/// True if the check looks like a new one: critical only because nothing has run it or reported to it. An
+/// external check without a monitor, such as that of a maintenance, has its status from its registration.
+pub(crate) fn awaits_result(check: &Check) -> bool {
+    let gets_results = check.definition.kind != CheckKind::External || !check.details.monitor.is_empty();
+    gets_results && check.status == Status::Critical && check.output.is_empty()
 }
 
 /// Beginning of a check's output, without the password of its URL. Probes of release 0.4.0 quote a URL that
 /// they can't parse, and a row is shown also to those who may not write the check.
 pub(crate) fn shown_output(check: &Check) -> Arc<str> {
-    let mut output = check.output.clone();
-    if let CheckKind::Http(probe) = &check.definition.kind {
-        let url = without_password(&probe.url);
-        if *url != *probe.url {
-            output = output.replace(&*probe.url, &url).into();
+    match &check.definition.kind {
+        CheckKind::Http(probe) if *without_password(&probe.url) != *probe.url => {
+            shortened(&check.output.replace(&*probe.url, &without_password(&probe.url)).into())
         }
+        // A maintenance has its reason in the notes.
+        CheckKind::External if check.output.is_empty() => shortened(&check.definition.notes),
+        CheckKind::External
+        | CheckKind::Ttl(_)
+        | CheckKind::Http(_)
+        | CheckKind::Tcp(_)
+        | CheckKind::Grpc(_) => shortened(&check.output),
     }
-    if output.len() <= limits::TIMELINE_OUTPUT_BYTES_MAX {
-        return output;
+}
+
+/// Beginning of a text whose length a client chooses.
+pub(crate) fn shortened(text: &Arc<str>) -> Arc<str> {
+    if text.len() <= limits::TIMELINE_OUTPUT_BYTES_MAX {
+        return text.clone();
     }
-    format!("{}…", &output[..output.floor_char_boundary(limits::TIMELINE_OUTPUT_BYTES_MAX)]).into()
+    format!("{}…", &text[..text.floor_char_boundary(limits::TIMELINE_OUTPUT_BYTES_MAX)]).into()
 }

@@ -1,8 +1,10 @@
 //! Timeline: its rows, its bounds, the counts of instances, and what a restart keeps.
 
 use spine_core::{
-    CountsUntil, Entry, Failures, Index, InstanceCounts, Query, RecentChanges, ServiceName, State, Status,
-    Time, TimeOf, TimelinePage, WallTime, limits,
+    CountsUntil, Entry, FailingSince, Failures, Index, InstanceCounts, Query, RecentChanges,
+    ServiceAuditRecords, ServiceName, State, Status, Time, TimeOf, TimelinePage, WallTime,
+    access::{Access, CredentialId, Mode, NamePattern, Reader, Resource, Rule, RuleSet},
+    limits,
     snapshot::{self, Header, Restore},
     timeline::TimelineChange,
 };
@@ -60,6 +62,21 @@ fn changes(state: &State, service: &str) -> Vec<String> {
     page(state, Some(service)).rows.iter().map(|row| short(&row.change)).collect()
 }
 
+/// Outputs in the rows of a service, the newest first.
+fn outputs(state: &State, service: &str) -> Vec<String> {
+    let rows = page(state, Some(service)).rows;
+    let outputs = rows.iter().filter_map(|row| match &row.change {
+        TimelineChange::Status(change) => Some(change.output.to_string()),
+        _ => None,
+    });
+    outputs.collect()
+}
+
+/// Outputs in the list of failures.
+fn causes(state: &State) -> Vec<String> {
+    Failures.ask(state).value.failures.iter().map(|failure| failure.output.to_string()).collect()
+}
+
 fn restarted(state: &State) -> State {
     let mut restore = Restore::new(Header::of(state)).expect("a header");
     for chunk in snapshot::chunks(state) {
@@ -90,6 +107,108 @@ fn a_service_has_its_own_changes_and_those_of_its_nodes() {
     assert_eq!(changes(&state, "api"), ["disk removed", "disk warning", "api Registered"]);
     apply(&mut state, 2, "deregister n1 instance=web");
     assert_eq!(changes(&state, "web")[..2], ["web Removed", "web critical"]);
+}
+
+#[test]
+fn a_maintenance_begins_with_a_row_that_has_its_reason() {
+    let mut state = two_services();
+    apply(&mut state, 1, "register n1 'maint@web:external,status=critical,notes=upgrade'");
+    assert_eq!(changes(&state, "web"), ["maint critical", "web Registered"]);
+    assert_eq!([outputs(&state, "web"), causes(&state)], [["upgrade"]; 2]);
+}
+
+#[test]
+fn an_instance_that_never_passes_has_one_row_with_its_first_failure() {
+    let mut state = two_services();
+    apply(&mut state, 1, "register n1 service=new 'new@new:ttl'");
+    assert_eq!(changes(&state, "new"), ["new Registered"]);
+    for output in ["output=refused", "output=reset", "", "output=again"] {
+        apply(&mut state, 5, format!("check_update n1/new critical {output}").trim_end());
+    }
+    assert_eq!(outputs(&state, "new"), ["refused"]);
+    assert_eq!(Failures.ask(&state).value.failures[0].since, Some(wall(1)));
+}
+
+#[test]
+fn a_ttl_check_without_heartbeats_names_that_as_its_cause() {
+    let mut state = State::new().with_newest_rules();
+    apply(&mut state, 0, "register n1 node-address=h service=web 'web@web:ttl'");
+    assert_eq!(causes(&state), ["no passing heartbeat since the registration"]);
+    apply(&mut state, 10, "pulse");
+    assert_eq!(causes(&state), ["TTL expired before the first passing heartbeat"]);
+    apply(&mut state, 11, "check_update n1/web passing");
+    apply(&mut state, 30, "pulse");
+    assert_eq!(causes(&state), ["TTL expired"]);
+    assert_eq!(outputs(&state, "web"), ["TTL expired", ""]);
+}
+
+#[test]
+fn the_right_to_a_service_shows_the_changes_of_its_sidecar() {
+    let mut state = two_services();
+    for line in [
+        "registration n1 service=envoy kind=connect-proxy port=1 proxy=web 'envoy@envoy:ttl,status=passing'",
+        "check_update n1/envoy warning",
+    ] {
+        apply(&mut state, 1, line);
+    }
+    let check = state.health().checks().find(|check| check.status == Status::Warning).unwrap().key();
+    for (service, rows, since) in [("web", 3, Some(wall(1))), ("api", 1, None)] {
+        let rules = [(Resource::Service, service), (Resource::Node, "n1")].map(|(resource, name)| Rule {
+            resource,
+            names: NamePattern::Exact(name.into()),
+            access: Access::Read,
+        });
+        let rules = RuleSet::new(rules.to_vec()).unwrap();
+        let reader = Reader::new(Mode::All, Some(&rules));
+        let page = RecentChanges { service: None, limit: 10 }.ask_as(&state, &reader).unwrap().value;
+        assert_eq!(page.rows.len(), rows, "{service}");
+        assert_eq!(FailingSince(check.clone()).ask_as(&state, &reader).unwrap().value.since, since);
+    }
+}
+
+#[test]
+fn an_unknown_service_does_not_get_the_changes_of_the_mesh() {
+    let mut state = two_services();
+    apply(&mut state, 1, "config_entry set service-intentions '*' allow=a");
+    assert_eq!(changes(&state, "web"), ["service-intentions 1+0", "web Registered"]);
+    assert!(changes(&state, "wep").is_empty());
+}
+
+#[test]
+fn audit_records_of_a_service_are_those_of_its_instances_and_config_entries() {
+    let mut state = two_services();
+    for line in [
+        "governance settings mode=writes",
+        "register n1 service=web id=second",
+        "register n1 service=api id=third",
+        "config_entry set service-intentions web allow=a",
+        "put web value=value",
+        "deregister n1",
+    ] {
+        apply(&mut state, 1, line);
+    }
+    let indexes = |service: Option<&str>, limit| -> Vec<u64> {
+        let service = service.map(|name| ServiceName::parse(name).unwrap());
+        let records = ServiceAuditRecords { service, before: None, limit }.ask(&state).value;
+        records.iter().map(|record| record.index.0).collect()
+    };
+    assert_eq!(indexes(Some("WEB"), 10), [8, 6, 4]);
+    assert_eq!(indexes(None, 3), [8, 6, 5]);
+}
+
+#[test]
+fn a_login_is_named_by_its_method_and_subject() {
+    let mut state = State::new().with_newest_rules();
+    for line in [
+        "governance policy p 'write key app/*'",
+        "governance auth_method idp",
+        "governance binding_rule b method=idp",
+        "governance login t secret=s1 method=idp since=2 at=3 subject=ci policies=p expires=100",
+    ] {
+        apply(&mut state, 0, line);
+    }
+    let name = |id: &str| state.governance().display_name(&CredentialId::Token(id.into()), &id.into());
+    assert_eq!((&*name("t"), &*name("0123456789")), ("idp/ci", "token 01234567"));
 }
 
 #[test]

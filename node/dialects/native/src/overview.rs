@@ -28,10 +28,10 @@ impl v1::overview_server::Overview for Api {
         let servers = overview::ask_leader(&*self.registry, &view).await;
         let (status, wall) = (self.registry.status(), view.wall());
         let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());
-        // In a mass failure it visits all failing checks.
-        let effort = if view.is_large(&spine_core::Failures) { Effort::Costly } else { Effort::Brief };
+        let stale = status.leader.is_none();
         let read = move || overview::of(&view, &status, servers.as_ref(), upkeep.as_ref());
-        let found = self.workers.make(effort, read).await?;
+        // It mustn't wait behind clients' costly work, least of all while many checks fail.
+        let found = self.workers.make(Effort::Brief, read).await?;
         Ok(Response::new(v1::GetOverviewResponse {
             server: self.name().to_string(),
             wall_ms: wall.0,
@@ -44,6 +44,7 @@ impl v1::overview_server::Overview for Api {
             failures: found.failures.iter().map(failure).collect(),
             more_failures: found.more_failures as u64,
             history: Some(changes(found.history)),
+            stale,
         }))
     }
 
@@ -55,13 +56,14 @@ impl v1::overview_server::Overview for Api {
         let service = spine_core::ServiceName::parse(&request.service).map_err(Error::from)?;
         let limit = if request.limit == 0 { CHANGES_DEFAULT } else { request.limit as usize };
         let view = self.registry.newest_view(&cx);
-        let wall = view.wall();
+        let (wall, stale) = (view.wall(), self.registry.status().leader.is_none());
         let found =
             self.workers.make(Effort::Brief, move || history::of_service(&view, &service, limit)).await?;
         Ok(Response::new(v1::GetServiceHistoryResponse {
             server: self.name().to_string(),
             wall_ms: wall.0,
             history: Some(changes(found)),
+            stale,
         }))
     }
 }

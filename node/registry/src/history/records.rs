@@ -3,6 +3,7 @@
 use spine_core::{
     ConfigKind, GovernanceTables, InstanceId, InstanceKey, LeaseId, NodeName, ServiceName,
     audit::{AuditRecord, ChangedItem, ItemKind},
+    mesh::SIDECAR_SUFFIX,
     stored::ConfigKey,
     timeline::InstanceChange,
 };
@@ -12,24 +13,6 @@ use super::{
     sentence::{Clause, Part, text},
 };
 use crate::View;
-
-/// The record if it is about the instances or config entries of any service, or of this one. Instances of
-/// other services are taken out.
-pub(super) fn about_services(mut record: AuditRecord, service: Option<&ServiceName>) -> Option<AuditRecord> {
-    let is_it = |name: &str| service.is_none_or(|service| name.eq_ignore_ascii_case(service.as_str()));
-    // The items of an instance follow that of its service.
-    let mut is_of_service = false;
-    record.items.retain(|item| match item.kind {
-        ItemKind::Service => {
-            is_of_service = is_it(&name_of(item));
-            is_of_service
-        }
-        ItemKind::Instance => is_of_service,
-        ItemKind::ConfigEntry => config_key(item).is_some_and(|key| is_it(&key.name)),
-        _ => false,
-    });
-    (!record.items.is_empty()).then_some(record)
-}
 
 pub(super) fn clause(view: &View, record: &AuditRecord) -> Clause {
     let Some(main) = record.items.iter().min_by_key(|item| rank(record, item)) else {
@@ -52,21 +35,45 @@ fn rank(record: &AuditRecord, item: &ChangedItem) -> u8 {
         ItemKind::Setting => 0,
         ItemKind::Lease if record.command.starts_with("lease_") => 1,
         ItemKind::Server => 1,
-        ItemKind::Instance | ItemKind::Governance | ItemKind::Secret | ItemKind::ConfigEntry => 2,
-        ItemKind::Key | ItemKind::Query | ItemKind::Event | ItemKind::CaRoot => 3,
-        ItemKind::Service => 4,
-        ItemKind::Node | ItemKind::Lease => 5,
+        // A node is also removed with its last instance. Then the instance says more.
+        ItemKind::Node if item.is_removed && service_of(record, false).is_none() => 2,
+        ItemKind::Instance if is_sidecar(item) => 4,
+        ItemKind::Instance | ItemKind::Governance | ItemKind::Secret | ItemKind::ConfigEntry => 3,
+        ItemKind::Key | ItemKind::Query | ItemKind::Event | ItemKind::CaRoot => 5,
+        ItemKind::Service => 6,
+        ItemKind::Node | ItemKind::Lease => 7,
     }
 }
 
 fn instance(record: &AuditRecord, item: &ChangedItem) -> Option<Clause> {
-    let before = record.items.iter().take_while(|other| *other != item);
-    let service = before.filter(|other| other.kind == ItemKind::Service).last()?;
     let name = name_of(item);
     let (node, id) = name.split_once('/')?;
     let key = InstanceKey { node: NodeName::parse(node).ok()?, id: InstanceId::parse(id).ok()? };
     let change = if item.is_removed { InstanceChange::Removed } else { InstanceChange::Registered };
-    Some(rows::instance(&ServiceName::parse(&name_of(service)).ok()?, &key, change))
+    Some(rows::instance(&service_of(record, is_sidecar(item))?, &key, change))
+}
+
+/// Service of a record's instances, or of their sidecars. `None` if it lists several services: it doesn't say
+/// which instance belongs to which.
+fn service_of(record: &AuditRecord, of_sidecar: bool) -> Option<ServiceName> {
+    let mut services: Vec<_> = record.items.iter().filter(|item| item.kind == ItemKind::Service).collect();
+    services.sort_by_key(|item| item.name.len());
+    let item = match services[..] {
+        [only] if only.range.is_none() => only,
+        [own, proxy] if name_of(proxy) == name_of(own) + SIDECAR_SUFFIX => {
+            if of_sidecar {
+                proxy
+            } else {
+                own
+            }
+        }
+        _ => return None,
+    };
+    ServiceName::parse(&name_of(item)).ok()
+}
+
+fn is_sidecar(item: &ChangedItem) -> bool {
+    item.name.ends_with(SIDECAR_SUFFIX.as_bytes())
 }
 
 fn plain(view: &View, record: &AuditRecord, item: &ChangedItem) -> Clause {

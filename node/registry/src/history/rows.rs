@@ -1,7 +1,7 @@
 //! Words for the rows of the timeline.
 
 use spine_core::{
-    ConfigKind, InstanceKey, ServiceName,
+    ConfigKind, InstanceKey, ServiceName, Status,
     mesh::{ANY_SERVICE, Intention},
     stored::ConfigKey,
     timeline::{InstanceChange, StatusChange, TimelineChange},
@@ -15,6 +15,9 @@ use crate::shares::Share;
 
 pub(super) fn clause(change: &TimelineChange) -> Clause {
     match change {
+        TimelineChange::Status(change) if change.before == change.after => {
+            result(change, "started as", Status::Critical)
+        }
         TimelineChange::Status(change) => status(change),
         TimelineChange::Instance { service, key, version, change, differences } => {
             let version = version.iter().filter(|_| *change != InstanceChange::Removed);
@@ -24,10 +27,12 @@ pub(super) fn clause(change: &TimelineChange) -> Clause {
                     (!differences.is_empty()).then(|| text(format!("(changed: {})", differences.join(", ")))),
                 )
         }
-        TimelineChange::Config { key, is_stored, splits, intentions, more } => {
+        TimelineChange::Config { key, is_stored, intentions, more, .. } if !intentions.is_empty() => {
+            config(key, *is_stored).then([text(format!("({})", sources(intentions, *more)))])
+        }
+        TimelineChange::Config { key, is_stored, splits, more, .. } => {
             let shares = splits.iter().map(|split| Share::of_split(&key.name, split).to_string());
-            let mut details: Vec<_> = shares.chain(intentions.iter().map(intention)).collect();
-            details.extend((*more > 0).then(|| format!("{more} more")));
+            let details: Vec<_> = shares.chain((*more > 0).then(|| format!("{more} more"))).collect();
             let details = (!details.is_empty()).then(|| text(format!("to {}", details.join(", "))));
             config(key, *is_stored).then(details)
         }
@@ -35,41 +40,55 @@ pub(super) fn clause(change: &TimelineChange) -> Clause {
     }
 }
 
-/// An intention that doesn't allow everything may have permissions, which only the entry's text has.
-fn intention(intention: &Intention) -> String {
-    let source = if *intention.source == *ANY_SERVICE { "all others" } else { &intention.source };
-    format!("{} {source}", if intention.allows { "allow" } else { "deny or limit" })
+/// Sources of a list of intentions. One that isn't allowed everything may have permissions, which only the
+/// entry's text has.
+fn sources(intentions: &[Intention], more: usize) -> String {
+    if more > 0 {
+        // The first ones would be taken for those that have changed.
+        return format!("{} sources", intentions.len() + more);
+    }
+    let group = |(allows, label): (bool, &str)| {
+        let sources = intentions.iter().filter(|it| it.allows == allows).map(|it| &*it.source);
+        let names: Vec<_> =
+            sources.map(|name| if name == ANY_SERVICE { "all others" } else { name }).collect();
+        (!names.is_empty()).then(|| format!("{label}: {}", names.join(", ")))
+    };
+    let groups = [(true, "allowed"), (false, "denied or restricted")];
+    groups.into_iter().filter_map(group).collect::<Vec<_>>().join("; ")
 }
 
 pub(super) fn status(change: &StatusChange) -> Clause {
+    let action = |kind, verb| {
+        let object = [vec![text(format!("the check \"{}\" of", change.name))], monitored(change)];
+        Clause::action(kind, verb, object.concat()).with_output(&change.output)
+    };
+    match (change.before, change.after) {
+        (_, None) => action(ChangeKind::Other, "removed"),
+        (None, Some(status)) => {
+            action(ChangeKind::Status(status), "added").then([text("as"), Part::Status(status)])
+        }
+        (Some(before), Some(status)) if before == status => action(ChangeKind::Other, "updated"),
+        (Some(_), Some(status)) => result(change, "became", status),
+    }
+}
+
+/// Result of a check. The instance comes first, because a reader scans for it.
+fn result(change: &StatusChange, verb: &str, status: Status) -> Clause {
+    Clause::fact(ChangeKind::Status(status), monitored(change))
+        .then([text(verb), Part::Status(status), text(format!("in the check \"{}\"", change.name))])
+        .with_output(&change.output)
+}
+
+/// Instance or node of a check.
+fn monitored(change: &StatusChange) -> Vec<Part> {
     let node = Part::Node(change.check.node.clone());
-    let mut parts = vec![text(format!("the check \"{}\" of", change.name))];
     match &change.instance {
         Some((service, id)) => {
             let key = InstanceKey { node: change.check.node.clone(), id: id.clone() };
-            parts.extend([Part::Instance(service.clone(), key), text("on"), node]);
+            vec![Part::Instance(service.clone(), key), text("on"), node]
         }
-        None => parts.extend([text("the node"), node]),
+        None => vec![text("the node"), node],
     }
-    let mut clause = match (change.before, change.after) {
-        (_, None) => Clause::action(ChangeKind::Other, "removed", parts),
-        (None, Some(status)) => Clause::action(ChangeKind::Status(status), "added", parts)
-            .then([text("as"), Part::Status(status)]),
-        (Some(before), Some(status)) if before == status => {
-            Clause::action(ChangeKind::Other, "updated", parts)
-        }
-        (Some(_), Some(status)) => {
-            // The instance comes first, because a reader scans for it.
-            let check = text(format!("in the check \"{}\"", change.name));
-            Clause::fact(ChangeKind::Status(status), parts.split_off(1)).then([
-                text("became"),
-                Part::Status(status),
-                check,
-            ])
-        }
-    };
-    clause.output = change.output.clone();
-    clause
 }
 
 pub(super) fn instance(service: &ServiceName, key: &InstanceKey, change: InstanceChange) -> Clause {

@@ -83,6 +83,11 @@ impl Clause {
         self
     }
 
+    /// Sets the output of the check that the sentence is about.
+    pub(super) fn with_output(self, output: &Arc<str>) -> Self {
+        Self { output: output.clone(), ..self }
+    }
+
     pub(super) fn has_author(&self) -> bool {
         self.verb.is_some()
     }

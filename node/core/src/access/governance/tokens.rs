@@ -6,13 +6,18 @@ use super::{
     Expiring, Governance, GovernanceRow, GovernanceTable, check_count, check_links, check_name, put,
 };
 use crate::{
-    access::{ANONYMOUS, Policy, PolicyLinks, Role, SecretHash, Token, consul::is_builtin_policy},
+    access::{
+        ANONYMOUS, CredentialId, Policy, PolicyLinks, Role, SecretHash, Token, consul::is_builtin_policy,
+    },
     id::Index,
     limits,
     outcome::Rejection,
     time::WallTime,
     tree::Tree,
 };
+
+/// Length of the part of an accessor id that stands for a token without another name.
+const ACCESSOR_SHOWN: usize = 8;
 
 impl Governance {
     /// Policies by id, without the built-in one.
@@ -28,6 +33,24 @@ impl Governance {
     /// Tokens by accessor id.
     pub fn tokens(&self) -> &GovernanceTable<Token> {
         &self.tokens
+    }
+
+    /// Name of a credential's holder for people: the description of a token, `METHOD/SUBJECT` of a login, or
+    /// else the principal.
+    pub fn display_name(&self, credential: &CredentialId, principal: &Arc<str>) -> Arc<str> {
+        let CredentialId::Token(accessor) = credential else {
+            return principal.clone();
+        };
+        let short = &accessor[..accessor.floor_char_boundary(ACCESSOR_SHOWN)];
+        match self.tokens.get(accessor).map(|row| &row.content) {
+            // All logins have the same description, unless their clients choose one.
+            Some(Token { origin: Some(origin), .. }) => {
+                let subject = if origin.subject.is_empty() { short } else { &origin.subject };
+                format!("{}/{subject}", origin.method).into()
+            }
+            Some(token) if !token.description.is_empty() => token.description.clone(),
+            Some(_) | None => format!("token {short}").into(),
+        }
     }
 
     /// Creates or replaces a policy.

@@ -6,12 +6,12 @@ use spine_core::{
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet, Token},
     stored::{ChainPart, ConfigChange, ConfigUpdate, ServiceSplit, ServiceSubset},
 };
-use spine_proto::v1::{self, overview_client::OverviewClient};
+use spine_proto::v1::{self, deregister_request::Target, overview_client::OverviewClient};
 use spine_registry::{
     Context, Read, Registry, View,
     access::hash_secret,
     history,
-    overview::{self, Backups, Upkeep},
+    overview::{self, Backups, Certificate, Upkeep},
     registry::{Credential, ServerReport, ServersReport},
     shares,
 };
@@ -21,6 +21,10 @@ use super::served::{TestServer, photo, put, ttl_check};
 
 async fn apply(served: &TestServer, command: Command) {
     served.registry.local.propose(&Context::new(Dialect::Internal), command).await.unwrap().result.unwrap();
+}
+
+async fn govern(served: &TestServer, change: GovernanceChange) {
+    apply(served, Command::Governance(Box::new(GovernanceUpdate::always(change)))).await;
 }
 
 /// View of the holder of the token `admin`.
@@ -39,7 +43,6 @@ fn with_token<T>(message: T, token: &str) -> Request<T> {
 async fn governed(mode: Mode) -> TestServer {
     let served = TestServer::start().await;
     apply(&served, Command::RulesRaise(RULES_KNOWN)).await;
-    let govern = |change| apply(&served, Command::Governance(Box::new(GovernanceUpdate::always(change))));
     let rule = |access, resource, prefix: &'static str| Rule {
         resource,
         names: NamePattern::Prefix(prefix.into()),
@@ -51,16 +54,16 @@ async fn governed(mode: Mode) -> TestServer {
     for (name, rules) in [("admin", admin), ("reader", reader)] {
         let mut policy = Policy::default();
         (policy.id, policy.name, policy.rules) = (name.into(), name.into(), RuleSet::new(rules).unwrap());
-        govern(GovernanceChange::SetPolicy(policy)).await;
+        govern(&served, GovernanceChange::SetPolicy(policy)).await;
         let mut token = Token::default();
         (token.accessor, token.secret, token.description) =
             (name.into(), hash_secret(name), "deploy-bot".into());
         token.links.policies = vec![name.into()];
-        govern(GovernanceChange::SetToken(token)).await;
+        govern(&served, GovernanceChange::SetToken(token)).await;
     }
     let mut settings = AccessSettings::default();
     settings.mode = mode;
-    govern(GovernanceChange::SetSettings(settings)).await;
+    govern(&served, GovernanceChange::SetSettings(settings)).await;
     served
 }
 
@@ -148,10 +151,118 @@ async fn an_overview_has_only_what_its_reader_may_see() {
 }
 
 #[tokio::test]
+async fn a_dry_run_asks_for_nothing_that_the_enforced_mode_would_leave_out() {
+    let served = governed(Mode::Open).await;
+    let mut settings = AccessSettings::default();
+    (settings.mode, settings.dry_run) = (Mode::All, true);
+    govern(&served, GovernanceChange::SetSettings(settings)).await;
+    register_and_fail(&served, "photo").await;
+    let part = overview_for(&served, "reader").await.unwrap();
+    assert!(part.instances.is_none() && !format!("{part:?}").contains("deploy-bot"), "{part:?}");
+    assert!(overview_for(&served, "admin").await.unwrap().instances.is_some());
+}
+
+#[tokio::test]
+async fn a_change_keeps_its_author_after_the_token_is_deleted() {
+    let served = governed(Mode::Writes).await;
+    served.catalog().register(with_token(photo("photo-1", "v1", 1), "admin")).await.unwrap();
+    let index = view(&served).index();
+    govern(&served, GovernanceChange::RemoveToken("admin".into())).await;
+    let author = spine_core::Query::ask(&spine_core::AuthorOf(index), &served.registry.hub().newest()).value;
+    assert_eq!(author.unwrap(), "deploy-bot");
+}
+
+#[tokio::test]
+async fn answers_are_short_however_many_checks_fail_with_long_texts() {
+    let served = TestServer::start().await;
+    let long = "x".repeat(4_000);
+    for number in 0..120 {
+        let mut request = photo(&format!("i{number}"), "v1", 1);
+        if number % 2 == 0 {
+            request.service.as_mut().unwrap().name = format!("s{number}");
+        }
+        let (name, output, status) = (long.clone(), long.clone(), v1::Status::Critical.into());
+        request.checks = vec![v1::CheckDefinition { name, output, status, ..ttl_check() }];
+        served.catalog().register(request).await.unwrap();
+    }
+    let overview = overview_for(&served, "admin").await.unwrap();
+    let changes = overview.history.as_ref().unwrap().changes.len();
+    assert_eq!((overview.failures.len(), overview.more_failures, changes), (50, 11, 15));
+    let history = history_of(&served, "photo", "admin").await.unwrap();
+    assert_eq!(history.len(), 50);
+    let text = format!("{overview:?} {history:?}");
+    assert!(text.contains(&long[..300]) && !text.contains(&long[..301]));
+}
+
+#[tokio::test]
+async fn a_record_gives_no_instance_to_another_service() {
+    let served = governed(Mode::Writes).await;
+    let register = async |service: &str, id: &str| {
+        let mut request = photo(id, "v1", 1);
+        request.service.as_mut().unwrap().name = service.into();
+        request.checks = vec![ttl_check()];
+        (request.node, request.node_definition) =
+            ("h1".into(), Some(v1::NodeDefinition { address: "10.0.0.9".into(), ..Default::default() }));
+        served.catalog().register(with_token(request, "admin")).await.unwrap();
+    };
+    let remove_node = async || {
+        let request =
+            v1::DeregisterRequest { node: "h1".into(), target: Some(Target::WholeNode(v1::WholeNode {})) };
+        served.catalog().deregister(with_token(request, "admin")).await.unwrap();
+        let view = view(&served);
+        let records = view.ask(&NewestAuditRecords { before: None }).unwrap().value.rows;
+        history::of_record(&view, &records[0]).sentence.to_string()
+    };
+    register("api", "a1").await;
+    register("web", "w1").await;
+    assert_eq!(remove_node().await, "deploy-bot removed the node h1");
+    register("api", "z1").await;
+    register("api-sidecar-proxy", "a1-sidecar-proxy").await;
+    assert_eq!(remove_node().await, "deploy-bot deregistered z1 of api on h1 (and 1 more)");
+}
+
+#[tokio::test]
+async fn a_first_result_and_a_list_of_intentions_read_as_sentences() {
+    let served = governed(Mode::Open).await;
+    let mut request = photo("photo-1", "v1", 1);
+    request.checks = vec![v1::CheckDefinition { name: "alive".into(), ..ttl_check() }];
+    served.catalog().register(request).await.unwrap();
+    let (check, status, output) = ("service:photo-1".into(), v1::Status::Critical.into(), "refused".into());
+    served
+        .health()
+        .update_check(v1::UpdateCheckRequest { node: String::new(), check, status, output })
+        .await
+        .unwrap();
+    for sources in [&["web", "reports"][..], &["a", "b", "c", "d", "e"]] {
+        let mut entry = ConfigEntry::default();
+        (entry.kind, entry.name) = (ConfigKind::ServiceIntentions, "photo".into());
+        for source in sources {
+            let mut intention = spine_core::mesh::Intention::default();
+            (intention.source, intention.allows) = ((*source).into(), *source == "web");
+            entry.intentions.push(intention);
+        }
+        let update = ConfigUpdate { change: ConfigChange::Set(entry), guard: Guard::Always };
+        apply(&served, Command::ConfigEntry(Box::new(update))).await;
+    }
+    assert_eq!(
+        history_of(&served, "photo", "admin").await.unwrap()[..3],
+        [
+            "Spine set the list of intentions for photo (5 sources)",
+            "Spine set the list of intentions for photo (allowed: web; denied or restricted: reports)",
+            "photo-1 on n1 started as critical in the check \"alive\"",
+        ]
+    );
+}
+
+#[tokio::test]
 async fn an_overview_needs_no_leader() {
     let served = governed(Mode::Open).await;
+    assert!(!overview_for(&served, "admin").await.unwrap().stale);
     served.registry.local.set_leaderless(true);
-    let findings = overview_for(&served, "admin").await.unwrap().findings;
+    let request = v1::GetServiceHistoryRequest { service: "photo".into(), limit: 0 };
+    let history = OverviewClient::new(served.channel.clone()).get_service_history(request).await.unwrap();
+    let v1::GetOverviewResponse { findings, stale, .. } = overview_for(&served, "admin").await.unwrap();
+    assert!(stale && history.into_inner().stale);
     assert_eq!([findings[0].status(), findings[1].status()], [v1::Status::Critical; 2], "{findings:?}");
 }
 
@@ -180,8 +291,8 @@ async fn a_split_decides_the_shares_before_the_weights() {
     let shown = || {
         let view = view(&served);
         let services = view.ask(&ServiceSummaries).unwrap().value.services;
-        let found =
-            shares::of(&view, services.iter().find(|it| it.name.as_str() == "photo").unwrap()).unwrap();
+        let found = shares::of(&view, "dc1", services.iter().find(|it| it.name.as_str() == "photo").unwrap())
+            .unwrap();
         format!("{}: {}, {}", found.source.as_str(), found.shares[0], found.shares[1])
     };
     assert_eq!(shown(), "weights: v1 70%, v2 30%");
@@ -216,16 +327,40 @@ async fn the_reserve_of_a_cluster_counts_healthy_voters() {
     }
 }
 
+/// Certificate that expires in some days, and is renewed some days before.
+fn expires_in(days: u64, margin_days: Option<u64>) -> Certificate {
+    let renewal_margin = margin_days.map(|days| std::time::Duration::from_hours(24 * days));
+    Certificate { expires: spine_core::WallTime(days * 86_400_000), renewal_margin }
+}
+
+#[tokio::test]
+async fn a_short_lived_certificate_is_fine_until_its_renewal_is_overdue() {
+    let served = TestServer::start().await;
+    let finding = |days| {
+        let upkeep = Upkeep { certificates: vec![("peer", expires_in(days, Some(6)))], backups: None };
+        let found = overview::of(&view(&served), &served.registry.status(), None, Some(&upkeep)).unwrap();
+        format!("{}: {}", found.upkeep[1].status.unwrap().as_str(), found.upkeep[1].text)
+    };
+    assert_eq!(
+        finding(3),
+        "passing: this server's peer certificate expires first, in 3 days, and renews itself"
+    );
+    assert_eq!(
+        finding(2),
+        "warning: this server's peer certificate wasn't renewed in time, and expires in 2 days"
+    );
+}
+
 #[tokio::test]
 async fn late_backups_and_certificates_near_their_end_are_warnings() {
     let served = TestServer::start().await;
     let hours = std::time::Duration::from_hours;
     let upkeep = Upkeep {
-        certificates: vec![("grpc".into(), spine_core::WallTime(3 * 86_400_000))],
+        certificates: vec![("grpc", expires_in(3, None)), ("peer", expires_in(2, Some(3)))],
         backups: Some(Backups { every: hours(2), age: Some(hours(5)), is_failing: false }),
     };
     let found = overview::of(&view(&served), &served.registry.status(), None, Some(&upkeep)).unwrap().upkeep;
-    assert_eq!(found[1].text, "this server's grpc certificate expires first, in 3 days");
+    assert_eq!(found[1].text, "this server's grpc certificate expires in 3 days");
     assert_eq!(found[2].text, "the newest is 5 h old, but one is due every 2 h");
     assert!(found[1..].iter().all(|finding| finding.status == Some(spine_core::Status::Warning)));
 }
