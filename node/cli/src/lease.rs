@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use spine_client::{LeaseId, proto as v1};
+use spine_core::{Ttl, span};
 
 use super::{
     Connection, Format, Printing, Streams, duration,
@@ -71,14 +72,14 @@ impl Lease {
                     })
                     .await?;
                 print_result(streams, format, &GrantedLease::from(granted), |granted| {
-                    format!("lease {} lives {} ms after each renewal", granted.id, granted.ttl_ms)
+                    format!("lease {} lives {} after each renewal", granted.id, Ttl(granted.ttl_ms))
                 })
             }
             LeaseCommand::Renew { id } => {
                 let v1::LeaseRenewResponse { ttl_ms } = leases.renew(id).await?;
                 let id = id.to_string();
                 print_result(streams, format, &GrantedLease { id, ttl_ms }, |renewed| {
-                    format!("lease {} lives {} ms more", renewed.id, renewed.ttl_ms)
+                    format!("lease {} lives {} more", renewed.id, Ttl(renewed.ttl_ms))
                 })
             }
             LeaseCommand::Get { id } => {
@@ -211,7 +212,7 @@ impl LeaseDetails {
     fn print(&self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         print::rows(streams, Format::Table, std::slice::from_ref(&self.lease))?;
         if let Some(remaining) = self.remaining_ms {
-            writeln!(streams.out, "ends in {remaining} ms unless it is renewed")?;
+            writeln!(streams.out, "ends in {} unless it is renewed", span(Ttl(remaining).duration()))?;
         }
         for (what, keys) in [("ends with it", &self.keys), ("is locked by it", &self.locks)] {
             for key in keys {
