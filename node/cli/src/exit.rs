@@ -6,7 +6,32 @@ use spine_client::{Error, Refusal};
 pub use spine_server::Exit;
 
 /// Exit code of [`Failure::Differs`]. It is no variant of [`Exit`], because programs match that completely.
-const DIFFERS: u8 = 8;
+pub const DIFFERS: u8 = 8;
+
+/// Advice by error code that replaces the server's, which is written for programs that call an API, and for
+/// every case of its code. `None`: the message says what is wrong, or has advice of its own.
+pub const ADVICE: &[(&str, Option<&str>)] = &[
+    ("ambiguous", Some("name one with --node")),
+    ("ca_conflict", None),
+    ("ca_rotating", None),
+    ("etcd", None),
+    ("invalid", None),
+    ("no_member", Some("spine members lists all")),
+    ("quota_exceeded", None),
+    ("rules_too_low", None),
+    (
+        "tls_required",
+        Some("use a context, which `spine context add` makes, or give the cluster's CA with --ca-file"),
+    ),
+    ("unknown_identity", None),
+    ("unknown_instance", Some("spine service list SERVICE shows the IDs and their nodes")),
+    ("unknown_invitation", None),
+    ("unknown_lease", Some("spine lease list shows those that haven't ended")),
+    ("unknown_member", Some("spine members lists all")),
+    ("unknown_node", Some("spine nodes lists all")),
+    ("unknown_policy", None),
+    ("unsupported", None),
+];
 
 /// Error of a command.
 #[derive(Debug)]
@@ -109,24 +134,11 @@ fn remedy(error: &Error) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// Advice for a refusal. That of the server is written for programs that call an API, and for every case of
-/// its code.
 fn remedy_of_refusal(refusal: &Refusal) -> Option<&str> {
-    Some(match refusal.code.as_str() {
-        // Their messages say what is wrong, or have advice of their own.
-        "invalid" | "etcd" | "unsupported" | "quota_exceeded" | "rules_too_low" | "unknown_invitation"
-        | "unknown_identity" | "unknown_policy" | "ca_rotating" | "ca_conflict" => return None,
-        "tls_required" => {
-            "use a context, which `spine context add` makes, or give the cluster's CA with --ca-file"
-        }
-        "ambiguous" => "name one with --node",
-        "unknown_node" => "spine nodes lists all",
-        "unknown_instance" => "spine service list SERVICE shows the IDs and their nodes",
-        "unknown_lease" => "spine lease list shows those that haven't ended",
-        "unknown_member" | "no_member" => "spine members lists all",
-        _ if refusal.remedy.is_empty() => return None,
-        _ => &refusal.remedy,
-    })
+    match ADVICE.iter().find(|(code, _)| *code == refusal.code) {
+        Some((_, advice)) => *advice,
+        None => Some(refusal.remedy.as_str()).filter(|remedy| !remedy.is_empty()),
+    }
 }
 
 /// Error of TLS that has caused an error.
