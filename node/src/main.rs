@@ -130,7 +130,12 @@ fn client(command: ClientCommand) -> Exit {
         // It draws nothing if stderr is no terminal.
         progress: &ProgressDrawTarget::stderr,
     };
-    on_one_thread(spine_cli::run(command, help::arrange(Program::command()), &mut streams))
+    // Building the definition again takes time, and the other commands need no more than its name.
+    let program = match command {
+        ClientCommand::Manual(_) => help::arrange(Program::command()),
+        _ => clap::Command::new(env!("CARGO_BIN_NAME")),
+    };
+    on_one_thread(spine_cli::run(command, program, &mut streams))
 }
 
 /// Directory for the addresses of known servers, in the user's cache directory.

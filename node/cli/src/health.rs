@@ -18,9 +18,7 @@ pub(super) const HOLD_HELP: &str = "If many instances become critical at once, t
     fault. The cluster then holds the failures for a limited time: it deregisters none of these instances, \
     and lookups still return them if their service would lose most of its instances.";
 
-/// Show whether a mass failure is held, end the hold, or limit its duration. During a hold, no critical
-/// instance is deregistered, and a service with less than half of its instances left is served as if they
-/// were passing.
+/// Show whether a mass failure is held, end the hold, or limit its duration.
 #[derive(Args, Debug)]
 pub struct Health {
     #[command(subcommand)]
