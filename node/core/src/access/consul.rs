@@ -12,6 +12,9 @@ pub const GLOBAL_MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
 /// Id of the built-in policy `builtin/global-read-only`, which allows reading everything but secrets. It has
 /// no row.
 pub const GLOBAL_READ_ONLY: &str = "00000000-0000-0000-0000-000000000002";
+/// Ids and names of the built-in policies.
+pub const BUILTIN_POLICIES: [(&str, &str); 2] =
+    [(GLOBAL_MANAGEMENT, "global-management"), (GLOBAL_READ_ONLY, "builtin/global-read-only")];
 /// Accessor id of the anonymous token, which stands for requests without a credential. It has a row only if
 /// policies were linked to it.
 pub const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
@@ -147,6 +150,22 @@ impl NodeIdentity {
 /// True for the policies that every cluster has. They have no rows, and can't be changed.
 pub(super) fn is_builtin_policy(id: &str) -> bool {
     matches!(id, GLOBAL_MANAGEMENT | GLOBAL_READ_ONLY)
+}
+
+/// The [`BUILTIN_POLICIES`] with their rules, for display.
+pub fn builtin_policies() -> [Policy; 2] {
+    let policy = |(id, name): (&str, &str), description: &str, rules: Vec<Rule>| Policy {
+        id: id.into(),
+        name: name.into(),
+        description: description.into(),
+        rules: RuleSet::new(rules).expect("one rule for each resource is within the limits"),
+        ..Policy::default()
+    };
+    let [management, read_only] = BUILTIN_POLICIES;
+    [
+        policy(management, "Built in: allows everything", management_rules().collect()),
+        policy(read_only, "Built in: allows reading everything but secrets", read_only_rules().collect()),
+    ]
 }
 
 /// Rules that allow reading everything but secrets.

@@ -46,8 +46,8 @@ pub use self::{
     authorization::{Authorization, AuthorizedRange, RequestAuthor},
     authorizer::Authorizer,
     consul::{
-        ANONYMOUS, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, NodeIdentity, Policy, PolicyLinks, Role, SecretHash,
-        ServiceIdentity, Token, read_only_rules,
+        ANONYMOUS, BUILTIN_POLICIES, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, NodeIdentity, Policy, PolicyLinks,
+        Role, SecretHash, ServiceIdentity, Token, builtin_policies, read_only_rules,
     },
     decision::{Decision, Reason, Refusal},
     etcd::{AuthChange, Permission, PermissionKind, ROOT, RoleChange, User, UserChange, UserLogin, UserRole},

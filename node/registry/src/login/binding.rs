@@ -5,8 +5,8 @@ use std::{collections::HashMap, sync::Arc};
 use sha2::{Digest, Sha256};
 use spine_core::{
     access::{
-        AuthMethodKind, BindingKind, BindingRule, BoundIdentity, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY,
-        Governance, NodeIdentity, PolicyLinks, PolicyTemplate, ServiceIdentity, TemplatedPolicy, TokenOrigin,
+        AuthMethodKind, BUILTIN_POLICIES, BindingKind, BindingRule, BoundIdentity, Governance, NodeIdentity,
+        PolicyLinks, PolicyTemplate, ServiceIdentity, TemplatedPolicy, TokenOrigin,
     },
     codec,
 };
@@ -178,14 +178,8 @@ fn is_link_name(name: &str) -> bool {
 }
 
 fn policy(governance: &Governance, name: &str) -> Option<Arc<str>> {
-    match name {
-        "global-management" => Some(GLOBAL_MANAGEMENT.into()),
-        "builtin/global-read-only" => Some(GLOBAL_READ_ONLY.into()),
-        _ => {
-            let mut rows = governance.policies().iter();
-            rows.find(|(_, row)| *row.content.name == *name).map(|(id, _)| id.clone())
-        }
-    }
+    let stored = governance.policies().iter().map(|(id, row)| (&**id, &*row.content.name));
+    BUILTIN_POLICIES.into_iter().chain(stored).find(|(_, own)| *own == name).map(|(id, _)| id.into())
 }
 
 fn add<T: PartialEq>(list: &mut Vec<T>, element: T) {

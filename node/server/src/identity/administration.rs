@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use spine_core::{
     Command, State, WallTime,
-    access::{Access, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Need, Resource, SecretHash},
+    access::{Access, BUILTIN_POLICIES, Need, Resource, SecretHash},
     identity::{
         ClusterCaStatus, Identity, IdentityChange, IdentityRejection, IdentityRole, Invitation,
         ListIdentities, ListInvitations,
@@ -25,9 +25,6 @@ use super::{
 
 /// Size limit of a request. The largest has the names of some policies.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// Ids and names of the policies that have no row.
-const BUILTIN_POLICIES: [(&str, &str); 2] =
-    [(GLOBAL_MANAGEMENT, "global-management"), (GLOBAL_READ_ONLY, "builtin/global-read-only")];
 
 type Answer<T> = Result<Response<T>, Status>;
 

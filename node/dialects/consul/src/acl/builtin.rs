@@ -6,8 +6,8 @@ use std::sync::{Arc, LazyLock};
 use spine_core::{
     Index, TokenWithLinks,
     access::{
-        ANONYMOUS, Access, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, GovernanceRow, NamePattern,
-        Policy, PolicyLinks, Resource, Rule, TemplatedPolicy, Token, read_only_rules,
+        ANONYMOUS, Access, BUILTIN_POLICIES, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, GovernanceRow,
+        NamePattern, Policy, PolicyLinks, Resource, Rule, TemplatedPolicy, Token, read_only_rules,
     },
 };
 
@@ -19,9 +19,9 @@ static MANAGEMENT: LazyLock<Arc<GovernanceRow<Policy>>> = LazyLock::new(|| {
     let resources = Resource::ALL.into_iter().filter(|resource| *resource != Resource::Secret);
     let everything: Vec<_> =
         resources.map(|resource| Rule { resource, names: NamePattern::ALL, access: Access::Write }).collect();
+    let [(id, name), _] = BUILTIN_POLICIES;
     let mut policy = Policy::default();
-    policy.id = GLOBAL_MANAGEMENT.into();
-    policy.name = "global-management".into();
+    (policy.id, policy.name) = (id.into(), name.into());
     policy.description = "Builtin Policy that grants unlimited access".into();
     policy.text = rules::write(&everything).into();
     unchanged(policy)
@@ -30,9 +30,9 @@ static MANAGEMENT: LazyLock<Arc<GovernanceRow<Policy>>> = LazyLock::new(|| {
 /// Policy that allows reading everything but secrets.
 static READ_ONLY: LazyLock<Arc<GovernanceRow<Policy>>> = LazyLock::new(|| {
     let rules: Vec<_> = read_only_rules().collect();
+    let [_, (id, name)] = BUILTIN_POLICIES;
     let mut policy = Policy::default();
-    policy.id = GLOBAL_READ_ONLY.into();
-    policy.name = "builtin/global-read-only".into();
+    (policy.id, policy.name) = (id.into(), name.into());
     policy.description = "Builtin Policy that grants unlimited read access".into();
     policy.text = rules::write(&rules).into();
     unchanged(policy)
@@ -88,7 +88,7 @@ pub(super) fn all_policies(view: &TokenWithLinks) -> Vec<Arc<GovernanceRow<Polic
     let roles = view.roles.iter().map(|row| &row.content.links);
     let links: Vec<_> = std::iter::once(&view.token.content.links).chain(roles).collect();
     let mut policies = view.policies.clone();
-    for id in [GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY] {
+    for (id, _) in BUILTIN_POLICIES {
         if links.iter().any(|links| links.policies.iter().any(|linked| **linked == *id)) {
             policies.extend(builtin_policy(id).cloned());
         }

@@ -2,7 +2,7 @@
 
 use spine_core::{
     GovernanceChange,
-    access::{GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, Policy, RuleSet},
+    access::{BUILTIN_POLICIES, Governance, Policy, RuleSet},
 };
 
 use super::{
@@ -149,9 +149,7 @@ pub(crate) async fn delete(call: Call) -> HandlerResult {
 
 /// Change that removes a policy, unless it is a built-in one.
 pub(super) fn removal(id: &str) -> Result<GovernanceChange, Failure> {
-    for (builtin, name) in
-        [(GLOBAL_MANAGEMENT, "global-management"), (GLOBAL_READ_ONLY, "builtin/global-read-only")]
-    {
+    for (builtin, name) in BUILTIN_POLICIES {
         if id == builtin {
             let text = format!("Delete operation not permitted on the builtin {name} policy");
             return Err(Failure::Acl(text));

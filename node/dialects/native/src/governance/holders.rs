@@ -6,8 +6,8 @@ use std::sync::Arc;
 use spine_core::{
     Dialect, GovernanceTables, Rejection, TokenWithLinks,
     access::{
-        ANONYMOUS, Access, Decision, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, GovernanceRow, Need,
-        Principal, Reason, Refusal, Resource, RuleSet, Token,
+        ANONYMOUS, Access, BUILTIN_POLICIES, Decision, Governance, GovernanceRow, Need, Principal, Reason,
+        Refusal, Resource, RuleSet, Token,
     },
 };
 use spine_grant::SignedGrant;
@@ -20,10 +20,6 @@ use spine_registry::{
 
 use super::rules;
 use crate::{Api, decode::invalid};
-
-/// Ids and names of the policies that have no rows.
-const BUILTIN_POLICIES: [(&str, &str); 2] =
-    [(GLOBAL_MANAGEMENT, "global-management"), (GLOBAL_READ_ONLY, "builtin/global-read-only")];
 
 impl Api {
     /// Decides about an access of a stored token, policy or role.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use spine_core::{
     GovernanceStatus, GovernanceTables, NewestAuditRecords, Status, TokenWithLinks, WallTime,
-    access::{CredentialId, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, Mode},
+    access::{BUILTIN_POLICIES, CredentialId, Governance, Mode},
     audit::AuditRecord,
 };
 
@@ -105,10 +105,12 @@ fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
         |row| {
             let token = &row.content;
             let links = &row.content.links;
-            let policies = links.policies.iter().filter_map(|id| match &**id {
-                GLOBAL_MANAGEMENT => Some("global-management".to_owned()),
-                GLOBAL_READ_ONLY => Some("builtin/global-read-only".to_owned()),
-                _ => Some(tables.policies().get(id)?.content.name.to_string()),
+            let policies = links.policies.iter().filter_map(|id| {
+                let builtin = BUILTIN_POLICIES.into_iter().find(|(own, _)| *own == &**id);
+                builtin
+                    .map(|(_, name)| name)
+                    .or_else(|| Some(&tables.policies().get(id)?.content.name))
+                    .map(str::to_owned)
             });
             let roles = TokenWithLinks::of(tables, row)
                 .roles

@@ -4,10 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use spine_core::{
     GovernanceTables, Status,
-    access::{
-        Access, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, NamePattern, Policy, PolicyLinks, Resource,
-        Rule, RuleSet, read_only_rules,
-    },
+    access::{Access, Governance, NamePattern, Policy, PolicyLinks, Rule, builtin_policies},
 };
 
 use super::{
@@ -96,29 +93,8 @@ fn add_holders(page: &mut Page, visit: &Visit, tables: &Governance, id: &Arc<str
 
 /// Stored policies, and the built-in ones, which have no rows.
 fn all(tables: &Governance) -> impl Iterator<Item = Cow<'_, Policy>> {
-    let write = |resource| Rule { resource, names: NamePattern::ALL, access: Access::Write };
-    let builtin = [
-        builtin(
-            GLOBAL_MANAGEMENT,
-            "global-management",
-            "Built in: allows everything",
-            Resource::ALL.map(write),
-        ),
-        builtin(
-            GLOBAL_READ_ONLY,
-            "builtin/global-read-only",
-            "Built in: allows reading everything but secrets",
-            read_only_rules(),
-        ),
-    ];
-    tables.policies().iter().map(|(_, row)| Cow::Borrowed(&row.content)).chain(builtin.map(Cow::Owned))
-}
-
-fn builtin(id: &str, name: &str, description: &str, rules: impl IntoIterator<Item = Rule>) -> Policy {
-    let mut policy = Policy::default();
-    (policy.id, policy.name, policy.description) = (id.into(), name.into(), description.into());
-    policy.rules = RuleSet::new(rules).expect("one rule for each resource is within the limits");
-    policy
+    let stored = tables.policies().iter().map(|(_, row)| Cow::Borrowed(&row.content));
+    stored.chain(builtin_policies().map(Cow::Owned))
 }
 
 /// Numbers of links by the id of the policy.
