@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use similar::{Algorithm, DiffOp, DiffTag};
 use spine_core::health::without_password;
 
 use super::plan::Step;
@@ -101,24 +102,21 @@ impl Leaf<'_> {
 
 /// Lines that only one of two texts has.
 fn changed_lines(old: &str, new: &str) -> Vec<String> {
-    /// Number of lines that are searched for the next common one.
-    const LOOKAHEAD: usize = 64;
+    /// Lines up to which two texts are compared. The work may grow with the square of their number.
+    const COMPARED_MAX: usize = 10_000;
 
-    let (old, new): (Vec<_>, Vec<_>) =
-        (old.split_inclusive('\n').collect(), new.split_inclusive('\n').collect());
-    let (mut old, mut new) = (&old[..], &new[..]);
+    let [old, new] = [old, new].map(|text| text.split_inclusive('\n').collect::<Vec<_>>());
+    let changes = if old.len().max(new.len()) > COMPARED_MAX {
+        vec![DiffOp::Replace { old_index: 0, old_len: old.len(), new_index: 0, new_len: new.len() }]
+    } else {
+        similar::capture_diff_slices(Algorithm::Myers, &old, &new)
+    };
+    let shown = |sign, line: &str| format!("{sign}   {}", line.trim_end_matches('\n').replace('\t', "    "));
     let mut lines = Vec::new();
-    while !old.is_empty() || !new.is_empty() {
-        let mut skips = (0..LOOKAHEAD).flat_map(|sum| (0..=sum).map(move |gone| (gone, sum - gone)));
-        let common =
-            skips.find(|(gone, added)| old.get(*gone).is_some_and(|line| new.get(*added) == Some(line)));
-        let (gone, added) = common.unwrap_or((old.len(), new.len()));
-        for (sign, changed) in [('-', &old[..gone]), ('+', &new[..added])] {
-            let shown = changed.iter().map(|line| line.trim_end_matches('\n').replace('\t', "    "));
-            lines.extend(shown.map(|line| format!("{sign}   {line}")));
+    for (tag, removed, added) in changes.iter().map(DiffOp::as_tag_tuple) {
+        if tag != DiffTag::Equal {
+            lines.extend(removed.map(|at| shown('-', old[at])).chain(added.map(|at| shown('+', new[at]))));
         }
-        old = old.get(gone + 1..).unwrap_or_default();
-        new = new.get(added + 1..).unwrap_or_default();
     }
     lines
 }

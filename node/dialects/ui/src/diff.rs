@@ -1,5 +1,7 @@
 //! Lines in which two versions of a value differ.
 
+use similar::{Algorithm, DiffTag};
+
 use crate::{limits, pages::excerpt};
 
 /// Unchanged lines that are shown on each side of a change.
@@ -8,6 +10,8 @@ const CONTEXT: usize = 2;
 const CONTEXT_BYTES: usize = 40;
 /// Lines that one comparison shows.
 const LINES_SHOWN: usize = 40;
+/// Removed lines that are shown before the lines that replace them, so that these have room, too.
+const REPLACED_SHOWN: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DiffLine {
@@ -38,67 +42,48 @@ pub(super) fn between(old: &str, new: &str) -> Option<Vec<DiffLine>> {
             return Some(vec![DiffLine::Removed(rest(before)), DiffLine::Added(rest(after))]);
         }
     }
-    let kept = |line: &&str| DiffLine::Kept(excerpt(line));
-    let mut lines: Vec<_> = old[start.saturating_sub(CONTEXT)..start].iter().map(kept).collect();
-    lines.extend(align(&old[start..old.len() - end], &new[start..new.len() - end]));
-    lines.extend(old[old.len() - end..].iter().take(CONTEXT).map(kept));
-    let mut lines = without_distant_lines(&lines);
-    if lines.len() > LINES_SHOWN {
-        let more = lines.split_off(LINES_SHOWN).len();
+    let mut lines = Vec::new();
+    for hunk in similar::group_diff_ops(similar::capture_diff_slices(Algorithm::Myers, &old, &new), CONTEXT) {
+        if !lines.is_empty() {
+            lines.push(DiffLine::Kept("…".to_owned()));
+        }
+        for (tag, before, after) in hunk.iter().map(similar::DiffOp::as_tag_tuple) {
+            let before = before.map(|at| excerpt(old[at]));
+            let added = after.map(|at| DiffLine::Added(excerpt(new[at])));
+            match tag {
+                DiffTag::Equal => lines.extend(before.map(DiffLine::Kept)),
+                DiffTag::Delete => lines.extend(before.map(DiffLine::Removed)),
+                DiffTag::Insert => lines.extend(added),
+                DiffTag::Replace => {
+                    lines.extend(cut(before.map(DiffLine::Removed).collect(), REPLACED_SHOWN));
+                    lines.extend(added);
+                }
+            }
+        }
+    }
+    Some(cut(lines, LINES_SHOWN))
+}
+
+/// First lines, and the number of the others.
+fn cut(mut lines: Vec<DiffLine>, shown: usize) -> Vec<DiffLine> {
+    if lines.len() > shown {
+        let more = lines.split_off(shown).len();
         lines.push(DiffLine::Kept(format!("… and {more} more")));
     }
-    Some(lines)
-}
-
-/// Keeps the longest common subsequence of the lines, and marks all others as removed or added.
-fn align(old: &[&str], new: &[&str]) -> Vec<DiffLine> {
-    // `common[o][n]` is the length of that subsequence for `old[o..]` and `new[n..]`.
-    let mut common = vec![vec![0_usize; new.len() + 1]; old.len() + 1];
-    for (o, before) in old.iter().enumerate().rev() {
-        for (n, after) in new.iter().enumerate().rev() {
-            common[o][n] = if before == after {
-                common[o + 1][n + 1] + 1
-            } else {
-                common[o + 1][n].max(common[o][n + 1])
-            };
-        }
-    }
-    let (mut o, mut n, mut lines) = (0, 0, Vec::new());
-    while o < old.len() || n < new.len() {
-        if old.get(o) == new.get(n) {
-            lines.push(DiffLine::Kept(excerpt(old[o])));
-            o += 1;
-            n += 1;
-        } else if o < old.len() && (n == new.len() || common[o + 1][n] >= common[o][n + 1]) {
-            lines.push(DiffLine::Removed(excerpt(old[o])));
-            o += 1;
-        } else {
-            lines.push(DiffLine::Added(excerpt(new[n])));
-            n += 1;
-        }
-    }
     lines
-}
-
-/// Replaces each run of lines that are far from any change by an ellipsis.
-fn without_distant_lines(lines: &[DiffLine]) -> Vec<DiffLine> {
-    let is_near = |at: usize| {
-        let around = &lines[at.saturating_sub(CONTEXT)..lines.len().min(at + CONTEXT + 1)];
-        around.iter().any(|line| !matches!(line, DiffLine::Kept(_)))
-    };
-    let shown = lines.iter().enumerate().filter_map(|(at, line)| {
-        if is_near(at) {
-            Some(line.clone())
-        } else {
-            (at > 0 && is_near(at - 1)).then(|| DiffLine::Kept("…".to_owned()))
-        }
-    });
-    shown.collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rewritten_value_shows_old_and_new_lines() {
+        let lines = between(&"old\n".repeat(50), &"new\n".repeat(50)).unwrap();
+        let more = |count| DiffLine::Kept(format!("… and {count} more"));
+        assert_eq!(lines[15..18], [DiffLine::Removed("old".into()), more(34), DiffLine::Added("new".into())]);
+        assert_eq!(lines[LINES_SHOWN..], [more(27)]);
+    }
 
     #[test]
     fn a_long_line_is_shown_where_it_differs() {
