@@ -13,13 +13,13 @@ use std::{
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use spine_core::{
-    Applied, Command, Entry, Member, MemberStatus, NodeName, Outcome, Renewal, RenewalRequest, Renewed,
-    Request, State, Time, Ttl, WallTime,
+    Applied, Command, Dialect, Entry, Member, MemberStatus, NodeName, Outcome, Renewal, RenewalRequest,
+    Renewed, Request, State, Time, Ttl, WallTime, access::Refusal,
 };
 use tokio::sync::watch;
 
 use crate::{
-    access::{AccessControl, Unobserved, Write},
+    access::{AccessControl, RefusalObserver, Write},
     hub::Hub,
     registry::{
         AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, Role, ServerReport,
@@ -32,6 +32,7 @@ use crate::{
 pub struct Local {
     name: NodeName,
     hub: Hub,
+    refusals: Arc<RefusalCount>,
     /// State to which commands are applied, and the cluster time.
     now: Mutex<(State, Time)>,
     /// Set while there is a leader. Without one, the registry responds like a server that has had no leader
@@ -47,6 +48,15 @@ pub struct Local {
     member_seal_keys: Mutex<Vec<MemberSealKeys>>,
 }
 
+#[derive(Default)]
+struct RefusalCount(AtomicU64);
+
+impl RefusalObserver for RefusalCount {
+    fn refused(&self, _refusal: &Refusal, _dialect: Dialect, _is_dry_run: bool) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
 /// Id of the only server.
 const NODE: u64 = 1;
 
@@ -57,8 +67,10 @@ impl Local {
         let wall = Arc::<AtomicU64>::default();
         let clock = wall.clone();
         let read_clock = move || WallTime(clock.load(Ordering::Relaxed));
-        let access = AccessControl::new("dc1".into(), Ttl(0), read_clock, Arc::new(Unobserved));
+        let refusals = Arc::<RefusalCount>::default();
+        let access = AccessControl::new("dc1".into(), Ttl(0), read_clock, refusals.clone());
         Self {
+            refusals,
             access: access.into(),
             wall,
             seal_keys: SealKeys::none(),
@@ -106,6 +118,11 @@ impl Local {
     /// Sets whether the registry responds like a server that has had no leader for some time and isn't ready.
     pub fn set_leaderless(&self, leaderless: bool) {
         self.led.send_replace(!leaderless);
+    }
+
+    /// Number of the refusals that a server would have counted and logged.
+    pub fn refusals(&self) -> u64 {
+        self.refusals.0.load(Ordering::Relaxed)
     }
 
     /// Sets whether a server is a voter. The server doesn't need to exist.

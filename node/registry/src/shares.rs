@@ -3,8 +3,9 @@
 use std::fmt;
 
 use spine_core::{
-    ConfigKind, OneConfigEntry, ServiceSummary,
-    stored::{ChainPart, ConfigKey, ServiceSplit, ServiceSubset},
+    ChainOf, DiscoveryChain, ServiceName, ServiceSummary,
+    access::{Access, Need, Resource},
+    stored::{ChainNode, ChainOptions, ServiceSplit, ServiceSubset},
 };
 
 use crate::View;
@@ -19,6 +20,8 @@ pub struct Shares {
     pub source: ShareSource,
     /// Shares.
     pub shares: Vec<Share>,
+    /// True if the service has routes. The shares then hold for the requests that no route takes.
+    pub has_routes: bool,
 }
 
 /// Setting that decides the shares. Config entries apply to the mesh; other clients follow the weights.
@@ -53,11 +56,6 @@ pub struct Share {
 }
 
 impl Share {
-    /// Share as text, such as `80%` or `0.5%`.
-    pub fn percent(&self) -> String {
-        format!("{}%", f64::from(self.hundredths) / 100.0)
-    }
-
     pub(crate) fn of_split(own: &str, split: &ServiceSplit) -> Self {
         let ServiceSubset { service, subset } = &split.to;
         let is_own = service.is_empty() || service.eq_ignore_ascii_case(own);
@@ -73,34 +71,61 @@ impl Share {
 
 impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.target, self.percent())
+        write!(f, "{} {}", self.target, percent(self.hundredths))
     }
+}
+
+/// Hundredths of a percent as text, such as `80%` or `0.5%`.
+pub fn percent(hundredths: u32) -> String {
+    format!("{}%", f64::from(hundredths) / 100.0)
+}
+
+/// Discovery chain of a service. `None` if it doesn't compile, or the sender may not read it. No refusal is
+/// logged.
+pub fn chain(view: &View, datacenter: &str, service: &ServiceName) -> Option<DiscoveryChain> {
+    if !view.would_allow(&Need::named(Access::Read, Resource::Service, service.as_str())) {
+        return None;
+    }
+    let options = ChainOptions {
+        service: service.as_str().into(),
+        datacenter: datacenter.into(),
+        ..ChainOptions::default()
+    };
+    view.ask(&ChainOf(options)).ok()?.value.chain.ok()
 }
 
 /// Shares of a service that the sender has read. `None` if no config entry decides them, and no instance has
 /// a version or none gets traffic.
-pub fn of(view: &View, service: &ServiceSummary) -> Option<Shares> {
+pub fn of(view: &View, datacenter: &str, service: &ServiceSummary) -> Option<Shares> {
     let name = service.name.as_str();
-    let part = |kind| {
-        let row = view.ask(&OneConfigEntry(ConfigKey::new(kind, name))).ok()?.value?;
-        Some(row.content.part.clone())
+    let chain = chain(view, datacenter, &service.name)?;
+    let target = |id: &str| match chain.nodes.get(id)? {
+        ChainNode::Resolver(resolver) => Some(&chain.targets.get(&resolver.target)?.target),
+        ChainNode::Router { .. } | ChainNode::Splitter { .. } => None,
     };
-    if let Some(ChainPart::Splitter(splits)) = part(ConfigKind::ServiceSplitter) {
-        let shares = splits.iter().map(|split| Share::of_split(name, split)).collect();
-        return Some(Shares { source: ShareSource::Split, shares });
+    let share = |to: &ServiceSubset, weight| Share::of_split(name, &ServiceSplit { weight, to: to.clone() });
+    let routes = match chain.nodes.get(&chain.start)? {
+        ChainNode::Router { routes, .. } => &routes[..],
+        ChainNode::Splitter { .. } | ChainNode::Resolver(_) => &[],
+    };
+    // The last route of a chain takes all requests that the configured ones leave.
+    let unrouted = routes.last().map_or(&chain.start, |route| &route.next);
+    let has_routes = routes.len() > 1;
+
+    if let ChainNode::Splitter { splits, .. } = chain.nodes.get(unrouted)? {
+        let shares = splits.iter().filter_map(|split| Some(share(&target(&split.next)?.to, split.weight)));
+        return Some(Shares { source: ShareSource::Split, shares: shares.collect(), has_routes });
     }
-    if let Some(ChainPart::Resolver(resolver)) = part(ConfigKind::ServiceResolver) {
-        let subset = Some(resolver.default_subset).filter(|subset| !subset.is_empty());
-        let default = subset.map(|subset| ServiceSubset { service: "".into(), subset });
-        if let Some(to) = resolver.redirect.map(|target| target.to).or(default) {
-            let shares = vec![Share::of_split(name, &ServiceSplit { weight: WHOLE, to })];
-            return Some(Shares { source: ShareSource::Resolver, shares });
-        }
-    }
-    by_weight(service)
+    let only = target(unrouted)?;
+    let is_here = *only.datacenter == *datacenter && only.peer.is_empty();
+    Some(if is_here && only.to.service.eq_ignore_ascii_case(name) && only.to.subset.is_empty() {
+        Shares { source: ShareSource::Weights, shares: by_weight(service)?, has_routes }
+    } else {
+        Shares { source: ShareSource::Resolver, shares: vec![share(&only.to, WHOLE)], has_routes }
+    })
 }
 
-fn by_weight(service: &ServiceSummary) -> Option<Shares> {
+fn by_weight(service: &ServiceSummary) -> Option<Vec<Share>> {
     let total: u64 = service.weights.values().sum();
     if total == 0 || service.weights.keys().all(Option::is_none) {
         return None;
@@ -115,5 +140,5 @@ fn by_weight(service: &ServiceSummary) -> Option<Shares> {
             hundredths: u32::try_from(rounded).unwrap_or(WHOLE),
         }
     });
-    Some(Shares { source: ShareSource::Weights, shares: shares.collect() })
+    Some(shares.collect())
 }

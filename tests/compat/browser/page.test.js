@@ -49,11 +49,14 @@ test("markup stays text on every page", async () => {
   ({ grant } = await fill());
   await logIn(TOKEN);
   const texts = await walk(page, "3");
-  const kinds = "overview search acls-policies services services-x-instances services-x-instances-x nodes nodes-x kv-x-view kv-x-edit kv-x-revision leases leases-x access events";
+  const kinds = "overview search acls-policies services services-x-instances services-x-instances-x nodes nodes-x intentions kv-x-view kv-x-edit kv-x-revision leases leases-x access events";
   assert.deepEqual(kinds.split(" ").filter((kind) => !texts[kind]?.includes(MARKUP)), []);
-  await page.goto("/ui/dc1/acls/policies/readers");
-  await inspect(page, "3/policy");
-  await see(MARKUP);
+  assert.match(texts.secrets, /photo\/database/);
+  for (const [name, path] of [["policy", "acls/policies/readers"], ["topology", `services/${encodeURIComponent(MARKUP)}/topology`]]) {
+    await page.goto(`/ui/dc1/${path}`);
+    await inspect(page, `3/${name}`);
+    await see(MARKUP);
+  }
 });
 
 test("Consul's link to a service shows its split and its callers", async () => {
@@ -67,7 +70,7 @@ test("the pages tell which change broke a service, who may call it, and whether 
   assert.match(await page.locator("header").innerText(), /on-call/);
   await inspect(page, "canary/overview");
   await see("no connection to the database");
-  await see(/restart/);
+  await see("stops writes until it is back");
   await link("checkout").click();
   await see("1 of 4 instances is critical");
   const [failure, cause] = await page.locator(".feed li").allInnerTexts();
@@ -109,6 +112,14 @@ test("an edit doesn't overwrite another one, and an earlier value can be restore
   await page.getByRole("listitem").filter({ hasText: "created" }).getByRole("link").click();
   await press("Restore");
   assert.equal(await stored(), "small");
+});
+
+test("the buttons of a key follow its deletion", async () => {
+  await put("kv/app/brief", "1");
+  await page.goto("/ui/dc1/kv/app/brief/view");
+  await link("Edit").waitFor();
+  await call("DELETE", "kv/app/brief");
+  await link("Edit").waitFor({ state: "detached" });
 });
 
 test("the page and its forms follow the rights of a grant", async () => {
@@ -177,10 +188,11 @@ test("a change among 3,000 services is on the page within a second", async (t) =
   assert(delays[4] < 1000, "the median is too long");
 });
 
-test("in the mode all, a link leads through the login form to its page", async () => {
-  spine("governance", "mode", "all");
+test("the mode all turns an open page into the login form, which leads back to it", async () => {
   await press("Log out");
   await page.goto("/ui/dc1/services/checkout/instances");
+  await page.getByRole("status").getByText("Live").waitFor();
+  await Promise.all([page.waitForEvent("load"), spine("governance", "mode", "all")]);
   await inspect(page, "all/login");
   await page.getByLabel("Token or grant").fill(TOKEN);
   await press("Log in");

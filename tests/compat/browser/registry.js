@@ -40,7 +40,9 @@ async function fill() {
   await register("web");
   await register(MARKUP, { node: MARKUP, status: "critical", version: MARKUP, text: MARKUP });
   spine("split", "photo", "v1=80", "v2=20", "--protocol", "http");
-  await put("config", { Kind: "service-intentions", Name: "photo", Sources: [{ Name: "web", Action: "allow", Description: MARKUP }] });
+  const Permissions = [{ Action: "allow", HTTP: { PathRegex: MARKUP, Methods: ["GET"] } }];
+  const Sources = [{ Name: "web", Action: "allow", Description: MARKUP }, { Name: "batch", Permissions }];
+  await put("config", { Kind: "service-intentions", Name: "photo", Sources });
 
   const session = JSON.parse(await put("session/create", { Name: MARKUP }));
   await put(`kv/${encodeURIComponent(MARKUP)}`, `earlier ${MARKUP}`);
@@ -50,6 +52,7 @@ async function fill() {
   await put("acl/bootstrap", { BootstrapSecret: TOKEN });
   await put("acl/policy", { Name: "readers", Description: MARKUP, Rules: `key_prefix ${JSON.stringify(MARKUP)} { policy = "read" }` });
   await put("acl/token", { Description: MARKUP, Policies: [{ Name: "readers" }] });
+  spine("secret", "put", "photo/database", "hunter2");
   spine("governance", "init", "--out", "keys");
   spine("authority", "add", "root", "--root", "--key", "keys/root.pub");
   const grant = spine("grant", "issue", "--authority", "keys/root.key", "--subject", MARKUP, "--write", "key:app/", "--ttl", "1h");

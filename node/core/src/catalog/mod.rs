@@ -209,6 +209,15 @@ impl Catalog {
         self.proxies_from(service.folded(), NodeName::least())
     }
 
+    /// Services that have a proxy, by their names in lower case. O(log n) for each.
+    pub(crate) fn proxied_services(&self) -> impl Iterator<Item = &ServiceName> {
+        let first_from = move |service| {
+            let least = InstanceKey { node: NodeName::least(), id: InstanceId::least() };
+            self.by_proxied.range((service, least)..).next().map(|((service, _), ())| service)
+        };
+        std::iter::successors(first_from(ServiceName::least()), move |last| first_from(last.next()))
+    }
+
     /// Services with a proxy that has this upstream, by their names in lower case. O(log n) for each.
     pub(crate) fn callers_of(&self, upstream: &ServiceName) -> impl Iterator<Item = &ServiceName> + use<'_> {
         let upstream = upstream.folded();

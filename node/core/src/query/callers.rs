@@ -63,8 +63,7 @@ impl Query for RegisteredCallers {
             }
             let room = self.limit - view.callers.len();
             view.callers.extend(state.catalog().callers_of(&upstream).take(room).cloned());
-            let keys = state.stored().config.referring_to(upstream.as_str(), ConfigKind::ServiceResolver);
-            unvisited.extend(keys.take(self.limit).filter_map(|key| ServiceName::parse(&key.name).ok()));
+            unvisited.extend(referring_to(state, &upstream, ConfigKind::ServiceResolver).take(self.limit));
         }
         let interest = view.upstreams.iter().cloned().map(Topic::Callers);
         Answer::new(state, interest.chain([Topic::ConfigKind(ConfigKind::ServiceResolver)]).collect(), view)
@@ -74,4 +73,14 @@ impl Query for RegisteredCallers {
         reader.require(Need::all(Access::Read, Resource::Service))?;
         Ok(view)
     }
+}
+
+/// Services whose config entry of a kind refers to a service, in lower case.
+pub(super) fn referring_to<'a>(
+    state: &'a State,
+    service: &ServiceName,
+    kind: ConfigKind,
+) -> impl Iterator<Item = ServiceName> + use<'a> {
+    let keys = state.stored().config.referring_to(service.as_str(), kind);
+    keys.filter_map(|key| ServiceName::parse(&key.name).ok())
 }

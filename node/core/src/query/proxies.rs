@@ -1,13 +1,15 @@
-//! Queries for people who look at the mesh: the services that have proxies, and the callers of a service.
+//! Queries for people who look at the mesh: the services that have proxies, and the neighbours of a service.
 
 use std::collections::BTreeSet;
 
-use super::{Answer, Query, RegisteredCallers, has_many_rows};
+use super::{Answer, Query, RegisteredCallers, callers::referring_to, has_many_rows};
 use crate::{
     access::{Access, Need, Reader, Resource},
     event::Topic,
     id::ServiceName,
+    mesh::ANY_SERVICE,
     state::State,
+    stored::ConfigKind,
 };
 
 /// Services that have a proxy, by their names in lower case. It reads no checks and no nodes.
@@ -18,17 +20,7 @@ impl Query for ServicesWithProxies {
     type Value = BTreeSet<ServiceName>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let mut services = BTreeSet::new();
-        let mut last = None;
-        for instance in state.catalog().instances() {
-            // The proxies of one service mostly follow one another.
-            if let Some(proxy) = &instance.details.proxy
-                && last.replace(&proxy.destination) != Some(&proxy.destination)
-            {
-                services.extend(instance.proxied_service());
-            }
-        }
-        self.head(state).with(services)
+        self.head(state).with(state.catalog().proxied_services().cloned().collect())
     }
 
     fn head(&self, state: &State) -> Answer<()> {
@@ -36,7 +28,7 @@ impl Query for ServicesWithProxies {
     }
 
     fn is_large(&self, state: &State) -> bool {
-        has_many_rows(state.catalog().instances())
+        has_many_rows(state.catalog().proxied_services())
     }
 
     fn restrict(&self, mut services: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
@@ -45,7 +37,8 @@ impl Query for ServicesWithProxies {
     }
 }
 
-/// Those of the [`RegisteredCallers`] that the reader may read.
+/// The [`RegisteredCallers`], and those whose requests arrive through splits or routes, as far as the reader
+/// may read them.
 #[derive(Clone, Debug)]
 pub struct ReadableCallers(pub RegisteredCallers);
 
@@ -53,14 +46,53 @@ impl Query for ReadableCallers {
     type Value = BTreeSet<ServiceName>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let mut answer = self.0.ask(state);
-        let callers = std::mem::take(&mut answer.value.callers);
-        answer.with(callers)
+        let limit = self.0.limit;
+        let mut upstreams = self.0.ask(state).value.upstreams;
+        // A request passes one router, then any number of splitters, then resolvers. This goes backwards.
+        for kind in [ConfigKind::ServiceSplitter, ConfigKind::ServiceRouter] {
+            let mut unvisited: Vec<_> = upstreams.iter().cloned().collect();
+            while upstreams.len() < limit
+                && let Some(upstream) = unvisited.pop()
+            {
+                for service in referring_to(state, &upstream, kind).take(limit) {
+                    if upstreams.insert(service.clone()) && kind == ConfigKind::ServiceSplitter {
+                        unvisited.push(service);
+                    }
+                }
+            }
+        }
+        let callers = upstreams.iter().flat_map(|upstream| state.catalog().callers_of(upstream).take(limit));
+        let callers = callers.collect::<BTreeSet<_>>().into_iter().take(limit).cloned().collect();
+        Answer::new(state, vec![Topic::Instances, Topic::ConfigEntries], callers)
     }
 
     fn restrict(&self, mut callers: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         reader.require(Need::named(Access::Read, Resource::Service, self.0.service.as_str()))?;
         callers.retain(|caller| reader.sees(reader.may_read_service(caller)));
         Ok(callers)
+    }
+}
+
+/// Services with an intention that names this one as its source, in lower case.
+///
+/// Nobody decides on a call by this list, so unlike [`MatchingIntentions`](super::MatchingIntentions) it
+/// leaves out a hidden denial instead of being refused.
+#[derive(Clone, Debug)]
+pub struct ReadableDestinations(pub ServiceName);
+
+impl Query for ReadableDestinations {
+    type Value = Vec<ServiceName>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let kind = ConfigKind::ServiceIntentions;
+        let named = referring_to(state, &self.0, kind).filter(|service| service.as_str() != ANY_SERVICE);
+        Answer::new(state, vec![Topic::ConfigKind(kind)], named.collect())
+    }
+
+    fn restrict(&self, mut services: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        let need = |service: &ServiceName| Need::named(Access::Read, Resource::Intention, service.as_str());
+        reader.require(need(&self.0))?;
+        services.retain(|service| reader.sees(reader.require(need(service)).is_ok()));
+        Ok(services)
     }
 }

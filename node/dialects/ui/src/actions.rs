@@ -1,6 +1,8 @@
 //! Forms that were sent. Each one becomes a request like that of any client, with the credential of the
 //! login.
 
+use std::fmt::Display;
+
 use axum::response::{IntoResponse, Redirect, Response};
 use bytes::Bytes;
 use http::{StatusCode, header};
@@ -15,7 +17,7 @@ use super::{
     page::Page,
     pages::{self, key_forms},
     path::PagePath,
-    visit::Visit,
+    visit::{self, Visit},
 };
 
 /// Longest cookie that all browsers store, in bytes.
@@ -55,7 +57,7 @@ pub(super) async fn run(visit: &Visit) -> Result<Response, Error> {
     Ok(Page::respond(&page, visit))
 }
 
-fn go_to(visit: &Visit, page: &PagePath) -> Redirect {
+fn go_to(visit: &Visit, page: &impl Display) -> Redirect {
     Redirect::to(&format!("{}{page}", visit.base()))
 }
 
@@ -74,9 +76,12 @@ fn check_login(visit: &Visit) -> Result<String, &'static str> {
     }
 }
 
-fn page_after_login(visit: &Visit) -> PagePath {
-    let next = PagePath::within_datacenter(&visit.field("next").split('/').collect::<Vec<_>>());
-    next.filter(|next| next.section() != PagePath::Unknown).unwrap_or(PagePath::Overview)
+fn page_after_login(visit: &Visit) -> String {
+    let next = visit.field("next");
+    let (path, query) = next.split_once('?').unwrap_or((next, ""));
+    let path = PagePath::within_datacenter(&path.split('/').collect::<Vec<_>>());
+    let path = path.filter(|path| path.section() != PagePath::Unknown).unwrap_or(PagePath::Overview);
+    visit::with_filters(&path, &visit::parse_fields(query.as_bytes()))
 }
 
 /// Makes the change that a form asks for, and returns the page that shows it. `None` if a key is no longer as

@@ -2,6 +2,8 @@
 //!
 //! The content security policy forbids inline styles, so sizes are attributes of SVG elements.
 
+use std::time::Duration;
+
 use askama::Template;
 use spine_core::{CountSeries, InstanceCounts, Status, WallTime};
 
@@ -103,6 +105,8 @@ impl Column {
 #[template(path = "lanes.html")]
 pub(super) struct Lanes {
     marks: Vec<Mark>,
+    /// Width of the beginning in which changes may be missing, in percent.
+    incomplete: Option<String>,
     labels: [String; 3],
 }
 
@@ -115,18 +119,24 @@ struct Mark {
 
 impl Lanes {
     /// Draws changes, the newest first, each with its new status and its text. `None` if all are too old.
-    pub(super) fn new(changes: Vec<(WallTime, Option<Status>, String)>, now: WallTime) -> Option<Self> {
+    pub(super) fn new(
+        changes: Vec<(WallTime, Option<Status>, String)>,
+        complete_since: Option<WallTime>,
+        now: WallTime,
+    ) -> Option<Self> {
         let age = now.0.saturating_sub(changes.last()?.0.0);
         let fitting = PERIODS.into_iter().find(|minutes| minutes * MINUTE >= age);
         let period = fitting.unwrap_or(PERIODS[PERIODS.len() - 1]) * MINUTE;
         let start = now.0.saturating_sub(period);
-        let mark = |(wall, status, title): (WallTime, _, _)| {
+        let position = |wall: WallTime| {
             let position = (wall.0.checked_sub(start)? * FULL / period).min(FULL);
-            Some(Mark { position: format!("{}.{}", position / 10, position % 10), status, title })
+            Some(format!("{}.{}", position / 10, position % 10))
         };
+        let mark = |(wall, status, title)| Some(Mark { position: position(wall)?, status, title });
+        let incomplete = position(complete_since.unwrap_or(now));
         // The newest mark is drawn last, on top of the others.
         let marks: Vec<_> = changes.into_iter().rev().filter_map(mark).collect();
-        (!marks.is_empty()).then(|| Self { marks, labels: labels(period) })
+        (!marks.is_empty()).then(|| Self { marks, incomplete, labels: labels(period) })
     }
 }
 
@@ -139,19 +149,25 @@ pub(super) fn relative(wall: WallTime, now: WallTime) -> String {
     }
 }
 
-/// Milliseconds in their greatest unit, such as "4 min".
+/// Milliseconds as text, without a part of a second.
 pub(super) fn span(millis: u64) -> String {
-    match millis / 1_000 {
-        seconds @ 0..60 => format!("{seconds} s"),
-        seconds @ 60..3_600 => format!("{} min", seconds / 60),
-        seconds @ 3_600..172_800 => format!("{} h", seconds / 3_600),
-        seconds => format!("{} d", seconds / 86_400),
-    }
+    spine_core::span(Duration::from_secs(millis / 1_000))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{FULL, segments};
+    use super::{FULL, Lanes, MINUTE, WallTime, segments};
+
+    #[test]
+    fn lanes_shade_the_time_before_the_complete_history() {
+        let at = |minute| WallTime(minute * MINUTE);
+        let drawn = |complete_since| {
+            let changes = vec![(at(91), None, String::new())];
+            Lanes::new(changes, Some(at(complete_since)), at(100)).unwrap().to_string()
+        };
+        assert!(drawn(97).contains(r#"<rect class="unknown" width="70.0%""#));
+        assert!(!drawn(89).contains("unknown"));
+    }
 
     #[test]
     fn one_failure_among_thousands_is_visible() {

@@ -3,11 +3,14 @@
 use askama::Template;
 use axum::response::{Html, IntoResponse, Response};
 use http::{StatusCode, header};
-use spine_core::{GovernanceStatus, Key, MassFailure, access::Mode};
+use spine_core::{
+    GovernanceStatus, Key, MassFailure,
+    access::{Access, Mode, Need, Resource},
+};
 
 use crate::{
     diff::DiffLine,
-    page::{Block, Input, Page, Piece},
+    page::{Block, Input, Page, Piece, in_order},
     path::{self, PagePath},
     visit::Visit,
 };
@@ -126,7 +129,7 @@ fn account(page: &Page, visit: &Visit) -> Account {
     } else if is_open || page.is_login {
         Account::Needless
     } else {
-        Account::Anonymous(format!("login?next={}", path::encode(visit.path.to_string())))
+        Account::Anonymous(format!("login?next={}", path::encode(visit.filtered_address())))
     }
 }
 
@@ -154,7 +157,10 @@ fn warnings(visit: &Visit) -> Vec<String> {
             "This server knows no leader: what you see may be old, and nothing can be changed.".to_owned(),
         );
     }
-    if let Some(hold) = visit.ask(&MassFailure).ok().and_then(|failure| failure.hold) {
+    // A refusal would be counted and logged with each update of each page.
+    if visit.view.would_allow(&Need::unnamed(Access::Read, Resource::Operator))
+        && let Some(hold) = visit.ask(&MassFailure).ok().and_then(|failure| failure.hold)
+    {
         warnings.push(format!(
             "A mass failure is held: {} failed instances may be shown as passing. \"spine health release\" ends the hold.",
             hold.suspects

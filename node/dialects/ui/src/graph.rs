@@ -8,7 +8,7 @@
 //!                                         ╰─► upstream
 //! ```
 //!
-//! A page has both layouts, and `assets/graph.css` shows the one that fits. Screen readers and the keyboard
+//! A page has both layouts, and `assets/style.css` shows the one that fits. Screen readers and the keyboard
 //! skip the drawing: tables on the same page have all of its content.
 
 use askama::Template;
@@ -224,8 +224,9 @@ impl PlacedVertex {
     /// Beginning of a text that fits into the box.
     fn cut(&self, text: &str) -> String {
         let room = (self.width - 24) / CHARACTER;
+        let text = crate::page::in_order(text);
         if text.chars().nth(room).is_none() {
-            return text.to_owned();
+            return text;
         }
         text.chars().take(room - 1).chain(['…']).collect()
     }
@@ -258,7 +259,7 @@ fn head_right(x: usize, y: usize) -> String {
     format!("M{x} {y}l-7 -3v6z")
 }
 
-/// End of the name of a class in `graph.css`.
+/// End of the name of a class in `style.css`.
 fn tone(status: Option<Status>) -> &'static str {
     status.map_or("unknown", Status::as_str)
 }

@@ -91,10 +91,6 @@ pub fn router_with_host(registry: Arc<dyn Registry>, host: Option<Arc<dyn Host>>
             get(async |headers: HeaderMap| asset(&headers, "text/css", include_str!("assets/style.css"))),
         )
         .route(
-            "/ui/assets/graph.css",
-            get(async |headers: HeaderMap| asset(&headers, "text/css", include_str!("assets/graph.css"))),
-        )
-        .route(
             "/ui/assets/icon.svg",
             get(async |headers: HeaderMap| asset(&headers, "image/svg+xml", include_str!("assets/icon.svg"))),
         )

@@ -15,3 +15,7 @@ pub const UI_DIFF_BYTES_MAX: usize = 64 << 10;
 /// Lines from the first difference between two versions of a value to the last, up to which they are
 /// compared.
 pub const UI_DIFF_LINES_MAX: usize = 300;
+/// Permissions that one row of the list of intentions shows.
+pub const UI_PERMISSIONS_MAX: usize = 8;
+/// Proxies after which their list counts no further service, so that it never reads a whole catalog.
+pub const UI_PROXIES_COUNTED_MAX: usize = 10_000;

@@ -242,6 +242,13 @@ impl Page {
     }
 }
 
+/// Text in which the marks that override the direction of writing are replaced by U+FFFD.
+///
+/// The style sheet isolates each piece, but a piece may hold several names, and U+2069 ends an isolation.
+pub(super) fn in_order(text: &str) -> String {
+    text.replace(|c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'), "\u{fffd}")
+}
+
 /// Facts that have a value.
 pub(super) fn filled<const N: usize>(facts: [(&str, Line); N]) -> Vec<(String, Line)> {
     let facts = facts.into_iter().filter(|(_, value)| !value.0.is_empty());
@@ -372,7 +379,7 @@ pub(super) fn button(text: impl Display, to: impl Display) -> Piece {
     Piece::Button(text.to_string(), to.to_string())
 }
 
-/// Time such as "4 min ago" or "in 3 d".
+/// Time such as "4 min ago" or "in 3 days".
 pub(super) fn time(visit: &Visit, wall: WallTime) -> Piece {
     Piece::Time(wall, chart::relative(wall, visit.view.wall()))
 }

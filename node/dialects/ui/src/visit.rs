@@ -90,6 +90,11 @@ impl Visit {
         )
     }
 
+    /// Address of this page behind [`base`](Self::base), to which a login returns.
+    pub(super) fn filtered_address(&self) -> String {
+        with_filters(&self.path, &self.fields)
+    }
+
     /// Beginning of the addresses of all pages.
     pub(super) fn base(&self) -> String {
         format!("/ui/{}/", path::encode(&*self.status.datacenter))
@@ -116,6 +121,13 @@ impl Visit {
             path::encode(credential)
         )
     }
+}
+
+/// Address of a page with the fields that filter it. Other fields may hold a credential or a value.
+pub(super) fn with_filters(path: &PagePath, fields: &Fields) -> String {
+    let filters = fields.iter().filter(|(name, _)| matches!(name.as_str(), "q" | "state" | "with"));
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(filters).finish();
+    if query.is_empty() { path.to_string() } else { format!("{path}?{query}") }
 }
 
 /// Browsers share cookies between the ports of a host, so each cluster has a name of its own.
@@ -164,7 +176,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-fn parse_fields(encoded: &[u8]) -> Fields {
+pub(super) fn parse_fields(encoded: &[u8]) -> Fields {
     /// No page has more.
     const FIELDS_MAX: usize = 16;
     form_urlencoded::parse(encoded).into_owned().take(FIELDS_MAX).collect()

@@ -55,6 +55,24 @@ impl Site {
         self.put("/v1/catalog/register", body).await;
     }
 
+    /// Registers the instance `NAME-NUMBER` on the node `host-NUMBER`, and perhaps its sidecar.
+    async fn instance(&self, name: &str, number: u8, status: &str, sidecar: Option<&str>) {
+        let id = format!("{name}-{number}");
+        let own = format!(r#""Service": "{name}", "Meta": {{"version": "v{number}"}}"#);
+        let proxy = format!(
+            r#""Service": "{name}-sidecar-proxy", "Kind": "connect-proxy",
+                "Proxy": {{"DestinationServiceName": "{name}", "DestinationServiceID": "{id}"}}"#
+        );
+        let sidecar = sidecar.map(|status| (format!("{id}-sidecar-proxy"), proxy, status));
+        for (id, fields, status) in [(id, own, status)].into_iter().chain(sidecar) {
+            let body = format!(
+                r#"{{"Node": "host-{number}", "Address": "10.0.0.1", "Service": {{"ID": "{id}", "Port": 80, {fields}}},
+                    "Check": {{"Name": "{id}", "ServiceID": "{id}", "Status": "{status}", "Output": "seen"}}}}"#
+            );
+            self.put("/v1/catalog/register", body).await;
+        }
+    }
+
     async fn config(&self, kind: &str, name: &str, fields: &str) {
         self.put("/v1/config", format!(r#"{{"Kind": "{kind}", "Name": "{name}", {fields}}}"#)).await;
     }
@@ -65,13 +83,16 @@ impl Site {
 
     /// Changes to the mode `all`, with a token `reader` that may read all nodes and these items.
     async fn restrict_to(&self, items: &[(Resource, &'static str)]) {
-        let exact = items.iter().map(|&(resource, name)| (resource, NamePattern::Exact(name.into())));
-        let rules = exact.chain([(Resource::Node, NamePattern::ALL)]);
+        let exact = items.iter().map(|&(resource, name)| rule(Access::Read, resource, name));
+        let nodes = Rule { resource: Resource::Node, names: NamePattern::ALL, access: Access::Read };
+        self.restrict_by(exact.chain([nodes]).collect()).await;
+    }
+
+    /// Changes to the mode `all`, with a token `reader` that has these rules.
+    async fn restrict_by(&self, rules: Vec<Rule>) {
         let mut policy = Policy::default();
         (policy.id, policy.name) = ("reader".into(), "reader".into());
-        policy.rules =
-            RuleSet::new(rules.map(|(resource, names)| Rule { resource, names, access: Access::Read }))
-                .unwrap();
+        policy.rules = RuleSet::new(rules).unwrap();
         self.0.change(GovernanceChange::SetPolicy(policy)).await;
         self.0.link_token("reader").await;
         let mut settings = AccessSettings::default();
@@ -92,6 +113,10 @@ impl Site {
         assert_eq!(status, StatusCode::OK, "{page}");
         page
     }
+}
+
+fn rule(access: Access, resource: Resource, name: &'static str) -> Rule {
+    Rule { resource, names: NamePattern::Exact(name.into()), access }
 }
 
 async fn send(router: Router, request: Request<Body>) -> (StatusCode, String) {
@@ -160,6 +185,10 @@ async fn a_split_leads_to_its_targets_and_their_intentions_decide() {
         ]
     );
     assert!(drawing(&page).contains("v1 87.5%"));
+    assert_eq!(
+        rows(&site.page("services/next/topology", None).await, "callers")[..2],
+        ["batch", "web"].map(|name| format!("{name} 1 passing | allowed | the default | its proxies"))
+    );
 
     let routes =
         r#""Routes": [{"Match": {"HTTP": {"PathPrefix": "/old"}}, "Destination": {"Service": "old"}}]"#;
@@ -167,6 +196,10 @@ async fn a_split_leads_to_its_targets_and_their_intentions_decide() {
     let upstreams = rows(&site.page("services/api/topology", None).await, "upstreams");
     assert_eq!(upstreams[1], "old no instance | denied | intention api → * | for db by a route");
     assert_eq!(upstreams[2], "db 1 passing | allowed | intention api → db | without a route");
+    assert_eq!(
+        rows(&site.page("services/old/topology", None).await, "callers")[0],
+        "api 1 passing | denied | intention api → * | its proxies"
+    );
 }
 
 #[tokio::test]
@@ -323,4 +356,148 @@ async fn a_tenant_sees_that_the_proxy_of_its_service_fails() {
     assert!(site.page("overview", Some("reader")).await.contains("port: refused"));
     // Everybody may read `proxy-defaults`.
     assert!(site.get("overview", None).await.1.contains("<h1>Log in</h1>"));
+}
+
+#[tokio::test]
+async fn list_page_and_topology_agree_on_the_state_of_a_service() {
+    let site = Site::open().await;
+    for (name, status) in [("api", "passing"), ("db", "critical")] {
+        site.instance(name, 1, status, Some("critical")).await;
+        site.instance(name, 2, status, (name == "db").then_some("passing")).await;
+    }
+    let listed = rows(&site.page("services", None).await, "services");
+    for (name, state, drawn) in [("api", "warning", "▲ 1 of 2 critical"), ("db", "critical", "✕ 2 critical")]
+    {
+        assert!(listed.iter().any(|row| row.starts_with(&format!("{state} | {name} |"))), "{listed:?}");
+        let page = site.page(&format!("services/{name}/instances"), None).await;
+        assert!(page.contains(&format!("verdict {state}")), "{page}");
+        let page = site.page(&format!("services/{name}/topology"), None).await;
+        assert!(drawing(&page).contains(drawn), "{page}");
+    }
+}
+
+#[tokio::test]
+async fn shares_follow_nested_splits_and_name_routes() {
+    let site = Site::open().await;
+    site.instance("api", 1, "passing", None).await;
+    site.config("proxy-defaults", "global", r#""Config": {"protocol": "http"}"#).await;
+    for (name, other) in [("next", "last"), ("api", "next")] {
+        let splits = format!(r#""Splits": [{{"Weight": 80}}, {{"Weight": 20, "Service": "{other}"}}]"#);
+        site.config("service-splitter", name, &splits).await;
+    }
+    let page = site.page("services/api/instances", None).await;
+    assert!(page.contains("api 80% · next 16% · last 4%") && !page.contains("no route"), "{page}");
+
+    let routes = r#""Routes": [{"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": {"Service": "old"}}]"#;
+    site.config("service-router", "api", routes).await;
+    let page = site.page("services/api/instances", None).await;
+    assert!(page.contains("next 16% · last 4%") && page.contains("requests that no route takes"), "{page}");
+    assert!(site.page("services", None).await.contains("unless routed"));
+}
+
+#[tokio::test]
+async fn the_writer_of_a_service_sees_who_may_call_it() {
+    let site = Site::shop().await;
+    site.restrict_by(vec![rule(Access::Write, Resource::Service, "api")]).await;
+    assert_eq!(
+        rows(&site.page("services/api/topology", Some("reader")).await, "callers"),
+        [
+            "web state unknown | allowed | an intention | an intention only",
+            "all other services | denied | an intention for all, or the default",
+        ]
+    );
+}
+
+#[tokio::test]
+async fn a_reader_of_some_nodes_is_told_that_instances_are_hidden() {
+    let site = Site::open().await;
+    site.instance("api", 1, "warning", None).await;
+    site.instance("api", 2, "passing", None).await;
+    assert!(site.page("services/api/instances", None).await.contains("By the weights"));
+    let readable = [(Resource::Service, "api"), (Resource::Node, "host-1")];
+    site.restrict_by(readable.map(|(resource, name)| rule(Access::Read, resource, name)).into()).await;
+    let page = site.page("services/api/instances", Some("reader")).await;
+    assert!(page.contains("has a warning") && page.contains("Other instances are hidden"), "{page}");
+    assert!(!page.contains("By the weights"));
+    assert_eq!(rows(&site.page("services", Some("reader")).await, "services"), ["warning | api | 1 warning"]);
+}
+
+#[tokio::test]
+async fn the_live_pages_of_a_tenant_cause_no_refusal() {
+    let site = Site::shop().await;
+    site.instance("web", 1, "passing", Some("critical")).await;
+    site.intentions("vault", r#"{"Name": "*", "Action": "deny"}"#).await;
+    site.intentions("mail", r#"{"Name": "web", "Action": "allow"}"#).await;
+    site.restrict_to(&[
+        (Resource::Service, "web"),
+        (Resource::Intention, "web"),
+        (Resource::Intention, "mail"),
+    ])
+    .await;
+    let before = site.0.local.refusals();
+    for path in ["overview", "services", "services/web/instances", "services/web/topology", "proxies"] {
+        site.page(path, Some("reader")).await;
+        assert_eq!(site.0.local.refusals(), before, "{path}");
+    }
+    let upstreams = rows(&site.page("services/web/topology", Some("reader")).await, "upstreams");
+    assert!(upstreams[1].starts_with("mail state unknown | allowed"), "{upstreams:?}");
+    site.get("cluster", Some("reader")).await;
+    assert!(site.0.local.refusals() > before);
+}
+
+#[tokio::test]
+async fn a_full_timeline_says_where_it_ends() {
+    let site = Site::open().await;
+    for status in ["passing", "warning"].into_iter().cycle().take(limits::UI_ROWS_MAX + 1) {
+        site.instance("api", 1, status, None).await;
+    }
+    let page = site.page("services/api/instances?timeline=all", None).await;
+    assert!(page.contains("These are the newest 100 changes"), "{page}");
+}
+
+#[tokio::test]
+async fn a_name_does_not_reverse_its_neighbours() {
+    let site = Site::open().await;
+    site.proxy("web", &["a\u{2069}\u{202e}b"]).await;
+    let page = site.page("services/web/topology", None).await;
+    assert!(rows(&page, "upstreams")[0].starts_with("a\u{fffd}\u{fffd}b "), "{page}");
+    assert!(drawing(&page).contains("a\u{fffd}\u{fffd}b</text>"));
+}
+
+#[tokio::test]
+async fn intentions_and_their_permissions_are_bounded() {
+    let site = Site::open().await;
+    site.config("service-defaults", "hub", r#""Protocol": "http""#).await;
+    let permissions = [r#"{"Action": "allow", "HTTP": {"PathExact": "/a"}}"#; limits::UI_PERMISSIONS_MAX + 1];
+    let mut sources = vec![format!(r#"{{"Name": "first", "Permissions": [{}]}}"#, permissions.join(","))];
+    sources.extend(
+        (0..limits::UI_ROWS_MAX).map(|number| format!(r#"{{"Name": "s{number}", "Action": "allow"}}"#)),
+    );
+    site.intentions("hub", &sources.join(",")).await;
+    let listed = rows(&site.page("intentions", None).await, "intentions");
+    assert_eq!(listed.len(), limits::UI_ROWS_MAX);
+    assert_eq!(listed[0].matches("on path /a").count(), limits::UI_PERMISSIONS_MAX);
+    assert!(listed[0].contains("and 1 more"));
+    assert_eq!(rows(&site.page("intentions?intentions=2", None).await, "intentions").len(), 1);
+}
+
+#[tokio::test]
+async fn lists_count_no_whole_catalog() {
+    let site = Site::open().await;
+    for number in 0..limits::UI_PROXIES_COUNTED_MAX {
+        let body = format!(
+            r#"{{"Node": "host-{}", "Address": "10.0.0.1", "Service": {{"Kind": "connect-proxy", "Port": 21000,
+                "ID": "p{number}", "Service": "proxy", "Proxy": {{"DestinationServiceName": "big"}}}}}}"#,
+            number / 100
+        );
+        site.put("/v1/catalog/register", body).await;
+    }
+    // Only the first eight neighbours are drawn.
+    site.proxy("hub", &["a1", "a2", "a3", "a4", "a5", "a6", "a7", "a8", "big"]).await;
+    assert_eq!(
+        rows(&site.page("proxies", None).await, "proxies"),
+        ["passing | big | 10000 passing", "not counted | hub | see its topology"]
+    );
+    let upstreams = rows(&site.page("services/hub/topology", None).await, "upstreams");
+    assert!(upstreams[8].starts_with("big not counted |"), "{upstreams:?}");
 }

@@ -3,16 +3,23 @@
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
+use std::{sync::Arc, time::Duration};
+
 use axum::{body::Body, response::Response};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use spine_core::{
-    AccessBootstrap, Command, GovernanceChange, Guard, Index, Put, Repeat,
+    AccessBootstrap, Command, GovernanceChange, Guard, Index, Member, MemberReport, MemberStatus, NodeName,
+    Put, Repeat,
     access::{Mode, Token},
     limits::VALUE_BYTES_MAX,
 };
 use spine_fixtures::governed::Governed;
-use spine_registry::{Registry, access::hash_secret};
+use spine_registry::{
+    Registry,
+    access::hash_secret,
+    overview::{Backups, Upkeep},
+};
 use tower::ServiceExt;
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
@@ -135,6 +142,60 @@ async fn the_login_form_replaces_pages_that_need_a_credential() {
     let shown = overview(cookie).await;
     assert!(shown.contains("Logged in as") && shown.contains("no service that you may read"), "{shown}");
     assert!(overview(&format!("{cookie}-forged")).await.contains("Log in again"));
+}
+
+#[tokio::test]
+async fn a_login_returns_to_the_filtered_page() {
+    let site = Governed::start(Mode::All, false).await;
+    site.token("photo", "app/photo/").await;
+    let form = page(&site, "dc1/search?q=a+b&token=photo").await;
+    assert!(form.contains(r#"name="next" value="search?q=a+b""#), "{form}");
+    let login = send(&site, "dc1/login", &[], Some("credential=photo&next=search%3Fq%3Da%0Ab%26x%3D1")).await;
+    assert_eq!(login.headers()["location"], "/ui/dc1/search?q=a%0Ab");
+}
+
+#[tokio::test]
+async fn overdue_backups_reach_the_top_of_the_overview() {
+    struct Overdue;
+    impl spine_ui::Host for Overdue {
+        fn disk_space(&self) -> Option<(u64, u64)> {
+            None
+        }
+        fn upkeep(&self) -> Option<Upkeep> {
+            let every = Duration::from_hours(1);
+            let backups = Some(Backups { every, age: Some(every * 5), is_failing: false });
+            Some(Upkeep { backups, ..Upkeep::default() })
+        }
+    }
+    let router = spine_ui::router_with_host(open().await.local, Some(Arc::new(Overdue)));
+    let shown = text(router.oneshot(Request::get("/ui/").body(Body::empty()).unwrap()).await.unwrap()).await;
+    let verdict = shown.lines().find(|line| line.contains("verdict warning")).unwrap_or_default();
+    assert!(verdict.contains("Backups: "), "{shown}");
+}
+
+#[tokio::test]
+async fn no_server_is_called_the_leader_without_a_majority() {
+    let site = open().await;
+    let name = |id| NodeName::parse(&format!("n{id}")).unwrap();
+    for id in [1, 2] {
+        site.apply(Command::MemberUp(Member {
+            name: name(id),
+            id,
+            node_uuid: format!("00000000-0000-4000-8000-00000000000{id}").into(),
+            host: format!("n{id}.example").into(),
+            peer_address: format!("n{id}.example:8300").into(),
+            http_address: format!("n{id}.example:8500").into(),
+            grpc_address: "".into(),
+            version: "0.1.0".into(),
+            rules: spine_core::RULES_KNOWN,
+        }))
+        .await;
+    }
+    assert!(page(&site, "dc1/cluster").await.contains(">leader<"));
+    site.apply(Command::MemberStatus(MemberReport { name: name(2), id: 2, status: MemberStatus::Failed }))
+        .await;
+    let shown = page(&site, "dc1/cluster").await;
+    assert!(!shown.contains(">leader<") && shown.contains("none with a healthy majority"), "{shown}");
 }
 
 #[tokio::test]

@@ -42,12 +42,16 @@
 
   const load = async () => {
     const answer = await fetch(location.href, { signal: AbortSignal.timeout(SILENCE_MS) });
-    const fresh = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("content");
+    const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+    // The login form has another frame.
+    if (page.body.classList.contains("login")) return location.reload();
+    const fresh = page.getElementById("content");
     const focused = document.activeElement;
     const rows = (root) => [...root.querySelectorAll("details")];
     const opened = new Set(rows(content).filter((row) => row.open).map((row) => row.dataset.key));
     for (const row of rows(fresh)) row.open = opened.has(row.dataset.key);
     update(content, fresh);
+    update(document.getElementById("actions"), page.getElementById("actions"));
     loaded = Date.now();
     // The row with the focus may have moved.
     const target = (element) => element.href ?? element.parentElement?.dataset.key;

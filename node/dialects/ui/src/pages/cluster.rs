@@ -27,16 +27,25 @@ pub(super) fn overview(visit: &Visit, report: Option<&ServersReport>) -> PageRes
         headline: capitalized(&cluster.text),
         detail: text(format!("{}.", capitalized(&restart.text))).into(),
     }));
+    // A leader that has lost its majority still answers, and calls itself the leader.
+    let leader = status.leader.as_ref().filter(|_| cluster.status != Some(Status::Critical));
     page.heading("Servers");
-    add_servers(&mut page, visit, &visit.ask(&Members)?, report.unwrap_or(&ServersReport::default()));
+    add_servers(
+        &mut page,
+        visit,
+        &visit.ask(&Members)?,
+        report.unwrap_or(&ServersReport::default()),
+        leader.is_some(),
+    );
     page.half_heading("Replicated state");
     page.facts([
         (
             "Leader",
-            status
-                .leader
-                .as_ref()
-                .map_or_else(|| Piece::Health(Status::Critical, "none".into()), node_link)
+            leader
+                .map_or_else(
+                    || Piece::Health(Status::Critical, "none with a healthy majority".into()),
+                    node_link,
+                )
                 .into(),
         ),
         ("Term", text(status.term).into()),
@@ -64,7 +73,13 @@ pub(super) fn overview(visit: &Visit, report: Option<&ServersReport>) -> PageRes
     Ok(page)
 }
 
-fn add_servers(page: &mut Page, visit: &Visit, members: &[MemberView], report: &ServersReport) {
+fn add_servers(
+    page: &mut Page,
+    visit: &Visit,
+    members: &[MemberView],
+    report: &ServersReport,
+    has_leader: bool,
+) {
     let newest = report.servers.iter().filter_map(|server| server.last_log).max().unwrap_or(0);
     let columns = ["State", "Server", "Role", "Address", "Release", "Log", "Lag", "Last contact", "Action"];
     page.table(visit, "servers", columns, members, |MemberView { member, liveness, .. }| {
@@ -76,6 +91,7 @@ fn add_servers(page: &mut Page, visit: &Visit, members: &[MemberView], report: &
             None => (Status::Warning, "unknown"),
         };
         let role = reported.map(|server| match (server.leads, server.votes) {
+            (_, true) if !has_leader => "voter",
             (true, _) => "leader",
             (false, true) => "follower",
             (false, false) => "learner",

@@ -32,7 +32,7 @@ pub(crate) fn or_login(visit: &Visit, page: Page) -> Page {
     {
         return page;
     }
-    let login = Page { code: page.code, ..login_before(&visit.path.to_string()) };
+    let login = Page { code: page.code, ..login_before(&visit.filtered_address()) };
     match visit.view.explain(&Need::all(Access::Read, Resource::Service)).reason {
         Reason::Open | Reason::Granted | Reason::Denied | Reason::NoRule => page,
         Reason::NoCredential => login,

@@ -1,6 +1,6 @@
 //! Rows of instances, and the page of one instance.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use spine_core::{Check, Endpoint, InstanceHealth, InstanceKey, ServiceName, Status};
 use spine_registry::history;
@@ -24,12 +24,25 @@ use crate::{
 const DETAILS_SHOWN: usize = 12;
 
 /// Instance with the sidecar through which the mesh reaches it.
-pub(super) struct Served<'a> {
+pub(super) struct InstanceWithSidecar<'a> {
     pub(super) endpoint: &'a Endpoint,
     pub(super) sidecar: Option<&'a Endpoint>,
 }
 
-impl Served<'_> {
+impl<'a> InstanceWithSidecar<'a> {
+    /// Joins each instance of a service with the proxy that names it.
+    pub(super) fn all(endpoints: &'a [Endpoint], proxies: &'a [Endpoint]) -> Vec<Self> {
+        let by_instance = |sidecar: &'a Endpoint| {
+            Some(((&sidecar.node.name, &*sidecar.instance.details.proxy.as_ref()?.destination_id), sidecar))
+        };
+        let sidecars: BTreeMap<_, _> = proxies.iter().filter_map(by_instance).collect();
+        let joined = |endpoint: &'a Endpoint| Self {
+            endpoint,
+            sidecar: sidecars.get(&(&endpoint.node.name, endpoint.instance.service.id.as_str())).copied(),
+        };
+        endpoints.iter().map(joined).collect()
+    }
+
     pub(super) fn status(&self) -> Status {
         self.endpoint.status().max(self.sidecar.map_or(Status::Passing, Endpoint::status))
     }
@@ -50,7 +63,7 @@ impl Served<'_> {
 }
 
 /// Adds one row for each instance, the least healthy first.
-pub(super) fn add_rows(page: &mut Page, visit: &Visit, mut instances: Vec<Served<'_>>) {
+pub(super) fn add_rows(page: &mut Page, visit: &Visit, mut instances: Vec<InstanceWithSidecar<'_>>) {
     instances.sort_by_cached_key(|instance| Reverse(instance.status()));
     page.heading("Instances");
     page.paged(visit, "instances", &instances, |shown| {
@@ -58,8 +71,8 @@ pub(super) fn add_rows(page: &mut Page, visit: &Visit, mut instances: Vec<Served
     });
 }
 
-fn row(visit: &Visit, instance: &Served<'_>) -> FoldedRow {
-    let Served { endpoint, sidecar } = *instance;
+fn row(visit: &Visit, instance: &InstanceWithSidecar<'_>) -> FoldedRow {
+    let InstanceWithSidecar { endpoint, sidecar } = *instance;
     let service = &endpoint.instance.service;
     let version = service.meta.get("version");
     let mut remarks =

@@ -6,7 +6,7 @@ use spine_core::{
     ConfigEntriesOfKind, ConfigEntry, ConfigKind, DefaultIntention, IntentionsFor, MatchingIntentions,
     ServiceName, Status, StoredRow,
     access::{Access, Need, Resource},
-    mesh::{ANY_SERVICE, Intention},
+    mesh::{ANY_SERVICE, Callers, Intention},
 };
 use spine_registry::mesh::permissions::{self, HeaderCondition, Permission};
 
@@ -16,12 +16,10 @@ use super::{
     topology::topology_link,
 };
 use crate::{
+    limits,
     page::{Line, Page, Piece, cells, code, quiet, shown_rows, text, wrapped},
     visit::Visit,
 };
-
-/// Permissions that one row of the list shows.
-const PERMISSIONS_SHOWN: usize = 8;
 
 /// Decision about the calls from one service to another, the most restrictive first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,22 +67,28 @@ impl Decision {
 }
 
 /// Intentions for the calls to one service.
-pub(super) struct Destination {
-    /// The service's own entry, then the one for all services.
-    entries: Vec<Entry>,
-    /// Decision if no intention matches.
-    default: Decision,
+pub(super) enum Destination {
+    Readable {
+        /// The service's own entry, then the one for all services.
+        entries: Vec<Entry>,
+        /// Decision if no intention matches.
+        default: Decision,
+    },
+    /// The visitor may write the service, and so sees the decisions that its proxies get.
+    Decisions(Callers),
+    Hidden,
 }
 
-struct Entry {
+pub(super) struct Entry {
     row: Arc<StoredRow<ConfigEntry>>,
     /// Decoded when a decision needs them, because an entry may be large.
     permissions: OnceCell<BTreeMap<String, Vec<Permission>>>,
 }
 
 impl Destination {
-    /// Reads the intentions for a service. If the visitor may not, every decision is unknown.
+    /// Reads as much of the intentions for a service as the visitor may.
     pub(super) fn read(visit: &Visit, name: &ServiceName) -> Self {
+        let callers = || visit.ask(&IntentionsFor(name.as_str().into())).ok();
         let read = || {
             let mut rows = visit.ask(&MatchingIntentions::Destination(name.as_str().into())).ok()?;
             rows.sort_by_key(|row| *row.content.name == *ANY_SERVICE);
@@ -94,27 +98,45 @@ impl Destination {
                 rows.truncate(1);
             }
             // This is the default unless an intention is for all sources, and then that one decides.
-            let others = visit.ask(&IntentionsFor(name.as_str().into())).ok()?.others;
+            let others = callers()?.others;
             let entry = |row: Arc<StoredRow<ConfigEntry>>| Entry { permissions: OnceCell::new(), row };
-            Some(Self {
+            Some(Self::Readable {
                 entries: rows.into_iter().map(entry).collect(),
                 default: Decision::of(others, false),
             })
         };
-        let is_readable =
-            visit.view.would_allow(&Need::named(Access::Read, Resource::Intention, name.as_str()));
-        is_readable.then(read).flatten().unwrap_or(Self { entries: Vec::new(), default: Decision::Unknown })
+        let may = |access, resource| visit.view.would_allow(&Need::named(access, resource, name.as_str()));
+        let found = if may(Access::Read, Resource::Intention) {
+            read()
+        } else {
+            may(Access::Write, Resource::Service).then(callers).flatten().map(Self::Decisions)
+        };
+        found.unwrap_or(Self::Hidden)
     }
 
-    /// Services that an intention names as its source.
-    pub(super) fn sources(&self) -> impl Iterator<Item = &str> {
-        let intentions = self.entries.iter().flat_map(|entry| &entry.row.content.intentions);
-        intentions.map(|intention| &*intention.source).filter(|source| *source != ANY_SERVICE)
+    /// Sources that an intention names.
+    pub(super) fn sources(&self) -> Vec<&str> {
+        match self {
+            Self::Readable { entries, .. } => {
+                entries.iter().flat_map(|entry| &entry.row.content.intentions).map(|it| &*it.source).collect()
+            }
+            Self::Decisions(callers) => callers.named.keys().map(|source| &**source).collect(),
+            Self::Hidden => Vec::new(),
+        }
     }
 
     /// Decision about a source, and its reason in words. [`ANY_SERVICE`] stands for those that aren't named.
     pub(super) fn decide(&self, source: &str) -> (Decision, String) {
-        for Entry { row, permissions } in &self.entries {
+        let (entries, default) = match self {
+            Self::Readable { entries, default } => (entries, *default),
+            Self::Decisions(callers) => {
+                let is_named = callers.named.contains_key(&*source.to_ascii_lowercase());
+                let reason = if is_named { "an intention" } else { "an intention for all, or the default" };
+                return (Decision::of(callers.allows(source), false), reason.to_owned());
+            }
+            Self::Hidden => return (Decision::Unknown, "you may not read the intentions".to_owned()),
+        };
+        for Entry { row, permissions } in entries {
             let find = |name| row.content.intentions.iter().find(|it| it.source.eq_ignore_ascii_case(name));
             if let Some(Intention { source, allows, .. }) = find(source).or_else(|| find(ANY_SERVICE)) {
                 let permissions = || permissions.get_or_init(|| permissions::by_source(&row.content));
@@ -123,8 +145,7 @@ impl Destination {
                 return (decision, format!("intention {source} → {}", row.content.name));
             }
         }
-        let is_unknown = self.default == Decision::Unknown;
-        (self.default, if is_unknown { "you may not read the intentions" } else { "the default" }.to_owned())
+        (default, "the default".to_owned())
     }
 }
 
@@ -185,9 +206,10 @@ fn service(visit: &Visit, name: &str) -> Piece {
 }
 
 fn permission_lines(all: &[Permission]) -> Line {
-    let mut lines: Vec<_> = all.iter().take(PERMISSIONS_SHOWN).map(|one| excerpt(&describe(one))).collect();
-    if all.len() > PERMISSIONS_SHOWN {
-        lines.push(format!("and {} more", all.len() - PERMISSIONS_SHOWN));
+    let mut lines: Vec<_> =
+        all.iter().take(limits::UI_PERMISSIONS_MAX).map(|one| excerpt(&describe(one))).collect();
+    if all.len() > limits::UI_PERMISSIONS_MAX {
+        lines.push(format!("and {} more", all.len() - limits::UI_PERMISSIONS_MAX));
     }
     lines.push("other requests: the default".into());
     wrapped(lines.join("\n")).into()

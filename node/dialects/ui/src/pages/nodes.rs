@@ -6,7 +6,7 @@ use spine_core::{AllChecks, EndpointsOn, InstanceHealth, NodeChecks, NodeName, N
 
 use super::{
     PageResult,
-    instances::{self, Served},
+    instances::{self, InstanceWithSidecar},
     parts::{self, Search, Tally, below, first_tags, missing, node_link, pairs},
 };
 use crate::{
@@ -66,7 +66,8 @@ pub(super) fn one(visit: &Visit, name: &NodeName) -> PageResult {
     ]);
     let endpoints = found.instances.iter().map(|instance| visit.ask(&InstanceHealth(instance.key())));
     let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
-    let instances = endpoints.iter().flatten().map(|endpoint| Served { endpoint, sidecar: None });
+    let instances =
+        endpoints.iter().flatten().map(|endpoint| InstanceWithSidecar { endpoint, sidecar: None });
     instances::add_rows(&mut page, visit, instances.collect());
     let checks = visit.ask(&NodeChecks(found.node.name.clone()))?;
     parts::checks(&mut page, visit, checks.iter().map(|view| &view.check).collect());

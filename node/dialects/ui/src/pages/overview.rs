@@ -9,7 +9,8 @@ use spine_registry::{
 use super::{
     PageResult, changes,
     parts::{Tally, capitalized, counted, excerpt, node_link, service_link},
-    services::{self, Listed},
+    services::{self, ServiceWithSidecars},
+    topology::may_read_service,
 };
 use crate::{
     chart::Chart,
@@ -32,8 +33,8 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
         page.paragraph(quiet("There is no service that you may read."));
         return Ok(page);
     }
-    let services = Listed::all(&summaries);
-    let by_service = Tally::of(services.iter().map(Listed::status));
+    let services = ServiceWithSidecars::all(&summaries);
+    let by_service = Tally::of(services.iter().map(ServiceWithSidecars::status));
     let by_instance = Tally::sum(summaries.iter().map(Tally::of_service));
 
     page.blocks.push(Block::Verdict(verdict(&overview, by_service)));
@@ -84,20 +85,24 @@ fn verdict(overview: &Overview, services: Tally) -> Verdict {
         (_, 0) => (Some(Status::Critical), format!("{} down", counted(down, "service"))),
         _ => (Some(Status::Critical), format!("{} down, {degraded} degraded", counted(down, "service"))),
     };
-    // A cluster that can't write, or an expired certificate, mustn't hide behind healthy services.
-    let mut findings = [&overview.cluster].into_iter().chain(&overview.upkeep);
-    let urgent = findings.find(|finding| finding.status == Some(Status::Critical));
-    if let Some(finding) = urgent.filter(|_| status != Some(Status::Critical)) {
-        let detail = text(headline).into();
-        return Verdict { status: finding.status, headline: capitalized(&finding.text), detail };
+    // A cluster that can't write, or an expiring certificate, mustn't hide behind healthy services.
+    let upkeep = overview.upkeep.iter().filter(|finding| finding.status > Some(Status::Passing));
+    let mut findings = vec![(overview.cluster.status, capitalized(&overview.cluster.text))];
+    findings.extend(upkeep.map(|it| (it.status, format!("{}: {}", capitalized(it.subject), it.text))));
+    let urgent = findings.iter().find(|(own, _)| *own == Some(Status::Critical));
+    if let Some((own, sentence)) = urgent.filter(|_| status != Some(Status::Critical)) {
+        return Verdict { status: *own, headline: sentence.clone(), detail: text(headline).into() };
     }
-    let sentence = capitalized(&overview.cluster.text);
-    match overview.cluster.status.filter(|own| *own != Status::Passing) {
-        Some(own) => {
-            Verdict { status: status.max(Some(own)), headline, detail: Piece::Health(own, sentence).into() }
-        }
-        None => Verdict { status, headline, detail: text(sentence).into() },
+    let mut verdict = Verdict { status, headline, detail: Line::default() };
+    for (own, sentence) in findings {
+        let problem = own.filter(|own| *own != Status::Passing);
+        verdict.status = verdict.status.max(problem);
+        verdict
+            .detail
+            .0
+            .push(problem.map_or_else(|| text(&sentence), |own| Piece::Health(own, sentence.clone())));
     }
+    verdict
 }
 
 fn state_of(finding: &Finding) -> Line {
@@ -129,7 +134,8 @@ fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
         (Some(service), Some(id)) => {
             let key = InstanceKey { node: failure.node.clone(), id: id.clone() };
             // The right to a service shows the failures of its sidecars, but not their pages.
-            let is_readable = matches!(visit.ask(&spine_core::InstanceHealth(key.clone())), Ok(Some(_)));
+            let is_readable =
+                failure.instance_service.as_ref().is_some_and(|own| may_read_service(visit, own));
             let instance =
                 if is_readable { link(id, PagePath::Instance(service.clone(), key)) } else { text(id) };
             vec![service_link(service), quiet("›"), instance, quiet(format!("on {}", failure.node))]

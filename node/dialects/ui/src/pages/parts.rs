@@ -1,6 +1,12 @@
 //! Parts that several pages have: searches, counts by health, links, and the table of checks.
 
-use std::{cmp::Reverse, collections::BTreeMap, fmt::Display, iter, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    iter,
+    sync::Arc,
+};
 
 use http::StatusCode;
 use spine_core::{Check, Endpoint, Key, LeaseId, Node, NodeName, ServiceName, ServiceSummary, Status};
@@ -22,7 +28,7 @@ const WORDS_MAX: usize = 8;
 
 /// Words that a row must contain, in any case, and the status that it must have.
 pub(super) struct Search {
-    words: Vec<String>,
+    words: BTreeSet<String>,
     status: Option<Status>,
 }
 
@@ -42,7 +48,7 @@ impl Search {
         }
     }
 
-    /// The same, with a choice of the status.
+    /// Like [`on`](Self::on), with a choice of the status.
     pub(super) fn with_status(page: &mut Page, visit: &Visit, label: &'static str) -> Self {
         let search = Self::on(page, visit, label);
         let choice = Input::Choice(["any"].into_iter().chain(STATUSES.map(Status::as_str)).collect());

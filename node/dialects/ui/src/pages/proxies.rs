@@ -10,12 +10,10 @@ use super::{
     topology::{may_read_service, topology_link},
 };
 use crate::{
+    limits,
     page::{Page, cells, code, health, quiet, text},
     visit::Visit,
 };
-
-/// Number of proxies after which a list counts no further service, so that it never reads a whole catalog.
-const PROXIES_COUNTED: usize = 10_000;
 
 /// Lists the services that have proxies, by name. Health is read only for the rows that are shown.
 pub(super) fn list(visit: &Visit) -> PageResult {
@@ -31,7 +29,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     }
     let counted = Cell::new(0);
     page.table(visit, "proxies", ["State", "Service", "Proxies", "Upstreams"], &services, |name| {
-        if counted.get() >= PROXIES_COUNTED {
+        if counted.get() >= limits::UI_PROXIES_COUNTED_MAX {
             return cells![
                 quiet("not counted"),
                 topology_link(visit, name),

@@ -5,7 +5,7 @@ use spine_core::{Key, KeyNames, Nodes, ServiceSummaries};
 use super::{
     PageResult,
     parts::{Search, first_tags, key_link, node_link, pairs},
-    services::{self, Listed},
+    services::{self, ServiceWithSidecars},
 };
 use crate::{
     page::{Page, cells, code, quiet},
@@ -19,11 +19,11 @@ pub(super) fn page(visit: &Visit) -> PageResult {
         page.paragraph(quiet("Type a part of a name, a tag or an address into the search field."));
         return Ok(page);
     }
-    let summaries = visit.ask(&ServiceSummaries)?.services;
-    let services = services::found(visit, &search, &Listed::all(&summaries))?;
+    let summaries = visit.view.ask(&ServiceSummaries)?;
+    let services = services::found(visit, &search, &ServiceWithSidecars::all(&summaries.value.services))?;
     if !services.is_empty() {
         page.heading("Services");
-        services::add_table(&mut page, visit, services);
+        services::add_table(&mut page, visit, services, summaries.is_restricted);
     }
     let mut nodes = visit.ask(&Nodes)?;
     nodes.retain(|node| search.finds_node(node));

@@ -1,18 +1,18 @@
 //! Page of one service: its state and traffic, what has changed, its instances, and its neighbours.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::cmp::Reverse;
 
 use spine_core::{Endpoint, MeshEndpoints, ServiceHealth, ServiceName, ServiceSummary, Status};
 use spine_registry::{
-    history::{self, ChangeKind, Described, History},
-    shares::{self, ShareSource},
+    history::{self, Described, History},
+    shares::ShareSource,
 };
 
 use super::{
     PageResult, changes,
-    instances::{self, Served, check_line},
+    instances::{self, InstanceWithSidecar, check_line},
     parts::{Tally, below, counted, excerpt, instance_link, missing},
-    services::share_bar,
+    services::{known_shares, share_bar},
     topology,
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Changes that the timeline lists until the reader asks for more. Its drawing has all.
+/// Changes that the timeline lists until the reader asks for more. Its drawing has all that were read.
 const CHANGES_SHOWN: usize = 6;
 /// Shares that are named in large type.
 const SHARES_SHOWN: usize = 4;
@@ -40,13 +40,17 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
         }
         return Ok(missing(page, "service"));
     };
-    let proxies = visit.ask(&MeshEndpoints(name.clone()))?;
-    let instances = with_sidecars(&endpoints, &proxies);
-    let tally = Tally::of(instances.iter().map(Served::status));
+    let proxies = visit.view.ask(&MeshEndpoints(name.clone()))?;
+    let instances = InstanceWithSidecar::all(&endpoints, &proxies.value);
+    let tally = Tally::of(instances.iter().map(InstanceWithSidecar::status));
     page.actions = vec![button("Topology", PagePath::Topology(name.clone()))];
     let verdict = verdict(visit, tally, &instances);
-    let doubt = doubt(name, &proxies, is_partial).filter(|_| verdict.status == Some(Status::Passing));
-    page.blocks.push(Block::Verdict(doubt.unwrap_or(verdict)));
+    let doubt = doubt(name, &proxies.value, is_partial).filter(|_| verdict.status == Some(Status::Passing));
+    let mut verdict = doubt.unwrap_or(verdict);
+    verdict.detail.0.extend(
+        is_partial.then(|| text("Other instances are hidden, because you may not read their nodes.")),
+    );
+    page.blocks.push(Block::Verdict(verdict));
 
     let sidecars = Tally::of(instances.iter().filter_map(|instance| instance.sidecar).map(Endpoint::status));
     let mut figures =
@@ -54,29 +58,17 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     figures.extend(
         (sidecars.total() > 0).then(|| Figure::new("Sidecars", text(sidecars.total()), sidecars.with_bar())),
     );
-    figures.extend(traffic(visit, &summary));
+    figures.extend(traffic(visit, &summary, is_partial));
     page.blocks.push(Block::Figures(figures));
 
     add_timeline(&mut page, visit, &history?);
     instances::add_rows(&mut page, visit, instances);
-    topology::neighbours(&mut page, visit, name);
+    topology::neighbours(&mut page, visit, name, &proxies);
     Ok(page)
 }
 
-fn with_sidecars<'a>(endpoints: &'a [Endpoint], proxies: &'a [Endpoint]) -> Vec<Served<'a>> {
-    let by_instance = |sidecar: &'a Endpoint| {
-        Some(((&sidecar.node.name, &*sidecar.instance.details.proxy.as_ref()?.destination_id), sidecar))
-    };
-    let sidecars: BTreeMap<_, _> = proxies.iter().filter_map(by_instance).collect();
-    let served = |endpoint: &'a Endpoint| Served {
-        endpoint,
-        sidecar: sidecars.get(&(&endpoint.node.name, endpoint.instance.service.id.as_str())).copied(),
-    };
-    endpoints.iter().map(served).collect()
-}
-
 /// State of the service, with the worst check of its worst instance.
-fn verdict(visit: &Visit, tally: Tally, instances: &[Served<'_>]) -> Verdict {
+fn verdict(visit: &Visit, tally: Tally, instances: &[InstanceWithSidecar<'_>]) -> Verdict {
     let worst = instances.iter().min_by_key(|instance| Reverse(instance.status()));
     let Some(worst) = worst.filter(|worst| worst.status() != Status::Passing) else {
         let held = instances.iter().filter(|instance| instance.endpoint.held).count();
@@ -127,12 +119,12 @@ fn doubt(name: &ServiceName, proxies: &[Endpoint], is_partial: bool) -> Option<V
     is_partial.then(|| Verdict {
         status: None,
         headline: "The instances that you may read are passing".to_owned(),
-        detail: text("Others are hidden, because you may not read their nodes.").into(),
+        detail: Line::default(),
     })
 }
 
-fn traffic(visit: &Visit, summary: &ServiceSummary) -> Option<Figure> {
-    let shares = shares::of(&visit.view, summary)?;
+fn traffic(visit: &Visit, summary: &ServiceSummary, is_partial: bool) -> Option<Figure> {
+    let shares = known_shares(visit, summary, is_partial)?;
     let source = match shares.source {
         ShareSource::Split => "By the split of the traffic in the mesh",
         ShareSource::Resolver => "By the resolver of the service in the mesh",
@@ -143,18 +135,20 @@ fn traffic(visit: &Visit, summary: &ServiceSummary) -> Option<Figure> {
     named.extend(
         shares.shares.len().checked_sub(SHARES_SHOWN).filter(|more| *more > 0).map(|more| format!("+{more}")),
     );
-    Some(Figure::new("Traffic", text(named.join(" · ")), Line::from([share_bar(&shares), quiet(source)])))
+    let scope = if shares.has_routes { ", for the requests that no route takes" } else { "" };
+    let detail = [share_bar(&shares), quiet(format!("{source}{scope}"))];
+    Some(Figure::new("Traffic", text(named.join(" · ")), detail))
 }
 
 fn add_timeline(page: &mut Page, visit: &Visit, history: &History) {
     page.heading("Timeline");
     let mark = |change: &Described| {
-        let status = if let ChangeKind::Status(status) = change.kind { Some(status) } else { None };
+        let status = changes::new_status(change);
         change.time.map(|wall| (wall, status, format!("{wall}: {}", excerpt(&change.sentence.to_string()))))
     };
-    page.blocks.extend(
-        Lanes::new(history.changes.iter().filter_map(mark).collect(), visit.view.wall()).map(Block::Lanes),
-    );
+    let marks = history.changes.iter().filter_map(mark).collect();
+    let lanes = Lanes::new(marks, history.complete_since, visit.view.wall());
+    page.blocks.extend(lanes.map(Block::Lanes));
     let limit = if visit.field("timeline") == "all" { limits::UI_ROWS_MAX } else { CHANGES_SHOWN };
     changes::add(page, visit, history, limit);
     if let Some(more) = history.changes.len().checked_sub(limit).filter(|more| *more > 0) {
@@ -162,5 +156,9 @@ fn add_timeline(page: &mut Page, visit: &Visit, history: &History) {
             format!("Show {}", counted(more, "earlier change")),
             visit.with_field("timeline", "all"),
         ));
+    } else if history.changes.len() >= limits::UI_ROWS_MAX {
+        page.paragraph(quiet(format!(
+            "These are the newest {limit} changes. \"spine service history --limit\" lists more."
+        )));
     }
 }

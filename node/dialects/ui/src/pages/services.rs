@@ -12,7 +12,7 @@ use spine_core::{
 };
 use spine_registry::{
     Error,
-    shares::{self, Shares},
+    shares::{self, ShareSource, Shares},
 };
 
 use super::{
@@ -30,12 +30,12 @@ const SHARE_CLASSES: [&str; 4] = ["share-0", "share-1", "share-2", "share-3"];
 
 /// Service with its sidecars, which the catalog has as a service of their own.
 #[derive(Clone, Copy)]
-pub(super) struct Listed<'a> {
+pub(super) struct ServiceWithSidecars<'a> {
     pub(super) own: &'a ServiceSummary,
     sidecars: Option<&'a ServiceSummary>,
 }
 
-impl<'a> Listed<'a> {
+impl<'a> ServiceWithSidecars<'a> {
     /// Joins each service with the one that has the default name of its sidecars.
     pub(super) fn all(summaries: &'a [ServiceSummary]) -> Vec<Self> {
         let by_owner = |summary: &'a ServiceSummary| {
@@ -55,8 +55,11 @@ impl<'a> Listed<'a> {
 
     /// Health of the instances or of their sidecars, whichever is worse.
     pub(super) fn status(&self) -> Status {
-        let own = Tally::of_service(self.own).status();
-        self.sidecars.map_or(own, |sidecars| own.max(Tally::of_service(sidecars).status()))
+        let own = Tally::of_service(self.own);
+        let sidecars = self.sidecars.map(Tally::of_service).unwrap_or_default();
+        // Failing sidecars don't take down the instances that have none.
+        let worst = if sidecars.total() < own.total() { Status::Warning } else { Status::Critical };
+        own.status().max(sidecars.status().min(worst))
     }
 
     fn summaries(&self) -> impl Iterator<Item = &'a ServiceSummary> + use<'a> {
@@ -69,22 +72,30 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     let mut page = Page::new("Services");
     let search = Search::with_status(&mut page, visit, "Name, tag or node");
     let answer = visit.view.ask(&ServiceSummaries)?;
-    let all = Listed::all(&answer.value.services);
+    let all = ServiceWithSidecars::all(&answer.value.services);
     let services = found(visit, &search, &all)?;
 
-    let by_status = Tally::of(services.iter().map(Listed::status)).pieces();
+    let by_status = Tally::of(services.iter().map(ServiceWithSidecars::status)).pieces();
     let hidden = answer.is_restricted.then(|| quiet("Others are hidden, because you may not read them."));
     page.paragraph(
         [quiet(format!("{} of {}", services.len(), all.len()))].into_iter().chain(by_status).chain(hidden),
     );
-    add_table(&mut page, visit, services);
+    add_table(&mut page, visit, services, answer.is_restricted);
     if !answer.is_restricted {
         add_first_step(&mut page, visit, &all)?;
     }
     Ok(page)
 }
 
-pub(super) fn add_table(page: &mut Page, visit: &Visit, mut services: Vec<Listed<'_>>) {
+/// `is_restricted` is that of the answer from which the services come.
+pub(super) fn add_table(
+    page: &mut Page,
+    visit: &Visit,
+    mut services: Vec<ServiceWithSidecars<'_>>,
+    is_restricted: bool,
+) {
+    // A service that is listed lacks instances only if nodes are hidden.
+    let is_partial = is_restricted && !visit.view.would_allow(&Need::all(Access::Read, Resource::Node));
     services.sort_by_key(|service| Reverse(service.status()));
     let columns = ["State", "Service", "Instances", "Sidecars", "Traffic", "Tags"];
     page.table(visit, "services", columns, &services, |service| {
@@ -93,19 +104,30 @@ pub(super) fn add_table(page: &mut Page, visit: &Visit, mut services: Vec<Listed
             service_link(&service.own.name),
             Tally::of_service(service.own).with_bar(),
             service.sidecars.map(Tally::of_service).unwrap_or_default().pieces(),
-            shares::of(&visit.view, service.own).map(|shares| traffic(&shares)).unwrap_or_default(),
+            known_shares(visit, service.own, is_partial).map(|shares| traffic(&shares)).unwrap_or_default(),
             first_tags(&service.own.tags)
         ]
     });
 }
 
+/// Shares of a service. The weights of a part of its instances don't tell them.
+pub(super) fn known_shares(visit: &Visit, service: &ServiceSummary, is_partial: bool) -> Option<Shares> {
+    let shares = shares::of(&visit.view, &visit.status.datacenter, service)?;
+    (!is_partial || shares.source != ShareSource::Weights).then_some(shares)
+}
+
 /// Shares with their source. A single target gets everything, whatever decides that.
 fn traffic(shares: &Shares) -> Line {
-    if let [only] = &shares.shares[..] {
-        return first_tags([&only.target]);
-    }
-    let mut line = first_tags(&shares.shares);
-    line.0.push(quiet(format!("by {}", shares.source.as_str())));
+    let mut line = if let [only] = &shares.shares[..] {
+        first_tags([&only.target])
+    } else {
+        first_tags(&shares.shares)
+            .0
+            .into_iter()
+            .chain([quiet(format!("by {}", shares.source.as_str()))])
+            .collect()
+    };
+    line.0.extend(shares.has_routes.then(|| quiet("unless routed")));
     line
 }
 
@@ -120,8 +142,8 @@ pub(super) fn share_bar(shares: &Shares) -> Piece {
 pub(super) fn found<'a>(
     visit: &Visit,
     search: &Search,
-    all: &[Listed<'a>],
-) -> Result<Vec<Listed<'a>>, Error> {
+    all: &[ServiceWithSidecars<'a>],
+) -> Result<Vec<ServiceWithSidecars<'a>>, Error> {
     let mut services: Vec<_> =
         all.iter().filter(|service| search.allows(service.status())).copied().collect();
     let on_nodes = by_word_in_node(visit, search)?;
@@ -150,17 +172,26 @@ fn by_word_in_node<'a>(
     }
     for node in visit.ask(&Nodes)? {
         let name = node.name.as_str().to_lowercase();
-        for word in search.words().filter(|word| name.contains(word)) {
-            let found = visit.ask(&NodeServices { node: node.name.as_str().into() })?;
-            let instances = found.iter().flat_map(|found| &found.instances);
-            services.entry(word).or_default().extend(instances.map(|row| row.service.name.folded()));
+        let words: Vec<_> = search.words().filter(|word| name.contains(word)).collect();
+        if words.is_empty() {
+            continue;
+        }
+        let found = visit.ask(&NodeServices { node: node.name.as_str().into() })?;
+        let instances = found.iter().flat_map(|found| &found.instances);
+        let names: BTreeSet<_> = instances.map(|row| row.service.name.folded()).collect();
+        for word in words {
+            services.entry(word).or_default().extend(names.iter().cloned());
         }
     }
     Ok(services)
 }
 
 /// Shows how to register the first service, if there is none.
-pub(super) fn add_first_step(page: &mut Page, visit: &Visit, all: &[Listed<'_>]) -> Result<(), Error> {
+pub(super) fn add_first_step(
+    page: &mut Page,
+    visit: &Visit,
+    all: &[ServiceWithSidecars<'_>],
+) -> Result<(), Error> {
     let sees_all = visit.view.would_allow(&Need::all(Access::Read, Resource::Service));
     if !sees_all || all.iter().any(|service| service.own.name.as_str() != "consul") {
         return Ok(());

@@ -3,13 +3,14 @@
 mod calls;
 
 use spine_core::{
-    Endpoint, MeshEndpoints, ServiceHealth, ServiceName, Status,
+    Answer, Endpoint, MeshEndpoints, ServiceHealth, ServiceName, Status,
     access::{Access, Need, Resource},
 };
 
 use self::calls::{Call, Neighbours};
 use super::{
     PageResult,
+    instances::InstanceWithSidecar,
     parts::{STATUSES, Tally, below, first_tags, service_link},
     proxies,
 };
@@ -32,8 +33,7 @@ pub(super) fn page(visit: &Visit, name: &ServiceName) -> PageResult {
     }
     let proxies = visit.view.ask(&MeshEndpoints(name.clone()))?;
     let callers = calls::callers(visit, name);
-    let mut upstreams = calls::upstreams(visit, name, &proxies.value);
-    upstreams.is_restricted |= proxies.is_restricted;
+    let upstreams = calls::upstreams(visit, name, &proxies);
 
     let shares = calls::targets(visit, name).into_iter().filter_map(|(service, words)| {
         if service == name.folded() { words } else { Some(format!("{service}: {}", words?)) }
@@ -53,11 +53,14 @@ pub(super) fn page(visit: &Visit, name: &ServiceName) -> PageResult {
 }
 
 /// Adds the callers and the upstreams to the page of a service. It reads no instances of the neighbours.
-pub(super) fn neighbours(page: &mut Page, visit: &Visit, name: &ServiceName) {
+pub(super) fn neighbours(
+    page: &mut Page,
+    visit: &Visit,
+    name: &ServiceName,
+    proxies: &Answer<Vec<Endpoint>>,
+) {
     add_callers(page, visit, name, &calls::callers(visit, name), &[]);
-    let proxies = visit.view.ask(&MeshEndpoints(name.clone())).ok();
-    let mut upstreams = calls::upstreams(visit, name, proxies.as_ref().map_or(&[], |answer| &answer.value));
-    upstreams.is_restricted |= proxies.is_none_or(|answer| answer.is_restricted);
+    let upstreams = calls::upstreams(visit, name, proxies);
     if !upstreams.calls.is_empty() || upstreams.is_restricted {
         add_upstreams(page, visit, name, &upstreams, &[]);
     }
@@ -157,37 +160,40 @@ fn side(visit: &Visit, all: &Neighbours) -> Side {
     }
 }
 
-/// Box of a service. Its health is that of its proxies, where calls arrive, unless it has none or its
-/// instances are worse.
+/// Box of a service, with the state that its own page has. Without instances it has that of its proxies.
 fn vertex(visit: &Visit, name: &ServiceName) -> Vertex {
     let unknown = Vertex { name: name.to_string(), state: "state unknown".into(), ..Vertex::default() };
     if !may_read_service(visit, name) {
         return unknown;
     }
     let unknown = Vertex { address: Some(PagePath::Topology(name.clone()).to_string()), ..unknown };
-    let proxies = visit.view.ask(&MeshEndpoints(name.clone()));
-    let is_outside = proxies.as_ref().is_ok_and(|answer| answer.value.is_empty() && !answer.is_restricted);
-    let instances = visit.view.ask(&ServiceHealth(name.clone()));
-    let [of_instances, of_proxies] =
-        [&instances, &proxies].map(|all| all.iter().flat_map(|all| &all.value).map(Endpoint::status).max());
-    let answer = if is_outside || of_instances > of_proxies { instances } else { proxies };
-    match answer {
-        Ok(answer) if answer.is_restricted => unknown,
-        Ok(answer) if answer.value.is_empty() => Vertex { state: "no instance".into(), ..unknown },
-        Ok(answer) => Vertex {
-            status: Some(Tally::of(answer.value.iter().map(Endpoint::status)).status()),
-            state: format!("{}{}", counts(&answer.value), if is_outside { ", no proxy" } else { "" }),
-            ..unknown
-        },
-        Err(_) => unknown,
-    }
+    let complete =
+        |answer: Result<Answer<Vec<Endpoint>>, _>| answer.ok().filter(|answer| !answer.is_restricted);
+    let instances = complete(visit.view.ask(&ServiceHealth(name.clone())));
+    let Some((instances, proxies)) = instances.zip(complete(visit.view.ask(&MeshEndpoints(name.clone()))))
+    else {
+        return unknown;
+    };
+    let joined = InstanceWithSidecar::all(&instances.value, &proxies.value);
+    let own = Tally::of(joined.iter().map(InstanceWithSidecar::status));
+    let of_proxies = Tally::of(proxies.value.iter().map(Endpoint::status));
+    let (status, state) = match (own.total(), of_proxies.total()) {
+        (0, 0) => return Vertex { state: "no instance".into(), ..unknown },
+        (0, _) => (of_proxies.status(), counts(of_proxies)),
+        (_, 0) => (own.status(), format!("{}, no proxy", counts(own))),
+        // A proxy need not name an instance.
+        _ if own.status() == Status::Passing && of_proxies.status() != Status::Passing => {
+            (Status::Warning, format!("proxies: {}", counts(of_proxies)))
+        }
+        _ => (own.status(), counts(own)),
+    };
+    Vertex { status: Some(status), state, ..unknown }
 }
 
 /// Number of the instances with the worst status, as in `1 of 3 critical`.
-fn counts(endpoints: &[Endpoint]) -> String {
-    let count = |status| endpoints.iter().filter(|endpoint| endpoint.status() == status).count();
-    let worst = STATUSES.into_iter().find(|status| count(*status) > 0).unwrap_or(Status::Passing);
-    match (count(worst), endpoints.len()) {
+fn counts(tally: Tally) -> String {
+    let worst = STATUSES.into_iter().find(|status| tally.count(*status) > 0).unwrap_or(Status::Passing);
+    match (tally.count(worst), tally.total()) {
         (some, all) if some < all => format!("{some} of {all} {}", worst.as_str()),
         (_, all) => format!("{all} {}", worst.as_str()),
     }

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use spine_core::{
-    ChainOf, DiscoveryChain, Endpoint, MatchingIntentions, ReadableCallers, RegisteredCallers, ServiceName,
+    Answer, DiscoveryChain, Endpoint, ReadableCallers, ReadableDestinations, RegisteredCallers, ServiceName,
     access::{Access, Need, Resource},
     mesh::ANY_SERVICE,
-    stored::{ChainNode, ChainOptions, ServiceTarget},
+    stored::{ChainNode, ServiceTarget},
 };
+use spine_registry::shares;
 
-use super::may_read_service;
 use crate::{
     limits,
     pages::intentions::{Decision, Destination},
@@ -37,7 +37,7 @@ pub(super) struct Call {
     pub(super) reason: String,
     /// True if a proxy has the upstream, false if only an intention names the call.
     pub(super) is_configured: bool,
-    /// Ways by which requests reach an upstream, unless they all go straight to it.
+    /// Branches by which requests reach an upstream, unless they all go straight to it.
     pub(super) shares: Vec<String>,
 }
 
@@ -54,15 +54,16 @@ pub(super) fn callers(visit: &Visit, name: &ServiceName) -> Neighbours {
         let is_configured = service.is_some_and(|service| configured.contains(service));
         Call { service: service.cloned(), decision, reason, is_configured, shares: Vec::new() }
     };
-    let mut callers = Neighbours::of(&configured, intentions.sources(), |service| call(Some(service)));
+    let mut callers =
+        Neighbours::of(&configured, intentions.sources().into_iter(), |service| call(Some(service)));
     callers.calls.push(call(None));
     Neighbours { is_restricted, ..callers }
 }
 
 /// Services that the proxies of a service call, and those for which an intention names it as the source.
-pub(super) fn upstreams(visit: &Visit, name: &ServiceName, proxies: &[Endpoint]) -> Neighbours {
-    let proxies = proxies.iter().filter_map(|endpoint| endpoint.instance.details.proxy.as_ref());
-    let asked: BTreeSet<_> = proxies.flat_map(|proxy| &proxy.upstreams).map(|it| &*it.service).collect();
+pub(super) fn upstreams(visit: &Visit, name: &ServiceName, proxies: &Answer<Vec<Endpoint>>) -> Neighbours {
+    let settings = proxies.value.iter().filter_map(|endpoint| endpoint.instance.details.proxy.as_ref());
+    let asked: BTreeSet<_> = settings.flat_map(|proxy| &proxy.upstreams).map(|it| &*it.service).collect();
     // Intentions hold for the service at which a request arrives, which may not be the one that was asked for.
     let mut reached = BTreeMap::<_, Vec<_>>::new();
     for upstream in asked.iter().take(NEIGHBOURS_MAX + 1).filter_map(|name| folded(name)) {
@@ -71,13 +72,10 @@ pub(super) fn upstreams(visit: &Visit, name: &ServiceName, proxies: &[Endpoint])
         }
     }
     let is_readable = visit.view.would_allow(&Need::named(Access::Read, Resource::Intention, name.as_str()));
-    let query = MatchingIntentions::Source(name.as_str().into());
-    let entries = is_readable.then(|| visit.view.ask(&query).ok()).flatten();
-    let named = entries.iter().flat_map(|answer| &answer.value).map(|row| &row.content).filter(|entry| {
-        entry.intentions.iter().any(|intention| intention.source.eq_ignore_ascii_case(name.as_str()))
-    });
+    let named = is_readable.then(|| visit.view.ask(&ReadableDestinations(name.clone())).ok()).flatten();
+    let destinations = named.iter().flat_map(|answer| &answer.value).map(ServiceName::as_str);
     let configured = reached.keys().cloned().collect();
-    let upstreams = Neighbours::of(&configured, named.map(|entry| &*entry.name), |service| {
+    let upstreams = Neighbours::of(&configured, destinations, |service| {
         let (decision, reason) = Destination::read(visit, service).decide(name.as_str());
         let shares = reached.get(service);
         Call {
@@ -90,7 +88,7 @@ pub(super) fn upstreams(visit: &Visit, name: &ServiceName, proxies: &[Endpoint])
     });
     Neighbours {
         is_cut: upstreams.is_cut || asked.len() > NEIGHBOURS_MAX,
-        is_restricted: entries.is_none_or(|answer| answer.is_restricted),
+        is_restricted: proxies.is_restricted || named.is_none_or(|answer| answer.is_restricted),
         ..upstreams
     }
 }
@@ -109,31 +107,25 @@ impl Neighbours {
     }
 }
 
-/// Services at which the requests for a service arrive, each with the way in words, such as `v2 20%`. There
-/// are no words if all requests go straight to the service.
+/// Services at which the requests for a service arrive, each with its branch in words, such as `v2 20%`.
+/// There are no words if all requests go straight to the service.
 pub(super) fn targets(visit: &Visit, name: &ServiceName) -> Vec<(ServiceName, Option<String>)> {
-    let options = ChainOptions {
-        service: name.as_str().into(),
-        datacenter: (*visit.status.datacenter).into(),
-        ..ChainOptions::default()
-    };
-    let view = may_read_service(visit, name).then(|| visit.ask(&ChainOf(options)).ok()).flatten();
-    let Some(chain) = view.and_then(|view| view.chain.ok()) else {
+    let Some(chain) = shares::chain(&visit.view, &visit.status.datacenter, name) else {
         return vec![(name.folded(), None)];
     };
-    let mut ways = Vec::new();
-    follow(&chain, &chain.start, &Way::default(), &mut ways);
-    let described = ways.into_iter().filter_map(|(target, way)| {
+    let mut branches = Vec::new();
+    follow(&chain, &chain.start, &ChainBranch::default(), &mut branches);
+    let described = branches.into_iter().filter_map(|(target, branch)| {
         let service = folded(&target.to.service)?;
-        let words = way.describe(&target.to.subset, (service != name.folded()).then_some(name));
+        let words = branch.describe(&target.to.subset, (service != name.folded()).then_some(name));
         Some((service, words))
     });
     described.collect()
 }
 
-/// Part of a service's requests that takes one way through its chain.
+/// Part of a service's requests that takes one branch of its chain.
 #[derive(Clone, Default)]
-struct Way {
+struct ChainBranch {
     /// Choice of a router in words.
     route: Option<&'static str>,
     /// Share in hundredths of a percent, behind a splitter.
@@ -141,12 +133,12 @@ struct Way {
     is_failover: bool,
 }
 
-impl Way {
-    /// `asked` is the service that was called, if the way ends at another one.
+impl ChainBranch {
+    /// `asked` is the service that was called, if the branch ends at another one.
     fn describe(&self, subset: &str, asked: Option<&ServiceName>) -> Option<String> {
         let words = [
             (!subset.is_empty()).then(|| subset.to_owned()),
-            self.weight.map(|weight| format!("{}%", f64::from(weight) / 100.0)),
+            self.weight.map(shares::percent),
             asked.map(|asked| format!("{} {asked}", if self.weight.is_some() { "of" } else { "for" })),
             self.route.map(str::to_owned),
             self.is_failover.then(|| "on failover".to_owned()),
@@ -157,28 +149,33 @@ impl Way {
 
 /// Collects the targets behind a node. A router leads to splitters, and those to resolvers, so it recurses
 /// at most twice.
-fn follow<'a>(chain: &'a DiscoveryChain, id: &str, way: &Way, found: &mut Vec<(&'a ServiceTarget, Way)>) {
+fn follow<'a>(
+    chain: &'a DiscoveryChain,
+    id: &str,
+    branch: &ChainBranch,
+    found: &mut Vec<(&'a ServiceTarget, ChainBranch)>,
+) {
     if found.len() > NEIGHBOURS_MAX {
         return;
     }
     match chain.nodes.get(id) {
         Some(ChainNode::Router { routes, .. }) => {
-            // The last route, which matches everything, is the usual way, so it comes first.
+            // The last route, which matches everything, is the usual one, so it comes first.
             for route in routes.iter().rev() {
                 let words = if route.definition.is_some() { "by a route" } else { "without a route" };
-                follow(chain, &route.next, &Way { route: Some(words), ..*way }, found);
+                follow(chain, &route.next, &ChainBranch { route: Some(words), ..*branch }, found);
             }
         }
         Some(ChainNode::Splitter { splits, .. }) => {
             for split in splits {
-                follow(chain, &split.next, &Way { weight: Some(split.weight), ..*way }, found);
+                follow(chain, &split.next, &ChainBranch { weight: Some(split.weight), ..*branch }, found);
             }
         }
         Some(ChainNode::Resolver(resolver)) => {
-            let failover = Way { is_failover: true, ..Way::default() };
+            let failover = ChainBranch { is_failover: true, ..ChainBranch::default() };
             let replacements = resolver.failover.iter().take(NEIGHBOURS_MAX).map(|id| (id, &failover));
-            for (id, way) in [(&resolver.target, way)].into_iter().chain(replacements) {
-                found.extend(chain.targets.get(id).map(|target| (&target.target, way.clone())));
+            for (id, branch) in [(&resolver.target, branch)].into_iter().chain(replacements) {
+                found.extend(chain.targets.get(id).map(|target| (&target.target, branch.clone())));
             }
         }
         None => {}
