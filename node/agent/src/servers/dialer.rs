@@ -120,6 +120,22 @@ fn reason(error: DialError) -> String {
         DialError::Tls(ref cause) if cause.to_string().contains("UnknownIssuer") => {
             format!("{error}; join with an invitation of its cluster, or name its CA with --tls-ca")
         }
+        DialError::Tls(ref cause) if cause.to_string().contains("InvalidContentType") => {
+            format!("{error}; this port has no TLS: name the server's HTTPS port, or leave out https://")
+        }
         DialError::Denied(_) | DialError::Tls(_) => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{Error, InvalidMessage};
+
+    use super::*;
+
+    #[test]
+    fn a_handshake_with_a_plain_port_says_what_to_do() {
+        let reason = tls_reason(io::Error::other(Error::InvalidMessage(InvalidMessage::InvalidContentType)));
+        assert!(reason.ends_with("name the server's HTTPS port, or leave out https://"), "{reason}");
     }
 }
