@@ -70,7 +70,7 @@ impl Host {
         let outcome = self.call_as(self.tokens.of_agent().map_err(unreadable)?.as_ref(), request).await;
         // A restore may have undone this host's joining, and the CA may be new.
         let may_renewal_help = match &outcome {
-            Ok(answer) => answer.status == StatusCode::FORBIDDEN,
+            Ok(answer) => answer.status == StatusCode::FORBIDDEN && !self.tokens.overrides_identity(),
             Err(error) => error.concerns_certificate(),
         };
         if may_renewal_help {

@@ -131,8 +131,8 @@ pub(super) fn complete(settings: &mut Settings, enrolled: &Enrolled) -> Result<(
     }
     tls.certificate.get_or_insert((directory.certificate_file(), directory.key_file()));
     // Only the agent's own calls get this token. It would let every program of the host change the node.
-    let token = AgentCredential::Token(directory.token()?.as_str().into());
-    settings.credentials.entry(TokenKind::Agent).or_insert(token);
+    let token = settings.identity_token.insert(directory.token()?.as_str().into()).clone();
+    settings.credentials.entry(TokenKind::Agent).or_insert(AgentCredential::Token(token));
     settings.dns.may_guess_servers = false;
     Ok(())
 }

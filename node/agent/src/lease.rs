@@ -1,6 +1,12 @@
 //! The host's node in the catalog: its id on disk, its registration, and the lease that the agent renews.
 
-use std::{fs, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs, io,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use http::{Method, StatusCode};
 use serde_json::json;
@@ -15,6 +21,9 @@ use super::{
 
 /// File with the id of the node.
 const ID_FILE: &str = "node-id";
+/// Addition to the refusal of a token that isn't the identity's.
+const OTHER_TOKEN: &str = " (a token that the agent is given, as with --token, SPINE_TOKEN or --token-file, \
+                           takes the place of the invitation's; start the agent without it)";
 
 /// True if an agent has run in this directory before.
 pub(super) fn has_node_id(directory: &Path) -> bool {
@@ -80,7 +89,10 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration) {
                 lease.report(Presence::Unknown);
                 Duration::from_millis(100)
             }
-            Renewal::Refused(status, reason) => {
+            Renewal::Refused(status, mut reason) => {
+                if status == StatusCode::FORBIDDEN && host.tokens.overrides_identity() {
+                    reason.push_str(OTHER_TOKEN);
+                }
                 waiting.because("the cluster refuses this host; the agent goes on asking", reason.clone());
                 lease.report(Presence::Refused { status, reason });
                 REFUSED_DELAY.min(duration / 3)
@@ -163,6 +175,18 @@ impl Lease<'_> {
 }
 
 impl Host {
+    /// Text for `/readyz` while the cluster refuses this host. A refused identity explains a refused token, so
+    /// it comes first.
+    pub(super) fn refusal_text(&self) -> Option<String> {
+        if let Some(reason) = &*self.renewal.refusal.lock() {
+            return Some(format!("the cluster refuses the identity of this host: {reason}\n"));
+        }
+        match &*self.presence.borrow() {
+            Presence::Refused { reason, .. } => Some(format!("the cluster refuses this host: {reason}\n")),
+            Presence::Unknown | Presence::Registered | Presence::Left => None,
+        }
+    }
+
     /// Problems for `spine doctor`. Everybody who may read the node sees them, so they name no service.
     fn problems(&self) -> Vec<String> {
         let definitions = self.definitions.borrow().clone();
@@ -170,6 +194,7 @@ impl Host {
         let problems = [
             (refused > 0, format!("the cluster refuses {refused} of its registrations or removals")),
             (self.store.is_failing(), "it can't write its store".to_owned()),
+            (is_unusable(&self.node.address), "no client can use its --advertise-addr".to_owned()),
             (definitions.has_errors(), "a definition file is wrong".to_owned()),
             (definitions.needs_strict_option(), "it reads definition files as release 0.4.0 did".to_owned()),
         ];
@@ -196,6 +221,14 @@ fn renewal_outcome(answer: &Result<Answer, NoAnswer>) -> Renewal {
         Ok(answer) if answer.is_transient_failure() => Renewal::Failed(answer.text()),
         Ok(answer) => Renewal::Refused(answer.status, answer.text()),
         Err(error) => Renewal::Failed(error.to_string()),
+    }
+}
+
+/// True if no client can use this address of a node: it has a port, or stands for all addresses.
+pub(super) fn is_unusable(address: &str) -> bool {
+    match address.parse::<IpAddr>() {
+        Ok(ip) => ip.is_unspecified(),
+        Err(_) => address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()),
     }
 }
 
@@ -228,6 +261,16 @@ mod tests {
         assert_eq!(node_id(&directory, &*rng).unwrap(), id);
         fs::write(directory.join(ID_FILE), "").unwrap();
         assert_ne!(node_id(&directory, &*rng).unwrap(), id);
+    }
+
+    #[test]
+    fn the_address_of_a_node_is_one_host_without_a_port() {
+        for address in ["10.0.0.7", "fd00::7", "web7.example"] {
+            assert!(!is_unusable(address), "{address}");
+        }
+        for address in ["10.0.0.7:80", "[fd00::7]:80", "web7.example:80", "0.0.0.0", "::"] {
+            assert!(is_unusable(address), "{address}");
+        }
     }
 
     #[test]

@@ -212,7 +212,8 @@ impl Agent {
             let (directory, clock) = (IdentityDirectory::within(&settings.data_dir), world.clock.clone());
             tasks.spawn(Renewer { host: host.clone(), directory, clock, sets_servers }.run());
         }
-        let is_registered = first_answer(&host, is_first_start, enrolled.is_some()).await?;
+        let has_identity_token = enrolled.is_some() && !host.tokens.overrides_identity();
+        let is_registered = first_answer(&host, is_first_start, has_identity_token).await?;
         if is_registered {
             // A program that starts with the agent finds the services of the files. `sync` repeats what
             // fails.
@@ -268,6 +269,11 @@ impl Agent {
             _directory_lock: directory_lock,
             tasks: tasks.into(),
         })
+    }
+
+    /// True while the cluster refuses this host. The log and `/readyz` give the reason.
+    pub fn is_refused(&self) -> bool {
+        self.host.refusal_text().is_some()
     }
 
     /// Reads the definition files again, and begins to apply them. If one is wrong, or the cluster refuses
@@ -347,10 +353,12 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
             .collect(),
         tagged_addresses: std::collections::BTreeMap::new(),
     };
-    if node.address.parse::<SocketAddr>().is_ok()
-        || node.address.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified())
-    {
-        tracing::warn!(address = %node.address, "no client can use --advertise-addr; give one address, without a port");
+    // Release 0.4.0 registered it as it is. With a corrected one, an upgrade would wait for the lease's end.
+    if lease::is_unusable(&node.address) {
+        tracing::warn!(
+            address = %node.address,
+            "--advertise-addr is registered as given, but no client can use it; give one address, without a port"
+        );
     }
     for (kind, credential) in &settings.credentials {
         if let Err(error) = credential.token() {
@@ -387,9 +395,12 @@ fn bound<T>(option: &'static str, at: &HostPort, bound: io::Result<T>) -> Result
 /// Waits until a server has registered the host. Returns false if none does in time.
 ///
 /// A refusal ends only a first start, at which somebody reads the error. Later the host's programs depend on
-/// the agent, and an agent without a token waits for one. A host with an identity gets its token back by a
-/// renewal.
-async fn first_answer(host: &Host, is_first_start: bool, has_identity: bool) -> Result<bool, AgentError> {
+/// the agent, and an agent without a token waits for one. The token of an identity comes back by a renewal.
+async fn first_answer(
+    host: &Host,
+    is_first_start: bool,
+    has_identity_token: bool,
+) -> Result<bool, AgentError> {
     let mut presence = host.presence.subscribe();
     let all_lost = async {
         while !host.servers.are_lost() {
@@ -398,7 +409,7 @@ async fn first_answer(host: &Host, is_first_start: bool, has_identity: bool) -> 
     };
     let is_answer = |now: &Presence| match now {
         Presence::Unknown => false,
-        Presence::Refused { status, .. } => !has_identity || *status != StatusCode::FORBIDDEN,
+        Presence::Refused { status, .. } => !has_identity_token || *status != StatusCode::FORBIDDEN,
         Presence::Registered | Presence::Left => true,
     };
     tokio::select! {
@@ -406,7 +417,7 @@ async fn first_answer(host: &Host, is_first_start: bool, has_identity: bool) -> 
         // The host's programs wait for the kept answers.
         () = all_lost, if !is_first_start => {}
     }
-    let has_fixed_token = !has_identity && !matches!(host.tokens.of_agent(), Ok(None));
+    let has_fixed_token = !has_identity_token && !matches!(host.tokens.of_agent(), Ok(None));
     match &*host.presence.borrow() {
         Presence::Refused { status, reason }
             if is_first_start && (has_fixed_token || *status != StatusCode::FORBIDDEN) =>

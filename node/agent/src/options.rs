@@ -239,6 +239,8 @@ pub struct Settings {
     pub(super) lease: Duration,
     pub(super) leaves_on_stop: bool,
     pub(super) credentials: BTreeMap<TokenKind, AgentCredential>,
+    /// Token of the host's identity, once it has joined with an invitation.
+    pub(super) identity_token: Option<Token>,
     pub(super) tls: TlsSettings,
     /// Networks that probes may reach.
     pub(super) probe_allow: Option<Vec<ipnet::IpNet>>,
@@ -352,6 +354,7 @@ impl Options {
             lease,
             leaves_on_stop: self.leave_on_stop,
             credentials,
+            identity_token: None,
             tls: TlsSettings {
                 ca: self.tls_ca,
                 certificate: self.client_cert.zip(self.client_key),

@@ -74,9 +74,8 @@ impl Proxy {
             return refusal(StatusCode::FORBIDDEN, text);
         }
         if parts.uri.path() == "/readyz"
-            && let Some(reason) = self.host.renewal.refusal.lock().clone()
+            && let Some(text) = self.host.refusal_text()
         {
-            let text = format!("the cluster refuses the identity of this host: {reason}\n");
             return refusal(StatusCode::SERVICE_UNAVAILABLE, &text);
         }
         let local = control::call(&parts);

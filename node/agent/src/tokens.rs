@@ -77,6 +77,8 @@ impl TokenKind {
 pub(super) struct Tokens {
     /// Credentials from the options.
     configured: BTreeMap<TokenKind, AgentCredential>,
+    /// Token of the host's identity, if it has one.
+    of_identity: Option<Token>,
     /// Tokens that an operator has set since the start. They are kept in memory only.
     replaced: watch::Sender<BTreeMap<TokenKind, Token>>,
 }
@@ -90,7 +92,11 @@ struct TokenBody {
 
 impl Tokens {
     pub(super) fn new(settings: &Settings) -> Self {
-        Self { configured: settings.credentials.clone(), replaced: watch::Sender::default() }
+        Self {
+            configured: settings.credentials.clone(),
+            of_identity: settings.identity_token.clone(),
+            replaced: watch::Sender::default(),
+        }
     }
 
     fn read(&self, kind: TokenKind) -> io::Result<Option<Token>> {
@@ -112,6 +118,11 @@ impl Tokens {
     /// Token for the agent's own calls. Without one, it uses the default token, as Consul's agent does.
     pub(super) fn of_agent(&self) -> io::Result<Option<Token>> {
         Ok(self.read(TokenKind::Agent)?.or_else(|| self.get(TokenKind::Default)))
+    }
+
+    /// True if the host has an identity, but the agent uses another token. No renewal helps that one.
+    pub(super) fn overrides_identity(&self) -> bool {
+        self.of_identity.is_some() && self.of_agent().ok().flatten() != self.of_identity
     }
 
     /// Header value by which servers recognize this agent. It is empty if the agent has no token that can be

@@ -63,7 +63,13 @@ pub(crate) fn run(options: spine_agent::Options) -> Exit {
 }
 
 fn print_agent(agent: &Agent) {
-    let state = if agent.is_registered { "ready" } else { "waits for a server" };
+    let state = if agent.is_registered {
+        "ready"
+    } else if agent.is_refused() {
+        "refused by the cluster"
+    } else {
+        "waits for a server"
+    };
     println!("spine {} · agent of {} · {state}", env!("CARGO_PKG_VERSION"), agent.name);
     if let Some(http) = agent.http {
         println!("  Consul HTTP API  http://{http}/v1/");

@@ -56,6 +56,28 @@ fn an_agent_waits_for_a_server_and_ends_at_a_refusal() {
 }
 
 #[test]
+fn a_refused_token_beside_an_invitation_is_named() {
+    namespace::sealed("joining::a_refused_token_beside_an_invitation_is_named", || {
+        let mut site = Site::new();
+        site.found("n1", "");
+        let invitation = site.invite("n1", "host", "");
+        site.must(HOST, &format!("spine agent --join {invitation} --setup-only"));
+        // An agent whose first answer is late keeps running, so the first start is repeated.
+        let first_start = "rm -f /var/lib/spine-agent/node-id; ! timeout 10 spine agent --token nope";
+        site.until_printed(HOST, first_start, "error: the cluster refuses this host: ACL not found");
+
+        site.start(HOST, "SPINE_TOKEN=nope spine agent");
+        site.until_printed(HOST, "curl localhost:8500/readyz", "takes the place of the invitation's");
+        assert!(site.must(HOST, "curl -i localhost:8500/readyz").contains("503 Service Unavailable"));
+        assert!(!site.log(HOST).contains("is renewed"));
+        site.stop(HOST);
+
+        site.start_agent("");
+        site.must(HOST, "curl -f localhost:8500/readyz");
+    });
+}
+
+#[test]
 fn a_host_keeps_its_identity_until_it_is_revoked() {
     namespace::sealed("joining::a_host_keeps_its_identity_until_it_is_revoked", || {
         let mut site = Site::new();
@@ -103,8 +125,8 @@ fn a_host_keeps_its_identity_until_it_is_revoked() {
         assert!(site.must("n1", "spine nodes").contains(HOST));
 
         site.must("n1", "spine identity revoke host web7");
-        site.until_printed(HOST, "curl -i localhost:8500/readyz", "503 Service Unavailable");
-        assert!(site.must(HOST, "curl localhost:8500/readyz").contains("revoked"));
+        site.until_printed(HOST, "curl localhost:8500/readyz", "revoked");
+        assert!(site.must(HOST, "curl -i localhost:8500/readyz").contains("503 Service Unavailable"));
         assert_eq!(site.log(HOST).matches("refuses the identity of this host").count(), 1);
 
         site.stop(HOST);

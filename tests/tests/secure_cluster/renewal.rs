@@ -146,7 +146,7 @@ fn a_host_returns_after_a_restore_of_a_backup_from_before_it_joined() {
 
         site.until_printed(LAPTOP, "spine service list checkout", "passing");
         assert!(site.log(HOST).contains("the identity of this host is renewed"));
-        site.must(HOST, "curl -f localhost:8500/readyz");
+        site.until_printed(HOST, "curl -f localhost:8500/readyz", "ready");
         site.assert_no_plain_text();
     });
 }
