@@ -5,7 +5,7 @@ use std::fmt;
 use spine_core::{
     ChainOf, DiscoveryChain, ServiceName, ServiceSummary,
     access::{Access, Need, Resource},
-    stored::{ChainNode, ChainOptions, ServiceSplit, ServiceSubset},
+    stored::{ChainNode, ChainOptions, ChainTarget, ServiceSplit, ServiceSubset},
 };
 
 use crate::View;
@@ -53,6 +53,8 @@ pub struct Share {
     pub target: String,
     /// Share in hundredths of a percent.
     pub hundredths: u32,
+    /// Instances that get the share, if a discovery chain selects them in this datacenter.
+    pub instances: Option<ChainTarget>,
 }
 
 impl Share {
@@ -65,7 +67,7 @@ impl Share {
             (false, true) => service.to_string(),
             (false, false) => format!("{service}/{subset}"),
         };
-        Self { target, hundredths: split.weight }
+        Self { target, hundredths: split.weight, instances: None }
     }
 }
 
@@ -100,10 +102,14 @@ pub fn of(view: &View, datacenter: &str, service: &ServiceSummary) -> Option<Sha
     let name = service.name.as_str();
     let chain = chain(view, datacenter, &service.name)?;
     let target = |id: &str| match chain.nodes.get(id)? {
-        ChainNode::Resolver(resolver) => Some(&chain.targets.get(&resolver.target)?.target),
+        ChainNode::Resolver(resolver) => chain.targets.get(&resolver.target),
         ChainNode::Router { .. } | ChainNode::Splitter { .. } => None,
     };
-    let share = |to: &ServiceSubset, weight| Share::of_split(name, &ServiceSplit { weight, to: to.clone() });
+    let is_here = |it: &ChainTarget| *it.target.datacenter == *datacenter && it.target.peer.is_empty();
+    let share = |it: &ChainTarget, weight| Share {
+        instances: is_here(it).then(|| it.clone()),
+        ..Share::of_split(name, &ServiceSplit { weight, to: it.target.to.clone() })
+    };
     let routes = match chain.nodes.get(&chain.start)? {
         ChainNode::Router { routes, .. } => &routes[..],
         ChainNode::Splitter { .. } | ChainNode::Resolver(_) => &[],
@@ -113,15 +119,15 @@ pub fn of(view: &View, datacenter: &str, service: &ServiceSummary) -> Option<Sha
     let has_routes = routes.len() > 1;
 
     if let ChainNode::Splitter { splits, .. } = chain.nodes.get(unrouted)? {
-        let shares = splits.iter().filter_map(|split| Some(share(&target(&split.next)?.to, split.weight)));
+        let shares = splits.iter().filter_map(|split| Some(share(target(&split.next)?, split.weight)));
         return Some(Shares { source: ShareSource::Split, shares: shares.collect(), has_routes });
     }
     let only = target(unrouted)?;
-    let is_here = *only.datacenter == *datacenter && only.peer.is_empty();
-    Some(if is_here && only.to.service.eq_ignore_ascii_case(name) && only.to.subset.is_empty() {
+    let to = &only.target.to;
+    Some(if is_here(only) && to.service.eq_ignore_ascii_case(name) && to.subset.is_empty() {
         Shares { source: ShareSource::Weights, shares: by_weight(service)?, has_routes }
     } else {
-        Shares { source: ShareSource::Resolver, shares: vec![share(&only.to, WHOLE)], has_routes }
+        Shares { source: ShareSource::Resolver, shares: vec![share(only, WHOLE)], has_routes }
     })
 }
 
@@ -138,6 +144,7 @@ fn by_weight(service: &ServiceSummary) -> Option<Vec<Share>> {
         Share {
             target: version.as_deref().unwrap_or("no version").to_owned(),
             hundredths: u32::try_from(rounded).unwrap_or(WHOLE),
+            instances: None,
         }
     });
     Some(shares.collect())

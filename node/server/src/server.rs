@@ -343,6 +343,7 @@ impl Server {
             rng: world.rng.clone(),
             data_dir: locations.data_dir.clone(),
             upkeep: upkeep::UpkeepSchedule::of(&config),
+            has_peer_port: config.peer.is_some(),
         };
         if let Some(backups) = config.backups.clone() {
             let schedule = Schedule {

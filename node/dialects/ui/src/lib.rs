@@ -37,6 +37,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
     routing::get,
 };
+use spine_core::Endpoint;
 use spine_registry::{Registry, overview};
 use tokio::sync::Semaphore;
 
@@ -58,6 +59,19 @@ pub trait Host: Send + Sync {
     /// State of this server's certificates and backups. It must not block. `None` if it is unknown.
     #[doc(hidden)]
     fn upkeep(&self) -> Option<overview::Upkeep> {
+        None
+    }
+
+    /// False for a single server that listens for no peers. Its member has a peer address all the same.
+    #[doc(hidden)]
+    fn has_peer_port(&self) -> bool {
+        true
+    }
+
+    /// True if the filter of a subset matches one of the endpoints. `None` if it can't be evaluated. The
+    /// language of filters belongs to Consul's dialect. It may block.
+    #[doc(hidden)]
+    fn matches_any(&self, _filter: &str, _datacenter: &str, _endpoints: &[&Endpoint]) -> Option<bool> {
         None
     }
 }

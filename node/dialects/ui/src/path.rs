@@ -66,7 +66,7 @@ impl PagePath {
             Some(InstanceKey { node: node(host)?, id: InstanceId::parse(&text(id)?).ok()? })
         };
         Some(match parts {
-            ["kv", rest @ ..] => return Self::of_keys(rest),
+            ["kv", rest @ ..] => Self::of_keys(rest),
             [] | ["" | "overview"] => Self::Overview,
             ["search"] => Self::Search,
             ["services"] | ["services", ""] => Self::Services,
@@ -80,7 +80,7 @@ impl PagePath {
             ["services", name, ..] => Self::Service(service(name)?),
             ["nodes"] | ["nodes", ""] => Self::Nodes,
             ["nodes", name, ..] => Self::Node(node(name)?),
-            ["leases"] => Self::Leases,
+            ["leases" | "locks"] => Self::Leases,
             ["leases", id] => Self::Lease(LeaseId(Uuid::parse_str(id).ok()?.as_u128())),
             ["cluster"] | ["overview", ..] => Self::Cluster,
             ["cluster", "transfer", name] => Self::Transfer(node(name)?),
@@ -98,18 +98,21 @@ impl PagePath {
         })
     }
 
-    fn of_keys(parts: &[&str]) -> Option<Self> {
+    fn of_keys(parts: &[&str]) -> Self {
         let (last, parts) = parts.split_last().unwrap_or((&"", &[]));
         let folder: Key = parts.iter().flat_map(|part| [decode(part), vec![b'/']]).flatten().collect();
         let key = folder.slice(..folder.len().saturating_sub(1));
-        Some(match *last {
+        match *last {
             "" => Self::Folder(folder),
             "create" => Self::NewKey(folder),
             "view" => Self::Key(key),
             "edit" => Self::EditKey(key),
             "delete" => Self::DeleteKey(key),
-            other => Self::KeyVersion(key, other.strip_prefix("revision-")?.parse().ok()?),
-        })
+            other => match other.strip_prefix("revision-").and_then(|number| number.parse().ok()) {
+                Some(revision) => Self::KeyVersion(key, revision),
+                None => Self::Folder(folder.iter().copied().chain(decode(other)).chain([b'/']).collect()),
+            },
+        }
     }
 
     /// Page in the navigation to which this one belongs.

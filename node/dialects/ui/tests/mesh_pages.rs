@@ -501,3 +501,57 @@ async fn lists_count_no_whole_catalog() {
     let upstreams = rows(&site.page("services/hub/topology", None).await, "upstreams");
     assert!(upstreams[8].starts_with("big not counted |"), "{upstreams:?}");
 }
+
+#[tokio::test]
+async fn a_share_without_a_healthy_instance_is_a_warning() {
+    let site = Site::open().await;
+    site.instance("api", 1, "passing", None).await;
+    site.config("proxy-defaults", "global", r#""Config": {"protocol": "http"}"#).await;
+    let splits = r#""Splits": [{"Weight": 80}, {"Weight": 20, "Service": "next"}]"#;
+    site.config("service-splitter", "api", splits).await;
+    for (status, verdict, unserved) in [("critical", "verdict warning", 1), ("warning", "verdict passing", 0)]
+    {
+        site.instance("next", 2, status, None).await;
+        let page = site.page("services/api/instances", None).await;
+        assert!(page.contains(verdict), "{page}");
+        assert_eq!(page.matches("%: no healthy instance").count(), unserved);
+    }
+}
+
+#[tokio::test]
+async fn a_reader_of_no_node_is_told_what_is_hidden() {
+    let site = Site::open().await;
+    site.instance("api", 1, "passing", None).await;
+    site.restrict_by(vec![rule(Access::Read, Resource::Service, "api")]).await;
+    for path in ["overview", "services", "services/api/instances"] {
+        let (_, page) = site.get(path, Some("reader")).await;
+        assert!(page.contains("must also be allowed to read their nodes"), "{path}: {page}");
+    }
+    for path in ["nodes", "kv/"] {
+        let (_, page) = site.get(path, Some("reader")).await;
+        assert!(page.contains("that you may not read are hidden"), "{path}: {page}");
+    }
+}
+
+#[tokio::test]
+async fn instances_are_filtered_and_lead_to_their_sidecars() {
+    let site = Site::open().await;
+    site.instance("api", 1, "passing", Some("passing")).await;
+    site.instance("api", 2, "critical", None).await;
+    for filter in ["q=API-1", "q=host-1", "q=v1", "state=passing"] {
+        let page = site.page(&format!("services/api/instances?{filter}"), None).await;
+        assert_eq!(page.matches("<details").count(), 1, "{filter}");
+        assert!(page.contains(r#"data-key="services/api/instances/host-1/api-1""#), "{filter}");
+    }
+    let page = site.page("services/api/instances/host-1/api-1", None).await;
+    assert!(page.contains("services/api-sidecar-proxy/instances/host-1/api-1-sidecar-proxy"), "{page}");
+}
+
+#[tokio::test]
+async fn an_intention_for_all_services_replaces_the_default() {
+    let site = Site::open().await;
+    site.intentions("*", r#"{"Name": "*", "Action": "deny", "Description": "zero trust"}"#).await;
+    let page = site.page("intentions", None).await;
+    assert!(page.contains(r#"any other call is:</span> <span class="health critical">denied"#), "{page}");
+    assert_eq!(rows(&page, "intentions"), ["all services | → all services | denied | | zero trust"]);
+}

@@ -322,3 +322,11 @@ async fn every_response_has_the_policy_and_assets_are_cached() {
     let known = [("if-none-match", style.headers()["etag"].to_str().unwrap())];
     assert_eq!(send(&site, "assets/style.css", &known, None).await.status(), StatusCode::NOT_MODIFIED);
 }
+
+#[tokio::test]
+async fn typed_addresses_lead_to_their_pages() {
+    let site = open().await;
+    put(&site, "shop/cart/size", "1").await;
+    assert!(page(&site, "dc1/kv/shop/cart").await.contains("kv/shop/cart/size/view"));
+    assert_eq!(send(&site, "dc1/locks", &[], None).await.status(), StatusCode::OK);
+}

@@ -81,6 +81,7 @@ struct Source {
     name: String,
     action: String,
     permissions: serde_json::Value,
+    description: serde_json::Value,
 }
 
 /// Permissions in an entry `service-intentions`, by the names of their sources in lower case. Sources with an
@@ -92,6 +93,13 @@ pub fn by_source(entry: &ConfigEntry) -> BTreeMap<String, Vec<Permission>> {
         Some((name.to_ascii_lowercase(), serde_json::from_value(permissions).ok()?))
     };
     sources.filter_map(read).collect()
+}
+
+/// Descriptions in an entry `service-intentions`, by the names of their sources in lower case.
+pub fn descriptions(entry: &ConfigEntry) -> BTreeMap<String, String> {
+    let Intentions { sources } = serde_json::from_str(&entry.text).unwrap_or_default();
+    let read = |it: &Source| Some((it.name.to_ascii_lowercase(), it.description.as_str()?.to_owned()));
+    sources.iter().filter_map(read).collect()
 }
 
 impl RequestCondition {

@@ -10,8 +10,8 @@ use axum::{
     routing::get,
 };
 use futures::{FutureExt, future::BoxFuture};
-use spine_consul::{HostQuestion, ServerTokens};
-use spine_core::WallTime;
+use spine_consul::{HostQuestion, ServerTokens, SubsetFilter};
+use spine_core::{Endpoint, WallTime};
 use spine_registry::{NodeStatus, Registry, overview::Upkeep};
 use spine_replica::{
     condition::PeerStatus,
@@ -36,6 +36,7 @@ pub(super) struct ServerHandles {
     pub(super) tokens: watch::Sender<ServerTokens>,
     pub(super) listeners: spine_consul::Listeners,
     pub(super) upkeep: UpkeepSchedule,
+    pub(super) has_peer_port: bool,
 }
 
 /// File in the data directory with the number that allows another first management token. Its name is that of
@@ -75,6 +76,15 @@ impl spine_ui::Host for ServerHandles {
 
     fn upkeep(&self) -> Option<Upkeep> {
         Some(self.upkeep.read(&self.metrics))
+    }
+
+    fn has_peer_port(&self) -> bool {
+        self.has_peer_port
+    }
+
+    fn matches_any(&self, filter: &str, datacenter: &str, endpoints: &[&Endpoint]) -> Option<bool> {
+        let filter = SubsetFilter::compile(filter).ok()?;
+        Some(endpoints.iter().any(|endpoint| filter.matches(endpoint, datacenter)))
     }
 }
 

@@ -81,6 +81,7 @@ fn add_servers(
     has_leader: bool,
 ) {
     let newest = report.servers.iter().filter_map(|server| server.last_log).max().unwrap_or(0);
+    let has_peer_port = visit.site.host.as_ref().is_none_or(|host| host.has_peer_port());
     let columns = ["State", "Server", "Role", "Address", "Release", "Log", "Lag", "Last contact", "Action"];
     page.table(visit, "servers", columns, members, |MemberView { member, liveness, .. }| {
         let reported = report.servers.iter().find(|server| server.id == member.id);
@@ -103,11 +104,15 @@ fn add_servers(
             Piece::Health(status, state.into()),
             node_link(&member.name),
             role.map(text),
-            code(&member.peer_address),
+            if has_peer_port || member.name != visit.status.name {
+                code(&member.peer_address)
+            } else {
+                quiet("no peer port")
+            },
             text(&member.version),
             position.map(text),
             position.map(|position| text(newest - position)),
-            contact.map(|ago| quiet(format!("{} ms ago", ago.as_millis()))),
+            contact.map(|ago| quiet(format!("{} ago", spine_core::span(ago)))),
             may_lead.then(|| link("Make leader…", PagePath::Transfer(member.name.clone()))),
         ]
     });

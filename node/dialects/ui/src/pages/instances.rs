@@ -1,15 +1,17 @@
 //! Rows of instances, and the page of one instance.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, slice};
 
-use spine_core::{Check, Endpoint, InstanceHealth, InstanceKey, ServiceName, Status};
+use spine_core::{Check, Endpoint, InstanceHealth, InstanceKey, MeshEndpoints, ServiceName, Status};
 use spine_registry::history;
 
 use super::{
     PageResult,
     parts::{
-        self, address, below, excerpt, first_tags, instance_link, missing, node_link, pairs, service_link,
+        self, Search, address, below, excerpt, first_tags, instance_link, missing, node_link, pairs,
+        service_link,
     },
+    topology::may_read_service,
 };
 use crate::{
     page::{
@@ -62,10 +64,23 @@ impl<'a> InstanceWithSidecar<'a> {
     }
 }
 
-/// Adds one row for each instance, the least healthy first.
+/// Adds a filter, and one row for each instance that it finds, the least healthy first.
 pub(super) fn add_rows(page: &mut Page, visit: &Visit, mut instances: Vec<InstanceWithSidecar<'_>>) {
+    let search = Search::with_status(page, visit, "Instances");
+    let total = instances.len();
+    instances.retain(|instance| {
+        let endpoint = instance.endpoint;
+        let service = &endpoint.instance.service;
+        let names =
+            [service.id.as_str(), service.name.as_str(), endpoint.node.name.as_str(), endpoint.address()];
+        let labels = service.tags.iter().chain(service.meta.values()).map(|label| &**label);
+        search.allows(instance.status()) && search.finds(names.into_iter().chain(labels))
+    });
     instances.sort_by_cached_key(|instance| Reverse(instance.status()));
     page.heading("Instances");
+    if instances.len() < total {
+        page.paragraph(quiet(format!("The filter finds {} of {total}.", instances.len())));
+    }
     page.paged(visit, "instances", &instances, |shown| {
         Block::Rows(shown.iter().map(|instance| row(visit, instance)).collect())
     });
@@ -92,10 +107,7 @@ fn row(visit: &Visit, instance: &InstanceWithSidecar<'_>) -> FoldedRow {
             ]
             .into(),
         ),
-        (
-            "Sidecar",
-            sidecar.iter().flat_map(|sidecar| [health(sidecar.status()), instance_link(sidecar)]).into(),
-        ),
+        ("Sidecar", sidecar_line(visit, sidecar)),
         ("Weight", text(endpoint.weight()).into()),
         ("Tags", service.tags.iter().take(DETAILS_SHOWN).map(|name| tag(excerpt(name))).into()),
         ("Metadata", pairs(&service.meta).take(DETAILS_SHOWN).map(|pair| tag(excerpt(&pair))).into()),
@@ -122,6 +134,14 @@ fn row(visit: &Visit, instance: &InstanceWithSidecar<'_>) -> FoldedRow {
     }
 }
 
+fn sidecar_line(visit: &Visit, sidecar: Option<&Endpoint>) -> Line {
+    let Some(sidecar) = sidecar else { return Line::default() };
+    let own = &sidecar.instance.service;
+    // The right to a service shows its sidecars, but not their pages.
+    let name = if may_read_service(visit, &own.name) { instance_link(sidecar) } else { text(&own.id) };
+    [health(sidecar.status()), name].into()
+}
+
 /// Name of a check, since when it fails, and its output.
 pub(super) fn check_line(visit: &Visit, check: &Check) -> Line {
     let definition = &check.definition;
@@ -141,6 +161,8 @@ pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageR
     };
     let service = &endpoint.instance.service;
     let details = &endpoint.instance.details;
+    let proxies = visit.ask(&MeshEndpoints(service.name.clone()))?;
+    let sidecar = InstanceWithSidecar::all(slice::from_ref(&endpoint), &proxies)[0].sidecar;
     let addresses =
         service.tagged_addresses.iter().map(|(name, at)| format!("{name}={}", address(&at.address, at.port)));
     page.facts([
@@ -148,6 +170,7 @@ pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageR
         ("Service", service_link(&service.name).into()),
         ("Kind", text(&service.kind).into()),
         ("Node", node_link(&endpoint.node.name).into()),
+        ("Sidecar", sidecar_line(visit, sidecar)),
         ("Address", [code(address(endpoint.address(), service.port)), code(&service.socket_path)].into()),
         ("Other addresses", addresses.map(tag).into()),
         ("Named ports", details.ports.iter().map(|port| tag(format!("{}={}", port.name, port.port))).into()),

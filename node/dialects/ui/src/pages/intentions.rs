@@ -158,14 +158,20 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     let mut rows: Vec<_> =
         entries.flat_map(|entry| entry.intentions.iter().map(move |intention| (entry, intention))).collect();
     let has_none = rows.is_empty();
+    let for_all = rows.iter().find(|(entry, it)| *entry.name == *ANY_SERVICE && *it.source == *ANY_SERVICE);
+    let for_all = for_all.map(|(_, intention)| Decision::of(intention.allows, false));
     rows.retain(|(entry, intention)| search.finds([&*intention.source, &*entry.name]));
     rows.sort_by_key(|(entry, intention)| Reverse(intention.precedence(&entry.name)));
 
-    page.paragraph([text("The first intention that matches a call decides. Without one, the call is:"), {
-        let is_readable = visit.view.would_allow(&Need::unnamed(Access::Read, Resource::Mesh));
-        let allows = is_readable.then(|| visit.ask(&DefaultIntention).ok()).flatten();
-        allows.map_or(Decision::Unknown, |allows| Decision::of(allows, false)).piece()
-    }]);
+    let is_readable = visit.view.would_allow(&Need::unnamed(Access::Read, Resource::Mesh));
+    let allows = is_readable.then(|| visit.ask(&DefaultIntention).ok()).flatten();
+    let default = allows.map_or(Decision::Unknown, |allows| Decision::of(allows, false));
+    let otherwise =
+        if for_all.is_some() { "By the last one, any other call" } else { "Without one, the call" };
+    page.paragraph([
+        text(format!("The first intention that matches a call decides. {otherwise} is:")),
+        for_all.unwrap_or(default).piece(),
+    ]);
     if answer.is_restricted {
         page.paragraph(quiet("Some intentions are hidden, because you may not read them."));
         if rows.is_empty() {
@@ -173,20 +179,27 @@ pub(super) fn list(visit: &Visit) -> PageResult {
         }
     }
 
-    // Permissions are in the text of an entry, so only the entries on this page are decoded, each once.
+    // Both are in the text of an entry, so only the entries on this page are decoded.
     let mut decoded = BTreeMap::new();
+    let mut descriptions = BTreeMap::new();
     for (entry, _) in shown_rows(visit, "intentions", &rows) {
         decoded.entry(&entry.name).or_insert_with(|| permissions::by_source(entry));
+        descriptions.entry(&entry.name).or_insert_with(|| permissions::descriptions(entry));
     }
-    let columns = ["Source", "Destination", "Calls", "Permissions"];
+    if for_all.is_some() && decoded.values().any(|by_source| !by_source.is_empty()) {
+        page.paragraph([text("The default, for a request that no permission matches, is:"), default.piece()]);
+    }
+    let columns = ["Source", "Destination", "Calls", "Permissions", "Description"];
     page.table(visit, "intentions", columns, &rows, |(entry, intention)| {
         let source = intention.source.to_ascii_lowercase();
         let permissions = decoded.get(&entry.name).and_then(|by_source| by_source.get(&source));
+        let description = descriptions.get(&entry.name).and_then(|by_source| by_source.get(&source));
         cells![
             service(visit, &intention.source),
             [quiet("→"), service(visit, &entry.name)],
             Decision::of(intention.allows, permissions.is_some()).piece(),
             permissions.map(|all| permission_lines(all)).unwrap_or_default(),
+            description.map(|words| wrapped(excerpt(words))),
         ]
     });
     if has_none {

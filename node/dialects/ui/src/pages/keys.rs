@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use spine_core::{GetKey, Key, KeyHistory, KeyNames, KvRow, Revision};
+use spine_core::{GetKey, Key, KeyHistory, KeyNames, KvRow, Revision, access::Resource};
 use spine_registry::history;
 
 use super::{
     PageResult,
-    parts::{Search, excerpt, lease_link, missing, readable, size},
+    parts::{Search, excerpt, lease_link, missing, readable, size, unless_all_readable},
 };
 use crate::{
     diff,
@@ -34,6 +34,9 @@ pub(super) fn folder(visit: &Visit, prefix: &Key) -> PageResult {
         names = readable_children(visit, prefix)?;
     }
     page.actions = vec![button("New key", PagePath::NewKey(prefix.clone()))];
+    if let Some(note) = unless_all_readable(visit, Resource::Key, "Keys that you may not read are hidden.") {
+        page.paragraph(note);
+    }
     page.table(visit, "keys", ["Name", "Size", "Lock or lease", "Value"], &names, |name| {
         let label = readable(if name == prefix { name } else { &name[prefix.len()..] });
         let is_folder = name.ends_with(b"/") && name != prefix;

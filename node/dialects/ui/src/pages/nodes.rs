@@ -2,12 +2,15 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use spine_core::{AllChecks, EndpointsOn, InstanceHealth, NodeChecks, NodeName, NodeServices, Nodes, Status};
+use spine_core::{
+    AllChecks, EndpointsOn, InstanceHealth, NodeChecks, NodeName, NodeServices, Nodes, Status,
+    access::Resource,
+};
 
 use super::{
     PageResult,
     instances::{self, InstanceWithSidecar},
-    parts::{self, Search, Tally, below, first_tags, missing, node_link, pairs},
+    parts::{self, Search, Tally, below, first_tags, missing, node_link, pairs, unless_all_readable},
 };
 use crate::{
     page::{Page, cells, code, health, quiet, shown_rows, tag, text},
@@ -32,7 +35,8 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     nodes.retain(|node| search.allows(status(&node.name)) && search.finds_node(node));
     nodes.sort_by_cached_key(|node| Reverse(status(&node.name)));
     let by_status = Tally::of(nodes.iter().map(|node| status(&node.name))).pieces();
-    page.paragraph([quiet(format!("{} of {total}", nodes.len()))].into_iter().chain(by_status));
+    let hidden = unless_all_readable(visit, Resource::Node, "Nodes that you may not read are hidden.");
+    page.paragraph([quiet(format!("{} of {total}", nodes.len()))].into_iter().chain(by_status).chain(hidden));
     let shown = shown_rows(visit, "nodes", &nodes).iter().map(|node| node.name.clone());
     let mut instances = BTreeMap::<_, Tally>::new();
     for endpoint in visit.ask(&EndpointsOn(shown.collect()))? {

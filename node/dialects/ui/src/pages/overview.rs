@@ -1,6 +1,6 @@
 //! First page: what is failing, since when, and what has changed just before.
 
-use spine_core::{Failure, InstanceKey, ServiceSummaries, Status};
+use spine_core::{Failure, InstanceKey, ServiceSummaries, Severity, Status};
 use spine_registry::{
     overview::{self, Finding, Overview},
     registry::ServersReport,
@@ -8,13 +8,13 @@ use spine_registry::{
 
 use super::{
     PageResult, changes,
-    parts::{Tally, capitalized, counted, excerpt, node_link, service_link},
+    parts::{Tally, capitalized, counted, excerpt, needs_nodes, node_link, service_link},
     services::{self, ServiceWithSidecars},
     topology::may_read_service,
 };
 use crate::{
     chart::Chart,
-    page::{Block, FeedItem, Figure, Line, Page, Piece, Verdict, health, lasting, link, output, quiet, text},
+    page::{Block, FeedItem, Figure, Line, Page, Piece, Verdict, lasting, link, output, quiet, text},
     path::PagePath,
     visit::Visit,
 };
@@ -37,10 +37,13 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
     let by_service = Tally::of(services.iter().map(ServiceWithSidecars::status));
     let by_instance = Tally::sum(summaries.iter().map(Tally::of_service));
 
-    page.blocks.push(Block::Verdict(verdict(&overview, by_service)));
+    let mut verdict = verdict(&overview, by_service);
+    verdict.detail.0.extend(needs_nodes(visit));
+    page.blocks.push(Block::Verdict(verdict));
     page.blocks.push(Block::Figures(vec![
         Figure::new("Services", link(by_service.total(), PagePath::Services), by_service.with_bar()),
         Figure::new("Instances and sidecars", text(by_instance.total()), by_instance.with_bar()),
+        restart(&overview.restart),
     ]));
     if !overview.is_restricted {
         services::add_first_step(&mut page, visit, &services)?;
@@ -64,9 +67,8 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
         None => page.paragraph(quiet("The chart needs the right to read all services and nodes.")),
     }
     page.half_heading("Cluster");
-    let findings = [&overview.restart].into_iter().chain(&overview.upkeep);
     page.blocks.push(Block::Facts(
-        findings.map(|finding| (capitalized(finding.subject), state_of(finding))).collect(),
+        overview.upkeep.iter().map(|finding| (capitalized(finding.subject), state_of(finding))).collect(),
     ));
     Ok(page)
 }
@@ -103,6 +105,15 @@ fn verdict(overview: &Overview, services: Tally) -> Verdict {
             .push(problem.map_or_else(|| text(&sentence), |own| Piece::Health(own, sentence.clone())));
     }
     verdict
+}
+
+fn restart(finding: &Finding) -> Figure {
+    let answer = match finding.status {
+        Some(Status::Passing) => "Safe",
+        Some(Status::Warning | Status::Critical) => "Not safe",
+        None => "Unknown",
+    };
+    Figure::new("Restart of a server", link(answer, PagePath::Cluster), text(capitalized(&finding.text)))
 }
 
 fn state_of(finding: &Finding) -> Line {
@@ -142,9 +153,17 @@ fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
         }
         _ => vec![text("Node"), node_link(&failure.node)],
     };
-    sentence.push(health(failure.status));
+    let status = match failure.severity {
+        Severity::Maintenance => None,
+        Severity::Degraded => Some(Status::Warning),
+        Severity::Down => Some(Status::Critical),
+    };
+    let state = failure.state();
+    sentence.push(status.map_or_else(|| quiet(state), |status| Piece::Health(status, state.to_owned())));
     let others = failure.instances.saturating_sub(1);
-    if failure.service.is_some() && others > 0 {
+    if failure.unhealthy > 0 {
+        sentence.push(quiet(format!("{} of {}", failure.unhealthy, counted(failure.registered, "instance"))));
+    } else if others > 0 {
         sentence.push(quiet(format!("and {others} more")));
     }
     let said = failure.output.trim();
@@ -154,7 +173,7 @@ fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
         format!("{}: {said}", failure.check)
     })));
     FeedItem {
-        status: Some(failure.status),
+        status,
         sentence: sentence.into(),
         when: failure.since.map_or_else(|| quiet("start unknown"), |wall| lasting(visit, wall)).into(),
         diff: Vec::new(),

@@ -9,7 +9,10 @@ use std::{
 };
 
 use http::StatusCode;
-use spine_core::{Check, Endpoint, Key, LeaseId, Node, NodeName, ServiceName, ServiceSummary, Status};
+use spine_core::{
+    Check, Endpoint, Key, LeaseId, Node, NodeName, ServiceName, ServiceSummary, Status,
+    access::{Access, Need, Resource},
+};
 use spine_registry::history;
 
 use crate::{
@@ -158,11 +161,14 @@ pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>
             let definition = &check.definition;
             cells![
                 health(check.status),
-                text(if definition.name.is_empty() { definition.id.as_str() } else { &definition.name }),
+                [
+                    text(if definition.name.is_empty() { definition.id.as_str() } else { &definition.name }),
+                    shown(&definition.notes)
+                ],
                 definition.service.as_ref().map_or_else(|| quiet("all"), text),
                 quiet(definition.kind.as_str()),
                 history::failing_since(&visit.view, check).map(|wall| lasting(visit, wall)),
-                [shown(&check.output), shown(&definition.notes)],
+                shown(&check.output),
             ]
         },
     );
@@ -171,6 +177,18 @@ pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>
 /// Page for something that doesn't exist, or that the visitor may not see.
 pub(super) fn missing(page: Page, what: &str) -> Page {
     page.with_notice(StatusCode::NOT_FOUND, format!("There is no such {what}, or you may not read it."))
+}
+
+/// Note for a visitor who may not read all items of a kind. It depends on the rights alone, so it doesn't tell
+/// whether a hidden item exists.
+pub(super) fn unless_all_readable(visit: &Visit, resource: Resource, note: &str) -> Option<Piece> {
+    (!visit.view.would_allow(&Need::all(Access::Read, resource))).then(|| quiet(note))
+}
+
+/// Note for a visitor whose right to a service may not be enough.
+pub(super) fn needs_nodes(visit: &Visit) -> Option<Piece> {
+    let note = "To see the instances of a service, you must also be allowed to read their nodes.";
+    unless_all_readable(visit, Resource::Node, note)
 }
 
 /// Page with a link to the one above it.

@@ -2,23 +2,25 @@
 
 use std::cmp::Reverse;
 
-use spine_core::{Endpoint, MeshEndpoints, ServiceHealth, ServiceName, ServiceSummary, Status};
+use spine_core::{
+    Endpoint, MeshEndpoints, ServiceHealth, ServiceName, ServiceSummary, Status, stored::ChainTarget,
+};
 use spine_registry::{
     history::{self, Described, History},
-    shares::ShareSource,
+    shares::{ShareSource, Shares},
 };
 
 use super::{
     PageResult, changes,
     instances::{self, InstanceWithSidecar, check_line},
-    parts::{Tally, below, counted, excerpt, instance_link, missing},
+    parts::{Tally, below, counted, excerpt, instance_link, missing, needs_nodes},
     services::{known_shares, share_bar},
     topology,
 };
 use crate::{
     chart::Lanes,
     limits,
-    page::{Block, Figure, Line, Page, Verdict, button, link, quiet, text},
+    page::{Block, Figure, Line, Page, Piece, Verdict, button, link, quiet, text},
     path::PagePath,
     visit::Visit,
 };
@@ -27,6 +29,10 @@ use crate::{
 const CHANGES_SHOWN: usize = 6;
 /// Shares that are named in large type.
 const SHARES_SHOWN: usize = 4;
+/// Shares whose targets are searched for a healthy instance. Each costs the reading of a service.
+const SHARES_CHECKED: usize = 8;
+/// Healthy instances on which the filter of a subset is tried.
+const INSTANCES_FILTERED: usize = 500;
 
 pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let mut page = below("Services", &PagePath::Services, name);
@@ -34,6 +40,7 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let (is_partial, endpoints) = (answer.is_restricted, answer.value);
     let history = history::of_service(&visit.view, name, limits::UI_ROWS_MAX);
     let Some(summary) = ServiceSummary::of(&endpoints) else {
+        page.blocks.extend(needs_nodes(visit).map(|note| Block::Paragraph(note.into())));
         // The history tells who removed the last instance.
         if let Some(history) = history.ok().filter(|history| !history.changes.is_empty()) {
             add_timeline(&mut page, visit, &history);
@@ -47,6 +54,13 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let verdict = verdict(visit, tally, &instances);
     let doubt = doubt(name, &proxies.value, is_partial).filter(|_| verdict.status == Some(Status::Passing));
     let mut verdict = doubt.unwrap_or(verdict);
+    let shares = known_shares(visit, &summary, is_partial);
+    let unserved = shares.as_ref().map(|shares| unserved(visit, shares)).unwrap_or_default();
+    if !unserved.is_empty() && verdict.status <= Some(Status::Passing) {
+        let headline = "Traffic goes to a target without a healthy instance".to_owned();
+        verdict = Verdict { status: Some(Status::Warning), headline, detail: Line::default() };
+    }
+    verdict.detail.0.extend(unserved);
     verdict.detail.0.extend(
         is_partial.then(|| text("Other instances are hidden, because you may not read their nodes.")),
     );
@@ -58,7 +72,7 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     figures.extend(
         (sidecars.total() > 0).then(|| Figure::new("Sidecars", text(sidecars.total()), sidecars.with_bar())),
     );
-    figures.extend(traffic(visit, &summary, is_partial));
+    figures.extend(shares.as_ref().map(traffic));
     page.blocks.push(Block::Figures(figures));
 
     add_timeline(&mut page, visit, &history?);
@@ -123,8 +137,43 @@ fn doubt(name: &ServiceName, proxies: &[Endpoint], is_partial: bool) -> Option<V
     })
 }
 
-fn traffic(visit: &Visit, summary: &ServiceSummary, is_partial: bool) -> Option<Figure> {
-    let shares = known_shares(visit, summary, is_partial)?;
+/// Shares that are known to go to a target without a healthy instance.
+fn unserved(visit: &Visit, shares: &Shares) -> Vec<Piece> {
+    let used = shares.shares.iter().filter(|share| share.hundredths > 0).take(SHARES_CHECKED);
+    used.filter(|share| share.instances.as_ref().and_then(|target| is_served(visit, target)) == Some(false))
+        .map(|share| Piece::Health(Status::Critical, format!("{share}: no healthy instance")))
+        .collect()
+}
+
+/// True if a target has a healthy instance. `None` if that is hidden from the visitor, or costly to find out.
+fn is_served(visit: &Visit, ChainTarget { target, subset, .. }: &ChainTarget) -> Option<bool> {
+    let name = ServiceName::parse(&target.to.service).ok()?;
+    if !topology::may_read_service(visit, &name) {
+        return None;
+    }
+    let own = visit.view.ask(&ServiceHealth(name.clone())).ok()?;
+    let proxies = visit.view.ask(&MeshEndpoints(name)).ok()?;
+    if own.is_restricted || proxies.is_restricted {
+        return None;
+    }
+    let worst = if subset.only_passing { Status::Passing } else { Status::Warning };
+    // A proxy need not name an instance.
+    let endpoints = if own.value.is_empty() { &proxies.value } else { &own.value };
+    let healthy: Vec<&Endpoint> = InstanceWithSidecar::all(endpoints, &proxies.value)
+        .iter()
+        .filter(|instance| instance.status() <= worst)
+        // The mesh applies the filter to the sidecar.
+        .map(|instance| instance.sidecar.unwrap_or(instance.endpoint))
+        .collect();
+    if healthy.is_empty() || subset.filter.is_empty() {
+        return Some(!healthy.is_empty());
+    }
+    let tried = &healthy[..healthy.len().min(INSTANCES_FILTERED)];
+    let is_found = visit.site.host.as_ref()?.matches_any(&subset.filter, &visit.status.datacenter, tried)?;
+    (is_found || tried.len() == healthy.len()).then_some(is_found)
+}
+
+fn traffic(shares: &Shares) -> Figure {
     let source = match shares.source {
         ShareSource::Split => "By the split of the traffic in the mesh",
         ShareSource::Resolver => "By the resolver of the service in the mesh",
@@ -136,8 +185,8 @@ fn traffic(visit: &Visit, summary: &ServiceSummary, is_partial: bool) -> Option<
         shares.shares.len().checked_sub(SHARES_SHOWN).filter(|more| *more > 0).map(|more| format!("+{more}")),
     );
     let scope = if shares.has_routes { ", for the requests that no route takes" } else { "" };
-    let detail = [share_bar(&shares), quiet(format!("{source}{scope}"))];
-    Some(Figure::new("Traffic", text(named.join(" · ")), detail))
+    let detail = [share_bar(shares), quiet(format!("{source}{scope}"))];
+    Figure::new("Traffic", text(named.join(" · ")), detail)
 }
 
 fn add_timeline(page: &mut Page, visit: &Visit, history: &History) {

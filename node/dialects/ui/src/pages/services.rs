@@ -17,7 +17,7 @@ use spine_registry::{
 
 use super::{
     PageResult,
-    parts::{STATUSES, Search, Tally, first_tags, service_link},
+    parts::{STATUSES, Search, Tally, first_tags, needs_nodes, service_link},
 };
 use crate::{
     chart,
@@ -80,6 +80,9 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     page.paragraph(
         [quiet(format!("{} of {}", services.len(), all.len()))].into_iter().chain(by_status).chain(hidden),
     );
+    if let Some(note) = needs_nodes(visit) {
+        page.paragraph(note);
+    }
     add_table(&mut page, visit, services, answer.is_restricted);
     if !answer.is_restricted {
         add_first_step(&mut page, visit, &all)?;
