@@ -11,6 +11,7 @@ use super::{
     Format, Streams,
     exit::Failure,
     print::{self, Row},
+    service::unregistered,
 };
 
 #[derive(Args, Debug)]
@@ -32,20 +33,36 @@ impl History {
     ) -> Result<(), Failure> {
         let answer = client.admin.service_history(&self.service, self.limit).await?;
         let report = HistoryReport::new(answer.history.unwrap_or_default(), answer.wall_ms, answer.stale);
+        if report.changes.is_empty() && !report.restricted && self.has_no_instance(client).await {
+            return Err(unregistered(&self.service));
+        }
         match format {
             Format::Json | Format::Yaml => print::data(streams, format, &report)?,
-            Format::Table => report.print(streams, &answer.server)?,
+            Format::Table => report.print(streams, &answer.server, false)?,
         }
-        if report.changes.is_empty() {
+        if report.restricted {
             writeln!(
                 streams.err,
-                "note: check the name with spine service list, and your right to read nodes"
+                "note: some changes are hidden; you must also be allowed to read their nodes or intentions"
+            )?;
+        } else if report.changes.is_empty() {
+            writeln!(
+                streams.err,
+                "note: a server forgets changes when it restarts, or when newer ones need the room; ask another \
+                 one with --addr"
             )?;
         } else if report.changes.len() == self.limit as usize && report.changes.len() < TIMELINE_PAGE_ROWS_MAX
         {
             writeln!(streams.err, "note: a greater --limit may show older changes")?;
         }
         Ok(())
+    }
+
+    /// False if that is unknown. The read is stale, because the history needs no leader either.
+    async fn has_no_instance(&self, client: &Client) -> bool {
+        let request =
+            v1::ServiceInstancesRequest { service: self.service.clone(), limit: 1, ..Default::default() };
+        client.stale().catalog.instances_page(request).await.is_ok_and(|page| page.endpoints.is_empty())
     }
 }
 
@@ -54,6 +71,8 @@ impl History {
 pub(super) struct HistoryReport {
     /// True if the server knows no leader.
     pub(super) stale: bool,
+    /// True if rights hide changes.
+    restricted: bool,
     complete_since: Option<String>,
     changes: Vec<ChangeRow>,
 }
@@ -84,13 +103,20 @@ impl HistoryReport {
         };
         Self {
             stale,
+            restricted: history.restricted,
             complete_since: history.complete_since_ms.map(exact),
             changes: history.changes.into_iter().map(row).collect(),
         }
     }
 
-    /// Prints the table, and a note on the time that it covers.
-    pub(super) fn print(&self, streams: &mut Streams<'_>, server: &str) -> std::io::Result<()> {
+    /// Prints the table, and a note on the time that it covers. The beginning of an excerpt would read like a
+    /// loss of the changes before it.
+    pub(super) fn print(
+        &self,
+        streams: &mut Streams<'_>,
+        server: &str,
+        is_excerpt: bool,
+    ) -> std::io::Result<()> {
         if self.changes.is_empty() {
             writeln!(streams.out, "no changes are known")?;
         } else {
@@ -101,6 +127,10 @@ impl HistoryReport {
             _ if self.stale => writeln!(
                 streams.err,
                 "note: {server} knows no leader, so newer changes may be missing; run spine doctor"
+            ),
+            _ if is_excerpt && !self.changes.is_empty() => writeln!(
+                streams.err,
+                "note: these are the latest changes that {server} knows; spine service history NAME shows more"
             ),
             Some(since) => writeln!(streams.err, "note: complete since {since}, as {server} knows it"),
             None => writeln!(streams.err, "note: {server} has applied no change since its start"),

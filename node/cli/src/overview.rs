@@ -59,11 +59,14 @@ struct InstanceCounts {
 
 #[derive(Serialize)]
 struct FailureRow {
+    state: String,
     status: &'static str,
     service: Option<String>,
     node: String,
     instance: Option<String>,
     instances: u64,
+    unhealthy: u64,
+    registered: u64,
     check: String,
     since: Option<String>,
     #[serde(skip)]
@@ -82,10 +85,13 @@ impl From<v1::GetOverviewResponse> for OverviewReport {
         };
         let failure = |it: v1::FailingSubject| FailureRow {
             status: word(it.status()),
+            state: it.state,
             service: given(it.service),
             node: it.node,
             instance: given(it.instance),
             instances: it.instances,
+            unhealthy: it.unhealthy,
+            registered: it.registered,
             check: it.check,
             since: it.since_ms.map(exact),
             age: age(it.since_ms, now),
@@ -127,7 +133,7 @@ impl OverviewReport {
             writeln!(streams.out, "and {} more; spine service list shows all services", self.more_failures)?;
         }
         writeln!(streams.out)?;
-        self.history.print(streams, &self.server)
+        self.history.print(streams, &self.server, true)
     }
 }
 
@@ -167,16 +173,19 @@ impl Row for FindingRow {
 
 impl Row for FailureRow {
     const HEADER: &'static [&'static str] = &["FAILING", "STATUS", "FOR", "CAUSE"];
+    // It leaves room for the cause in 80 columns.
+    const ALIGNED_WIDTH_MAX: usize = 24;
 
     fn cells(&self) -> Vec<String> {
-        let Self { node, check, .. } = self;
+        let Self { node, check, unhealthy, registered, .. } = self;
         let name = self.service.clone().unwrap_or_else(|| format!("node {node}"));
         let place = match (&self.instance, self.instances) {
             (None, _) => check.clone(),
+            (Some(id), _) if *unhealthy > 0 => format!("{unhealthy} of {registered}, {id} on {node}"),
             (Some(id), 0 | 1) => format!("{id} on {node}"),
             (Some(id), count) => format!("{count} instances or sidecars, such as {id} on {node}"),
         };
-        vec![name, self.status.into(), self.age.clone(), with_output(&place, &self.output)]
+        vec![name, self.state.clone(), self.age.clone(), with_output(&place, &self.output)]
     }
 }
 
@@ -219,6 +228,22 @@ mod tests {
     }
 
     #[test]
+    fn a_long_name_leaves_other_rows_room_for_their_cause() {
+        let failure = |service| v1::FailingSubject {
+            service,
+            state: "degraded".into(),
+            instance: "i".into(),
+            node: "n".into(),
+            unhealthy: 1,
+            registered: 3,
+            ..Default::default()
+        };
+        let failures = vec![failure("x".repeat(250)), failure("web".into())];
+        let shown = printed(v1::GetOverviewResponse { failures, ..Default::default() });
+        assert!(shown.contains(&format!("\n{:24}  degraded  unknown  1 of 3, i on n\n", "web")), "{shown}");
+    }
+
+    #[test]
     fn no_text_of_an_answer_controls_the_terminal() {
         let text = || "a\u{202e}b\u{9b}c\x1bd".to_owned();
         let failure = |instance| v1::FailingSubject {
@@ -233,7 +258,7 @@ mod tests {
             server: text(),
             findings: vec![v1::OverviewFinding { subject: text(), status: 0, text: text() }],
             failures: vec![failure(String::new()), v1::FailingSubject { service: text(), ..failure(text()) }],
-            history: Some(v1::ChangeHistory { changes: vec![change], complete_since_ms: None }),
+            history: Some(v1::ChangeHistory { changes: vec![change], ..Default::default() }),
             ..Default::default()
         });
         assert!(!shown.contains(['\u{202e}', '\u{9b}', '\x1b']), "{shown:?}");

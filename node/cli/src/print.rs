@@ -24,6 +24,8 @@ pub(super) trait Row: Serialize {
     const FREE_TEXT: Option<&'static str> = None;
     /// True if the last column may be broken between its words.
     const WRAPS: bool = true;
+    /// Width up to which a column is aligned. One huge cell must not pad all other rows to its size.
+    const ALIGNED_WIDTH_MAX: usize = 120;
 
     /// Text for each column.
     fn cells(&self) -> Vec<String>;

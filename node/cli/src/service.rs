@@ -202,9 +202,11 @@ impl Service {
     }
 }
 
-fn unregistered(service: &str) -> Failure {
+/// A server leaves out unreadable instances without a sign, so an empty answer has two possible causes.
+pub(super) fn unregistered(service: &str) -> Failure {
     Failure::NotFound(format!(
-        "no instance of {service:?} is registered; spine service list shows all services"
+        "no instance of {service:?} is registered, or you may not read the service or its nodes; spine service \
+         list shows the services that you may read"
     ))
 }
 

@@ -207,6 +207,13 @@ pub struct InstanceKey {
     pub id: InstanceId,
 }
 
+impl CheckId {
+    /// True for the check that puts an instance or a node into maintenance, by the ids that Consul gives it.
+    pub fn is_maintenance(&self) -> bool {
+        self.as_str() == "_node_maintenance" || self.as_str().starts_with("_service_maintenance:")
+    }
+}
+
 /// Identity of a check.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CheckKey {

@@ -342,7 +342,7 @@ pub const TIMELINE_PAGE_ROWS_MAX: usize = 500;
 /// Size in bytes at which the timeline and the list of failures cut the output and the name of a check, and
 /// the name of an author.
 pub const TIMELINE_OUTPUT_BYTES_MAX: usize = 300;
-/// Greatest number of shares or intentions that the timeline keeps of one config entry.
+/// Greatest number of shares or changed intentions that the timeline keeps of one config entry.
 pub const TIMELINE_DETAILS_MAX: usize = 4;
 /// Greatest number of seconds with changes whose time the timeline keeps.
 pub const TIMELINE_MARKS_MAX: usize = 20_000;

@@ -53,7 +53,7 @@ pub use self::{
     config_entries::{ChainOf, ChainView, ConfigEntriesOfKind, OneConfigEntry},
     etcd::{ChangesFrom, StoreStatus, StoreStatusView, TimedLease, TimedLeases, UserToken},
     events::{Compacted, EventBatch, EventsFrom},
-    failures::{FailingSince, Failure, FailureList, FailureTime, Failures},
+    failures::{FailingSince, Failure, FailureList, FailureTime, Failures, Severity},
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
     held_checks::{CheckVisitor, HoldsChecks, VisitChecks},
     hosts::{AgentProof, HostAgent, HostProblems, HostRows, HostView, OldHostAgents, host_lease_output},

@@ -196,8 +196,10 @@ impl State {
         self.prepare_timeline(entry.wall);
         let mut batch = Batch::default();
         for request in &entry.requests {
+            // The event of a config entry doesn't have its former content. A clone shares all rows.
+            let former_config = self.stored.config.clone();
             let (applied, events) = self.apply_request(request, entry.wall);
-            self.extend_timeline(request, entry.wall, &events);
+            self.extend_timeline(request, entry.wall, &events, &former_config);
             batch.applied.push(applied);
             batch.events.extend(events);
         }

@@ -30,9 +30,15 @@ pub(crate) use self::{
 };
 pub use self::{
     counts::{CountSeries, InstanceCounts},
-    row::{InstanceChange, StatusChange, TimelineChange, TimelineRow},
+    row::{InstanceChange, IntentionChange, StatusChange, TimelineChange, TimelineRow},
 };
-use crate::{health::Check, id::Index, limits, time::WallTime, tree::Tree};
+use crate::{
+    health::Check,
+    id::{Index, ServiceName},
+    limits,
+    time::WallTime,
+    tree::Tree,
+};
 
 /// Identity of a row: the index of its request, and its position among the rows of that request.
 type RowKey = (Index, usize);
@@ -121,6 +127,17 @@ impl Timeline {
     pub(crate) fn of_nodes(&self) -> impl Iterator<Item = (RowKey, &Arc<TimelineRow>)> {
         let first = (Subject::Node(crate::NodeName::least()), (Index(0), 0));
         self.by_subject.range(first..).map(|((_, key), row)| (*key, row))
+    }
+
+    /// Rows that have changed an intention with this source, with their keys. They count for the bound of
+    /// their destination, so that its owner can't push out the history of a caller.
+    pub(crate) fn of_caller(&self, caller: &ServiceName) -> Vec<(RowKey, &Arc<TimelineRow>)> {
+        let least = (Index(0), 0);
+        let all =
+            self.by_subject.range((Subject::Config(ServiceName::least()), least)..(Subject::Mesh, least));
+        let is_caller = |change: &IntentionChange| change.source.eq_ignore_ascii_case(caller.as_str());
+        let names_caller = |row: &TimelineRow| matches!(&row.change, TimelineChange::Config { intentions, .. } if intentions.iter().any(is_caller));
+        all.filter(|(_, row)| names_caller(row)).map(|((_, key), row)| (*key, row)).collect()
     }
 
     /// Oldest row of a subject that has reached its bound, and so may have lost older ones.

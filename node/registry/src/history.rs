@@ -26,6 +26,8 @@ pub struct History {
     pub changes: Vec<Described>,
     /// Time before which changes may be missing. `None` if it is unknown.
     pub complete_since: Option<WallTime>,
+    /// True if changes are left out because the sender may not read them.
+    pub is_restricted: bool,
 }
 
 /// Change in words.
@@ -58,6 +60,8 @@ pub enum ChangeKind {
     Config,
     /// The hold of a mass failure began or ended.
     Hold,
+    /// The maintenance of an instance or a node began or ended.
+    Maintenance,
     /// Any other change.
     Other,
 }
@@ -71,6 +75,7 @@ impl ChangeKind {
             Self::Removal => "removal",
             Self::Config => "config",
             Self::Hold => "hold",
+            Self::Maintenance => "maintenance",
             Self::Other => "other",
         }
     }
@@ -94,7 +99,8 @@ pub fn latest(view: &View, limit: usize) -> Result<History, Error> {
 
 fn read(view: &View, service: Option<&ServiceName>, limit: usize) -> Result<History, Error> {
     let limit = limit.min(limits::TIMELINE_PAGE_ROWS_MAX);
-    let page = view.ask(&RecentChanges { service: service.cloned(), limit })?.value;
+    let answer = view.ask(&RecentChanges { service: service.cloned(), limit })?;
+    let (page, is_restricted) = (answer.value, answer.is_restricted);
     let described =
         page.rows.iter().map(|row| describe(view, row.index, Some(row.wall), rows::clause(&row.change)));
     let mut changes: Vec<_> = described.collect();
@@ -105,7 +111,7 @@ fn read(view: &View, service: Option<&ServiceName>, limit: usize) -> Result<Hist
         let older = ServiceAuditRecords { service: service.cloned(), before, limit: limit - changes.len() };
         changes.extend(view.ask(&older)?.value.iter().map(|record| of_record(view, record)));
     }
-    Ok(History { changes, complete_since: page.start.map(|start| start.wall) })
+    Ok(History { changes, complete_since: page.start.map(|start| start.wall), is_restricted })
 }
 
 /// Describes an event that the sender has read.

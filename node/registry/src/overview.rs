@@ -38,7 +38,7 @@ pub struct Overview {
     pub instances: Option<InstanceCounts>,
     /// The same over the last hours.
     pub chart: Option<CountSeries>,
-    /// Failing services and nodes: critical ones first, then the newest first.
+    /// Failing services and nodes, the most severe first.
     pub failures: Vec<Failure>,
     /// Number of further ones.
     pub more_failures: usize,

@@ -96,3 +96,14 @@ fn states_have_colours_on_a_terminal_unless_they_are_turned_off() {
         assert!(!user.run(&format!("{line} --timeout 30s")).out.contains('\x1b'));
     }
 }
+
+#[test]
+fn a_history_tells_a_misspelt_name_and_names_a_maintenance() {
+    let (user, _server) = with_failing_instance();
+    let misspelt =
+        user.command(SPINE).args(["service", "history", "chekout", "--timeout=30s"]).output().unwrap();
+    assert_eq!(misspelt.status.code(), Some(3), "{misspelt:?}");
+    user.succeeds(&format!("maint write {ID} --reason disk"));
+    let history = user.succeeds("service history checkout").out;
+    assert!(history.contains("into maintenance: disk"), "{history}");
+}

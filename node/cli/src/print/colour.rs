@@ -23,8 +23,8 @@ pub(super) fn of_cell(column: &str, cell: &str) -> Style {
     let is_some = cell.parse::<u64>().is_ok_and(|count| count > 0);
     match cell {
         "passing" | "alive" | "valid" | "allow" if is_state => GOOD,
-        "warning" | "unknown" | "expired" if is_state => DOUBTFUL,
-        "critical" | "failed" | "revoked" | "deny" if is_state => BAD,
+        "warning" | "degraded" | "unknown" | "expired" if is_state => DOUBTFUL,
+        "critical" | "down" | "failed" | "revoked" | "deny" if is_state => BAD,
         _ if is_some && column == "WARNING" => DOUBTFUL,
         _ if is_some && column == "CRITICAL" => BAD,
         _ => Style::new(),

@@ -13,8 +13,6 @@ use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use super::{BETWEEN, Row, colour, sanitize, wrap};
 
-/// Width up to which a column is aligned. One huge cell must not pad all other rows to its size.
-const ALIGNED_WIDTH_MAX: usize = 120;
 /// Least width of a column that is cut or wrapped.
 const TEXT_WIDTH_MIN: usize = 20;
 /// Indentation of a cell below its row.
@@ -50,7 +48,7 @@ impl Table {
         for row in rows {
             for (column, cell) in columns.iter_mut().zip(row.cells()) {
                 let cell = sanitize(&cell);
-                column.width = column.width.max(cell.width().min(ALIGNED_WIDTH_MAX));
+                column.width = column.width.max(cell.width().min(R::ALIGNED_WIDTH_MAX));
                 column.cells.push(cell);
             }
         }

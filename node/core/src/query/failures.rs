@@ -1,8 +1,15 @@
 //! Queries on what is failing, and since when.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use super::{Answer, Query, has_many_rows};
+use super::{
+    Answer, Query, has_many_rows,
+    summaries::{ServiceSummaries, ServiceSummary},
+};
 use crate::{
     access::{Access, Need, Reader, Resource},
     command::{CheckKind, Status},
@@ -10,6 +17,7 @@ use crate::{
     health::Check,
     id::{CheckKey, InstanceId, NodeName, ServiceName},
     limits,
+    mesh::SIDECAR_SUFFIX,
     state::State,
     time::{Time, WallTime},
     timeline::{Subject, awaits_result, shortened, shown_output},
@@ -22,7 +30,7 @@ pub struct Failures;
 /// Value of [`Failures`].
 #[derive(Clone, Debug)]
 pub struct FailureList {
-    /// Failures: critical ones first, then the newest first. At most [`limits::FAILURES_LISTED_MAX`].
+    /// Failures by severity, by status, and then the newest first. At most [`limits::FAILURES_LISTED_MAX`].
     pub failures: Vec<Failure>,
     /// Number of further ones.
     pub more: usize,
@@ -31,7 +39,7 @@ pub struct FailureList {
 /// Failing service or node, with the worst and oldest of its failing checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Service, in lower case. A sidecar counts for its service. `None` for the checks of a node itself.
+    /// Service. A sidecar counts for its service. `None` for the checks of a node itself.
     pub service: Option<ServiceName>,
     /// Node of the check.
     pub node: NodeName,
@@ -49,23 +57,54 @@ pub struct Failure {
     pub output: Arc<str>,
     /// Number of the service's instances and sidecars with a failing check of their own. 0 for a node.
     pub instances: usize,
+    /// Number of the service's instances that aren't passing, without sidecars. 0 for a node.
+    pub unhealthy: usize,
+    /// Number of all its instances, without sidecars. 0 for a node.
+    pub registered: usize,
+    /// Effect on callers.
+    pub severity: Severity,
+}
+
+/// Effect of a failure on callers, the least one first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Only instances in maintenance are failing, or the node is in maintenance.
+    Maintenance,
+    /// Some instances still get traffic.
+    Degraded,
+    /// All instances of the service or the node are critical, or all their sidecars.
+    Down,
+}
+
+impl Failure {
+    /// State in one word. A node has the status of its check, because it may run although that is critical.
+    pub fn state(&self) -> &'static str {
+        match self.severity {
+            Severity::Maintenance => "maintenance",
+            Severity::Degraded | Severity::Down if self.service.is_none() => self.status.as_str(),
+            Severity::Degraded => "degraded",
+            Severity::Down => "down",
+        }
+    }
 }
 
 impl Query for Failures {
     type Value = FailureList;
 
     fn ask(&self, state: &State) -> Answer<FailureList> {
-        Answer::new(state, vec![Topic::Checks], list(state, &|_| true))
+        let services = ServiceSummaries.ask(state).value.services;
+        Answer::new(state, vec![Topic::Checks, Topic::Instances], list(state, &services, &|_| true))
     }
 
     fn is_large(&self, state: &State) -> bool {
-        has_many_rows(state.health().failing_checks())
+        has_many_rows(state.health().failing_checks()) || ServiceSummaries.is_large(state)
     }
 
     // Hidden checks can't be taken out of a failure.
     fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<FailureList>, Need> {
         let is_seen = |check: &Check| reader.sees(may_read(reader, &check.node, &services_of(state, check)));
-        Ok(Answer::new(state, vec![Topic::Checks], list(state, &is_seen)))
+        let services = ServiceSummaries.ask_as(state, reader)?.value.services;
+        Ok(Answer::new(state, vec![Topic::Checks, Topic::Instances], list(state, &services, &is_seen)))
     }
 
     fn restrict(&self, _all: FailureList, _reader: &Reader<'_>) -> Result<FailureList, Need> {
@@ -80,35 +119,76 @@ struct FailingGroup<'a> {
     instances: usize,
 }
 
-fn list(state: &State, is_seen: &dyn Fn(&Check) -> bool) -> FailureList {
+/// Summaries by the services' names in lower case.
+type Summaries<'a> = BTreeMap<ServiceName, &'a ServiceSummary>;
+
+fn list(state: &State, services: &[ServiceSummary], is_seen: &dyn Fn(&Check) -> bool) -> FailureList {
+    let services: Summaries<'_> = services.iter().map(|summary| (summary.name.folded(), summary)).collect();
+    let groups = groups(state, is_seen).into_iter();
+    let mut groups: Vec<_> =
+        groups.map(|(subject, group)| (severity(&subject, group.worst, &services), subject, group)).collect();
+    groups.sort_by_key(|(severity, _, group)| Reverse((*severity, group.worst.status, onset(group.worst))));
+    let more = groups.len().saturating_sub(limits::FAILURES_LISTED_MAX);
+    let failure = |(severity, subject, group): (Severity, Subject, FailingGroup<'_>)| {
+        let FailingGroup { worst, instances, .. } = group;
+        let summary = subject.service().and_then(|name| services.get(name));
+        Failure {
+            service: summary.map(|summary| &summary.name).or(subject.service()).cloned(),
+            node: worst.node.clone(),
+            instance: worst.definition.service.clone(),
+            instance_service: services_of(state, worst).into_iter().next(),
+            check: shortened(&worst.definition.name),
+            status: worst.status,
+            since: failing_since(state, worst),
+            output: cause(state, worst),
+            instances,
+            unhealthy: summary.map_or(0, |summary| summary.instances() - summary.count(Status::Passing)),
+            registered: summary.map_or(0, |summary| summary.instances()),
+            severity,
+        }
+    };
+    let failures = groups.into_iter().take(limits::FAILURES_LISTED_MAX).map(failure).collect();
+    FailureList { failures, more }
+}
+
+fn groups<'a>(state: &'a State, is_seen: &dyn Fn(&Check) -> bool) -> BTreeMap<Subject, FailingGroup<'a>> {
+    let is_planned = |check: &Check| check.definition.id.is_maintenance();
+    let planned = state.health().failing_checks().filter(|check| is_planned(check));
+    let maintained: BTreeSet<_> = planned.map(|check| (&check.node, &check.definition.service)).collect();
+    // A maintenance mustn't hide the failure of another instance.
+    let rank = |check: &Check| (!is_planned(check), check.status, Reverse(onset(check)));
     let mut groups = BTreeMap::new();
     for check in state.health().failing_checks().filter(|check| is_seen(check)) {
+        // Checks are expected to fail during a maintenance.
+        if !is_planned(check) && maintained.contains(&(&check.node, &check.definition.service)) {
+            continue;
+        }
         let Some(subject) = state.subject_of(check) else { continue };
         let instances = usize::from(check.definition.service.is_some());
         let group = groups.entry(subject).or_insert(FailingGroup { worst: check, last: check, instances });
         // The checks of an instance follow each other.
         group.instances += usize::from(group.last.instance_key() != check.instance_key());
         group.last = check;
-        if (check.status, Reverse(onset(check))) > (group.worst.status, Reverse(onset(group.worst))) {
+        if rank(check) > rank(group.worst) {
             group.worst = check;
         }
     }
-    let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by_key(|(_, group)| Reverse((group.worst.status, onset(group.worst))));
-    let more = groups.len().saturating_sub(limits::FAILURES_LISTED_MAX);
-    let failure = |(subject, FailingGroup { worst, instances, .. }): (Subject, FailingGroup<'_>)| Failure {
-        service: if let Subject::Health(service) = subject { Some(service) } else { None },
-        node: worst.node.clone(),
-        instance: worst.definition.service.clone(),
-        instance_service: services_of(state, worst).into_iter().next(),
-        check: shortened(&worst.definition.name),
-        status: worst.status,
-        since: failing_since(state, worst),
-        output: cause(state, worst),
-        instances,
-    };
-    let failures = groups.into_iter().take(limits::FAILURES_LISTED_MAX).map(failure).collect();
-    FailureList { failures, more }
+    groups
+}
+
+fn severity(subject: &Subject, worst: &Check, services: &Summaries<'_>) -> Severity {
+    if worst.definition.id.is_maintenance() {
+        return Severity::Maintenance;
+    }
+    let is_down = subject.service().map_or(worst.status == Status::Critical, |name| {
+        let own = services.get(name);
+        let registered = own.map_or(0, |own| own.instances());
+        let sidecars = ServiceName::parse(&format!("{name}{SIDECAR_SUFFIX}")).ok();
+        // Failing sidecars don't take down the instances that have none.
+        let mut both = own.into_iter().chain(sidecars.and_then(|name| services.get(&name)));
+        both.any(|summary| summary.count(Status::Critical) >= summary.instances().max(registered))
+    });
+    if is_down { Severity::Down } else { Severity::Degraded }
 }
 
 /// A new check is critical from its beginning, so it has no output even after its TTL.

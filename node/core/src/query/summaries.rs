@@ -56,7 +56,7 @@ impl ServiceSummary {
         self.counts[status as usize]
     }
 
-    fn instances(&self) -> usize {
+    pub(super) fn instances(&self) -> usize {
         self.counts.iter().sum()
     }
 

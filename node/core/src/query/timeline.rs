@@ -16,8 +16,8 @@ use crate::{
 /// Newest rows of the timeline.
 #[derive(Clone, Debug)]
 pub struct RecentChanges {
-    /// Service whose changes are read, with those of its sidecars, its present nodes and the whole mesh.
-    /// `None` reads all changes.
+    /// Service whose changes are read, with those of its sidecars, its present nodes, the intentions for its
+    /// calls, and the whole mesh. `None` reads all changes.
     pub service: Option<ServiceName>,
     /// Greatest number of rows. It is reduced to [`limits::TIMELINE_PAGE_ROWS_MAX`].
     pub limit: usize,
@@ -79,8 +79,11 @@ impl RecentChanges {
             let of_nodes = timeline.of_nodes().filter(
                 |(_, row)| matches!(&row.subject, Subject::Node(node) if state.catalog().is_on(&name, node)),
             );
-            let mut rows: Vec<_> = own.chain(of_nodes).filter(|(_, row)| is_seen(row)).collect();
+            let all = own.chain(of_nodes).chain(timeline.of_caller(&name));
+            let mut rows: Vec<_> = all.filter(|(_, row)| is_seen(row)).collect();
             rows.sort_unstable_by_key(|(key, _)| Reverse(*key));
+            // A service may be its own caller.
+            rows.dedup_by_key(|(key, _)| *key);
             rows.into_iter().take(limit + 1).map(|(_, row)| row.clone()).collect()
         } else {
             timeline.newest_first().filter(|row| is_seen(row)).take(limit + 1).cloned().collect()

@@ -1,21 +1,21 @@
 //! Derivation of the [timeline](crate::timeline) from the events of requests.
 
-use std::{cell::OnceCell, sync::Arc};
+use std::{cell::OnceCell, collections::BTreeMap, sync::Arc};
 
 use super::State;
 use crate::{
     catalog::Instance,
-    command::{Request, Status},
+    command::{Request, Service, ServiceAddress, Status},
     event::{Change, Delta, Event},
     health::Check,
     id::ServiceName,
     limits,
-    mesh::ANY_SERVICE,
-    stored::{ChainPart, ConfigKey, ConfigKind, StoredItem},
+    mesh::{ANY_SERVICE, Intention},
+    stored::{ChainPart, ConfigEntries, ConfigKey, ConfigKind, StoredItem},
     time::WallTime,
     timeline::{
-        InstanceChange, InstanceCounts, StatusChange, Subject, Timeline, TimelineChange, TimelineRow,
-        TimelineStart, author_name, awaits_result,
+        InstanceChange, InstanceCounts, IntentionChange, StatusChange, Subject, Timeline, TimelineChange,
+        TimelineRow, TimelineStart, author_name, awaits_result,
     },
     writer::Writer,
 };
@@ -40,7 +40,13 @@ impl State {
     }
 
     /// Adds the events of the request that was just applied.
-    pub(super) fn extend_timeline(&mut self, request: &Request, wall: WallTime, events: &[Event]) {
+    pub(super) fn extend_timeline(
+        &mut self,
+        request: &Request,
+        wall: WallTime,
+        events: &[Event],
+        former_config: &ConfigEntries,
+    ) {
         if events.is_empty() {
             return;
         }
@@ -51,7 +57,7 @@ impl State {
             if changes_counts(&event.change) {
                 self.timeline.counts.note_change(wall);
             }
-            for (subject, change) in self.timeline_changes(&event.change) {
+            for (subject, change) in self.timeline_changes(&event.change, former_config) {
                 let author =
                     name.get_or_init(|| author_name(&request.authorization.author, &self.governance));
                 let author = Some(author.clone());
@@ -71,13 +77,17 @@ impl State {
         }
     }
 
-    fn timeline_changes(&self, change: &Change) -> Vec<(Subject, TimelineChange)> {
+    fn timeline_changes(
+        &self,
+        change: &Change,
+        former_config: &ConfigEntries,
+    ) -> Vec<(Subject, TimelineChange)> {
         match change {
             Change::Instance(_, delta) => instance_changes(delta),
             Change::Check(_, service, Delta { before, after }) => {
                 Vec::from_iter(self.status_change(service.as_ref(), before.as_deref(), after.as_deref()))
             }
-            Change::Stored(StoredItem::ConfigEntry(key), _) => vec![self.config_change(key)],
+            Change::Stored(StoredItem::ConfigEntry(key), _) => vec![self.config_change(key, former_config)],
             Change::Hold(service, begins) => {
                 vec![(Subject::Health(service.folded()), TimelineChange::Hold(service.clone(), *begins))]
             }
@@ -128,16 +138,21 @@ impl State {
         (!is_copy).then(|| Subject::Health(owner(instance)))
     }
 
-    fn config_change(&self, key: &ConfigKey) -> (Subject, TimelineChange) {
+    fn config_change(&self, key: &ConfigKey, former_config: &ConfigEntries) -> (Subject, TimelineChange) {
         let entry = self.stored.config.get(key).map(|row| &row.content);
         let splits = match entry.map(|entry| &entry.part) {
             Some(ChainPart::Splitter(splits)) => &splits[..],
             _ => &[],
         };
-        let intentions = entry.map_or(&[][..], |entry| &entry.intentions);
+        let former = former_config.get(key).map(|row| &row.content);
+        let intentions = intention_changes(
+            former.map_or(&[][..], |entry| &entry.intentions),
+            entry.map_or(&[][..], |entry| &entry.intentions),
+        );
         let kept = limits::TIMELINE_DETAILS_MAX;
         let change = TimelineChange::Config {
             key: key.clone(),
+            name: entry.or(former).map_or(&key.name, |entry| &entry.name).clone(),
             is_stored: entry.is_some(),
             splits: splits.iter().take(kept).cloned().collect(),
             intentions: intentions.iter().take(kept).cloned().collect(),
@@ -204,7 +219,7 @@ fn differences(old: &Instance, new: &Instance) -> Vec<String> {
     let (before, after) = (&old.service, &new.service);
     let port = (before.port != after.port).then(|| format!("port {} → {}", before.port, after.port));
     let others = [
-        ("address", before.address != after.address || before.tagged_addresses != after.tagged_addresses),
+        ("address", before.address != after.address || other_addresses(before).ne(other_addresses(after))),
         ("tags", before.tags != after.tags),
         ("metadata", before.meta != after.meta),
         ("weights", before.weights != after.weights),
@@ -212,6 +227,26 @@ fn differences(old: &Instance, new: &Instance) -> Vec<String> {
     ];
     let others = others.into_iter().filter(|(_, differs)| *differs).map(|(part, _)| part.to_owned());
     port.into_iter().chain(others).collect()
+}
+
+/// Tagged addresses, without those that only repeat the address and port. Consul's API adds such ones.
+fn other_addresses(service: &Service) -> impl Iterator<Item = (&Arc<str>, &ServiceAddress)> {
+    let tagged = service.tagged_addresses.iter();
+    tagged.filter(move |(_, it)| it.address != service.address || it.port != service.port)
+}
+
+/// Sources that are new or have another decision, and then those that are gone.
+fn intention_changes(before: &[Intention], after: &[Intention]) -> Vec<IntentionChange> {
+    let mut former: BTreeMap<_, _> = before.iter().map(|it| (it.source.to_ascii_lowercase(), it)).collect();
+    let mut changes = Vec::new();
+    for new in after {
+        if former.remove(&new.source.to_ascii_lowercase()).is_none_or(|old| old.allows != new.allows) {
+            changes.push(IntentionChange { source: new.source.clone(), allows: Some(new.allows) });
+        }
+    }
+    let gone = former.into_values().map(|old| IntentionChange { source: old.source.clone(), allows: None });
+    changes.extend(gone);
+    changes
 }
 
 /// Service to which an instance belongs, in lower case: its own, or the one that it is a proxy for.

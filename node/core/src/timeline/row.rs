@@ -8,7 +8,6 @@ use crate::{
     health::{Check, without_password},
     id::{CheckKey, Index, InstanceId, InstanceKey, NodeName, ServiceName},
     limits,
-    mesh::Intention,
     stored::{ConfigKey, ServiceSplit},
     time::WallTime,
     tree::Stamped,
@@ -65,7 +64,8 @@ pub(crate) enum Subject {
     Instances(ServiceName),
     /// Config entries of a service.
     Config(ServiceName),
-    /// Config entries that apply to all services.
+    /// Config entries that apply to all services. It must follow `Config`: `Timeline::of_caller` reads up to
+    /// here.
     Mesh,
     /// Other config entries.
     OtherConfig,
@@ -107,17 +107,28 @@ pub enum TimelineChange {
     Config {
         /// Identity of the entry.
         key: ConfigKey,
+        /// Name of the entry, as its author wrote it.
+        name: Arc<str>,
         /// False if it was removed.
         is_stored: bool,
         /// First shares of a splitter.
         splits: Vec<ServiceSplit>,
-        /// First sources of intentions.
-        intentions: Vec<Intention>,
-        /// Number of further shares or sources.
+        /// First intentions that have changed.
+        intentions: Vec<IntentionChange>,
+        /// Number of further shares or changed intentions.
         more: usize,
     },
     /// The hold of a mass failure began (`true`) or ended for a service.
     Hold(ServiceName, bool),
+}
+
+/// Change of the intention for one source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IntentionChange {
+    /// Name of the calling service, or `*`.
+    pub source: Arc<str>,
+    /// True if all its calls are allowed now. `None` if its intention was removed.
+    pub allows: Option<bool>,
 }
 
 /// Kind of the change of an instance.

@@ -118,6 +118,37 @@ fn a_maintenance_begins_with_a_row_that_has_its_reason() {
 }
 
 #[test]
+fn services_that_are_down_come_first_and_a_maintenance_last() {
+    let mut state = two_services();
+    for (second, line) in (1..).zip([
+        "register n1 service=OrderAPI id=order 'order@order:ttl,status=critical'",
+        "register n1 service=web id=second",
+        "check_update n1/web critical",
+        "check_update n1/api critical",
+        "register n1 '_service_maintenance:api@api:external,status=critical'",
+    ]) {
+        apply(&mut state, second, line);
+    }
+    let short = |it: &spine_core::Failure| {
+        format!("{} {} {}/{}", it.service.as_ref().unwrap(), it.state(), it.unhealthy, it.registered)
+    };
+    let failures: Vec<_> = Failures.ask(&state).value.failures.iter().map(short).collect();
+    assert_eq!(failures, ["OrderAPI down 1/1", "web degraded 1/2", "api maintenance 1/1"]);
+}
+
+#[test]
+fn a_caller_has_the_changes_of_its_own_intention() {
+    let mut state = two_services();
+    for sources in ["api", "api,other", "other"] {
+        apply(&mut state, 1, &format!("config_entry set service-intentions web allow='{sources}'"));
+    }
+    assert_eq!(
+        changes(&state, "api"),
+        ["service-intentions 1+0", "service-intentions 1+0", "api Registered"]
+    );
+}
+
+#[test]
 fn an_instance_that_never_passes_has_one_row_with_its_first_failure() {
     let mut state = two_services();
     apply(&mut state, 1, "register n1 service=new 'new@new:ttl'");

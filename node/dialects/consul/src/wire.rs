@@ -641,10 +641,9 @@ pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
 
 /// Worst status of an instance's checks. Maintenance mode takes precedence.
 pub(crate) fn aggregated(endpoint: &Endpoint) -> &'static str {
-    let maintained = endpoint.checks.iter().any(|check| {
-        let id = check.definition.id.as_str();
-        check.status == Status::Critical && (id == NODE_MAINTENANCE || id.starts_with(SERVICE_MAINTENANCE))
-    });
+    let mut checks = endpoint.checks.iter();
+    let maintained =
+        checks.any(|check| check.status == Status::Critical && check.definition.id.is_maintenance());
     if maintained { "maintenance" } else { endpoint.status().as_str() }
 }
 

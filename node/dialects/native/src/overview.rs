@@ -83,6 +83,9 @@ fn failure(failure: &Failure) -> v1::FailingSubject {
         since_ms: failure.since.map(|since| since.0),
         output: failure.output.to_string(),
         instances: failure.instances as u64,
+        state: failure.state().into(),
+        unhealthy: failure.unhealthy as u64,
+        registered: failure.registered as u64,
     }
 }
 
@@ -98,5 +101,6 @@ fn changes(history: History) -> v1::ChangeHistory {
     v1::ChangeHistory {
         changes: history.changes.into_iter().map(change).collect(),
         complete_since_ms: history.complete_since.map(|since| since.0),
+        restricted: history.is_restricted,
     }
 }

@@ -2,9 +2,9 @@
 
 use spine_core::{
     ConfigKind, InstanceKey, ServiceName, Status,
-    mesh::{ANY_SERVICE, Intention},
+    mesh::ANY_SERVICE,
     stored::ConfigKey,
-    timeline::{InstanceChange, StatusChange, TimelineChange},
+    timeline::{InstanceChange, IntentionChange, StatusChange, TimelineChange},
 };
 
 use super::{
@@ -27,34 +27,34 @@ pub(super) fn clause(change: &TimelineChange) -> Clause {
                     (!differences.is_empty()).then(|| text(format!("(changed: {})", differences.join(", ")))),
                 )
         }
-        TimelineChange::Config { key, is_stored, intentions, more, .. } if !intentions.is_empty() => {
-            config(key, *is_stored).then([text(format!("({})", sources(intentions, *more)))])
-        }
-        TimelineChange::Config { key, is_stored, splits, more, .. } => {
+        TimelineChange::Config { key, name, is_stored, splits, intentions, more } => {
             let shares = splits.iter().map(|split| Share::of_split(&key.name, split).to_string());
-            let details: Vec<_> = shares.chain((*more > 0).then(|| format!("{more} more"))).collect();
-            let details = (!details.is_empty()).then(|| text(format!("to {}", details.join(", "))));
-            config(key, *is_stored).then(details)
+            let more = (*more > 0).then(|| format!("{more} more"));
+            let details: Vec<_> = shares.chain(sources(intentions)).chain(more).collect();
+            let words = if splits.is_empty() {
+                format!("({})", details.join("; "))
+            } else {
+                format!("to {}", details.join(", "))
+            };
+            let as_written = ConfigKey { kind: key.kind, name: name.clone() };
+            config(&as_written, *is_stored).then((!details.is_empty()).then(|| text(words)))
         }
         TimelineChange::Hold(service, begins) => hold(service, *begins),
     }
 }
 
-/// Sources of a list of intentions. One that isn't allowed everything may have permissions, which only the
-/// entry's text has.
-fn sources(intentions: &[Intention], more: usize) -> String {
-    if more > 0 {
-        // The first ones would be taken for those that have changed.
-        return format!("{} sources", intentions.len() + more);
-    }
-    let group = |(allows, label): (bool, &str)| {
+/// Changed sources of intentions, by their new decision. One that isn't allowed everything may have
+/// permissions, which only the entry's text has.
+fn sources(intentions: &[IntentionChange]) -> Vec<String> {
+    let group = |(allows, label): (Option<bool>, &str)| {
         let sources = intentions.iter().filter(|it| it.allows == allows).map(|it| &*it.source);
         let names: Vec<_> =
             sources.map(|name| if name == ANY_SERVICE { "all others" } else { name }).collect();
         (!names.is_empty()).then(|| format!("{label}: {}", names.join(", ")))
     };
-    let groups = [(true, "allowed"), (false, "denied or restricted")];
-    groups.into_iter().filter_map(group).collect::<Vec<_>>().join("; ")
+    let groups =
+        [(Some(true), "now allowed"), (Some(false), "now denied or restricted"), (None, "no longer listed")];
+    groups.into_iter().filter_map(group).collect()
 }
 
 pub(super) fn status(change: &StatusChange) -> Clause {
@@ -62,7 +62,17 @@ pub(super) fn status(change: &StatusChange) -> Clause {
         let object = [vec![text(format!("the check \"{}\" of", change.name))], monitored(change)];
         Clause::action(kind, verb, object.concat()).with_output(&change.output)
     };
+    let is_maintenance = change.check.id.is_maintenance();
     match (change.before, change.after) {
+        (_, None) if is_maintenance => {
+            let object = [vec![text("the maintenance of")], monitored(change)];
+            Clause::action(ChangeKind::Maintenance, "ended", object.concat())
+        }
+        (None, Some(_)) if is_maintenance => {
+            Clause::action(ChangeKind::Maintenance, "put", monitored(change))
+                .then([text("into maintenance")])
+                .with_output(&change.output)
+        }
         (_, None) => action(ChangeKind::Other, "removed"),
         (None, Some(status)) => {
             action(ChangeKind::Status(status), "added").then([text("as"), Part::Status(status)])

@@ -27,7 +27,7 @@ pub(super) fn judge(servers: &[ServerReport]) -> [Finding; 2] {
     }
     parts.push(match spare {
         None => "no healthy majority".into(),
-        Some(0) if sound.len() == voters => "survives no loss of a server".into(),
+        Some(0) if sound.len() == voters => "no fault tolerance".into(),
         Some(0) => "survives no further loss".into(),
         Some(spare) => format!("survives the loss of {spare}"),
     });

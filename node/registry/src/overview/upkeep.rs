@@ -81,7 +81,11 @@ impl Backups {
 
 pub(super) fn mass_failure(view: &MassFailureView) -> Finding {
     let Some(hold) = view.hold else {
-        return Finding::new(MASS_FAILURE, Status::Passing, "none is held");
+        return Finding::new(
+            MASS_FAILURE,
+            Status::Passing,
+            "no hold is active, so every failed check takes effect",
+        );
     };
     let text = format!(
         "{} instances failed at once and have been held for {}; spine health release ends that",

@@ -139,7 +139,7 @@ async fn an_overview_has_only_what_its_reader_may_see() {
     let whole = overview_for(&served, "admin").await.unwrap();
     assert_eq!(failing(&whole), ["payroll Some(3000) disk full", "photo Some(1000) disk full"]);
     assert_eq!(whole.instances.unwrap().critical, 2);
-    assert_eq!(whole.findings[0].text, "1 server, survives no loss of a server");
+    assert_eq!(whole.findings[0].text, "1 server, no fault tolerance");
 
     let part = overview_for(&served, "reader").await.unwrap();
     assert_eq!((failing(&part), part.instances), (vec!["photo Some(1000) disk full".to_owned()], None));
@@ -233,7 +233,7 @@ async fn a_first_result_and_a_list_of_intentions_read_as_sentences() {
         .update_check(v1::UpdateCheckRequest { node: String::new(), check, status, output })
         .await
         .unwrap();
-    for sources in [&["web", "reports"][..], &["a", "b", "c", "d", "e"]] {
+    for sources in [&["web", "reports"][..], &["web"], &["web", "a", "b", "c", "d", "e"]] {
         let mut entry = ConfigEntry::default();
         (entry.kind, entry.name) = (ConfigKind::ServiceIntentions, "photo".into());
         for source in sources {
@@ -245,10 +245,11 @@ async fn a_first_result_and_a_list_of_intentions_read_as_sentences() {
         apply(&served, Command::ConfigEntry(Box::new(update))).await;
     }
     assert_eq!(
-        history_of(&served, "photo", "admin").await.unwrap()[..3],
+        history_of(&served, "photo", "admin").await.unwrap()[..4],
         [
-            "Spine set the list of intentions for photo (5 sources)",
-            "Spine set the list of intentions for photo (allowed: web; denied or restricted: reports)",
+            "Spine set the list of intentions for photo (now denied or restricted: a, b, c, d; 1 more)",
+            "Spine set the list of intentions for photo (no longer listed: reports)",
+            "Spine set the list of intentions for photo (now allowed: web; now denied or restricted: reports)",
             "photo-1 on n1 started as critical in the check \"alive\"",
         ]
     );
@@ -308,7 +309,7 @@ async fn the_reserve_of_a_cluster_counts_healthy_voters() {
         ("+++", "3 servers, survives the loss of 1", "any one server can be restarted now"),
         ("++-", "3 servers, n3 down or behind, survives no further loss", "don't restart n1 or n2 now"),
         ("++++-", "5 servers, n5 down or behind, survives the loss of 1", "any one server"),
-        ("++l", "3 servers, 1 without a vote, survives no loss of a server", "a restart of n1 or n2 stops"),
+        ("++l", "3 servers, 1 without a vote, no fault tolerance", "a restart of n1 or n2 stops"),
         ("+--", "3 servers, n2 and n3 down or behind, no healthy majority", "don't restart n1 now"),
     ] {
         let server = |(kind, number)| ServerReport {
