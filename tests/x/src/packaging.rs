@@ -60,9 +60,7 @@ fn build(Workspace { root, target }: &Workspace, options: Options) -> io::Result
     let out = target.join("package");
     let spine = out.join("spine");
     if options.formats != [Format::Wheel] {
-        let built = options.binary.map_or_else(|| binary::build(root, target), Ok)?;
-        binary::check(&built)?;
-        package::copy(&built, &spine, package::PROGRAM)?;
+        binary::provide(root, target, options.binary.as_deref(), &spine)?;
         println!("{} ({} bytes)", spine.display(), fs::metadata(&spine)?.len());
     }
     for format in options.formats {

@@ -9,7 +9,7 @@ use std::{
     process::Command,
 };
 
-use super::output;
+use super::{PROGRAM, copy, output};
 use crate::cargo::cargo;
 
 /// Arguments with which rustc links a static, stripped program. It must run in the root of the repository.
@@ -22,11 +22,21 @@ pub const LINK_ARGUMENTS: &[&str] = &[
     "-Clink-arg=-Wl,--undefined=__nss_configure_lookup",
 ];
 
+/// Cargo's argument that selects the crate of the binary.
+pub(super) const PACKAGE: &str = "--package=spine-node";
+
+/// Checks the binary `prebuilt`, or else a new one, and copies it to `destination`.
+pub fn provide(root: &Path, target: &Path, prebuilt: Option<&Path>, destination: &Path) -> io::Result<()> {
+    let built = prebuilt.map_or_else(|| build(root, target), |path| Ok(path.to_owned()))?;
+    check(&built)?;
+    copy(&built, destination, PROGRAM)
+}
+
 /// Builds the binary below the target directory, and returns its path.
-pub fn build(root: &Path, target: &Path) -> io::Result<PathBuf> {
+fn build(root: &Path, target: &Path) -> io::Result<PathBuf> {
     let mut cargo = cargo();
     // Without the rest of the workspace, the binary gets no features that only tests ask for.
-    cargo.args(["rustc", "--release", "--locked", "--package=spine-node", "--bin=spine"]);
+    cargo.args(["rustc", "--release", "--locked", PACKAGE, "--bin=spine"]);
     output(cargo.arg("--").args(LINK_ARGUMENTS).current_dir(root))?;
     Ok(target.join("release/spine"))
 }
