@@ -16,6 +16,7 @@
 //! | `cargo x smoke` | the measurements in small, on the debug build, for errors |
 //! | `cargo x bench [--quick]` | Spine beside Consul and etcd, on the release build; `tests/src/bench/main.rs` has all options |
 //! | `cargo x package [--binary FILE] [deb] [image] [wheel]` | no test: builds the static binary and the packages |
+//! | `cargo x release [--binary FILE]` | no test: the same, with the Helm chart, the SBOM and checksums, in `target/dist` |
 //!
 //! A stage that lacks a privilege or a component fails, and names it. Nothing is skipped: an ignored or
 //! skipped test counts as a failure, so success means that all tests of the command have run.
@@ -28,6 +29,7 @@ mod debian;
 mod install;
 mod packaging;
 mod programs;
+mod releasing;
 mod run;
 mod stages;
 mod tally;
@@ -102,7 +104,7 @@ fn main() -> ExitCode {
     let command = COMMANDS.iter().find(|command| command.name == name);
     let is_known = match command {
         Some(command) => rest.is_empty() || command.name == "sim",
-        None => name == "bench" || name == "package",
+        None => matches!(name.as_str(), "bench" | "package" | "release"),
     };
     if !is_known {
         return misused();
@@ -116,6 +118,9 @@ fn main() -> ExitCode {
     };
     if name == "package" {
         return packaging::run(&workspace, rest);
+    }
+    if name == "release" {
+        return releasing::run(&workspace, rest);
     }
     let plan = match command {
         Some(_) if rest.first().is_some_and(|first| first == "--breaks") => {
@@ -146,5 +151,6 @@ fn misused() -> ExitCode {
     }
     eprintln!("  {:8} Spine beside Consul and etcd, on the release build; --quick: smaller", "bench");
     eprintln!("  {:8} the static binary and the packages of a release", "package");
+    eprintln!("  {:8} the same, with the Helm chart, the SBOM and checksums", "release");
     ExitCode::from(2)
 }

@@ -2,6 +2,8 @@
 //! returns the path of its result.
 
 pub mod binary;
+pub mod release;
+mod sbom;
 
 use std::{
     fs::{self, Permissions},
