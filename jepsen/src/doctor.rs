@@ -4,22 +4,23 @@
 //! A fault can't be injected if its mechanism doesn't work. A run with such a fault ends with an error or
 //! without evidence of the fault, and so can't pass.
 
+mod disk;
+mod network;
+
 use std::{
-    fmt,
-    fs::{self, File},
+    fmt, fs,
     io::{self, Write as _},
-    net::{SocketAddr, UdpSocket},
     path::Path,
     process::Command,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use spine_testbed::{ext4::Ext4, namespace, wait::until_true};
+use spine_testbed::{namespace, wait::until_true};
 
 use crate::{
     db::{self, fake_clock::FakeClock},
-    net::{Host, Link, Network, Node, Partition},
+    nemesis::damage,
     schedule::FaultKind,
 };
 
@@ -53,13 +54,13 @@ impl MechanismTests {
 
 impl fmt::Display for MechanismTests {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:10} {:46} {:6} seen", "fault", "mechanism", "works")?;
+        writeln!(f, "{:14} {:46} {:6} seen", "fault", "mechanism", "works")?;
         for MechanismTest { makes, mechanism, outcome } in &self.0 {
             let (works, seen) = match outcome {
                 Ok(seen) => ("yes", seen.clone()),
                 Err(error) => ("NO", error.to_string()),
             };
-            writeln!(f, "{:10} {mechanism:46} {works:6} {seen}", makes.to_string())?;
+            writeln!(f, "{:14} {mechanism:46} {works:6} {seen}", makes.to_string())?;
         }
         Ok(())
     }
@@ -77,14 +78,27 @@ pub fn examine(scratch: &Path) -> MechanismTests {
     MechanismTests(vec![
         tried(FaultKind::Kill, "SIGKILL to a child process", &kill),
         tried(FaultKind::Pause, "SIGSTOP, SIGCONT", &pause),
-        tried(FaultKind::Partition, "packets through TUN devices of namespaces", &switch),
-        tried(FaultKind::Route, "packets to and from the clients", &switch),
-        tried(FaultKind::PowerCut, "EXT4_IOC_SHUTDOWN on a loop-mounted file", &|| power_cut(scratch)),
+        tried(FaultKind::Partition, "packets through TUN devices of namespaces", &network::partition),
+        tried(FaultKind::Route, "packets to and from the clients", &network::partition),
+        tried(FaultKind::PowerCut, "EXT4_IOC_SHUTDOWN on a loop-mounted file", &|| disk::power_cut(scratch)),
         tried(FaultKind::Clock, "libfaketime through LD_PRELOAD", &|| clock(scratch)),
         tried(FaultKind::Restart, "SIGTERM to a child process", &restart),
         tried(FaultKind::Membership, "commands of the binary under test, wiped directories", &|| {
             membership(scratch)
         }),
+        tried(FaultKind::Delay, "the switch holds packets back", &network::delay),
+        tried(FaultKind::Loss, "the switch drops packets by chance", &network::loss),
+        tried(FaultKind::Duplication, "the switch repeats packets by chance", &network::duplication),
+        tried(FaultKind::Reordering, "the switch delays each packet by chance", &network::reordering),
+        tried(FaultKind::FullDisk, "fallocate of all free space", &|| disk::full(scratch)),
+        tried(FaultKind::SlowDisk, "fsfreeze, again and again", &|| disk::frozen(scratch)),
+        tried(FaultKind::StuckDisk, "fsfreeze", &|| disk::frozen(scratch)),
+        tried(FaultKind::ReadOnlyDisk, "ext4 remounted with the option abort", &|| disk::read_only(scratch)),
+        tried(FaultKind::FailedFlush, "strace answers for the kernel", &|| disk::failed_flush(scratch)),
+        tried(FaultKind::FlippedBit, "a write into a file", &|| disk::damaged(scratch, damage::flip_bit)),
+        tried(FaultKind::CutFile, "ftruncate", &|| disk::damaged(scratch, damage::cut_file)),
+        tried(FaultKind::OldCopy, "cp of a directory", &|| disk::copied(scratch)),
+        tried(FaultKind::Overload, "SIGSTOP, SIGCONT, again and again", &pause),
     ])
 }
 
@@ -124,7 +138,7 @@ fn kill() -> io::Result<String> {
 fn pause() -> io::Result<String> {
     let mut child = Command::new("sleep").arg("60").spawn()?;
     let state = |wanted: char| {
-        until_true(PACKET, || {
+        until_true(SIGNALLED_WITHIN, || {
             let status = fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap_or_default();
             status.contains(&format!(") {wanted} "))
         })
@@ -139,77 +153,8 @@ fn pause() -> io::Result<String> {
     Ok("stopped, then continued".to_owned())
 }
 
-/// Time limit for a packet. A packet that has not arrived by then was dropped.
-const PACKET: Duration = Duration::from_millis(300);
-
-/// Delay to test, in one direction.
-const DELAY: Duration = Duration::from_millis(20);
-
-fn switch() -> io::Result<String> {
-    let network = Network::start(2, 1)?;
-    let nodes = [Node(1), Node(2)];
-    let socket = |host: Host| {
-        let socket = network.inside(host, || UdpSocket::bind(SocketAddr::from((host.address(), 4000))))??;
-        socket.set_read_timeout(Some(PACKET))?;
-        io::Result::Ok(socket)
-    };
-    let (one, two) = (socket(Host::Node(nodes[0]))?, socket(Host::Node(nodes[1]))?);
-    let clients = socket(Host::Clients)?;
-    let passes = |from: &UdpSocket, to: &UdpSocket| {
-        from.send_to(b"hello", to.local_addr()?)?;
-        match to.recv(&mut [0; 16]) {
-            Ok(_) => Ok(true),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-            Err(error) => Err(error),
-        }
-    };
-    require(passes(&one, &two)? && passes(&two, &one)?, "nodes don't reach each other")?;
-    require(passes(&clients, &one)?, "clients don't reach a node")?;
-
-    let mute = Partition::Mute(nodes[0]).directions(&nodes);
-    network.matrix().cut(mute.clone());
-    require(!passes(&one, &two)?, "a cut direction lets packets pass")?;
-    require(passes(&two, &one)?, "the other direction is cut as well")?;
-    require(passes(&clients, &one)?, "clients are cut off as well")?;
-    let dropped = network.matrix().dropped(&mute);
-    require(dropped == 1, "the dropped packet wasn't counted")?;
-
-    network.matrix().heal();
-    require(passes(&one, &two)?, "a healed direction stays cut")?;
-    let slow = Link { delay: DELAY, ..Link::default() };
-    network.matrix().set_links([(Host::Node(nodes[0]), Host::Node(nodes[1]))], slow);
-    let start = Instant::now();
-    require(passes(&one, &two)?, "a slow direction loses packets")?;
-    let took = start.elapsed();
-    require(took >= DELAY, "a slow direction isn't slow")?;
-    Ok(format!(
-        "one direction cut, {dropped} packet dropped; 20 ms of delay took {:.1} ms",
-        took.as_secs_f64() * 1e3
-    ))
-}
-
-/// Size of the test disk, in bytes.
-const DISK_BYTES: u64 = 16 * 1024 * 1024;
-
-fn power_cut(scratch: &Path) -> io::Result<String> {
-    let scratch = tempfile::tempdir_in(scratch)?;
-    let disk = Ext4::create(scratch.path(), DISK_BYTES)?;
-    let write = |name: &str| {
-        let mut file = File::create(disk.path().join(name))?;
-        file.write_all(&vec![7; 100_000])?;
-        io::Result::Ok(file)
-    };
-    write("flushed")?.sync_all()?;
-    File::open(disk.path())?.sync_all()?;
-    write("unflushed")?;
-    disk.cut_power()?;
-    require(write("afterwards").is_err(), "writes go on after the cut")?;
-    disk.remount()?;
-    let bytes = |name: &str| fs::metadata(disk.path().join(name)).map_or(0, |file| file.len());
-    require(bytes("flushed") == 100_000, "what was flushed is gone")?;
-    require(bytes("unflushed") == 0, "what was not flushed is there")?;
-    Ok("flushed data is there, unflushed data is gone".to_owned())
-}
+/// Time limit for a signal to take effect.
+const SIGNALLED_WITHIN: Duration = Duration::from_millis(300);
 
 /// Seconds by which the clock is set ahead.
 const AHEAD: u64 = 3600;

@@ -24,6 +24,9 @@ pub struct Fault {
     /// reads may show old state, and they don't respond to requests that need a leader. Contains all servers
     /// if none could reach a majority.
     pub cut_off: Vec<String>,
+    /// Servers that joined again without data. Only their terms and indexes may begin anew.
+    #[serde(default)]
+    pub replaced: Vec<String>,
     /// Evidence that the fault took effect: `n2 ended with signal 9`, `12 packets dropped`. `None`: it had no
     /// visible effect, and the run proves nothing about this fault, whatever the checkers find.
     pub evidence: Option<String>,
@@ -64,6 +67,7 @@ mod tests {
             until: Micros(until * 1_000_000),
             nodes: Vec::new(),
             cut_off: Vec::new(),
+            replaced: Vec::new(),
             evidence: None,
         }
     }

@@ -60,8 +60,7 @@ struct Run {
     /// Workloads, which all run at the same time
     #[arg(long, value_delimiter = ',', default_value = "register,set,watch,catalog")]
     workload: Vec<Workload>,
-    /// Kinds of faults: `kill`, `pause`, `partition`, `power_cut`, `clock`, `restart`, `membership`, `route`;
-    /// or `none`
+    /// Kinds of faults, which the command `doctor` lists; or `none`
     #[arg(long, value_delimiter = ',', default_value = "none")]
     fault: Vec<String>,
     #[command(flatten)]
@@ -121,11 +120,7 @@ struct Matrix {
     )]
     workload: Vec<Workload>,
     /// Kinds of faults to run them with
-    #[arg(
-        long,
-        value_delimiter = ',',
-        default_value = "kill,pause,partition,power_cut,clock,restart,membership,route"
-    )]
+    #[arg(long, value_delimiter = ',', default_values = FaultKind::ALL.map(FaultKind::name))]
     fault: Vec<String>,
     /// Run all workloads at the same time, so that there is one run for each fault
     #[arg(long)]

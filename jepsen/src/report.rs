@@ -319,6 +319,7 @@ mod tests {
             until: Micros(20),
             nodes: Vec::new(),
             cut_off: Vec::new(),
+            replaced: Vec::new(),
             evidence: evidence.map(str::to_owned),
         }
     }

@@ -201,7 +201,7 @@ fn spec(plan: &RunPlan) -> ClusterSpec {
     ClusterSpec {
         binary: plan.binary.clone(),
         nodes: plan.nodes,
-        own_disks: plan.faults.contains(&FaultKind::PowerCut) || plan.without_flushes,
+        own_disks: plan.faults.iter().any(|kind| kind.needs_disks()) || plan.without_flushes,
         own_clocks: plan.faults.contains(&FaultKind::Clock),
         changes: plan.faults.contains(&FaultKind::Membership),
         governed: plan.workloads.contains(&Workload::Revocation),

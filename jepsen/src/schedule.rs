@@ -3,7 +3,10 @@
 //! A [`Schedule`] can't name the leader, which is known only when the time comes. So a step says "the
 //! leader", and [`crate::nemesis`] finds out which server that is.
 
-use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
+mod action;
+mod kind;
+
+use std::{fmt, time::Duration};
 
 use rand::{
     RngExt, SeedableRng,
@@ -11,240 +14,11 @@ use rand::{
     seq::{IndexedRandom, SliceRandom},
 };
 
+pub use self::{
+    action::{Action, Damage, DiskFault, MembershipChange, PacketFault, PartitionShape, Target},
+    kind::FaultKind,
+};
 use crate::net::Node;
-
-/// Kind of fault, as in `--fault`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum FaultKind {
-    /// Processes are killed without warning, and started again.
-    Kill,
-    /// Processes are suspended for a while.
-    Pause,
-    /// Packets between servers are dropped.
-    Partition,
-    /// The power of disks is cut, and unflushed data is lost.
-    PowerCut,
-    /// The wall clock of a server is changed.
-    Clock,
-    /// A server is shut down and started again. A leader transfers its leadership first.
-    Restart,
-    /// Servers join, leave, are removed or replaced, and change their addresses.
-    Membership,
-    /// A server is cut off from clients and services, but not from its peers.
-    Route,
-}
-
-impl FaultKind {
-    /// All kinds of faults.
-    pub const ALL: [Self; 8] = [
-        Self::Kill,
-        Self::Pause,
-        Self::Partition,
-        Self::PowerCut,
-        Self::Clock,
-        Self::Restart,
-        Self::Membership,
-        Self::Route,
-    ];
-
-    /// Returns the name of the kind.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::Pause => "pause",
-            Self::Partition => "partition",
-            Self::PowerCut => "power_cut",
-            Self::Clock => "clock",
-            Self::Restart => "restart",
-            Self::Membership => "membership",
-            Self::Route => "route",
-        }
-    }
-}
-
-impl fmt::Display for FaultKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl FromStr for FaultKind {
-    type Err = String;
-
-    fn from_str(name: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|kind| kind.name() == name);
-        found.ok_or_else(|| {
-            let known: Vec<&str> = Self::ALL.iter().map(|kind| kind.name()).collect();
-            format!("unknown fault {name:?}: use none, {}", known.join(", "))
-        })
-    }
-}
-
-/// Server that a step affects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// The leader at that time, or this server if there is none.
-    Leader(Node),
-    /// This server, or the next one if this one is the leader.
-    Follower(Node),
-    /// This server, whether it is the leader or not.
-    Node(Node),
-}
-
-impl Target {
-    /// Returns the affected one of `nodes`, given the current leader.
-    pub fn resolve(self, nodes: &[Node], leader: Option<Node>) -> Node {
-        match self {
-            Self::Leader(node) => leader.unwrap_or(node),
-            Self::Follower(node) if Some(node) == leader => {
-                let place = nodes.iter().position(|other| *other == node).unwrap_or_default();
-                nodes[(place + 1) % nodes.len()]
-            }
-            Self::Follower(node) | Self::Node(node) => node,
-        }
-    }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Leader(node) => write!(f, "the leader (or {node})"),
-            Self::Follower(node) => write!(f, "a follower (preferably {node})"),
-            Self::Node(node) => node.fmt(f),
-        }
-    }
-}
-
-/// Shape of a partition: the connections that it cuts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PartitionShape {
-    /// All packets between the server and its peers are dropped.
-    Isolated(Target),
-    /// Packets from the server to its peers are dropped.
-    Mute(Target),
-    /// Packets from the peers to the server are dropped.
-    Deaf(Target),
-    /// Packets between these servers and the other servers are dropped.
-    Halves(BTreeSet<Node>),
-    /// Packets between two halves are dropped. Both halves still reach this server.
-    Bridge(Target),
-    /// Each server reaches only its nearest ones. Needs five servers or more.
-    Ring,
-    /// The server is isolated and reconnected in turn, for this long each.
-    Flapping(Target, Duration),
-    /// Packets between the server and all hosts that are not its peers are dropped.
-    Unreachable(Target),
-}
-
-/// Change of the members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MembershipChange {
-    /// The server loses its disk, and joins again under its name.
-    Replace(Target),
-    /// The server leaves, and joins again without data.
-    Leave(Target),
-    /// The server is removed while it runs, and joins again without data.
-    Remove(Target),
-    /// The guest, one more server, joins and is removed again.
-    Visit,
-    /// The server gets another address.
-    Move(Target),
-    /// All servers get other addresses at once.
-    MoveAll,
-}
-
-/// Fault that a step injects.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// The server is killed, and started again at the end of the step.
-    Kill(Target),
-    /// All servers are killed at once.
-    KillAll,
-    /// The server is killed and started again this many times.
-    CrashLoop(Target, u32),
-    /// The server is suspended until the end of the step.
-    Pause(Target),
-    /// All servers are suspended until the end of the step.
-    PauseAll,
-    /// Packets are dropped until the end of the step.
-    Partition(PartitionShape),
-    /// The power of the server's disk is cut. The server is started again at the end of the step.
-    PowerCut(Target),
-    /// The power of all disks is cut at once.
-    PowerCutAll,
-    /// The server's wall clock is wrong by this many seconds until the end of the step.
-    Clock(Target, i64),
-    /// The server is shut down, and started again at the end of the step.
-    Restart(Target),
-    /// The members change. If the flag is true, the leader is killed while a server joins.
-    Members(MembershipChange, bool),
-}
-
-impl Action {
-    /// Returns the kind of the fault.
-    pub fn kind(&self) -> FaultKind {
-        match self {
-            Self::Kill(_) | Self::KillAll | Self::CrashLoop(..) => FaultKind::Kill,
-            Self::Pause(_) | Self::PauseAll => FaultKind::Pause,
-            Self::Partition(PartitionShape::Unreachable(_)) => FaultKind::Route,
-            Self::Partition(_) => FaultKind::Partition,
-            Self::PowerCut(_) | Self::PowerCutAll => FaultKind::PowerCut,
-            Self::Clock(..) => FaultKind::Clock,
-            Self::Restart(_) => FaultKind::Restart,
-            Self::Members(..) => FaultKind::Membership,
-        }
-    }
-}
-
-impl fmt::Display for MembershipChange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Replace(target) => write!(f, "wipe {target} and let it join again"),
-            Self::Leave(target) => write!(f, "let {target} leave, and join again"),
-            Self::Remove(target) => write!(f, "remove {target}, and let it join again"),
-            Self::Visit => f.write_str("let one more server join, and remove it"),
-            Self::Move(target) => write!(f, "give {target} another address"),
-            Self::MoveAll => f.write_str("give all servers other addresses"),
-        }
-    }
-}
-
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Kill(target) => write!(f, "kill {target}"),
-            Self::KillAll => f.write_str("kill all"),
-            Self::CrashLoop(target, times) => write!(f, "kill {target}, {times} times"),
-            Self::Pause(target) => write!(f, "pause {target}"),
-            Self::PauseAll => f.write_str("pause all"),
-            Self::Partition(PartitionShape::Isolated(target)) => write!(f, "isolate {target}"),
-            Self::Partition(PartitionShape::Mute(target)) => write!(f, "drop packets from {target}"),
-            Self::Partition(PartitionShape::Deaf(target)) => write!(f, "drop packets to {target}"),
-            Self::Partition(PartitionShape::Halves(some)) => {
-                let some: Vec<String> = some.iter().map(Node::to_string).collect();
-                write!(f, "separate {} from the other servers", some.join(", "))
-            }
-            Self::Partition(PartitionShape::Bridge(target)) => {
-                write!(f, "separate two halves that both reach {target}")
-            }
-            Self::Partition(PartitionShape::Ring) => {
-                f.write_str("let each server reach only its nearest ones")
-            }
-            Self::Partition(PartitionShape::Flapping(target, period)) => {
-                write!(f, "isolate {target}, off and on every {period:.1?}")
-            }
-            Self::Partition(PartitionShape::Unreachable(target)) => {
-                write!(f, "cut {target} off from clients and services")
-            }
-            Self::PowerCut(target) => write!(f, "cut the power of {target}"),
-            Self::PowerCutAll => f.write_str("cut the power of all"),
-            Self::Restart(target) => write!(f, "restart {target}"),
-            Self::Members(change, false) => change.fmt(f),
-            Self::Members(change, true) => write!(f, "{change}, and kill the leader meanwhile"),
-            Self::Clock(target, seconds) => write!(f, "set the wall clock of {target} off by {seconds:+} s"),
-        }
-    }
-}
 
 /// Scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -376,7 +150,36 @@ impl ScheduleGenerator {
                 let kill = joins && self.rng.random_range(0..3) == 0;
                 (Action::Members(change, kill), self.between((500, 3_000)))
             }
+            FaultKind::Delay => self.packets(|draw| PacketFault::Delay(draw.between((20, 400)))),
+            FaultKind::Loss => self.packets(|draw| PacketFault::Loss(draw.rng.random_range(2..=40))),
+            FaultKind::Duplication => {
+                self.packets(|draw| PacketFault::Duplication(draw.rng.random_range(10..=100)))
+            }
+            FaultKind::Reordering => self.packets(|draw| PacketFault::Reordering(draw.between((5, 50)))),
+            FaultKind::FullDisk => self.disk(DiskFault::Full, (1_000, 5_000)),
+            // Long enough for a leader to notice it, and to hand over.
+            FaultKind::SlowDisk => self.disk(DiskFault::Slow, (3_000, 10_000)),
+            FaultKind::StuckDisk => self.disk(DiskFault::Stuck, (1_000, 10_000)),
+            FaultKind::ReadOnlyDisk => self.disk(DiskFault::ReadOnly, (100, 3_000)),
+            FaultKind::FailedFlush => self.disk(DiskFault::FailedFlush, (100, 3_000)),
+            FaultKind::FlippedBit => self.damage(|draw| Damage::FlippedBit(draw.rng.random())),
+            FaultKind::CutFile => self.damage(|draw| Damage::CutFile(draw.rng.random())),
+            FaultKind::OldCopy => self.damage(|_| Damage::OldCopy),
+            FaultKind::Overload => (Action::Overload(self.target()), self.between((3_000, 8_000))),
         }
+    }
+
+    fn packets(&mut self, fault: fn(&mut Self) -> PacketFault) -> (Action, Duration) {
+        let target = (self.rng.random_range(0..3) > 0).then(|| self.target());
+        (Action::Packets(fault(self), target), self.between((2_000, 8_000)))
+    }
+
+    fn disk(&mut self, fault: DiskFault, lasts: (u64, u64)) -> (Action, Duration) {
+        (Action::Disk(fault, self.target()), self.between(lasts))
+    }
+
+    fn damage(&mut self, damage: fn(&mut Self) -> Damage) -> (Action, Duration) {
+        (Action::Damage(damage(self), self.target()), self.between((500, 3_000)))
     }
 
     fn change(&mut self) -> MembershipChange {
@@ -446,7 +249,7 @@ mod tests {
     #[test]
     fn faults_of_all_kinds_follow_each_other_within_the_time() {
         for seed in 0..50 {
-            let schedule = Schedule::draw(seed, &FaultKind::ALL, 5, 2 * MINUTE);
+            let schedule = Schedule::draw(seed, &FaultKind::ALL, 5, 6 * MINUTE);
             let kinds: BTreeSet<FaultKind> = schedule.steps.iter().map(|step| step.action.kind()).collect();
             assert_eq!(kinds.len(), FaultKind::ALL.len(), "{schedule}");
             let mut free = WARM_UP;
@@ -454,7 +257,7 @@ mod tests {
                 assert!(step.at >= free, "{schedule}");
                 free = step.at + step.lasts;
             }
-            assert!(free + COOL_DOWN <= 2 * MINUTE, "{schedule}");
+            assert!(free + COOL_DOWN <= 6 * MINUTE, "{schedule}");
         }
     }
 

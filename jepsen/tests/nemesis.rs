@@ -13,7 +13,10 @@ use spine_jepsen::{
     fault::Fault,
     nemesis::{Nemesis, Stop},
     net::Node,
-    schedule::{Action, MembershipChange, PartitionShape, Schedule, ScheduledFault, Target},
+    schedule::{
+        Action, Damage, DiskFault, MembershipChange, PacketFault, PartitionShape, Schedule, ScheduledFault,
+        Target,
+    },
 };
 use spine_testbed::namespace;
 
@@ -26,9 +29,11 @@ fn main() {
     println!("test every_fault_bites_and_breaks_nothing ... ok");
     three_nodes_lose_nothing();
     println!("test three_nodes_lose_nothing ... ok");
+    bad_links_and_disks_lose_nothing();
+    println!("test bad_links_and_disks_lose_nothing ... ok");
     without_flushes_power_cuts_break_promises();
     println!("test without_flushes_power_cuts_break_promises ... ok");
-    println!("test result: ok. 3 passed; 0 failed; 0 ignored");
+    println!("test result: ok. 4 passed; 0 failed; 0 ignored");
 }
 
 fn every_fault_bites_and_breaks_nothing() {
@@ -65,6 +70,33 @@ fn three_nodes_lose_nothing() {
             Action::Members(MembershipChange::MoveAll, false),
         ],
     );
+}
+
+fn bad_links_and_disks_lose_nothing() {
+    let leader = Target::Leader(Node(1));
+    // Only the heartbeats travel here, so each must be lost, and they overtake each other only if very late.
+    let packets = [
+        PacketFault::Delay(Duration::from_millis(100)),
+        PacketFault::Loss(100),
+        PacketFault::Duplication(100),
+        PacketFault::Reordering(Duration::from_millis(300)),
+    ];
+    let disks =
+        [DiskFault::Full, DiskFault::Slow, DiskFault::Stuck, DiskFault::ReadOnly, DiskFault::FailedFlush];
+    let mut actions = Vec::from(packets.map(|fault| Action::Packets(fault, None)));
+    actions.extend(disks.map(|fault| Action::Disk(fault, leader)));
+    actions.push(Action::Damage(Damage::OldCopy, leader));
+    actions.push(Action::Overload(leader));
+    all_bite_and_break_nothing(3, &actions);
+
+    // Some damage hits a file that a server doesn't need.
+    let damages = (1..=6).flat_map(|seed| [Damage::FlippedBit(seed), Damage::CutFile(seed)]);
+    let (faults, incidents) =
+        played(3, &damages.map(|it| Action::Damage(it, leader)).collect::<Vec<_>>(), false);
+    for kind in ["flipped_bit", "cut_file"] {
+        assert!(faults.iter().any(|fault| fault.fault == kind && fault.evidence.is_some()), "{kind}");
+    }
+    assert_eq!(incidents, Vec::<String>::new());
 }
 
 fn all_bite_and_break_nothing(nodes: u8, actions: &[Action]) {

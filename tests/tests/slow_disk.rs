@@ -19,7 +19,7 @@ use std::{
 };
 
 use spine_client::Client;
-use spine_testbed::ext4::Ext4;
+use spine_testbed::ext4::{Ext4, Frozen};
 use spine_tests::{
     cluster::{Cluster, SERVERS},
     http,
@@ -80,7 +80,7 @@ fn a_leader_whose_disk_has_stopped_is_relieved_and_comes_back() {
         load.await_more(BETWEEN);
 
         let stuck = cluster.leader();
-        let frozen = Frozen::freeze(disks.0[stuck].path());
+        let frozen = Frozen::freeze(disks.0[stuck].path()).unwrap();
         let began = Instant::now();
         cluster.await_leader_beside(stuck);
         let relieved = began.elapsed();
@@ -123,7 +123,7 @@ fn a_follower_whose_disk_has_stopped_holds_nobody_up_and_comes_back() {
         let puts = Puts::at(&cluster.grpc(leader).to_string());
         let before = puts.timed(PUTS);
 
-        let frozen = Frozen::freeze(disks.0[stuck].path());
+        let frozen = Frozen::freeze(disks.0[stuck].path()).unwrap();
         let began = Instant::now();
         let mut during = puts.timed(PUTS);
         while began.elapsed() < STOPPED {
@@ -209,26 +209,6 @@ impl Disks {
     }
 }
 
-/// File system that is frozen until this value is dropped.
-struct Frozen(PathBuf);
-
-impl Frozen {
-    fn freeze(mount: &Path) -> Self {
-        assert!(fsfreeze("--freeze", mount), "fsfreeze works for root on ext4");
-        Self(mount.to_owned())
-    }
-}
-
-impl Drop for Frozen {
-    fn drop(&mut self) {
-        fsfreeze("--unfreeze", &self.0);
-    }
-}
-
-fn fsfreeze(what: &str, mount: &Path) -> bool {
-    Command::new("fsfreeze").arg(what).arg(mount).status().unwrap().success()
-}
-
 /// Freezes a file system again and again, until this value is dropped.
 struct Freezing {
     over: Arc<AtomicBool>,
@@ -241,7 +221,7 @@ impl Freezing {
         let (ends, mount) = (over.clone(), mount.to_owned());
         let thread = thread::spawn(move || {
             while !ends.load(Ordering::Relaxed) {
-                let frozen = Frozen::freeze(&mount);
+                let frozen = Frozen::freeze(&mount).unwrap();
                 let began = Instant::now();
                 wait::until_true("the freeze is over", PATIENCE, || began.elapsed() >= long);
                 drop(frozen);

@@ -10,7 +10,6 @@ use super::{CheckContext, Findings};
 use crate::{
     clock::Micros,
     history::{History, Observation, Workload},
-    schedule::FaultKind,
 };
 
 /// Time after the last fault in which a leader must be elected.
@@ -39,8 +38,10 @@ pub fn check(history: &History, all: &BTreeMap<Workload, History>, context: Chec
 /// from the beginning.
 fn check_falls(history: &History, context: CheckContext<'_>, findings: &mut Findings) {
     let is_replaced = |node: &str, at: Micros| {
-        let mut changes = context.faults.iter().filter(|fault| fault.fault == FaultKind::Membership.name());
-        changes.any(|fault| fault.overlaps(at, at) && fault.nodes.iter().any(|touched| touched == node))
+        context
+            .faults
+            .iter()
+            .any(|fault| fault.overlaps(at, at) && fault.replaced.iter().any(|it| it == node))
     };
     let mut before: BTreeMap<&str, (u64, u64, Micros)> = BTreeMap::new();
     for record in &history.observations {

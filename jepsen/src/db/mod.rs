@@ -35,7 +35,7 @@ pub struct ClusterSpec {
     pub binary: PathBuf,
     /// Number of servers.
     pub nodes: u8,
-    /// True if each server has its own disk, whose power can be cut.
+    /// True if each server has its own disk, which can fail.
     pub own_disks: bool,
     /// True if each server has its own wall clock, which can be set.
     pub own_clocks: bool,

@@ -4,7 +4,7 @@ use std::{
     fs, io,
     net::SocketAddr,
     os::unix::process::CommandExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Command,
     time::{Duration, SystemTime},
 };
@@ -144,6 +144,16 @@ impl Server {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         }
+    }
+
+    /// Returns its data directory.
+    pub fn data(&self) -> &Path {
+        &self.inner.settings.data
+    }
+
+    /// Returns whether it is ready now.
+    pub fn is_ready(&self) -> bool {
+        server::is_ready(self.http(), RESPONSE_TIMEOUT)
     }
 
     /// Returns its disk, if it has its own.

@@ -159,7 +159,16 @@ impl<'a> Nemesis<'a> {
             self.cut_off_until = Some(until);
         }
         let (nodes, cut_off) = (names(&nodes), names(&cut_off));
-        self.file.record(&Fault { fault: kind.name(), detail, from, until, nodes, cut_off, evidence });
+        self.file.record(&Fault {
+            fault: kind.name(),
+            detail,
+            from,
+            until,
+            nodes,
+            cut_off,
+            replaced: Vec::new(),
+            evidence,
+        });
         Ok(())
     }
 

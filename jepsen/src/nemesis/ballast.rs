@@ -1,7 +1,7 @@
-//! Writes that fill the log, so that a power cut has something to destroy. They are also a check of their
-//! own.
+//! Writes that fill the log, so that a fault of a disk has something to destroy. They are also a check of
+//! their own.
 //!
-//! Each writer stores increasing numbers under its key, each in a value of many bytes. After the power cut,
+//! Each writer stores increasing numbers under its key, each in a value of many bytes. After the fault,
 //! the stored number must not be below the last acknowledged one, nor above the last attempted one. A write
 //! of unknown outcome may take effect after later ones, so the writer then continues with a new key.
 
@@ -101,9 +101,7 @@ impl Ballast {
                     "{PREFIX}{key} holds {found}; {acknowledged} was acknowledged, {attempted} the last attempted"
                 )),
                 None => {
-                    self.losses.push(format!(
-                        "{PREFIX}{key} can't be read {READ_WITHIN:?} after the power came back"
-                    ));
+                    self.losses.push(format!("{PREFIX}{key} can't be read {READ_WITHIN:?} after the fault"));
                     return;
                 }
             }

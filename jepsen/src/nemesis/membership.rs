@@ -143,8 +143,9 @@ impl Nemesis<'_> {
 
     /// Starts a stopped server without data, so that it joins the cluster. Returns the servers that were
     /// killed in the meantime.
-    fn join_empty(&mut self, node: Node, kill: bool) -> io::Result<Vec<Node>> {
+    pub(super) fn join_empty(&mut self, node: Node, kill: bool) -> io::Result<Vec<Node>> {
         self.cluster.server_mut(node).wipe()?;
+        self.replaced.push(node);
         self.cluster.start_node(node)?;
         let mut killed = Vec::new();
         if kill && let Some(leader) = self.cluster.leader().filter(|leader| *leader != node) {
@@ -196,7 +197,7 @@ impl Nemesis<'_> {
     }
 
     /// Waits until the members are exactly the servers of the cluster, and all are voters.
-    fn await_members(&mut self) -> io::Result<()> {
+    pub(super) fn await_members(&mut self) -> io::Result<()> {
         let nodes = self.cluster.nodes();
         self.bring_back(&nodes)?;
         let expected: Vec<String> = nodes.iter().map(Node::to_string).collect();

@@ -6,13 +6,17 @@
 //! fault, whatever the checkers find.
 //!
 //! [`process`] kills and suspends processes, [`membership`] changes the members, [`partition`] drops packets,
-//! [`power`] cuts the power of disks, and [`wall_clock`] sets clocks. [`ballast`] writes data, so that a
-//! power cut has something to destroy.
+//! [`packets`] disturbs them, [`power`] cuts the power of disks, [`disk`] lets them fail, [`damage`] damages
+//! files, and [`wall_clock`] sets clocks. [`ballast`] writes data, so that a fault of a disk has something to
+//! destroy.
 //!
 //! One blocking thread injects all faults, so they happen in one order, which can be recorded.
 
 mod ballast;
+pub(crate) mod damage;
+mod disk;
 mod membership;
+mod packets;
 mod partition;
 mod power;
 mod process;
@@ -58,6 +62,8 @@ pub struct Nemesis<'a> {
     ballast: Ballast,
     incidents: Vec<String>,
     given_up: BTreeSet<Node>,
+    /// Servers that have lost their data in the current fault.
+    replaced: Vec<Node>,
 }
 
 /// Effect of a fault.
@@ -69,10 +75,24 @@ struct FaultEffect {
     evidence: Option<String>,
 }
 
+impl FaultEffect {
+    /// Effect on one server, which may have been without a majority meanwhile.
+    fn on(node: Node, detail: String, evidence: Option<String>) -> Self {
+        Self { detail, nodes: vec![node], cut_off: vec![node], evidence }
+    }
+}
+
 impl<'a> Nemesis<'a> {
     /// Creates a nemesis for a cluster. `clock` is that of the run's history.
     pub fn new(cluster: &'a mut Cluster, clock: Clock) -> Self {
-        Self { cluster, clock, ballast: Ballast::default(), incidents: Vec::new(), given_up: BTreeSet::new() }
+        Self {
+            cluster,
+            clock,
+            ballast: Ballast::default(),
+            incidents: Vec::new(),
+            given_up: BTreeSet::new(),
+            replaced: Vec::new(),
+        }
     }
 
     /// Injects all faults of the schedule, one after another, as long as a majority of the servers comes
@@ -97,7 +117,7 @@ impl<'a> Nemesis<'a> {
             let effect = self.make(step)?;
             let until = self.clock.now();
             self.restart_ended_servers()?;
-            record(&fault(step, effect, from, until));
+            record(&fault(step, effect, std::mem::take(&mut self.replaced), from, until));
             if self.has_lost_majority() {
                 break;
             }
@@ -136,6 +156,12 @@ impl<'a> Nemesis<'a> {
             Action::Restart(target) => self.restart(self.resolve(*target), step.lasts),
             Action::Members(change, kill) => self.change_members(*change, *kill, step.lasts),
             Action::Clock(target, seconds) => self.set_clock(self.resolve(*target), *seconds, step.lasts),
+            Action::Packets(fault, target) => {
+                Ok(self.disturb(*fault, target.map(|target| self.resolve(target)), step.lasts))
+            }
+            Action::Disk(fault, target) => self.fail_disk(*fault, self.resolve(*target), step.lasts),
+            Action::Damage(damage, target) => self.damage(*damage, self.resolve(*target), step.lasts),
+            Action::Overload(target) => self.overload(self.resolve(*target), step.lasts),
         }
     }
 
@@ -203,7 +229,13 @@ impl<'a> Nemesis<'a> {
 /// Interval between two checks whether the schedule was ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-fn fault(step: &ScheduledFault, effect: FaultEffect, from: Micros, until: Micros) -> Fault {
+fn fault(
+    step: &ScheduledFault,
+    effect: FaultEffect,
+    replaced: Vec<Node>,
+    from: Micros,
+    until: Micros,
+) -> Fault {
     let names = |nodes: Vec<Node>| nodes.iter().map(Node::to_string).collect();
     Fault {
         fault: step.action.kind().to_string(),
@@ -212,6 +244,7 @@ fn fault(step: &ScheduledFault, effect: FaultEffect, from: Micros, until: Micros
         until,
         nodes: names(effect.nodes),
         cut_off: names(effect.cut_off),
+        replaced: names(replaced),
         evidence: effect.evidence,
     }
 }

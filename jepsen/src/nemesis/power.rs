@@ -21,18 +21,14 @@ impl Nemesis<'_> {
         let written = self.write_enough(nodes);
         let in_flight = writing.in_flight();
         for node in nodes {
-            let disk = self.cluster.server(*node).disk();
-            disk.ok_or_else(|| io::Error::other("this cluster has no disks whose power can be cut"))?
-                .cut_power()?;
+            self.disk(*node)?.cut_power()?;
         }
         // A server that noticed the power cut has already ended, as it should.
         self.end(nodes)?;
         writing.end();
         thread::sleep(lasts);
         for node in nodes {
-            if let Some(disk) = self.cluster.server(*node).disk() {
-                disk.remount()?;
-            }
+            self.disk(*node)?.remount()?;
         }
         self.bring_back(nodes)?;
         drop(writing);

@@ -3,6 +3,7 @@
 use std::{
     io,
     os::unix::process::ExitStatusExt,
+    process::ExitStatus,
     thread,
     time::{Duration, Instant},
 };
@@ -11,6 +12,11 @@ use spine_testbed::process::Signal;
 
 use super::{FaultEffect, Nemesis, all, list};
 use crate::{db::STOPPED_WITHIN, net::Node};
+
+/// Times for which an overloaded server runs and waits in turn. The wait is below a heartbeat's timeout, so
+/// the server is slow and not absent.
+const OVERLOADED_RUNS: Duration = Duration::from_millis(20);
+const OVERLOADED_WAITS: Duration = Duration::from_millis(80);
 
 impl Nemesis<'_> {
     /// Kills these servers at once, and starts them again after a while.
@@ -72,6 +78,39 @@ impl Nemesis<'_> {
             evidence.push(by_us.map(|status| format!("{node} ended with {status}")));
         }
         Ok(all(evidence))
+    }
+
+    /// Gives a server a fifth of the time for a while, and more writes than it can handle.
+    pub(super) fn overload(&mut self, node: Node, lasts: Duration) -> io::Result<FaultEffect> {
+        let writing = self.ballast.write_to(&self.cluster.endpoints());
+        let (process, start) = (self.cluster.server(node).process(), Instant::now());
+        let mut waits = 0;
+        while start.elapsed() < lasts {
+            process.signal(Signal::STOP)?;
+            thread::sleep(OVERLOADED_WAITS);
+            waits += u32::from(process.is_suspended());
+            process.signal(Signal::CONT)?;
+            thread::sleep(OVERLOADED_RUNS);
+        }
+        drop(writing);
+        self.ballast.check(&self.cluster.endpoints());
+        let evidence = (waits > 0).then(|| format!("{node} waited {waits} times for {OVERLOADED_WAITS:?}"));
+        Ok(FaultEffect::on(node, format!("overload {node}"), evidence))
+    }
+
+    /// Returns the error with which a server has ended, which must name one of these reasons. Any other end is
+    /// an incident.
+    pub(super) fn judge_exit(&mut self, node: Node, status: ExitStatus, reasons: &[&str]) -> String {
+        let output = self.cluster.server(node).process().last_output();
+        let mut last_run = output.lines().rev().take_while(|line| !line.ends_with(" is started"));
+        let error = last_run.find(|line| line.starts_with("error: ")).unwrap_or_default();
+        let has_failed = status.code().is_some_and(|code| code != 0);
+        if !has_failed || !reasons.iter().any(|reason| error.contains(reason)) {
+            self.incidents
+                .push(format!("{node} must name one of {reasons:?}, but ended with {status}: {error}"));
+        }
+        // The rest is advice.
+        format!("ended with {status} ({})", error.split(';').next().unwrap_or_default())
     }
 
     /// Suspends these servers for a while.

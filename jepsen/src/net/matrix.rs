@@ -38,6 +38,10 @@ pub struct Counts {
     pub lost: u64,
     /// Packets passed on twice by chance.
     pub duplicated: u64,
+    /// Packets that were held back.
+    pub delayed: u64,
+    /// Packets that arrived after one that was sent later.
+    pub overtaken: u64,
 }
 
 /// Rules and counts of all directions. Clones share them.

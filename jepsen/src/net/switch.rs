@@ -3,7 +3,7 @@
 
 use std::{
     cmp::{Ordering, Reverse},
-    collections::BinaryHeap,
+    collections::{BTreeMap, BinaryHeap},
     fs::File,
     io::{self, Read, Write},
     net::Ipv4Addr,
@@ -43,6 +43,7 @@ impl Switch {
             rng: StdRng::seed_from_u64(seed),
             in_transit: BinaryHeap::new(),
             admitted: 0,
+            newest_delivered: BTreeMap::new(),
         };
         let thread = thread::Builder::new().name("switch".to_owned()).spawn({
             let stopped = Arc::clone(&stopped);
@@ -68,6 +69,8 @@ struct PacketMover {
     rng: StdRng,
     in_transit: BinaryHeap<Reverse<PacketInTransit>>,
     admitted: u64,
+    /// Greatest number of a delayed packet that has arrived, for each direction.
+    newest_delivered: BTreeMap<Direction, u64>,
 }
 
 /// Packet in transit, which is due later. The packet that is due first is the smallest in the order.
@@ -159,6 +162,12 @@ impl PacketMover {
         let now = Instant::now();
         while self.in_transit.peek().is_some_and(|Reverse(next)| next.due <= now) {
             if let Some(Reverse(due)) = self.in_transit.pop() {
+                let newest = self.newest_delivered.entry(due.direction).or_default();
+                *newest = due.number.max(*newest);
+                self.matrix.count(due.direction, |counts| {
+                    counts.delayed += 1;
+                    counts.overtaken += u64::from(due.number < *newest);
+                });
                 self.deliver(due.direction, &due.packet);
             }
         }

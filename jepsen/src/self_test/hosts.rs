@@ -42,6 +42,7 @@ pub(super) fn check(history: &History) -> Findings {
     let faults = faults.map(|(kind, from, until, cut_off)| Fault {
         fault: kind.name(),
         cut_off: vec![cut_off.to_owned()],
+        replaced: Vec::new(),
         ..fault(from, until)
     });
     checker::hosts::check(history, CheckContext::faults(&faults))

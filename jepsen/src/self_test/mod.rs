@@ -433,6 +433,7 @@ fn fault(from: u64, until: u64) -> Fault {
         until: Micros(until * 1_000_000),
         nodes: vec!["n2".to_owned()],
         cut_off: vec!["n2".to_owned()],
+        replaced: Vec::new(),
         evidence: None,
     }
 }

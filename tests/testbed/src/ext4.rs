@@ -1,4 +1,4 @@
-//! Disk whose power can be cut: an ext4 file system in a file, mounted on a loop device.
+//! Disk that can fail: an ext4 file system in a file, mounted on a loop device.
 
 use std::{
     fs::{self, File},
@@ -7,7 +7,11 @@ use std::{
     process::Command,
 };
 
-use rustix::mount::{UnmountFlags, unmount};
+use rustix::{
+    fs::{FallocateFlags, fallocate},
+    io::Errno,
+    mount::{UnmountFlags, unmount},
+};
 
 use crate::{process::run, sys};
 
@@ -18,6 +22,10 @@ pub struct Ext4 {
     image: PathBuf,
     mount: PathBuf,
 }
+
+/// File system on which every write waits, until this value is dropped.
+#[derive(Debug)]
+pub struct Frozen(PathBuf);
 
 impl Ext4 {
     /// Creates an empty file system of `bytes` bytes in the directory `place`, and mounts it.
@@ -46,6 +54,36 @@ impl Ext4 {
         sys::cut_power(&self.mount)
     }
 
+    /// Takes all free space. It is given back when the returned file is dropped.
+    ///
+    /// # Errors
+    /// The file system can't be written.
+    pub fn fill(&self) -> io::Result<File> {
+        let path = self.mount.join("filler");
+        let filler = File::create(&path)?;
+        fs::remove_file(path)?;
+        // One large request could fail as a whole, and would leave the small gaps.
+        let (mut length, mut step) = (0, 1 << 30);
+        while step >= 1 << 10 {
+            match fallocate(&filler, FallocateFlags::empty(), length, step) {
+                Ok(()) => length += step,
+                Err(Errno::NOSPC) => step /= 2,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(filler)
+    }
+
+    /// Makes the file system refuse all writes, as the kernel does after an error of its disk.
+    /// [`remount`](Self::remount) ends that.
+    ///
+    /// # Errors
+    /// The file system isn't mounted.
+    pub fn abort(&self) -> io::Result<()> {
+        // `remount,ro` is refused while a file is open for writing.
+        run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.mount))
+    }
+
     /// Mounts the file system again, as a restart of the machine does.
     ///
     /// # Errors
@@ -66,5 +104,22 @@ impl Drop for Ext4 {
     fn drop(&mut self) {
         // With this flag, the mount disappears even if a process still has a file open there.
         let _ = unmount(&self.mount, UnmountFlags::DETACH);
+    }
+}
+
+impl Frozen {
+    /// Freezes the file system at a mount point.
+    ///
+    /// # Errors
+    /// The user isn't root, or there is no `fsfreeze`.
+    pub fn freeze(mount: &Path) -> io::Result<Self> {
+        run(Command::new("fsfreeze").arg("--freeze").arg(mount))?;
+        Ok(Self(mount.to_owned()))
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        let _ = run(Command::new("fsfreeze").arg("--unfreeze").arg(&self.0));
     }
 }

@@ -210,6 +210,30 @@ pub fn without_flushes(program: &Path, flushes: &str) -> Command {
     strace
 }
 
+/// Lets the next flush of each thread of a running process fail with an I/O error. The following ones succeed,
+/// as they do on Linux although the data is lost. The output of the returned strace has a line with
+/// [`INJECTED`] for each failure.
+///
+/// # Errors
+/// strace can't be started.
+pub fn fail_flushes(id: u32, log: PathBuf) -> io::Result<Process> {
+    let mut strace = Process::new("strace", log);
+    let mut command = Command::new("strace");
+    command.args([
+        "-f",
+        "-qq",
+        "-e",
+        "trace=fsync,fdatasync",
+        "-e",
+        "inject=fsync,fdatasync:error=EIO:when=1",
+    ]);
+    strace.start(command.args(["-p", &id.to_string()]))?;
+    Ok(strace)
+}
+
+/// Mark of a system call that strace has answered in place of the kernel.
+pub const INJECTED: &str = "(INJECTED)";
+
 /// Runs a program that must succeed.
 ///
 /// # Errors
