@@ -274,8 +274,8 @@ impl Instance<'_> {
             .then(|| ("dead and listed", format!("{state:?} since {since}, to be removed by {due}")))
     }
 
-    /// Returns whether the instance is listed because it is up, and not because an outage still keeps it
-    /// listed.
+    /// Returns whether the instance is listed because it is up. Shortly after its recovery, an outage may still
+    /// keep it listed, or the result of an earlier probe may be on its way.
     fn is_listed_as_up(
         &self,
         since: Micros,
@@ -284,7 +284,12 @@ impl Instance<'_> {
         outages: &Outages,
     ) -> bool {
         let due = context.due(since, self.interval + self.timeout + AGREED_WITHIN, SETTLE);
-        start > due || !outages.may_hold(since, since)
+        let before = self.states.iter().rfind(|(at, _)| *at < since);
+        let may_still_fail = before.is_some_and(|&(at, state)| {
+            state == InstanceState::Flapping
+                || since < context.due(at, self.probing() + AGREED_WITHIN, SETTLE)
+        });
+        start > due || !(may_still_fail || outages.may_hold(since, since))
     }
 
     /// Reports an instance that is missing from a list, although it has been up for long enough.

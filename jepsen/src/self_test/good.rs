@@ -243,13 +243,15 @@ pub(crate) fn catalog(seed: u64) -> History {
         ("mortal", 20, InstanceState::Failing),
         ("mortal", 40, InstanceState::Up),
         ("leaver", 0, InstanceState::Up),
+        ("flapper", 0, InstanceState::Flapping),
+        ("flapper", 60, InstanceState::Up),
     ];
     let mut history = History::default();
     for (id, at, state) in states {
         let id = id.to_owned();
         history.saw(second(at), "", Observation::Instance { id, state });
     }
-    for id in ["alive", "mortal", "leaver"] {
+    for id in ["alive", "mortal", "leaver", "flapper"] {
         let mut at = second(1);
         let call = Call::RegisterInstance {
             service: "photo".to_owned(),
@@ -278,10 +280,12 @@ pub(crate) fn catalog(seed: u64) -> History {
             match *id {
                 "alive" => now >= second(3),
                 "mortal" => (second(3)..second(23)).contains(&now) || now >= second(42),
+                // The result of its last failed probe arrives after it has recovered.
+                "flapper" => (second(3)..second(61)).contains(&now) || now >= second(62),
                 _ => now >= second(3) && now < leaving,
             }
         };
-        let ids = ["alive", "leaver", "mortal"].iter().filter(|id| passing(id));
+        let ids = ["alive", "flapper", "leaver", "mortal"].iter().filter(|id| passing(id));
         let out = Response::Passing { ids: ids.map(|id| (*id).to_owned()).collect() };
         let service = "photo".to_owned();
         let call = Call::Passing { service, stale };
