@@ -13,10 +13,10 @@ use spine_x::package;
 use crate::{repository, stripped_binary};
 
 /// Loads the completion as zsh does, and presses Tab once. `_describe` would show the candidates.
-const ZSH: &str = r#"
+const ZSH: &str = r"
     fpath=($PWD/share/zsh/vendor-completions $fpath); autoload compinit; compinit -u -D
     _describe() { print -l ${(P)3} }
-    words=(spine snap) CURRENT=2; $_comps[spine]; true"#;
+    words=(spine snap) CURRENT=2; $_comps[spine]; true";
 const BASH: &str = r#"
     . share/bash-completion/completions/spine
     COMP_WORDS=(spine snap) COMP_CWORD=1 COMP_TYPE=9; _spine spine snap spine; echo "${COMPREPLY[@]}""#;
