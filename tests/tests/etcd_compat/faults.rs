@@ -51,7 +51,8 @@ fn a_lease_keeps_its_remaining_time_and_its_keys() {
     let etcdctl = servers.etcdctl();
     let lease = etcdctl.grant(600);
     etcdctl.run(&format!("put a 1 --lease={lease}"));
-    wait::until_true("time passes", SOON, || remaining(&etcdctl, &lease) < 592);
+    // A new leader continues from the last time that it has heard, which may be a fraction of a second old.
+    wait::until_true("time passes", SOON, || remaining(&etcdctl, &lease) < 590);
     servers.restart_leader();
     assert!((500..592).contains(&remaining(&etcdctl, &lease)));
     etcdctl.run("put b 1");
