@@ -128,12 +128,13 @@ fn a_snapshot_of_etcdctl_is_restored() {
     compat::must(restore.arg("--data-dir").arg(servers.cluster.data(0)));
     servers.cluster.begin_alone(0);
     servers.cluster.start_all();
-    // The others join as learners, which refuse most of etcd's calls.
-    (1..3).for_each(|at| servers.cluster.await_voter(at));
 
     for at in 0..3 {
+        // Two of them join as learners, which refuse most of etcd's calls.
+        let reader = servers.at(at).with("--user=app:secret");
+        wait::until_true("the server votes", SOON, || reader.attempt("get app/leased", "").is_ok());
         servers.at(at).fails(list, "user name is empty");
-        let restored = servers.at(at).with("--user=app:secret").json(list);
+        let restored = reader.json(list);
         assert!(restored["kvs"] == saved["kvs"], "server {at} has other keys");
         assert_ne!(restored["header"]["cluster_id"], saved["header"]["cluster_id"]);
     }
