@@ -193,7 +193,11 @@ test("the mode all turns an open page into the login form, which leads back to i
   await press("Log out");
   await page.goto("/ui/dc1/services/checkout/instances");
   await page.getByRole("status").getByText("Live").waitFor();
-  await Promise.all([page.waitForEvent("load"), spine("governance", "mode", "all")]);
+  const reloaded = page.waitForEvent("load");
+  await spine("governance", "mode", "all");
+  // A visitor without rights gets no event of this change. The page updates when its tab is shown, or after a while.
+  await page.evaluate(() => void setTimeout(() => document.dispatchEvent(new Event("visibilitychange"))));
+  await reloaded;
   await inspect(page, "all/login");
   await page.getByLabel("Token or grant").fill(TOKEN);
   await press("Log in");
