@@ -11,7 +11,7 @@ mod rights;
 use clap::Subcommand;
 
 use self::objects::Objects;
-pub(crate) use self::{files::SecretFile, habits::converted, maint::OF_INSTANCE as MAINTENANCE_CHECK};
+pub(crate) use self::{files::SecretFile, habits::converted};
 use crate::{
     Streams,
     exit::{Exit, Failure},

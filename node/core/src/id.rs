@@ -208,9 +208,14 @@ pub struct InstanceKey {
 }
 
 impl CheckId {
-    /// True for the check that puts an instance or a node into maintenance, by the ids that Consul gives it.
+    /// Id of the check that puts a node into maintenance, as in Consul.
+    pub const NODE_MAINTENANCE: &str = "_node_maintenance";
+    /// Prefix of the id of the check that puts an instance into maintenance. The instance's id follows.
+    pub const MAINTENANCE_PREFIX: &str = "_service_maintenance:";
+
+    /// True for the check that puts an instance or a node into maintenance.
     pub fn is_maintenance(&self) -> bool {
-        self.as_str() == "_node_maintenance" || self.as_str().starts_with("_service_maintenance:")
+        self.as_str() == Self::NODE_MAINTENANCE || self.as_str().starts_with(Self::MAINTENANCE_PREFIX)
     }
 }
 

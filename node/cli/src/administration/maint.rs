@@ -9,17 +9,13 @@ use spine_client::{
     CheckScope, Client,
     proto::{self as v1, deregister_request},
 };
+use spine_core::CheckId;
 
 use crate::{
     Connection, Format, Printing, Streams,
     exit::Failure,
     print::{self, Row},
 };
-
-/// Beginning of the check's ID for an instance, whose ID follows.
-pub(crate) const OF_INSTANCE: &str = "_service_maintenance:";
-/// ID of the check for a node.
-const OF_NODE: &str = "_node_maintenance";
 
 /// Take an instance or a node out of the traffic.
 #[derive(Args, Debug)]
@@ -160,8 +156,8 @@ async fn only_node(client: &Client, id: &str) -> Result<String, Failure> {
 async fn list(client: &Client, scope: CheckScope) -> Result<Vec<Maintenance>, Failure> {
     let of_check = |check: v1::Check| {
         let definition = check.definition.filter(|_| check.status == i32::from(v1::Status::Critical))?;
-        let instance = definition.id.strip_prefix(OF_INSTANCE).map(str::to_owned);
-        let is_maintenance = instance.is_some() || definition.id == OF_NODE;
+        let instance = definition.id.strip_prefix(CheckId::MAINTENANCE_PREFIX).map(str::to_owned);
+        let is_maintenance = instance.is_some() || definition.id == CheckId::NODE_MAINTENANCE;
         is_maintenance.then_some(Maintenance { node: check.node, instance, reason: definition.notes })
     };
     Ok(client.health.checks(scope).await?.into_iter().filter_map(of_check).collect())
@@ -169,7 +165,10 @@ async fn list(client: &Client, scope: CheckScope) -> Result<Vec<Maintenance>, Fa
 
 impl Maintenance {
     fn check_id(&self) -> String {
-        self.instance.as_ref().map_or_else(|| OF_NODE.to_owned(), |id| format!("{OF_INSTANCE}{id}"))
+        match &self.instance {
+            Some(id) => format!("{}{id}", CheckId::MAINTENANCE_PREFIX),
+            None => CheckId::NODE_MAINTENANCE.to_owned(),
+        }
     }
 
     fn subject(&self) -> String {

@@ -8,7 +8,7 @@ use spine_client::{
     proto::{self as v1, GovernanceMode, ObjectKind},
 };
 use spine_core::{
-    ConfigEntry, ConfigKind,
+    CheckId, ConfigEntry, ConfigKind,
     access::{Access, NamePattern, Need, Resource},
     limits,
 };
@@ -21,7 +21,7 @@ use super::{
     record::SetName,
     view,
 };
-use crate::{administration::MAINTENANCE_CHECK, exit::Failure};
+use crate::exit::Failure;
 
 /// Reads the items of the files and of the set's record. An item that the cluster refuses adds a problem.
 pub(super) async fn observe(
@@ -156,7 +156,7 @@ pub(super) async fn instances(client: &Client, service: &str) -> Result<BTreeMap
         let checks = endpoint.checks.into_iter().filter_map(|check| check.definition);
         let (mut maintenance, checks): (Vec<_>, Vec<_>) = checks
             .filter(|check| check.instance == service.id)
-            .partition(|check| check.id.strip_prefix(MAINTENANCE_CHECK) == Some(&service.id));
+            .partition(|check| check.id.strip_prefix(CheckId::MAINTENANCE_PREFIX) == Some(&service.id));
         let (id, view) = (instance_id(&node, &service.id), view::instance(&service, &checks));
         let instance = Some(StoredInstance { node, id: service.id, maintenance: maintenance.pop() });
         Some((id, StoredItem { view, create_index, modify_index, instance }))

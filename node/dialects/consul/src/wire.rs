@@ -634,11 +634,6 @@ impl<'a> AgentHealthWire<'a> {
     }
 }
 
-/// Prefix of the IDs of checks that put an instance into maintenance mode.
-pub(crate) const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
-/// ID of the check that puts a node into maintenance mode.
-pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
-
 /// Worst status of an instance's checks. Maintenance mode takes precedence.
 pub(crate) fn aggregated(endpoint: &Endpoint) -> &'static str {
     let mut checks = endpoint.checks.iter();

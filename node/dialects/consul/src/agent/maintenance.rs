@@ -11,7 +11,6 @@ use crate::{
     error::Failure,
     params::Params,
     reply::Reply,
-    wire::{NODE_MAINTENANCE, SERVICE_MAINTENANCE},
 };
 
 /// Parameter of a service's registration, with the reason of a maintenance. A host agent sends it, so that a
@@ -62,8 +61,8 @@ async fn set(call: &Call, node: NodeName, service: Option<InstanceId>, enable: b
 /// Check that is the maintenance of an instance, or of a node.
 pub(crate) fn check(service: Option<InstanceId>, reason: Option<&str>) -> Result<CheckDefinition, Failure> {
     let (id, name, subject) = match &service {
-        Some(id) => (format!("{SERVICE_MAINTENANCE}{id}"), "Service Maintenance Mode", "service"),
-        None => (NODE_MAINTENANCE.to_owned(), "Node Maintenance Mode", "node"),
+        Some(id) => (format!("{}{id}", CheckId::MAINTENANCE_PREFIX), "Service Maintenance Mode", "service"),
+        None => (CheckId::NODE_MAINTENANCE.to_owned(), "Node Maintenance Mode", "node"),
     };
     let default_reason = || {
         format!(
