@@ -196,10 +196,11 @@ impl State {
         self.prepare_timeline(entry.wall);
         let mut batch = Batch::default();
         for request in &entry.requests {
-            // The event of a config entry doesn't have its former content. A clone shares all rows.
-            let former_config = self.stored.config.clone();
+            // The event of a config entry doesn't have its former content. No other command changes one.
+            let former_config =
+                matches!(request.command, Command::ConfigEntry(_)).then(|| self.stored.config.clone());
             let (applied, events) = self.apply_request(request, entry.wall);
-            self.extend_timeline(request, entry.wall, &events, &former_config);
+            self.extend_timeline(request, entry.wall, &events, former_config.as_ref());
             batch.applied.push(applied);
             batch.events.extend(events);
         }

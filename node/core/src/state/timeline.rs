@@ -39,13 +39,14 @@ impl State {
         }
     }
 
-    /// Adds the events of the request that was just applied.
+    /// Adds the events of the request that was just applied. `former_config` is the table before it, if its
+    /// command can change that.
     pub(super) fn extend_timeline(
         &mut self,
         request: &Request,
         wall: WallTime,
         events: &[Event],
-        former_config: &ConfigEntries,
+        former_config: Option<&ConfigEntries>,
     ) {
         if events.is_empty() {
             return;
@@ -80,7 +81,7 @@ impl State {
     fn timeline_changes(
         &self,
         change: &Change,
-        former_config: &ConfigEntries,
+        former_config: Option<&ConfigEntries>,
     ) -> Vec<(Subject, TimelineChange)> {
         match change {
             Change::Instance(_, delta) => instance_changes(delta),
@@ -138,13 +139,17 @@ impl State {
         (!is_copy).then(|| Subject::Health(owner(instance)))
     }
 
-    fn config_change(&self, key: &ConfigKey, former_config: &ConfigEntries) -> (Subject, TimelineChange) {
+    fn config_change(
+        &self,
+        key: &ConfigKey,
+        former_config: Option<&ConfigEntries>,
+    ) -> (Subject, TimelineChange) {
         let entry = self.stored.config.get(key).map(|row| &row.content);
         let splits = match entry.map(|entry| &entry.part) {
             Some(ChainPart::Splitter(splits)) => &splits[..],
             _ => &[],
         };
-        let former = former_config.get(key).map(|row| &row.content);
+        let former = former_config.and_then(|config| config.get(key)).map(|row| &row.content);
         let intentions = intention_changes(
             former.map_or(&[][..], |entry| &entry.intentions),
             entry.map_or(&[][..], |entry| &entry.intentions),
