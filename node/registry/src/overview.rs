@@ -7,7 +7,7 @@ mod upkeep;
 use std::time::Duration;
 
 use spine_core::{
-    CaRoots, CountSeries, CountsUntil, Failure, Failures, InstanceCounts, MassFailure, Status,
+    CaRoots, CountSeries, CountsUntil, Failure, Failures, InstanceCounts, MassFailure, ServiceList, Status,
     access::{Access, Need, Resource},
 };
 use tokio::time::timeout;
@@ -38,6 +38,8 @@ pub struct Overview {
     pub instances: Option<InstanceCounts>,
     /// The same over the last hours.
     pub chart: Option<CountSeries>,
+    /// Summaries of the services.
+    pub summaries: ServiceList,
     /// Failing services and nodes, the most severe first.
     pub failures: Vec<Failure>,
     /// Number of further ones.
@@ -109,6 +111,7 @@ pub fn of(
         upkeep,
         instances,
         chart,
+        summaries: failures.summaries,
         failures: failures.failures,
         more_failures: failures.more,
         is_restricted: !sees_all,

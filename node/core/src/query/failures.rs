@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     Answer, Query, has_many_rows,
-    summaries::{ServiceSummaries, ServiceSummary},
+    summaries::{ServiceList, ServiceSummaries, ServiceSummary},
 };
 use crate::{
     access::{Access, Need, Reader, Resource},
@@ -34,6 +34,8 @@ pub struct FailureList {
     pub failures: Vec<Failure>,
     /// Number of further ones.
     pub more: usize,
+    /// Summaries of all services, from which the severities follow.
+    pub summaries: ServiceList,
 }
 
 /// Failing service or node, with the worst and oldest of its failing checks.
@@ -92,8 +94,8 @@ impl Query for Failures {
     type Value = FailureList;
 
     fn ask(&self, state: &State) -> Answer<FailureList> {
-        let services = ServiceSummaries.ask(state).value.services;
-        Answer::new(state, vec![Topic::Checks, Topic::Instances], list(state, &services, &|_| true))
+        let summaries = ServiceSummaries.ask(state).value;
+        Answer::new(state, vec![Topic::Checks, Topic::Instances], list(state, summaries, &|_| true))
     }
 
     fn is_large(&self, state: &State) -> bool {
@@ -103,8 +105,8 @@ impl Query for Failures {
     // Hidden checks can't be taken out of a failure.
     fn ask_as(&self, state: &State, reader: &Reader<'_>) -> Result<Answer<FailureList>, Need> {
         let is_seen = |check: &Check| reader.sees(may_read(reader, &check.node, &services_of(state, check)));
-        let services = ServiceSummaries.ask_as(state, reader)?.value.services;
-        Ok(Answer::new(state, vec![Topic::Checks, Topic::Instances], list(state, &services, &is_seen)))
+        let summaries = ServiceSummaries.ask_as(state, reader)?.value;
+        Ok(Answer::new(state, vec![Topic::Checks, Topic::Instances], list(state, summaries, &is_seen)))
     }
 
     fn restrict(&self, _all: FailureList, _reader: &Reader<'_>) -> Result<FailureList, Need> {
@@ -122,8 +124,9 @@ struct FailingGroup<'a> {
 /// Summaries by the services' names in lower case.
 type Summaries<'a> = BTreeMap<ServiceName, &'a ServiceSummary>;
 
-fn list(state: &State, services: &[ServiceSummary], is_seen: &dyn Fn(&Check) -> bool) -> FailureList {
-    let services: Summaries<'_> = services.iter().map(|summary| (summary.name.folded(), summary)).collect();
+fn list(state: &State, summaries: ServiceList, is_seen: &dyn Fn(&Check) -> bool) -> FailureList {
+    let services: Summaries<'_> =
+        summaries.services.iter().map(|summary| (summary.name.folded(), summary)).collect();
     let groups = groups(state, is_seen).into_iter();
     let mut groups: Vec<_> =
         groups.map(|(subject, group)| (severity(&subject, group.worst, &services), subject, group)).collect();
@@ -148,7 +151,7 @@ fn list(state: &State, services: &[ServiceSummary], is_seen: &dyn Fn(&Check) -> 
         }
     };
     let failures = groups.into_iter().take(limits::FAILURES_LISTED_MAX).map(failure).collect();
-    FailureList { failures, more }
+    FailureList { failures, more, summaries }
 }
 
 fn groups<'a>(state: &'a State, is_seen: &dyn Fn(&Check) -> bool) -> BTreeMap<Subject, FailingGroup<'a>> {

@@ -1,6 +1,6 @@
 //! First page: what is failing, since when, and what has changed just before.
 
-use spine_core::{Failure, InstanceKey, ServiceSummaries, Severity, Status};
+use spine_core::{Failure, InstanceKey, Severity, Status};
 use spine_registry::{
     overview::{self, Finding, Overview},
     registry::ServersReport,
@@ -27,13 +27,13 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
     let mut page = Page::new("Overview");
     let upkeep = visit.site.host.as_ref().and_then(|host| host.upkeep());
     let overview = overview::of(&visit.view, &visit.status, report, upkeep.as_ref())?;
-    let summaries = visit.ask(&ServiceSummaries)?.services;
+    let summaries = &overview.summaries.services;
     // Without a credential such a page is replaced by the login form.
     if overview.is_restricted && summaries.is_empty() && visit.view.context().credential.is_none() {
         page.paragraph(quiet("There is no service that you may read."));
         return Ok(page);
     }
-    let services = ServiceWithSidecars::all(&summaries);
+    let services = ServiceWithSidecars::all(summaries);
     let by_service = Tally::of(services.iter().map(ServiceWithSidecars::status));
     let by_instance = Tally::sum(summaries.iter().map(Tally::of_service));
 
