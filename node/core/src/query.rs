@@ -21,6 +21,7 @@ mod hosts;
 mod identities;
 mod keys;
 mod leases;
+mod maintenance;
 mod mesh;
 mod mirror;
 mod newest;

@@ -175,6 +175,12 @@ impl Health {
         })
     }
 
+    /// Nodes and instances with a maintenance check that isn't passing.
+    pub(crate) fn maintenances(&self) -> impl Iterator<Item = (&NodeName, Option<&InstanceId>)> {
+        let rows = self.failing.iter().filter(|((.., id), ())| id.is_maintenance());
+        rows.map(|((node, instance, ..), ())| (node, instance.as_ref()))
+    }
+
     /// Checks with a status, by node and id. Passing checks are only visited if they are asked for.
     pub(crate) fn with_status(&self, status: Status) -> Vec<&Arc<Check>> {
         if status == Status::Passing {

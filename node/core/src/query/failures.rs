@@ -1,13 +1,10 @@
 //! Queries on what is failing, and since when.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use super::{
     Answer, Query, has_many_rows,
+    maintenance::Maintenances,
     summaries::{ServiceList, ServiceSummaries, ServiceSummary},
 };
 use crate::{
@@ -90,6 +87,23 @@ impl Failure {
     }
 }
 
+impl ServiceList {
+    /// Effect of the failures of a listed service and of its sidecars. `None` if all of them are passing.
+    pub fn severity(&self, own: &ServiceSummary, sidecars: Option<&ServiceSummary>) -> Option<Severity> {
+        let failing = [own].into_iter().chain(sidecars).filter(|summary| summary.unhealthy() > 0);
+        let of_summary = |summary: &ServiceSummary| {
+            if self.in_maintenance.contains(&summary.name.folded()) {
+                Severity::Maintenance
+            } else if is_service_down(Some(own), sidecars) {
+                Severity::Down
+            } else {
+                Severity::Degraded
+            }
+        };
+        failing.map(of_summary).max()
+    }
+}
+
 impl Query for Failures {
     type Value = FailureList;
 
@@ -145,7 +159,7 @@ fn list(state: &State, summaries: ServiceList, is_seen: &dyn Fn(&Check) -> bool)
             since: failing_since(state, worst),
             output: cause(state, worst),
             instances,
-            unhealthy: summary.map_or(0, |summary| summary.instances() - summary.count(Status::Passing)),
+            unhealthy: summary.map_or(0, |summary| summary.unhealthy()),
             registered: summary.map_or(0, |summary| summary.instances()),
             severity,
         }
@@ -156,14 +170,13 @@ fn list(state: &State, summaries: ServiceList, is_seen: &dyn Fn(&Check) -> bool)
 
 fn groups<'a>(state: &'a State, is_seen: &dyn Fn(&Check) -> bool) -> BTreeMap<Subject, FailingGroup<'a>> {
     let is_planned = |check: &Check| check.definition.id.is_maintenance();
-    let planned = state.health().failing_checks().filter(|check| is_planned(check));
-    let maintained: BTreeSet<_> = planned.map(|check| (&check.node, &check.definition.service)).collect();
+    let maintenances = Maintenances::of(state);
     // A maintenance mustn't hide the failure of another instance.
     let rank = |check: &Check| (!is_planned(check), check.status, Reverse(onset(check)));
     let mut groups = BTreeMap::new();
     for check in state.health().failing_checks().filter(|check| is_seen(check)) {
         // Checks are expected to fail during a maintenance.
-        if !is_planned(check) && maintained.contains(&(&check.node, &check.definition.service)) {
+        if !is_planned(check) && maintenances.cover(&check.node, check.definition.service.as_ref()) {
             continue;
         }
         let Some(subject) = state.subject_of(check) else { continue };
@@ -184,14 +197,18 @@ fn severity(subject: &Subject, worst: &Check, services: &Summaries<'_>) -> Sever
         return Severity::Maintenance;
     }
     let is_down = subject.service().map_or(worst.status == Status::Critical, |name| {
-        let own = services.get(name);
-        let registered = own.map_or(0, |own| own.instances());
         let sidecars = ServiceName::parse(&format!("{name}{SIDECAR_SUFFIX}")).ok();
-        // Failing sidecars don't take down the instances that have none.
-        let mut both = own.into_iter().chain(sidecars.and_then(|name| services.get(&name)));
-        both.any(|summary| summary.count(Status::Critical) >= summary.instances().max(registered))
+        is_service_down(services.get(name).copied(), sidecars.and_then(|name| services.get(&name).copied()))
     });
     if is_down { Severity::Down } else { Severity::Degraded }
+}
+
+/// True if all instances of a service are critical, or all their sidecars.
+fn is_service_down(own: Option<&ServiceSummary>, sidecars: Option<&ServiceSummary>) -> bool {
+    let registered = own.map_or(0, ServiceSummary::instances);
+    // Failing sidecars don't take down the instances that have none.
+    let mut both = own.into_iter().chain(sidecars);
+    both.any(|summary| summary.count(Status::Critical) >= summary.instances().max(registered))
 }
 
 /// A new check is critical from its beginning, so it has no output even after its TTL.

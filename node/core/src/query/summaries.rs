@@ -12,7 +12,10 @@ use std::{
     sync::Arc,
 };
 
-use super::{Answer, Endpoint, HoldsChecks, Query, ServicesAfter, VisitChecks, has_many_rows};
+use super::{
+    Answer, Endpoint, HoldsChecks, Query, ServicesAfter, VisitChecks, has_many_rows,
+    maintenance::Maintenances,
+};
 use crate::{
     access::{Need, Reader},
     catalog::Instance,
@@ -58,6 +61,10 @@ impl ServiceSummary {
 
     pub(super) fn instances(&self) -> usize {
         self.counts.iter().sum()
+    }
+
+    pub(super) fn unhealthy(&self) -> usize {
+        self.instances() - self.count(Status::Passing)
     }
 
     fn empty(name: &ServiceName) -> Self {
@@ -107,6 +114,8 @@ pub struct ServiceSummaries;
 pub struct ServiceList {
     /// Summaries, by the services' names in lower case.
     pub services: Vec<ServiceSummary>,
+    /// Services whose failing instances are all in maintenance, by their names in lower case.
+    pub(super) in_maintenance: BTreeSet<ServiceName>,
     /// Source of the summaries, because hidden instances can't be taken out of one.
     state: State,
 }
@@ -116,7 +125,8 @@ impl Query for ServiceSummaries {
 
     fn ask(&self, state: &State) -> Answer<ServiceList> {
         let services = summaries(state, &ServicesAfter::all());
-        self.head(state).with(ServiceList { services, state: state.clone() })
+        let in_maintenance = Maintenances::of(state).services(&|_| true);
+        self.head(state).with(ServiceList { services, in_maintenance, state: state.clone() })
     }
 
     fn head(&self, state: &State) -> Answer<()> {
@@ -128,7 +138,7 @@ impl Query for ServiceSummaries {
     }
 
     fn restrict(&self, list: ServiceList, reader: &Reader<'_>) -> Result<ServiceList, Need> {
-        let ServiceList { services, state } = list;
+        let ServiceList { services, state, .. } = list;
         let catalog = state.catalog();
         let sees_all_nodes = catalog.nodes().all(|node| reader.may_read_node(&node.name));
         let restrict = |summary: ServiceSummary| {
@@ -148,7 +158,11 @@ impl Query for ServiceSummaries {
             }
         };
         let services = services.into_iter().filter_map(restrict).collect();
-        Ok(ServiceList { services, state })
+        let is_seen = |instance: &Instance| {
+            reader.may_read_node(&instance.node) && reader.may_read_service(&instance.service.name)
+        };
+        let in_maintenance = Maintenances::of(&state).services(&is_seen);
+        Ok(ServiceList { services, in_maintenance, state })
     }
 }
 

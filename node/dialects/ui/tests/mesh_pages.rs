@@ -6,7 +6,7 @@ use axum::{Router, body::Body};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use spine_core::{
-    Command, EncryptedValue, GovernanceChange, NewDataKey, SecretPut, SecretUpdate,
+    CheckId, Command, EncryptedValue, GovernanceChange, NewDataKey, SecretPut, SecretUpdate,
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Role, Rule, RuleSet, Token},
 };
 use spine_fixtures::governed::Governed;
@@ -71,6 +71,20 @@ impl Site {
             );
             self.put("/v1/catalog/register", body).await;
         }
+    }
+
+    /// Puts an instance on the node `host-NUMBER` into maintenance, or with an empty id that node.
+    async fn maintain(&self, number: u8, id: &str) {
+        let check = if id.is_empty() {
+            format!(r#""CheckID": "{}""#, CheckId::NODE_MAINTENANCE)
+        } else {
+            format!(r#""CheckID": "{}{id}", "ServiceID": "{id}""#, CheckId::MAINTENANCE_PREFIX)
+        };
+        let body = format!(
+            r#"{{"Node": "host-{number}", "Address": "10.0.0.1",
+                "Check": {{{check}, "Name": "Maintenance", "Status": "critical"}}}}"#
+        );
+        self.put("/v1/catalog/register", body).await;
     }
 
     async fn config(&self, kind: &str, name: &str, fields: &str) {
@@ -374,6 +388,36 @@ async fn list_page_and_topology_agree_on_the_state_of_a_service() {
         let page = site.page(&format!("services/{name}/topology"), None).await;
         assert!(drawing(&page).contains(drawn), "{page}");
     }
+}
+
+#[tokio::test]
+async fn a_maintenance_is_no_failure_and_hides_none() {
+    let site = Site::open().await;
+    let shows = async |token: Option<&'static str>, headline: &str, states: &[&str]| {
+        let page = site.page("overview", token).await;
+        assert!(page.contains(&format!("<strong>{headline}</strong>")), "{page}");
+        let listed = rows(&site.page("services", token).await, "services");
+        assert_eq!(listed.len(), states.len(), "{listed:?}");
+        assert!(listed.iter().zip(states).all(|(row, state)| row.starts_with(*state)), "{listed:?}");
+    };
+    // Checks fail during a maintenance: here that of a sidecar, and that of an instance on the node.
+    site.instance("api", 1, "passing", Some("critical")).await;
+    site.maintain(1, "api-1").await;
+    site.instance("db", 2, "critical", None).await;
+    site.maintain(2, "").await;
+    let planned = ["maintenance | api", "maintenance | db"];
+    shows(None, "2 services in maintenance", &planned).await;
+    assert!(rows(&site.page("services?state=critical", None).await, "services").is_empty());
+
+    site.instance("db", 3, "critical", None).await;
+    shows(None, "1 service down", &["critical | db", "maintenance | api"]).await;
+
+    // The state of a service tells nothing of a hidden instance.
+    let readable = [(Resource::Service, "db"), (Resource::Node, "host-2")];
+    site.restrict_by(readable.map(|(resource, name)| rule(Access::Read, resource, name)).into()).await;
+    shows(Some("reader"), "1 service in maintenance", &["maintenance | db"]).await;
+    // An operator's banner would also warn that this cluster reports no servers.
+    assert!(site.page("overview", Some("reader")).await.contains("verdict passing"));
 }
 
 #[tokio::test]

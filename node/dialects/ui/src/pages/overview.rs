@@ -33,15 +33,16 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
         page.paragraph(quiet("There is no service that you may read."));
         return Ok(page);
     }
-    let services = ServiceWithSidecars::all(summaries);
-    let by_service = Tally::of(services.iter().map(ServiceWithSidecars::status));
+    let services = ServiceWithSidecars::all(&overview.summaries);
+    let by_service = Tally::of(services.iter().filter_map(ServiceWithSidecars::status));
     let by_instance = Tally::sum(summaries.iter().map(Tally::of_service));
 
-    let mut verdict = verdict(&overview, by_service);
+    let mut verdict = verdict(&overview, by_service, services.len() - by_service.total());
     verdict.detail.0.extend(needs_nodes(visit));
     page.blocks.push(Block::Verdict(verdict));
+    let counts = by_service.with_bar().chain(services::maintenance_count(&services));
     page.blocks.push(Block::Figures(vec![
-        Figure::new("Services", link(by_service.total(), PagePath::Services), by_service.with_bar()),
+        Figure::new("Services", link(services.len(), PagePath::Services), counts),
         Figure::new("Instances and sidecars", text(by_instance.total()), by_instance.with_bar()),
         restart(&overview.restart),
     ]));
@@ -73,12 +74,16 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
     Ok(page)
 }
 
-fn verdict(overview: &Overview, services: Tally) -> Verdict {
+/// `services` doesn't count those in maintenance.
+fn verdict(overview: &Overview, services: Tally, in_maintenance: usize) -> Verdict {
     let down = services.count(Status::Critical);
     let degraded = services.count(Status::Warning);
     let (status, headline) = match (down, degraded) {
-        (0, 0) if !overview.failures.is_empty() => {
+        (0, 0) if overview.failures.iter().any(|failure| failure.severity != Severity::Maintenance) => {
             (Some(Status::Warning), "Some checks are failing".to_owned())
+        }
+        (0, 0) if in_maintenance > 0 => {
+            (Some(Status::Passing), format!("{} in maintenance", counted(in_maintenance, "service")))
         }
         (0, 0) if !overview.is_restricted => (Some(Status::Passing), "All services are passing".to_owned()),
         (0, 0) if services.total() == 0 => (None, "There is no service that you may read".to_owned()),
@@ -153,11 +158,7 @@ fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
         }
         _ => vec![text("Node"), node_link(&failure.node)],
     };
-    let status = match failure.severity {
-        Severity::Maintenance => None,
-        Severity::Degraded => Some(Status::Warning),
-        Severity::Down => Some(Status::Critical),
-    };
+    let status = services::status_of(failure.severity);
     let state = failure.state();
     sentence.push(status.map_or_else(|| quiet(state), |status| Piece::Health(status, state.to_owned())));
     let others = failure.instances.saturating_sub(1);

@@ -81,8 +81,8 @@ impl Search {
         self.words.iter().map(String::as_str)
     }
 
-    pub(super) fn allows(&self, status: Status) -> bool {
-        self.status.is_none_or(|wanted| wanted == status)
+    pub(super) fn allows(&self, status: impl Into<Option<Status>>) -> bool {
+        self.status.is_none() || self.status == status.into()
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn page(visit: &Visit) -> PageResult {
         return Ok(page);
     }
     let summaries = visit.view.ask(&ServiceSummaries)?;
-    let services = services::found(visit, &search, &ServiceWithSidecars::all(&summaries.value.services))?;
+    let services = services::found(visit, &search, &ServiceWithSidecars::all(&summaries.value))?;
     if !services.is_empty() {
         page.heading("Services");
         services::add_table(&mut page, visit, services, summaries.is_restricted);

@@ -6,7 +6,8 @@ use std::{
 };
 
 use spine_core::{
-    NodeServices, Nodes, OneMember, ServiceName, ServiceSummaries, ServiceSummary, Status,
+    NodeServices, Nodes, OneMember, ServiceList, ServiceName, ServiceSummaries, ServiceSummary, Severity,
+    Status,
     access::{Access, Need, Resource},
     mesh::SIDECAR_SUFFIX,
 };
@@ -33,11 +34,14 @@ const SHARE_CLASSES: [&str; 4] = ["share-0", "share-1", "share-2", "share-3"];
 pub(super) struct ServiceWithSidecars<'a> {
     pub(super) own: &'a ServiceSummary,
     sidecars: Option<&'a ServiceSummary>,
+    /// `None` if the service is passing.
+    severity: Option<Severity>,
 }
 
 impl<'a> ServiceWithSidecars<'a> {
     /// Joins each service with the one that has the default name of its sidecars.
-    pub(super) fn all(summaries: &'a [ServiceSummary]) -> Vec<Self> {
+    pub(super) fn all(list: &'a ServiceList) -> Vec<Self> {
+        let summaries = &list.services;
         let by_owner = |summary: &'a ServiceSummary| {
             Some((summary.name.as_str().strip_suffix(SIDECAR_SUFFIX)?, summary))
         };
@@ -45,7 +49,8 @@ impl<'a> ServiceWithSidecars<'a> {
         let with_sidecars = |own: &'a ServiceSummary| {
             let name = own.name.as_str();
             // A sidecar has no sidecar. A service with such a name keeps a row of its own.
-            Self { own, sidecars: sidecars.get(name).copied().filter(|_| !name.ends_with(SIDECAR_SUFFIX)) }
+            let sidecars = sidecars.get(name).copied().filter(|_| !name.ends_with(SIDECAR_SUFFIX));
+            Self { own, sidecars, severity: list.severity(own, sidecars) }
         };
         let mut listed: Vec<_> = summaries.iter().map(with_sidecars).collect();
         let joined: BTreeSet<_> = listed.iter().filter_map(|service| Some(&service.sidecars?.name)).collect();
@@ -53,13 +58,9 @@ impl<'a> ServiceWithSidecars<'a> {
         listed
     }
 
-    /// Health of the instances or of their sidecars, whichever is worse.
-    pub(super) fn status(&self) -> Status {
-        let own = Tally::of_service(self.own);
-        let sidecars = self.sidecars.map(Tally::of_service).unwrap_or_default();
-        // Failing sidecars don't take down the instances that have none.
-        let worst = if sidecars.total() < own.total() { Status::Warning } else { Status::Critical };
-        own.status().max(sidecars.status().min(worst))
+    /// Health of the instances or of their sidecars, whichever is worse. `None` for a maintenance.
+    pub(super) fn status(&self) -> Option<Status> {
+        self.severity.map_or(Some(Status::Passing), status_of)
     }
 
     fn summaries(&self) -> impl Iterator<Item = &'a ServiceSummary> + use<'a> {
@@ -67,15 +68,31 @@ impl<'a> ServiceWithSidecars<'a> {
     }
 }
 
+/// Status as which a severity is shown. A maintenance has none.
+pub(super) fn status_of(severity: Severity) -> Option<Status> {
+    match severity {
+        Severity::Maintenance => None,
+        Severity::Degraded => Some(Status::Warning),
+        Severity::Down => Some(Status::Critical),
+    }
+}
+
+/// Number of the services in maintenance, unless it is zero.
+pub(super) fn maintenance_count(services: &[ServiceWithSidecars<'_>]) -> Option<Piece> {
+    let count = services.iter().filter(|service| service.status().is_none()).count();
+    (count > 0).then(|| quiet(format!("{count} in maintenance")))
+}
+
 /// Lists the services, one on each line, the least healthy first.
 pub(super) fn list(visit: &Visit) -> PageResult {
     let mut page = Page::new("Services");
     let search = Search::with_status(&mut page, visit, "Name, tag or node");
     let answer = visit.view.ask(&ServiceSummaries)?;
-    let all = ServiceWithSidecars::all(&answer.value.services);
+    let all = ServiceWithSidecars::all(&answer.value);
     let services = found(visit, &search, &all)?;
 
-    let by_status = Tally::of(services.iter().map(ServiceWithSidecars::status)).pieces();
+    let by_status = Tally::of(services.iter().filter_map(ServiceWithSidecars::status)).pieces();
+    let by_status = by_status.chain(maintenance_count(&services));
     let hidden = answer.is_restricted.then(|| quiet("Others are hidden, because you may not read them."));
     page.paragraph(
         [quiet(format!("{} of {}", services.len(), all.len()))].into_iter().chain(by_status).chain(hidden),
@@ -99,11 +116,11 @@ pub(super) fn add_table(
 ) {
     // A service that is listed lacks instances only if nodes are hidden.
     let is_partial = is_restricted && !visit.view.would_allow(&Need::all(Access::Read, Resource::Node));
-    services.sort_by_key(|service| Reverse(service.status()));
+    services.sort_by_key(|service| Reverse(service.severity));
     let columns = ["State", "Service", "Instances", "Sidecars", "Traffic", "Tags"];
     page.table(visit, "services", columns, &services, |service| {
         cells![
-            health(service.status()),
+            service.status().map_or_else(|| quiet("maintenance"), health),
             service_link(&service.own.name),
             Tally::of_service(service.own).with_bar(),
             service.sidecars.map(Tally::of_service).unwrap_or_default().pieces(),
