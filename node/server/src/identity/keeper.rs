@@ -27,6 +27,8 @@ use crate::{config::Config, server::certificates::Certificates};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The same while the server waits for its record.
 const FIRST_INTERVAL: Duration = Duration::from_millis(100);
+/// Step by which the clock may go back behind a certificate's signing. Certificates are backdated by more.
+const SET_BACK_MAX: Duration = Duration::from_mins(1);
 /// Refusals after which a start goes on without the server's record. Founders refuse each other's first CA.
 const REFUSALS_MAX: usize = 10;
 
@@ -165,9 +167,7 @@ impl Keeper {
     fn renew_if_due(&self) -> Result<bool, Error> {
         let mut current = self.current.lock();
         let now = date_time(self.world.clock.wall());
-        // A clock that was set back may make the certificate one of the future.
-        let is_early = now + self.identity.settings.certificate_lifetime() < current.renew_at;
-        if now < current.renew_at && !is_early {
+        if !is_due(now, current.renew_at, self.identity.settings.certificate_lifetime()) {
             return Ok(false);
         }
         self.renew(&mut current).map(|()| true)
@@ -284,6 +284,13 @@ impl Obstacle {
     }
 }
 
+/// Whether a certificate that is to be renewed at `renew_at`, half of its lifetime, must be renewed now.
+fn is_due(now: OffsetDateTime, renew_at: OffsetDateTime, lifetime: Duration) -> bool {
+    // A certificate that was signed while the clock was ahead isn't valid yet, for anybody.
+    let signed = renew_at - lifetime / 2;
+    now >= renew_at || now + SET_BACK_MAX < signed
+}
+
 /// Repeats a step for ever, and logs each new reason for its failure.
 async fn repeat<F: Future<Output = Result<(), String>>>(failure: &str, step: impl Fn() -> F) {
     let mut logged = None;
@@ -336,4 +343,20 @@ fn hosts(identity: &ServerIdentity, config: &Config) -> Vec<String> {
     hosts.sort();
     hosts.dedup();
     hosts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_renewed_at_half_of_its_life_and_if_it_was_signed_in_the_future() {
+        let (hours, signed) =
+            (Duration::from_hours, OffsetDateTime::UNIX_EPOCH + Duration::from_hours(9_000));
+        let is_due_at = |now| is_due(now, signed + hours(15 * 24), hours(30 * 24));
+        assert!(!is_due_at(signed) && !is_due_at(signed - SET_BACK_MAX));
+        assert!(!is_due_at(signed + hours(15 * 24 - 1)));
+        assert!(is_due_at(signed + hours(15 * 24)));
+        assert!(is_due_at(signed - hours(1)));
+    }
 }
