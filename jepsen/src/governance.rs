@@ -1,22 +1,20 @@
-//! Access control of the cluster under test.
+//! Access control of a cluster of the plain shape.
 //!
 //! A governed cluster asks for a credential for each write. Its anonymous token may do everything, so the
 //! workloads that know no credentials run on it as well. A credential that a client sends counts instead of
 //! the anonymous token.
 
-use std::{
-    fs, io, net::SocketAddr, os::unix::fs::OpenOptionsExt, path::Path, process::Command, time::Duration,
-};
+use std::{fs, io, os::unix::fs::OpenOptionsExt, path::Path, process::Command, time::Duration};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::http;
+use crate::endpoint::Endpoint;
 
 /// Signing key of the authority whose grants the cluster accepts, in the directory of the run.
 pub const AUTHORITY_KEY: &str = "governance/root.key";
 const AUTHORITY: &str = "governance/root.pub";
 const ROOT_TOKEN: &str = "governance/root.token";
-/// Secret of the first management token. It protects nothing.
+/// Secret of the token that may do everything. It protects nothing.
 pub(crate) const ROOT_SECRET: &str = "5ec2e700-0000-4000-8000-000000000001";
 const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 const GLOBAL_MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
@@ -60,13 +58,19 @@ pub(crate) fn server_arguments(directory: &Path) -> [String; 5] {
 ///
 /// # Errors
 /// The server doesn't accept the change.
-pub(crate) fn allow_anonymous(server: SocketAddr) -> io::Result<()> {
-    let path = format!("/v1/acl/token/{ANONYMOUS}?token={ROOT_SECRET}");
-    let body = json!({ "AccessorID": ANONYMOUS, "Policies": [{ "ID": GLOBAL_MANAGEMENT }] });
-    let response = http::put(server, &path, body.to_string().as_bytes(), RESPONSE_TIMEOUT)?;
+pub(crate) fn allow_anonymous(server: &Endpoint) -> io::Result<()> {
+    let token = json!({ "AccessorID": ANONYMOUS, "Policies": [{ "ID": GLOBAL_MANAGEMENT }] });
+    put(&server.with_secret(ROOT_SECRET), &format!("/v1/acl/token/{ANONYMOUS}"), &token)
+}
+
+/// Stores an item through Consul's API.
+///
+/// # Errors
+/// The server doesn't accept it.
+pub(crate) fn put(server: &Endpoint, path: &str, item: &Value) -> io::Result<()> {
+    let response = server.put(path, item.to_string().as_bytes(), RESPONSE_TIMEOUT)?;
     if response.is_success() {
         return Ok(());
     }
-    let (status, text) = (response.status, response.text());
-    Err(io::Error::other(format!("the anonymous token can't be changed: {status} {text}")))
+    Err(io::Error::other(format!("PUT {path}: {} {}", response.status, response.text())))
 }

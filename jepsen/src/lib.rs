@@ -9,6 +9,7 @@
 //! A checker proves nothing until it has found an error. So [`self_test`] plants errors in valid histories,
 //! and the checkers must find every one.
 
+pub mod access;
 pub mod checker;
 pub mod client;
 pub mod clock;

@@ -12,7 +12,9 @@ use std::{
 
 use clap::{Args, Parser, Subcommand};
 use spine_jepsen::{
-    db, doctor,
+    access::Access,
+    db::{self, Shape},
+    doctor,
     endpoint::{Endpoint, Endpoints},
     history::{Dialect, Workload},
     hosts::{self, HostFault, HostsPlan},
@@ -63,6 +65,9 @@ struct Run {
     /// Kinds of faults, which the command `doctor` lists; or `none`
     #[arg(long, value_delimiter = ',', default_value = "none")]
     fault: Vec<String>,
+    /// Setup of the cluster
+    #[arg(long, default_value = "plain", conflicts_with = "attach")]
+    shape: Shape,
     #[command(flatten)]
     options: RunOptions,
     /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
@@ -181,6 +186,7 @@ impl Run {
             workloads: self.workload.into_iter().collect(),
             dialects: self.options.dialect,
             faults,
+            shape: self.shape,
             nodes: nodes.unwrap_or(self.options.nodes),
             time: self.options.time,
             rate: self.options.rate,
@@ -258,7 +264,7 @@ fn kinds(names: &[String]) -> Result<Vec<FaultKind>, String> {
 
 fn attached(nodes: Vec<Endpoint>) -> Option<Endpoints> {
     let harness = nodes.first()?.http.ip();
-    Some(Endpoints { nodes, harness })
+    Some(Endpoints { nodes, agents: Vec::new(), harness })
 }
 
 fn endpoint(text: &str) -> Result<Endpoint, String> {
@@ -270,6 +276,7 @@ fn endpoint(text: &str) -> Result<Endpoint, String> {
             http: addresses.next()?.ok()?,
             grpc: addresses.next()?.ok()?,
             etcd: addresses.next().transpose().ok()?,
+            access: Access::default(),
         })
     };
     parse().ok_or_else(|| {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     checker::{self, CheckContext},
     clock::Clock,
-    db::{Cluster, ClusterSpec},
+    db::{AGENTS, Cluster, ClusterSpec, Shape},
     endpoint::Endpoints,
     fault::Fault,
     history::{Dialect, History, Observation, ReadError, Recorder, Workload},
@@ -45,6 +45,8 @@ pub struct RunPlan {
     pub dialects: Vec<Dialect>,
     /// Kinds of faults to inject.
     pub faults: Vec<FaultKind>,
+    /// Setup of the cluster.
+    pub shape: Shape,
     /// Number of servers.
     pub nodes: u8,
     /// Time in which faults are injected.
@@ -74,6 +76,9 @@ pub struct RunRecord {
     /// Dialects of the workloads on keys.
     #[serde(default)]
     pub dialects: Vec<Dialect>,
+    /// Setup of the cluster.
+    #[serde(default)]
+    pub shape: Shape,
     /// Number of servers.
     pub nodes: u8,
     /// Time in which faults were injected, in seconds.
@@ -127,6 +132,7 @@ pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
         },
         workloads: plan.workloads.iter().copied().collect(),
         dialects: plan.dialects.clone(),
+        shape: plan.shape,
         nodes: plan.nodes,
         time_s: plan.time.as_secs_f64(),
         rate: plan.rate,
@@ -148,6 +154,7 @@ pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
     record.incidents = run_workloads(plan, &schedule, cluster.as_mut(), endpoints)?;
     record.asked.noise = load.end()?;
     if let Some(mut cluster) = cluster {
+        record.incidents.extend(cluster.problems_of_agents());
         record.incidents.extend(cluster.unexpected_failures()?);
         cluster.stop()?;
     }
@@ -162,9 +169,10 @@ pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
 /// Removes the servers' data and the snapshots. They are large, and of use only if something went wrong. Logs
 /// and histories stay.
 fn remove_data(plan: &RunPlan) -> io::Result<()> {
-    let backups = plan.directory.join(workload::BACKUPS);
-    if backups.exists() {
-        fs::remove_dir_all(backups)?;
+    for folder in AGENTS.iter().chain([&workload::BACKUPS]).map(|name| plan.directory.join(name)) {
+        if folder.exists() {
+            fs::remove_dir_all(folder)?;
+        }
     }
     let guests = u8::from(plan.faults.contains(&FaultKind::Membership));
     for node in Node::first(plan.nodes + guests) {
@@ -200,6 +208,7 @@ pub fn replay(directory: &Path) -> Result<Vec<ReportRow>, Error> {
 fn spec(plan: &RunPlan) -> ClusterSpec {
     ClusterSpec {
         binary: plan.binary.clone(),
+        shape: plan.shape,
         nodes: plan.nodes,
         own_disks: plan.faults.iter().any(|kind| kind.needs_disks()) || plan.without_flushes,
         own_clocks: plan.faults.contains(&FaultKind::Clock),
@@ -292,7 +301,8 @@ pub(crate) fn check_records(directory: &Path, mut record: RunRecord) -> Result<V
 
 fn notes(record: &RunRecord) -> Vec<String> {
     let mut notes = vec![format!(
-        "{} nodes, {} s, {} operations a second, dialects {}; binary {}",
+        "shape {}, {} nodes, {} s, {} operations a second, dialects {}; binary {}",
+        record.shape,
         record.nodes,
         record.time_s,
         record.rate,

@@ -122,11 +122,10 @@ fn played(nodes: u8, actions: &[Action], without_flushes: bool) -> (Vec<Fault>, 
         own_disks: true,
         own_clocks: true,
         changes: true,
-        governed: false,
-        sealed: false,
         without_flushes,
         directory: directory.path().to_owned(),
         seed: 1,
+        ..ClusterSpec::default()
     })
     .unwrap();
     let steps = actions.iter().map(|action| ScheduledFault {

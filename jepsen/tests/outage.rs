@@ -47,14 +47,9 @@ fn nobody_leaves_by_mistake() {
     let mut cluster = Cluster::start(&ClusterSpec {
         binary: db::binary().unwrap(),
         nodes: 3,
-        own_disks: false,
-        own_clocks: false,
-        changes: false,
-        governed: false,
-        sealed: false,
-        without_flushes: false,
         directory: directory.path().to_owned(),
         seed: 1,
+        ..ClusterSpec::default()
     })
     .unwrap();
     let endpoints = cluster.endpoints();

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr},
     path::Path,
     process,
     time::Duration,
@@ -13,10 +13,16 @@ use spine_testbed::server::{Server, ServerSettings};
 use tokio::process::Command;
 
 use super::{Failure, Native};
-use crate::{db, endpoint::Endpoint, history::Response};
+use crate::{
+    access::Access,
+    db::{self, production::recovery_file},
+    endpoint::Endpoint,
+    history::Response,
+};
 
 /// Ports of the restored server. No other server uses them.
 const HTTP: u16 = 9_500;
+const HTTPS: u16 = 9_501;
 const GRPC: u16 = 9_502;
 
 /// Output of `spine snapshot save`.
@@ -33,7 +39,7 @@ impl Native {
         if stale {
             arguments.push("--stale");
         }
-        let said = spine(&arguments, &[file]).await.map_err(Failure::Fail)?;
+        let said = spine(&self.access, &arguments, &[file]).await.map_err(Failure::Fail)?;
         let saved: Result<SavedSnapshot, _> = serde_json::from_str(&said);
         let SavedSnapshot { index, revision } =
             saved.map_err(|error| Failure::Fail(format!("{error} in {said:?}")))?;
@@ -42,9 +48,10 @@ impl Native {
 }
 
 /// Runs a command of the binary under test. Returns its output, or the reason for its failure.
-pub(super) async fn spine(arguments: &[&str], paths: &[&Path]) -> Result<String, String> {
+pub(super) async fn spine(access: &Access, arguments: &[&str], paths: &[&Path]) -> Result<String, String> {
     let said = |error: io::Error| error.to_string();
     let mut command = Command::new(db::binary().map_err(said)?);
+    access.apply_to(command.as_std_mut());
     command.args(arguments).args(paths).kill_on_drop(true);
     let output = command.output().await.map_err(said)?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
@@ -64,22 +71,27 @@ pub(crate) struct RestoredServer {
 }
 
 impl RestoredServer {
-    /// Restores a snapshot into a directory beside the file, and starts a server there. Its addresses differ
-    /// from those of all other servers.
-    pub(crate) async fn start(file: &Path, on: IpAddr) -> Result<Self, String> {
+    /// Restores a snapshot into a directory beside the file, and starts a server there. `access` is that of
+    /// the cluster, and `directory` that of the run.
+    pub(crate) async fn start(file: &Path, access: &Access, directory: &Path) -> Result<Self, String> {
         let said = |error: io::Error| error.to_string();
         let data = file.with_extension("data");
-        let arguments = ["snapshot", "restore", "--data-dir"];
-        spine(&arguments, &[&data, file]).await?;
-        let endpoint = Endpoint {
-            name: "restored".to_owned(),
-            http: SocketAddr::new(on, HTTP),
-            grpc: SocketAddr::new(on, GRPC),
-            etcd: None,
+        spine(access, &["snapshot", "restore", "--data-dir"], &[&data, file]).await?;
+        let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let name = "restored".to_owned();
+        let settings = ServerSettings::new(&name, &data, address(HTTP), address(GRPC));
+        let mut command = process::Command::new(db::binary().map_err(said)?);
+        let http = if access.ca_file().is_some() {
+            command.args(["init", "--advertise=127.0.0.1", "--founding-secret-file"]);
+            command.arg(recovery_file(directory)).arg(format!("--https-addr={}", address(HTTPS)));
+            address(HTTPS)
+        } else {
+            command.arg("serve");
+            settings.http
         };
-        let settings = ServerSettings::new(&endpoint.name, &data, endpoint.http, endpoint.grpc);
+        let endpoint = Endpoint { name, http, grpc: settings.grpc, etcd: None, access: access.clone() };
         let mut server = Server::new(settings, file.with_extension("log"));
-        server.start(process::Command::new(db::binary().map_err(said)?).arg("serve")).map_err(said)?;
+        server.start(&mut command).map_err(said)?;
         Ok(Self { server, endpoint })
     }
 

@@ -4,15 +4,15 @@
 use std::{net::SocketAddr, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use reqwest::{
-    Client, Method, RequestBuilder, StatusCode,
-    header::{HeaderName, HeaderValue},
-};
+use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Failure, http_builder, member_key, members};
-use crate::history::{Call, Response, Row};
+use super::{Failure, member_key, members, native::CONNECT_WITHIN};
+use crate::{
+    access::Access,
+    history::{Call, Response, Row},
+};
 
 /// Time for a blocking query beyond its wait: for the random part of the wait, up to a sixteenth, and for the
 /// network.
@@ -27,15 +27,9 @@ pub struct Consul {
 }
 
 impl Consul {
-    pub(crate) fn new(address: SocketAddr, deadline: Duration, secret: Option<&str>) -> Self {
-        let secret = secret.map(|secret| HeaderValue::from_str(secret).expect("credentials are ASCII"));
-        let headers = secret.map(|secret| (HeaderName::from_static("x-consul-token"), secret));
-        let http = http_builder()
-            .default_headers(headers.into_iter().collect())
-            .connect_timeout(Duration::from_secs(1))
-            .build()
-            .expect("a client without special settings can be built");
-        Self { http, base: format!("http://{address}/v1"), deadline }
+    pub(crate) fn new(address: SocketAddr, deadline: Duration, access: &Access) -> Self {
+        let http = access.consul().connect_timeout(CONNECT_WITHIN).build().expect("the CA was read before");
+        Self { http, base: format!("{}/v1", access.url(address)), deadline }
     }
 
     pub(crate) async fn perform(&self, call: &Call) -> Result<Response, Failure> {

@@ -13,6 +13,7 @@ use super::{
     uuid,
 };
 use crate::{
+    access::Access,
     governance::AUTHORITY_KEY,
     history::{Dialect, Response},
 };
@@ -74,7 +75,9 @@ async fn issue_grant(set: &str, directory: &Path) -> Result<Credential, Failure>
     let key = directory.join(AUTHORITY_KEY);
     let rule = format!("key:{set}");
     let arguments = ["grant", "issue", "--subject", "writers", "--ttl", "1h", "--write", &rule];
-    let secret = spine(&[&arguments[..], &["--authority"]].concat(), &[&key]).await.map_err(Failure::Fail)?;
+    let secret = spine(&Access::default(), &[&arguments[..], &["--authority"]].concat(), &[&key])
+        .await
+        .map_err(Failure::Fail)?;
     let file = directory.join(format!("{}.grant", set.replace('/', "-")));
     std::fs::write(&file, &secret).map_err(|error| Failure::Fail(error.to_string()))?;
     Ok(Credential { id: file.to_string_lossy().into_owned(), secret })
@@ -84,7 +87,8 @@ impl Native {
     pub(super) async fn revoke_grant(&self, file: &str) -> Result<Response, Failure> {
         let address = self.address().to_string();
         let arguments = ["grant", "revoke", "--addr", &address, "--file"];
-        let said = spine(&arguments, &[&PathBuf::from(file)]).await.map_err(Failure::Unknown)?;
+        let said =
+            spine(&self.access, &arguments, &[&PathBuf::from(file)]).await.map_err(Failure::Unknown)?;
         let index = said.strip_prefix("revoked at index ").and_then(|rest| rest.split(':').next());
         let index = index.and_then(|index| index.parse().ok());
         Ok(revoked(Some(index.ok_or_else(|| Failure::Unknown(said.clone()))?)))

@@ -10,15 +10,14 @@ use std::{net::SocketAddr, time::Duration};
 use bytes::Bytes;
 use spine_etcd_proto::{etcdserverpb::ResponseHeader, mvccpb::KeyValue};
 use tokio::time::timeout;
-use tonic::{
-    Code, Request, Status,
-    metadata::AsciiMetadataValue,
-    transport::{Channel, Endpoint},
-};
+use tonic::{Code, Request, Status, metadata::AsciiMetadataValue, transport::Channel};
 
 pub(crate) use self::watch::{EtcdWatch, WatchMessage};
 use super::{DEADLINE, Failure, lease::was_not_sent, member_key, native::CONNECT_WITHIN, text};
-use crate::history::{Call, Response, Row};
+use crate::{
+    access::Access,
+    history::{Call, Response, Row},
+};
 
 /// Interval between pings, and their time limit. They reveal a connection whose server is gone.
 const PING: Duration = Duration::from_secs(6);
@@ -31,15 +30,15 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    pub(super) fn new(address: SocketAddr, secret: Option<&str>) -> Self {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .expect("a socket address is valid in a URI")
+    pub(super) fn new(address: SocketAddr, access: &Access) -> Self {
+        let endpoint = access
+            .grpc(address)
             .connect_timeout(CONNECT_WITHIN)
             .http2_keep_alive_interval(PING)
             .keep_alive_timeout(PING);
         Self {
             channel: endpoint.connect_lazy(),
-            token: secret.map(|secret| secret.parse().expect("credentials are ASCII")),
+            token: access.secret().map(|secret| secret.parse().expect("credentials are ASCII")),
         }
     }
 

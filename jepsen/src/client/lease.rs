@@ -77,7 +77,7 @@ impl Native {
                     ..LockReleaseRequest::default()
                 };
                 let mut locks = LockClient::new(self.channel());
-                let answer = locks.release(within(request, Duration::ZERO)).await;
+                let answer = locks.release(self.request(request, Duration::ZERO)).await;
                 let answer = answer.map_err(|status| failure(&status))?.into_inner();
                 Ok(written(answer.found, Some(answer.index)))
             }
@@ -110,6 +110,17 @@ impl Native {
         Ok(Response::Granted { lease: uuid(&answer.id), ttl_ms: answer.ttl_ms })
     }
 
+    /// Adds the credential and a deadline to a request that the server may hold for `wait`.
+    fn request<T>(&self, message: T, wait: Duration) -> Request<T> {
+        let mut request = Request::new(message);
+        request.set_timeout(wait + WAIT_GRACE);
+        if let Some(secret) = self.access.secret() {
+            let bearer = format!("Bearer {secret}").parse().expect("credentials are ASCII");
+            request.metadata_mut().insert("authorization", bearer);
+        }
+        request
+    }
+
     async fn wait_for_lock(&self, lock: &str, lease: LeaseId, wait_ms: u64) -> Result<Response, Failure> {
         let request = LockAcquireRequest {
             name: lock.to_owned().into(),
@@ -118,7 +129,7 @@ impl Native {
             keep_place: false,
         };
         let wait = Duration::from_millis(wait_ms);
-        match LockClient::new(self.channel()).acquire(within(request, wait)).await {
+        match LockClient::new(self.channel()).acquire(self.request(request, wait)).await {
             Ok(answer) => {
                 let answer = answer.into_inner();
                 let fence = answer.place.filter(|_| answer.acquired).map(|place| place.fence);
@@ -281,12 +292,6 @@ pub(crate) fn uuid(id: &[u8]) -> String {
 
 fn is_gone(error: &Error) -> bool {
     matches!(error, Error::Refused(refusal) if refusal.code == UNKNOWN_LEASE)
-}
-
-fn within<T>(message: T, wait: Duration) -> Request<T> {
-    let mut request = Request::new(message);
-    request.set_timeout(wait + WAIT_GRACE);
-    request
 }
 
 /// Converts the gRPC status of a request that did not use the client library.

@@ -61,16 +61,12 @@ impl NodeClient {
     /// Creates the clients of a server. They connect when they are used. Must be called within a tokio
     /// runtime.
     pub fn new(endpoint: &Endpoint) -> Self {
-        Self::with_credential(endpoint, None)
-    }
-
-    /// Creates the clients of a server, which send a credential with each request.
-    pub fn with_credential(endpoint: &Endpoint, secret: Option<&str>) -> Self {
+        let access = &endpoint.access;
         Self {
             node: endpoint.name.clone(),
-            native: Native::new(endpoint.grpc, DEADLINE, secret),
-            consul: Consul::new(endpoint.http, DEADLINE, secret),
-            etcd: endpoint.etcd.map(|address| Etcd::new(address, secret)),
+            native: Native::new(endpoint.grpc, DEADLINE, access),
+            consul: Consul::new(endpoint.http, DEADLINE, access),
+            etcd: endpoint.etcd.map(|address| Etcd::new(address, access)),
         }
     }
 

@@ -7,10 +7,13 @@ use spine_client::{
     Client, Error, Guard, KeyRange, Registration,
     proto::{self, check_definition::Kind},
 };
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::{Failure, member_key, members};
-use crate::history::{Call, Expect, Response, Row};
+use crate::{
+    access::Access,
+    history::{Call, Expect, Response, Row},
+};
 
 /// Time limit for a connection.
 pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -21,21 +24,18 @@ pub struct Native {
     fresh: Client,
     stale: Client,
     address: SocketAddr,
+    pub(super) access: Access,
     /// Connection for requests that the library doesn't offer by themselves.
     channel: Channel,
 }
 
 impl Native {
-    pub(crate) fn new(address: SocketAddr, deadline: Duration, secret: Option<&str>) -> Self {
-        let mut builder = Client::builder(&address.to_string()).deadline(deadline).wait_for_server(false);
-        if let Some(secret) = secret {
-            builder = builder.token(secret);
-        }
+    pub(crate) fn new(address: SocketAddr, deadline: Duration, access: &Access) -> Self {
+        let builder = access.native(&address.to_string()).deadline(deadline).wait_for_server(false);
         let fresh = builder.build().expect("a socket address is an address");
         let stale = fresh.stale();
-        let channel =
-            Endpoint::from_shared(format!("http://{address}")).expect("a socket address is a URI's");
-        Self { fresh, stale, address, channel: channel.connect_timeout(CONNECT_WITHIN).connect_lazy() }
+        let channel = access.grpc(address).connect_timeout(CONNECT_WITHIN).connect_lazy();
+        Self { fresh, stale, address, access: access.clone(), channel }
     }
 
     /// Returns the client with linearizable reads.

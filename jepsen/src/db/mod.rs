@@ -2,14 +2,18 @@
 //! wall clock.
 //!
 //! [`Cluster`] starts and stops the servers. [`server`] is one of them, and [`fake_clock`] its wall clock.
+//! [`production`] sets up a secure cluster, which also has hosts with an [`agent`].
 //! All functions block: they are called by the one thread that injects the faults, beside the clients'
 //! runtime.
 //!
 //! A cluster needs a process in its own namespaces ([`spine_testbed::namespace`]). The hosts, mounts and
 //! servers end with that process.
 
+pub mod agent;
 pub mod fake_clock;
+pub mod production;
 pub mod server;
+mod shape;
 
 use std::{
     env, fs, io,
@@ -18,21 +22,25 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent::Agent;
 use server::Server;
+pub use shape::Shape;
 use spine_testbed::namespace;
 
 use crate::{
-    endpoint::{Endpoint, Endpoints},
+    endpoint::Endpoints,
     governance,
     net::{Host, Network, Node},
 };
 
 /// Parameters of a cluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a property of the cluster")]
 pub struct ClusterSpec {
     /// The binary under test.
     pub binary: PathBuf,
+    /// Setup of the cluster.
+    pub shape: Shape,
     /// Number of servers.
     pub nodes: u8,
     /// True if each server has its own disk, which can fail.
@@ -42,9 +50,9 @@ pub struct ClusterSpec {
     /// True if the members will change. The cluster then has a guest: one more server, which can join and
     /// leave.
     pub changes: bool,
-    /// True if the cluster asks for credentials, see [`crate::governance`].
+    /// True if a plain cluster asks for credentials, see [`crate::governance`].
     pub governed: bool,
-    /// True if the servers have a sealing key, so that they can sign certificates.
+    /// True if the servers of a plain cluster have a sealing key, so that they can sign certificates.
     pub sealed: bool,
     /// True if flushes do nothing, because strace responds in place of the kernel: a planted defect that
     /// power cuts must reveal.
@@ -64,8 +72,13 @@ pub struct Cluster {
     guest: Option<Server>,
     /// True when the members or their addresses may differ from the initial cluster.
     is_changed: bool,
+    agents: Vec<Agent>,
     network: Network,
+    spec: ClusterSpec,
 }
+
+/// Names of the hosts with agents in a cluster of the production shape.
+pub const AGENTS: [&str; 2] = ["h1", "h2"];
 
 /// Time limit for a server to become ready, at its first start or a later one, on a loaded machine.
 pub const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -86,6 +99,13 @@ impl Cluster {
             ));
         }
         fs::create_dir_all(&spec.directory)?;
+        let is_production = spec.shape == Shape::Production;
+        // `spine init` makes its own keys.
+        let spec = &ClusterSpec {
+            governed: spec.governed && !is_production,
+            sealed: spec.sealed && !is_production,
+            ..spec.clone()
+        };
         if spec.sealed {
             governance::write_secret(&spec.directory.join(server::SEAL_KEY), &[7; 32])?;
         }
@@ -99,8 +119,14 @@ impl Cluster {
             servers: servers?,
             guest: guest.transpose()?,
             is_changed: false,
-            network: Network::start(spec.nodes + u8::from(spec.changes), spec.seed)?,
+            agents: Vec::new(),
+            // Behind the servers come the guest and the agents.
+            network: Network::start(spec.nodes + 3, spec.seed)?,
+            spec: spec.clone(),
         };
+        if is_production {
+            cluster.found()?;
+        }
         let nodes = cluster.nodes();
         for node in &nodes {
             cluster.start_node(*node)?;
@@ -110,20 +136,40 @@ impl Cluster {
             cluster.await_ready(node, READY_WITHIN.saturating_sub(start.elapsed()))?;
         }
         if spec.governed {
-            governance::allow_anonymous(cluster.servers[0].http())?;
+            governance::allow_anonymous(cluster.servers[0].endpoint())?;
+        }
+        if is_production {
+            cluster.await_voters()?;
+            for (name, number) in AGENTS.into_iter().zip(spec.nodes + 2..) {
+                let (host, invitation) = (Host::Node(Node(number)), cluster.invite("host", name)?);
+                cluster.agents.push(Agent::join(name, host, &invitation, spec, &cluster.network)?);
+            }
         }
         Ok(cluster)
     }
 
     /// Returns the addresses for the clients.
     pub fn endpoints(&self) -> Endpoints {
-        let nodes = self.servers.iter().map(|server| Endpoint {
-            name: server.node().to_string(),
-            http: server.http(),
-            grpc: server.grpc(),
-            etcd: Some(server.etcd()),
-        });
-        Endpoints { nodes: nodes.collect(), harness: Host::Clients.address().into() }
+        Endpoints {
+            nodes: self.servers.iter().map(|server| server.endpoint().clone()).collect(),
+            agents: self.agents.iter().map(|agent| agent.endpoint.clone()).collect(),
+            harness: Host::Clients.address().into(),
+        }
+    }
+
+    /// Returns the setup of the cluster.
+    pub fn shape(&self) -> Shape {
+        self.spec.shape
+    }
+
+    /// Returns the agents.
+    pub fn agents(&self) -> &[Agent] {
+        &self.agents
+    }
+
+    /// Returns what is wrong with the agents, once the cluster has recovered from all faults.
+    pub fn problems_of_agents(&self) -> Vec<String> {
+        self.agents.iter().filter_map(Agent::problem).collect()
     }
 
     /// Returns all servers except the guest, in the order of their numbers.
@@ -164,10 +210,19 @@ impl Cluster {
     /// # Errors
     /// The process can't be started.
     pub fn start_node(&mut self, node: Node) -> io::Result<()> {
+        if self.server(node).process().id().is_some() {
+            return Ok(());
+        }
+        let needs_invitation = self.server(node).lacks_identity();
+        let invitation = needs_invitation.then(|| self.invite("server", &node.to_string())).transpose()?;
         let others = self.servers.iter().filter(|server| server.node() != node);
         let others: Vec<SocketAddr> = others.map(Server::peer).collect();
         let mut all = self.servers.iter_mut().chain(&mut self.guest);
         let server = all.find(|server| server.node() == node).expect(NODE_EXISTS);
+        if let Some(file) = invitation {
+            return server
+                .start_with(&self.network, &["join".as_ref(), "--invitation-file".as_ref(), file.as_ref()]);
+        }
         if self.is_changed && !others.is_empty() {
             server.set_seeds(others);
         }
@@ -195,22 +250,22 @@ impl Cluster {
     /// # Errors
     /// The status of a process can't be read.
     pub fn unexpected_failures(&mut self) -> io::Result<Vec<String>> {
-        let mut unexpected_failures = Vec::new();
-        for server in self.servers.iter_mut().chain(&mut self.guest) {
-            unexpected_failures.extend(server.new_panics());
-            if let Some(status) = server.process_mut().await_end(Duration::ZERO)? {
-                let (node, said) = (server.node(), server.process().last_output());
-                unexpected_failures.push(format!("{node} ended by itself with {status}:\n{said}"));
-            }
+        let mut failures = Vec::new();
+        let servers = self.servers.iter_mut().chain(&mut self.guest).map(Server::process_mut);
+        for process in servers.chain(self.agents.iter_mut().map(|agent| &mut agent.process)) {
+            failures.extend(process.unexpected_failures()?);
         }
-        Ok(unexpected_failures)
+        Ok(failures)
     }
 
-    /// Shuts all servers down, and kills those that take too long.
+    /// Shuts all agents and servers down, and kills those that take too long.
     ///
     /// # Errors
     /// A process can't be signalled.
     pub fn stop(&mut self) -> io::Result<()> {
+        for agent in &mut self.agents {
+            agent.process.stop(STOPPED_WITHIN)?;
+        }
         for server in self.servers.iter_mut().chain(&mut self.guest) {
             server.process_mut().stop(STOPPED_WITHIN)?;
         }

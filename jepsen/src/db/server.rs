@@ -1,8 +1,9 @@
 //! Server under test: its command line, and the status that it reports.
 
 use std::{
+    ffi::OsStr,
     fs, io,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::Command,
@@ -15,9 +16,15 @@ use spine_testbed::{
     server::{self, Peers, ServerSettings},
 };
 
-use super::{ClusterSpec, fake_clock::FakeClock};
+use super::{
+    ClusterSpec, Shape,
+    fake_clock::FakeClock,
+    production::{CERTIFICATE_LIFETIME, IDENTITY},
+};
 use crate::{
-    governance, http,
+    access::Access,
+    endpoint::Endpoint,
+    governance,
     net::{Host, Network, Node},
 };
 
@@ -27,6 +34,8 @@ pub struct Server {
     // Declared before the disk, so that the process ends before the disk is unmounted.
     inner: server::Server,
     node: Node,
+    shape: Shape,
+    endpoint: Endpoint,
     binary: PathBuf,
     disk: Option<Ext4>,
     clock: Option<FakeClock>,
@@ -34,8 +43,6 @@ pub struct Server {
     governance: Option<[String; 5]>,
     seal_key: Option<PathBuf>,
     without_flushes: bool,
-    /// Bytes of the output that were already searched for panics.
-    searched: usize,
 }
 
 /// File with the sealing key, in the directory of the run.
@@ -43,6 +50,7 @@ pub(super) const SEAL_KEY: &str = "seal.key";
 
 /// Ports. They are the same on each server, because each has its own IP address.
 const HTTP: u16 = 8500;
+const HTTPS: u16 = 8501;
 const GRPC: u16 = 8502;
 const ETCD: u16 = 2379;
 const PEER: u16 = 8300;
@@ -63,30 +71,45 @@ impl Server {
         let clock = spec.own_clocks.then(|| FakeClock::new(place.join("clock"))).transpose()?;
         // On a disk of its own, a directory below the mount point, in which ext4 has its `lost+found`.
         let data = disk.as_ref().map_or(&*place, Ext4::path).join("data");
-        let peers = if spec.nodes != 1 {
+        let is_production = spec.shape == Shape::Production;
+        let peers = if is_production {
+            Peers::Alone
+        } else if spec.nodes != 1 {
             Peers::Founders(server::founders(Node::first(spec.nodes).map(|node| (node, address(node, PEER)))))
         } else if spec.changes {
             Peers::Alone
         } else {
             Peers::Unset
         };
-        let settings = ServerSettings {
+        let endpoint = Endpoint {
+            name: name.clone(),
+            http: address(node, if is_production { HTTPS } else { HTTP }),
+            grpc: address(node, GRPC),
             etcd: Some(address(node, ETCD)),
+            access: Access::default(),
+        };
+        let (governance, plain_http) = match spec.shape {
+            Shape::Production => ("all", SocketAddr::from((Ipv4Addr::LOCALHOST, HTTP))),
+            Shape::Plain => (if spec.governed { "writes" } else { "open" }, endpoint.http),
+        };
+        let settings = ServerSettings {
+            etcd: endpoint.etcd,
             peer: address(node, PEER),
             peers,
-            governance: if spec.governed { "writes" } else { "open" },
-            ..ServerSettings::new(&name, &data, address(node, HTTP), address(node, GRPC))
+            governance,
+            ..ServerSettings::new(&name, &data, plain_http, endpoint.grpc)
         };
         Ok(Self {
             inner: server::Server::new(settings, spec.directory.join(format!("{node}.log"))),
             node,
+            shape: spec.shape,
+            endpoint,
             binary: spec.binary.clone(),
             disk,
             clock,
             governance: spec.governed.then(|| governance::server_arguments(&spec.directory)),
             seal_key: spec.sealed.then(|| spec.directory.join(SEAL_KEY)),
             without_flushes: spec.without_flushes,
-            searched: 0,
         })
     }
 
@@ -105,19 +128,13 @@ impl Server {
         self.node
     }
 
-    /// Returns the address of Consul's HTTP API.
-    pub fn http(&self) -> SocketAddr {
-        address(self.node, HTTP)
+    /// Returns its addresses for clients.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
     }
 
-    /// Returns the address of the native gRPC API.
-    pub fn grpc(&self) -> SocketAddr {
-        address(self.node, GRPC)
-    }
-
-    /// Returns the address of etcd's API.
-    pub fn etcd(&self) -> SocketAddr {
-        address(self.node, ETCD)
+    pub(super) fn set_access(&mut self, access: Access) {
+        self.endpoint.access = access;
     }
 
     /// Returns the address for its peers.
@@ -153,7 +170,7 @@ impl Server {
 
     /// Returns whether it is ready now.
     pub fn is_ready(&self) -> bool {
-        server::is_ready(self.http(), RESPONSE_TIMEOUT)
+        self.endpoint.is_ready(RESPONSE_TIMEOUT)
     }
 
     /// Returns its disk, if it has its own.
@@ -166,18 +183,31 @@ impl Server {
         self.clock.as_ref()
     }
 
-    /// Starts the process, unless it runs.
+    /// Returns whether it needs an invitation to start.
+    pub(super) fn lacks_identity(&self) -> bool {
+        self.shape == Shape::Production && !self.data().join(IDENTITY).join("settings.toml").exists()
+    }
+
+    /// Starts the process on the data that it has.
     pub(super) fn start(&mut self, network: &Network) -> io::Result<()> {
-        if self.process().id().is_some() {
-            return Ok(());
-        }
         let mut command = self.command();
+        command.arg("serve").args(self.governance.iter().flatten());
+        network.inside(Host::Node(self.node), || self.inner.start(&mut command))?
+    }
+
+    /// Starts the process with `init` or `join` and their arguments, which give it an identity.
+    pub(super) fn start_with(&mut self, network: &Network, arguments: &[&OsStr]) -> io::Result<()> {
+        let mut command = self.command();
+        command.args(arguments).arg(CERTIFICATE_LIFETIME);
+        command.arg(format!("--advertise={}", self.endpoint.grpc.ip()));
+        // The invitation names the other servers.
+        self.inner.settings.peers = Peers::Alone;
         network.inside(Host::Node(self.node), || self.inner.start(&mut command))?
     }
 
     /// Waits until it is ready. Returns the time that it took.
     pub(super) fn await_ready(&mut self, within: Duration) -> io::Result<Duration> {
-        self.inner.await_ready(within, RESPONSE_TIMEOUT)
+        self.inner.process.await_ready(within, || self.endpoint.is_ready(RESPONSE_TIMEOUT))
     }
 
     fn command(&self) -> Command {
@@ -186,15 +216,10 @@ impl Server {
         } else {
             Command::new(&self.binary)
         };
-        command
-            .arg("serve")
-            .args(self.governance.iter().flatten())
-            // The server has its own process group, so that it doesn't get the signals that a terminal sends
-            // to the harness.
-            .process_group(0);
-        if let Some(key) = &self.seal_key {
-            command.arg("--seal-key").arg(key);
-        }
+        // The server has its own process group, so that it doesn't get the signals that a terminal sends to
+        // the harness.
+        command.process_group(0);
+        command.envs(self.seal_key.iter().map(|key| ("SPINE_SEAL_KEY", key)));
         if let Some(clock) = &self.clock {
             command.envs(clock.environment());
         }
@@ -214,7 +239,7 @@ impl Server {
     }
 
     fn metrics<const N: usize>(&self, names: [&str; N]) -> Option<[u64; N]> {
-        let answer = http::get(self.http(), "/metrics", RESPONSE_TIMEOUT).ok()?;
+        let answer = self.endpoint.get("/metrics", RESPONSE_TIMEOUT).ok()?;
         let value = |name: &str| {
             let mut lines = answer.text().lines();
             lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
@@ -228,25 +253,9 @@ impl Server {
 
     /// Returns the time of its wall clock, from the timestamp of its metrics.
     pub fn wall_clock(&self) -> Option<SystemTime> {
-        let answer = http::get(self.http(), "/v1/agent/metrics", RESPONSE_TIMEOUT).ok()?;
+        let answer = self.endpoint.get("/v1/agent/metrics", RESPONSE_TIMEOUT).ok()?;
         let metrics: serde_json::Value = serde_json::from_slice(&answer.body).ok()?;
         humantime::parse_rfc3339_weak(metrics["Timestamp"].as_str()?).ok()
-    }
-
-    /// Returns the panics of its threads since the last call. The process may continue without them, and no
-    /// request would show it.
-    pub(super) fn new_panics(&mut self) -> Vec<String> {
-        let output = self.process().output();
-        let new = output.get(self.searched..).unwrap_or_default();
-        let (node, lines) = (self.node, new.lines().collect::<Vec<_>>());
-        let panics = lines.iter().enumerate().filter(|(_, line)| line.contains("panicked at"));
-        let panics = panics.map(|(place, line)| {
-            let message = lines.get(place + 1).copied().unwrap_or_default();
-            format!("{node}: {line} {message}")
-        });
-        let panics = panics.collect();
-        self.searched = output.len();
-        panics
     }
 }
 

@@ -21,6 +21,7 @@ use tokio::{
 
 use super::fleet::{DNS, GRPC, HTTP, Machine};
 use crate::{
+    access::Access,
     checker::hosts::ANSWERED_WITHIN,
     client::{Failure, Native, http_builder},
     history::{Call, CatalogRow, Dialect, HostAction, Observation, Recorder, Response, Workload},
@@ -143,7 +144,7 @@ impl Clients {
             for server in self.machines(true) {
                 let recorder = self.recorder.clone();
                 samples.spawn(async move {
-                    let native = Native::new(server.address(GRPC), HOLD_SAMPLE_EVERY, None);
+                    let native = Native::new(server.address(GRPC), HOLD_SAMPLE_EVERY, &Access::default());
                     if native.client().health.hold().await.is_ok_and(|hold| hold.suspects.is_some()) {
                         recorder.saw(Workload::Hosts, &server.name(), Observation::Held);
                     }

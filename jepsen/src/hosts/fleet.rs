@@ -335,13 +335,8 @@ impl Fleet {
     /// Returns the panics of all processes, and the processes that ended by themselves.
     pub(super) fn unexpected_failures(&mut self) -> io::Result<Vec<String>> {
         let mut failures = Vec::new();
-        for (machine, process) in &mut self.processes {
-            let (name, output) = (machine.name(), process.output());
-            let panics = output.lines().filter(|line| line.contains("panicked at"));
-            failures.extend(panics.map(|line| format!("{name}: {line}")));
-            if let Some(status) = process.await_end(Duration::ZERO)? {
-                failures.push(format!("{name} ended by itself with {status}:\n{}", process.last_output()));
-            }
+        for process in self.processes.values_mut() {
+            failures.extend(process.unexpected_failures()?);
         }
         Ok(failures)
     }

@@ -8,7 +8,6 @@
 use std::{
     collections::VecDeque,
     fmt::Write as _,
-    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
@@ -19,7 +18,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{endpoint::Endpoints, http};
+use crate::endpoint::{Endpoint, Endpoints};
 
 /// Prefix of the keys. No workload uses it.
 const PREFIX: &str = "ballast/";
@@ -72,15 +71,15 @@ impl Ballast {
     /// Starts writers. They work until the returned handle is dropped.
     pub(super) fn write_to(&self, endpoints: &Endpoints) -> RunningWriters {
         let stopped = Arc::new(AtomicBool::new(false));
-        let nodes: Vec<SocketAddr> = endpoints.nodes.iter().map(|node| node.http).collect();
         let threads = (0..WRITERS).map(|writer| {
-            let (state, stopped, nodes) = (Arc::clone(&self.state), Arc::clone(&stopped), nodes.clone());
+            let (state, stopped, nodes) =
+                (Arc::clone(&self.state), Arc::clone(&stopped), endpoints.nodes.clone());
             thread::spawn(move || {
                 for node in nodes.iter().cycle().skip(writer) {
                     if stopped.load(SeqCst) {
                         break;
                     }
-                    state.write(*node, &stopped);
+                    state.write(node, &stopped);
                 }
             })
         });
@@ -91,7 +90,7 @@ impl Ballast {
     pub(super) fn check(&mut self, endpoints: &Endpoints) {
         let keys = self.state.keys.lock().clone();
         let keys = keys.into_iter().enumerate();
-        let mut nodes: VecDeque<SocketAddr> = endpoints.nodes.iter().map(|node| node.http).collect();
+        let mut nodes: VecDeque<&Endpoint> = endpoints.nodes.iter().collect();
         // A key without an acknowledgement may hold anything that was attempted, or nothing.
         for (key, bounds) in keys.filter(|(_, bounds)| bounds.acknowledged > 0) {
             let Bounds { acknowledged, attempted } = bounds;
@@ -144,7 +143,7 @@ impl Drop for RunningWriters {
 
 impl SharedState {
     /// Writes to a new key through this server, until it is told to stop or an outcome is unknown.
-    fn write(&self, node: SocketAddr, stopped: &AtomicBool) {
+    fn write(&self, node: &Endpoint, stopped: &AtomicBool) {
         let key = {
             let mut keys = self.keys.lock();
             keys.push(Bounds::default());
@@ -156,7 +155,7 @@ impl SharedState {
             }
             self.keys.lock()[key].attempted = number;
             self.in_flight.fetch_add(1, SeqCst);
-            let answer = http::put(node, &path(key), value(number).as_bytes(), RESPONSE_TIMEOUT);
+            let answer = node.put(&path(key), value(number).as_bytes(), RESPONSE_TIMEOUT);
             self.in_flight.fetch_sub(1, SeqCst);
             match answer {
                 Ok(answer) if answer.is_success() && answer.text().trim() == "true" => {
@@ -181,11 +180,11 @@ fn value(number: u64) -> String {
 
 /// Reads the number under a key, with a linearizable read from the first server that responds; 0: the key is
 /// absent. A server without a response is tried again last.
-fn read(key: usize, nodes: &mut VecDeque<SocketAddr>) -> Option<u64> {
+fn read(key: usize, nodes: &mut VecDeque<&Endpoint>) -> Option<u64> {
     let start = Instant::now();
     let path = format!("{}?raw&consistent", path(key));
     while start.elapsed() < READ_WITHIN {
-        match http::get(*nodes.front()?, &path, RESPONSE_TIMEOUT) {
+        match nodes.front()?.get(&path, RESPONSE_TIMEOUT) {
             Ok(answer) if answer.is_success() => {
                 return answer.text().split(' ').next().and_then(|number| number.parse().ok());
             }

@@ -16,7 +16,6 @@ use spine_testbed::wait::until_true;
 
 use super::{FaultEffect, Nemesis, list};
 use crate::{
-    http,
     net::Node,
     schedule::{MembershipChange, Target},
 };
@@ -126,7 +125,7 @@ impl Nemesis<'_> {
             nodes.iter().map(|node| self.cluster.server(*node).peer().to_string()).collect();
         let asked = self.resolve(Target::Follower(Node(1)));
         let known = until_true(VOTES_WITHIN, || {
-            let known = http::get(self.cluster.server(asked).http(), "/v1/status/peers", ANSWER_WITHIN);
+            let known = self.cluster.server(asked).endpoint().get("/v1/status/peers", ANSWER_WITHIN);
             known.is_ok_and(|known| places.iter().all(|place| known.text().contains(&format!("{place:?}"))))
         });
         if !known {
@@ -263,7 +262,10 @@ impl Nemesis<'_> {
         let failed = |error: io::Error| Error::Config(error.to_string());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(failed)?.block_on(async {
-            let client = Client::builder(&self.cluster.server(node).grpc().to_string())
+            let server = self.cluster.server(node).endpoint();
+            let client = server
+                .access
+                .native(&server.grpc.to_string())
                 .deadline(ANSWER_WITHIN)
                 .wait_for_server(false)
                 .build()?;

@@ -8,7 +8,7 @@ use std::{
 use spine_testbed::wait;
 
 use super::{FaultEffect, Nemesis};
-use crate::net::Node;
+use crate::{db::Shape, net::Node};
 
 /// Time limit for a new offset to show. The library reads it once a second.
 const SHOWN_WITHIN: Duration = Duration::from_secs(4);
@@ -33,7 +33,8 @@ impl Nemesis<'_> {
         Ok(FaultEffect {
             detail: format!("set the wall clock of {node} off by {seconds:+} s"),
             nodes: vec![node],
-            cut_off: Vec::new(),
+            // By a wrong clock, the certificates of its peers aren't valid, nor its own by theirs.
+            cut_off: if self.cluster.shape() == Shape::Production { vec![node] } else { Vec::new() },
             evidence,
         })
     }

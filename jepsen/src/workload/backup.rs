@@ -86,7 +86,7 @@ async fn save(mut worker: Worker) {
 
 /// Restores a snapshot, and reads the state of a server that starts with it.
 async fn inspect_restored(context: &Context, file: PathBuf, index: u64) -> Result<Observation, String> {
-    let mut server = RestoredServer::start(&file, context.harness()).await?;
+    let mut server = RestoredServer::start(&file, context.access(), &context.directory).await?;
     let node = NodeClient::new(&server.endpoint);
     await_ready(&mut server, &node).await?;
     let (rows, applied) = rows(&node).await?;

@@ -32,6 +32,7 @@ pub use self::{
     sidecars::Sidecars,
 };
 use crate::{
+    access::Access,
     client::{NodeClient, RecordingClient},
     endpoint::Endpoints,
     history::{Call, Dialect, Recorder, Response, Workload},
@@ -110,13 +111,28 @@ impl Context {
     /// Creates clients for all servers, which send a credential.
     fn clients_with(&self, secret: &str) -> Vec<NodeClient> {
         let nodes = self.endpoints.nodes.iter();
-        nodes.map(|node| NodeClient::with_credential(node, Some(secret))).collect()
+        nodes.map(|node| NodeClient::new(&node.with_secret(secret))).collect()
     }
 
-    /// Returns the gRPC addresses of all servers in one text, for a client that uses all of them.
-    fn grpc_addresses(&self) -> String {
-        let addresses = self.endpoints.nodes.iter().map(|node| node.grpc.to_string());
-        addresses.collect::<Vec<_>>().join(",")
+    /// Creates clients for the agents through which a workload sends some of its calls.
+    fn agents(&self, workload: Workload) -> Vec<NodeClient> {
+        // An agent answers other calls for its host, or from its cache.
+        let is_on_keys = matches!(workload, Workload::Register | Workload::Set | Workload::Append);
+        if !is_on_keys || self.used_of(NATIVE_AND_CONSUL).is_empty() {
+            return Vec::new();
+        }
+        self.endpoints.agents.iter().map(NodeClient::new).collect()
+    }
+
+    /// Creates a client that uses all servers, and moves between them by itself.
+    fn client_of_all(&self) -> spine_client::Client {
+        let addresses: Vec<_> = self.endpoints.nodes.iter().map(|node| node.grpc.to_string()).collect();
+        self.access().native(&addresses.join(",")).build().expect("socket addresses are addresses")
+    }
+
+    /// Returns CA and credential for the servers.
+    fn access(&self) -> &Access {
+        &self.endpoints.nodes[0].access
     }
 
     /// Returns an address of this process that the servers can reach.
@@ -260,6 +276,7 @@ struct Worker {
     context: Context,
     workload: Workload,
     nodes: Vec<NodeClient>,
+    agents: Vec<NodeClient>,
     current: usize,
     client: RecordingClient,
     rng: StdRng,
@@ -270,6 +287,7 @@ impl Worker {
         let mut rng = context.rng(workload, number);
         Self {
             nodes: context.clients(),
+            agents: context.agents(workload),
             current: rng.random_range(0..context.nodes()),
             client: RecordingClient::new(&context.recorder, workload),
             context: context.clone(),
@@ -283,8 +301,14 @@ impl Worker {
         Duration::from_millis(self.rng.random_range(milliseconds))
     }
 
-    /// Sends a call to the current server, or chooses another one first.
+    /// Sends a call to the current server, or chooses another one first. A few go through an agent.
     async fn call(&mut self, dialect: Dialect, call: Call) -> Option<Response> {
+        if dialect != Dialect::Etcd
+            && let Some(agent) = self.agents.choose(&mut self.rng)
+            && self.rng.random_bool(0.25)
+        {
+            return self.client.call(agent, dialect, call).await;
+        }
         if self.rng.random_bool(0.3) {
             self.current = self.rng.random_range(0..self.nodes.len());
         }

@@ -15,7 +15,7 @@ use tokio::{task::JoinSet, time::sleep};
 use super::{Context, Worker};
 use crate::{
     client::RecordingClient,
-    history::{Call, Workload},
+    history::{Call, Dialect, Workload},
 };
 
 const CLIENTS: u32 = 6;
@@ -74,11 +74,14 @@ pub(super) async fn finish(context: &Context, added_members: &AddedMembers) {
 pub(super) async fn read_last(context: &Context, workload: Workload, sets: &[String]) {
     let mut client = RecordingClient::new(&context.recorder, workload);
     let mut turn = 0;
-    for node in context.clients() {
+    for node in context.clients().into_iter().chain(context.agents(workload)) {
         for set in sets {
             for stale in [false, true] {
                 let call = Call::Members { set: set.clone(), stale, last: true };
-                let dialect = context.dialect_in_turn(turn);
+                let dialect = match context.dialect_in_turn(turn) {
+                    Dialect::Etcd if node.etcd.is_none() => Dialect::Native,
+                    dialect => dialect,
+                };
                 turn += 1;
                 for _ in 0..LAST_READS {
                     let answer = client.call(&node, dialect, call.clone()).await;

@@ -69,6 +69,7 @@ impl Sidecars {
             command
                 .args(["connect", "envoy", "--sidecar-for", id, "--addr"])
                 .arg(endpoints.nodes[server].grpc.to_string());
+            endpoints.nodes[server].access.apply_to(&mut command);
             let registration = if id.starts_with('v') {
                 let instance = Instance::start(Ipv4Addr::LOCALHOST.into()).await?;
                 let port = instance.address().port();

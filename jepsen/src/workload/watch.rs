@@ -134,10 +134,8 @@ fn start_streams(context: &Context, workers: &mut JoinSet<()>, progress: &Arc<Wa
         watcher(context.clients().into_iter().map(server).collect(), true);
     }
     // The client library moves this one.
-    if moving > 0
-        && let Ok(client) = Client::connect(&context.grpc_addresses())
-    {
-        watcher(vec![("any".to_owned(), client)], false);
+    if moving > 0 {
+        watcher(vec![("any".to_owned(), context.client_of_all())], false);
     }
 }
 

@@ -76,22 +76,58 @@ fn call(
     body: &[u8],
     timeout: Duration,
 ) -> io::Result<Response> {
-    let mut stream = TcpStream::connect_timeout(&server, timeout)?;
+    Request { server, method, path, token: None, body }.send(connect(server, timeout)?)
+}
+
+/// Opens a connection on which no step may take longer than `timeout`.
+///
+/// # Errors
+/// There was no connection in time.
+pub fn connect(server: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&server, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
     stream.set_nodelay(true)?;
-    // With HTTP 1.0 the server closes the connection at the end, and doesn't send the body in chunks.
-    let length = body.len();
-    let head = format!("{method} {path} HTTP/1.0\r\nHost: {server}\r\nContent-Length: {length}\r\n\r\n");
-    stream.write_all(&[head.as_bytes(), body].concat())?;
-    let mut response = Vec::new();
-    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response)?;
-    Response::parse(&response).ok_or_else(|| {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("{server}{path}: the response is not complete HTTP"),
-        )
-    })
+    Ok(stream)
+}
+
+/// HTTP request, for a caller that brings the connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Request<'a> {
+    /// Address of the server.
+    pub server: SocketAddr,
+    /// Method, such as `GET`.
+    pub method: &'a str,
+    /// Path with the query.
+    pub path: &'a str,
+    /// Credential of Consul's API.
+    pub token: Option<&'a str>,
+    /// The body.
+    pub body: &'a [u8],
+}
+
+impl Request<'_> {
+    /// Sends the request on a new connection.
+    ///
+    /// # Errors
+    /// There was no response in time, or no valid HTTP response.
+    pub fn send(self, mut stream: impl Read + Write) -> io::Result<Response> {
+        let Self { server, method, path, token, body } = self;
+        let token = token.map(|token| format!("X-Consul-Token: {token}\r\n")).unwrap_or_default();
+        // With HTTP 1.0 the server closes the connection at the end, and doesn't send the body in chunks.
+        let length = body.len();
+        let head =
+            format!("{method} {path} HTTP/1.0\r\nHost: {server}\r\n{token}Content-Length: {length}\r\n\r\n");
+        stream.write_all(&[head.as_bytes(), body].concat())?;
+        let mut response = Vec::new();
+        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response)?;
+        Response::parse(&response).ok_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{server}{path}: the response is not complete HTTP"),
+            )
+        })
+    }
 }
 
 /// Most bytes of a response that are read.

@@ -28,13 +28,15 @@ pub struct Process {
     /// File for the standard error, if that is kept apart from `log`.
     error_log: Option<PathBuf>,
     child: Option<Child>,
+    /// Bytes of the output that were already searched for panics.
+    searched: usize,
 }
 
 impl Process {
     /// Creates a program without starting it. `name` appears in messages, and `log` is the file for its
     /// output.
     pub fn new(name: &str, log: PathBuf) -> Self {
-        Self { name: name.to_owned(), log, error_log: None, child: None }
+        Self { name: name.to_owned(), log, error_log: None, child: None, searched: 0 }
     }
 
     /// Sends the standard error of the following runs to a file of its own, for [`Self::error_output`].
@@ -146,6 +148,26 @@ impl Process {
             None => self.kill(),
             ended => Ok(ended),
         }
+    }
+
+    /// Returns the failures since the last call: panics of threads, without which the process may go on, and
+    /// an end that nobody has awaited.
+    ///
+    /// # Errors
+    /// The status of the process can't be read.
+    pub fn unexpected_failures(&mut self) -> io::Result<Vec<String>> {
+        let output = self.output();
+        let lines: Vec<_> = output.get(self.searched..).unwrap_or_default().lines().collect();
+        self.searched = output.len();
+        let panics = lines.iter().enumerate().filter(|(_, line)| line.contains("panicked at"));
+        let describe = |(place, line): (usize, &&str)| {
+            format!("{}: {line} {}", self.name, lines.get(place + 1).copied().unwrap_or_default())
+        };
+        let mut failures: Vec<_> = panics.map(describe).collect();
+        if let Some(status) = self.await_end(Duration::ZERO)? {
+            failures.push(format!("{} ended by itself with {status}:\n{}", self.name, self.last_output()));
+        }
+        Ok(failures)
     }
 
     /// Output of all runs.
