@@ -16,7 +16,7 @@ const AUTHORITY: &str = "governance/root.pub";
 const ROOT_TOKEN: &str = "governance/root.token";
 /// Secret of the token that may do everything. It protects nothing.
 pub(crate) const ROOT_SECRET: &str = "5ec2e700-0000-4000-8000-000000000001";
-const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
+pub(crate) const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 const GLOBAL_MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 

@@ -28,6 +28,7 @@ pub mod report;
 pub mod run;
 pub mod schedule;
 pub mod self_test;
+pub mod soak;
 pub mod workload;
 
 pub use spine_testbed::http;

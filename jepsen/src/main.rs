@@ -22,7 +22,7 @@ use spine_jepsen::{
     report,
     run::{self, RunPlan},
     schedule::{FaultKind, Schedule},
-    self_test,
+    self_test, soak,
 };
 use spine_testbed::namespace;
 
@@ -40,6 +40,8 @@ enum Command {
     Run(Run),
     /// Run services on ten hosts with agents under faults, and check which instances are listed
     Hosts(Hosts),
+    /// Run a cluster under a steady load with ever new names, and check that it leaks nothing
+    Soak(Soak),
     /// Check the history of an earlier run again, without a cluster
     Replay {
         /// Directory of the run
@@ -95,6 +97,16 @@ struct Hosts {
     directory: Option<PathBuf>,
 }
 
+#[derive(Debug, Args)]
+struct Soak {
+    /// Time of the load. A run of less than the default is void
+    #[arg(long, default_value = "2h", value_parser = humantime::parse_duration)]
+    time: Duration,
+    /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
+    #[arg(long)]
+    directory: Option<PathBuf>,
+}
+
 /// Options of a single run and of a matrix.
 #[derive(Debug, Args)]
 struct RunOptions {
@@ -142,6 +154,10 @@ fn main() -> ExitCode {
     match command {
         Command::Run(run) => conclude(run.run()),
         Command::Hosts(hosts) => conclude(hosts.run()),
+        Command::Soak(soak) => conclude_soak(soak.run()),
+        Command::Replay { directory } if directory.join(soak::SAMPLES).exists() => {
+            conclude_soak(soak::replay(&directory).map_err(Into::into))
+        }
         Command::Replay { directory } => conclude(run::replay(&directory).map_err(Into::into)),
         Command::Matrix(matrix) => conclude(matrix.run()),
         Command::Doctor => examine(),
@@ -151,10 +167,19 @@ fn main() -> ExitCode {
 
 /// Prints the results as a table. Returns success only if every verdict is ok.
 fn conclude(rows: Result<Vec<report::ReportRow>, Box<dyn Error>>) -> ExitCode {
-    match rows {
-        Ok(rows) => {
-            print!("{}", report::table(&rows));
-            if report::all_ok(&rows) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    finish(rows.map(|rows| (report::table(&rows), report::all_ok(&rows))))
+}
+
+fn conclude_soak(report: Result<soak::SoakReport, Box<dyn Error>>) -> ExitCode {
+    finish(report.map(|report| (report.to_string(), report.is_ok())))
+}
+
+/// Prints a table or an error. The flag beside the table is true if all promises were kept.
+fn finish(result: Result<(String, bool), Box<dyn Error>>) -> ExitCode {
+    match result {
+        Ok((table, is_ok)) => {
+            print!("{table}");
+            if is_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
             eprintln!("spine-jepsen: {error}");
@@ -203,6 +228,15 @@ impl Run {
         print!("{}", Schedule::draw(plan.seed, &plan.faults, plan.nodes, plan.time));
         println!("writing to {}", plan.directory.display());
         Ok(run::run(&plan)?)
+    }
+}
+
+impl Soak {
+    fn run(self) -> Result<soak::SoakReport, Box<dyn Error>> {
+        namespace::enter()?;
+        let directory = new_directory(self.directory, "soak", 0)?;
+        println!("writing to {}", directory.display());
+        Ok(soak::run(&db::binary()?, &directory, self.time)?)
     }
 }
 

@@ -216,6 +216,7 @@ fn spec(plan: &RunPlan) -> ClusterSpec {
         governed: plan.workloads.contains(&Workload::Revocation),
         sealed: plan.workloads.contains(&Workload::Mesh),
         without_flushes: plan.without_flushes,
+        settings: &[],
         directory: plan.directory.clone(),
         seed: plan.seed,
     }

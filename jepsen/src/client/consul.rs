@@ -92,6 +92,17 @@ impl Consul {
         self.http.request(method, format!("{}{path}", self.base)).timeout(self.deadline)
     }
 
+    /// Sends a request for which there is no [`Call`]. Returns index and body of its successful response.
+    pub(crate) async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<(Option<u64>, String), Failure> {
+        let response = send(self.request(method, path).body(body)).await?;
+        Ok((response.1, success(response)?))
+    }
+
     /// Reads the rows of keys, and the index of the response. Status 404 means that there are no rows.
     async fn rows(&self, path: &str) -> Result<(Option<u64>, Vec<Row>), Failure> {
         let (status, index, body) = send(self.request(Method::GET, path)).await?;

@@ -3,6 +3,7 @@
 mod backup;
 mod consul;
 mod credential;
+mod dns;
 mod etcd;
 mod lease;
 mod native;
@@ -13,6 +14,7 @@ use std::time::Duration;
 pub(crate) use self::{
     backup::{RESTORED_WITHIN, RestoredServer},
     credential::Credential,
+    dns::resolve,
     etcd::{Etcd, EtcdWatch, WatchMessage},
     lease::uuid,
     native::{row, text},

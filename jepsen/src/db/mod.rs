@@ -57,6 +57,8 @@ pub struct ClusterSpec {
     /// True if flushes do nothing, because strace responds in place of the kernel: a planted defect that
     /// power cuts must reveal.
     pub without_flushes: bool,
+    /// Further settings of each server, as environment variables.
+    pub settings: &'static [(&'static str, &'static str)],
     /// Directory for logs, disks and data.
     pub directory: PathBuf,
     /// Seed that decides which packets a lossy link drops.

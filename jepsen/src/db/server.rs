@@ -43,6 +43,7 @@ pub struct Server {
     governance: Option<[String; 5]>,
     seal_key: Option<PathBuf>,
     without_flushes: bool,
+    variables: &'static [(&'static str, &'static str)],
 }
 
 /// File with the sealing key, in the directory of the run.
@@ -110,6 +111,7 @@ impl Server {
             governance: spec.governed.then(|| governance::server_arguments(&spec.directory)),
             seal_key: spec.sealed.then(|| spec.directory.join(SEAL_KEY)),
             without_flushes: spec.without_flushes,
+            variables: spec.settings,
         })
     }
 
@@ -219,6 +221,7 @@ impl Server {
         // The server has its own process group, so that it doesn't get the signals that a terminal sends to
         // the harness.
         command.process_group(0);
+        command.envs(self.variables.iter().copied());
         command.envs(self.seal_key.iter().map(|key| ("SPINE_SEAL_KEY", key)));
         if let Some(clock) = &self.clock {
             command.envs(clock.environment());

@@ -14,7 +14,6 @@ use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde_json::Value;
 use tokio::{
-    net::UdpSocket,
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -23,9 +22,8 @@ use super::fleet::{DNS, GRPC, HTTP, Machine};
 use crate::{
     access::Access,
     checker::hosts::ANSWERED_WITHIN,
-    client::{Failure, Native, http_builder},
+    client::{Failure, Native, http_builder, resolve},
     history::{Call, CatalogRow, Dialect, HostAction, Observation, Recorder, Response, Workload},
-    net::Host,
     run::OVERLOAD_FACTOR,
 };
 
@@ -123,8 +121,8 @@ impl Clients {
             let clients = self.clone();
             lookups.spawn(async move {
                 let lookup = async {
-                    let mut ids = if dns {
-                        resolve(at, service).await?
+                    let mut ids: Vec<_> = if dns {
+                        resolve(at.address(DNS), service).await?.into_iter().map(id_of).collect()
                     } else {
                         let rows = clients.rows(at, &format!("{service}?passing")).await?;
                         rows.into_iter().map(|row| row.id).collect()
@@ -225,49 +223,4 @@ fn row(entry: &Value) -> CatalogRow {
         maintenance: checks.iter().any(|check| text(&check["CheckID"]).starts_with("_service_maintenance")),
         passing: checks.iter().all(|check| check["Status"] == "passing"),
     }
-}
-
-/// Asks for the A records of a service over UDP, and returns the ids of their instances.
-async fn resolve(at: Machine, service: &str) -> Result<Vec<String>, String> {
-    // One question, and one additional record.
-    let mut question = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1];
-    for label in [service, "service", "consul", ""] {
-        question.push(u8::try_from(label.len()).expect("the labels are short"));
-        question.extend(label.bytes());
-    }
-    question.extend([0, 1, 0, 1]);
-    let records_start = question.len();
-    // EDNS with 4,096 bytes. Without it an answer has only three instances.
-    question.extend([0, 0, 41, 16, 0, 0, 0, 0, 0, 0, 0]);
-    let mut answer = vec![0; 4096];
-    let exchange = async {
-        let socket = UdpSocket::bind((Host::Clients.address(), 0)).await?;
-        socket.connect(at.address(DNS)).await?;
-        socket.send(&question).await?;
-        socket.recv(&mut answer).await
-    };
-    let length = exchange.await.map_err(|error| error.to_string())?;
-    let addresses = addresses(&answer[..length], records_start);
-    let header = &answer[..length.min(12)];
-    Ok(addresses.ok_or_else(|| format!("DNS header {header:?}"))?.into_iter().map(id_of).collect())
-}
-
-/// Returns the addresses in a whole DNS answer; `None` for every error but `NXDOMAIN`.
-fn addresses(answer: &[u8], mut at: usize) -> Option<Vec<Ipv4Addr>> {
-    let &[_, _, flags, code, _, _, high, low] = answer.first_chunk()?;
-    let is_truncated = flags & 2 != 0;
-    if is_truncated || !matches!(code & 15, 0 | 3) {
-        return None;
-    }
-    let mut addresses = Vec::new();
-    for _ in 0..u16::from_be_bytes([high, low]) {
-        // A name is labels up to an empty one or a pointer. Type, class, TTL and length follow in 10 bytes.
-        while matches!(answer.get(at)?, 1..64) {
-            at += 1 + usize::from(answer[at]);
-        }
-        at += if answer[at] == 0 { 11 } else { 12 };
-        addresses.push(Ipv4Addr::from(*answer.get(at..)?.first_chunk::<4>()?));
-        at += 4;
-    }
-    Some(addresses)
 }
