@@ -48,7 +48,10 @@ pub(super) async fn prepare(churn: &Churn) -> Result<(), Failure> {
     let key = |verb: &str, name: &str| json!({ "KV": { "Verb": verb, "Key": name } });
     leave_tombstones(churn, consul, key).await?;
     put(consul, "/catalog/register", &json!({ "Node": NODE, "Address": "127.0.0.1" })).await?;
-    let service = |verb: &str, name: &str| json!({ "Service": { "Verb": verb, "Node": NODE, "Service": { "ID": name, "Service": name } } });
+    let service = |verb: &str, name: &str| {
+        let service = json!({ "ID": name, "Service": name });
+        json!({ "Service": { "Verb": verb, "Node": NODE, "Service": service } })
+    };
     leave_tombstones(churn, consul, service).await
 }
 
