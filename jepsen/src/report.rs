@@ -132,6 +132,7 @@ fn row(
         | Workload::Cluster
         | Workload::Lock
         | Workload::Lease
+        | Workload::Mirror
         | Workload::Mesh
         | Workload::Hosts => false,
     };

@@ -24,7 +24,7 @@ use crate::{
     net::Node,
     report::{self, ReportRow, RunConditions},
     schedule::{FaultKind, Schedule},
-    workload::{self, Context, RunningWorkload, Sidecars},
+    workload::{self, Context, Migration, RunningWorkload, Sidecars},
 };
 
 /// Time for which the clients continue after the last fault: the cluster must recover, and the history must
@@ -169,7 +169,9 @@ pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
 /// Removes the servers' data and the snapshots. They are large, and of use only if something went wrong. Logs
 /// and histories stay.
 fn remove_data(plan: &RunPlan) -> io::Result<()> {
-    for folder in AGENTS.iter().chain([&workload::BACKUPS]).map(|name| plan.directory.join(name)) {
+    for folder in
+        AGENTS.iter().chain([&workload::BACKUPS, &workload::OLD_DATA]).map(|name| plan.directory.join(name))
+    {
         if folder.exists() {
             fs::remove_dir_all(folder)?;
         }
@@ -213,7 +215,8 @@ fn spec(plan: &RunPlan) -> ClusterSpec {
         own_disks: plan.faults.iter().any(|kind| kind.needs_disks()) || plan.without_flushes,
         own_clocks: plan.faults.contains(&FaultKind::Clock),
         changes: plan.faults.contains(&FaultKind::Membership),
-        governed: plan.workloads.contains(&Workload::Revocation),
+        governed: plan.workloads.contains(&Workload::Revocation)
+            || plan.workloads.contains(&Workload::Mirror),
         sealed: plan.workloads.contains(&Workload::Mesh),
         without_flushes: plan.without_flushes,
         settings: &[],
@@ -231,6 +234,9 @@ fn run_workloads(
     endpoints: Endpoints,
 ) -> Result<Vec<String>, Error> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let has_mirror = plan.workloads.contains(&Workload::Mirror);
+    let migration = has_mirror.then(|| Migration::start(&endpoints.nodes, plan.seed, &plan.directory));
+    let migration = migration.map(|start| runtime.block_on(start)).transpose()?;
     // The sidecars must serve before the time of the faults begins.
     let has_mesh = plan.workloads.contains(&Workload::Mesh);
     let sidecars = has_mesh.then(|| runtime.block_on(Sidecars::start(&endpoints, &plan.directory)));
@@ -239,7 +245,7 @@ fn run_workloads(
     let recorder = Recorder::create(&plan.directory.join("history.jsonl"), clock)?;
     let (context, stop) =
         Context::new(recorder.clone(), endpoints, &plan.dialects, plan.rate, plan.seed, &plan.directory);
-    let context = context.with_sidecars(sidecars);
+    let context = context.with_sidecars(sidecars).with_migration(migration);
     let workloads = plan.workloads.iter().copied().chain([Workload::Cluster]);
     let running: Vec<RunningWorkload> = {
         let _inside = runtime.enter();

@@ -90,7 +90,9 @@ fn check_writes(
     context: CheckContext<'_>,
     findings: &mut Findings,
 ) {
-    let operations = all.values().flat_map(|history| &history.operations);
+    // The writes of a migration may be acknowledged by the old registry, or rightly refused.
+    let others = all.iter().filter(|(workload, _)| **workload != Workload::Mirror);
+    let operations = others.flat_map(|(_, history)| &history.operations);
     let behind: Vec<_> = operations.filter(|one| one.start >= over && !one.call.is_read()).collect();
     let due = over.after(WRITES_WITHIN * context.time_factor);
     let acknowledged = behind.iter().filter(|one| one.response().is_some());

@@ -23,6 +23,7 @@
 //! * [`backup`]: a restored snapshot holds the state of its index.
 //! * [`revocation`]: a revoked credential writes nothing.
 //! * [`mesh`]: no request through sidecars fails that a direct call would have served.
+//! * [`mirror`]: the owner of a mirrored key never loses it, and the copies catch up.
 //! * [`hosts`]: on hosts with agents living instances are listed, dead ones are not, and maintenance holds.
 //! * [`cluster`]: terms and indexes never fall, and the cluster recovers from all faults.
 
@@ -40,6 +41,7 @@ pub mod ledger;
 pub mod linearizable;
 pub mod lock;
 pub mod mesh;
+pub mod mirror;
 pub mod model;
 pub mod order;
 mod outage;
@@ -159,6 +161,7 @@ pub fn check(
             Workload::Backup => backup::check(history),
             Workload::Revocation => revocation::check(history),
             Workload::Mesh => mesh::check(history, context),
+            Workload::Mirror => mirror::check(history, context),
             Workload::Hosts => hosts::check(history, context),
             Workload::Cluster => cluster::check(history, histories, context),
         };

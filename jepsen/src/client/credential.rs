@@ -54,7 +54,7 @@ impl Consul {
         Ok(Credential { id, secret })
     }
 
-    async fn put_json(&self, path: &str, body: &serde_json::Value) -> Result<(), Failure> {
+    pub(crate) async fn put_json(&self, path: &str, body: &serde_json::Value) -> Result<(), Failure> {
         let request = self.request(Method::PUT, path).body(body.to_string());
         success(send(request).await?).map(drop)
     }

@@ -16,7 +16,7 @@ pub(crate) use self::watch::{EtcdWatch, WatchMessage};
 use super::{DEADLINE, Failure, lease::was_not_sent, member_key, native::CONNECT_WITHIN, text};
 use crate::{
     access::Access,
-    history::{Call, Response, Row},
+    history::{Call, KEY_MIRRORED, Response, Row},
 };
 
 /// Interval between pings, and their time limit. They reveal a connection whose server is gone.
@@ -114,7 +114,8 @@ fn failure(status: &Status) -> Failure {
             | Code::Unauthenticated
     );
     // The transport uses some of these codes, too.
-    let is_refusal = is_definite && status.message().starts_with("etcdserver: ");
+    let is_refusal = is_definite
+        && (status.message().starts_with("etcdserver: ") || status.message().contains(KEY_MIRRORED));
     let outcome = if is_refusal || was_not_sent(status) { Failure::Fail } else { Failure::Unknown };
     outcome(format!("{:?}: {}", status.code(), status.message()))
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     dialect::Dialect,
     hosts::{CatalogRow, HostAction},
+    mirror::MirrorEvent,
     transaction::Transaction,
 };
 use crate::clock::Micros;
@@ -44,6 +45,8 @@ pub enum Workload {
     Backup,
     /// Additions with credentials that are revoked while they are in use.
     Revocation,
+    /// Key changes during a migration from a real Consul or etcd.
+    Mirror,
     /// Requests through sidecars, while splits and certificates change.
     Mesh,
     /// Samples of every server. Runs beside all other workloads.
@@ -64,6 +67,7 @@ impl Workload {
             | Self::Append
             | Self::Lock
             | Self::Lease
+            | Self::Mirror
             | Self::Revocation => true,
             Self::Catalog | Self::Outage | Self::Backup | Self::Mesh | Self::Cluster | Self::Hosts => false,
         }
@@ -82,6 +86,7 @@ impl Workload {
             Self::Lease => "lease",
             Self::Backup => "backup",
             Self::Revocation => "revocation",
+            Self::Mirror => "mirror",
             Self::Mesh => "mesh",
             Self::Cluster => "cluster",
             Self::Hosts => "hosts",
@@ -577,6 +582,11 @@ pub enum Observation {
         index: u64,
         /// Checksum over all keys and registered instances.
         checksum: String,
+    },
+    /// Event of the workload `mirror`.
+    Mirror {
+        /// The event.
+        event: MirrorEvent,
     },
     /// End of a host for good, with its agent and its instances.
     HostLost,

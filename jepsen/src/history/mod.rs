@@ -12,6 +12,7 @@
 mod dialect;
 mod hosts;
 mod line;
+mod mirror;
 mod read;
 mod transaction;
 mod write;
@@ -24,6 +25,7 @@ pub use self::{
         Call, Expect, InstanceState, KeyEvent, Line, MeshAction, Observation, Process, Response, Row,
         StampedLine, Workload,
     },
+    mirror::{Disturbance, KEY_MIRRORED, MirrorEvent, OLD_REGISTRY, Side},
     read::{History, ObservationRecord, Operation, Outcome, ReadError},
     transaction::{ConflictCheck, Step, Transaction},
     write::{Invocation, Recorder},

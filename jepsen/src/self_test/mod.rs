@@ -12,6 +12,7 @@ mod hosts;
 mod lease;
 mod lock;
 mod mesh;
+mod mirror;
 mod outage;
 mod plant_cluster;
 mod plant_keys;
@@ -350,6 +351,7 @@ const CHECKER_TESTS: &[CheckerTest] = &[
             ("sidecar stands still", mesh::sidecar_stands_still),
         ],
     },
+    mirror::CHECKER_TEST,
     CheckerTest {
         name: "hosts",
         good: hosts::good,

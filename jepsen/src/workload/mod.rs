@@ -12,6 +12,7 @@ mod instance;
 mod lease;
 mod lock;
 mod mesh;
+mod mirror;
 mod outage;
 mod owned_lease;
 mod register;
@@ -29,6 +30,7 @@ pub(crate) use self::{append::transaction, instance::Instance};
 pub use self::{
     backup::BACKUPS,
     cluster::{await_caught_up, await_same_content},
+    mirror::{Migration, OLD_DATA},
     sidecars::Sidecars,
 };
 use crate::{
@@ -59,6 +61,7 @@ pub struct Context {
     directory: Arc<Path>,
     stopped: channel::Receiver<bool>,
     sidecars: Option<Arc<Sidecars>>,
+    migration: Option<Arc<Migration>>,
 }
 
 /// Handle that stops all workloads.
@@ -93,6 +96,7 @@ impl Context {
             directory: directory.into(),
             stopped,
             sidecars: None,
+            migration: None,
         };
         (context, Stop(sender))
     }
@@ -100,6 +104,12 @@ impl Context {
     /// Adds the sidecars of the workload `mesh`.
     pub fn with_sidecars(mut self, sidecars: Option<Sidecars>) -> Self {
         self.sidecars = sidecars.map(Arc::new);
+        self
+    }
+
+    /// Adds the processes of the workload `mirror`.
+    pub fn with_migration(mut self, migration: Option<Migration>) -> Self {
+        self.migration = migration.map(Arc::new);
         self
     }
 
@@ -236,6 +246,7 @@ pub fn start(workload: Workload, context: &Context) -> RunningWorkload {
         Workload::Backup => backup::start(context, workers),
         Workload::Revocation => running.revocation = Some(revocation::start(context, workers)),
         Workload::Mesh => mesh::start(context, workers),
+        Workload::Mirror => mirror::start(context, workers),
         Workload::Cluster => cluster::start(context, workers),
         Workload::Hosts => unreachable!("it has a run of its own: `hosts::run`"),
     }

@@ -154,7 +154,7 @@ fn free_address(after: u16) -> io::Result<SocketAddr> {
     TcpListener::bind(&candidates[..])?.local_addr()
 }
 
-async fn retry<T>(attempt: impl AsyncFn() -> io::Result<T>) -> io::Result<T> {
+pub(super) async fn retry<T>(attempt: impl AsyncFn() -> io::Result<T>) -> io::Result<T> {
     let deadline = Instant::now() + READY_WITHIN;
     loop {
         match attempt().await {
