@@ -19,8 +19,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use spine_testbed::{namespace, wait::until_true};
 
 use crate::{
-    db::{self, fake_clock::FakeClock},
-    nemesis::damage,
+    clock::Clock,
+    db::{self, Cluster, ClusterSpec, fake_clock::FakeClock},
+    nemesis::{compaction::Compactor, damage},
     schedule::FaultKind,
 };
 
@@ -98,6 +99,7 @@ pub fn examine(scratch: &Path) -> MechanismTests {
         tried(FaultKind::FlippedBit, "a write into a file", &|| disk::damaged(scratch, damage::flip_bit)),
         tried(FaultKind::CutFile, "ftruncate", &|| disk::damaged(scratch, damage::cut_file)),
         tried(FaultKind::OldCopy, "cp of a directory", &|| disk::copied(scratch)),
+        tried(FaultKind::Compaction, "Compact of etcd's API, on one server", &|| compaction(scratch)),
         tried(FaultKind::Overload, "SIGSTOP, SIGCONT, again and again", &pause),
     ])
 }
@@ -127,6 +129,20 @@ fn membership(scratch: &Path) -> io::Result<String> {
     let knows = String::from_utf8_lossy(&help.stdout).contains("--join");
     require(knows, "the binary under test has no option --join: build the current one")?;
     Ok("a directory was removed, and the binary has the option --join".to_owned())
+}
+
+fn compaction(scratch: &Path) -> io::Result<String> {
+    let scratch = tempfile::tempdir_in(scratch)?;
+    let directory = scratch.path().to_owned();
+    let cluster = Cluster::start(&ClusterSpec {
+        binary: db::binary()?,
+        nodes: 1,
+        directory,
+        ..ClusterSpec::default()
+    })?;
+    let wait = || std::thread::sleep(Duration::from_secs(2));
+    let ((), evidence) = Compactor::default().run_during(&cluster.endpoints(), Clock::start(), wait)?;
+    evidence.ok_or_else(|| io::Error::other("no read below a compacted revision was refused"))
 }
 
 fn kill() -> io::Result<String> {

@@ -27,9 +27,21 @@ pub struct Fault {
     /// Servers that joined again without data. Only their terms and indexes may begin anew.
     #[serde(default)]
     pub replaced: Vec<String>,
+    /// Compactions that were sent meanwhile. Each may take effect at any later time, or never.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub compactions: Vec<Compaction>,
     /// Evidence that the fault took effect: `n2 ended with signal 9`, `12 packets dropped`. `None`: it had no
     /// visible effect, and the run proves nothing about this fault, whatever the checkers find.
     pub evidence: Option<String>,
+}
+
+/// Request to compact the history of the keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Compaction {
+    /// Oldest revision that stays.
+    pub revision: u64,
+    /// Time of the request.
+    pub sent: Micros,
 }
 
 impl Fault {
@@ -68,6 +80,7 @@ mod tests {
             nodes: Vec::new(),
             cut_off: Vec::new(),
             replaced: Vec::new(),
+            compactions: Vec::new(),
             evidence: None,
         }
     }

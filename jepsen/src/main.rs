@@ -207,7 +207,7 @@ impl Run {
         // With the faults in their names, different runs may begin in the same second.
         let directory = new_directory(self.directory, &self.fault.join("-"), self.options.seed)?;
         let nodes = attached.as_ref().and_then(|cluster| u8::try_from(cluster.nodes.len()).ok());
-        let plan = RunPlan {
+        let mut plan = RunPlan {
             workloads: self.workload.into_iter().collect(),
             dialects: self.options.dialect,
             faults,
@@ -220,11 +220,15 @@ impl Run {
             binary: match attached {
                 // The binary of a running cluster is unknown, so this program takes its place in the records.
                 Some(_) => std::env::current_exe()?,
+                None if self.shape == Shape::Etcd => db::etcd::binary()?,
                 None => db::binary()?,
             },
             attached,
             without_flushes: self.without_flushes,
         };
+        if plan.shape == Shape::Etcd {
+            db::etcd::restrict(&mut plan)?;
+        }
         print!("{}", Schedule::draw(plan.seed, &plan.faults, plan.nodes, plan.time));
         println!("writing to {}", plan.directory.display());
         Ok(run::run(&plan)?)

@@ -321,6 +321,7 @@ mod tests {
             nodes: Vec::new(),
             cut_off: Vec::new(),
             replaced: Vec::new(),
+            compactions: Vec::new(),
             evidence: evidence.map(str::to_owned),
         }
     }

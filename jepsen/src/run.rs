@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     checker::{self, CheckContext},
     clock::Clock,
-    db::{AGENTS, Cluster, ClusterSpec, Shape},
+    db::{AGENTS, Cluster, ClusterSpec, Shape, etcd},
     endpoint::Endpoints,
     fault::Fault,
     history::{Dialect, History, Observation, ReadError, Recorder, Workload},
@@ -245,7 +245,7 @@ fn run_workloads(
     let recorder = Recorder::create(&plan.directory.join("history.jsonl"), clock)?;
     let (context, stop) =
         Context::new(recorder.clone(), endpoints, &plan.dialects, plan.rate, plan.seed, &plan.directory);
-    let context = context.with_sidecars(sidecars).with_migration(migration);
+    let context = context.with_sidecars(sidecars).with_migration(migration).with_shape(plan.shape);
     let workloads = plan.workloads.iter().copied().chain([Workload::Cluster]);
     let running: Vec<RunningWorkload> = {
         let _inside = runtime.enter();
@@ -294,6 +294,11 @@ pub(crate) fn check_records(directory: &Path, mut record: RunRecord) -> Result<V
         time_factor: if record.asked.noise.is_some() { OVERLOAD_FACTOR } else { 1 },
     };
     let mut findings = checker::check(&histories, context);
+    if record.shape == Shape::Etcd {
+        for found in findings.values_mut() {
+            found.ignore(|rule| etcd::NOT_PROMISED.contains(&rule));
+        }
+    }
     let has_hosts = record.workloads.contains(&Workload::Hosts);
     let cluster = findings.entry(if has_hosts { Workload::Hosts } else { Workload::Cluster }).or_default();
     for incident in &record.incidents {

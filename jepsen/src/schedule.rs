@@ -165,6 +165,7 @@ impl ScheduleGenerator {
             FaultKind::FlippedBit => self.damage(|draw| Damage::FlippedBit(draw.rng.random())),
             FaultKind::CutFile => self.damage(|draw| Damage::CutFile(draw.rng.random())),
             FaultKind::OldCopy => self.damage(|_| Damage::OldCopy),
+            FaultKind::Compaction => (Action::Compact, self.between((3_000, 6_000))),
             FaultKind::Overload => (Action::Overload(self.target()), self.between((3_000, 8_000))),
         }
     }

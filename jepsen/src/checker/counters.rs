@@ -74,10 +74,7 @@ pub(crate) fn streams(history: &History, counter: Counter) -> Vec<ObservationRec
             watchers.insert(*watcher);
             true
         }
-        Observation::WatchBatch { watcher, .. } | Observation::WatchEnd { watcher, .. } => {
-            watchers.contains(watcher)
-        }
-        _ => false,
+        other => other.watcher().is_some_and(|watcher| watchers.contains(&watcher)),
     });
     own.cloned().collect()
 }

@@ -2,12 +2,15 @@
 //! checkers.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     mem::discriminant,
 };
 
-use super::Findings;
-use crate::history::{Dialect, History, Observation, Operation};
+use super::{CheckContext, Findings};
+use crate::{
+    clock::Micros,
+    history::{Dialect, Filter, History, Observation, Operation},
+};
 
 /// Calls of one kind through one dialect, from which on faults don't explain that none had a response.
 const ATTEMPTS_MIN: usize = 20;
@@ -56,4 +59,52 @@ pub(super) fn check_etcd_streams(history: &History, findings: &mut Findings) {
     if !has_resumed {
         findings.undecided("no watch of etcd's API was resumed on another server");
     }
+}
+
+/// Each option of etcd's watchers must have brought events. In a run with compactions, a watcher must have
+/// been behind one, and then have got a deletion at the compacted revision.
+pub(super) fn check_etcd_options(history: &History, context: CheckContext<'_>) -> Findings {
+    const NO_PUT: &str = "got an event with the filter NOPUT";
+    const NO_DELETE: &str = "got an event with the filter NODELETE";
+    const FUTURE: &str = "got an event after a start in the future";
+    const FRAGMENTS: &str = "got a revision in fragments";
+    const COMPACTED: &str = "was told of a compaction, and then got a deletion at that revision";
+
+    let mut findings = Findings::default();
+    if history.operations.iter().all(|one| one.dialect != Dialect::Etcd) {
+        return findings;
+    }
+    let mut missing = BTreeSet::from([NO_PUT, NO_DELETE, FUTURE, FRAGMENTS]);
+    missing.extend(context.compactions_before(Micros::NEVER).next().map(|_| COMPACTED));
+    let (mut options, mut compacted) = (BTreeMap::new(), BTreeMap::new());
+    for record in &history.observations {
+        match &record.observation {
+            Observation::WatchStart { watcher, filter, future, resumed, .. } => {
+                let option = match filter {
+                    Some(Filter::NoPut) => Some(NO_PUT),
+                    Some(Filter::NoDelete) => Some(NO_DELETE),
+                    None => (*future && !resumed).then_some(FUTURE),
+                };
+                options.insert(watcher, option);
+            }
+            Observation::WatchBatch { watcher, events, .. } => {
+                let Some(first) = events.first() else { continue };
+                if let Some(Some(option)) = options.get(watcher) {
+                    missing.remove(option);
+                }
+                if first.after.is_none() && compacted.get(watcher) == Some(&first.index) {
+                    missing.remove(COMPACTED);
+                }
+            }
+            Observation::WatchFragments { .. } => {
+                missing.remove(FRAGMENTS);
+            }
+            Observation::WatchCompacted { watcher, revision } => {
+                compacted.insert(watcher, *revision);
+            }
+            _ => {}
+        }
+    }
+    findings.void.extend(missing.iter().map(|what| format!("no watch of etcd's API {what}")));
+    findings
 }

@@ -14,6 +14,7 @@
 //! * [`coverage`]: every dialect had responses, so that the other checkers have something to judge.
 //! * [`set`]: no added member is lost.
 //! * [`watch`]: a watch reports every change, once and in order.
+//! * [`compaction`]: a watcher is told of a compaction only if it is behind one.
 //! * [`blocking`]: a blocking query returns on a change, and on nothing else before its timeout.
 //! * [`catalog`]: dead instances leave the list in time, healthy ones never do, and in a mass failure all
 //!   stay listed.
@@ -32,6 +33,7 @@ pub mod backup;
 pub mod blocking;
 pub mod catalog;
 pub mod cluster;
+pub mod compaction;
 pub mod counters;
 pub mod coverage;
 pub mod graph;
@@ -110,6 +112,13 @@ impl Findings {
         self.void.extend(other.void);
     }
 
+    /// Forgets the violations of some rules. If there were any, only the kept violations count from then on.
+    pub(crate) fn ignore(&mut self, is_ignored: impl Fn(&str) -> bool) {
+        if self.violations.extract_if(.., |violation| is_ignored(violation.rule)).count() > 0 {
+            self.count = self.violations.len();
+        }
+    }
+
     fn keep(&mut self, violation: Violation) {
         let same = self.violations.iter().filter(|known| known.rule == violation.rule);
         if same.count() < VIOLATIONS_KEPT {
@@ -136,6 +145,12 @@ impl<'a> CheckContext<'a> {
     /// Creates the context of a run with these faults, on a machine that was not overloaded.
     pub fn faults(faults: &'a [Fault]) -> Self {
         Self { faults, time_factor: 1 }
+    }
+
+    /// Returns the revisions of the compactions that were sent before a moment.
+    fn compactions_before(self, at: Micros) -> impl Iterator<Item = u64> {
+        let all = self.faults.iter().flat_map(|fault| &fault.compactions);
+        all.filter(move |compaction| compaction.sent <= at).map(|compaction| compaction.revision)
     }
 
     /// Returns the deadline for an action that started at `at`; see [`Fault::due`].
@@ -167,6 +182,10 @@ pub fn check(
         };
         if workload.has_all_dialects() {
             findings.add(coverage::check_calls(history));
+            findings.add(compaction::check(history, context));
+        }
+        if *workload == Workload::Watch {
+            findings.add(coverage::check_etcd_options(history, context));
         }
         (*workload, findings)
     };

@@ -5,14 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{CheckContext, Findings, blocking, counters, coverage, ledger::Ledger, order};
 use crate::{
     clock::Micros,
-    history::{Call, Counter, History, KeyEvent, Observation, Operation, Row},
+    history::{Call, Counter, Filter, History, KeyEvent, Observation, Operation, Row},
 };
 
 /// Checks the watch workload: streams, blocking queries, and its reads and writes in the claimed order.
 pub fn check_all(history: &History, context: CheckContext<'_>) -> Findings {
     counters::check(history, |counter, part, ledger, findings| {
         order::check(part, ledger, findings);
-        check(part, ledger, findings);
+        // Only etcd's watches read the history that is compacted.
+        let compactions = if counter == Counter::Revision { context } else { CheckContext::faults(&[]) };
+        check(part, ledger, compactions, findings);
         match counter {
             Counter::Index => blocking::check(part, ledger, context, findings),
             Counter::Revision => coverage::check_etcd_streams(part, findings),
@@ -21,7 +23,7 @@ pub fn check_all(history: &History, context: CheckContext<'_>) -> Findings {
 }
 
 /// Checks all streams.
-pub fn check(history: &History, ledger: &Ledger<'_>, findings: &mut Findings) {
+fn check(history: &History, ledger: &Ledger<'_>, context: CheckContext<'_>, findings: &mut Findings) {
     let unindexed: Vec<&Operation> = history
         .operations
         .iter()
@@ -31,13 +33,16 @@ pub fn check(history: &History, ledger: &Ledger<'_>, findings: &mut Findings) {
     let mut open: BTreeMap<u64, Stream<'_>> = BTreeMap::new();
     for record in &history.observations {
         match &record.observation {
-            Observation::WatchStart { watcher, prefix, from, resumed, .. } => {
+            Observation::WatchStart { watcher, prefix, from, resumed, filter, future, .. } => {
                 let previous = open.get(watcher).filter(|_| *resumed);
                 let stream = Stream {
                     watcher: *watcher,
                     node: &record.node,
                     prefix,
+                    filter: *filter,
+                    context,
                     from: *from,
+                    is_future: *future,
                     origin: previous.map_or(*from, |previous| previous.origin),
                     opened: record.at,
                     told: *from,
@@ -68,9 +73,14 @@ struct Stream<'a> {
     watcher: u64,
     node: &'a str,
     prefix: &'a str,
+    filter: Option<Filter>,
+    context: CheckContext<'a>,
     from: u64,
+    /// True until a stream with a start in the future has sent something.
+    is_future: bool,
     /// Index after which this stream and those that it resumes have covered all changes.
     origin: u64,
+    /// Time by which the cluster had reached `from`.
     opened: Micros,
     /// Index up to which the stream claims to have sent all events.
     told: u64,
@@ -95,6 +105,9 @@ impl<'a> Stream<'a> {
         findings: &mut Findings,
     ) {
         self.last = at;
+        if std::mem::take(&mut self.is_future) {
+            self.opened = at;
+        }
         for event in events {
             if let Some((rule, detail)) = self.complaint(event, ledger) {
                 let event = format!("{} at index {}", event.key, event.index);
@@ -114,6 +127,9 @@ impl<'a> Stream<'a> {
         let KeyEvent { index, key, before, after } = event;
         if !key.starts_with(self.prefix) {
             return Some(("event outside the range", String::new()));
+        }
+        if !Filter::passes(self.filter, after.is_some()) {
+            return Some(("event despite the filter", format!("{:?}", self.filter)));
         }
         if self.seen.contains(&(*index, key)) {
             return Some(("event sent twice", String::new()));
@@ -137,15 +153,20 @@ impl<'a> Stream<'a> {
         }
         let expected = ledger.value_before(key, *index);
         let told = before.as_ref().map(|Row { value, modify, .. }| (*modify, value.as_str()));
-        let is_excused = told.is_none() && self.may_have_missed_deletion(key, *index, ledger);
-        (told != expected && !is_excused)
+        // The row before belongs to the revision before, which a compaction at this one removes.
+        let is_compacted = || self.context.compactions_before(self.last).any(|revision| revision >= *index);
+        let may_be_absent = || self.may_have_missed_deletion(key, *index, ledger) || is_compacted();
+        (told != expected && (told.is_some() || !may_be_absent()))
             .then(|| ("wrong row before", format!("the event has {told:?}, and the key was {expected:?}")))
     }
 
-    /// Returns whether the value that a key had before an index may have been deleted before the watcher
-    /// began, by a request without a known index.
+    /// Returns whether the value that a key had before an index may have been deleted by a request without a
+    /// known index, before the watcher began or hidden by its filter.
     fn may_have_missed_deletion(&self, key: &str, index: u64, ledger: &Ledger<'_>) -> bool {
         ledger.at(key, index - 1).is_some_and(|(since, change)| {
+            if self.filter == Some(Filter::NoDelete) {
+                return ledger.may_be_deleted(key, Some(change), self.last);
+            }
             since < self.origin && ledger.may_be_deleted(key, Some(change), self.opened)
         })
     }
@@ -156,7 +177,11 @@ impl<'a> Stream<'a> {
         let mut reached = self.opened;
         for ((index, key), change) in ledger.between(self.prefix, self.from, self.told) {
             reached = ledger.operation(change).map_or(reached, |by| by.start.max(reached));
-            let is_excused = change.after.is_none() && self.may_have_missed_deletion(key, index, ledger);
+            // The ledger only infers which keys a prefix had. All other deletions are certain.
+            let is_inferred =
+                ledger.operation(change).is_some_and(|by| matches!(by.call, Call::DeletePrefix { .. }));
+            let is_excused = !Filter::passes(self.filter, change.after.is_some())
+                || (is_inferred && self.may_have_missed_deletion(key, index, ledger));
             if !self.seen.contains(&(index, key)) && !is_excused {
                 let by = ledger.operation(change).map(Operation::describe);
                 let detail = format!(
@@ -168,7 +193,7 @@ impl<'a> Stream<'a> {
                 findings.violation("gap", detail);
             }
         }
-        for write in unindexed {
+        for write in unindexed.iter().filter(|_| Filter::passes(self.filter, true)) {
             let is_watched = matches!(&write.call, Call::Write { key, .. } if key.starts_with(self.prefix));
             if is_watched && self.opened < write.start && write.end < reached {
                 findings

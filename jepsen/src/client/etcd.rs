@@ -3,6 +3,7 @@
 
 mod keys;
 mod lease;
+mod store;
 mod watch;
 
 use std::{net::SocketAddr, time::Duration};
@@ -12,7 +13,7 @@ use spine_etcd_proto::{etcdserverpb::ResponseHeader, mvccpb::KeyValue};
 use tokio::time::timeout;
 use tonic::{Code, Request, Status, metadata::AsciiMetadataValue, transport::Channel};
 
-pub(crate) use self::watch::{EtcdWatch, WatchMessage};
+pub(crate) use self::watch::{EtcdWatch, WatchMessage, WatchOptions};
 use super::{DEADLINE, Failure, lease::was_not_sent, member_key, native::CONNECT_WITHIN, text};
 use crate::{
     access::Access,
@@ -21,6 +22,11 @@ use crate::{
 
 /// Interval between pings, and their time limit. They reveal a connection whose server is gone.
 const PING: Duration = Duration::from_secs(6);
+
+/// End of a value that the client fills up to [`LARGE_BYTES`] with this character. The history has the short
+/// form.
+pub(crate) const LARGE_MARK: char = '*';
+const LARGE_BYTES: usize = 440 << 10;
 
 /// Client of one server.
 #[derive(Clone, Debug)]
@@ -42,7 +48,7 @@ impl Etcd {
         }
     }
 
-    pub(super) async fn perform(&self, call: &Call) -> Result<Response, Failure> {
+    pub(crate) async fn perform(&self, call: &Call) -> Result<Response, Failure> {
         within(DEADLINE, Box::pin(self.send(call))).await?
     }
 
@@ -126,7 +132,23 @@ fn revision(header: Option<ResponseHeader>) -> u64 {
 }
 
 fn row(kv: &KeyValue) -> Row {
-    Row { key: text(&kv.key), value: text(&kv.value), modify: kv.mod_revision.cast_unsigned() }
+    Row { key: text(&kv.key), value: recorded(&kv.value), modify: kv.mod_revision.cast_unsigned() }
+}
+
+/// Returns the bytes that are stored for a value of the history.
+fn stored(value: &str) -> Bytes {
+    match value.strip_suffix(LARGE_MARK) {
+        Some(start) => [start, &LARGE_MARK.to_string().repeat(LARGE_BYTES - start.len())].concat().into(),
+        None => value.to_owned().into(),
+    }
+}
+
+/// Returns the value of the history for stored bytes. A damaged large value equals none that was written.
+fn recorded(bytes: &[u8]) -> String {
+    let whole = text(bytes);
+    let Some(mark) = whole.find(LARGE_MARK) else { return whole };
+    let short = &whole[..=mark];
+    if stored(short) == bytes { short.to_owned() } else { format!("{short} damaged, {} bytes", bytes.len()) }
 }
 
 /// Returns the first key after all keys with a prefix.
@@ -139,7 +161,16 @@ fn prefix_end(prefix: &str) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use super::{Failure, Status, failure};
+    use super::{Failure, LARGE_BYTES, Status, failure, recorded, stored};
+
+    #[test]
+    fn only_an_intact_large_value_has_its_short_form() {
+        let large = stored("7*");
+        assert_eq!(large.len(), LARGE_BYTES);
+        assert_eq!(recorded(&large), "7*");
+        assert_eq!(recorded(&large[..9]), "7* damaged, 9 bytes");
+        assert_eq!(recorded(&stored("7.1")), "7.1");
+    }
 
     #[test]
     fn only_a_refusal_by_the_server_is_a_certain_failure() {

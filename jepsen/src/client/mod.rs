@@ -15,7 +15,7 @@ pub(crate) use self::{
     backup::{RESTORED_WITHIN, RestoredServer},
     credential::Credential,
     dns::resolve,
-    etcd::{Etcd, EtcdWatch, WatchMessage},
+    etcd::{Etcd, EtcdWatch, LARGE_MARK, WatchMessage, WatchOptions},
     lease::uuid,
     native::{row, text},
 };

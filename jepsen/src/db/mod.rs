@@ -2,7 +2,8 @@
 //! wall clock.
 //!
 //! [`Cluster`] starts and stops the servers. [`server`] is one of them, and [`fake_clock`] its wall clock.
-//! [`production`] sets up a secure cluster, which also has hosts with an [`agent`].
+//! [`production`] sets up a secure cluster, which also has hosts with an [`agent`]. [`etcd`] puts real etcd
+//! in the place of Spine.
 //! All functions block: they are called by the one thread that injects the faults, beside the clients'
 //! runtime.
 //!
@@ -10,6 +11,7 @@
 //! servers end with that process.
 
 pub mod agent;
+pub mod etcd;
 pub mod fake_clock;
 pub mod production;
 pub mod server;

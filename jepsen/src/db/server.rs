@@ -6,7 +6,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, ExitStatus},
     time::{Duration, SystemTime},
 };
 
@@ -17,7 +17,7 @@ use spine_testbed::{
 };
 
 use super::{
-    ClusterSpec, Shape,
+    ClusterSpec, Shape, etcd,
     fake_clock::FakeClock,
     production::{CERTIFICATE_LIFETIME, IDENTITY},
 };
@@ -35,6 +35,8 @@ pub struct Server {
     inner: server::Server,
     node: Node,
     shape: Shape,
+    /// Number of the cluster's first servers.
+    nodes: u8,
     endpoint: Endpoint,
     binary: PathBuf,
     disk: Option<Ext4>,
@@ -54,7 +56,7 @@ const HTTP: u16 = 8500;
 const HTTPS: u16 = 8501;
 const GRPC: u16 = 8502;
 const ETCD: u16 = 2379;
-const PEER: u16 = 8300;
+pub(super) const PEER: u16 = 8300;
 
 /// Size of a server's disk, in bytes. Its file is sparse.
 const DISK_BYTES: u64 = 2 * 1024 * 1024 * 1024;
@@ -84,14 +86,21 @@ impl Server {
         };
         let endpoint = Endpoint {
             name: name.clone(),
-            http: address(node, if is_production { HTTPS } else { HTTP }),
+            http: address(
+                node,
+                match spec.shape {
+                    Shape::Plain => HTTP,
+                    Shape::Production => HTTPS,
+                    Shape::Etcd => ETCD,
+                },
+            ),
             grpc: address(node, GRPC),
             etcd: Some(address(node, ETCD)),
             access: Access::default(),
         };
         let (governance, plain_http) = match spec.shape {
             Shape::Production => ("all", SocketAddr::from((Ipv4Addr::LOCALHOST, HTTP))),
-            Shape::Plain => (if spec.governed { "writes" } else { "open" }, endpoint.http),
+            Shape::Plain | Shape::Etcd => (if spec.governed { "writes" } else { "open" }, endpoint.http),
         };
         let settings = ServerSettings {
             etcd: endpoint.etcd,
@@ -104,6 +113,7 @@ impl Server {
             inner: server::Server::new(settings, spec.directory.join(format!("{node}.log"))),
             node,
             shape: spec.shape,
+            nodes: spec.nodes,
             endpoint,
             binary: spec.binary.clone(),
             disk,
@@ -172,7 +182,12 @@ impl Server {
 
     /// Returns whether it is ready now.
     pub fn is_ready(&self) -> bool {
-        self.endpoint.is_ready(RESPONSE_TIMEOUT)
+        is_ready(self.shape, &self.endpoint)
+    }
+
+    /// Returns whether it has this exit status after an orderly shutdown.
+    pub fn is_orderly_end(&self, status: ExitStatus) -> bool {
+        status.success() || (self.shape == Shape::Etcd && etcd::has_ended_in_order(status))
     }
 
     /// Returns its disk, if it has its own.
@@ -192,6 +207,10 @@ impl Server {
 
     /// Starts the process on the data that it has.
     pub(super) fn start(&mut self, network: &Network) -> io::Result<()> {
+        if self.shape == Shape::Etcd {
+            let mut command = etcd::command(&self.binary, &self.inner.settings, self.nodes);
+            return network.inside(Host::Node(self.node), || self.inner.process.start(&mut command))?;
+        }
         let mut command = self.command();
         command.arg("serve").args(self.governance.iter().flatten());
         network.inside(Host::Node(self.node), || self.inner.start(&mut command))?
@@ -209,7 +228,7 @@ impl Server {
 
     /// Waits until it is ready. Returns the time that it took.
     pub(super) fn await_ready(&mut self, within: Duration) -> io::Result<Duration> {
-        self.inner.process.await_ready(within, || self.endpoint.is_ready(RESPONSE_TIMEOUT))
+        self.inner.process.await_ready(within, || is_ready(self.shape, &self.endpoint))
     }
 
     fn command(&self) -> Command {
@@ -231,6 +250,9 @@ impl Server {
 
     /// Returns the term of the server, if it reports that it is the leader.
     pub fn leading_term(&self) -> Option<u64> {
+        if self.shape == Shape::Etcd {
+            return etcd::leading_term(&self.endpoint, RESPONSE_TIMEOUT);
+        }
         let [is_leader, term] = self.metrics(["spine_raft_is_leader", "spine_raft_term"])?;
         (is_leader == 1).then_some(term)
     }
@@ -262,6 +284,13 @@ impl Server {
     }
 }
 
-fn address(node: Node, port: u16) -> SocketAddr {
+fn is_ready(shape: Shape, server: &Endpoint) -> bool {
+    match shape {
+        Shape::Plain | Shape::Production => server.is_ready(RESPONSE_TIMEOUT),
+        Shape::Etcd => etcd::is_ready(server, RESPONSE_TIMEOUT),
+    }
+}
+
+pub(super) fn address(node: Node, port: u16) -> SocketAddr {
     SocketAddr::from((Host::Node(node).address(), port))
 }

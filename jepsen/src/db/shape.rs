@@ -14,6 +14,8 @@ pub enum Shape {
     Plain,
     /// `spine init` and invitations, TLS with certificates of half a minute, the mode `all`, and two agents.
     Production,
+    /// Real etcd instead of Spine, as a control of the checkers. Clients use only its dialect.
+    Etcd,
 }
 
 impl fmt::Display for Shape {

@@ -508,6 +508,12 @@ pub enum Observation {
         /// True if the watcher's previous stream ended at this index, so that the two streams together have
         /// no gap.
         resumed: bool,
+        /// Kind of events that the stream leaves out.
+        #[serde(default)]
+        filter: Option<Filter>,
+        /// True if the server had not reached `from` yet.
+        #[serde(default)]
+        future: bool,
     },
     /// Batch of events from a watch stream.
     WatchBatch {
@@ -517,6 +523,20 @@ pub enum Observation {
         index: u64,
         /// The events, in the order in which they arrived.
         events: Vec<KeyEvent>,
+    },
+    /// Arrival of the watcher's next batch in fragments.
+    WatchFragments {
+        /// The watcher.
+        watcher: u64,
+        /// Revision whose events were in several fragments.
+        revision: u64,
+    },
+    /// Notice that a stream of etcd's API can't go on, because the history was compacted.
+    WatchCompacted {
+        /// The watcher.
+        watcher: u64,
+        /// Oldest revision that is left.
+        revision: u64,
     },
     /// End of a watch stream: it failed, or the watcher closed it.
     WatchEnd {
@@ -594,6 +614,37 @@ pub enum Observation {
     Held,
     /// End of the fault phase: every fault has been undone, and no other follows.
     FaultsOver,
+}
+
+impl Observation {
+    /// Returns the watcher, if this is an observation of a watch stream.
+    pub fn watcher(&self) -> Option<u64> {
+        match self {
+            Self::WatchStart { watcher, .. }
+            | Self::WatchBatch { watcher, .. }
+            | Self::WatchFragments { watcher, .. }
+            | Self::WatchCompacted { watcher, .. }
+            | Self::WatchEnd { watcher, .. } => Some(*watcher),
+            _ => None,
+        }
+    }
+}
+
+/// Kind of events that a watch of etcd's API leaves out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Filter {
+    /// Writes.
+    NoPut,
+    /// Deletions.
+    NoDelete,
+}
+
+impl Filter {
+    /// Returns whether a stream with this filter, or without any, sends a write or else a deletion.
+    pub fn passes(filter: Option<Self>, is_write: bool) -> bool {
+        filter != Some(if is_write { Self::NoPut } else { Self::NoDelete })
+    }
 }
 
 /// Change of a key, as a watch reported it.

@@ -22,7 +22,7 @@ pub use self::{
     dialect::{Counter, Dialect},
     hosts::{CatalogRow, CheckKind, HostAction, Offer},
     line::{
-        Call, Expect, InstanceState, KeyEvent, Line, MeshAction, Observation, Process, Response, Row,
+        Call, Expect, Filter, InstanceState, KeyEvent, Line, MeshAction, Observation, Process, Response, Row,
         StampedLine, Workload,
     },
     mirror::{Disturbance, KEY_MIRRORED, MirrorEvent, OLD_REGISTRY, Side},

@@ -167,6 +167,7 @@ impl<'a> Nemesis<'a> {
             nodes,
             cut_off,
             replaced: Vec::new(),
+            compactions: Vec::new(),
             evidence,
         });
         Ok(())

@@ -8,11 +8,12 @@
 //! [`process`] kills and suspends processes, [`membership`] changes the members, [`partition`] drops packets,
 //! [`packets`] disturbs them, [`power`] cuts the power of disks, [`disk`] lets them fail, [`damage`] damages
 //! files, and [`wall_clock`] sets clocks. [`ballast`] writes data, so that a fault of a disk has something to
-//! destroy.
+//! destroy. [`compaction`] compacts the history of the keys.
 //!
 //! One blocking thread injects all faults, so they happen in one order, which can be recorded.
 
 mod ballast;
+pub(crate) mod compaction;
 pub(crate) mod damage;
 mod disk;
 mod membership;
@@ -34,6 +35,7 @@ use std::{
 };
 
 use ballast::Ballast;
+use compaction::Compactor;
 
 use crate::{
     clock::{Clock, Micros},
@@ -60,6 +62,7 @@ pub struct Nemesis<'a> {
     cluster: &'a mut Cluster,
     clock: Clock,
     ballast: Ballast,
+    compactor: Compactor,
     incidents: Vec<String>,
     given_up: BTreeSet<Node>,
     /// Servers that have lost their data in the current fault.
@@ -89,6 +92,7 @@ impl<'a> Nemesis<'a> {
             cluster,
             clock,
             ballast: Ballast::default(),
+            compactor: Compactor::default(),
             incidents: Vec::new(),
             given_up: BTreeSet::new(),
             replaced: Vec::new(),
@@ -107,6 +111,7 @@ impl<'a> Nemesis<'a> {
         stop: &Stop,
         mut record: impl FnMut(&Fault),
     ) -> io::Result<()> {
+        let compacts = schedule.steps.iter().any(|step| step.action == Action::Compact);
         let mut free = Duration::ZERO;
         for step in &schedule.steps {
             let at = step.at.max(free);
@@ -114,10 +119,11 @@ impl<'a> Nemesis<'a> {
                 break;
             }
             let from = self.clock.now();
-            let effect = self.make(step)?;
+            let effect = if compacts { self.make_and_compact(step)? } else { self.make(step)? };
             let until = self.clock.now();
             self.restart_ended_servers()?;
-            record(&fault(step, effect, std::mem::take(&mut self.replaced), from, until));
+            let fault = fault(step, effect, std::mem::take(&mut self.replaced), from, until);
+            record(&Fault { compactions: std::mem::take(&mut self.compactor.sent), ..fault });
             if self.has_lost_majority() {
                 break;
             }
@@ -161,6 +167,11 @@ impl<'a> Nemesis<'a> {
             }
             Action::Disk(fault, target) => self.fail_disk(*fault, self.resolve(*target), step.lasts),
             Action::Damage(damage, target) => self.damage(*damage, self.resolve(*target), step.lasts),
+            // `make_and_compact` does the work.
+            Action::Compact => {
+                thread::sleep(step.lasts);
+                Ok(FaultEffect { detail: step.action.to_string(), ..FaultEffect::default() })
+            }
             Action::Overload(target) => self.overload(self.resolve(*target), step.lasts),
         }
     }
@@ -245,6 +256,7 @@ fn fault(
         nodes: names(effect.nodes),
         cut_off: names(effect.cut_off),
         replaced: names(replaced),
+        compactions: Vec::new(),
         evidence: effect.evidence,
     }
 }

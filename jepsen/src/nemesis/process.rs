@@ -54,7 +54,7 @@ impl Nemesis<'_> {
     pub(super) fn restart(&mut self, node: Node, lasts: Duration) -> io::Result<FaultEffect> {
         let led = self.cluster.leader() == Some(node);
         let ended = self.cluster.server_mut(node).process_mut().stop(STOPPED_WITHIN)?;
-        let in_order = ended.is_some_and(|status| status.success());
+        let in_order = ended.is_some_and(|status| self.cluster.server(node).is_orderly_end(status));
         if !in_order {
             self.incidents.push(format!("{node} was asked to end, and ended with {ended:?}"));
         }

@@ -148,6 +148,8 @@ pub enum Action {
     Disk(DiskFault, Target),
     /// The server is killed, and started again with damaged data. If it refuses that, it joins without data.
     Damage(Damage, Target),
+    /// The history of the keys is compacted again and again.
+    Compact,
     /// The server is suspended for most of the time, while large values are written.
     Overload(Target),
 }
@@ -176,6 +178,7 @@ impl Action {
             Self::Damage(Damage::FlippedBit(_), _) => FaultKind::FlippedBit,
             Self::Damage(Damage::CutFile(_), _) => FaultKind::CutFile,
             Self::Damage(Damage::OldCopy, _) => FaultKind::OldCopy,
+            Self::Compact => FaultKind::Compaction,
             Self::Overload(_) => FaultKind::Overload,
         }
     }
@@ -264,6 +267,7 @@ impl fmt::Display for Action {
             Self::Packets(fault, None) => write!(f, "{fault} between all servers"),
             Self::Disk(fault, target) => write!(f, "{fault} of {target}"),
             Self::Damage(damage, target) => write!(f, "{damage} of {target}"),
+            Self::Compact => f.write_str("compact the history again and again"),
             Self::Overload(target) => write!(f, "overload {target}"),
         }
     }

@@ -45,13 +45,15 @@ pub enum FaultKind {
     CutFile,
     /// A server's data is replaced by an earlier copy.
     OldCopy,
+    /// The history of the keys is compacted again and again.
+    Compaction,
     /// A server gets a fifth of the time, under more writes.
     Overload,
 }
 
 impl FaultKind {
     /// All kinds of faults.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Kill,
         Self::Pause,
         Self::Partition,
@@ -72,6 +74,7 @@ impl FaultKind {
         Self::FlippedBit,
         Self::CutFile,
         Self::OldCopy,
+        Self::Compaction,
         Self::Overload,
     ];
 
@@ -98,6 +101,7 @@ impl FaultKind {
             Self::FlippedBit => "flipped_bit",
             Self::CutFile => "cut_file",
             Self::OldCopy => "old_copy",
+            Self::Compaction => "compaction",
             Self::Overload => "overload",
         }
     }

@@ -73,8 +73,7 @@ pub(super) const CHECKER_TESTS: &[CheckerTest] = &[
 /// Compares the orders by indexes and by revisions, and ignores all other rules.
 fn same_order(history: &History) -> Findings {
     let mut findings = counters::check(history, |_, _, _, _| {});
-    findings.violations.retain(|one| one.rule == counters::ORDERS_DIFFER);
-    findings.count = findings.violations.len();
+    findings.ignore(|rule| rule != counters::ORDERS_DIFFER);
     findings
 }
 

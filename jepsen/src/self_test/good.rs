@@ -174,6 +174,8 @@ fn stream(simulation: &mut Simulation, watcher: u64, node: &str, history: &mut H
         prefix: "w/".to_owned(),
         from,
         resumed,
+        filter: None,
+        future: false,
     };
     saw(Micros(0), start(0, false));
     let half = log.len() / 2;

@@ -43,6 +43,7 @@ pub(super) fn check(history: &History) -> Findings {
         fault: kind.name(),
         cut_off: vec![cut_off.to_owned()],
         replaced: Vec::new(),
+        compactions: Vec::new(),
         ..fault(from, until)
     });
     checker::hosts::check(history, CheckContext::faults(&faults))

@@ -7,6 +7,7 @@
 mod append;
 mod backup;
 mod etcd;
+mod etcd_options;
 mod good;
 mod hosts;
 mod lease;
@@ -80,7 +81,12 @@ impl Trial {
 
 /// Tests every checker with every error.
 pub fn run(seed: u64) -> Vec<Trial> {
-    CHECKER_TESTS.iter().chain(etcd::CHECKER_TESTS).flat_map(|subject| subject.trials(seed)).collect()
+    CHECKER_TESTS
+        .iter()
+        .chain(etcd::CHECKER_TESTS)
+        .chain(etcd_options::CHECKER_TESTS)
+        .flat_map(|subject| subject.trials(seed))
+        .collect()
 }
 
 /// Formats the results as a table.
@@ -436,6 +442,7 @@ fn fault(from: u64, until: u64) -> Fault {
         nodes: vec!["n2".to_owned()],
         cut_off: vec!["n2".to_owned()],
         replaced: Vec::new(),
+        compactions: Vec::new(),
         evidence: None,
     }
 }

@@ -126,16 +126,10 @@ pub(crate) fn watch_stops(history: &mut History, rng: &mut StdRng) -> Option<()>
     if half == 0 {
         return None;
     }
-    let is_of = |observation: &Observation| match observation {
-        Observation::WatchStart { watcher: other, .. }
-        | Observation::WatchBatch { watcher: other, .. }
-        | Observation::WatchEnd { watcher: other, .. } => *other == watcher,
-        _ => false,
-    };
     let mut at = 0;
     history.observations.retain(|one| {
         at += 1;
-        at < half || !is_of(&one.observation)
+        at < half || one.observation.watcher() != Some(watcher)
     });
     Some(())
 }

@@ -7,7 +7,7 @@ use tokio::{runtime, task::spawn_blocking, time::timeout};
 
 use super::churn::{USE_WITHIN, unexpected};
 use crate::{
-    client::{EtcdWatch, Failure, NodeClient, WatchMessage},
+    client::{EtcdWatch, Failure, NodeClient, WatchMessage, WatchOptions},
     endpoint::Endpoint,
     history::{Call, Dialect, Response},
 };
@@ -32,7 +32,7 @@ impl<'a> KeyWatcher<'a> {
             Dialect::Consul => Self::Consul { at, key },
             Dialect::Etcd => {
                 let etcd = at.etcd.as_ref().expect("etcd's clients are sent to servers");
-                Self::Etcd(etcd.watch(key, None).await?.into())
+                Self::Etcd(etcd.watch(key, None, WatchOptions::default()).await?.into())
             }
         })
     }

@@ -15,7 +15,8 @@ use tokio::{
 use super::Context;
 use crate::{
     checker::cluster::SAMPLE_EVERY,
-    client::NodeClient,
+    client::{Etcd, NodeClient},
+    db::Shape,
     history::{Observation, Workload},
 };
 
@@ -31,10 +32,8 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) {
 
 async fn sample(context: Context, node: NodeClient) {
     loop {
-        if let Some(status) = status(&node).await {
-            let proto::ServerStatusResponse { term, index, leader, ready, .. } = status;
-            let observation = Observation::Status { term, index, leader, ready };
-            context.recorder.saw(Workload::Cluster, &node.node, observation);
+        if let Some(status) = status(&context, &node).await {
+            context.recorder.saw(Workload::Cluster, &node.node, status);
         }
         if !context.rest(SAMPLE_EVERY).await {
             return;
@@ -42,9 +41,25 @@ async fn sample(context: Context, node: NodeClient) {
     }
 }
 
-async fn status(node: &NodeClient) -> Option<proto::ServerStatusResponse> {
-    let status = node.native.stale().members.server_status();
-    timeout(SAMPLE_WITHIN, status).await.ok()?.ok()
+/// Returns the client of a real etcd, which has no native API.
+fn real_etcd<'a>(context: &Context, node: &'a NodeClient) -> Option<&'a Etcd> {
+    node.etcd.as_ref().filter(|_| context.shape == Shape::Etcd)
+}
+
+async fn status(context: &Context, node: &NodeClient) -> Option<Observation> {
+    if let Some(etcd) = real_etcd(context, node) {
+        return timeout(SAMPLE_WITHIN, etcd.status()).await.ok()?;
+    }
+    let status = timeout(SAMPLE_WITHIN, node.native.stale().members.server_status()).await.ok()?.ok()?;
+    let proto::ServerStatusResponse { term, index, leader, ready, .. } = status;
+    Some(Observation::Status { term, index, leader, ready })
+}
+
+async fn applied_index(context: &Context, node: &NodeClient) -> Option<u64> {
+    match status(context, node).await? {
+        Observation::Status { index, .. } => Some(index),
+        _ => None,
+    }
 }
 
 /// Waits until every server has applied all changes that the cluster has acknowledged so far. Gives up at the
@@ -56,13 +71,12 @@ pub async fn await_caught_up(context: &Context, deadline: Duration) {
     let mut behind: Vec<&NodeClient> = nodes.iter().collect();
     while !behind.is_empty() && Instant::now() < until {
         if newest.is_none() {
-            newest = newest_index(&nodes).await;
+            newest = newest_index(context, &nodes).await;
         }
         if let Some(newest) = newest {
             let mut left = Vec::new();
             for node in behind {
-                let index = status(node).await.map(|status| status.index);
-                if index.is_none_or(|index| index < newest) {
+                if applied_index(context, node).await.is_none_or(|index| index < newest) {
                     left.push(node);
                 }
             }
@@ -73,8 +87,11 @@ pub async fn await_caught_up(context: &Context, deadline: Duration) {
 }
 
 /// Returns the index of a linearizable read through any server.
-async fn newest_index(nodes: &[NodeClient]) -> Option<u64> {
+async fn newest_index(context: &Context, nodes: &[NodeClient]) -> Option<u64> {
     for node in nodes {
+        if let Some(etcd) = real_etcd(context, node) {
+            return etcd.content(false).await.map(|(revision, _)| revision);
+        }
         if let Ok(answer) = node.native.client().kv.get_at("nothing", None).await {
             return answer.header.map(|header| header.applied_index);
         }
@@ -90,7 +107,7 @@ pub async fn await_same_content(context: &Context, deadline: Duration) {
     loop {
         let mut contents = Vec::new();
         for node in &nodes {
-            contents.push(content(node).await);
+            contents.push(content(context, node).await);
         }
         let different: BTreeSet<Option<u64>> =
             contents.iter().map(|content| content.map(|(_, checksum)| checksum)).collect();
@@ -112,8 +129,11 @@ pub async fn await_same_content(context: &Context, deadline: Duration) {
 
 /// Returns the applied index of a server, and a checksum over all its keys and registered instances. The
 /// index is read first.
-async fn content(node: &NodeClient) -> Option<(u64, u64)> {
-    let index = status(node).await?.index;
+async fn content(context: &Context, node: &NodeClient) -> Option<(u64, u64)> {
+    if let Some(etcd) = real_etcd(context, node) {
+        return etcd.content(true).await;
+    }
+    let index = applied_index(context, node).await?;
     let client: &Client = node.native.stale();
     let mut hasher = DefaultHasher::new();
     for row in client.kv.list(KeyRange::Prefix(Vec::new().into())).await.ok()? {

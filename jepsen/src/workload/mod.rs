@@ -26,7 +26,7 @@ use std::{net::IpAddr, path::Path, sync::Arc, time::Duration};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::{sync::watch as channel, task::JoinSet, time::sleep};
 
-pub(crate) use self::{append::transaction, instance::Instance};
+pub(crate) use self::{append::transaction, instance::Instance, watch::PREFIX as WATCHED_PREFIX};
 pub use self::{
     backup::BACKUPS,
     cluster::{await_caught_up, await_same_content},
@@ -36,6 +36,7 @@ pub use self::{
 use crate::{
     access::Access,
     client::{NodeClient, RecordingClient},
+    db::Shape,
     endpoint::Endpoints,
     history::{Call, Dialect, Recorder, Response, Workload},
 };
@@ -62,6 +63,7 @@ pub struct Context {
     stopped: channel::Receiver<bool>,
     sidecars: Option<Arc<Sidecars>>,
     migration: Option<Arc<Migration>>,
+    shape: Shape,
 }
 
 /// Handle that stops all workloads.
@@ -97,6 +99,7 @@ impl Context {
             stopped,
             sidecars: None,
             migration: None,
+            shape: Shape::default(),
         };
         (context, Stop(sender))
     }
@@ -110,6 +113,12 @@ impl Context {
     /// Adds the processes of the workload `mirror`.
     pub fn with_migration(mut self, migration: Option<Migration>) -> Self {
         self.migration = migration.map(Arc::new);
+        self
+    }
+
+    /// Sets the setup of the cluster.
+    pub fn with_shape(mut self, shape: Shape) -> Self {
+        self.shape = shape;
         self
     }
 

@@ -24,7 +24,8 @@ use crate::{
     history::{Call, Counter, Dialect, KeyEvent, Observation, Recorder, Response, Workload},
 };
 
-const PREFIX: &str = "w/";
+/// Prefix of the keys that the workload `watch` changes.
+pub(crate) const PREFIX: &str = "w/";
 const WRITERS: u32 = 4;
 /// Keys in each of two groups. Each group is deleted as a whole now and then.
 const KEYS: u32 = 4;
@@ -90,6 +91,9 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) -> Arc<WatchPr
         workers.spawn(write(worker, u64::from(writer)));
     }
     start_streams(context, workers, &progress, context.nodes());
+    if context.uses(Dialect::Etcd) {
+        etcd::start_special(context, workers, &progress);
+    }
     if !context.uses(Dialect::Consul) {
         return progress;
     }
@@ -239,6 +243,8 @@ impl Watcher {
                             prefix: self.progress.prefix.to_owned(),
                             from,
                             resumed: position.is_some(),
+                            filter: None,
+                            future: false,
                         },
                     );
                     if self.read(&name, stream, &mut position, &mut deadline).await {

@@ -15,7 +15,7 @@ use spine_etcd_proto::{
 };
 use tonic::transport::Channel;
 
-use super::{Etcd, message, prefix_end, revision, row};
+use super::{Etcd, message, prefix_end, revision, row, stored};
 use crate::{
     client::{Failure, lease::written, members, text},
     history::{ConflictCheck, Response, Step, Transaction, list_of, list_text},
@@ -157,7 +157,7 @@ fn below(prefix: &str, serializable: bool) -> RangeRequest {
 }
 
 pub(super) fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
+    PutRequest { key: key.to_owned().into(), value: stored(value), ..PutRequest::default() }
 }
 
 pub(super) fn txn(compare: Vec<Compare>, ops: impl IntoIterator<Item = Op>) -> TxnRequest {
