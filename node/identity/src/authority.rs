@@ -24,7 +24,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
-use crate::{Error, Fingerprint, Role, random, sha256, x509};
+use crate::{Error, Fingerprint, Role, checksum, random, sha256, x509};
 
 /// A certificate is valid from this long before its creation, because the clocks of machines differ.
 const CLOCK_SKEW: Duration = Duration::from_mins(5);
@@ -47,6 +47,14 @@ pub struct ClusterAuthority {
     previous_root: Option<String>,
     /// This CA and the earlier ones, each certified by the next. The first CA has certified itself.
     chain: Vec<String>,
+}
+
+/// Stored form of a CA. Without the checksum, a server would spread a damaged generation or chain.
+#[derive(Serialize, Deserialize)]
+struct StoredAuthority {
+    #[serde(flatten)]
+    authority: ClusterAuthority,
+    checksum: String,
 }
 
 /// Content of a host's certificate.
@@ -101,15 +109,22 @@ impl ClusterAuthority {
     /// # Errors
     /// The bytes are something else. The error doesn't show them.
     pub fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let parsed = serde_json::from_slice::<Self>(bytes).ok();
-        parsed
+        serde_json::from_slice::<StoredAuthority>(bytes)
+            .ok()
+            .filter(|stored| stored.checksum == stored.authority.checksum())
+            .map(|stored| stored.authority)
             .filter(|authority| authority.issuer().is_ok() && public_key_of(&authority.root).is_some())
             .ok_or_else(|| Error::Malformed("the cluster's CA is damaged".into()))
     }
 
     /// Form in which it is stored and sent to a new server. It contains the private key.
     pub fn expose(&self) -> String {
-        serde_json::to_string_pretty(self).expect("numbers and texts have a JSON form")
+        let stored = StoredAuthority { authority: self.clone(), checksum: self.checksum() };
+        serde_json::to_string_pretty(&stored).expect("numbers and texts have a JSON form")
+    }
+
+    fn checksum(&self) -> String {
+        checksum(&serde_json::to_string(self).expect("numbers and texts have a JSON form"))
     }
 
     /// Number of this CA: 1 for the first one.

@@ -85,9 +85,11 @@ impl IdentityDirectory {
     /// Reads the secret of the token, or creates it. It has the form of Consul's.
     ///
     /// # Errors
-    /// Its file can't be used, or is empty.
+    /// Its file can't be used, or is damaged.
     pub fn token(&self) -> Result<String, Error> {
-        let parse = |text: &str| Some(trimmed(text).to_owned()).filter(|token| !token.is_empty());
+        // The cluster records whichever token an identity shows, and the rest of a cut one could be guessed.
+        let parse =
+            |text: &str| Some(trimmed(text).to_owned()).filter(|it| uuid::Uuid::try_parse(it).is_ok());
         let create = || Ok(format!("{}\n", uuid::Builder::from_random_bytes(random()).into_uuid()));
         self.read_or_create(&self.token_file(), parse, create)
     }
@@ -105,6 +107,9 @@ impl IdentityDirectory {
         match read_text(path) {
             Ok(text) => parse(&text).map(Some).ok_or_else(|| self.damaged(path)),
             Err(Error::File { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(Error::File { source, .. }) if source.kind() == io::ErrorKind::InvalidData => {
+                Err(self.damaged(path))
+            }
             Err(error) => Err(error),
         }
     }

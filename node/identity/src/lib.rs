@@ -68,6 +68,11 @@ impl Error {
     }
 }
 
+/// Checksum of a stored text, in hexadecimal.
+pub fn checksum(text: &str) -> String {
+    hex::encode(&sha256(text.as_bytes())[..8])
+}
+
 fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)

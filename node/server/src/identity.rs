@@ -53,16 +53,13 @@ impl ServerIdentity {
         if !directory.path().is_dir() {
             return Ok(None);
         }
-        let settings = directory.read(&settings_file(&directory), |text| toml::from_str(text).ok())?;
+        let settings = directory.read(&settings_file(&directory), Settings::parse)?;
         Ok(settings.map(|settings| Self { directory, settings }))
     }
 
     /// Writes the settings. From then on the identity exists.
     pub(crate) fn save(&self) -> Result<(), Error> {
-        let text = toml::to_string(&self.settings).expect("texts and numbers have a TOML form");
-        let head =
-            "# Written by `spine init` or `spine join`. Flags, variables and --config take precedence.\n";
-        write_private(&settings_file(&self.directory), format!("{head}{text}").as_bytes())
+        write_private(&settings_file(&self.directory), self.settings.text().as_bytes())
     }
 
     /// Removes the identity of a server that has never had a cluster.
@@ -102,6 +99,19 @@ impl ServerIdentity {
         found.ok_or_else(|| Error::File { path: file, source: std::io::ErrorKind::NotFound.into() })
     }
 
+    /// Writes the roots to trust again, unless they are those of this CA. With damaged ones the server would
+    /// never reach the cluster, from which it learns whether a rotation lasts.
+    fn repair_roots(&self, authority: &ClusterAuthority) -> Result<(), Error> {
+        let file = self.directory.ca_file();
+        let is_whole =
+            |roots: Vec<u8>| [false, true].iter().any(|it| authority.roots(*it).as_bytes() == roots);
+        if fs::read(&file).is_ok_and(is_whole) {
+            return Ok(());
+        }
+        tracing::warn!(file = %file.display(), "the file lacks the cluster's CA, and is written again");
+        write_private(&file, authority.roots(false).as_bytes())
+    }
+
     /// Secret of the founding invitation. `None` once this server is recorded in its cluster.
     fn founding_invitation(&self) -> Result<Option<InvitationSecret>, Error> {
         let parse = |text: &str| InvitationSecret::from_bytes(&hex::decode(text).ok()?);
@@ -132,7 +142,7 @@ impl ServerIdentity {
         self.directory.path().join("authority.json")
     }
 
-    fn seal_key_file(&self) -> PathBuf {
+    pub(crate) fn seal_key_file(&self) -> PathBuf {
         self.directory.path().join("seal.key")
     }
 

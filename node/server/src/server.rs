@@ -147,6 +147,14 @@ pub enum ServeError {
     /// The CA root can't be made, stored or opened.
     #[error(transparent)]
     Ca(#[from] CaError),
+    /// The sealing key of the identity isn't that of the cluster.
+    #[error("{error}; if {} is damaged, copy it from another server", .file.display())]
+    IdentitySealKey {
+        /// Error of opening the CA root.
+        error: CaError,
+        /// File of the key.
+        file: PathBuf,
+    },
     /// The node has stopped because of an error.
     #[error("the node has stopped because of an error: {0}")]
     Fatal(Arc<str>),
@@ -316,7 +324,7 @@ impl Server {
         wait_until_ready(&node, &*registry, &wait_status, hint.as_deref()).await?;
         report_mode(governance, config.identity.is_some(), &registry.hub().newest());
         let keeping_meta = Task::spawn(node_meta::keep(registry.clone(), host, config.node_meta.clone()));
-        ca::ensure_root(&*registry, &world).await?;
+        ca::ensure_root(&*registry, &world).await.map_err(|error| identity::explain(error, &config))?;
         tokio::select! {
             () = identity.record(&registry, &wait_status) => {}
             reason = node.fatal() => return Err(ServeError::Fatal(reason)),

@@ -117,6 +117,45 @@ fn a_server_keeps_no_signing_key_logs_no_invitation_and_starts_again_as_it_was()
 }
 
 #[test]
+fn a_damaged_file_of_the_identity_is_repaired_or_named() {
+    let user = User::new();
+    let server = user.founds();
+    let host = server.host;
+    stop(server);
+    let file = |name: &str| user.file(&format!("data/identity/{name}"));
+    let read = |name| fs::read(file(name)).unwrap();
+    let flipped = |name, at: usize, bit: u8| {
+        let mut bytes = read(name);
+        bytes[at] ^= 1 << bit;
+        bytes
+    };
+    let changed =
+        |name, from: &str, to| fs::read_to_string(file(name)).unwrap().replace(from, to).into_bytes();
+    let cases = [
+        ("token", read("token")[..3].to_vec(), 1),
+        ("token", flipped("token", 3, 7), 1),
+        ("seal.key", flipped("seal.key", 3, 0), 1),
+        ("authority.json", changed("authority.json", r#""generation": 1"#, r#""generation": 3"#), 1),
+        ("settings.toml", changed("settings.toml", "etcd-addr", "etcd-adds"), 2),
+    ];
+    for (name, damaged, code) in cases {
+        let whole = read(name);
+        fs::write(file(name), damaged).unwrap();
+        user.fails("serve --data-dir data", code, &format!("{name} is damaged"));
+        fs::write(file(name), whole).unwrap();
+    }
+
+    let roots = read("ca.pem");
+    for name in ["ca.pem", "certificate.pem", "context.env"] {
+        fs::write(file(name), &read(name)[..20]).unwrap();
+    }
+    let server = user.start(host, "init --data-dir data");
+    user.succeeds("kv put a 1");
+    assert_eq!(read("ca.pem"), roots);
+    stop(server);
+}
+
+#[test]
 fn an_open_cluster_switches_server_by_server_and_takes_writes_throughout() {
     let user = User::new();
     let hosts = [own_host(), own_host(), own_host()];

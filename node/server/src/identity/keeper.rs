@@ -79,10 +79,12 @@ impl Keeper {
             ..v1::IdentityClaim::default()
         };
         let record = newcomer(&claim, config.datacenter.as_str().into(), world.clock.wall(), &*world.rng);
+        let authority = identity.authority()?;
+        identity.repair_roots(&authority)?;
         let keeper = Self {
             record: record.expect("the claim has a role and a hash"),
             current: Mutex::new(Current {
-                authority: identity.authority()?,
+                authority,
                 renew_at: OffsetDateTime::UNIX_EPOCH,
                 compared: None,
                 has_founding_invitation: identity.founding_invitation()?.is_some(),

@@ -3,6 +3,7 @@
 use std::{net::IpAddr, time::Duration};
 
 use serde::{Deserialize, Serialize};
+use spine_identity::checksum;
 use spine_replica::tls::TlsMode;
 
 use super::ServerIdentity;
@@ -10,6 +11,12 @@ use crate::config::{HostPort, Listen, Options, OrOff, defaults};
 
 /// Lifetime of certificates. A server that can't write its new one is noticed two weeks before it matters.
 const LIFETIME: Duration = Duration::from_hours(30 * 24);
+
+/// First line of `settings.toml`.
+const HEAD: &str =
+    "# Written by `spine init` or `spine join`. Flags, variables and --config take precedence.";
+/// Beginning of its second line. Most damage leaves valid TOML, with other addresses or default values.
+const CHECKSUM: &str = "# Remove this line if you edit the file. Checksum of the rest: ";
 
 /// Content of `settings.toml`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -78,6 +85,21 @@ impl StoredOptions {
 }
 
 impl Settings {
+    /// Reads the text of the file. `None` if it is damaged.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        if let Some((_, rest)) = text.split_once(CHECKSUM) {
+            rest.split_once('\n').filter(|(stored, rest)| *stored == checksum(rest))?;
+        }
+        // A file that was cut before its checksum has no settings at all.
+        toml::from_str(text).ok().filter(|settings: &Self| !settings.advertise.is_empty())
+    }
+
+    /// Text of the file.
+    pub(super) fn text(&self) -> String {
+        let text = toml::to_string(self).expect("texts and numbers have a TOML form");
+        format!("{HEAD}\n{CHECKSUM}{}\n{text}", checksum(&text))
+    }
+
     pub(crate) fn certificate_lifetime(&self) -> Duration {
         self.certificate_seconds.map_or(LIFETIME, Duration::from_secs)
     }
@@ -144,5 +166,29 @@ impl ServerIdentity {
             etcd_tls: options.etcd_tls.or(require(is_etcd_reachable)),
             ..options
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_cut_and_no_flipped_bit_yields_other_settings() {
+        let options = StoredOptions { governance: Some("all".into()), ..StoredOptions::default() };
+        let settings = Settings { advertise: "10.0.0.1".into(), options, ..Settings::default() };
+        let text = settings.text();
+        assert_eq!(Settings::parse(&text).as_ref(), Some(&settings));
+        for at in 0..text.len() {
+            assert_eq!(Settings::parse(&text[..at]), None);
+            for bit in 0..7 {
+                let mut bytes = text.clone().into_bytes();
+                bytes[at] ^= 1 << bit;
+                assert!(Settings::parse(&String::from_utf8(bytes).unwrap()).is_none_or(|it| it == settings));
+            }
+        }
+        let edited: Vec<_> = text.lines().filter(|line| !line.starts_with(CHECKSUM)).collect();
+        let edited = Settings::parse(&edited.join("\n").replace("10.0.0.1", "10.0.0.2"));
+        assert_eq!(edited.unwrap().advertise, "10.0.0.2");
     }
 }

@@ -15,13 +15,14 @@ use spine_replica::{
 use tonic::service::Routes;
 
 use super::{ServeError, certificates::Certificates};
-use crate::config::Config;
 use crate::identity::{
+    ServerIdentity,
     administration::Administration,
     discovery::{self, Found},
     enrollment::Enrollment,
     keeper::Keeper,
 };
+use crate::{ca::CaError, config::Config};
 
 /// Reads the identity, if there is one, and writes a certificate for the ports.
 pub(super) fn open(config: &Config, world: &World) -> Result<Option<Keeper>, ServeError> {
@@ -30,6 +31,17 @@ pub(super) fn open(config: &Config, world: &World) -> Result<Option<Keeper>, Ser
     };
     check_unused(data_dir)?;
     Ok(Some(Keeper::open(identity, config, world)?))
+}
+
+/// Names the identity's file in an error that its sealing key has caused.
+pub(super) fn explain(error: CaError, config: &Config) -> ServeError {
+    let file = config.identity.as_ref().map(ServerIdentity::seal_key_file);
+    match file.filter(|file| config.seal_keys.contains(file)) {
+        Some(file) if matches!(error, CaError::WrongSealKey(_)) => {
+            ServeError::IdentitySealKey { error, file }
+        }
+        Some(_) | None => error.into(),
+    }
 }
 
 /// Identity of a server that starts or runs.
