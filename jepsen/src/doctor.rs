@@ -101,6 +101,11 @@ pub fn examine(scratch: &Path) -> MechanismTests {
         tried(FaultKind::OldCopy, "cp of a directory", &|| disk::copied(scratch)),
         tried(FaultKind::Compaction, "Compact of etcd's API, on one server", &|| compaction(scratch)),
         tried(FaultKind::Overload, "SIGSTOP, SIGCONT, again and again", &pause),
+        tried(FaultKind::Drift, "libfaketime with a rate", &|| drift(scratch)),
+        tried(FaultKind::Snapshot, "SIGKILL, SIGSTOP or dropped packets", &|| {
+            kill().and_then(|_| pause()).and_then(|_| network::partition())
+        }),
+        tried(FaultKind::Upgrade, "binaries of two releases", &upgrade),
     ])
 }
 
@@ -145,6 +150,16 @@ fn compaction(scratch: &Path) -> io::Result<String> {
     evidence.ok_or_else(|| io::Error::other("no read below a compacted revision was refused"))
 }
 
+fn upgrade() -> io::Result<String> {
+    let version = |binary| -> io::Result<String> {
+        let output = Command::new(binary).arg("--version").output()?;
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    };
+    let (old, new) = (version(db::old_binary()?)?, version(db::binary()?)?);
+    require(!old.is_empty() && old != new, "SPINE_OLD_BIN is no other release than the binary under test")?;
+    Ok(format!("{old} and {new}"))
+}
+
 fn kill() -> io::Result<String> {
     let mut child = Command::new("sleep").arg("60").spawn()?;
     child.kill()?;
@@ -173,7 +188,7 @@ fn pause() -> io::Result<String> {
 const SIGNALLED_WITHIN: Duration = Duration::from_millis(300);
 
 /// Seconds by which the clock is set ahead.
-const AHEAD: u64 = 3600;
+const AHEAD: u16 = 3600;
 
 fn clock(scratch: &Path) -> io::Result<String> {
     let scratch = tempfile::tempdir_in(scratch)?;
@@ -186,7 +201,7 @@ fn clock(scratch: &Path) -> io::Result<String> {
         .stdin(std::process::Stdio::piped())
         .stdout(std::process::Stdio::piped())
         .spawn()?;
-    clock.set(AHEAD.cast_signed())?;
+    clock.set(AHEAD.into())?;
     if let Some(mut stdin) = child.stdin.take() {
         writeln!(stdin)?;
     }
@@ -198,6 +213,23 @@ fn clock(scratch: &Path) -> io::Result<String> {
         return Err(io::Error::other("date fails under libfaketime"));
     };
     let moved = set.saturating_sub(now);
-    require(moved.abs_diff(AHEAD) <= 2, "the clock isn't what it was set to")?;
+    require(moved.abs_diff(AHEAD.into()) <= 2, "the clock isn't what it was set to")?;
     Ok(format!("set ahead by {moved} s"))
+}
+
+fn drift(scratch: &Path) -> io::Result<String> {
+    let scratch = tempfile::tempdir_in(scratch)?;
+    let clock = FakeClock::new(scratch.path().join("clock"))?;
+    clock.drift(10.0, Duration::ZERO)?;
+    // One process reads both clocks, because each new one begins with the right time.
+    let script = "read from _ </proc/uptime; SECONDS=0; sleep 10; shown=$SECONDS; read to _ </proc/uptime; \
+                  echo $from $to $shown";
+    let output = Command::new("bash").args(["-c", script]).envs(clock.environment()).output()?;
+    let said = String::from_utf8_lossy(&output.stdout);
+    let times: Vec<f64> = said.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+    let &[from, to, shown] = times.as_slice() else {
+        return Err(io::Error::other("bash fails under libfaketime"));
+    };
+    require(shown > 2.0 * (to - from), "the clock doesn't run fast")?;
+    Ok(format!("{shown} s passed in {:.1} s", to - from))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::clock::Micros;
+use crate::{clock::Micros, schedule::FaultKind};
 
 /// Fault that was injected and undone: one line of `faults.jsonl`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,8 +17,8 @@ pub struct Fault {
     pub from: Micros,
     /// End of the repair: the processes run again, the packets pass again.
     pub until: Micros,
-    /// Servers that the fault affected: they were killed, paused or cut off, or their clock or disk was
-    /// disturbed.
+    /// Servers that the fault affected: they were killed, paused or cut off, or their clock was set or their
+    /// disk disturbed.
     pub nodes: Vec<String>,
     /// Servers that may have been unable to reach a majority at some time from `from` to `until`. Their stale
     /// reads may show old state, and they don't respond to requests that need a leader. Contains all servers
@@ -50,7 +50,7 @@ impl Fault {
     /// had `settle` to recover.
     pub fn due(faults: &[Self], at: Micros, bound: Duration, settle: Duration) -> Micros {
         let mut due = at.after(bound);
-        let mut by_start: Vec<_> = faults.iter().collect();
+        let mut by_start: Vec<_> = faults.iter().filter(|fault| !fault.must_be_unnoticed()).collect();
         by_start.sort_by_key(|fault| fault.from);
         for fault in by_start {
             let recovered = fault.until.after(settle);
@@ -59,6 +59,12 @@ impl Fault {
             }
         }
         due
+    }
+
+    /// Returns whether clients must not notice the fault, so that it postpones no deadline.
+    fn must_be_unnoticed(&self) -> bool {
+        use FaultKind::{Delay, Drift, Duplication, Reordering};
+        self.cut_off.is_empty() && matches!(self.fault.parse(), Ok(Delay | Duplication | Reordering | Drift))
     }
 
     /// Returns whether the fault was active at some time between two moments.
@@ -97,5 +103,9 @@ mod tests {
         assert_eq!(due(&[fault(0, 1)], 5), 13, "not yet recovered");
         assert_eq!(due(&[fault(18, 19), fault(6, 8)], 5), 31, "hit again and again");
         assert_eq!(due(&[fault(0, 1)], 12), 14, "long recovered");
+        assert_eq!(due(&[fault(6, 18), fault(7, 8)], 5), 30, "one within another");
+        let delay = Fault { fault: "delay".to_owned(), ..fault(6, 8) };
+        assert_eq!(due(&[Fault { cut_off: vec!["n1".to_owned()], ..delay.clone() }], 5), 20, "a long delay");
+        assert_eq!(due(&[delay], 5), 7, "a short delay");
     }
 }

@@ -67,6 +67,10 @@ struct Run {
     /// Kinds of faults, which the command `doctor` lists; or `none`
     #[arg(long, value_delimiter = ',', default_value = "none")]
     fault: Vec<String>,
+    /// Keep two faults of different kinds active at a time. Needs five servers. Without --fault: all kinds
+    /// that can be paired
+    #[arg(long)]
+    pairs: bool,
     /// Setup of the cluster
     #[arg(long, default_value = "plain", conflicts_with = "attach")]
     shape: Shape,
@@ -190,7 +194,7 @@ fn finish(result: Result<(String, bool), Box<dyn Error>>) -> ExitCode {
 
 impl Run {
     fn run(self) -> Result<Vec<report::ReportRow>, Box<dyn Error>> {
-        let faults = kinds(&self.fault)?;
+        let faults = self.faults()?;
         if self.options.dialect.contains(&Dialect::Etcd) && self.attach.iter().any(|node| node.etcd.is_none())
         {
             return Err(
@@ -211,6 +215,7 @@ impl Run {
             workloads: self.workload.into_iter().collect(),
             dialects: self.options.dialect,
             faults,
+            pairs: self.pairs,
             shape: self.shape,
             nodes: nodes.unwrap_or(self.options.nodes),
             time: self.options.time,
@@ -229,9 +234,37 @@ impl Run {
         if plan.shape == Shape::Etcd {
             db::etcd::restrict(&mut plan)?;
         }
-        print!("{}", Schedule::draw(plan.seed, &plan.faults, plan.nodes, plan.time));
+        print!("{}", plan.schedule());
         println!("writing to {}", plan.directory.display());
         Ok(run::run(&plan)?)
+    }
+
+    /// Returns the kinds of faults, if they fit the other options.
+    fn faults(&self) -> Result<Vec<FaultKind>, String> {
+        let mut faults = kinds(&self.fault)?;
+        if self.shape == Shape::Production && faults.contains(&FaultKind::Upgrade) {
+            return Err(
+                "--fault upgrade begins with release 0.4.0, which has no `spine init`: use --shape plain"
+                    .into(),
+            );
+        }
+        if !self.pairs {
+            return Ok(faults);
+        }
+        if self.options.nodes < Schedule::NODES_FOR_PAIRS {
+            return Err("--pairs needs a quorum without two servers: use --nodes 5 or more".into());
+        }
+        let has_partner =
+            |kind: FaultKind, kinds: &[FaultKind]| kinds.iter().any(|other| kind.pairs_with(*other));
+        if faults.is_empty() {
+            faults.extend(FaultKind::ALL.into_iter().filter(|kind| has_partner(*kind, &FaultKind::ALL)));
+        }
+        match faults.iter().find(|kind| !has_partner(**kind, &faults)) {
+            Some(kind) => Err(format!(
+                "{kind} can't be paired with any other kind of --fault: leave it out, or add one"
+            )),
+            None => Ok(faults),
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use crate::{
     clock::Micros,
     fault::Fault,
     history::{Call, History, Operation, Workload},
+    schedule::{Action, FaultKind},
 };
 
 /// Verdict of a run about one workload.
@@ -172,16 +173,28 @@ fn verdict(
     if let Some(first) = findings.undecided.first() {
         return (Verdict::Undecided, first.clone());
     }
-    let ineffective = conditions.faults.iter().find(|kind| {
-        let mut bites = faults.iter().filter(|fault| fault.fault == **kind);
-        !bites.any(|fault| fault.evidence.is_some())
-    });
+    let ineffective = conditions.faults.iter().find(|kind| !took_effect(kind, faults));
     match ineffective {
+        Some(kind) if kind == UPGRADE => {
+            (Verdict::Void, "the upgrade didn't go up, back, and up for good".to_owned())
+        }
         Some(kind) => (Verdict::Void, format!("no {kind} fault took effect")),
         None if !proves => (Verdict::Void, "no operation had a response".to_owned()),
         None if !findings.void.is_empty() => (Verdict::Void, findings.void.join("; ")),
         None => (Verdict::Ok, String::new()),
     }
+}
+
+const UPGRADE: &str = FaultKind::Upgrade.name();
+
+/// Returns whether a fault of this kind took effect. Of an upgrade each step must, up to the last.
+fn took_effect(kind: &str, faults: &[Fault]) -> bool {
+    let mut faults = faults.iter().filter(|fault| fault.fault == kind);
+    if kind != UPGRADE {
+        return faults.any(|fault| fault.evidence.is_some());
+    }
+    let last = Action::Finalize.to_string();
+    faults.take_while(|fault| fault.evidence.is_some()).any(|fault| fault.detail == last)
 }
 
 /// Returns the times at which changes were acknowledged, in order.
@@ -310,7 +323,7 @@ pub fn all_ok(rows: &[ReportRow]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Fault, Findings, Micros, RunConditions, Verdict, recovery, verdict};
+    use super::{Action, Fault, Findings, Micros, RunConditions, Verdict, recovery, took_effect, verdict};
 
     fn fault(kind: &str, evidence: Option<&str>) -> Fault {
         Fault {
@@ -324,6 +337,15 @@ mod tests {
             compactions: Vec::new(),
             evidence: evidence.map(str::to_owned),
         }
+    }
+
+    #[test]
+    fn an_upgrade_counts_only_as_a_whole() {
+        let (rolled, missed) = (fault("upgrade", Some("0.5.0")), fault("upgrade", None));
+        let last = Fault { detail: Action::Finalize.to_string(), ..rolled.clone() };
+        assert!(took_effect("upgrade", &[rolled.clone(), last.clone()]));
+        assert!(!took_effect("upgrade", &[rolled.clone(), rolled]));
+        assert!(!took_effect("upgrade", &[missed, last]));
     }
 
     #[test]

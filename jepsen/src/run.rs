@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     checker::{self, CheckContext},
     clock::Clock,
-    db::{AGENTS, Cluster, ClusterSpec, Shape, etcd},
+    db::{self, AGENTS, Cluster, ClusterSpec, Shape, etcd},
     endpoint::Endpoints,
     fault::Fault,
     history::{Dialect, History, Observation, ReadError, Recorder, Workload},
@@ -45,6 +45,8 @@ pub struct RunPlan {
     pub dialects: Vec<Dialect>,
     /// Kinds of faults to inject.
     pub faults: Vec<FaultKind>,
+    /// True if two of them are active at a time.
+    pub pairs: bool,
     /// Setup of the cluster.
     pub shape: Shape,
     /// Number of servers.
@@ -63,6 +65,14 @@ pub struct RunPlan {
     pub binary: PathBuf,
     /// True if flushes do nothing: a planted defect that power cuts must reveal.
     pub without_flushes: bool,
+}
+
+impl RunPlan {
+    /// Draws the faults.
+    pub fn schedule(&self) -> Schedule {
+        let draw = if self.pairs { Schedule::draw_pairs } else { Schedule::draw };
+        draw(self.seed, &self.faults, self.nodes, self.time)
+    }
 }
 
 /// Content of `run.json`: the parameters of a run, and its results.
@@ -123,7 +133,7 @@ pub enum Error {
 /// The harness itself failed, or the cluster did not start. The run then proves nothing.
 pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
     fs::create_dir_all(&plan.directory)?;
-    let schedule = Schedule::draw(plan.seed, &plan.faults, plan.nodes, plan.time);
+    let schedule = plan.schedule();
     let mut record = RunRecord {
         asked: RunConditions {
             faults: plan.faults.iter().map(ToString::to_string).collect(),
@@ -143,7 +153,7 @@ pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
     write_record(&plan.directory, &record)?;
     let mut cluster = match plan.attached {
         Some(_) => None,
-        None => Some(Cluster::start(&spec(plan))?),
+        None => Some(Cluster::start(&spec(plan)?)?),
     };
     let endpoints = match (&plan.attached, &cluster) {
         (Some(endpoints), _) => endpoints.clone(),
@@ -207,13 +217,14 @@ pub fn replay(directory: &Path) -> Result<Vec<ReportRow>, Error> {
     check_records(directory, record)
 }
 
-fn spec(plan: &RunPlan) -> ClusterSpec {
-    ClusterSpec {
+fn spec(plan: &RunPlan) -> io::Result<ClusterSpec> {
+    Ok(ClusterSpec {
         binary: plan.binary.clone(),
+        old_binary: plan.faults.contains(&FaultKind::Upgrade).then(db::old_binary).transpose()?,
         shape: plan.shape,
         nodes: plan.nodes,
         own_disks: plan.faults.iter().any(|kind| kind.needs_disks()) || plan.without_flushes,
-        own_clocks: plan.faults.contains(&FaultKind::Clock),
+        own_clocks: plan.faults.iter().any(|kind| kind.needs_clocks()),
         changes: plan.faults.contains(&FaultKind::Membership),
         governed: plan.workloads.contains(&Workload::Revocation)
             || plan.workloads.contains(&Workload::Mirror),
@@ -222,7 +233,7 @@ fn spec(plan: &RunPlan) -> ClusterSpec {
         settings: &[],
         directory: plan.directory.clone(),
         seed: plan.seed,
-    }
+    })
 }
 
 /// Runs the clients and the faults, until both have ended and the cluster has recovered or used up its time.

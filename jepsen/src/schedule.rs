@@ -5,8 +5,9 @@
 
 mod action;
 mod kind;
+mod pairs;
 
-use std::{fmt, time::Duration};
+use std::{collections::VecDeque, fmt, time::Duration};
 
 use rand::{
     RngExt, SeedableRng,
@@ -15,7 +16,10 @@ use rand::{
 };
 
 pub use self::{
-    action::{Action, Damage, DiskFault, MembershipChange, PacketFault, PartitionShape, Target},
+    action::{
+        Absence, Action, Damage, DiskFault, MembershipChange, PacketFault, PartitionShape, Release, Target,
+        TransferEnd,
+    },
     kind::FaultKind,
 };
 use crate::net::Node;
@@ -30,16 +34,21 @@ pub struct ScheduledFault {
     pub lasts: Duration,
     /// The fault.
     pub action: Action,
+    /// Fault that is injected while this one is active. Its `at` counts from the start of this one, which
+    /// lasts at least until it is undone.
+    pub second: Option<Box<Self>>,
 }
 
 impl fmt::Display for ScheduledFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (at, lasts) = (self.at.as_secs_f64(), self.lasts.as_secs_f64());
-        write!(f, "{at:7.1} s  {}  for {lasts:.1} s", self.action)
+        write!(f, "{at:7.1} s  {}  for {lasts:.1} s", self.action)?;
+        let Some(second) = &self.second else { return Ok(()) };
+        write!(f, "; meanwhile {}  for {:.1} s", second.action, second.lasts.as_secs_f64())
     }
 }
 
-/// All faults of a run, one after another.
+/// All steps of a run, one after another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Schedule {
     /// The steps, in the order of time.
@@ -53,27 +62,11 @@ impl Schedule {
     /// Draws a schedule with faults of these kinds for a run of this length. The seed alone decides it. The
     /// first fault comes after the clients have started, and the last one ends before the run does.
     pub fn draw(seed: u64, kinds: &[FaultKind], nodes: u8, time: Duration) -> Self {
-        let mut draw =
-            ScheduleGenerator { rng: StdRng::seed_from_u64(seed), nodes: Node::first(nodes).collect() };
-        let mut steps = Vec::new();
-        let mut at = WARM_UP;
-        // Each kind comes once before any of them comes again.
-        let mut turn: Vec<FaultKind> = Vec::new();
-        while !kinds.is_empty() {
-            if turn.is_empty() {
-                turn = kinds.to_vec();
-                turn.shuffle(&mut draw.rng);
-            }
-            let Some(kind) = turn.pop() else { break };
-            let (action, lasts) = draw.fault(kind);
-            if at + lasts + COOL_DOWN > time {
-                break;
-            }
-            steps.push(ScheduledFault { at, lasts, action });
-            at += lasts + draw.between(QUIET);
+        let mut draw = ScheduleGenerator::new(seed, nodes);
+        if kinds.contains(&FaultKind::Upgrade) {
+            draw.plan_upgrade();
         }
-        let until = time.saturating_sub(COOL_DOWN);
-        Self { steps, until }
+        draw.fill(kinds.to_vec(), time, ScheduleGenerator::step)
     }
 }
 
@@ -96,14 +89,64 @@ const QUIET: (u64, u64) = (500, 4_000);
 pub const QUIET_MIN: Duration = Duration::from_millis(QUIET.0);
 
 /// Offsets of clocks, in seconds.
-const OFFSETS: [i64; 8] = [-86_400, -3_600, -60, -10, 10, 60, 3_600, 86_400];
+const OFFSETS: [i32; 8] = [-86_400, -3_600, -60, -10, 10, 60, 3_600, 86_400];
+
+/// Rates of clocks, in percent.
+const RATES: [u8; 4] = [50, 90, 110, 150];
 
 struct ScheduleGenerator {
     rng: StdRng,
     nodes: Vec<Node>,
+    /// Steps of the upgrade that are left before it is made final.
+    rolls: VecDeque<Action>,
 }
 
 impl ScheduleGenerator {
+    fn new(seed: u64, nodes: u8) -> Self {
+        Self { rng: StdRng::seed_from_u64(seed), nodes: Node::first(nodes).collect(), rolls: VecDeque::new() }
+    }
+
+    /// Fills the time with steps. Each of `choices` comes once before any of them comes again.
+    fn fill<T: Copy + PartialEq>(
+        &mut self,
+        mut choices: Vec<T>,
+        time: Duration,
+        step: impl Fn(&mut Self, T) -> ScheduledFault,
+    ) -> Schedule {
+        let (mut steps, mut turn, mut at) = (Vec::new(), Vec::new(), WARM_UP);
+        loop {
+            if turn.is_empty() {
+                turn.clone_from(&choices);
+                turn.shuffle(&mut self.rng);
+            }
+            let Some(choice) = turn.pop() else { break };
+            let step = ScheduledFault { at, ..step(self, choice) };
+            if at + step.lasts + COOL_DOWN > time {
+                break;
+            }
+            if step.action == Action::Finalize {
+                choices.retain(|other| *other != choice);
+            }
+            at += step.lasts + self.between(QUIET);
+            steps.push(step);
+        }
+        Schedule { steps, until: time.saturating_sub(COOL_DOWN) }
+    }
+
+    /// Plans three rounds through all servers: up to this release, back, and up again.
+    fn plan_upgrade(&mut self) {
+        for release in [Release::Current, Release::Previous, Release::Current] {
+            let mut nodes = self.nodes.clone();
+            nodes.shuffle(&mut self.rng);
+            self.rolls.extend(nodes.into_iter().map(|node| Action::Roll(node, release)));
+        }
+    }
+
+    fn step(&mut self, kind: FaultKind) -> ScheduledFault {
+        let (action, lasts) = self.fault(kind);
+        ScheduledFault { at: Duration::ZERO, lasts, action, second: None }
+    }
+
     fn fault(&mut self, kind: FaultKind) -> (Action, Duration) {
         match kind {
             FaultKind::Kill => {
@@ -135,7 +178,7 @@ impl ScheduleGenerator {
                 (action, self.between((100, 3_000)))
             }
             FaultKind::Clock => {
-                let offset = *OFFSETS.choose(&mut self.rng).expect("there are offsets");
+                let offset = self.one_of(&OFFSETS);
                 (Action::Clock(self.target(), offset), self.between((2_000, 6_000)))
             }
             FaultKind::Restart => (Action::Restart(self.target()), self.between((100, 2_000))),
@@ -150,7 +193,14 @@ impl ScheduleGenerator {
                 let kill = joins && self.rng.random_range(0..3) == 0;
                 (Action::Members(change, kill), self.between((500, 3_000)))
             }
-            FaultKind::Delay => self.packets(|draw| PacketFault::Delay(draw.between((20, 400)))),
+            FaultKind::Delay => self.packets(|draw| {
+                let is_short = draw.rng.random_range(0..3) == 0;
+                PacketFault::Delay(if is_short {
+                    PacketFault::DELAY_SUPPORTED
+                } else {
+                    draw.between((30, 400))
+                })
+            }),
             FaultKind::Loss => self.packets(|draw| PacketFault::Loss(draw.rng.random_range(2..=40))),
             FaultKind::Duplication => {
                 self.packets(|draw| PacketFault::Duplication(draw.rng.random_range(10..=100)))
@@ -167,7 +217,25 @@ impl ScheduleGenerator {
             FaultKind::OldCopy => self.damage(|_| Damage::OldCopy),
             FaultKind::Compaction => (Action::Compact, self.between((3_000, 6_000))),
             FaultKind::Overload => (Action::Overload(self.target()), self.between((3_000, 8_000))),
+            // Long enough for the smallest drift to be half a second.
+            FaultKind::Drift => {
+                (Action::Drift(self.target(), self.one_of(&RATES)), self.between((5_000, 10_000)))
+            }
+            FaultKind::Snapshot => {
+                let absence = self.one_of(&[Absence::Killed, Absence::Paused, Absence::Isolated]);
+                let killed =
+                    self.one_of(&[None, None, Some(TransferEnd::Sender), Some(TransferEnd::Receiver)]);
+                // An estimate: the step takes as long as its writes do.
+                (Action::Snapshot(self.target(), absence, killed), Duration::from_secs(8))
+            }
+            FaultKind::Upgrade => {
+                (self.rolls.pop_front().unwrap_or(Action::Finalize), self.between((100, 1_000)))
+            }
         }
+    }
+
+    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
+        *choices.choose(&mut self.rng).expect("there are choices")
     }
 
     fn packets(&mut self, fault: fn(&mut Self) -> PacketFault) -> (Action, Duration) {
@@ -233,7 +301,7 @@ impl ScheduleGenerator {
 mod tests {
     use std::{collections::BTreeSet, time::Duration};
 
-    use super::{COOL_DOWN, FaultKind, Schedule, Target, WARM_UP};
+    use super::{Action, COOL_DOWN, FaultKind, Release, Schedule, Target, WARM_UP};
     use crate::net::Node;
 
     const MINUTE: Duration = Duration::from_mins(1);
@@ -263,6 +331,22 @@ mod tests {
     }
 
     #[test]
+    fn an_upgrade_goes_up_back_and_up_within_a_minute_and_is_made_final_once() {
+        for seed in 0..50 {
+            let steps = Schedule::draw(seed, &[FaultKind::Upgrade], 3, MINUTE).steps;
+            assert_eq!((steps.len(), &steps[9].action), (10, &Action::Finalize));
+            for (round, release) in
+                steps.chunks(3).zip([Release::Current, Release::Previous, Release::Current])
+            {
+                assert!(
+                    Node::first(3)
+                        .all(|node| round.iter().any(|step| step.action == Action::Roll(node, release)))
+                );
+            }
+        }
+    }
+
+    #[test]
     fn without_kinds_nothing_happens() {
         assert_eq!(Schedule::draw(1, &[], 3, MINUTE).to_string(), "");
     }
@@ -276,5 +360,6 @@ mod tests {
         assert_eq!(resolved(Target::Follower(Node(3)), Some(Node(3))), Node(1));
         assert_eq!(resolved(Target::Follower(Node(3)), Some(Node(1))), Node(3));
         assert_eq!(resolved(Target::Node(Node(2)), Some(Node(2))), Node(2));
+        assert_eq!(Target::Leader(Node(2)).resolve(&[Node(1), Node(3)], None), Node(3));
     }
 }

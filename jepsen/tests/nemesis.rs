@@ -14,8 +14,8 @@ use spine_jepsen::{
     nemesis::{Nemesis, Stop},
     net::Node,
     schedule::{
-        Action, Damage, DiskFault, MembershipChange, PacketFault, PartitionShape, Schedule, ScheduledFault,
-        Target,
+        Absence, Action, Damage, DiskFault, MembershipChange, PacketFault, PartitionShape, Schedule,
+        ScheduledFault, Target, TransferEnd,
     },
 };
 use spine_testbed::namespace;
@@ -31,9 +31,11 @@ fn main() {
     println!("test three_nodes_lose_nothing ... ok");
     bad_links_and_disks_lose_nothing();
     println!("test bad_links_and_disks_lose_nothing ... ok");
+    five_nodes_outlast_pairs();
+    println!("test five_nodes_outlast_pairs ... ok");
     without_flushes_power_cuts_break_promises();
     println!("test without_flushes_power_cuts_break_promises ... ok");
-    println!("test result: ok. 4 passed; 0 failed; 0 ignored");
+    println!("test result: ok. 5 passed; 0 failed; 0 ignored");
 }
 
 fn every_fault_bites_and_breaks_nothing() {
@@ -47,6 +49,7 @@ fn every_fault_bites_and_breaks_nothing() {
             Action::Clock(NODE, 3_600),
             Action::PowerCutAll,
             Action::Clock(NODE, -86_400),
+            Action::Drift(NODE, 150),
         ],
     );
 }
@@ -68,6 +71,8 @@ fn three_nodes_lose_nothing() {
             Action::Members(MembershipChange::Replace(leader), false),
             Action::Members(MembershipChange::Visit, true),
             Action::Members(MembershipChange::MoveAll, false),
+            Action::Snapshot(leader, Absence::Killed, None),
+            Action::Snapshot(Target::Follower(Node(1)), Absence::Isolated, Some(TransferEnd::Receiver)),
         ],
     );
 }
@@ -99,6 +104,22 @@ fn bad_links_and_disks_lose_nothing() {
     assert_eq!(incidents, Vec::<String>::new());
 }
 
+fn five_nodes_outlast_pairs() {
+    let leader = Target::Leader(Node(1));
+    let pairs = [
+        (Action::Pause(leader), Action::Kill(leader)),
+        (Action::Members(MembershipChange::Replace(leader), false), Action::PowerCut(leader)),
+    ];
+    let steps =
+        pairs.map(|(first, second)| ScheduledFault { second: Some(step(&second).into()), ..step(&first) });
+    let (faults, incidents) = played_steps(5, steps.into(), false);
+    assert_eq!((faults.len(), incidents), (4, Vec::new()));
+    for [first, second] in faults.as_chunks::<2>().0 {
+        assert!(first.from < second.from && second.until < first.until && first.nodes != second.nodes);
+        assert!(first.evidence.is_some() && second.evidence.is_some());
+    }
+}
+
 fn all_bite_and_break_nothing(nodes: u8, actions: &[Action]) {
     let (faults, incidents) = played(nodes, actions, false);
     let ineffective = faults.iter().filter(|fault| fault.evidence.is_none());
@@ -115,6 +136,23 @@ fn without_flushes_power_cuts_break_promises() {
 
 /// Injects faults into a new cluster. Returns the faults, and the promises that were broken.
 fn played(nodes: u8, actions: &[Action], without_flushes: bool) -> (Vec<Fault>, Vec<String>) {
+    let (faults, incidents) = played_steps(nodes, actions.iter().map(step).collect(), without_flushes);
+    assert_eq!(faults.len(), actions.len());
+    (faults, incidents)
+}
+
+fn step(action: &Action) -> ScheduledFault {
+    // A server takes up to two seconds to notice another rate of its clock.
+    let seconds = if matches!(action, Action::Drift(..)) { 3 } else { 1 };
+    ScheduledFault {
+        at: Duration::ZERO,
+        lasts: Duration::from_secs(seconds),
+        action: action.clone(),
+        second: None,
+    }
+}
+
+fn played_steps(nodes: u8, steps: Vec<ScheduledFault>, without_flushes: bool) -> (Vec<Fault>, Vec<String>) {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(&ClusterSpec {
         binary: db::binary().unwrap(),
@@ -128,12 +166,7 @@ fn played(nodes: u8, actions: &[Action], without_flushes: bool) -> (Vec<Fault>, 
         ..ClusterSpec::default()
     })
     .unwrap();
-    let steps = actions.iter().map(|action| ScheduledFault {
-        at: Duration::ZERO,
-        lasts: Duration::from_secs(1),
-        action: action.clone(),
-    });
-    let schedule = Schedule { steps: steps.collect(), until: Duration::from_mins(10) };
+    let schedule = Schedule { steps, until: Duration::from_mins(10) };
     let mut faults = Vec::new();
     let mut nemesis = Nemesis::new(&mut cluster, Clock::start());
     nemesis
@@ -144,6 +177,5 @@ fn played(nodes: u8, actions: &[Action], without_flushes: bool) -> (Vec<Fault>, 
         .unwrap();
     let incidents = nemesis.incidents();
     cluster.stop().unwrap();
-    assert_eq!(faults.len(), actions.len());
     (faults, incidents)
 }

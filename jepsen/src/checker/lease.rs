@@ -228,7 +228,7 @@ fn leaderless(context: CheckContext<'_>, nodes: usize, from: Micros, until: Micr
         sum += until.since(from.max(counted));
         counted = until.max(counted);
     }
-    let restarts = faults.iter().filter(|fault| fault.cut_off.len() >= nodes && fault.overlaps(from, until));
+    let restarts = faults.iter().filter(|fault| fault.nodes.len() >= nodes && fault.overlaps(from, until));
     sum + RESTART * u32::try_from(restarts.count()).unwrap_or(u32::MAX)
 }
 

@@ -1,10 +1,12 @@
 //! Wall clock of a single server, through libfaketime: its calls for the time of day pass through a library,
 //! which adds an offset from a file. The monotonic clock remains that of the kernel, as when an administrator
-//! or NTP sets a machine's clock.
+//! or NTP sets a machine's clock. The library can't change the one by which leases end, which the server
+//! reads without the C library.
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 /// Wall clock of one server.
@@ -35,10 +37,25 @@ impl FakeClock {
     ///
     /// # Errors
     /// The file can't be written.
-    pub fn set(&self, seconds: i64) -> io::Result<()> {
+    pub fn set(&self, seconds: i32) -> io::Result<()> {
+        // Without a rate the library would keep the last one.
+        self.write(&format!("{seconds:+} x1"))
+    }
+
+    /// Lets the clock of a process that has run for `uptime` go on at this rate. The library also divides the
+    /// timeouts of its waits by the rate, so under a slow clock timers fire late.
+    ///
+    /// # Errors
+    /// The file can't be written.
+    pub fn drift(&self, rate: f64, uptime: Duration) -> io::Result<()> {
+        // The library applies the rate from the start of the process. The offset undoes that jump.
+        self.write(&format!("{:+.3} x{rate}", uptime.as_secs_f64() * (1.0 - rate)))
+    }
+
+    fn write(&self, setting: &str) -> io::Result<()> {
         // The file is replaced atomically, because the library may read it at any moment.
         let written = self.file.with_extension("new");
-        fs::write(&written, format!("{seconds:+}\n"))?;
+        fs::write(&written, format!("{setting}\n"))?;
         fs::rename(&written, &self.file)
     }
 

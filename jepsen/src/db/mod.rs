@@ -33,6 +33,7 @@ use crate::{
     endpoint::Endpoints,
     governance,
     net::{Host, Network, Node},
+    schedule::Release,
 };
 
 /// Parameters of a cluster.
@@ -41,6 +42,8 @@ use crate::{
 pub struct ClusterSpec {
     /// The binary under test.
     pub binary: PathBuf,
+    /// Binary of the previous release, if the servers begin with that.
+    pub old_binary: Option<PathBuf>,
     /// Setup of the cluster.
     pub shape: Shape,
     /// Number of servers.
@@ -209,6 +212,21 @@ impl Cluster {
         self.is_changed = true;
     }
 
+    /// Chooses the release of a server, from its next start on.
+    ///
+    /// # Errors
+    /// The cluster has no previous release.
+    pub fn set_release(&mut self, node: Node, release: Release) -> io::Result<()> {
+        let binary = match release {
+            Release::Previous => self.spec.old_binary.clone(),
+            Release::Current => Some(self.spec.binary.clone()),
+        };
+        let binary =
+            binary.ok_or_else(|| io::Error::other("no previous release has founded this cluster"))?;
+        self.server_mut(node).set_binary(binary);
+        Ok(())
+    }
+
     /// Starts a server that doesn't run.
     ///
     /// # Errors
@@ -278,6 +296,16 @@ impl Cluster {
 }
 
 const NODE_EXISTS: &str = "a node is one of `Cluster::nodes`, or the guest";
+
+/// Finds the binary of the previous release: `SPINE_OLD_BIN`.
+///
+/// # Errors
+/// The file doesn't exist.
+pub fn old_binary() -> io::Result<PathBuf> {
+    let missing = "there is no previous release to upgrade from: set SPINE_OLD_BIN to the binary of 0.4.0";
+    let found = env::var_os("SPINE_OLD_BIN").map(PathBuf::from).filter(|path| path.is_file());
+    fs::canonicalize(found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, missing))?)
+}
 
 /// Finds the binary under test: `SPINE_BIN`, or else `spine` in the directory of the harness, or in the one
 /// above it for a test.

@@ -7,12 +7,12 @@ use std::{
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Command, ExitStatus},
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 use spine_testbed::{
     ext4::Ext4,
-    process::{Process, without_flushes},
+    process::{Process, Readiness, without_flushes},
     server::{self, Peers, ServerSettings},
 };
 
@@ -46,6 +46,8 @@ pub struct Server {
     seal_key: Option<PathBuf>,
     without_flushes: bool,
     variables: &'static [(&'static str, &'static str)],
+    /// Time of its last start.
+    started: Instant,
 }
 
 /// File with the sealing key, in the directory of the run.
@@ -60,6 +62,9 @@ pub(super) const PEER: u16 = 8300;
 
 /// Size of a server's disk, in bytes. Its file is sparse.
 const DISK_BYTES: u64 = 2 * 1024 * 1024 * 1024;
+
+/// Metric with the bytes that a server has flushed to its log.
+const LOG_BYTES: &str = "spine_log_flushed_bytes_total";
 
 /// Time limit for a response from a healthy server.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(800);
@@ -115,13 +120,14 @@ impl Server {
             shape: spec.shape,
             nodes: spec.nodes,
             endpoint,
-            binary: spec.binary.clone(),
+            binary: spec.old_binary.as_ref().unwrap_or(&spec.binary).clone(),
             disk,
             clock,
             governance: spec.governed.then(|| governance::server_arguments(&spec.directory)),
             seal_key: spec.sealed.then(|| spec.directory.join(SEAL_KEY)),
             without_flushes: spec.without_flushes,
             variables: spec.settings,
+            started: Instant::now(),
         })
     }
 
@@ -147,6 +153,16 @@ impl Server {
 
     pub(super) fn set_access(&mut self, access: Access) {
         self.endpoint.access = access;
+    }
+
+    /// Sets its binary, from its next start on.
+    pub(super) fn set_binary(&mut self, binary: PathBuf) {
+        self.binary = binary;
+    }
+
+    /// Returns the time since its last start.
+    pub fn uptime(&self) -> Duration {
+        self.started.elapsed()
     }
 
     /// Returns the address for its peers.
@@ -213,7 +229,7 @@ impl Server {
         }
         let mut command = self.command();
         command.arg("serve").args(self.governance.iter().flatten());
-        network.inside(Host::Node(self.node), || self.inner.start(&mut command))?
+        self.spawn(network, command)
     }
 
     /// Starts the process with `init` or `join` and their arguments, which give it an identity.
@@ -223,12 +239,38 @@ impl Server {
         command.arg(format!("--advertise={}", self.endpoint.grpc.ip()));
         // The invitation names the other servers.
         self.inner.settings.peers = Peers::Alone;
+        self.spawn(network, command)
+    }
+
+    fn spawn(&mut self, network: &Network, mut command: Command) -> io::Result<()> {
+        self.started = Instant::now();
         network.inside(Host::Node(self.node), || self.inner.start(&mut command))?
     }
 
     /// Waits until it is ready. Returns the time that it took.
     pub(super) fn await_ready(&mut self, within: Duration) -> io::Result<Duration> {
         self.inner.process.await_ready(within, || is_ready(self.shape, &self.endpoint))
+    }
+
+    /// Waits until it is ready, or has ended.
+    ///
+    /// # Errors
+    /// The status of the process can't be read.
+    pub fn await_ready_or_end(&mut self, within: Duration) -> io::Result<Readiness> {
+        self.inner.process.await_ready_or_end(within, || is_ready(self.shape, &self.endpoint))
+    }
+
+    /// Waits until its log grows, or it has ended.
+    ///
+    /// # Errors
+    /// The status of the process can't be read.
+    pub fn await_writes_or_end(&mut self, within: Duration) -> io::Result<Readiness> {
+        let mut first = None;
+        self.inner.process.await_ready_or_end(within, || {
+            let bytes = metrics(&self.endpoint, [LOG_BYTES]);
+            first = first.or(bytes);
+            bytes > first
+        })
     }
 
     fn command(&self) -> Command {
@@ -253,27 +295,27 @@ impl Server {
         if self.shape == Shape::Etcd {
             return etcd::leading_term(&self.endpoint, RESPONSE_TIMEOUT);
         }
-        let [is_leader, term] = self.metrics(["spine_raft_is_leader", "spine_raft_term"])?;
+        let [is_leader, term] = metrics(&self.endpoint, ["spine_raft_is_leader", "spine_raft_term"])?;
         (is_leader == 1).then_some(term)
     }
 
     /// Returns the bytes that the server has flushed to its log since its start.
     pub fn log_bytes(&self) -> Option<u64> {
-        let [bytes] = self.metrics(["spine_log_flushed_bytes_total"])?;
+        let [bytes] = metrics(&self.endpoint, [LOG_BYTES])?;
         Some(bytes)
     }
 
-    fn metrics<const N: usize>(&self, names: [&str; N]) -> Option<[u64; N]> {
+    /// Returns the feature level that is in force on it.
+    pub fn feature_level(&self) -> Option<u64> {
+        let [level] = metrics(&self.endpoint, ["spine_rules"])?;
+        Some(level)
+    }
+
+    /// Returns the release that it reports.
+    pub fn version(&self) -> Option<String> {
         let answer = self.endpoint.get("/metrics", RESPONSE_TIMEOUT).ok()?;
-        let value = |name: &str| {
-            let mut lines = answer.text().lines();
-            lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
-        };
-        let mut values = [0; N];
-        for (place, name) in values.iter_mut().zip(names) {
-            *place = value(name)?;
-        }
-        Some(values)
+        let (_, version) = answer.text().split_once("spine_build_info{version=\"")?;
+        version.split('"').next().map(str::to_owned)
     }
 
     /// Returns the time of its wall clock, from the timestamp of its metrics.
@@ -282,6 +324,19 @@ impl Server {
         let metrics: serde_json::Value = serde_json::from_slice(&answer.body).ok()?;
         humantime::parse_rfc3339_weak(metrics["Timestamp"].as_str()?).ok()
     }
+}
+
+fn metrics<const N: usize>(server: &Endpoint, names: [&str; N]) -> Option<[u64; N]> {
+    let answer = server.get("/metrics", RESPONSE_TIMEOUT).ok()?;
+    let value = |name: &str| {
+        let mut lines = answer.text().lines();
+        lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    };
+    let mut values = [0; N];
+    for (place, name) in values.iter_mut().zip(names) {
+        *place = value(name)?;
+    }
+    Some(values)
 }
 
 fn is_ready(shape: Shape, server: &Endpoint) -> bool {

@@ -1,15 +1,18 @@
 //! Writes that fill the log, so that a fault of a disk has something to destroy. They are also a check of
 //! their own.
 //!
-//! Each writer stores increasing numbers under its key, each in a value of many bytes. After the fault,
-//! the stored number must not be below the last acknowledged one, nor above the last attempted one. A write
-//! of unknown outcome may take effect after later ones, so the writer then continues with a new key.
+//! Each writer stores increasing numbers under its key. After the fault, the stored number must not be below
+//! the last acknowledged one, nor above the last attempted one. A write of unknown outcome may take effect
+//! after later ones, so the writer then continues with a new key.
+//!
+//! Before each number it sends a large value for one of a few keys, on the condition that the key is absent.
+//! All of these are logged, but the state and its history grow only by the first ones. So a run can be long.
 
 use std::{
-    collections::VecDeque,
+    collections::BTreeMap,
     fmt::Write as _,
     sync::{
-        Arc,
+        Arc, LazyLock,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
     thread::{self, JoinHandle},
@@ -17,17 +20,23 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use serde::Deserialize;
+use spine_testbed::wait;
 
 use crate::endpoint::{Endpoint, Endpoints};
 
-/// Prefix of the keys. No workload uses it.
-const PREFIX: &str = "ballast/";
+/// Prefixes of the keys with numbers, and of those with large values. No workload uses them.
+const PREFIX: &str = "ballast/number/";
+const LARGE_PREFIX: &str = "ballast/large/";
 
 /// Writers that work in parallel, so that there is always a write in flight.
 const WRITERS: usize = 3;
 
-/// Size of a value, in bytes.
-const VALUE_BYTES: usize = 48 * 1024;
+/// Size of a large value, in bytes.
+const VALUE_BYTES: usize = 128 * 1024;
+
+/// Keys with large values. With 8 MiB, a checkpoint or a snapshot takes long enough for a fault to hit it.
+const LARGE_KEYS: u64 = 64;
 
 /// Time limit for the response to a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +52,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Ballast {
     state: Arc<SharedState>,
     losses: Vec<String>,
+    /// Number of keys at the last check. Each writer adds one.
+    checked: usize,
 }
 
 /// State that all writers share.
@@ -86,23 +97,21 @@ impl Ballast {
         RunningWriters { threads: threads.collect(), state: Arc::clone(&self.state), stopped }
     }
 
-    /// Reads every key through any server, and records the losses. No writer may be running.
+    /// Records the losses, if writers ran since the last call. None may be running.
     pub(super) fn check(&mut self, endpoints: &Endpoints) {
         let keys = self.state.keys.lock().clone();
-        let keys = keys.into_iter().enumerate();
-        let mut nodes: VecDeque<&Endpoint> = endpoints.nodes.iter().collect();
-        // A key without an acknowledgement may hold anything that was attempted, or nothing.
-        for (key, bounds) in keys.filter(|(_, bounds)| bounds.acknowledged > 0) {
-            let Bounds { acknowledged, attempted } = bounds;
-            match read(key, &mut nodes) {
-                Some(found) if (acknowledged..=attempted).contains(&found) => {}
-                Some(found) => self.losses.push(format!(
+        if std::mem::replace(&mut self.checked, keys.len()) == keys.len() {
+            return;
+        }
+        let Some(numbers) = wait::until(READ_WITHIN, || endpoints.nodes.iter().find_map(read)) else {
+            return self.losses.push(format!("{PREFIX} can't be read {READ_WITHIN:?} after the fault"));
+        };
+        for (key, Bounds { acknowledged, attempted }) in keys.into_iter().enumerate() {
+            let found = numbers.get(&format!("{PREFIX}{key}")).copied().unwrap_or_default();
+            if !(acknowledged..=attempted).contains(&found) {
+                self.losses.push(format!(
                     "{PREFIX}{key} holds {found}; {acknowledged} was acknowledged, {attempted} the last attempted"
-                )),
-                None => {
-                    self.losses.push(format!("{PREFIX}{key} can't be read {READ_WITHIN:?} after the fault"));
-                    return;
-                }
+                ));
             }
         }
     }
@@ -155,7 +164,10 @@ impl SharedState {
             }
             self.keys.lock()[key].attempted = number;
             self.in_flight.fetch_add(1, SeqCst);
-            let answer = node.put(&path(key), value(number).as_bytes(), RESPONSE_TIMEOUT);
+            let large = format!("/v1/kv/{LARGE_PREFIX}{}?cas=0", number % LARGE_KEYS);
+            let answer = node.put(&large, LARGE_VALUE.as_bytes(), RESPONSE_TIMEOUT).and_then(|_| {
+                node.put(&format!("/v1/kv/{PREFIX}{key}?flags={number}"), &[], RESPONSE_TIMEOUT)
+            });
             self.in_flight.fetch_sub(1, SeqCst);
             match answer {
                 Ok(answer) if answer.is_success() && answer.text().trim() == "true" => {
@@ -167,37 +179,28 @@ impl SharedState {
     }
 }
 
-/// Returns a value with a number at its start. The bytes after it can't be compressed.
-fn value(number: u64) -> String {
-    let mut value = format!("{number} ");
-    let mut noise = number;
+/// Digits that compression can only halve.
+static LARGE_VALUE: LazyLock<String> = LazyLock::new(|| {
+    let (mut value, mut noise) = (String::new(), 1_u64);
     while value.len() < VALUE_BYTES {
-        noise = noise.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(number | 1);
+        noise = noise.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
         let _ = write!(value, "{noise:016x}");
     }
     value
+});
+
+/// Key with a number, as Consul's API lists it.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Row {
+    key: String,
+    flags: u64,
 }
 
-/// Reads the number under a key, with a linearizable read from the first server that responds; 0: the key is
-/// absent. A server without a response is tried again last.
-fn read(key: usize, nodes: &mut VecDeque<&Endpoint>) -> Option<u64> {
-    let start = Instant::now();
-    let path = format!("{}?raw&consistent", path(key));
-    while start.elapsed() < READ_WITHIN {
-        match nodes.front()?.get(&path, RESPONSE_TIMEOUT) {
-            Ok(answer) if answer.is_success() => {
-                return answer.text().split(' ').next().and_then(|number| number.parse().ok());
-            }
-            Ok(answer) if answer.status == 404 => return Some(0),
-            _ => {
-                nodes.rotate_left(1);
-                thread::sleep(PAUSE);
-            }
-        }
-    }
-    None
-}
-
-fn path(key: usize) -> String {
-    format!("/v1/kv/{PREFIX}{key}")
+/// Reads all numbers by their keys, with a linearizable read.
+fn read(node: &Endpoint) -> Option<BTreeMap<String, u64>> {
+    let answer = node.get(&format!("/v1/kv/{PREFIX}?recurse&consistent"), RESPONSE_TIMEOUT).ok()?;
+    let rows: Vec<Row> =
+        if answer.status == 404 { Vec::new() } else { serde_json::from_slice(&answer.body).ok()? };
+    Some(rows.into_iter().map(|row| (row.key, row.flags)).collect())
 }

@@ -8,20 +8,21 @@ use std::{
     io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
-    process::{Command, ExitStatus},
+    process::Command,
     thread,
     time::Duration,
 };
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
-use spine_testbed::{process::run, wait};
+use spine_testbed::process::{Readiness, run};
 
 use super::{FaultEffect, Nemesis};
 use crate::{db::READY_WITHIN, net::Node, schedule::Damage};
 
 /// Words by which a server names the reason for which it refuses its data.
 const OLD_COPY: &str = "old copy of its disk";
-const DAMAGED: [&str; 2] = ["damaged", OLD_COPY];
+/// Any 32 bytes are a sealing key, so a server can only say that its key is the wrong one.
+const DAMAGED: [&str; 3] = ["damaged", OLD_COPY, "seal.key"];
 
 impl Nemesis<'_> {
     /// Kills a server, damages its data, and brings it back.
@@ -39,17 +40,24 @@ impl Nemesis<'_> {
             Damage::OldCopy => self.put_back_old_copy(node, &data, lasts)?,
         };
         self.cluster.start_node(node)?;
-        let refusal = match self.await_ready_or_end(node)? {
-            Start::Ready if damage == Damage::OldCopy => {
+        self.inject_second(&[node])?;
+        let server = self.cluster.server_mut(node);
+        let mut readiness = server.await_ready_or_end(READY_WITHIN)?;
+        if readiness == Readiness::Ready && damage != Damage::OldCopy {
+            // It may meet the damage only when it works.
+            readiness = server.process_mut().await_end(lasts)?.map_or(readiness, Readiness::Ended);
+        }
+        let refusal = match readiness {
+            Readiness::Ready if damage == Damage::OldCopy => {
                 self.incidents.push(format!("{node} runs on an old copy of its data"));
                 None
             }
-            Start::Ready => None,
-            Start::Ended(status) if damage == Damage::OldCopy => {
+            Readiness::Ready => None,
+            Readiness::Ended(status) if damage == Damage::OldCopy => {
                 Some(self.judge_exit(node, status, &[OLD_COPY]))
             }
-            Start::Ended(status) => Some(self.judge_exit(node, status, &DAMAGED)),
-            Start::Hangs => {
+            Readiness::Ended(status) => Some(self.judge_exit(node, status, &DAMAGED)),
+            Readiness::TimedOut => {
                 self.incidents.push(format!("{done}, and {node} neither becomes ready nor ends"));
                 self.end(&[node])?;
                 None
@@ -79,23 +87,6 @@ impl Nemesis<'_> {
         fs::rename(copy, data)?;
         Ok("the data from before its last start was put back".to_owned())
     }
-
-    fn await_ready_or_end(&mut self, node: Node) -> io::Result<Start> {
-        let server = self.cluster.server_mut(node);
-        let start = wait::until(READY_WITHIN, || match server.process_mut().await_end(Duration::ZERO) {
-            Ok(None) => server.is_ready().then_some(Ok(Start::Ready)),
-            Ok(Some(status)) => Some(Ok(Start::Ended(status))),
-            Err(error) => Some(Err(error)),
-        });
-        start.unwrap_or(Ok(Start::Hangs))
-    }
-}
-
-/// Outcome of a start on damaged data.
-enum Start {
-    Ready,
-    Ended(ExitStatus),
-    Hangs,
 }
 
 /// Copies a directory. The zeros of the log's reserved space take no room in the copy.

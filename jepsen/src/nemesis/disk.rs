@@ -10,7 +10,7 @@ use std::{
 
 use spine_testbed::{
     ext4::{Ext4, Frozen},
-    process::{INJECTED, fail_flushes},
+    process::{INJECTED, Readiness, fail_flushes},
     wait,
 };
 
@@ -35,6 +35,7 @@ impl Nemesis<'_> {
         lasts: Duration,
     ) -> io::Result<FaultEffect> {
         let writing = self.ballast.write_to(&self.cluster.endpoints());
+        let leader = self.cluster.leader();
         let evidence = match fault {
             DiskFault::Full => self.fill_disk(node, lasts)?,
             DiskFault::Slow => self.stop_disk(node, SLOW_STOP, lasts)?,
@@ -44,8 +45,13 @@ impl Nemesis<'_> {
         };
         drop(writing);
         self.bring_back(&[node])?;
-        self.ballast.check(&self.cluster.endpoints());
-        Ok(FaultEffect::on(node, format!("{fault} of {node}"), evidence))
+        let mut effect = FaultEffect::on(node, format!("{fault} of {node}"), evidence);
+        // A slow follower keeps its contact to the leader, and a majority doesn't need it.
+        let has_followed = leader.is_some_and(|leader| leader != node) && self.cluster.leader() == leader;
+        if fault == DiskFault::Slow && has_followed && self.cluster.nodes().len() >= 3 {
+            effect.cut_off.clear();
+        }
+        Ok(effect)
     }
 
     pub(super) fn disk(&self, node: Node) -> io::Result<&Ext4> {
@@ -58,26 +64,33 @@ impl Nemesis<'_> {
         let before = complaints();
         let filler = self.disk(node)?.fill()?;
         let has_noticed = wait::until_true(NOTICED_WITHIN, || complaints() > before);
-        thread::sleep(lasts);
+        self.hold(&[node], lasts)?;
         drop(filler);
-        // A server that has run out of space just now needs a moment to end.
-        let ended = self.cluster.server_mut(node).process_mut().await_end(Duration::from_secs(1))?;
-        let outcome = ended
-            .map_or_else(|| "kept running".to_owned(), |status| self.judge_exit(node, status, &[NO_SPACE]));
+        // A server whose log has failed never writes to it again, however long it takes to end.
+        let outcome = match self.cluster.server_mut(node).await_writes_or_end(NOTICED_WITHIN)? {
+            Readiness::Ready => "kept running".to_owned(),
+            Readiness::Ended(status) => self.judge_exit(node, status, &[NO_SPACE]),
+            Readiness::TimedOut => {
+                self.incidents.push(format!("{node} neither writes nor ends after its disk was full"));
+                "stopped writing".to_owned()
+            }
+        };
         Ok(has_noticed.then(|| format!("{node} reported a full disk, and {outcome}")))
     }
 
     /// Stops the disk for `stop` at a time. The evidence is a log that stood still, and grew afterwards.
-    fn stop_disk(&self, node: Node, stop: Duration, lasts: Duration) -> io::Result<Option<String>> {
-        let (server, start) = (self.cluster.server(node), Instant::now());
+    fn stop_disk(&mut self, node: Node, stop: Duration, lasts: Duration) -> io::Result<Option<String>> {
+        let start = Instant::now();
         let mut stalls = Vec::new();
         while start.elapsed() < lasts {
             let _frozen = Frozen::freeze(self.disk(node)?.path())?;
-            thread::sleep(stop / 2);
+            self.hold(&[node], stop / 2)?;
+            let server = self.cluster.server(node);
             let before = server.log_bytes();
             thread::sleep(stop / 2);
             stalls.extend(before.filter(|_| before == server.log_bytes()));
         }
+        let server = self.cluster.server(node);
         let has_grown = |last: &&u64| wait::until_true(NOTICED_WITHIN, || server.log_bytes() > Some(**last));
         let evidence = format!("the log of {node} stood still {} times in stops of {stop:.1?}", stalls.len());
         Ok(stalls.last().filter(has_grown).map(|_| evidence))
@@ -86,7 +99,7 @@ impl Nemesis<'_> {
     fn refuse_writes(&mut self, node: Node, lasts: Duration) -> io::Result<Option<String>> {
         self.disk(node)?.abort()?;
         let ended = self.await_failure(node)?;
-        thread::sleep(lasts);
+        self.hold(&[node], lasts)?;
         self.disk(node)?.remount()?;
         Ok(ended)
     }
@@ -99,7 +112,7 @@ impl Nemesis<'_> {
             return Ok(None);
         }
         let ended = self.await_failure(node)?;
-        thread::sleep(lasts);
+        self.hold(&[node], lasts)?;
         Ok(ended)
     }
 

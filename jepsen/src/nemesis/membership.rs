@@ -14,7 +14,7 @@ use std::{
 use spine_client::{Client, Error, proto};
 use spine_testbed::wait::until_true;
 
-use super::{FaultEffect, Nemesis, list};
+use super::{FaultEffect, Nemesis, list, names};
 use crate::{
     net::Node,
     schedule::{MembershipChange, Target},
@@ -119,7 +119,7 @@ impl Nemesis<'_> {
         for node in nodes {
             self.cluster.server_mut(*node).change_peer_port();
         }
-        thread::sleep(lasts);
+        self.hold(nodes, lasts)?;
         self.bring_back(nodes)?;
         let places: Vec<String> =
             nodes.iter().map(|node| self.cluster.server(*node).peer().to_string()).collect();
@@ -146,6 +146,7 @@ impl Nemesis<'_> {
         self.cluster.server_mut(node).wipe()?;
         self.replaced.push(node);
         self.cluster.start_node(node)?;
+        self.inject_second(&[node])?;
         let mut killed = Vec::new();
         if kill && let Some(leader) = self.cluster.leader().filter(|leader| *leader != node) {
             self.end(&[leader])?;
@@ -199,7 +200,7 @@ impl Nemesis<'_> {
     pub(super) fn await_members(&mut self) -> io::Result<()> {
         let nodes = self.cluster.nodes();
         self.bring_back(&nodes)?;
-        let expected: Vec<String> = nodes.iter().map(Node::to_string).collect();
+        let expected = names(&nodes);
         let mut found = Vec::new();
         let is_so = until_true(VOTES_WITHIN, || {
             let asked = self.resolve(Target::Leader(nodes[0]));
@@ -247,7 +248,7 @@ impl Nemesis<'_> {
 
     /// Sends a change to a server, again if it is refused. Returns `None` if no attempt succeeded, or if the
     /// outcome is unknown.
-    fn ask<T>(&self, node: Node, call: &impl AsyncFn(&Client) -> Result<T, Error>) -> Option<T> {
+    pub(super) fn ask<T>(&self, node: Node, call: &impl AsyncFn(&Client) -> Result<T, Error>) -> Option<T> {
         for _ in 0..ATTEMPTS {
             match self.once(node, call) {
                 Ok(answer) => return Some(answer),

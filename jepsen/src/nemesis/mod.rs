@@ -7,8 +7,9 @@
 //!
 //! [`process`] kills and suspends processes, [`membership`] changes the members, [`partition`] drops packets,
 //! [`packets`] disturbs them, [`power`] cuts the power of disks, [`disk`] lets them fail, [`damage`] damages
-//! files, and [`wall_clock`] sets clocks. [`ballast`] writes data, so that a fault of a disk has something to
-//! destroy. [`compaction`] compacts the history of the keys.
+//! files, [`wall_clock`] sets clocks, [`snapshot`] lets a server fall behind, and [`upgrade`] changes
+//! releases. [`ballast`] writes data, so that a fault of a disk has something to destroy. [`pair`] injects a
+//! second fault while the first is active. [`compaction`] compacts the history of the keys.
 //!
 //! One blocking thread injects all faults, so they happen in one order, which can be recorded.
 
@@ -18,14 +19,17 @@ pub(crate) mod damage;
 mod disk;
 mod membership;
 mod packets;
+mod pair;
 mod partition;
 mod power;
 mod process;
+mod snapshot;
+mod upgrade;
 mod wall_clock;
 
 use std::{
     collections::BTreeSet,
-    io,
+    io, mem,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -36,6 +40,7 @@ use std::{
 
 use ballast::Ballast;
 use compaction::Compactor;
+use pair::Second;
 
 use crate::{
     clock::{Clock, Micros},
@@ -67,6 +72,7 @@ pub struct Nemesis<'a> {
     given_up: BTreeSet<Node>,
     /// Servers that have lost their data in the current fault.
     replaced: Vec<Node>,
+    second: Second,
 }
 
 /// Effect of a fault.
@@ -96,10 +102,11 @@ impl<'a> Nemesis<'a> {
             incidents: Vec::new(),
             given_up: BTreeSet::new(),
             replaced: Vec::new(),
+            second: Second::None,
         }
     }
 
-    /// Injects all faults of the schedule, one after another, as long as a majority of the servers comes
+    /// Injects all steps of the schedule, one after another, as long as a majority of the servers comes
     /// back. Passes each fault to `record` after its end. When this function returns, no fault is active any
     /// more, as far as this thread can ensure it.
     ///
@@ -118,12 +125,16 @@ impl<'a> Nemesis<'a> {
             if at + step.lasts > schedule.until || !self.wait_until(at, stop) {
                 break;
             }
-            let from = self.clock.now();
-            let effect = if compacts { self.make_and_compact(step)? } else { self.make(step)? };
-            let until = self.clock.now();
+            self.second = step.second.clone().map_or(Second::None, Second::Pending);
+            let first = self.inject(step, compacts)?;
             self.restart_ended_servers()?;
-            let fault = fault(step, effect, std::mem::take(&mut self.replaced), from, until);
-            record(&Fault { compactions: std::mem::take(&mut self.compactor.sent), ..fault });
+            self.ballast.check(&self.cluster.endpoints());
+            let replaced = names(&mem::take(&mut self.replaced));
+            let first = Fault { replaced, compactions: mem::take(&mut self.compactor.sent), ..first };
+            record(&first);
+            if let Second::Undone(second) = mem::replace(&mut self.second, Second::None) {
+                record(&pair::beside(*second, &first, &names(&self.cluster.nodes())));
+            }
             if self.has_lost_majority() {
                 break;
             }
@@ -137,7 +148,24 @@ impl<'a> Nemesis<'a> {
     /// failed.
     pub fn incidents(&mut self) -> Vec<String> {
         self.incidents.extend(self.ballast.losses());
-        std::mem::take(&mut self.incidents)
+        mem::take(&mut self.incidents)
+    }
+
+    /// Injects a fault, and undoes it. With `compacts`, the history is compacted meanwhile.
+    fn inject(&mut self, step: &ScheduledFault, compacts: bool) -> io::Result<Fault> {
+        let from = self.clock.now();
+        let effect = if compacts { self.make_and_compact(step)? } else { self.make(step)? };
+        Ok(Fault {
+            fault: step.action.kind().to_string(),
+            detail: effect.detail,
+            from,
+            until: self.clock.now(),
+            nodes: names(&effect.nodes),
+            cut_off: names(&effect.cut_off),
+            replaced: Vec::new(),
+            compactions: Vec::new(),
+            evidence: effect.evidence,
+        })
     }
 
     fn make(&mut self, step: &ScheduledFault) -> io::Result<FaultEffect> {
@@ -153,7 +181,7 @@ impl<'a> Nemesis<'a> {
                 self.pause(&[node], step.lasts)
             }
             Action::PauseAll => self.pause(&self.cluster.nodes(), step.lasts),
-            Action::Partition(shape) => Ok(self.partition(shape, step.lasts)),
+            Action::Partition(shape) => self.partition(shape, step.lasts),
             Action::PowerCut(target) => {
                 let node = self.resolve(*target);
                 self.cut_power(&[node], step.lasts)
@@ -163,21 +191,32 @@ impl<'a> Nemesis<'a> {
             Action::Members(change, kill) => self.change_members(*change, *kill, step.lasts),
             Action::Clock(target, seconds) => self.set_clock(self.resolve(*target), *seconds, step.lasts),
             Action::Packets(fault, target) => {
-                Ok(self.disturb(*fault, target.map(|target| self.resolve(target)), step.lasts))
+                self.disturb(*fault, target.map(|target| self.resolve(target)), step.lasts)
             }
             Action::Disk(fault, target) => self.fail_disk(*fault, self.resolve(*target), step.lasts),
             Action::Damage(damage, target) => self.damage(*damage, self.resolve(*target), step.lasts),
             // `make_and_compact` does the work.
             Action::Compact => {
-                thread::sleep(step.lasts);
+                self.hold(&[], step.lasts)?;
                 Ok(FaultEffect { detail: step.action.to_string(), ..FaultEffect::default() })
             }
             Action::Overload(target) => self.overload(self.resolve(*target), step.lasts),
+            Action::Drift(target, percent) => self.drift(self.resolve(*target), *percent, step.lasts),
+            Action::Snapshot(target, absence, killed) => {
+                self.outrun(self.resolve(*target), *absence, *killed)
+            }
+            Action::Roll(node, release) => self.roll(*node, *release, step.lasts),
+            Action::Finalize => Ok(self.finalize()),
         }
     }
 
+    /// Returns the server of a target. That of a second fault isn't the server of the first.
     fn resolve(&self, target: Target) -> Node {
-        target.resolve(&self.cluster.nodes(), self.cluster.leader())
+        let mut nodes = self.cluster.nodes();
+        if let Second::Active { spared } = &self.second {
+            nodes.retain(|node| !spared.contains(node));
+        }
+        target.resolve(&nodes, self.cluster.leader().filter(|leader| nodes.contains(leader)))
     }
 
     /// Starts the servers that don't run, and waits until they are ready. A server that doesn't become ready
@@ -240,31 +279,13 @@ impl<'a> Nemesis<'a> {
 /// Interval between two checks whether the schedule was ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-fn fault(
-    step: &ScheduledFault,
-    effect: FaultEffect,
-    replaced: Vec<Node>,
-    from: Micros,
-    until: Micros,
-) -> Fault {
-    let names = |nodes: Vec<Node>| nodes.iter().map(Node::to_string).collect();
-    Fault {
-        fault: step.action.kind().to_string(),
-        detail: effect.detail,
-        from,
-        until,
-        nodes: names(effect.nodes),
-        cut_off: names(effect.cut_off),
-        replaced: names(replaced),
-        compactions: Vec::new(),
-        evidence: effect.evidence,
-    }
+fn names(nodes: &[Node]) -> Vec<String> {
+    nodes.iter().map(Node::to_string).collect()
 }
 
 /// Lists the names of servers: `n1, n2`.
 fn list(nodes: &[Node]) -> String {
-    let names: Vec<String> = nodes.iter().map(Node::to_string).collect();
-    names.join(", ")
+    names(nodes).join(", ")
 }
 
 /// Joins the parts of the evidence. If one part is missing, there is no evidence.

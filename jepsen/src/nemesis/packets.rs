@@ -1,42 +1,53 @@
 //! Faults that delay, lose, duplicate and reorder the packets between servers.
 
-use std::{collections::BTreeSet, thread, time::Duration};
+use std::{collections::BTreeSet, io, time::Duration};
 
 use super::{FaultEffect, Nemesis, list};
 use crate::{
+    db::Cluster,
     net::{Counts, Link, Node, Partition},
     schedule::PacketFault,
 };
 
 impl Nemesis<'_> {
     /// Disturbs the packets between a server and its peers for a while; without one, all between servers.
-    pub(super) fn disturb(&mut self, fault: PacketFault, node: Option<Node>, lasts: Duration) -> FaultEffect {
+    pub(super) fn disturb(
+        &mut self,
+        fault: PacketFault,
+        node: Option<Node>,
+        lasts: Duration,
+    ) -> io::Result<FaultEffect> {
         let all = self.cluster.nodes();
         let nodes = node.map_or_else(|| all.clone(), |node| vec![node]);
         let directions: BTreeSet<_> =
             nodes.iter().flat_map(|node| Partition::Isolated(*node).directions(&all)).collect();
-        let has_leader = self.cluster.leader().is_none_or(|leader| nodes.contains(&leader));
-        let matrix = self.cluster.network().matrix();
+        let leads = |cluster: &Cluster| cluster.leader().is_none_or(|leader| nodes.contains(&leader));
+        let has_led = leads(self.cluster);
+        let matrix = self.cluster.network().matrix().clone();
         let affected =
             || -> u64 { directions.iter().map(|(from, to)| fault.affected(matrix.counts(*from, *to))).sum() };
         let before = affected();
+        let rules = matrix.save();
         matrix.set_links(directions.clone(), fault.link());
-        thread::sleep(lasts);
-        matrix.heal();
+        self.hold(&nodes, lasts)?;
+        let has_led = has_led || leads(self.cluster);
+        drop(rules);
         let count = affected() - before;
-        let may_lag = match fault {
-            // Over the links of a leader, every follower falls behind.
-            PacketFault::Delay(_) | PacketFault::Loss(_) if has_leader => all,
-            PacketFault::Delay(_) | PacketFault::Loss(_) => nodes.clone(),
+        let cut_off = match fault {
             // TCP hides these, so they excuse nothing.
             PacketFault::Duplication(_) | PacketFault::Reordering(_) => Vec::new(),
+            PacketFault::Delay(delay) if delay <= PacketFault::DELAY_SUPPORTED => Vec::new(),
+            // Over the links of a leader, every follower falls behind.
+            PacketFault::Delay(_) | PacketFault::Loss(_) if has_led => all,
+            PacketFault::Delay(_) | PacketFault::Loss(_) => nodes.clone(),
         };
-        FaultEffect {
+        Ok(FaultEffect {
             detail: format!("{fault} to and from {}", list(&nodes)),
-            nodes: may_lag.clone(),
-            cut_off: may_lag,
+            // No server ends or forgets anything.
+            nodes: Vec::new(),
+            cut_off,
             evidence: (count > 0).then(|| format!("{count} packets affected")),
-        }
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Faults that drop packets between servers.
 
 use std::{
-    thread,
+    io, thread,
     time::{Duration, Instant},
 };
 
@@ -13,11 +13,11 @@ use crate::{
 
 impl Nemesis<'_> {
     /// Cuts the directions of a partition for a while.
-    pub(super) fn partition(&mut self, shape: &PartitionShape, lasts: Duration) -> FaultEffect {
+    pub(super) fn partition(&mut self, shape: &PartitionShape, lasts: Duration) -> io::Result<FaultEffect> {
         let partition = self.named(shape);
         let nodes = self.cluster.nodes();
         let directions = partition.directions(&nodes);
-        let matrix = self.cluster.network().matrix();
+        let matrix = self.cluster.network().matrix().clone();
         let dropped_before = matrix.dropped(&directions);
         let (detail, period) = match shape {
             PartitionShape::Flapping(_, period) => {
@@ -28,19 +28,20 @@ impl Nemesis<'_> {
         let start = Instant::now();
         let left = || lasts.saturating_sub(start.elapsed());
         while !left().is_zero() {
+            let before = matrix.save();
             matrix.cut(directions.clone());
-            thread::sleep(period.min(left()));
-            matrix.heal();
+            self.hold(partition.node().as_slice(), period.min(left()))?;
+            drop(before);
             thread::sleep(period.min(left()));
         }
         let dropped = matrix.dropped(&directions) - dropped_before;
         let cut_off = cut_off(&directions, &nodes);
-        FaultEffect {
+        Ok(FaultEffect {
             detail,
             nodes: cut_off.clone(),
             cut_off,
             evidence: (dropped > 0).then(|| format!("{dropped} packets dropped")),
-        }
+        })
     }
 
     fn named(&self, shape: &PartitionShape) -> Partition {

@@ -1,6 +1,6 @@
 //! Faults that cut the power of disks.
 
-use std::{io, thread, time::Duration};
+use std::{io, time::Duration};
 
 use spine_testbed::wait;
 
@@ -26,13 +26,12 @@ impl Nemesis<'_> {
         // A server that noticed the power cut has already ended, as it should.
         self.end(nodes)?;
         writing.end();
-        thread::sleep(lasts);
+        self.hold(nodes, lasts)?;
         for node in nodes {
             self.disk(*node)?.remount()?;
         }
         self.bring_back(nodes)?;
         drop(writing);
-        self.ballast.check(&self.cluster.endpoints());
         Ok(FaultEffect {
             detail: format!("cut the power of {}", list(nodes)),
             nodes: nodes.to_vec(),

@@ -22,7 +22,7 @@ impl Nemesis<'_> {
     /// Kills these servers at once, and starts them again after a while.
     pub(super) fn kill(&mut self, nodes: &[Node], lasts: Duration) -> io::Result<FaultEffect> {
         let evidence = self.end(nodes)?;
-        thread::sleep(lasts);
+        self.hold(nodes, lasts)?;
         self.bring_back(nodes)?;
         Ok(FaultEffect {
             detail: format!("kill {}", list(nodes)),
@@ -58,7 +58,7 @@ impl Nemesis<'_> {
         if !in_order {
             self.incidents.push(format!("{node} was asked to end, and ended with {ended:?}"));
         }
-        thread::sleep(lasts);
+        self.hold(&[node], lasts)?;
         self.bring_back(&[node])?;
         let what = if led { ", which led, " } else { " " };
         Ok(FaultEffect {
@@ -93,7 +93,6 @@ impl Nemesis<'_> {
             thread::sleep(OVERLOADED_RUNS);
         }
         drop(writing);
-        self.ballast.check(&self.cluster.endpoints());
         let evidence = (waits > 0).then(|| format!("{node} waited {waits} times for {OVERLOADED_WAITS:?}"));
         Ok(FaultEffect::on(node, format!("overload {node}"), evidence))
     }
@@ -119,7 +118,7 @@ impl Nemesis<'_> {
         for node in nodes {
             self.cluster.server(*node).process().signal(Signal::STOP)?;
         }
-        thread::sleep(lasts);
+        self.hold(nodes, lasts)?;
         let mut evidence = Vec::new();
         for node in nodes {
             let process = self.cluster.server(*node).process();

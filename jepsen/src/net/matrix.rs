@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     sync::Arc,
     time::Duration,
 };
@@ -58,10 +59,33 @@ struct MatrixState {
     counts: BTreeMap<Direction, Counts>,
 }
 
+/// Rules of an earlier time. Dropping them puts them in force again.
+#[derive(Debug)]
+#[must_use]
+pub struct SavedRules {
+    matrix: Matrix,
+    cut: BTreeSet<Direction>,
+    links: BTreeMap<Direction, Link>,
+}
+
+impl Drop for SavedRules {
+    fn drop(&mut self) {
+        let mut state = self.matrix.0.lock();
+        state.cut = mem::take(&mut self.cut);
+        state.links = mem::take(&mut self.links);
+    }
+}
+
 impl Matrix {
-    /// Cuts exactly these directions, also for packets in transit. All other directions are open.
+    /// Cuts these directions, also for packets in transit.
     pub fn cut(&self, directions: BTreeSet<Direction>) {
-        self.0.lock().cut = directions;
+        self.0.lock().cut.extend(directions);
+    }
+
+    /// Returns the present cuts, delays and losses, to which the matrix returns when they are dropped.
+    pub fn save(&self) -> SavedRules {
+        let state = self.0.lock();
+        SavedRules { matrix: self.clone(), cut: state.cut.clone(), links: state.links.clone() }
     }
 
     /// Removes all cuts, delays and losses.
@@ -71,10 +95,18 @@ impl Matrix {
         state.links.clear();
     }
 
-    /// Sets the treatment of packets in these directions.
+    /// Sets the treatment of packets in these directions. What is worse already stays so.
     pub fn set_links(&self, directions: impl IntoIterator<Item = Direction>, link: Link) {
         let mut state = self.0.lock();
-        state.links.extend(directions.into_iter().map(|direction| (direction, link)));
+        for direction in directions {
+            let old = state.links.entry(direction).or_default();
+            *old = Link {
+                delay: old.delay.max(link.delay),
+                jitter: old.jitter.max(link.jitter),
+                loss: old.loss.max(link.loss),
+                duplication: old.duplication.max(link.duplication),
+            };
+        }
     }
 
     /// Returns the packet counts of a direction since the start.
@@ -143,6 +175,19 @@ mod tests {
         assert_eq!(matrix.dropped(&BTreeSet::from([(A, B), (B, A)])), 2);
         matrix.heal();
         assert!(matrix.admit((A, B)).is_some());
+    }
+
+    #[test]
+    fn a_second_fault_adds_to_the_first_and_leaves_it_in_force() {
+        let matrix = Matrix::default();
+        let slow = Link { delay: Duration::from_millis(20), ..Link::default() };
+        matrix.set_links([(A, B)], slow);
+        let saved = matrix.save();
+        matrix.set_links([(A, B)], Link { loss: 0.5, ..Link::default() });
+        matrix.cut(BTreeSet::from([(B, A)]));
+        assert_eq!([(A, B), (B, A)].map(|way| matrix.admit(way)), [Some(Link { loss: 0.5, ..slow }), None]);
+        drop(saved);
+        assert_eq!([(A, B), (B, A)].map(|way| matrix.admit(way)), [Some(slow), Some(Link::default())]);
     }
 
     #[test]

@@ -28,6 +28,16 @@ pub enum Partition {
 }
 
 impl Partition {
+    /// Returns the server that it cuts off, if it aims at one.
+    pub fn node(&self) -> Option<Node> {
+        match self {
+            Self::Isolated(node) | Self::Mute(node) | Self::Deaf(node) | Self::Unreachable(node) => {
+                Some(*node)
+            }
+            Self::Halves(_) | Self::Bridge(_) | Self::Ring => None,
+        }
+    }
+
     /// Returns the directions that it cuts between these servers.
     pub fn directions(&self, nodes: &[Node]) -> BTreeSet<Direction> {
         let is_cut = |from: Node, to: Node| match self {

@@ -17,15 +17,17 @@ pub enum Target {
 }
 
 impl Target {
-    /// Returns the affected one of `nodes`, given the current leader.
+    /// Returns the affected one of `nodes`, given their current leader. If the target's server isn't among
+    /// them, the next one takes its place.
     pub fn resolve(self, nodes: &[Node], leader: Option<Node>) -> Node {
+        let first_from = |node: Node, except: Option<Node>| {
+            let mut candidates = nodes.iter().copied().filter(|other| Some(*other) != except);
+            candidates.clone().find(|other| *other >= node).or_else(|| candidates.next()).unwrap_or(node)
+        };
         match self {
-            Self::Leader(node) => leader.unwrap_or(node),
-            Self::Follower(node) if Some(node) == leader => {
-                let place = nodes.iter().position(|other| *other == node).unwrap_or_default();
-                nodes[(place + 1) % nodes.len()]
-            }
-            Self::Follower(node) | Self::Node(node) => node,
+            Self::Leader(node) => leader.unwrap_or_else(|| first_from(node, None)),
+            Self::Follower(node) => first_from(node, leader),
+            Self::Node(node) => first_from(node, None),
         }
     }
 }
@@ -91,6 +93,11 @@ pub enum PacketFault {
     Reordering(Duration),
 }
 
+impl PacketFault {
+    /// Longest delay that the servers' default timing is made for: half of its round trip.
+    pub const DELAY_SUPPORTED: Duration = Duration::from_millis(25);
+}
+
 /// Failure of the disk under a running server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
@@ -117,6 +124,35 @@ pub enum Damage {
     OldCopy,
 }
 
+/// Way in which a server is kept from the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absence {
+    /// It is killed.
+    Killed,
+    /// It is suspended.
+    Paused,
+    /// It is cut off from its peers.
+    Isolated,
+}
+
+/// End of the transfer of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferEnd {
+    /// The leader, which sends it.
+    Sender,
+    /// The server that was away.
+    Receiver,
+}
+
+/// Release that a server runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// The release from which the cluster is upgraded.
+    Previous,
+    /// The binary under test.
+    Current,
+}
+
 /// Fault that a step injects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -137,7 +173,7 @@ pub enum Action {
     /// The power of all disks is cut at once.
     PowerCutAll,
     /// The server's wall clock is wrong by this many seconds until the end of the step.
-    Clock(Target, i64),
+    Clock(Target, i32),
     /// The server is shut down, and started again at the end of the step.
     Restart(Target),
     /// The members change. If the flag is true, the leader is killed while a server joins.
@@ -152,6 +188,14 @@ pub enum Action {
     Compact,
     /// The server is suspended for most of the time, while large values are written.
     Overload(Target),
+    /// The server's wall clock runs at this rate, in percent, and is set right at the end of the step.
+    Drift(Target, u8),
+    /// The server is away until it needs a snapshot. One end of the transfer may be killed.
+    Snapshot(Target, Absence, Option<TransferEnd>),
+    /// The server is shut down, and started with this release at the end of the step.
+    Roll(Node, Release),
+    /// The upgrade is made final.
+    Finalize,
 }
 
 impl Action {
@@ -180,6 +224,9 @@ impl Action {
             Self::Damage(Damage::OldCopy, _) => FaultKind::OldCopy,
             Self::Compact => FaultKind::Compaction,
             Self::Overload(_) => FaultKind::Overload,
+            Self::Drift(..) => FaultKind::Drift,
+            Self::Snapshot(..) => FaultKind::Snapshot,
+            Self::Roll(..) | Self::Finalize => FaultKind::Upgrade,
         }
     }
 }
@@ -230,6 +277,25 @@ impl fmt::Display for Damage {
     }
 }
 
+impl fmt::Display for Absence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Killed => "kill",
+            Self::Paused => "pause",
+            Self::Isolated => "isolate",
+        })
+    }
+}
+
+impl fmt::Display for Release {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Previous => "the previous release",
+            Self::Current => "this release",
+        })
+    }
+}
+
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -269,6 +335,17 @@ impl fmt::Display for Action {
             Self::Damage(damage, target) => write!(f, "{damage} of {target}"),
             Self::Compact => f.write_str("compact the history again and again"),
             Self::Overload(target) => write!(f, "overload {target}"),
+            Self::Drift(target, percent) => write!(f, "let the wall clock of {target} run at {percent} %"),
+            Self::Snapshot(target, absence, killed) => {
+                let then = match killed {
+                    None => "",
+                    Some(TransferEnd::Sender) => ", and kill its sender",
+                    Some(TransferEnd::Receiver) => ", and kill its receiver",
+                };
+                write!(f, "{absence} {target} until it needs a snapshot{then}")
+            }
+            Self::Roll(node, release) => write!(f, "restart {node} with {release}"),
+            Self::Finalize => f.write_str("make the upgrade final"),
         }
     }
 }

@@ -49,11 +49,17 @@ pub enum FaultKind {
     Compaction,
     /// A server gets a fifth of the time, under more writes.
     Overload,
+    /// The wall clock of a server runs fast or slow.
+    Drift,
+    /// A server is away until it needs a snapshot.
+    Snapshot,
+    /// The servers are upgraded from the previous release, taken back, and upgraded again.
+    Upgrade,
 }
 
 impl FaultKind {
     /// All kinds of faults.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 25] = [
         Self::Kill,
         Self::Pause,
         Self::Partition,
@@ -76,6 +82,9 @@ impl FaultKind {
         Self::OldCopy,
         Self::Compaction,
         Self::Overload,
+        Self::Drift,
+        Self::Snapshot,
+        Self::Upgrade,
     ];
 
     /// Returns the name of the kind.
@@ -103,7 +112,15 @@ impl FaultKind {
             Self::OldCopy => "old_copy",
             Self::Compaction => "compaction",
             Self::Overload => "overload",
+            Self::Drift => "drift",
+            Self::Snapshot => "snapshot",
+            Self::Upgrade => "upgrade",
         }
+    }
+
+    /// Returns whether each server needs a wall clock of its own.
+    pub const fn needs_clocks(self) -> bool {
+        matches!(self, Self::Clock | Self::Drift)
     }
 
     /// Returns whether each server needs a disk of its own.

@@ -32,6 +32,17 @@ pub struct Process {
     searched: usize,
 }
 
+/// Result of [`Process::await_ready_or_end`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Readiness {
+    /// The process is ready.
+    Ready,
+    /// It has ended.
+    Ended(ExitStatus),
+    /// It runs, but isn't ready.
+    TimedOut,
+}
+
 impl Process {
     /// Creates a program without starting it. `name` appears in messages, and `log` is the file for its
     /// output.
@@ -72,19 +83,31 @@ impl Process {
     ///
     /// # Errors
     /// The process has ended, or isn't ready in time. The error has the end of its output.
-    pub fn await_ready(
+    pub fn await_ready(&mut self, within: Duration, is_ready: impl FnMut() -> bool) -> io::Result<Duration> {
+        let start = Instant::now();
+        let why = match self.await_ready_or_end(within, is_ready)? {
+            Readiness::Ready => return Ok(start.elapsed()),
+            Readiness::Ended(status) => format!("ended with {status}"),
+            Readiness::TimedOut => format!("isn't ready within {within:?}"),
+        };
+        Err(io::Error::other(format!("{} {why}:\n{}", self.name, self.last_output())))
+    }
+
+    /// Waits until `is_ready` returns true, or the process has ended.
+    ///
+    /// # Errors
+    /// The status of the process can't be read.
+    pub fn await_ready_or_end(
         &mut self,
         within: Duration,
         mut is_ready: impl FnMut() -> bool,
-    ) -> io::Result<Duration> {
-        let start = Instant::now();
-        let ready = wait::until_precisely(within, || match self.await_end(Duration::ZERO) {
-            Ok(None) => is_ready().then(|| Ok(start.elapsed())),
-            Ok(Some(status)) => Some(Err(format!("ended with {status}"))),
-            Err(error) => Some(Err(error.to_string())),
+    ) -> io::Result<Readiness> {
+        let found = wait::until_precisely(within, || match self.await_end(Duration::ZERO) {
+            Ok(None) => is_ready().then_some(Ok(Readiness::Ready)),
+            Ok(Some(status)) => Some(Ok(Readiness::Ended(status))),
+            Err(error) => Some(Err(error)),
         });
-        let ready = ready.unwrap_or_else(|| Err(format!("isn't ready within {within:?}")));
-        ready.map_err(|why| io::Error::other(format!("{} {why}:\n{}", self.name, self.last_output())))
+        found.unwrap_or(Ok(Readiness::TimedOut))
     }
 
     /// Waits until the process has ended by itself or after a signal. Returns `None` if it still runs, or
