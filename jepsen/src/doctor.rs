@@ -222,13 +222,14 @@ fn drift(scratch: &Path) -> io::Result<String> {
     let clock = FakeClock::new(scratch.path().join("clock"))?;
     clock.drift(10.0, Duration::ZERO)?;
     // One process reads both clocks, because each new one begins with the right time.
-    let script = "read from _ </proc/uptime; SECONDS=0; sleep 10; shown=$SECONDS; read to _ </proc/uptime; \
-                  echo $from $to $shown";
-    let output = Command::new("bash").args(["-c", script]).envs(clock.environment()).output()?;
+    let script = r#"sub up { open my $f, "</proc/uptime"; <$f> + 0 }
+                    $from = up; $start = time; sleep 10; $shown = time - $start;
+                    print "$from ", up, " $shown""#;
+    let output = Command::new("perl").args(["-e", script]).envs(clock.environment()).output()?;
     let said = String::from_utf8_lossy(&output.stdout);
     let times: Vec<f64> = said.split_whitespace().filter_map(|word| word.parse().ok()).collect();
     let &[from, to, shown] = times.as_slice() else {
-        return Err(io::Error::other("bash fails under libfaketime"));
+        return Err(io::Error::other("perl fails under libfaketime"));
     };
     require(shown > 2.0 * (to - from), "the clock doesn't run fast")?;
     Ok(format!("{shown} s passed in {:.1} s", to - from))
