@@ -56,6 +56,11 @@ impl Access {
         Self { ca: self.ca.clone(), secret: Some(secret.into()) }
     }
 
+    /// The same access without a credential.
+    pub fn anonymous(&self) -> Self {
+        Self { ca: self.ca.clone(), secret: None }
+    }
+
     /// Returns the credential.
     pub fn secret(&self) -> Option<&str> {
         self.secret.as_deref()

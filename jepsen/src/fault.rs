@@ -45,6 +45,14 @@ pub struct Compaction {
 }
 
 impl Fault {
+    /// Kind of the steps that replace the sealing key. The checkers allow for their restarts as for faults.
+    pub const ROTATION: &str = "seal_rotation";
+
+    /// Returns whether it is one of the faults that the run has asked for.
+    pub fn is_requested(&self) -> bool {
+        self.fault != Self::ROTATION
+    }
+
     /// Returns the deadline for an action that started at `at` and takes at most `bound` in a cluster without
     /// faults. A fault during the action, or shortly before it, restarts the time limit once the cluster has
     /// had `settle` to recover.

@@ -121,12 +121,15 @@ fn row(
     let proves = ok > 0 || workload == Workload::Cluster;
     let (verdict, why) = verdict(conditions, proves, faults, findings);
     let changes = changes(operations);
+    let requested = || faults.iter().filter(|fault| fault.is_requested());
     let is_busy = match workload {
         Workload::Register
         | Workload::Set
         | Workload::Watch
         | Workload::Append
         | Workload::Backup
+        | Workload::Secrets
+        | Workload::Tenants
         | Workload::Revocation => true,
         Workload::Catalog
         | Workload::Outage
@@ -145,8 +148,8 @@ fn row(
         ok,
         failed: count(Operation::failed),
         unknown: count(Operation::is_unknown),
-        faults: faults.len(),
-        bitten: faults.iter().filter(|fault| fault.evidence.is_some()).count(),
+        faults: requested().count(),
+        bitten: requested().filter(|fault| fault.evidence.is_some()).count(),
         p99_ms: p99(operations).as_secs_f64() * 1_000.0,
         gap_s: is_busy.then(|| gap(&changes).as_secs_f64()),
         recover_s: is_busy.then(|| recovery(&changes, faults).as_secs_f64()),

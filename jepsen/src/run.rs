@@ -132,6 +132,7 @@ pub enum Error {
 /// # Errors
 /// The harness itself failed, or the cluster did not start. The run then proves nothing.
 pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
+    check_workloads(plan).map_err(io::Error::other)?;
     fs::create_dir_all(&plan.directory)?;
     let schedule = plan.schedule();
     let mut record = RunRecord {
@@ -174,6 +175,19 @@ pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
         remove_data(plan)?;
     }
     Ok(rows)
+}
+
+/// Refuses workloads that can't run in the shape of the plan, or with each other.
+fn check_workloads(plan: &RunPlan) -> Result<(), String> {
+    let has = |workload| plan.workloads.contains(&workload);
+    let secure = [Workload::Secrets, Workload::Tenants].into_iter().find(|workload| has(*workload));
+    if let Some(workload) = secure.filter(|_| plan.shape != Shape::Production) {
+        return Err(format!("the workload {workload} needs a secure cluster: add --shape production"));
+    }
+    if has(Workload::Secrets) && has(Workload::Backup) {
+        return Err("backup restores with the sealing key that secrets replaces: run them apart".to_owned());
+    }
+    Ok(())
 }
 
 /// Removes the servers' data and the snapshots. They are large, and of use only if something went wrong. Logs
@@ -252,6 +266,9 @@ fn run_workloads(
     let has_mesh = plan.workloads.contains(&Workload::Mesh);
     let sidecars = has_mesh.then(|| runtime.block_on(Sidecars::start(&endpoints, &plan.directory)));
     let sidecars = sidecars.transpose()?;
+    if plan.workloads.contains(&Workload::Tenants) {
+        runtime.block_on(workload::create_tenants(&endpoints))?;
+    }
     let clock = Clock::start();
     let recorder = Recorder::create(&plan.directory.join("history.jsonl"), clock)?;
     let (context, stop) =
@@ -266,6 +283,9 @@ fn run_workloads(
     let mut incidents = Vec::new();
     if let Some(cluster) = cluster {
         let mut nemesis = Nemesis::new(cluster, clock);
+        if plan.workloads.contains(&Workload::Secrets) {
+            nemesis.rotate_sealing_key(recorder.clone());
+        }
         let played = nemesis.play(schedule, &StopFaults::default(), |fault| faults.record(fault));
         incidents = nemesis.incidents();
         played?;

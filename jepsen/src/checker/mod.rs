@@ -25,6 +25,8 @@
 //! * [`revocation`]: a revoked credential writes nothing.
 //! * [`mesh`]: no request through sidecars fails that a direct call would have served.
 //! * [`mirror`]: the owner of a mirrored key never loses it, and the copies catch up.
+//! * [`secrets`]: secrets stay readable through rotations of the sealing key, and are in no file.
+//! * [`tenants`]: others can neither read nor change the things of a tenant.
 //! * [`hosts`]: on hosts with agents living instances are listed, dead ones are not, and maintenance holds.
 //! * [`cluster`]: terms and indexes never fall, and the cluster recovers from all faults.
 
@@ -49,7 +51,9 @@ pub mod order;
 mod outage;
 pub mod register;
 pub mod revocation;
+pub mod secrets;
 pub mod set;
+pub mod tenants;
 pub mod watch;
 
 use std::{collections::BTreeMap, fmt, time::Duration};
@@ -177,6 +181,8 @@ pub fn check(
             Workload::Revocation => revocation::check(history),
             Workload::Mesh => mesh::check(history, context),
             Workload::Mirror => mirror::check(history, context),
+            Workload::Secrets => secrets::check(history, context),
+            Workload::Tenants => tenants::check(history),
             Workload::Hosts => hosts::check(history, context),
             Workload::Cluster => cluster::check(history, histories, context),
         };

@@ -72,7 +72,8 @@ impl Consul {
             Call::Passing { service, stale } => self.passing(service, *stale).await,
             Call::Transact(transaction) => self.transact(transaction).await,
             Call::RevokeCredential { credential, .. } => self.delete_token(credential).await,
-            Call::Mesh { .. } | Call::Hosts { .. } => {
+            Call::Secret { name, action } => self.secret(name, action).await,
+            Call::Mesh { .. } | Call::Hosts { .. } | Call::Tenant(_) => {
                 Err(Failure::Fail("the workload sends this itself".to_owned()))
             }
             Call::Save { .. } => {

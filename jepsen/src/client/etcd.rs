@@ -81,6 +81,8 @@ impl Etcd {
             | Call::RevokeCredential { .. }
             | Call::Mesh { .. }
             | Call::Hosts { .. }
+            | Call::Secret { .. }
+            | Call::Tenant(_)
             | Call::Save { .. } => Err(Failure::Fail("etcd's API has no such call".to_owned())),
         }
     }

@@ -43,7 +43,7 @@ impl Native {
                 Err(error) if is_gone(&error) => Ok(Response::Lives { alive: false }),
                 // The client library may retry a renewal, so it reports that a failed one had no effect. But
                 // each attempt may have renewed the lease.
-                Err(error) => Err(Failure::Unknown(error.to_string())),
+                Err(error) => Err(Failure::Unknown(Failure::from(error).into_text())),
             },
             Call::Revoke { lease } => match self.client().lease.revoke(id(lease)?).await {
                 Ok(answer) => Ok(written(true, Some(answer.index))),

@@ -7,6 +7,8 @@ mod dns;
 mod etcd;
 mod lease;
 mod native;
+mod secret;
+mod tenant;
 mod transact;
 
 use std::time::Duration;
@@ -18,11 +20,14 @@ pub(crate) use self::{
     etcd::{Etcd, EtcdWatch, LARGE_MARK, WatchMessage, WatchOptions},
     lease::uuid,
     native::{row, text},
+    tenant::{Case, Names, TABLE, TenantClients, Thing},
 };
 pub use self::{consul::Consul, native::Native};
 use crate::{
     endpoint::Endpoint,
-    history::{Call, Dialect, HostAction, MeshAction, Process, Recorder, Response, Workload},
+    history::{
+        Call, Dialect, Effect, HostAction, MeshAction, Process, Recorder, Response, SecretAction, Workload,
+    },
 };
 
 /// Deadline of a call. The servers' own deadline is 5 s, so the history records their response, and not a
@@ -127,6 +132,11 @@ impl Call {
             Self::Transact(transaction) => transaction.is_read(),
             Self::Mesh { action } => matches!(action, MeshAction::Proxied | MeshAction::Direct),
             Self::Hosts { action } => matches!(action, HostAction::Lookup { .. } | HostAction::Catalog),
+            Self::Secret { action, .. } => matches!(action, SecretAction::Get { .. }),
+            // A write to the things of another tenant must change nothing either.
+            Self::Tenant(call) => {
+                matches!(call.effect, Effect::Read | Effect::Watch) || call.sender != call.owner
+            }
             Self::Write { .. }
             | Self::Cas { .. }
             | Self::Delete { .. }

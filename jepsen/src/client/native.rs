@@ -9,7 +9,7 @@ use spine_client::{
 };
 use tonic::transport::Channel;
 
-use super::{Failure, member_key, members};
+use super::{DEADLINE, Failure, member_key, members};
 use crate::{
     access::Access,
     history::{Call, Expect, Response, Row},
@@ -36,6 +36,13 @@ impl Native {
         let stale = fresh.stale();
         let channel = access.grpc(address).connect_timeout(CONNECT_WITHIN).connect_lazy();
         Self { fresh, stale, address, access: access.clone(), channel }
+    }
+
+    /// The same client, but its writes open no request session.
+    pub(super) fn without_sessions(self) -> Self {
+        let builder = self.access.native(&self.address.to_string()).deadline(DEADLINE).wait_for_server(false);
+        let fresh = builder.exactly_once(false).build().expect("a socket address is an address");
+        Self { stale: fresh.stale(), fresh, ..self }
     }
 
     /// Returns the client with linearizable reads.
@@ -94,7 +101,8 @@ impl Native {
             }
             Call::Transact(transaction) => self.transact(transaction).await,
             Call::RevokeCredential { credential, .. } => self.revoke_grant(credential).await,
-            Call::Mesh { .. } | Call::Hosts { .. } => {
+            Call::Secret { name, action } => self.secret(name, action).await,
+            Call::Mesh { .. } | Call::Hosts { .. } | Call::Tenant(_) => {
                 Err(Failure::Fail("the workload sends this itself".to_owned()))
             }
             Call::Save { file, stale } => self.save(file, *stale).await,
@@ -173,7 +181,11 @@ impl Native {
 /// was written". The checkers find out whether that is true.
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        if error.is_not_applied() { Self::Fail(error.to_string()) } else { Self::Unknown(error.to_string()) }
+        match error {
+            Error::Refused(refusal) => Self::Fail(format!("{}: {refusal}", refusal.code)),
+            _ if error.is_not_applied() => Self::Fail(error.to_string()),
+            _ => Self::Unknown(error.to_string()),
+        }
     }
 }
 

@@ -10,6 +10,8 @@ use super::{
     dialect::Dialect,
     hosts::{CatalogRow, HostAction},
     mirror::MirrorEvent,
+    secrets::SecretAction,
+    tenants::{Tenant, TenantCall},
     transaction::Transaction,
 };
 use crate::clock::Micros;
@@ -54,11 +56,15 @@ pub enum Workload {
     /// Services on hosts with agents. Runs alone, with faults of its own.
     #[value(skip)]
     Hosts,
+    /// Writes and reads of secrets, while the sealing key is replaced.
+    Secrets,
+    /// Requests about the things of one tenant, by another tenant and without a credential.
+    Tenants,
 }
 
 impl Workload {
     /// Returns whether the workload runs through the dialects that a run selects. The others always use the
-    /// native API and Consul's.
+    /// native API and Consul's, and `tenants` etcd's too.
     pub fn has_all_dialects(self) -> bool {
         match self {
             Self::Register
@@ -69,7 +75,14 @@ impl Workload {
             | Self::Lease
             | Self::Mirror
             | Self::Revocation => true,
-            Self::Catalog | Self::Outage | Self::Backup | Self::Mesh | Self::Cluster | Self::Hosts => false,
+            Self::Catalog
+            | Self::Outage
+            | Self::Backup
+            | Self::Mesh
+            | Self::Cluster
+            | Self::Hosts
+            | Self::Secrets
+            | Self::Tenants => false,
         }
     }
 
@@ -90,6 +103,8 @@ impl Workload {
             Self::Mesh => "mesh",
             Self::Cluster => "cluster",
             Self::Hosts => "hosts",
+            Self::Secrets => "secrets",
+            Self::Tenants => "tenants",
         }
     }
 }
@@ -339,6 +354,15 @@ pub enum Call {
         /// The action.
         action: HostAction,
     },
+    /// Write or read a secret.
+    Secret {
+        /// The secret.
+        name: String,
+        /// The action.
+        action: SecretAction,
+    },
+    /// Send a request about the things of a tenant.
+    Tenant(TenantCall),
     /// Save a snapshot of the whole state in a file.
     Save {
         /// The file.
@@ -469,6 +493,13 @@ pub enum Response {
         fence: Option<u64>,
         /// Index of the acquisition.
         index: Option<u64>,
+    },
+    /// Response to a request about the things of a tenant.
+    Marked {
+        /// False if it says that nothing was found or changed.
+        done: bool,
+        /// Tenants whose markers it contains.
+        markers: Vec<Tenant>,
     },
     /// Response to a request for a snapshot.
     Saved {
@@ -607,6 +638,20 @@ pub enum Observation {
     Mirror {
         /// The event.
         event: MirrorEvent,
+    },
+    /// End of a rotation of the sealing key: no server has the old key any more.
+    SealRotated {
+        /// Start of its first step.
+        began: Micros,
+    },
+    /// Restart of a server with the right sealing keys, after a fault has damaged their files.
+    SealKeyRestored,
+    /// Search in all files of the run, except the history. The paths begin in the run's directory.
+    Searched {
+        /// Files with the value of a secret.
+        values: Vec<String>,
+        /// Files with the name of a secret.
+        names: Vec<String>,
     },
     /// End of a host for good, with its agent and its instances.
     HostLost,

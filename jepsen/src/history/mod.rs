@@ -14,6 +14,8 @@ mod hosts;
 mod line;
 mod mirror;
 mod read;
+mod secrets;
+mod tenants;
 mod transaction;
 mod write;
 
@@ -27,6 +29,8 @@ pub use self::{
     },
     mirror::{Disturbance, KEY_MIRRORED, MirrorEvent, OLD_REGISTRY, Side},
     read::{History, ObservationRecord, Operation, Outcome, ReadError},
+    secrets::SecretAction,
+    tenants::{Effect, Tenant, TenantCall},
     transaction::{ConflictCheck, Step, Transaction},
     write::{Invocation, Recorder},
 };

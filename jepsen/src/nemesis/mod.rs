@@ -9,7 +9,8 @@
 //! [`packets`] disturbs them, [`power`] cuts the power of disks, [`disk`] lets them fail, [`damage`] damages
 //! files, [`wall_clock`] sets clocks, [`snapshot`] lets a server fall behind, and [`upgrade`] changes
 //! releases. [`ballast`] writes data, so that a fault of a disk has something to destroy. [`pair`] injects a
-//! second fault while the first is active. [`compaction`] compacts the history of the keys.
+//! second fault while the first is active. [`compaction`] compacts the history of the keys, and [`seal`]
+//! replaces the sealing key between the faults.
 //!
 //! One blocking thread injects all faults, so they happen in one order, which can be recorded.
 
@@ -25,6 +26,7 @@ mod power;
 mod process;
 mod snapshot;
 mod upgrade;
+mod seal;
 mod wall_clock;
 
 use std::{
@@ -73,6 +75,7 @@ pub struct Nemesis<'a> {
     /// Servers that have lost their data in the current fault.
     replaced: Vec<Node>,
     second: Second,
+    rotations: Option<seal::Rotations>,
 }
 
 /// Effect of a fault.
@@ -103,6 +106,7 @@ impl<'a> Nemesis<'a> {
             given_up: BTreeSet::new(),
             replaced: Vec::new(),
             second: Second::None,
+            rotations: None,
         }
     }
 
@@ -122,7 +126,11 @@ impl<'a> Nemesis<'a> {
         let mut free = Duration::ZERO;
         for step in &schedule.steps {
             let at = step.at.max(free);
-            if at + step.lasts > schedule.until || !self.wait_until(at, stop) {
+            if at + step.lasts > schedule.until {
+                break;
+            }
+            self.rotate_until(at, &mut record)?;
+            if !self.wait_until(at, stop) {
                 break;
             }
             self.second = step.second.clone().map_or(Second::None, Second::Pending);
@@ -140,7 +148,7 @@ impl<'a> Nemesis<'a> {
             }
             free = self.now() + QUIET_MIN;
         }
-        Ok(())
+        self.finish_rotation(&mut record)
     }
 
     /// Returns the failures that no fault explains: servers that ended by themselves, panicked or didn't come

@@ -20,8 +20,10 @@ mod plant_keys;
 mod plant_watch;
 mod revocation;
 mod script;
+mod secrets;
 mod simulate;
 mod store;
+mod tenants;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -358,6 +360,8 @@ const CHECKER_TESTS: &[CheckerTest] = &[
         ],
     },
     mirror::CHECKER_TEST,
+    secrets::CHECKER_TEST,
+    tenants::CHECKER_TEST,
     CheckerTest {
         name: "hosts",
         good: hosts::good,

@@ -71,6 +71,8 @@ impl Store {
             | Call::RevokeCredential { .. }
             | Call::Mesh { .. }
             | Call::Hosts { .. }
+            | Call::Secret { .. }
+            | Call::Tenant(_)
             | Call::Save { .. } => unreachable!("made without the store"),
         }
     }

@@ -17,8 +17,10 @@ mod outage;
 mod owned_lease;
 mod register;
 mod revocation;
+mod secrets;
 mod set;
 mod sidecars;
+mod tenants;
 mod watch;
 
 use std::{net::IpAddr, path::Path, sync::Arc, time::Duration};
@@ -32,6 +34,7 @@ pub use self::{
     cluster::{await_caught_up, await_same_content},
     mirror::{Migration, OLD_DATA},
     sidecars::Sidecars,
+    tenants::create_tenants,
 };
 use crate::{
     access::Access,
@@ -137,7 +140,7 @@ impl Context {
     fn agents(&self, workload: Workload) -> Vec<NodeClient> {
         // An agent answers other calls for its host, or from its cache.
         let is_on_keys = matches!(workload, Workload::Register | Workload::Set | Workload::Append);
-        if !is_on_keys || self.used_of(NATIVE_AND_CONSUL).is_empty() {
+        if !(is_on_keys || workload == Workload::Secrets) || self.used_of(NATIVE_AND_CONSUL).is_empty() {
             return Vec::new();
         }
         self.endpoints.agents.iter().map(NodeClient::new).collect()
@@ -224,6 +227,7 @@ pub struct RunningWorkload {
     watch: Option<Arc<watch::WatchProgress>>,
     append: Option<Arc<append::Lists>>,
     revocation: Option<Arc<revocation::Rounds>>,
+    secrets: Option<Arc<secrets::Versions>>,
 }
 
 /// Starts a workload.
@@ -241,6 +245,7 @@ pub fn start(workload: Workload, context: &Context) -> RunningWorkload {
         watch: None,
         append: None,
         revocation: None,
+        secrets: None,
     };
     let workers = &mut running.workers;
     match workload {
@@ -256,6 +261,8 @@ pub fn start(workload: Workload, context: &Context) -> RunningWorkload {
         Workload::Revocation => running.revocation = Some(revocation::start(context, workers)),
         Workload::Mesh => mesh::start(context, workers),
         Workload::Mirror => mirror::start(context, workers),
+        Workload::Secrets => running.secrets = Some(secrets::start(context, workers)),
+        Workload::Tenants => tenants::start(context, workers),
         Workload::Cluster => cluster::start(context, workers),
         Workload::Hosts => unreachable!("it has a run of its own: `hosts::run`"),
     }
@@ -283,6 +290,9 @@ impl RunningWorkload {
         }
         if let Some(rounds) = &self.revocation {
             revocation::finish(&self.context, rounds).await;
+        }
+        if let Some(versions) = &self.secrets {
+            secrets::finish(&self.context, versions).await;
         }
         if self.workload == Workload::Lock {
             lock::finish(&self.context).await;

@@ -14,7 +14,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 use super::{Context, Worker};
 use crate::{
-    client::RecordingClient,
+    client::{NodeClient, RecordingClient},
     history::{Call, Dialect, Workload},
 };
 
@@ -83,14 +83,24 @@ pub(super) async fn read_last(context: &Context, workload: Workload, sets: &[Str
                     dialect => dialect,
                 };
                 turn += 1;
-                for _ in 0..LAST_READS {
-                    let answer = client.call(&node, dialect, call.clone()).await;
-                    if answer.is_some() {
-                        break;
-                    }
-                    sleep(PAUSE).await;
-                }
+                read_until_answered(&mut client, &node, dialect, &call).await;
             }
         }
     }
+}
+
+/// Sends a final read, again if it fails. Returns false if no attempt had a response.
+pub(super) async fn read_until_answered(
+    client: &mut RecordingClient,
+    node: &NodeClient,
+    dialect: Dialect,
+    call: &Call,
+) -> bool {
+    for _ in 0..LAST_READS {
+        if client.call(node, dialect, call.clone()).await.is_some() {
+            return true;
+        }
+        sleep(PAUSE).await;
+    }
+    false
 }
