@@ -257,13 +257,48 @@ fn each<'a>(
 pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId, usize), Error> {
     let view = registry.consistent_view(cx).await?;
     view.require(Need::unnamed(Access::Write, Resource::Operator))?;
-    let keys = registry.seal_keys();
-    let by = keys.newest()?;
+    let by = registry.seal_keys().newest()?;
     check_members(by.id(), &registry.member_seal_keys())?;
     let own = own_context(cx);
-    let sealed = registry.read(&own, &SealedKeys, None).await?.value;
-    let ca = sealed_ca(registry.read(&own, &ClusterCaStatus, None).await?.value);
     // Nothing is written if one of the keys can't be opened.
+    let count = resealing(registry, &own, by).await?.len();
+    if count == 0 {
+        return Ok((by.id().clone(), 0));
+    }
+    // The updates are this server's own, so they don't name the operator.
+    let record = Command::Operation(spine_core::Operation::RotateSeal);
+    if record.rules() <= view.rules() {
+        let cx = Context { request: None, ..cx.clone() };
+        registry.propose(&cx, record).await?.result?;
+    }
+    // Whoever got hold of the old sealing key and of old data can't read what is written from now on. This
+    // comes first: once all keys are sealed again, a repeated request finds nothing left to do.
+    let newest = registry.read(&own, &SealedKeys, None).await?.value.newest_data_key;
+    let added = if newest.is_some() { add_data_key(registry, &own, by, newest).await } else { Ok(()) };
+    let rejection = match added {
+        Ok(()) => None,
+        // Too many data keys must not keep the old sealing key in use.
+        Err(Error::Refused(rejection @ Rejection::TooMany { .. })) => Some(rejection),
+        Err(error) => return Err(error),
+    };
+    // The keys are read again, because a new data key removes the unused ones.
+    for update in resealing(registry, &own, by).await? {
+        if registry.propose(&own, update).await?.result? == Outcome::Secret(SecretDone::KeyConflict) {
+            let text = "another server seals the same keys at the moment: try again";
+            return Err(Error::Unsafe(text.into()));
+        }
+    }
+    match rejection {
+        Some(rejection) => Err(rejection.into()),
+        None => Ok((by.id().clone(), count)),
+    }
+}
+
+/// Commands that seal with `by` what another key seals.
+async fn resealing(registry: &dyn Registry, own: &Context, by: &SecretKey) -> Result<Vec<Command>, Error> {
+    let sealed = registry.read(own, &SealedKeys, None).await?.value;
+    let ca = sealed_ca(registry.read(own, &ClusterCaStatus, None).await?.value);
+    let keys = registry.seal_keys();
     let mut updates = Vec::new();
     for (what, before) in
         each(&sealed, ca.as_ref()).filter(|(_, sealed)| seal::sealing_key(sealed).as_ref() != Some(by.id()))
@@ -277,24 +312,7 @@ pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId
             Sealed::ClusterCa(id) => Command::Identity(IdentityChange::ResealCa(key(id)).into()),
         });
     }
-    let count = updates.len();
-    // The updates are this server's own, so they don't name the operator.
-    let record = Command::Operation(spine_core::Operation::RotateSeal);
-    if count > 0 && record.rules() <= view.rules() {
-        let cx = Context { request: None, ..cx.clone() };
-        registry.propose(&cx, record).await?.result?;
-    }
-    for update in updates {
-        if registry.propose(&own, update).await?.result? == Outcome::Secret(SecretDone::KeyConflict) {
-            let text = "another server seals the same keys at the moment: try again";
-            return Err(Error::Unsafe(text.into()));
-        }
-    }
-    // Whoever got hold of the old sealing key and of old data can't read what is written from now on.
-    if count > 0 && sealed.newest_data_key.is_some() {
-        add_data_key(registry, &own, by, sealed.newest_data_key).await?;
-    }
-    Ok((by.id().clone(), count))
+    Ok(updates)
 }
 
 /// Checks that all other members have a sealing key.
@@ -318,6 +336,11 @@ fn check_members(key: &KeyId, members: &[MemberSealKeys]) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    };
+
     use spine_core::{NodeName, RULES_KNOWN, identity::ClusterCa};
 
     use super::*;
@@ -346,5 +369,39 @@ mod tests {
         let stored = local.read(&cx, &ClusterCaStatus, None).await.unwrap().value.ca.unwrap();
         assert_eq!(new.open(what, &stored.sealed).unwrap(), b"key");
         assert_eq!(rotate_seal(&local, &cx).await.unwrap().1, 0);
+    }
+
+    #[tokio::test]
+    async fn a_rotation_that_is_interrupted_and_repeated_begins_a_new_data_key() {
+        // Every step draws random numbers before it writes. The leader is lost at each draw in turn.
+        for lost_at in 1..=13 {
+            let (rotating, draws) = (Arc::new(OnceLock::<Arc<Local>>::new()), AtomicU64::new(0));
+            let (registry, draws_in_rotation) = (Arc::clone(&rotating), AtomicU64::new(0));
+            let bits = move || {
+                if let Some(local) = registry.get()
+                    && draws_in_rotation.fetch_add(1, Ordering::Relaxed) + 1 == lost_at
+                {
+                    local.set_leaderless(true);
+                }
+                draws.fetch_add(1, Ordering::Relaxed)
+            };
+            let [new, old] = [8, 7].map(|byte| SecretKey::from([byte; KEY_BYTES]));
+            let keys = SealKeys::new(vec![new, old.clone()], bits);
+            let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()).with_seal_keys(keys));
+            let cx = Context::new(Dialect::Internal);
+            local.propose(&cx, Command::RulesRaise(RULES_KNOWN)).await.unwrap().result.unwrap();
+            add_data_key(&*local, &cx, &old, None).await.unwrap();
+            write(&*local, &cx, "db", NewValue::Given(b"first"), None).await.unwrap();
+            let before = data_key(&*local, &cx).await.unwrap();
+
+            rotating.get_or_init(|| Arc::clone(&local));
+            assert!(rotate_seal(&*local, &cx).await.is_err(), "draw {lost_at}");
+            local.set_leaderless(false);
+            let (key, _) = rotate_seal(&*local, &cx).await.unwrap();
+
+            assert_ne!(data_key(&*local, &cx).await.unwrap().id(), before.id(), "draw {lost_at}");
+            let sealed = seal_status(&*local, &cx).await.unwrap().sealed;
+            assert!(sealed.iter().all(|(_, by)| by.as_ref() == Some(&key)), "draw {lost_at}");
+        }
     }
 }
