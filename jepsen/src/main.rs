@@ -18,7 +18,7 @@ use spine_jepsen::{
     endpoint::{Endpoint, Endpoints},
     history::{Dialect, Workload},
     hosts::{self, HostFault, HostsPlan},
-    matrix::MatrixRun,
+    matrix::{self, Grid, MatrixPlan},
     report,
     run::{self, RunPlan},
     schedule::{FaultKind, Schedule},
@@ -137,18 +137,24 @@ struct Matrix {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "register,set,watch,catalog,outage,append,lock,lease,backup,revocation,mesh"
+        default_value = "register,set,watch,catalog,outage,append,lock,lease,backup,revocation,mesh,mirror,secrets,tenants"
     )]
     workload: Vec<Workload>,
     /// Kinds of faults to run them with
     #[arg(long, value_delimiter = ',', default_values = FaultKind::ALL.map(FaultKind::name))]
     fault: Vec<String>,
-    /// Run all workloads at the same time, so that there is one run for each fault
+    /// Setup of the clusters. Under the fault `upgrade` it is `plain`
+    #[arg(long, default_value = "production")]
+    shape: Shape,
+    /// Run the workloads at the same time, so that there are two runs for each fault
     #[arg(long)]
     together: bool,
+    /// Number of runs at a time
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
     #[command(flatten)]
     options: RunOptions,
-    /// Directory of the matrix. Runs of the same binary that it already contains are not repeated
+    /// Directory of the matrix. Runs of the same binary and options that it already contains are not repeated
     #[arg(long, default_value = "jepsen-results/matrix")]
     resume: PathBuf,
 }
@@ -163,7 +169,7 @@ fn main() -> ExitCode {
             conclude_soak(soak::replay(&directory).map_err(Into::into))
         }
         Command::Replay { directory } => conclude(run::replay(&directory).map_err(Into::into)),
-        Command::Matrix(matrix) => conclude(matrix.run()),
+        Command::Matrix(matrix) => finish(matrix.run().map(|grid| (grid.to_string(), grid.is_ok()))),
         Command::Doctor => examine(),
         Command::SelfTest { seed } => self_test(seed),
     }
@@ -291,30 +297,32 @@ impl Hosts {
 }
 
 impl Matrix {
-    fn run(self) -> Result<Vec<report::ReportRow>, Box<dyn Error>> {
-        let faults: Vec<String> = kinds(&self.fault)?.iter().map(ToString::to_string).collect();
-        let workloads: Vec<String> = self.workload.iter().map(ToString::to_string).collect();
-        let workloads = if self.together { vec![workloads.join(",")] } else { workloads };
-        let dialects = Dialect::list(&self.options.dialect);
-        let mut rows = Vec::new();
-        for fault in &faults {
-            for workload in &workloads {
-                let matrix_run = MatrixRun {
-                    directory: self.resume.join(format!("{fault}-{workload}-{dialects}").replace(',', "+")),
-                    arguments: vec![
-                        format!("--workload={workload}"),
-                        format!("--fault={fault}"),
-                        format!("--dialect={dialects}"),
-                        format!("--nodes={}", self.options.nodes),
-                        format!("--time={}", humantime::format_duration(self.options.time)),
-                        format!("--rate={}", self.options.rate),
-                        format!("--seed={}", self.options.seed),
-                    ],
-                };
-                rows.extend(matrix_run.result(&db::binary()?)?);
-            }
+    fn run(self) -> Result<Grid, Box<dyn Error>> {
+        let plan = MatrixPlan {
+            workloads: self.workload,
+            faults: kinds(&self.fault)?,
+            shape: self.shape,
+            together: self.together,
+            seed: self.options.seed,
+            options: vec![
+                format!("--dialect={}", Dialect::list(&self.options.dialect)),
+                format!("--nodes={}", self.options.nodes),
+                format!("--time={}", humantime::format_duration(self.options.time)),
+                format!("--rate={}", self.options.rate),
+            ],
+        };
+        if plan.runs().is_empty() {
+            return Err("no cell of this matrix makes sense: choose other workloads or faults".into());
         }
-        Ok(rows)
+        for (workload, fault, why) in plan.left_out() {
+            println!("left out: {workload} under {fault}, because {why}");
+        }
+        let binary = if self.shape == Shape::Etcd { db::etcd::binary() } else { db::binary() }?;
+        println!("writing {} runs to {}", plan.runs().len(), self.resume.display());
+        Ok(matrix::run(&plan, &binary, &self.resume, self.jobs, |result| match result {
+            Ok(rows) => println!("{}", report::table(rows)),
+            Err(error) => eprintln!("spine-jepsen: {error}"),
+        })?)
     }
 }
 

@@ -1,67 +1,98 @@
-//! Matrix of runs, one after another. Each has its own process, namespaces and directory, so that no run
-//! affects the next.
+//! Every workload under every fault. [`plan`] says which runs that takes, and [`grid`] shows their verdicts.
+//!
+//! Each run has its own process, namespaces and directory, so that no run affects another.
+
+mod grid;
+mod plan;
 
 use std::{
-    env, fs, io,
+    env,
+    fs::{self, File},
+    io,
     path::{Path, PathBuf},
     process::Command,
+    thread,
 };
 
+use parking_lot::Mutex;
+
+pub use self::{
+    grid::Grid,
+    plan::{MatrixPlan, MatrixRun},
+};
 use crate::{
     report::ReportRow,
     run::{Error, RunRecord, describe_binary},
 };
 
-/// Run that belongs to a matrix.
-#[derive(Clone, Debug)]
-pub struct MatrixRun {
-    /// Directory of the run.
-    pub directory: PathBuf,
-    /// Arguments of `spine-jepsen run`, without the directory.
-    pub arguments: Vec<String>,
+/// File of a run with its arguments, by which a later matrix recognizes the same run.
+const ARGUMENTS: &str = "arguments.txt";
+
+/// Carries out the runs whose results `directory` lacks, `jobs` at a time, and writes `matrix.md` there.
+/// `tell` gets the result of each run. A run that can't be carried out leaves its cells empty.
+///
+/// # Errors
+/// The directory can't be written, or the binary can't be read.
+pub fn run(
+    plan: &MatrixPlan,
+    binary: &Path,
+    directory: &Path,
+    jobs: u8,
+    tell: impl Fn(&Result<Vec<ReportRow>, Error>) + Sync,
+) -> io::Result<Grid> {
+    fs::create_dir_all(directory)?;
+    let binary = describe_binary(binary)?;
+    let (waiting, rows) = (Mutex::new(plan.runs().into_iter()), Mutex::new(Vec::new()));
+    let next = || waiting.lock().next();
+    thread::scope(|scope| {
+        for _ in 0..jobs {
+            scope.spawn(|| {
+                while let Some(run) = next() {
+                    let result = run.result(&binary, &directory.join(&run.name));
+                    tell(&result);
+                    rows.lock().extend(result.unwrap_or_default());
+                }
+            });
+        }
+    });
+    let grid = Grid::new(plan.clone(), rows.into_inner());
+    fs::write(directory.join("matrix.md"), grid.to_string())?;
+    Ok(grid)
 }
 
 impl MatrixRun {
-    /// Returns the results. Starts the run only if the directory has no results of the same binary.
-    ///
-    /// # Errors
-    /// The run could not be carried out.
-    pub fn result(&self, binary: &Path) -> Result<Vec<ReportRow>, Error> {
-        if let Some(rows) = self.stored_results(binary)? {
+    /// Returns the results. Starts the run only if the directory has none of the same binary and arguments.
+    fn result(&self, binary: &str, directory: &Path) -> Result<Vec<ReportRow>, Error> {
+        if let Some(rows) = self.stored_results(binary, directory) {
             return Ok(rows);
         }
-        if self.directory.exists() {
-            // The directory is that of another binary or of an interrupted run. It is kept under another
-            // name, because it may contain traces of an error.
-            fs::rename(&self.directory, self.free_name())?;
+        if directory.exists() {
+            // The directory of another or an interrupted run may contain traces of an error.
+            fs::rename(directory, free_name(directory))?;
         }
+        let path = directory.with_extension("out");
+        let output = File::create(&path)?;
         let mut run = Command::new(env::current_exe()?);
-        run.arg("run").args(&self.arguments).arg("--directory").arg(&self.directory);
-        let status = run.status()?;
-        self.stored_results(binary)?.ok_or_else(|| {
-            let directory = self.directory.display();
-            Error::Io(io::Error::other(format!("the run of {directory} ended with {status}")))
+        run.arg("run").args(&self.arguments).arg("--directory").arg(directory);
+        let status = run.stdout(output.try_clone()?).stderr(output).status()?;
+        if directory.exists() {
+            fs::write(directory.join(ARGUMENTS), self.arguments.join(" "))?;
+        }
+        self.stored_results(binary, directory).ok_or_else(|| {
+            let why = format!("the run {} ended with {status} and no result: see {}", self.name, path.display());
+            io::Error::other(why).into()
         })
     }
 
-    /// Returns the results in the directory, if a run with this binary has ended there.
-    fn stored_results(&self, binary: &Path) -> Result<Option<Vec<ReportRow>>, Error> {
-        let path = self.directory.join("run.json");
-        if !path.exists() {
-            return Ok(None);
-        }
-        let record = serde_json::from_slice(&fs::read(&path)?);
-        let record: RunRecord = record.map_err(|error| Error::Json { path, error })?;
-        let is_of_this = record.binary == describe_binary(binary)? && !record.rows.is_empty();
-        Ok(is_of_this.then_some(record.rows))
+    fn stored_results(&self, binary: &str, directory: &Path) -> Option<Vec<ReportRow>> {
+        let arguments = fs::read_to_string(directory.join(ARGUMENTS)).ok()?;
+        let record: RunRecord = serde_json::from_slice(&fs::read(directory.join("run.json")).ok()?).ok()?;
+        let is_same = record.binary == binary && arguments == self.arguments.join(" ");
+        (is_same && !record.rows.is_empty()).then_some(record.rows)
     }
+}
 
-    fn free_name(&self) -> PathBuf {
-        let name = |number: u32| {
-            let mut name = self.directory.clone().into_os_string();
-            name.push(format!(".{number}"));
-            PathBuf::from(name)
-        };
-        (1..u32::MAX).map(name).find(|name| !name.exists()).unwrap_or_else(|| name(0))
-    }
+fn free_name(directory: &Path) -> PathBuf {
+    let mut names = (1..u32::MAX).map(|number| directory.with_extension(number.to_string()));
+    names.find(|name| !name.exists()).expect("a disk has fewer directories")
 }

@@ -24,11 +24,12 @@ use crate::{
     schedule::FaultKind,
 };
 
-const WORKLOADS: [Workload; 6] =
+/// Workloads that need nothing of Spine.
+pub(crate) const WORKLOADS: [Workload; 6] =
     [Workload::Register, Workload::Set, Workload::Watch, Workload::Append, Workload::Lock, Workload::Lease];
 
 /// Faults that need nothing of Spine.
-const FAULTS: [FaultKind; 10] = [
+pub(crate) const FAULTS: [FaultKind; 10] = [
     FaultKind::Kill,
     FaultKind::Pause,
     FaultKind::Partition,

@@ -1,0 +1,128 @@
+//! Verdicts of a matrix as a table in Markdown, with a row for each fault and a column for each workload.
+
+use std::fmt;
+
+use super::MatrixPlan;
+use crate::{
+    history::Workload,
+    report::{ReportRow, Verdict},
+    schedule::FaultKind,
+};
+
+/// Results of a matrix.
+#[derive(Debug)]
+pub struct Grid {
+    plan: MatrixPlan,
+    rows: Vec<ReportRow>,
+}
+
+impl Grid {
+    pub(super) fn new(mut plan: MatrixPlan, rows: Vec<ReportRow>) -> Self {
+        plan.workloads.retain(|workload| *workload != Workload::Cluster);
+        plan.workloads.push(Workload::Cluster);
+        Self { plan, rows }
+    }
+
+    /// Returns whether every cell that makes sense is ok.
+    pub fn is_ok(&self) -> bool {
+        self.cells().all(|verdict| verdict == Some(Verdict::Ok))
+    }
+
+    /// Returns the verdict of each cell that makes sense.
+    fn cells(&self) -> impl Iterator<Item = Option<Verdict>> {
+        self.plan.faults.iter().flat_map(move |fault| {
+            let workloads = self.plan.workloads.iter().filter(move |it| self.makes_sense(**it, *fault));
+            workloads.map(move |workload| self.verdict(*workload, *fault))
+        })
+    }
+
+    /// The servers are sampled in each run.
+    fn makes_sense(&self, workload: Workload, fault: FaultKind) -> bool {
+        let has_run = |it: &Workload| *it != Workload::Cluster && self.plan.why_not(*it, fault).is_none();
+        if workload == Workload::Cluster { self.plan.workloads.iter().any(has_run) } else { has_run(&workload) }
+    }
+
+    /// Returns the worst verdict of a cell's rows, or `None` if it has none.
+    fn verdict(&self, workload: Workload, fault: FaultKind) -> Option<Verdict> {
+        let rows = self.rows.iter().filter(|row| row.workload == workload && row.fault == fault.name());
+        let worst_first = [Verdict::Fail, Verdict::Undecided, Verdict::Void, Verdict::Ok];
+        worst_first.into_iter().find(|verdict| rows.clone().any(|row| row.verdict == *verdict))
+    }
+}
+
+impl fmt::Display for Grid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let workloads = &self.plan.workloads;
+        let names: Vec<_> = workloads.iter().map(|workload| workload.name()).collect();
+        writeln!(f, "| fault | times | {} |\n|---|---|{}", names.join(" | "), "---|".repeat(names.len()))?;
+        let runs = || self.rows.iter().filter(|row| row.workload == Workload::Cluster);
+        for fault in &self.plan.faults {
+            let times: usize = runs().filter(|row| row.fault == fault.name()).map(|row| row.bitten).sum();
+            write!(f, "| {fault} | {times} |")?;
+            for workload in workloads {
+                match self.verdict(*workload, *fault) {
+                    Some(verdict) => write!(f, " {verdict} |")?,
+                    None if self.makes_sense(*workload, *fault) => f.write_str(" no result |")?,
+                    None => f.write_str(" - |")?,
+                }
+            }
+            writeln!(f)?;
+        }
+        let count = |verdict| self.cells().filter(|it| *it == verdict).count();
+        writeln!(
+            f,
+            "\n{} cells ok, {} failed, {} undecided, {} void, {} without a result; {} operations in {} runs, of \
+             which {} were noisy",
+            count(Some(Verdict::Ok)),
+            count(Some(Verdict::Fail)),
+            count(Some(Verdict::Undecided)),
+            count(Some(Verdict::Void)),
+            count(None),
+            self.rows.iter().map(|row| row.operations).sum::<usize>(),
+            runs().count(),
+            runs().filter(|row| row.noisy).count(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{super::plan::tests::plan, *};
+
+    fn row(workload: &str, fault: &str, verdict: &str) -> ReportRow {
+        let row = json!({
+            "workload": workload, "fault": fault, "verdict": verdict, "why": "", "seed": 1, "operations": 10,
+            "ok": 10, "failed": 0, "unknown": 0, "faults": 3, "bitten": 2, "p99_ms": 1.0,
+        });
+        serde_json::from_value(row).unwrap()
+    }
+
+    #[test]
+    fn a_matrix_is_ok_only_if_each_cell_that_makes_sense_has_that_result() {
+        let cells = [
+            ("secrets", "pause"),
+            ("set", "pause"),
+            ("lock", "pause"),
+            ("cluster", "pause"),
+            ("set", "upgrade"),
+            ("lock", "upgrade"),
+            ("cluster", "upgrade"),
+        ];
+        let mut rows = cells.map(|(workload, fault)| row(workload, fault, "ok")).to_vec();
+        assert!(Grid::new(plan(), rows.clone()).is_ok());
+        assert!(!Grid::new(plan(), rows[1..].to_vec()).is_ok());
+
+        rows[0] = row("cluster", "pause", "void");
+        assert_eq!(
+            Grid::new(plan(), rows).to_string(),
+            "| fault | times | set | lock | secrets | cluster |\n\
+             |---|---|---|---|---|---|\n\
+             | pause | 4 | ok | ok | no result | void |\n\
+             | upgrade | 2 | ok | ok | - | ok |\n\n\
+             5 cells ok, 0 failed, 0 undecided, 1 void, 1 without a result; 70 operations in 3 runs, of which 0 \
+             were noisy\n"
+        );
+    }
+}

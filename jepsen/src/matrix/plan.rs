@@ -1,0 +1,132 @@
+//! Cells of a matrix, and the runs that fill them.
+
+use crate::{
+    db::{Shape, etcd},
+    history::Workload,
+    schedule::FaultKind,
+};
+
+/// Workloads that run apart from the others. The restarts of `secrets` would excuse the time limits of those.
+const APART: [Workload; 3] = [Workload::Mirror, Workload::Secrets, Workload::Tenants];
+
+/// Parameters of a matrix.
+#[derive(Clone, Debug)]
+pub struct MatrixPlan {
+    /// Its columns.
+    pub workloads: Vec<Workload>,
+    /// Its rows.
+    pub faults: Vec<FaultKind>,
+    /// Setup of the clusters.
+    pub shape: Shape,
+    /// True if the workloads share runs as far as they can.
+    pub together: bool,
+    /// Seed of the first kind of fault. Each further kind has the next one.
+    pub seed: u64,
+    /// Further arguments of `spine-jepsen run`.
+    pub options: Vec<String>,
+}
+
+/// Run that belongs to a matrix.
+#[derive(Clone, Debug)]
+pub struct MatrixRun {
+    /// Name of its directory.
+    pub name: String,
+    /// Arguments of `spine-jepsen run`, without the directory.
+    pub arguments: Vec<String>,
+}
+
+impl MatrixPlan {
+    /// Returns the reason why a cell makes no sense, or `None` if it must be ok.
+    pub fn why_not(&self, workload: Workload, fault: FaultKind) -> Option<&'static str> {
+        match (self.shape_under(fault), workload) {
+            (Shape::Etcd, _) if !etcd::WORKLOADS.contains(&workload) || !etcd::FAULTS.contains(&fault) => {
+                Some("etcd lacks what the workload or the fault needs")
+            }
+            (Shape::Plain, Workload::Secrets | Workload::Tenants) => {
+                Some("the workload needs a cluster from `spine init`, which release 0.4.0 lacks")
+            }
+            (_, Workload::Mirror) if fault == FaultKind::Upgrade => {
+                Some("the mirror is upgraded after the servers")
+            }
+            (_, Workload::Mesh) if fault == FaultKind::Upgrade => {
+                Some("this upgrade closes the open connections of the mesh")
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the cells that make no sense, with the reasons.
+    pub fn left_out(&self) -> impl Iterator<Item = (Workload, FaultKind, &'static str)> {
+        self.faults.iter().flat_map(move |fault| {
+            let cell = move |workload: &Workload| Some((*workload, *fault, self.why_not(*workload, *fault)?));
+            self.workloads.iter().filter_map(cell)
+        })
+    }
+
+    /// Returns the runs for all other cells.
+    pub fn runs(&self) -> Vec<MatrixRun> {
+        let mut runs = Vec::new();
+        for fault in &self.faults {
+            let workloads = self.workloads.iter().copied().filter(|it| self.why_not(*it, *fault).is_none());
+            let groups: Vec<Vec<Workload>> = if self.together {
+                <[_; 2]>::from(workloads.partition(|workload| !APART.contains(workload))).into()
+            } else {
+                workloads.map(|workload| vec![workload]).collect()
+            };
+            runs.extend(groups.iter().filter(|group| !group.is_empty()).map(|group| self.run(group, *fault)));
+        }
+        runs
+    }
+
+    fn run(&self, workloads: &[Workload], fault: FaultKind) -> MatrixRun {
+        let names: Vec<_> = workloads.iter().map(|workload| workload.name()).collect();
+        let arguments = [
+            format!("--workload={}", names.join(",")),
+            format!("--fault={fault}"),
+            format!("--shape={}", self.shape_under(fault)),
+            // The seed also decides whether the mirror copies from Consul or from etcd.
+            format!("--seed={}", self.seed.wrapping_add(fault as u64)),
+        ];
+        MatrixRun {
+            name: format!("{fault}-{}", names[0]),
+            arguments: arguments.into_iter().chain(self.options.iter().cloned()).collect(),
+        }
+    }
+
+    fn shape_under(&self, fault: FaultKind) -> Shape {
+        // Release 0.4.0 founds the cluster.
+        if fault == FaultKind::Upgrade && self.shape == Shape::Production { Shape::Plain } else { self.shape }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(in crate::matrix) fn plan() -> MatrixPlan {
+        MatrixPlan {
+            workloads: vec![Workload::Set, Workload::Lock, Workload::Secrets],
+            faults: vec![FaultKind::Pause, FaultKind::Upgrade],
+            shape: Shape::Production,
+            together: true,
+            seed: 10,
+            options: vec!["--time=1m".to_owned()],
+        }
+    }
+
+    #[test]
+    fn each_cell_that_makes_sense_is_in_one_run() {
+        let names = |plan: MatrixPlan| plan.runs().into_iter().map(|run| run.name).collect::<Vec<_>>();
+        assert_eq!(names(plan()), ["pause-set", "pause-secrets", "upgrade-set"]);
+        assert_eq!(
+            names(MatrixPlan { together: false, ..plan() }),
+            ["pause-set", "pause-lock", "pause-secrets", "upgrade-set", "upgrade-lock"]
+        );
+        let runs = plan().runs();
+        assert_eq!(
+            runs[0].arguments.join(" "),
+            "--workload=set,lock --fault=pause --shape=production --seed=11 --time=1m"
+        );
+        assert_eq!(runs[2].arguments[2], "--shape=plain");
+    }
+}
