@@ -11,7 +11,7 @@ use tokio::time::timeout;
 pub(crate) use self::requests::{Names, TABLE, Thing};
 use self::requests::{Request, Watched, creation, write_busy_key};
 use super::{
-    Failure, NodeClient, WatchMessage,
+    Failure, NodeClient, WatchMessage, WatchOptions,
     consul::{mode, send},
 };
 use crate::{
@@ -137,7 +137,7 @@ impl TenantClients {
         let write = || timeout(WATCHED_WITHIN, self.of(names.owner).perform(Dialect::Consul, &call));
         let mut text = String::new();
         if let (Dialect::Etcd, Some(etcd)) = (dialect, &client.etcd) {
-            let mut stream = etcd.watch(&prefix, None).await?;
+            let mut stream = etcd.watch(&prefix, None, WatchOptions::default()).await?;
             let _ = write().await;
             match timeout(WATCHED_WITHIN, stream.next()).await {
                 Ok(WatchMessage::Ended(error)) => return Err(Failure::Fail(error)),
