@@ -195,6 +195,12 @@ fn an_open_cluster_switches_server_by_server_and_takes_writes_throughout() {
     user.succeeds("governance mode writes");
     user.fails(&format!("kv put a 2 --context none --addr {}", hosts[2]), 4, "no credential");
     user.succeeds("kv put a 2");
+
+    // The cluster has stored the root of the first founder. That of another one is no damage.
+    servers[1].stop(PATIENCE).unwrap();
+    servers[1] = start(1, "init".to_owned());
+    until_ready(&mut servers[1], hosts[1]);
+    assert!(!servers[1].output().contains("lacks the cluster's CA"));
 }
 
 #[test]

@@ -201,11 +201,11 @@ impl Keeper {
             return Ok(false);
         }
         let authority = open_ca(registry, ca)?;
-        let roots = authority.roots(is_rotating);
         let is_changed = if authority.fingerprint() == current.authority.fingerprint() {
-            update_private(&self.identity.directory.ca_file(), &roots)?
+            // Each founder has signed a root of its own for the first key. A start compares the file with it.
+            update_private(&self.identity.directory.ca_file(), &current.authority.roots(is_rotating))?
         } else {
-            self.identity.store_authority(&authority, &roots)?;
+            self.identity.store_authority(&authority, &authority.roots(is_rotating))?;
             tracing::info!(
                 generation = authority.generation(),
                 "this server signs with the cluster's new CA"
