@@ -196,6 +196,16 @@ fn the_last_of_three_goes_on_with_all_that_it_had() {
 
 #[test]
 fn servers_of_the_old_cluster_that_run_end_when_they_meet_the_new_one() {
+    meet_the_old_cluster(false);
+}
+
+#[test]
+fn a_recovered_cluster_that_has_grown_starts_beside_the_old_one_at_an_address_to_join() {
+    meet_the_old_cluster(true);
+}
+
+/// Starts a recovered server while the other two of its old cluster run.
+fn meet_the_old_cluster(has_second_voter: bool) {
     let place = tempfile::tempdir().unwrap();
     let (mut servers, list) = server::three(place.path(), ["n1", "n2", "n3"]);
     founded(&mut servers, &list, 3);
@@ -205,6 +215,14 @@ fn servers_of_the_old_cluster_that_run_end_when_they_meet_the_new_one() {
     let cluster = inspect(&servers[0])["cluster"].as_str().unwrap().to_owned();
     let (exit, _, complained) = recover(&servers[0], &["--accept-loss", &cluster]);
     assert_eq!(exit, Some(0), "{complained}");
+    let mut fourth = Server::new(place.path(), "n4");
+    if has_second_voter {
+        servers[0].found(&list);
+        servers[0].await_ready();
+        fourth.join(servers[0].peer, &[]);
+        wait::until_true("it votes", READY_WITHIN, || fourth.output().contains("this server votes now"));
+        servers[0].kill();
+    }
     // The other two servers find each other first, and serve, because the old cluster has a quorum.
     for server in &mut servers[1..] {
         server.found(&list);
@@ -212,7 +230,12 @@ fn servers_of_the_old_cluster_that_run_end_when_they_meet_the_new_one() {
     for server in &mut servers[1..] {
         server.await_ready();
     }
-    servers[0].found(&list);
+    if has_second_voter {
+        let seed = servers[1].peer;
+        servers[0].join(seed, &[]);
+    } else {
+        servers[0].found(&list);
+    }
     servers[0].await_ready();
     for server in &mut servers[1..] {
         let last = server.refused();

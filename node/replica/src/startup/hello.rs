@@ -133,7 +133,8 @@ impl HelloService {
         cluster.as_ref().map(|own| own.rosters.latest().clone())
     }
 
-    /// True if this server's cluster was recovered from that one.
+    /// True if this server's cluster was recovered from that one. A server of that cluster is no reason to
+    /// refuse a start: it ends when it hears of the recovery.
     pub(super) fn continues(&self, earlier: ClusterId) -> bool {
         self.0.cluster.read().as_ref().is_some_and(|own| own.lineage.has(earlier))
     }

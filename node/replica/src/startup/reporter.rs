@@ -110,7 +110,9 @@ impl DurabilityReporter {
                         end.get_or_insert_with(|| Instant::now() + OBJECTION_TIMEOUT);
                     }
                 }
-                Some((address, Err(ContactError::OtherCluster(other)))) if self.seeds.contains(&address) => {
+                Some((address, Err(ContactError::OtherCluster(other))))
+                    if self.seeds.contains(&address) && !self.hello.continues(other) =>
+                {
                     return Err(StartRefusal::OtherCluster {
                         cluster: self.roster().cluster,
                         at: address,
@@ -135,7 +137,6 @@ impl DurabilityReporter {
             self.seeds.iter().map(|at| async move { (at, self.report_to_address(at, report).await) });
         let mut reports: FuturesUnordered<_> = reports.collect();
         while let Ok(Some((at, verdict))) = timeout_at(end, reports.next()).await {
-            // A server of a cluster that this one was recovered from ends when it hears of that.
             if let Err(ContactError::OtherCluster(other)) = verdict
                 && !self.hello.continues(other)
             {
