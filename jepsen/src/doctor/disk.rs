@@ -10,13 +10,13 @@ use std::{
 };
 
 use spine_testbed::{
+    directory::copy_directory,
     ext4::{Ext4, Frozen},
     process::{INJECTED, Process, fail_flushes},
     wait::until_true,
 };
 
 use super::require;
-use crate::nemesis::damage::copy_directory;
 
 /// Size of the test disk, in bytes.
 const DISK_BYTES: u64 = 16 * 1024 * 1024;

@@ -8,13 +8,12 @@ use std::{
     io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
-    process::Command,
     thread,
     time::Duration,
 };
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
-use spine_testbed::process::{Readiness, run};
+use spine_testbed::{directory::copy_directory, process::Readiness};
 
 use super::{FaultEffect, Nemesis};
 use crate::{db::READY_WITHIN, net::Node, schedule::Damage};
@@ -87,11 +86,6 @@ impl Nemesis<'_> {
         fs::rename(copy, data)?;
         Ok("the data from before its last start was put back".to_owned())
     }
-}
-
-/// Copies a directory. The zeros of the log's reserved space take no room in the copy.
-pub(crate) fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
-    run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(from).arg(to))
 }
 
 /// Flips one bit below a directory, and says which.

@@ -1,9 +1,9 @@
 //! Samples of what the processes use.
 
-use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt, path::Path};
+use std::{collections::BTreeMap, fs, io, path::Path};
 
 use serde::{Deserialize, Serialize};
-use spine_testbed::process::Process;
+use spine_testbed::{directory::blocks, process::Process};
 
 use super::churn::{RoundCounts, RoundKind};
 
@@ -21,11 +21,13 @@ pub(super) struct Sample {
 /// Resources that one process uses.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Usage {
+    /// Recorded, but not judged: it includes the pages of the binary, which the kernel drops and reads again
+    /// as other programs need memory.
     pub(super) resident_kib: u32,
     pub(super) anonymous_kib: u32,
     pub(super) open_files: u32,
     pub(super) threads: u32,
-    /// Disk space of a server's log.
+    /// Disk space of a server's log. An agent has none.
     pub(super) log_kib: u32,
     /// Disk space of the rest of the data directory.
     pub(super) disk_kib: u32,
@@ -42,7 +44,7 @@ impl Usage {
             number.ok_or_else(|| io::Error::other(format!("its status lacks {name}")))
         };
         let open_files = fs::read_dir(format!("/proc/{id}/fd"))?.count();
-        let kib = |path: &Path| u32::try_from(blocks(path)? / 2).map_err(io::Error::other);
+        let kib = |path: &Path| u32::try_from(blocks(path) / 2).map_err(io::Error::other);
         let log_kib = kib(&data.join("log"))?;
         Ok(Self {
             resident_kib: field("VmRSS:")?,
@@ -52,24 +54,5 @@ impl Usage {
             log_kib,
             disk_kib: kib(data)?.saturating_sub(log_kib),
         })
-    }
-}
-
-/// Returns the allocated blocks of 512 bytes of a file, or of a directory with its content.
-fn blocks(path: &Path) -> io::Result<u64> {
-    let count = || -> io::Result<u64> {
-        let metadata = fs::symlink_metadata(path)?;
-        let mut sum = metadata.blocks();
-        if metadata.is_dir() {
-            for entry in fs::read_dir(path)? {
-                sum += blocks(&entry?.path())?;
-            }
-        }
-        Ok(sum)
-    };
-    match count() {
-        // The process has removed it meanwhile, or it is the log of an agent.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        counted => counted,
     }
 }

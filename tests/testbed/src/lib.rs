@@ -5,9 +5,11 @@
 //! - [`http`] sends blocking requests.
 //! - [`namespace`] runs a program in PID, mount and network namespaces of its own.
 //! - [`ext4`] is a disk whose power can be cut.
+//! - [`directory`] copies and measures data directories.
 //! - [`wait`] waits for conditions.
 //! - [`sys`] has the system calls that no safe library offers.
 
+pub mod directory;
 pub mod ext4;
 pub mod http;
 pub mod namespace;

@@ -3,8 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
+use spine_testbed::directory::copy_directory;
 use spine_tests::{
     http,
     server::{self, REFUSED, Server},
@@ -62,19 +63,6 @@ fn cluster_of(server: &Server) -> String {
     let line = said.lines().rev().find(|line| line.contains("of cluster")).unwrap();
     let (_, cluster) = line.split_once("of cluster ").unwrap();
     cluster.chars().take(36).collect()
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy_directory(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).unwrap();
-        }
-    }
 }
 
 fn put(server: &Server, key: &str, value: &str) {
@@ -169,7 +157,7 @@ fn an_old_copy_of_a_disk_is_refused_however_often_it_is_started() {
         (data.clone(), data.with_extension("old"), data.with_extension("newest"))
     };
     servers[2].stop();
-    copy_directory(&data, &old);
+    copy_directory(&data, &old).unwrap();
     servers[2].found(&list);
     servers[2].await_ready();
     servers[2].kill();

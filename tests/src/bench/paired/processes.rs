@@ -10,7 +10,10 @@ use std::{
 };
 
 use rustix::fs::{major, minor, syncfs};
-use spine_testbed::process::{Process, Signal};
+use spine_testbed::{
+    directory::blocks,
+    process::{Process, Signal},
+};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -201,13 +204,5 @@ impl Processes {
                 return println!("  the servers are still busy {IDLE_WITHIN:?} after their turn");
             }
         }
-    }
-}
-
-/// Blocks of a file or a directory with its content. A file that is removed meanwhile counts as empty.
-fn blocks(path: &Path) -> u64 {
-    match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| blocks(&entry.path())).sum(),
-        Err(_) => fs::metadata(path).map_or(0, |file| file.blocks()),
     }
 }
