@@ -1,52 +1,49 @@
 //! Client of DNS.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::{
+    error::Error,
+    net::{Ipv4Addr, SocketAddr},
+};
 
+use hickory_proto::{
+    op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
+    rr::{Name, RData, Record, RecordType, rdata::A},
+};
 use tokio::net::UdpSocket;
 
 use crate::net::Host;
 
-/// Asks for the A records of a service over UDP, and returns their addresses.
+const ANSWER_BYTES_MAX: u16 = 4096;
+
+/// Asks for the A records of a service over UDP, and returns their addresses. An unknown service has none.
+/// The caller sets the time limit.
 pub(crate) async fn resolve(server: SocketAddr, service: &str) -> Result<Vec<Ipv4Addr>, String> {
-    // One question, and one additional record.
-    let mut question = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1];
-    for label in [service, "service", "consul", ""] {
-        question.push(u8::try_from(label.len()).expect("the labels are short"));
-        question.extend(label.bytes());
+    let answer = ask(server, service).await.map_err(|error| error.to_string())?;
+    let (code, is_truncated) = (answer.metadata.response_code, answer.metadata.truncation);
+    if is_truncated || !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
+        return Err(format!("DNS answer with the code {code:?}, truncated: {is_truncated}"));
     }
-    question.extend([0, 1, 0, 1]);
-    let records_start = question.len();
-    // EDNS with 4,096 bytes. Without it an answer has only three instances.
-    question.extend([0, 0, 41, 16, 0, 0, 0, 0, 0, 0, 0]);
-    let mut answer = vec![0; 4096];
-    let exchange = async {
-        let socket = UdpSocket::bind((Host::Clients.address(), 0)).await?;
-        socket.connect(server).await?;
-        socket.send(&question).await?;
-        socket.recv(&mut answer).await
+    let address = |record: &Record| match &record.data {
+        RData::A(A(address)) => Ok(*address),
+        other => Err(format!("DNS answer with the record {other:?}")),
     };
-    let length = exchange.await.map_err(|error| error.to_string())?;
-    let addresses = addresses(&answer[..length], records_start);
-    let header = &answer[..length.min(12)];
-    addresses.ok_or_else(|| format!("DNS header {header:?}"))
+    answer.answers.iter().map(address).collect()
 }
 
-/// Returns the addresses in a whole DNS answer; `None` for every error but `NXDOMAIN`.
-fn addresses(answer: &[u8], mut at: usize) -> Option<Vec<Ipv4Addr>> {
-    let &[_, _, flags, code, _, _, high, low] = answer.first_chunk()?;
-    let is_truncated = flags & 2 != 0;
-    if is_truncated || !matches!(code & 15, 0 | 3) {
-        return None;
-    }
-    let mut addresses = Vec::new();
-    for _ in 0..u16::from_be_bytes([high, low]) {
-        // A name is labels up to an empty one or a pointer. Type, class, TTL and length follow in 10 bytes.
-        while matches!(answer.get(at)?, 1..64) {
-            at += 1 + usize::from(answer[at]);
-        }
-        at += if answer[at] == 0 { 11 } else { 12 };
-        addresses.push(Ipv4Addr::from(*answer.get(at..)?.first_chunk::<4>()?));
-        at += 4;
-    }
-    Some(addresses)
+async fn ask(server: SocketAddr, service: &str) -> Result<Message, Box<dyn Error + Send + Sync>> {
+    let name = Name::from_labels([service, "service", "consul"].map(str::as_bytes))?;
+    let mut question = Message::new(1, MessageType::Query, OpCode::Query);
+    question.add_query(Query::query(name, RecordType::A));
+    // Without EDNS an answer has only three instances.
+    let mut edns = Edns::new();
+    edns.set_max_payload(ANSWER_BYTES_MAX);
+    question.set_edns(edns);
+    let question = question.to_vec()?;
+
+    let socket = UdpSocket::bind((Host::Clients.address(), 0)).await?;
+    socket.connect(server).await?;
+    socket.send(&question).await?;
+    let mut answer = vec![0; usize::from(ANSWER_BYTES_MAX)];
+    let length = socket.recv(&mut answer).await?;
+    Ok(Message::from_vec(&answer[..length])?)
 }
