@@ -7,7 +7,7 @@ use std::{
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use spine_testbed::{process::Process, wait};
@@ -21,6 +21,8 @@ use crate::{
 };
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// An agent also renews its certificate when it starts. Only a renewal after this time is a regular one.
+const STARTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Running agent.
 #[derive(Debug)]
@@ -31,8 +33,8 @@ pub struct Agent {
     pub endpoint: Endpoint,
     /// Its data directory.
     pub data: PathBuf,
-    /// The certificate that it got for its invitation.
-    first_certificate: Vec<u8>,
+    /// Time at which it became ready.
+    joined: SystemTime,
 }
 
 impl Agent {
@@ -60,8 +62,7 @@ impl Agent {
         let mut process = Process::new(name, spec.directory.join(format!("{name}.log")));
         network.inside(host, || process.start(command.process_group(0)))??;
         process.await_ready(READY_WITHIN, || endpoint.is_ready(RESPONSE_TIMEOUT))?;
-        let first_certificate = certificate(&data)?;
-        Ok(Self { process, endpoint, data, first_certificate })
+        Ok(Self { process, endpoint, data, joined: SystemTime::now() })
     }
 
     /// Returns what is wrong with the agent of a cluster that has recovered from all faults.
@@ -74,11 +75,9 @@ impl Agent {
         if !wait::until_true(READY_WITHIN, is_listed) {
             return Some(format!("the host {name} isn't passing {READY_WITHIN:?} after the run"));
         }
-        let is_renewed = || certificate(&self.data).is_ok_and(|now| now != self.first_certificate);
+        let certificate = self.data.join(IDENTITY).join("certificate.pem");
+        let written = || fs::metadata(&certificate).and_then(|file| file.modified());
+        let is_renewed = || written().is_ok_and(|written| written > self.joined + STARTED_WITHIN);
         (!wait::until_true(READY_WITHIN, is_renewed)).then(|| format!("{name} never renewed its certificate"))
     }
-}
-
-fn certificate(data: &Path) -> io::Result<Vec<u8>> {
-    fs::read(data.join(IDENTITY).join("certificate.pem"))
 }

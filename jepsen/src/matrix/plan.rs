@@ -69,7 +69,8 @@ impl MatrixPlan {
         for fault in &self.faults {
             let workloads = self.workloads.iter().copied().filter(|it| self.why_not(*it, *fault).is_none());
             let groups: Vec<Vec<Workload>> = if self.together {
-                <[_; 2]>::from(workloads.partition(|workload| !APART.contains(workload))).into()
+                let (apart, others) = workloads.partition(|workload| APART.contains(workload));
+                vec![others, apart]
             } else {
                 workloads.map(|workload| vec![workload]).collect()
             };

@@ -39,8 +39,7 @@ impl Nemesis<'_> {
         Ok(FaultEffect {
             detail: format!("set the wall clock of {node} off by {seconds:+} s"),
             nodes: vec![node],
-            // By a wrong clock, the certificates of its peers aren't valid, nor its own by theirs.
-            cut_off: if self.cluster.shape() == Shape::Production { vec![node] } else { Vec::new() },
+            cut_off: self.cut_off_by(node, f64::from(seconds)),
             evidence,
         })
     }
@@ -55,16 +54,21 @@ impl Nemesis<'_> {
         self.clock_of(node)?.set(0)?;
         let expected = seconds * (rate - 1.0);
         let gained = gained.filter(|gained| (gained - expected).abs() < expected.abs() / 2.0);
-        let is_cut_off = self.cluster.shape() == Shape::Production && expected.abs() > OFFSET_SAFE;
         Ok(FaultEffect {
             detail: format!("let the wall clock of {node} run at {percent} %"),
             nodes: Vec::new(),
-            cut_off: if is_cut_off { vec![node] } else { Vec::new() },
+            cut_off: self.cut_off_by(node, expected),
             evidence: self
                 .awaits_clock(node, 0)
                 .and(gained)
                 .map(|gained| format!("the clock of {node} gained {gained:+.2} s in {seconds:.1} s")),
         })
+    }
+
+    /// Returns the server if this offset of its clock, in seconds, may make certificates invalid.
+    fn cut_off_by(&self, node: Node, offset: f64) -> Vec<Node> {
+        let is_cut_off = self.cluster.shape() == Shape::Production && offset.abs() > OFFSET_SAFE;
+        if is_cut_off { vec![node] } else { Vec::new() }
     }
 
     fn clock_of(&self, node: Node) -> io::Result<&FakeClock> {
