@@ -38,6 +38,7 @@ const ROUND_WITHIN: Duration = Duration::from_mins(1);
 pub(super) const USE_WITHIN: Duration = Duration::from_secs(30);
 /// Pause between two questions whether something has expired.
 const POLL_EVERY: Duration = Duration::from_secs(4);
+/// Port of DNS at servers and agents.
 const DNS: u16 = 8600;
 
 /// Kind of a round.
@@ -62,8 +63,8 @@ pub(super) enum RoundKind {
 }
 
 impl RoundKind {
-    /// All kinds, each with its rounds in a minute. The README's times at which the histories are full follow
-    /// from these rates.
+    /// All kinds, each with its rounds in a minute. The times at which the histories are full, in
+    /// `jepsen/docs/soak.md`, follow from these rates.
     pub(super) const RATES: [(Self, u32); 14] = [
         (Self::Key, 240),
         (Self::NewClient, 12),
@@ -150,7 +151,7 @@ impl Churn {
     }
 
     async fn count_round(self: Arc<Self>, kind: RoundKind, turn: usize) {
-        let result = within(ROUND_WITHIN, Box::pin(self.round(kind, turn))).await;
+        let result = within(ROUND_WITHIN, self.round(kind, turn)).await;
         let mut rounds = self.rounds.lock();
         let counts = rounds.entry(kind).or_default();
         let Err(failure) = result else {
@@ -163,7 +164,7 @@ impl Churn {
         let _ = writeln!(self.failures.lock(), "{now} {kind:?} {turn}: {}", failure.into_text());
     }
 
-    /// Carries out a round. With the turns, each dialect meets each machine that offers it.
+    /// Carries out a round. `turn` chooses dialect and machine, so that each possible pair comes up.
     async fn round(&self, kind: RoundKind, turn: usize) -> Result<(), Failure> {
         let name = &self.new_name();
         let dialect = Dialect::ALL[turn % Dialect::ALL.len()];
@@ -313,10 +314,16 @@ pub(super) async fn until<F: Future<Output = Result<bool, Failure>>>(
     Ok(())
 }
 
-async fn within(limit: Duration, work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    timeout(limit, work).await.map_err(|_| Failure::Unknown(format!("not done within {limit:?}")))?
+/// Sets a time limit for `work`, and boxes it, because the futures of the clients are large.
+fn within(
+    limit: Duration,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> impl Future<Output = Result<(), Failure>> {
+    let work = timeout(limit, Box::pin(work));
+    async move { work.await.map_err(|_| Failure::Unknown(format!("not done within {limit:?}")))? }
 }
 
+/// Returns the failure of a round that got this response or error.
 pub(super) fn unexpected(what: impl Debug) -> Failure {
     Failure::Unknown(format!("unexpected: {what:?}"))
 }

@@ -1,4 +1,4 @@
-//! Verdict on the samples of a soak. The README gives the method and its reasons.
+//! Verdict on the samples of a soak. `jepsen/docs/soak.md` gives the method and its reasons.
 
 use std::fmt;
 
@@ -11,12 +11,13 @@ use super::{
 const SECONDS_MIN: u64 = 2 * 3600;
 /// Fewest samples in each of the compared parts: half of those of an undisturbed run.
 const SAMPLES_MIN: usize = 120;
-/// The floor ignores a few odd samples. A higher one would depend on the number of teeth in a part.
+/// Percentile that counts as the floor of a part. It ignores a few odd samples. A higher one would depend on
+/// the phase of a sawtooth.
 const FLOOR_PERCENTILE: usize = 2;
 const GROWTH_PERCENT_MAX: f64 = 5.0;
 /// Ratio of the second half to the distance between its first and last third.
 const TO_WHOLE_HALF: f64 = 1.5;
-/// Share of the rounds of a kind that may fail, besides one.
+/// Share of the rounds of a kind that may fail. One more may, so that a rare kind has room for a failure.
 const FAILED_PERCENT_MAX: u64 = 2;
 
 /// Resource that is judged.
@@ -28,8 +29,7 @@ struct Measure {
     slack: u32,
 }
 
-static MEASURES: [Measure; 6] = [
-    Measure { name: "resident KiB", of: |usage| usage.resident_kib, slack: 0 },
+static MEASURES: [Measure; 5] = [
     Measure { name: "anonymous KiB", of: |usage| usage.anonymous_kib, slack: 0 },
     Measure { name: "open files", of: |usage| usage.open_files, slack: 2 },
     Measure { name: "threads", of: |usage| usage.threads, slack: 2 },
@@ -205,6 +205,18 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn only_anonymous_memory_is_a_leak() {
+        let memory = |at: u32, anonymous_kib: u32| Usage {
+            resident_kib: anonymous_kib + 13_000 + at,
+            anonymous_kib,
+            ..Usage::default()
+        };
+        assert_eq!(verdict(&run(|at| memory(at, 12_000))), "ok");
+        let report = judge(&run(|at| memory(at, 12_000 + at)), Some(&[]));
+        assert_eq!(report.failures, ["n1 grows: anonymous KiB"]);
     }
 
     #[test]
