@@ -231,7 +231,7 @@ impl Run {
             binary: match attached {
                 // The binary of a running cluster is unknown, so this program takes its place in the records.
                 Some(_) => std::env::current_exe()?,
-                None if self.shape == Shape::Etcd => db::etcd::binary()?,
+                None if self.shape == Shape::Etcd => db::program("etcd")?,
                 None => db::binary()?,
             },
             attached,
@@ -317,7 +317,7 @@ impl Matrix {
         for (workload, fault, why) in plan.left_out() {
             println!("left out: {workload} under {fault}, because {why}");
         }
-        let binary = if self.shape == Shape::Etcd { db::etcd::binary() } else { db::binary() }?;
+        let binary = if self.shape == Shape::Etcd { db::program("etcd") } else { db::binary() }?;
         println!("writing {} runs to {}", plan.runs().len(), self.resume.display());
         Ok(matrix::run(&plan, &binary, &self.resume, self.jobs, |result| match result {
             Ok(rows) => println!("{}", report::table(rows)),

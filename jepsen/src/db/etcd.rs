@@ -2,9 +2,8 @@
 //! much. This file has what differs for its servers.
 
 use std::{
-    env, io,
     os::unix::process::{CommandExt, ExitStatusExt},
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, ExitStatus},
     time::Duration,
 };
@@ -44,22 +43,6 @@ pub(crate) const FAULTS: [FaultKind; 10] = [
 
 /// Rules that are promises of Spine alone. Each new leader of etcd gives all leases their full time again.
 pub(crate) const NOT_PROMISED: &[&str] = &["ended late"];
-
-/// Finds the binary: `SPINE_ETCD_BINARY`, or else `etcd` in the `PATH`.
-///
-/// # Errors
-/// The file doesn't exist.
-pub fn binary() -> io::Result<PathBuf> {
-    let candidates = match env::var_os("SPINE_ETCD_BINARY") {
-        Some(named) => vec![PathBuf::from(named)],
-        None => {
-            env::split_paths(&env::var_os("PATH").unwrap_or_default()).map(|it| it.join("etcd")).collect()
-        }
-    };
-    let missing = "there is no binary of etcd: put it into the PATH, or set SPINE_ETCD_BINARY to its file";
-    let found = candidates.into_iter().find(|path| path.is_file());
-    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, missing))?.canonicalize()
-}
 
 /// Restricts a run to etcd's dialect.
 ///

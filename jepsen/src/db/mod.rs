@@ -297,6 +297,22 @@ impl Cluster {
 
 const NODE_EXISTS: &str = "a node is one of `Cluster::nodes`, or the guest";
 
+/// Finds a program such as `etcd`: the file in `SPINE_ETCD_BINARY`, or else one of that name in the `PATH`.
+///
+/// # Errors
+/// The file doesn't exist.
+pub fn program(name: &str) -> io::Result<PathBuf> {
+    let variable = format!("SPINE_{}_BINARY", name.to_uppercase());
+    let candidates = match env::var_os(&variable) {
+        Some(named) => vec![PathBuf::from(named)],
+        None => env::split_paths(&env::var_os("PATH").unwrap_or_default()).map(|it| it.join(name)).collect(),
+    };
+    let missing =
+        format!("there is no binary of {name}: put it into the PATH, or set {variable} to its file");
+    let found = candidates.into_iter().find(|path| path.is_file());
+    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, missing))?.canonicalize()
+}
+
 /// Finds the binary of the previous release: `SPINE_OLD_BIN`.
 ///
 /// # Errors

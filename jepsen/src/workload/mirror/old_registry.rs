@@ -2,7 +2,7 @@
 //! data, on the harness's own host.
 
 use std::{
-    env, fs, io,
+    fs, io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::Path,
     process::Command,
@@ -20,6 +20,7 @@ use super::{
 use crate::{
     access::Access,
     client::{Failure, NodeClient, http_builder},
+    db,
     endpoint::Endpoint,
     governance::ROOT_SECRET,
     history::{Dialect, OLD_REGISTRY},
@@ -76,8 +77,7 @@ impl OldRegistry {
     /// Starts Consul for an odd seed and etcd for an even one, and creates the users.
     pub(super) async fn start(seed: u64, directory: &Path) -> io::Result<Self> {
         let dialect = if seed.is_multiple_of(2) { Dialect::Etcd } else { Dialect::Consul };
-        let variable = format!("SPINE_{}_BINARY", dialect.to_string().to_uppercase());
-        let mut command = Command::new(env::var_os(&variable).unwrap_or_else(|| dialect.to_string().into()));
+        let mut command = Command::new(db::program(&dialect.to_string())?);
         let data = directory.join(OLD_DATA);
         fs::create_dir_all(&data)?;
         if dialect == Dialect::Etcd {
@@ -88,9 +88,7 @@ impl OldRegistry {
             command.args(["agent", "-config-file"]).arg(settings);
         }
         command.arg("--data-dir").arg(data.join("data"));
-        let program = Program::start(OLD_REGISTRY, command, directory).map_err(|error| {
-            io::Error::other(format!("can't start {dialect}: {error}; put it in the PATH, or set {variable}"))
-        })?;
+        let program = Program::start(OLD_REGISTRY, command, directory)?;
         let http = http_builder().timeout(RESPONSE_TIMEOUT).build().map_err(io::Error::other)?;
         let old = Self { dialect, program, http };
         let created =
