@@ -9,17 +9,18 @@ use std::{
 use super::{CheckContext, Findings};
 use crate::{
     clock::Micros,
-    history::{Dialect, Filter, History, Observation, Operation},
+    history::{Dialect, Filter, History, Observation, Operation, Side},
 };
 
 /// Calls of one kind through one dialect, from which on faults don't explain that none had a response.
 const ATTEMPTS_MIN: usize = 20;
 
-/// Each kind of call must have had a response through each dialect.
+/// Each kind of call must have had a response through each dialect. In a migration, the responses of one
+/// registry don't count for the other.
 pub fn check_calls(history: &History) -> Findings {
     let mut kinds: HashMap<_, Vec<&Operation>> = HashMap::new();
     for operation in &history.operations {
-        let kind = (operation.dialect, discriminant(&operation.call));
+        let kind = (Side::of(&operation.node), operation.dialect, discriminant(&operation.call));
         kinds.entry(kind).or_default().push(operation);
     }
     let mut findings = Findings::default();

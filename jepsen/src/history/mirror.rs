@@ -8,7 +8,7 @@ pub const OLD_REGISTRY: &str = "old";
 pub const KEY_MIRRORED: &str = "is read-only here";
 
 /// One of the two registries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Side {
     /// The registry that Spine replaces.

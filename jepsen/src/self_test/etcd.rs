@@ -12,7 +12,9 @@ use super::{
 };
 use crate::{
     checker::{Findings, counters, coverage, register::by_order},
-    history::{Call, Counter, Dialect, History, KeyEvent, Observation, Operation, Outcome, Response},
+    history::{
+        Call, Counter, Dialect, History, KeyEvent, OLD_REGISTRY, Observation, Operation, Outcome, Response,
+    },
 };
 
 /// Distance between the index of a change and its revision. A checker that confuses them fails on valid
@@ -66,7 +68,10 @@ pub(super) const CHECKER_TESTS: &[CheckerTest] = &[
         name: "coverage",
         good: |seed| mixed(good::set(seed), seed),
         check: coverage::check_calls,
-        errors: &[("a dialect refuses all writes", in_etcd!(writes_refused))],
+        errors: &[
+            ("a dialect refuses all writes", in_etcd!(writes_refused)),
+            ("only the old registry writes", in_etcd!(only_old_registry_writes)),
+        ],
     },
 ];
 
@@ -259,5 +264,13 @@ fn writes_refused(history: &mut History, _: &mut StdRng) -> Option<()> {
     for write in history.operations.iter_mut().filter(|one| !one.call.is_read()) {
         write.outcome = refusal.clone();
     }
+    Some(())
+}
+
+fn only_old_registry_writes(history: &mut History, rng: &mut StdRng) -> Option<()> {
+    let place = history.operations.iter().position(|one| !one.call.is_read() && one.response().is_some())?;
+    let accepted = Operation { node: OLD_REGISTRY.to_owned(), ..history.operations[place].clone() };
+    writes_refused(history, rng)?;
+    history.operations[place] = accepted;
     Some(())
 }

@@ -18,7 +18,12 @@ mod old_registry;
 mod operator;
 mod program;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    mem::{Discriminant, discriminant},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use rand::{RngExt, rngs::StdRng};
@@ -34,7 +39,7 @@ use super::{Context, Stop, Worker};
 use crate::{
     checker::mirror::EQUAL_WITHIN,
     client::{Failure, NodeClient},
-    history::{Call, Disturbance, MirrorEvent, Observation, Response, Side, Workload},
+    history::{Call, Dialect, Disturbance, MirrorEvent, Observation, Response, Side, Workload},
     run::OVERLOAD_FACTOR,
 };
 
@@ -55,8 +60,9 @@ const DELETIONS: f64 = 2.0;
 const MISDIRECTED: f64 = 0.1;
 /// Pause between two lists, and before a failed step is repeated.
 const PAUSE: Duration = Duration::from_millis(300);
-/// Longest time for which the workload outlasts the others, if a disturbance has had no effect yet.
-const OVERTIME: Duration = Duration::from_mins(1);
+/// Longest time for which the workload outlasts the others, if a disturbance has had no effect yet, or a
+/// kind of call no response. All disturbances take about a minute, and faults may have prevented each.
+const OVERTIME: Duration = Duration::from_mins(2);
 
 /// State that the tasks of the workload share.
 struct Shared {
@@ -69,6 +75,8 @@ struct Shared {
     /// Keys whose write was acknowledged, and that no client has tried to delete since.
     needed: Mutex<BTreeSet<String>>,
     effects: channel::Sender<BTreeSet<Disturbance>>,
+    /// Kinds of calls that have had a response.
+    answered: channel::Sender<HashSet<(Side, Dialect, Discriminant<Call>)>>,
     cutover_begun: Notify,
 }
 
@@ -91,18 +99,27 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) {
         owners: PREFIXES.map(|_| RwLock::new(Side::Old)),
         needed: Mutex::default(),
         effects: channel::Sender::default(),
+        answered: channel::Sender::default(),
         cutover_begun: Notify::new(),
     });
     for prefix in PREFIXES {
         shared.record(MirrorEvent::Owner { prefix: prefix.to_owned(), side: Some(Side::Old) });
     }
-    workers.spawn(stop_in_time(context.clone(), shared.effects.subscribe(), Stop(sender)));
+    workers.spawn(stop_in_time(context.clone(), Arc::clone(&shared), Stop(sender)));
     workers.spawn(run(shared));
 }
 
-async fn stop_in_time(run: Context, mut effects: channel::Receiver<BTreeSet<Disturbance>>, stop: Stop) {
+/// Stops the workload after the others, once it has tested everything or has used up its [`OVERTIME`].
+async fn stop_in_time(run: Context, shared: Arc<Shared>, stop: Stop) {
     run.stop().await;
-    let _ = timeout(OVERTIME, effects.wait_for(|effects| effects.len() == Disturbance::ALL.len())).await;
+    // Writes, deletions and lists: through each dialect at Spine, and through one at the old registry.
+    let kinds = 3 * (run.dialects.len() + 1);
+    let (mut effects, mut answered) = (shared.effects.subscribe(), shared.answered.subscribe());
+    let tested = async {
+        let _ = effects.wait_for(|effects| effects.len() == Disturbance::ALL.len()).await;
+        let _ = answered.wait_for(|answered| answered.len() == kinds).await;
+    };
+    let _ = timeout(OVERTIME, tested).await;
     stop.now();
 }
 
@@ -215,6 +232,9 @@ impl Client {
             recorder.invoke(recorder.process(), Workload::Mirror, &node.node, dialect, call.clone());
         let result = node.perform(dialect, &call).await;
         invocation.end(result.clone());
+        if result.is_ok() {
+            self.shared.answered.send_if_modified(|kinds| kinds.insert((side, dialect, discriminant(&call))));
+        }
         self.old.take_if(|_| side == Side::Old && result.is_err());
         result
     }

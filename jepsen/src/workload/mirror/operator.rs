@@ -13,6 +13,9 @@ use crate::history::{Disturbance, MirrorEvent, Side};
 
 /// Pause between two cutovers, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 100..1_000;
+/// Share of the cutovers that the next one takes back. Otherwise the next prefix has its turn, so that the
+/// clients have time at the new owner even if cutovers are slow.
+const TAKEN_BACK: f64 = 0.2;
 /// Share of the commands that are killed once their cutover has begun.
 const INTERRUPTED: f64 = 0.3;
 /// Pause between two looks whether a cutover has begun.
@@ -32,9 +35,12 @@ impl Operator {
 
     /// Makes cutovers until the workload stops. Once it is `calm`, waits until both sides are equal.
     pub(super) async fn run(mut self, calm: &Notify) {
+        let mut prefix = 0;
         while self.shared.context.rest(self.client.worker.between(PAUSE_MS)).await {
-            let prefix = self.client.rng().random_range(0..PREFIXES.len());
             self.cut_over(prefix).await;
+            if !self.client.rng().random_bool(TAKEN_BACK) {
+                prefix = (prefix + 1) % PREFIXES.len();
+            }
         }
         calm.notified().await;
         while !self.are_sides_equal().await {
