@@ -3,7 +3,19 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 
-use super::Response;
+use super::{Outcome, Response};
+
+/// Parts of the errors by which the dialects refuse a request for its credential.
+const DENIALS: [&str; 8] = [
+    "Permission denied",
+    "ACL not found",
+    "no_rule:",
+    "no_credential:",
+    "unknown_credential:",
+    "PermissionDenied",
+    "Unauthenticated",
+    "user name is empty",
+];
 
 /// Sender of a request, or owner of the things that it concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -62,6 +74,8 @@ pub struct TenantCall {
     pub stale: bool,
     /// True if it is sent to an agent.
     pub through_agent: bool,
+    /// True in the final round, when no fault is active.
+    pub last: bool,
 }
 
 impl TenantCall {
@@ -72,5 +86,23 @@ impl TenantCall {
             Effect::Read | Effect::Watch => markers.contains(&self.owner),
             Effect::Renew | Effect::Change => *done,
         }
+    }
+
+    /// Returns whether an outcome tests the request. An owner must succeed, which shows that the request is
+    /// valid. Others must get a response or a denial.
+    pub fn is_tested_by(&self, outcome: &Outcome) -> bool {
+        let is_own = self.sender == self.owner;
+        match outcome {
+            Outcome::Ok(response) => !is_own || self.has_succeeded(Some(response)),
+            Outcome::Fail(_) | Outcome::Unknown(_) => !is_own && outcome.is_denial(),
+        }
+    }
+}
+
+impl Outcome {
+    /// Returns whether the request was refused for its credential.
+    pub fn is_denial(&self) -> bool {
+        let (Self::Fail(error) | Self::Unknown(error)) = self else { return false };
+        error.starts_with("403 ") || DENIALS.iter().any(|denial| error.contains(denial))
     }
 }

@@ -102,7 +102,17 @@ impl Nemesis<'_> {
         };
         let mut step = |detail, nodes: Vec<String>, evidence, until| {
             let (fault, cut_off) = (Fault::ROTATION.to_owned(), nodes.clone());
-            record(&Fault { fault, detail, from, until, nodes, cut_off, replaced: Vec::new(), compactions: Vec::new(), evidence });
+            record(&Fault {
+                fault,
+                detail,
+                from,
+                until,
+                nodes,
+                cut_off,
+                replaced: Vec::new(),
+                compactions: Vec::new(),
+                evidence,
+            });
         };
         if let Some((node, keys)) = self.next_server(&rotation) {
             self.write_keys(node, &rotation.wanted())?;

@@ -47,27 +47,29 @@ pub(super) const CHECKER_TEST: CheckerTest = CheckerTest {
         }),
         ("malformed request", |history, _| never_answered(history, B)),
         ("no answer", |history, _| never_answered(history, A)),
-        ("run too short", |history, _| {
+        ("no final round", |history, _| {
             history.operations.retain(|one| one.start < ms(1_000));
             Some(())
         }),
     ],
 };
 
-/// Each second, each sender sends a request of each effect. Others get empty reads, and no writes.
+/// Each second, each sender sends a request of each effect. Others get empty reads, and no writes. The
+/// final round begins in second 3, and has its answers at the second attempt.
 fn good(seed: u64) -> History {
     let (mut builder, rng) = (HistoryBuilder::default(), &mut StdRng::seed_from_u64(seed));
     for second in 0..5 {
         for effect in [Read, Watch, Renew, Change] {
             for (sender, owner) in [(A, A), (B, A), (Anonymous, A), (B, B)] {
                 let outcome = match effect {
-                    _ if second == 4 => Outcome::Unknown("500 No cluster leader".to_owned()),
+                    _ if second == 3 => Outcome::Unknown("500 No cluster leader".to_owned()),
                     _ if sender == owner => marked(true, &[owner]),
                     Read | Watch => marked(true, &[]),
                     Renew | Change => Outcome::Fail("403 Permission denied".to_owned()),
                 };
-                let request = format!("{effect:?}");
-                let call = TenantCall { sender, owner, request, effect, stale: false, through_agent: false };
+                let (request, last) = (format!("{effect:?}"), second >= 3);
+                let call =
+                    TenantCall { sender, owner, request, effect, stale: false, through_agent: false, last };
                 builder.operation(
                     rng,
                     (ms(second * 1_000), ms(second * 1_000 + 1)),
@@ -94,8 +96,8 @@ fn respond(operation: Option<&mut Operation>, done: bool, markers: &[Tenant]) ->
     Some(())
 }
 
-/// All reads of B about the things of this owner fail.
+/// In the final round, all reads of B about the things of this owner fail.
 fn never_answered(history: &mut History, owner: Tenant) -> Option<()> {
-    let reads = history.operations.iter_mut().filter(|one| is(one, B, owner, Read));
+    let reads = history.operations.iter_mut().filter(|one| is(one, B, owner, Read) && one.start >= ms(3_000));
     reads.filter_map(|read| fail(read, "400 Bad request")).reduce(|(), ()| ())
 }

@@ -3,9 +3,10 @@
 //!
 //! Each server has clients that send only stale reads. They never wait for a leader, so they keep asking a
 //! server that starts or is cut off.
+//!
+//! Faults can spoil a request each time that it has its turn. So a final round sends all of them again.
 
 use std::{
-    collections::VecDeque,
     io,
     sync::{
         Arc,
@@ -14,16 +15,16 @@ use std::{
     time::Duration,
 };
 
-use rand::seq::IndexedRandom;
+use rand::{rngs::StdRng, seq::IndexedRandom};
 use serde_json::json;
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::sleep};
 
 use super::Context;
 use crate::{
     client::{Case, Names, TABLE, TenantClients, Thing},
     endpoint::{Endpoint, Endpoints},
     governance::put,
-    history::{Call, Dialect, Effect, Tenant, TenantCall, Workload},
+    history::{Call, Dialect, Effect, Outcome, Tenant, TenantCall, Workload},
 };
 
 /// Rights of each tenant. It reads all nodes, so that only the right to a service hides its instances.
@@ -36,6 +37,10 @@ node_prefix "" { policy = "read" }
 "#;
 /// Share of the rate for each client of the control, as its inverse.
 const CONTROL_PACE: u32 = 6;
+/// Attempts for each request of the final round. A watch on a busy machine may miss its write.
+const LAST_ATTEMPTS: u32 = 20;
+/// Pause between two of them.
+const PAUSE: Duration = Duration::from_millis(300);
 /// Time limit for a server to catch up before the run.
 const APPLIED_WITHIN: Duration = Duration::from_secs(6);
 
@@ -116,7 +121,7 @@ fn cases(sender: Tenant, owner: Tenant, through_agent: bool) -> Vec<(Case, Tenan
                     let case =
                         Case { thing, effect, request, dialect, names: Names { sender, owner, stale } };
                     let request = request.name().to_owned();
-                    (case, TenantCall { sender, owner, request, effect, stale, through_agent })
+                    (case, TenantCall { sender, owner, request, effect, stale, through_agent, last: false })
                 }));
             }
         }
@@ -133,34 +138,82 @@ async fn ask(context: Context, number: u64, clients: TenantClients, turns: Arc<T
     }
 }
 
-/// Sends B's requests about one of its own things. Some remove it, so each begins by putting it back.
+/// Sends B's requests about one of its own things, and then the final round for that thing.
 async fn control(context: Context, number: u64, thing: Thing) {
-    let connect = |places: &[Endpoint]| places.iter().map(TenantClients::new).collect::<Vec<_>>();
-    let (servers, agents) = (connect(&context.endpoints.nodes), connect(&context.endpoints.agents));
-    let all = [false, true].map(|through_agent| cases(Tenant::B, Tenant::B, through_agent)).concat();
-    let mut rng = context.rng(Workload::Tenants, number);
-    // A round ends when each request has succeeded, so that faults can't spoil the same one in every round.
-    let mut round = VecDeque::new();
-    while context.pace(&mut rng, CONTROL_PACE).await {
-        if round.is_empty() {
-            round.extend(all.iter().filter(|(case, _)| case.thing == thing));
+    let mut client = RoamingClient::new(&context, number);
+    let own = cases_about(thing, Tenant::B, Tenant::B);
+    for (case, call) in own.iter().cycle() {
+        if !context.pace(&mut client.rng, CONTROL_PACE).await {
+            break;
         }
-        let turn: &(Case, TenantCall) = round.pop_front().expect("each thing has requests");
-        let (case, call) = turn;
-        let places = if call.through_agent { &agents } else { &servers };
-        let clients = places.choose(&mut rng).expect("the production shape has servers and agents");
-        let is_created = clients.create(thing, Tenant::B).await.is_ok();
-        if !(is_created && record(&context, clients, *case, call).await) {
-            round.push_back(turn);
+        client.send(*case, call).await;
+    }
+    // A comes last, so that it reads what the others may have changed.
+    let about_a =
+        [Tenant::B, Tenant::Anonymous, Tenant::A].map(|sender| cases_about(thing, sender, Tenant::A));
+    let round = [own, about_a.concat()].concat();
+    for (case, call) in round {
+        if !client.send_until_tested(case, &TenantCall { last: true, ..call }).await {
+            return;
         }
     }
 }
 
-/// Sends a request, and returns whether it has succeeded.
+/// Returns the cases of one thing, for servers and for agents.
+fn cases_about(thing: Thing, sender: Tenant, owner: Tenant) -> Vec<(Case, TenantCall)> {
+    let mut all = [false, true].map(|through_agent| cases(sender, owner, through_agent)).concat();
+    all.retain(|(case, _)| case.thing == thing);
+    all
+}
+
+/// Client that chooses a server or an agent for each request.
+struct RoamingClient {
+    context: Context,
+    servers: Vec<TenantClients>,
+    agents: Vec<TenantClients>,
+    rng: StdRng,
+}
+
+impl RoamingClient {
+    fn new(context: &Context, number: u64) -> Self {
+        let connect = |places: &[Endpoint]| places.iter().map(TenantClients::new).collect::<Vec<_>>();
+        Self {
+            context: context.clone(),
+            servers: connect(&context.endpoints.nodes),
+            agents: connect(&context.endpoints.agents),
+            rng: context.rng(Workload::Tenants, number),
+        }
+    }
+
+    /// Sends a request, and returns whether that has tested it.
+    async fn send(&mut self, case: Case, call: &TenantCall) -> bool {
+        let places = if call.through_agent { &self.agents } else { &self.servers };
+        let clients = places.choose(&mut self.rng).expect("the production shape has servers and agents");
+        if call.owner == Tenant::B {
+            // An earlier request may have removed it. If it stays away, the history shows that.
+            let _ = clients.create(case.thing, Tenant::B).await;
+        }
+        record(&self.context, clients, case, call).await
+    }
+
+    /// Repeats a request of the final round. Returns false if no attempt has tested it.
+    async fn send_until_tested(&mut self, case: Case, call: &TenantCall) -> bool {
+        for _ in 0..LAST_ATTEMPTS {
+            if self.send(case, call).await {
+                return true;
+            }
+            sleep(PAUSE).await;
+        }
+        false
+    }
+}
+
+/// Sends a request, and returns whether that has tested it.
 async fn record(context: &Context, clients: &TenantClients, case: Case, call: &TenantCall) -> bool {
     let (recorder, recorded) = (&context.recorder, Call::Tenant(call.clone()));
     let invocation =
         recorder.invoke(recorder.process(), Workload::Tenants, clients.node(), case.dialect, recorded);
-    let (response, _) = invocation.end(Box::pin(clients.perform(case)).await);
-    call.has_succeeded(response.as_ref())
+    let result = Box::pin(clients.perform(case)).await;
+    invocation.end(result.clone());
+    call.is_tested_by(&result.map_or_else(|failure| Outcome::Fail(failure.into_text()), Outcome::Ok))
 }
