@@ -60,10 +60,9 @@ impl Nemesis<'_> {
     }
 
     fn fill_disk(&mut self, node: Node, lasts: Duration) -> io::Result<Option<String>> {
-        let complaints = || self.cluster.server(node).process().output().matches(NO_SPACE).count();
-        let before = complaints();
+        let output = self.cluster.server(node).process().output_from_now();
         let filler = self.disk(node)?.fill()?;
-        let has_noticed = wait::until_true(NOTICED_WITHIN, || complaints() > before);
+        let has_noticed = wait::until_true(NOTICED_WITHIN, || output.count(NO_SPACE) > 0);
         self.hold(&[node], lasts)?;
         drop(filler);
         // A server whose log has failed never writes to it again, however long it takes to end.

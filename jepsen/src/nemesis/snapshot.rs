@@ -7,7 +7,10 @@
 
 use std::{io, time::Duration};
 
-use spine_testbed::{process::Signal, wait};
+use spine_testbed::{
+    process::{NewOutput, Signal},
+    wait,
+};
 
 use super::{FaultEffect, Nemesis, all};
 use crate::{
@@ -21,8 +24,8 @@ const CHECKPOINT: &str = "checkpoint written";
 const SENT: &str = "a snapshot is sent";
 const RECEIVED: &str = "a snapshot has come and is durable";
 
-/// Time limit for two checkpoints, on a loaded machine.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(90);
+/// Time limit for two checkpoints, on a loaded machine, which may log less than 1 MiB a second.
+const WRITTEN_WITHIN: Duration = Duration::from_mins(3);
 /// Time limit for the leader to begin the transfer. TCP may have backed off during the absence.
 const SENT_WITHIN: Duration = Duration::from_secs(15);
 
@@ -52,23 +55,23 @@ impl Nemesis<'_> {
         let _writing = self.ballast.write_to(&others);
         let sender = self.make_leader_without_log(node);
 
-        let (sent, received) = (self.lines(&nodes, SENT), self.lines(&[node], RECEIVED));
+        let (outputs, sent) = (self.outputs_from_now(&nodes), format!("{SENT} to=\"{node}\""));
+        let is_sent = || outputs.iter().any(|output| output.count(&sent) > 0);
+        let own_output = self.cluster.server(node).process().output_from_now();
+        let has_come = || own_output.count(RECEIVED) > 0;
         drop(rules);
         self.cluster.server(node).process().signal(Signal::CONT)?;
         self.cluster.start_node(node)?;
         self.inject_second(&[node])?;
         let mut effect = FaultEffect::on(node, detail, None);
-        let Some(sender) =
-            sender.filter(|_| wait::until_true(SENT_WITHIN, || self.lines(&nodes, SENT) > sent))
-        else {
+        let Some(sender) = sender.filter(|_| wait::until_true(SENT_WITHIN, is_sent)) else {
             return self.bring_back(&[node]).map(|()| effect);
         };
-        let has_come = |nemesis: &Self| nemesis.lines(&[node], RECEIVED) > received;
         let mut evidence = vec![Some(format!("a snapshot was sent to {node}"))];
         if let Some(end) = killed {
             let victim = if end == TransferEnd::Sender { sender } else { node };
             let ended = self.end(&[victim])?;
-            let when = if has_come(self) { "after" } else { "during" };
+            let when = if has_come() { "after" } else { "during" };
             evidence.push(ended.map(|ended| format!("{ended} {when} the transfer")));
             self.bring_back(&[victim])?;
         }
@@ -77,7 +80,7 @@ impl Nemesis<'_> {
             effect.nodes.push(sender);
             effect.cut_off = nodes;
         } else {
-            let has_come = wait::until_true(READY_WITHIN, || has_come(self));
+            let has_come = wait::until_true(READY_WITHIN, has_come);
             evidence.push(has_come.then(|| "it has come and is durable".to_owned()));
         }
         self.bring_back(&[node])?;
@@ -88,19 +91,21 @@ impl Nemesis<'_> {
     fn make_leader_without_log(&self, absent: Node) -> Option<Node> {
         let mut others = self.cluster.nodes();
         others.retain(|node| *node != absent);
-        let checkpoints = || others.iter().map(|node| self.lines(&[*node], CHECKPOINT));
-        let before: Vec<usize> = checkpoints().collect();
-        let have_two = || checkpoints().zip(&before).all(|(now, before)| now >= before + 2);
+        let outputs = self.outputs_from_now(&others);
+        let have_two = || outputs.iter().all(|output| output.count(CHECKPOINT) >= 2);
         wait::until_true(WRITTEN_WITHIN, have_two).then_some(())?;
-        let leader = self.cluster.leader();
-        let heir = others.iter().copied().find(|node| Some(*node) != leader)?;
+        // Under this load a server may be too slow to say that it leads, or to take over.
+        let leader = wait::until(READY_WITHIN, || self.cluster.leader().filter(|leader| *leader != absent))?;
+        let heir = others.iter().copied().find(|node| *node != leader)?;
         let name = heir.to_string();
-        self.ask(heir, &async |client| client.members.transfer_leadership(Some(&name)).await);
-        Some(heir)
+        let leads = wait::until_true(READY_WITHIN, || {
+            self.ask(heir, &async |client| client.members.transfer_leadership(Some(&name)).await);
+            self.cluster.leader() == Some(heir)
+        });
+        leads.then_some(heir)
     }
 
-    /// Counts a text in the logs of these servers.
-    fn lines(&self, nodes: &[Node], text: &str) -> usize {
-        nodes.iter().map(|node| self.cluster.server(*node).process().output().matches(text).count()).sum()
+    fn outputs_from_now(&self, nodes: &[Node]) -> Vec<NewOutput> {
+        nodes.iter().map(|node| self.cluster.server(*node).process().output_from_now()).collect()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write},
+    io::{self, Read, Seek, SeekFrom, Write},
     path::{self, Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     thread,
@@ -29,7 +29,21 @@ pub struct Process {
     error_log: Option<PathBuf>,
     child: Option<Child>,
     /// Bytes of the output that were already searched for panics.
-    searched: usize,
+    searched: u64,
+}
+
+/// Output of a program from one moment on. A search in it costs no more when the whole output is long.
+#[derive(Debug)]
+pub struct NewOutput {
+    log: PathBuf,
+    start: u64,
+}
+
+impl NewOutput {
+    /// Counts a text in it.
+    pub fn count(&self, text: &str) -> usize {
+        String::from_utf8_lossy(&bytes_from(&self.log, self.start)).matches(text).count()
+    }
 }
 
 /// Result of [`Process::await_ready_or_end`].
@@ -179,9 +193,10 @@ impl Process {
     /// # Errors
     /// The status of the process can't be read.
     pub fn unexpected_failures(&mut self) -> io::Result<Vec<String>> {
-        let output = self.output();
-        let lines: Vec<_> = output.get(self.searched..).unwrap_or_default().lines().collect();
-        self.searched = output.len();
+        let bytes = bytes_from(&self.log, self.searched);
+        self.searched += bytes.len() as u64;
+        let output = String::from_utf8_lossy(&bytes);
+        let lines: Vec<_> = output.lines().collect();
         let panics = lines.iter().enumerate().filter(|(_, line)| line.contains("panicked at"));
         let describe = |(place, line): (usize, &&str)| {
             format!("{}: {line} {}", self.name, lines.get(place + 1).copied().unwrap_or_default())
@@ -196,6 +211,11 @@ impl Process {
     /// Output of all runs.
     pub fn output(&self) -> String {
         text_of(&self.log)
+    }
+
+    /// Output from now on, also that of later runs.
+    pub fn output_from_now(&self) -> NewOutput {
+        NewOutput { log: self.log.clone(), start: fs::metadata(&self.log).map_or(0, |log| log.len()) }
     }
 
     /// Standard error of all runs. It is empty unless it is [kept apart](Self::keep_errors_apart).
@@ -238,7 +258,17 @@ pub fn keep_from_user(command: &mut Command, home: &Path) {
 }
 
 fn text_of(log: &Path) -> String {
-    String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(&bytes_from(log, 0)).into_owned()
+}
+
+/// Reads a log from a byte on. That of a program which never ran is empty.
+fn bytes_from(log: &Path, start: u64) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let _ = File::open(log).and_then(|mut file| {
+        file.seek(SeekFrom::Start(start))?;
+        file.read_to_end(&mut bytes)
+    });
+    bytes
 }
 
 /// Command for a program whose flushes do nothing, because strace answers them in place of the kernel: a
@@ -318,6 +348,7 @@ mod tests {
         assert!(ended.contains("it ended with exit status: 3") && ended.contains("first"), "{ended}");
         assert_eq!(program.id(), None);
 
+        let new = program.output_from_now();
         program.start(&mut shell("echo second; sleep 60")).unwrap();
         let again = program.start(&mut shell("true")).unwrap_err();
         assert_eq!(again.to_string(), "it runs already");
@@ -329,6 +360,7 @@ mod tests {
         assert!(wait::until_true(SOON, || !program.is_suspended()));
         assert!(wait::until_true(SOON, || program.output().contains("second")));
         assert!(program.output().contains("first"));
+        assert_eq!([new.count("first"), new.count("second")], [0, 1]);
         let ended = program.stop(SOON).unwrap().unwrap();
         assert_eq!(ended.to_string(), "signal: 15 (SIGTERM)");
         assert_eq!(program.kill().unwrap(), None);
