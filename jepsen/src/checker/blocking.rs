@@ -111,7 +111,8 @@ fn check_wakes(
                 continue;
             }
             let due = context.due(acknowledged, WOKEN_WITHIN, SETTLE);
-            let told = responses.iter().find(|response| response.index >= index);
+            // The responses are sorted by their indexes, or `check_falls` has reported one.
+            let told = responses.get(responses.partition_point(|response| response.index < index));
             // A watcher that ended before the deadline is not late.
             let end = told.unwrap_or(last).operation.end;
             if end > due {

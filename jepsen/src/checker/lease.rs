@@ -55,9 +55,9 @@ struct Lease<'a> {
     revocations: Vec<&'a Operation>,
     /// Operation that attached keys to the lease, and the keys.
     keys: Option<(&'a Operation, &'a [String])>,
-    /// Linearizable responses that show that the lease has ended.
-    alive: Vec<&'a Operation>,
     /// Linearizable responses that show the lease.
+    alive: Vec<&'a Operation>,
+    /// Linearizable responses that show that the lease has ended.
     gone: Vec<&'a Operation>,
     /// All responses that list its keys.
     lists: Vec<(&'a Operation, &'a [Row])>,

@@ -22,8 +22,10 @@ pub struct Ledger<'a> {
     writes: HashMap<(&'a str, &'a str), SentWrite>,
     /// Position of the operation that each index belongs to.
     requests: BTreeMap<u64, usize>,
-    /// Deletions without a known index.
-    unindexed_deletions: Vec<&'a Operation>,
+    /// Deletions of single keys without a known index, by key.
+    unindexed_key_deletions: HashMap<&'a str, Vec<&'a Operation>>,
+    /// Deletions of prefixes without a known index.
+    unindexed_prefix_deletions: Vec<&'a Operation>,
     /// Start of the first write without a known index, by key.
     unindexed_writes: HashMap<&'a str, Micros>,
 }
@@ -52,7 +54,8 @@ impl<'a> Ledger<'a> {
             keys: BTreeMap::new(),
             writes: HashMap::new(),
             requests: BTreeMap::new(),
-            unindexed_deletions: Vec::new(),
+            unindexed_key_deletions: HashMap::new(),
+            unindexed_prefix_deletions: Vec::new(),
             unindexed_writes: HashMap::new(),
         };
         ledger.collect_writes(findings);
@@ -81,7 +84,7 @@ impl<'a> Ledger<'a> {
     }
 
     /// Returns the changes of a key after an index.
-    pub fn behind(&self, key: &str, index: u64) -> impl Iterator<Item = (u64, Change<'a>)> {
+    pub fn behind(&self, key: &str, index: u64) -> impl DoubleEndedIterator<Item = (u64, Change<'a>)> {
         let changes = self.keys.get(key).into_iter();
         changes
             .flat_map(move |changes| changes.range(index.saturating_add(1)..))
@@ -127,22 +130,26 @@ impl<'a> Ledger<'a> {
     /// read.
     pub fn may_be_deleted(&self, key: &str, change: Option<Change<'a>>, read_end: Micros) -> bool {
         let begun = change.and_then(|change| self.operation(change)).map_or(Micros(0), |by| by.start);
-        let mut unindexed = self.unindexed_deletions.iter().filter(|one| covers(&one.call, key));
-        unindexed.any(|one| one.start <= read_end && one.end >= begun)
+        self.unindexed_deletions(key).any(|one| one.start <= read_end && one.end >= begun)
     }
 
     /// Returns whether the index is known for every change of a key that can have happened before a moment.
     pub fn is_certain(&self, key: &str, before: Micros) -> bool {
         let writes = self.unindexed_writes.get(key);
-        let mut deletions = self.unindexed_deletions.iter().filter(|one| covers(&one.call, key));
+        let mut deletions = self.unindexed_deletions(key);
         writes.is_none_or(|first| *first > before) && deletions.all(|one| one.start > before)
     }
 
     /// Returns whether some operation can have deleted a key at an index.
     pub fn explains_deletion(&self, key: &str, index: u64) -> bool {
         let by = self.requests.get(&index).map(|at| &self.history.operations[*at]);
-        by.is_some_and(|by| covers(&by.call, key))
-            || self.unindexed_deletions.iter().any(|one| covers(&one.call, key))
+        by.is_some_and(|by| covers(&by.call, key)) || self.unindexed_deletions(key).next().is_some()
+    }
+
+    /// Returns the deletions without a known index that cover a key.
+    fn unindexed_deletions(&self, key: &str) -> impl Iterator<Item = &'a Operation> {
+        let of_prefixes = self.unindexed_prefix_deletions.iter().filter(move |one| covers(&one.call, key));
+        self.unindexed_key_deletions.get(key).into_iter().flatten().chain(of_prefixes).copied()
     }
 
     fn collect_writes(&mut self, findings: &mut Findings) {
@@ -288,8 +295,11 @@ impl<'a> Ledger<'a> {
                         *first = operation.start.min(*first);
                     }
                 }
-                Call::Delete { .. } | Call::DeletePrefix { .. } if stated_index(operation).is_none() => {
-                    self.unindexed_deletions.push(operation);
+                Call::Delete { key } if stated_index(operation).is_none() => {
+                    self.unindexed_key_deletions.entry(key).or_default().push(operation);
+                }
+                Call::DeletePrefix { .. } if stated_index(operation).is_none() => {
+                    self.unindexed_prefix_deletions.push(operation);
                 }
                 _ => {}
             }

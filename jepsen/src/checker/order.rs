@@ -108,21 +108,20 @@ impl ResponseCheck<'_> {
             by.is_some_and(|by| by.end < self.operation.start)
         };
         if let Some(row) = row {
-            let mut later = self.ledger.behind(key, row.modify);
+            // The search ends at a change that began after the read. `real_time` judges those behind it.
+            let mut later = self.ledger.behind(key, row.modify).take_while(|(_, change)| {
+                self.ledger.operation(*change).is_none_or(|by| by.start <= self.operation.end)
+            });
             let (index, _) = later.find(|(_, change)| known_before(*change))?;
             let detail = format!("{key} was read as of {} and had changed at {index}", row.modify);
             return Some(Complaint("stale read", detail));
         }
         // The key was absent. So it must have been deleted after its last change that was acknowledged before
         // the read.
-        let changes: Vec<_> = self.ledger.behind(key, 0).collect();
-        let last = changes.iter().rposition(|(_, change)| known_before(*change))?;
-        let explained = changes[last..].iter().any(|(_, change)| change.after.is_none())
-            || self.ledger.may_be_deleted(key, Some(changes[last].1), self.operation.end);
-        (!explained).then(|| {
-            let detail = format!("{key} was written at {} and not deleted", changes[last].0);
-            Complaint("stale read", detail)
-        })
+        let mut undeleted = self.ledger.behind(key, 0).rev().take_while(|(_, change)| change.after.is_some());
+        let (index, last) = undeleted.find(|(_, change)| known_before(*change))?;
+        (!self.ledger.may_be_deleted(key, Some(last), self.operation.end))
+            .then(|| Complaint("stale read", format!("{key} was written at {index} and not deleted")))
     }
 
     fn cas(&self, key: &str, expect: &Expect, done: bool, index: u64) -> Option<Complaint> {
