@@ -39,6 +39,13 @@ pub struct ScheduledFault {
     pub second: Option<Box<Self>>,
 }
 
+impl ScheduledFault {
+    /// Returns whether a run takes this step however late it comes. An upgrade counts only as a whole.
+    pub fn is_required(&self) -> bool {
+        self.action.kind() == FaultKind::Upgrade
+    }
+}
+
 impl fmt::Display for ScheduledFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (at, lasts) = (self.at.as_secs_f64(), self.lasts.as_secs_f64());
@@ -54,13 +61,13 @@ pub struct Schedule {
     /// The steps, in the order of time.
     pub steps: Vec<ScheduledFault>,
     /// End of all faults. A step that would end later, because those before it took longer than planned, is
-    /// left out.
+    /// left out unless it [is required](ScheduledFault::is_required).
     pub until: Duration,
 }
 
 impl Schedule {
     /// Draws a schedule with faults of these kinds for a run of this length. The seed alone decides it. The
-    /// first fault comes after the clients have started, and the last one ends before the run does.
+    /// first fault comes after the clients have started, and only an upgrade may outlast `time`.
     pub fn draw(seed: u64, kinds: &[FaultKind], nodes: u8, time: Duration) -> Self {
         let mut draw = ScheduleGenerator::new(seed, nodes);
         if kinds.contains(&FaultKind::Upgrade) {
@@ -97,13 +104,14 @@ const RATES: [u8; 4] = [50, 90, 110, 150];
 struct ScheduleGenerator {
     rng: StdRng,
     nodes: Vec<Node>,
-    /// Steps of the upgrade that are left before it is made final.
-    rolls: VecDeque<Action>,
+    /// Steps of the upgrade that aren't in the schedule yet.
+    upgrade: VecDeque<Action>,
 }
 
 impl ScheduleGenerator {
     fn new(seed: u64, nodes: u8) -> Self {
-        Self { rng: StdRng::seed_from_u64(seed), nodes: Node::first(nodes).collect(), rolls: VecDeque::new() }
+        let nodes = Node::first(nodes).collect();
+        Self { rng: StdRng::seed_from_u64(seed), nodes, upgrade: VecDeque::new() }
     }
 
     /// Fills the time with steps. Each of `choices` comes once before any of them comes again.
@@ -121,8 +129,11 @@ impl ScheduleGenerator {
             }
             let Some(choice) = turn.pop() else { break };
             let step = ScheduledFault { at, ..step(self, choice) };
-            if at + step.lasts + COOL_DOWN > time {
-                break;
+            if at + step.lasts + COOL_DOWN > time && !step.is_required() {
+                if self.upgrade.is_empty() {
+                    break;
+                }
+                continue;
             }
             if step.action == Action::Finalize {
                 choices.retain(|other| *other != choice);
@@ -133,13 +144,14 @@ impl ScheduleGenerator {
         Schedule { steps, until: time.saturating_sub(COOL_DOWN) }
     }
 
-    /// Plans three rounds through all servers: up to this release, back, and up again.
+    /// Plans three rounds through all servers: up to this release, back, and up again for good.
     fn plan_upgrade(&mut self) {
         for release in [Release::Current, Release::Previous, Release::Current] {
             let mut nodes = self.nodes.clone();
             nodes.shuffle(&mut self.rng);
-            self.rolls.extend(nodes.into_iter().map(|node| Action::Roll(node, release)));
+            self.upgrade.extend(nodes.into_iter().map(|node| Action::Roll(node, release)));
         }
+        self.upgrade.push_back(Action::Finalize);
     }
 
     fn step(&mut self, kind: FaultKind) -> ScheduledFault {
@@ -205,7 +217,8 @@ impl ScheduleGenerator {
             FaultKind::Duplication => {
                 self.packets(|draw| PacketFault::Duplication(draw.rng.random_range(10..=100)))
             }
-            FaultKind::Reordering => self.packets(|draw| PacketFault::Reordering(draw.between((5, 50)))),
+            // It excuses nothing, so it must stay within `DELAY_SUPPORTED`.
+            FaultKind::Reordering => self.packets(|draw| PacketFault::Reordering(draw.between((5, 25)))),
             FaultKind::FullDisk => self.disk(DiskFault::Full, (1_000, 5_000)),
             // Long enough for a leader to notice it, and to hand over.
             FaultKind::SlowDisk => self.disk(DiskFault::Slow, (3_000, 10_000)),
@@ -229,7 +242,7 @@ impl ScheduleGenerator {
                 (Action::Snapshot(self.target(), absence, killed), Duration::from_secs(8))
             }
             FaultKind::Upgrade => {
-                (self.rolls.pop_front().unwrap_or(Action::Finalize), self.between((100, 1_000)))
+                (self.upgrade.pop_front().unwrap_or(Action::Finalize), self.between((100, 1_000)))
             }
         }
     }
@@ -325,15 +338,17 @@ mod tests {
             for step in &schedule.steps {
                 assert!(step.at >= free, "{schedule}");
                 free = step.at + step.lasts;
+                assert!(step.is_required() || free + COOL_DOWN <= 6 * MINUTE, "{schedule}");
             }
-            assert!(free + COOL_DOWN <= 6 * MINUTE, "{schedule}");
         }
     }
 
     #[test]
-    fn an_upgrade_goes_up_back_and_up_within_a_minute_and_is_made_final_once() {
+    fn an_upgrade_goes_up_back_and_up_and_is_made_final_once_however_short_the_time() {
         for seed in 0..50 {
-            let steps = Schedule::draw(seed, &[FaultKind::Upgrade], 3, MINUTE).steps;
+            let time = Duration::from_secs(3 * seed);
+            let mut steps = Schedule::draw(seed, &[FaultKind::Upgrade, FaultKind::Kill], 3, time).steps;
+            steps.retain(|step| step.action.kind() == FaultKind::Upgrade);
             assert_eq!((steps.len(), &steps[9].action), (10, &Action::Finalize));
             for (round, release) in
                 steps.chunks(3).zip([Release::Current, Release::Previous, Release::Current])

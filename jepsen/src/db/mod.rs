@@ -90,8 +90,9 @@ pub const AGENTS: [&str; 2] = ["h1", "h2"];
 /// Time limit for a server to become ready, at its first start or a later one, on a loaded machine.
 pub const READY_WITHIN: Duration = Duration::from_secs(30);
 
-/// Time limit for an orderly shutdown: that of the server's own drain.
-pub const STOPPED_WITHIN: Duration = Duration::from_secs(12);
+/// Time limit for an orderly shutdown, on a loaded machine. Release 0.4.0 waits up to 10 s for open requests,
+/// and then writes a checkpoint.
+pub const STOPPED_WITHIN: Duration = Duration::from_secs(30);
 
 impl Cluster {
     /// Starts a cluster, and waits until every server is ready.

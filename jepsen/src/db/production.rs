@@ -4,8 +4,6 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     process::Command,
-    thread,
-    time::Duration,
 };
 
 use serde_json::json;
@@ -24,8 +22,6 @@ pub const IDENTITY: &str = "identity";
 pub(super) const CERTIFICATE_LIFETIME: &str = "--certificate-lifetime=30s";
 /// Copy of the cluster's CA, in the directory of the run.
 const CA_FILE: &str = "ca.pem";
-/// Pause between two attempts to get an invitation.
-const PAUSE: Duration = Duration::from_millis(200);
 
 /// Rights of the clients. They are spelled out, because a management token would skip the rules.
 const RULES: &str = r#"
@@ -85,17 +81,11 @@ impl Cluster {
     /// Writes an invitation for a `server` or a `host` to a file, which it returns. Waits for a quorum.
     pub(super) fn invite(&self, role: &str, name: &str) -> io::Result<PathBuf> {
         let file = self.spec.directory.join(format!("{name}.invitation"));
-        let mut result = Ok(());
-        wait::until_true(READY_WITHIN, || {
+        wait::until_ok(READY_WITHIN, || {
             let _ = fs::remove_file(&file);
-            let mut invite = self.command(&["invite", role, "--name", name, "--replace", "--out"]);
-            result = process::run(invite.arg(&file));
-            if result.is_err() {
-                thread::sleep(PAUSE);
-            }
-            result.is_ok()
-        });
-        result.map(|()| file)
+            process::run(self.command(&["invite", role, "--name", name, "--replace", "--out"]).arg(&file))
+        })?;
+        Ok(file)
     }
 
     /// Returns a command of the binary under test, with the clients' rights, for the servers that run.

@@ -126,8 +126,8 @@ impl<'a> Nemesis<'a> {
         let mut free = Duration::ZERO;
         for step in &schedule.steps {
             let at = step.at.max(free);
-            if at + step.lasts > schedule.until {
-                break;
+            if at + step.lasts > schedule.until && !step.is_required() {
+                continue;
             }
             self.rotate_until(at, &mut record)?;
             if !self.wait_until(at, stop) {

@@ -11,13 +11,12 @@ use std::{
     fs::{self, File},
     io,
     path::PathBuf,
-    thread,
     time::Duration,
 };
 
 use spine_testbed::{process, wait};
 
-use super::{Nemesis, POLL_INTERVAL};
+use super::Nemesis;
 use crate::{
     clock::Micros,
     db::{READY_WITHIN, production::IDENTITY},
@@ -165,19 +164,15 @@ impl Nemesis<'_> {
     /// Repeats `spine seal rotate`, which is refused until a server has heard that all have the new key.
     /// Returns the evidence; without it there is an incident.
     fn seal_again(&mut self) -> Option<String> {
-        let mut errors = Vec::new();
-        let is_done = wait::until_true(READY_WITHIN, || {
-            let Err(error) = process::run(&mut self.cluster.command(&["seal", "rotate"])) else {
-                return true;
-            };
-            errors.push(error.to_string());
-            thread::sleep(POLL_INTERVAL);
-            false
+        let mut attempts = 0;
+        let rotated = wait::until_ok(READY_WITHIN, || {
+            attempts += 1;
+            process::run(&mut self.cluster.command(&["seal", "rotate"]))
         });
-        if !is_done {
-            self.incidents
-                .extend(errors.pop().map(|error| format!("the sealing key can't be rotated: {error}")));
+        if let Err(error) = rotated {
+            self.incidents.push(format!("the sealing key can't be rotated: {error}"));
+            return None;
         }
-        is_done.then(|| format!("succeeded at attempt {}", errors.len() + 1))
+        Some(format!("succeeded at attempt {attempts}"))
     }
 }

@@ -31,7 +31,9 @@ impl Nemesis<'_> {
         let levels = || nodes.iter().map(|node| self.cluster.server(*node).feature_level());
         let lowest = || levels().min().flatten();
         let before = wait::until(READY_WITHIN, lowest);
-        let done = process::run(&mut self.cluster.command(&["upgrade", "finalize", "--timeout", "30s"]));
+        // It is refused until the server that was restarted last has announced its release.
+        let finalize = || process::run(&mut self.cluster.command(&["upgrade", "finalize"]));
+        let done = wait::until_ok(READY_WITHIN, finalize);
         let raised = wait::until(READY_WITHIN, || before.zip(lowest()).filter(|(before, now)| now > before));
         self.incidents.extend(done.err().map(|error| format!("the upgrade can't be made final: {error}")));
         FaultEffect {

@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use super::{
-    Action, FaultKind, MembershipChange, PartitionShape, Schedule, ScheduleGenerator, ScheduledFault,
+    Action, FaultKind, MembershipChange, PacketFault, PartitionShape, Schedule, ScheduleGenerator,
+    ScheduledFault, Target,
 };
 
 /// Time from the start of the first fault to that of the second, in milliseconds: before the election that
@@ -52,9 +53,18 @@ impl FaultKind {
 }
 
 impl Action {
-    /// Returns whether it affects one server, and needs nothing from the nemesis while it lasts.
+    /// Returns whether it affects one server, needs nothing from the nemesis while it lasts, and lets the
+    /// server of the second fault become ready again.
     fn can_be_first(&self) -> bool {
         use PartitionShape::{Bridge, Flapping, Halves, Ring};
+        if let Self::Drift(_, percent) = self {
+            // The offset grows until the second fault is undone, and a large one makes certificates invalid.
+            return percent.abs_diff(100) <= 10;
+        }
+        if let Self::Packets(PacketFault::Delay(_) | PacketFault::Loss(_), target) = self {
+            // A leader behind such links may keep leading, and yet let no server catch up in time.
+            return matches!(target, Some(Target::Follower(_)));
+        }
         self.can_be_second()
             && !matches!(
                 self,
