@@ -4,9 +4,10 @@
 //! built before they begin, because a build would disturb them.
 
 use crate::{
+    jepsen,
     programs::{self, Lane, Program},
     run::Plan::{self, Parallel, Sequence},
-    stages::{self, GOVERNED_KEYS, part_of, staged},
+    stages::{self, part_of, staged},
     workspace::Workspace,
 };
 
@@ -64,14 +65,12 @@ fn lane(workspace: &Workspace, lane: Lane) -> Plan {
 }
 
 fn faults(workspace: &Workspace) -> Plan {
-    // The time is enough for one fault of each kind, whatever the seed.
-    let keys = stages::jepsen(workspace, "kill,pause,partition,power_cut", GOVERNED_KEYS, "40s");
     Sequence(vec![
         Parallel(vec![lane(workspace, Lane::Faults1), lane(workspace, Lane::Faults2)]),
         lane(workspace, Lane::Alone),
         Parallel(vec![
-            vec![keys, stages::jepsen_on_services(workspace)].into(),
-            vec![stages::jepsen_on_mesh(workspace), stages::jepsen_on_hosts(workspace, 4)].into(),
+            vec![jepsen::on_keys(workspace), jepsen::on_services(workspace)].into(),
+            vec![jepsen::on_mesh(workspace), jepsen::on_hosts(workspace, 4)].into(),
         ]),
     ])
 }

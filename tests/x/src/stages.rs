@@ -8,7 +8,7 @@ use std::{
 
 use spine_x::{cache, cargo::cargo};
 
-use crate::{debian, install, programs::Suite, run::Stage, workspace::Workspace};
+use crate::{debian, install, jepsen, programs::Suite, run::Stage, workspace::Workspace};
 
 /// Formatting, lints and documentation, each with warnings as errors.
 ///
@@ -108,74 +108,8 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
     let mut breakdowns = stage_tests(workspace, &Suite::Faults.programs());
     breakdowns.env("SPINE_ROUNDS", "5");
     let mut stages = vec![programs(workspace), Stage::tests("faults", breakdowns)];
-    stages.extend(jepsen_itself(workspace));
-    stages.extend(jepsen_on_keys(workspace));
-    stages.extend([jepsen_on_services(workspace), jepsen_on_mesh(workspace)]);
-    stages.extend((1..=5).map(|seed| jepsen_on_hosts(workspace, seed)));
+    stages.extend(jepsen::faults(workspace));
     stages
-}
-
-/// Checks that the harness in `jepsen/` finds errors, and that its faults have an effect.
-fn jepsen_itself(workspace: &Workspace) -> Vec<Stage> {
-    vec![
-        harness("jepsen, self-test", workspace, &["self-test"]),
-        harness("jepsen, doctor", workspace, &["doctor"]),
-    ]
-}
-
-/// The harness's workloads on keys.
-const KEYS: &str = "set,register,watch,append,lock,lease";
-/// The same on servers that ask for credentials, which are revoked while clients use them.
-pub(crate) const GOVERNED_KEYS: &str = "revocation,set,register,watch,append,lock,lease";
-
-/// One run on the keys of three servers for each fault.
-fn jepsen_on_keys(workspace: &Workspace) -> Vec<Stage> {
-    vec![
-        jepsen(workspace, "kill", GOVERNED_KEYS, "32s"),
-        jepsen(workspace, "pause", KEYS, "32s"),
-        jepsen(workspace, "partition", GOVERNED_KEYS, "32s"),
-        jepsen(workspace, "power_cut", KEYS, "32s"),
-    ]
-}
-
-/// The harness's workloads on services. Whether dead instances are removed shows only after some time.
-pub(crate) fn jepsen_on_services(workspace: &Workspace) -> Stage {
-    jepsen(workspace, "route", "catalog,outage", "32s")
-}
-
-/// Services on ten hosts with agents, under the three faults of a seed. Five seeds have every kind.
-pub(crate) fn jepsen_on_hosts(workspace: &Workspace, seed: u64) -> Stage {
-    harness(&format!("jepsen, hosts, seed {seed}"), workspace, &["hosts", "--seed", &seed.to_string()])
-}
-
-/// One run of the harness.
-pub(crate) fn jepsen(workspace: &Workspace, faults: &str, workloads: &str, time: &str) -> Stage {
-    let arguments = ["run", "--workload", workloads, "--time", time, "--fault", faults];
-    harness(&format!("jepsen under {faults}"), workspace, &arguments)
-}
-
-/// Traffic through real sidecars, while servers are killed, paused and cut off.
-pub(crate) fn jepsen_on_mesh(workspace: &Workspace) -> Stage {
-    let mut run = harness_command(workspace, &["run", "--workload", "mesh", "--time", "45s"]);
-    run.args(["--fault", "kill,pause,partition,route"]);
-    let environment = workspace.target.join("x/envoy");
-    let requirements = workspace.root.join("tests/compat/envoy/requirements.txt");
-    Stage::prepared("jepsen, mesh", move || {
-        run.env("SPINE_ENVOY_BINARY", install::envoy(&environment, &requirements)?);
-        Ok(run)
-    })
-}
-
-/// One command of the harness. The files that it leaves are in the target directory.
-fn harness(name: &str, workspace: &Workspace, arguments: &[&str]) -> Stage {
-    Stage::tool(name, harness_command(workspace, arguments))
-}
-
-fn harness_command(workspace: &Workspace, arguments: &[&str]) -> Command {
-    let mut run = Command::new(workspace.target.join("debug/spine-jepsen"));
-    run.args(arguments).current_dir(&workspace.target);
-    run.env("SPINE_BIN", binary(&workspace.target));
-    run
 }
 
 /// The simulation, and the proof that it repeats.
@@ -269,7 +203,7 @@ fn binary(target: &Path) -> PathBuf {
     target.join("debug/spine")
 }
 
-fn in_root<const N: usize>(workspace: &Workspace, arguments: [&str; N]) -> Command {
+pub(crate) fn in_root<const N: usize>(workspace: &Workspace, arguments: [&str; N]) -> Command {
     let mut command = cargo();
     command.args(arguments).current_dir(&workspace.root);
     command
