@@ -79,7 +79,8 @@ impl MatrixRun {
             fs::write(directory.join(ARGUMENTS), self.arguments.join(" "))?;
         }
         self.stored_results(binary, directory).ok_or_else(|| {
-            let why = format!("the run {} ended with {status} and no result: see {}", self.name, path.display());
+            let why =
+                format!("the run {} ended with {status} and no result: see {}", self.name, path.display());
             io::Error::other(why).into()
         })
     }

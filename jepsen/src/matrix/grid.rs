@@ -39,7 +39,11 @@ impl Grid {
     /// The servers are sampled in each run.
     fn makes_sense(&self, workload: Workload, fault: FaultKind) -> bool {
         let has_run = |it: &Workload| *it != Workload::Cluster && self.plan.why_not(*it, fault).is_none();
-        if workload == Workload::Cluster { self.plan.workloads.iter().any(has_run) } else { has_run(&workload) }
+        if workload == Workload::Cluster {
+            self.plan.workloads.iter().any(has_run)
+        } else {
+            has_run(&workload)
+        }
     }
 
     /// Returns the worst verdict of a cell's rows, or `None` if it has none.

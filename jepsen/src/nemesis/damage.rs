@@ -23,9 +23,27 @@ const OLD_COPY: &str = "old copy of its disk";
 /// Any 32 bytes are a sealing key, so a server can only say that its key is the wrong one.
 const DAMAGED: [&str; 3] = ["damaged", OLD_COPY, "seal.key"];
 
+/// Places that one fault damages at most. A server repairs some files, and never reads others.
+const PLACES_MAX: u64 = 4;
+
 impl Nemesis<'_> {
-    /// Kills a server, damages its data, and brings it back.
+    /// Kills a server, damages its data, and brings it back. As long as it runs on, another place is damaged.
     pub(super) fn damage(&mut self, damage: Damage, node: Node, lasts: Duration) -> io::Result<FaultEffect> {
+        let mut effect = self.damage_once(damage, node, lasts)?;
+        for further in 1..PLACES_MAX {
+            let damage = match damage {
+                _ if effect.evidence.is_some() || effect.nodes.is_empty() => break,
+                Damage::FlippedBit(seed) => Damage::FlippedBit(seed.wrapping_add(further)),
+                Damage::CutFile(seed) => Damage::CutFile(seed.wrapping_add(further)),
+                Damage::OldCopy => break,
+            };
+            let next = self.damage_once(damage, node, lasts)?;
+            effect = FaultEffect { detail: format!("{}; {}", effect.detail, next.detail), ..next };
+        }
+        Ok(effect)
+    }
+
+    fn damage_once(&mut self, damage: Damage, node: Node, lasts: Duration) -> io::Result<FaultEffect> {
         let detail = format!("{damage} of {node}");
         // Without a majority of other servers, the data would be lost.
         if self.cluster.nodes().len() < 3 {

@@ -24,9 +24,9 @@ mod pair;
 mod partition;
 mod power;
 mod process;
+mod seal;
 mod snapshot;
 mod upgrade;
-mod seal;
 mod wall_clock;
 
 use std::{

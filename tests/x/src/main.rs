@@ -8,6 +8,7 @@
 //! | `cargo x compat` | unmodified third-party clients, both tutorials and the demo, against the built binary |
 //! | `cargo x upgrade` | clusters of earlier releases, built from the history, upgraded under load |
 //! | `cargo x faults` | kills, partitions and power cuts (root: namespaces, loop devices) |
+//! | `cargo x jepsen ARGUMENT…` | a command of the harness in `jepsen/`, such as `matrix`, on the release build (root) |
 //! | `cargo x sim` | seeds of the node's simulation, and the proof that a seed repeats |
 //! | `cargo x sim [--life] --seed N [--trace]`, `--seeds A..B` | one seed, or many; `tests/src/sim/options.rs` has all options |
 //! | `cargo x sim --breaks [NAME…]` | whether it finds the defects planted in `tests/sim/breaks`, built one after another |
@@ -27,6 +28,7 @@ mod breaks;
 mod ci;
 mod debian;
 mod install;
+mod jepsen;
 mod packaging;
 mod programs;
 mod releasing;
@@ -104,7 +106,7 @@ fn main() -> ExitCode {
     let command = COMMANDS.iter().find(|command| command.name == name);
     let is_known = match command {
         Some(command) => rest.is_empty() || command.name == "sim",
-        None => matches!(name.as_str(), "bench" | "package" | "release"),
+        None => matches!(name.as_str(), "bench" | "jepsen" | "package" | "release"),
     };
     if !is_known {
         return misused();
@@ -134,6 +136,7 @@ fn main() -> ExitCode {
         }
         Some(_) if !rest.is_empty() => stages::simulate(&workspace, rest).into(),
         Some(command) => (command.plan)(&workspace),
+        None if name == "jepsen" => jepsen::any(&workspace, rest).into(),
         None => stages::bench(&workspace, rest).into(),
     };
     let tally = run::all(plan);
@@ -150,6 +153,10 @@ fn misused() -> ExitCode {
         eprintln!("  {:8} {}", command.name, command.purpose);
     }
     eprintln!("  {:8} Spine beside Consul and etcd, on the release build; --quick: smaller", "bench");
+    eprintln!(
+        "  {:8} a command of the fault harness, such as `matrix`, on the release build (root)",
+        "jepsen"
+    );
     eprintln!("  {:8} the static binary and the packages of a release", "package");
     eprintln!("  {:8} the same, with the Helm chart, the SBOM and checksums", "release");
     ExitCode::from(2)
