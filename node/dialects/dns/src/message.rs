@@ -68,7 +68,11 @@ pub(super) fn begin(message: &[u8]) -> Result<(Message, Message), Reply> {
     }
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata = Metadata::response_from_request(&request.metadata);
-    response.queries.clone_from(&request.queries);
+    // Several questions are refused. Repeating them could take many times the bytes of the request,
+    // because the encoder stops compressing names.
+    if request.queries.len() == 1 {
+        response.queries.clone_from(&request.queries);
+    }
     encode::set_edns(&request, &mut response);
     Ok((request, response))
 }

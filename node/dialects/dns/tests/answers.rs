@@ -498,6 +498,20 @@ fn the_address_behind_an_alias_comes_from_a_recursor() {
 }
 
 #[test]
+fn many_questions_are_not_repeated() {
+    let name = format!("{}.", "a".repeat(60)).repeat(4);
+    let mut message = request(&name, RecordType::A).to_vec().unwrap();
+    // Each further question points to the name of the first one.
+    message.extend([0xc0, 12, 0, 1, 0, 1].repeat(199));
+    message[5] = 200;
+    assert_eq!(Message::from_vec(&message).unwrap().queries.len(), 200);
+    for reply in [Script::default().dns.answer(&message, Transport::Udp), spine_dns::ask_over_tcp(&message)] {
+        let Reply::Answer(answer) = reply else { panic!("{reply:?}") };
+        assert_eq!(answer.len(), 12, "a header alone");
+    }
+}
+
+#[test]
 fn answers_without_a_registry_repeat_the_question() {
     let message = request("web.service.consul.", RecordType::A).to_vec().unwrap();
     let decoded = |reply| match reply {
