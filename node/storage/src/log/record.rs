@@ -150,13 +150,17 @@ impl Summary {
         let first = input.try_get_u64_le().ok()?;
         let voted = input.try_get_u8().ok()? == 1;
         let vote = get_bytes(input, VOTE_BYTES_MAX)?;
-        (first < INDEX_MAX).then(|| Self {
-            vote: voted.then_some(vote),
-            committed,
-            purged,
-            first: filled.then_some(first),
-            last,
-        })
+        let summary =
+            Self { vote: voted.then_some(vote), committed, purged, first: filled.then_some(first), last };
+        (first < INDEX_MAX && summary.is_in_order()).then_some(summary)
+    }
+
+    /// Returns true if the purged position, the first entry and the last one follow each other, as they do
+    /// after any records. Otherwise the log would take entries that no read finds.
+    fn is_in_order(&self) -> bool {
+        let purged = self.purged.map(|purged| purged.index);
+        [purged, self.first].into_iter().flatten().all(|index| self.reaches(index))
+            && purged.zip(self.first).is_none_or(|(purged, first)| purged < first)
     }
 }
 

@@ -9,7 +9,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use spine_fixtures::disk::{Rng, SimDisk};
+use spine_fixtures::{
+    disk::{Rng, SimDisk},
+    segment::{seal_group, seal_header},
+};
 use spine_storage::{
     log::{LogEntry, LogError, LogHooks, LogStore, Position, Write},
     segment::{LogOptions, SegmentLogDirectory},
@@ -85,7 +88,31 @@ fn a_newer_format_is_refused_by_name() {
     assert!(matches!(open_anything(&bytes), Err(LogError::Format { found: 9, known: 1, .. })));
 }
 
-/// Body of the fuzz target: opens a log whose only segment has these bytes, and reads everything.
+#[test]
+fn a_header_whose_indexes_are_out_of_order_is_refused() {
+    let open = |purged: Option<u64>, first: Option<u64>, last: Option<u64>| {
+        let mut bytes = example().contents(Path::new(SEGMENT)).unwrap();
+        bytes[4096..].fill(0);
+        // Offsets of a flag, and of the index that belongs to it.
+        for (index, flag, at) in [(purged, 89, 106), (last, 114, 131), (first, 139, 140)] {
+            bytes[flag] = index.is_some().into();
+            bytes[at..at + 8].copy_from_slice(&index.unwrap_or(0).to_le_bytes());
+        }
+        seal_header(&mut bytes);
+        open_anything(&bytes)
+    };
+    assert_eq!(open(Some(5), None, Some(5)).unwrap(), 0);
+    for wrong in [
+        open(None, Some(10), Some(3)),
+        open(None, Some(10), None),
+        open(Some(5), None, None),
+        open(Some(5), Some(5), Some(5)),
+    ] {
+        assert!(wrong.unwrap_err().to_string().contains("the segment header makes no sense"));
+    }
+}
+
+/// Opens a log whose only segment has these bytes, and reads everything.
 fn open_anything(bytes: &[u8]) -> Result<usize, LogError> {
     let disk = SimDisk::new();
     disk.put(Path::new(SEGMENT), bytes);
@@ -95,41 +122,13 @@ fn open_anything(bytes: &[u8]) -> Result<usize, LogError> {
     Ok(entries.len())
 }
 
-/// Corrects the header's checksum, so that the data after it is read.
-fn seal_header(bytes: &mut [u8]) {
-    let checksum = crc32c::crc32c(&bytes[12..4096]);
-    bytes[8..12].copy_from_slice(&checksum.to_le_bytes());
-}
-
-/// Corrects the checksums of the group at `offset`, as far as its lengths are plausible.
-fn seal_group(bytes: &mut [u8], offset: usize) {
-    let number = |bytes: &[u8], at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
-    let (salt, generation) = (number(bytes, 64), number(bytes, 16));
-    let epoch = number(bytes, offset + 32);
-    let checksum = |place: usize, bytes: &[u8]| {
-        let seed: Vec<u8> = [salt, generation, epoch, place as u64].map(u64::to_le_bytes).concat();
-        crc32c::crc32c_append(crc32c::crc32c(&seed), bytes)
-    };
-    let body = u32::from_le_bytes(bytes[offset + 12..offset + 16].try_into().unwrap()) as usize;
-    let end = (offset + 64).saturating_add(body).min(bytes.len());
-    let mut place = offset + 64;
-    while place + 36 <= end {
-        let length = u32::from_le_bytes(bytes[place + 4..place + 8].try_into().unwrap()) as usize;
-        let Some(next) = (place + 36).checked_add(length).filter(|next| *next <= end) else {
-            break;
-        };
-        let sum = checksum(place, &bytes[place + 4..next]);
-        bytes[place..place + 4].copy_from_slice(&sum.to_le_bytes());
-        place = next;
-    }
-    let sum = checksum(offset, &bytes[offset + 12..offset + 64]);
-    bytes[offset + 8..offset + 12].copy_from_slice(&sum.to_le_bytes());
-}
-
 #[test]
 fn no_bytes_make_an_open_panic() {
     let whole = example().contents(Path::new(SEGMENT)).unwrap();
     assert_eq!(open_anything(&whole).unwrap(), 2);
+    let mut sealed = whole.clone();
+    seal_group(&mut sealed, 3 * 4096);
+    assert!(sealed == whole, "wrong checksums would keep every change below from being read");
     let mut rng = Rng::new(3);
     let mut opened = 0;
     for _ in 0..4000 {
