@@ -220,6 +220,12 @@ impl Proof {
         self.rows.push(chunk, |row| self.computed.add(row))
     }
 
+    /// Header that matches the rows so far, for tests that change rows. `None` if no state has these rows.
+    #[doc(hidden)]
+    pub fn computed_header(&self) -> Option<Header> {
+        self.computed.header()
+    }
+
     /// Verifies the digest after the last chunk.
     ///
     /// # Errors

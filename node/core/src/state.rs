@@ -25,6 +25,7 @@ mod mirror;
 mod nested_txn;
 mod new_cluster;
 mod one_instance;
+mod references;
 mod register;
 mod renew;
 mod report;

@@ -462,7 +462,9 @@ fn read_plain(input: impl Read, progress: &mut dyn FnMut(u64)) -> Result<LoadedS
         }
         progress(reader.offset());
     };
-    Ok(LoadedSnapshot { head: reader.head().clone(), header, totals, state: restore.finish()? })
+    let state = restore.finish()?;
+    state.check_references().map_err(snapshot::RestoreError::Row)?;
+    Ok(LoadedSnapshot { head: reader.head().clone(), header, totals, state })
 }
 
 #[cfg(test)]
@@ -505,6 +507,32 @@ mod tests {
         assert_eq!(totals, written);
         assert_eq!(totals.file_bytes, bytes.len() as u64);
         assert_eq!(chunks, [vec![1; 100], vec![], vec![3; 2000]]);
+    }
+
+    /// Queries on such a state would panic, and so would the pulse on every server of a restored cluster.
+    #[test]
+    fn a_row_whose_subject_is_missing_is_refused_despite_a_right_digest() {
+        let deadline = "a deadline without its lease, check or heartbeat";
+        for (row, problem) in [
+            ("06016e0177016e0177017700000000000000010100070202", "an instance without its node"),
+            ("07016e0163016e0163016300000000000000000001000000000101", "a check without its node"),
+            ("0a00070101", deadline),
+            ("0a01016e01630101", deadline),
+            ("0a03016e01770101", deadline),
+            ("2401730001", "a secret without a version"),
+        ] {
+            let (empty, row) = (State::new(), hex::decode(row).unwrap());
+            let mut chunk: Vec<u8> = snapshot::chunks(&empty).flatten().collect();
+            chunk.put_u32_le(row.len().try_into().unwrap());
+            chunk.extend(row);
+            let mut proof = snapshot::Proof::new(snapshot::Header::of(&empty)).unwrap();
+            proof.push(&chunk).unwrap();
+            let head = Head { state: proof.computed_header().unwrap().encode().into(), ..head() };
+            let mut writer = Writer::new(Vec::new(), &head).unwrap();
+            writer.chunk(&chunk).unwrap();
+            let error = super::read(&writer.finish().unwrap().1[..], &mut |_| {}).err();
+            assert_eq!(error.map(|error| error.to_string()), Some(format!("malformed: {problem}")));
+        }
     }
 
     #[test]
