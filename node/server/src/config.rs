@@ -16,6 +16,7 @@ mod history;
 mod node_meta;
 mod options;
 mod shown;
+mod size;
 mod tls;
 mod values;
 

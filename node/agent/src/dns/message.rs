@@ -2,8 +2,7 @@
 
 use std::io;
 
-use spine_replica::world::net::Stream;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Largest UDP message. DNS messages over TCP have the same limit.
 pub(super) const MESSAGE_BYTES_MAX: usize = 65_535;
@@ -47,14 +46,14 @@ pub(super) fn recognizable(message: &[u8]) -> Option<Box<[u8]>> {
     Some(key.into())
 }
 
-pub(super) async fn read_message(stream: &mut Box<dyn Stream>) -> io::Result<Vec<u8>> {
+pub(super) async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let length = stream.read_u16().await?;
     let mut message = vec![0; length.into()];
     stream.read_exact(&mut message).await?;
     Ok(message)
 }
 
-pub(super) async fn write_message(stream: &mut Box<dyn Stream>, message: &[u8]) -> io::Result<()> {
+pub(super) async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidData)?;
     let framed = [&length.to_be_bytes(), message].concat();
     stream.write_all(&framed).await

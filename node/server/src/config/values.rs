@@ -5,7 +5,7 @@ use std::{fmt, net::IpAddr, str::FromStr, time::Duration};
 use serde::{Deserialize, Deserializer, de};
 use spine_replica::Malformed;
 
-use super::{Recursor, ServiceTtl};
+use super::{Recursor, ServiceTtl, size};
 
 /// A host name or IP address with a port.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -153,30 +153,9 @@ pub(super) fn network(text: &str) -> Result<ipnet::IpNet, ipnet::AddrParseError>
     text.trim().parse()
 }
 
-/// Parses a number of bytes, which may have a unit: `512MiB`, `1.5 GB`, or `2Gi` as in Kubernetes. `2G` is
-/// refused, because programs disagree on its meaning.
 pub(super) fn size(text: &str) -> Result<u64, Malformed> {
-    let trimmed = text.trim();
-    let (number, unit) = trimmed.split_at(trimmed.find(char::is_alphabetic).unwrap_or(trimmed.len()));
-    let (whole, fraction) = number.trim_end().split_once('.').unwrap_or((number.trim_end(), ""));
-    let bytes = || {
-        let unit: u128 = match unit.to_ascii_lowercase().as_str() {
-            "" | "b" if fraction.is_empty() => 1,
-            "kb" => 1_000,
-            "mb" => 1_000_000,
-            "gb" => 1_000_000_000,
-            "tb" => 1_000_000_000_000,
-            "ki" | "kib" => 1 << 10,
-            "mi" | "mib" => 1 << 20,
-            "gi" | "gib" => 1 << 30,
-            "ti" | "tib" => 1 << 40,
-            _ => return None,
-        };
-        let digits: u64 = format!("{whole}{fraction}").parse().ok()?;
-        let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-        u64::try_from(u128::from(digits) * unit / divisor).ok()
-    };
-    bytes().ok_or_else(|| Malformed::new(text, "a number of bytes, or a size such as 512MiB or 2GB"))
+    size::parse(text)
+        .ok_or_else(|| Malformed::new(text, "a number of bytes, or a size such as 512MiB or 2GB"))
 }
 
 /// Reads a size in the configuration file: a number of bytes, or a string as on the command line.
