@@ -33,6 +33,8 @@ const OURS: &[(&str, &str)] = &[
     ("testbed", ""),
     ("jepsen", "client etcd-proto testbed"),
     ("jepsen-program", "jepsen testbed"),
+    // Nothing that is slow to compile, because all of it is compiled again for the fuzzer.
+    ("fuzz", "core registry storage identity etcd-proto consul dns etcd"),
     ("x", ""),
 ];
 

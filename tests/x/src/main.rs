@@ -12,6 +12,7 @@
 //! | `cargo x sim` | seeds of the node's simulation, and the proof that a seed repeats |
 //! | `cargo x sim [--life] --seed N [--trace]`, `--seeds A..B` | one seed, or many; `tests/src/sim/options.rs` has all options |
 //! | `cargo x sim --breaks [NAME…]` | whether it finds the defects planted in `tests/sim/breaks`, built one after another |
+//! | `cargo x fuzz [TARGET…] [--time 10m]` | the targets of `tests/fuzz` under libFuzzer, one after another |
 //! | `cargo x ci` | most of the above, partly in parallel, and the totals at the end |
 //! | `cargo x ci-rest` | the same without `cargo test --workspace`, which `.ci/run` calls by itself |
 //! | `cargo x smoke` | the measurements in small, on the debug build, for errors |
@@ -27,6 +28,7 @@
 mod breaks;
 mod ci;
 mod debian;
+mod fuzz;
 mod install;
 mod jepsen;
 mod packaging;
@@ -106,7 +108,7 @@ fn main() -> ExitCode {
     let command = COMMANDS.iter().find(|command| command.name == name);
     let is_known = match command {
         Some(command) => rest.is_empty() || command.name == "sim",
-        None => matches!(name.as_str(), "bench" | "jepsen" | "package" | "release"),
+        None => matches!(name.as_str(), "bench" | "fuzz" | "jepsen" | "package" | "release"),
     };
     if !is_known {
         return misused();
@@ -137,6 +139,13 @@ fn main() -> ExitCode {
         Some(_) if !rest.is_empty() => stages::simulate(&workspace, rest).into(),
         Some(command) => (command.plan)(&workspace),
         None if name == "jepsen" => jepsen::any(&workspace, rest).into(),
+        None if name == "fuzz" => match fuzz::stages(&workspace, rest) {
+            Ok(stages) => stages.into(),
+            Err(error) => {
+                eprintln!("cargo x fuzz: {error}");
+                return ExitCode::FAILURE;
+            }
+        },
         None => stages::bench(&workspace, rest).into(),
     };
     let tally = run::all(plan);
@@ -157,6 +166,7 @@ fn misused() -> ExitCode {
         "  {:8} a command of the fault harness, such as `matrix`, on the release build (root)",
         "jepsen"
     );
+    eprintln!("  {:8} our parsers under a fuzzer: [TARGET…] [--time 10m]", "fuzz");
     eprintln!("  {:8} the static binary and the packages of a release", "package");
     eprintln!("  {:8} the same, with the Helm chart, the SBOM and checksums", "release");
     ExitCode::from(2)

@@ -66,13 +66,18 @@ impl Writer {
         for field in [root, 0, u64::MAX, self.next(), 1] {
             meta.put_u64_le(field);
         }
-        let fnv_1a = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(1_099_511_628_211);
-        meta.put_u64_le(meta.iter().fold(14_695_981_039_346_656_037, fnv_1a));
+        meta.put_u64_le(fnv_1a(&meta));
         for start in [16, PAGE_BYTES + 16] {
             self.0[start..][..meta.len()].copy_from_slice(&meta);
         }
         self.0
     }
+}
+
+/// Checksum of a meta page.
+pub(super) fn fnv_1a(bytes: &[u8]) -> u64 {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(1_099_511_628_211);
+    bytes.iter().fold(14_695_981_039_346_656_037, step)
 }
 
 /// File with these rows, each with its bucket. The buckets `key` and `meta` always exist.
