@@ -335,5 +335,7 @@ fn parse(line: &str) -> Request {
 
 fn apply(state: &mut State, after: Ttl, request: Request) -> Applied {
     let entry = Entry { time: state.time().after(after), wall: WallTime(0), requests: vec![request] };
-    state.apply(&entry).applied.remove(0)
+    let applied = state.apply(&entry).applied.remove(0);
+    state.check_references().expect("a snapshot file of this state can be restored");
+    applied
 }

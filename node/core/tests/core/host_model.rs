@@ -121,6 +121,7 @@ proptest! {
             let before = query.ask(&state);
             let requests = requests_of(&lines(step, &names[0])).expect("commands");
             let batch = state.apply(&Entry { time: Time(1), wall: WallTime(1), requests });
+            state.check_references().expect("a snapshot file of this state can be restored");
             model.run(step);
             assert_eq!(Model::of(&state, &names[0]), model, "{step:?}");
             let after = query.ask(&state);

@@ -69,6 +69,7 @@ fn run(level: u32, steps: &[Step], range: &KeyRange) {
                     assert_eq!(model_result(applied), told, "{request:?}");
                 }
                 compare(&state, &model);
+                state.check_references().expect("a snapshot file of this state can be restored");
                 crate::script::lists::compare(&state);
                 check_assignments(&state, &model, &mut issued);
                 history(&state, &model, range);

@@ -169,6 +169,7 @@ impl Script {
         // Scripts that reach a bound of the catalog would take minutes.
         if self.state.catalog().instances().nth(200).is_none() {
             lists::compare(&self.state);
+            self.state.check_references().expect("a snapshot file of this state can be restored");
         }
         let mut lines: Vec<_> = batch.applied.iter().map(show::applied).collect();
         lines.extend(
