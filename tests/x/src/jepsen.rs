@@ -19,22 +19,24 @@ const GOVERNED_KEYS: &str = "revocation,set,register,watch,append,lock,lease";
 /// `cargo x jepsen`: any command of the harness, on the optimized server.
 pub(crate) fn any(workspace: &Workspace, arguments: &[String]) -> Vec<Stage> {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let build = in_root(workspace, ["build", "--release", "--bin", "spine", "--bin", "spine-jepsen"]);
-    vec![
-        stages::system(),
-        stages::build_releases(workspace),
-        Stage::tool("build", build),
-        with_all_programs("jepsen", workspace, command(workspace, "release", &arguments)),
-    ]
+    let mut build = in_root(workspace, ["build", "--release", "--bin", "spine", "--bin", "spine-jepsen"]);
+    let harness = with_all_programs(workspace, command(workspace, "release", &arguments));
+    // The build is no stage of its own: after its failure, the next stage would test an earlier binary.
+    let run = Stage::prepared("jepsen", move || {
+        install::must(&mut build)?;
+        harness()
+    });
+    vec![stages::system(), stages::build_releases(workspace), run]
 }
 
 /// Checks that the harness finds errors and that its faults have an effect, and one run for each of the most
 /// common faults.
 pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
+    let doctor = with_all_programs(workspace, command(workspace, "debug", &["doctor"]));
     let mut stages = vec![
         Stage::tool("jepsen, self-test", command(workspace, "debug", &["self-test"])),
         stages::build_releases(workspace),
-        with_all_programs("jepsen, doctor", workspace, command(workspace, "debug", &["doctor"])),
+        Stage::prepared("jepsen, doctor", doctor),
         run(workspace, "plain", "kill", GOVERNED_KEYS, "32s"),
         run(workspace, "plain", "pause", KEYS, "32s"),
         run(workspace, "plain", "partition", GOVERNED_KEYS, "32s"),
@@ -86,15 +88,19 @@ fn command(workspace: &Workspace, profile: &str, arguments: &[&str]) -> Command 
     run
 }
 
-/// Gives the harness Envoy, Consul and the previous release. etcd is among the system's packages.
-fn with_all_programs(name: &str, workspace: &Workspace, mut harness: Command) -> Stage {
+/// Returns a function that gives the harness Envoy, Consul and the previous release. etcd is among the
+/// system's packages.
+fn with_all_programs(
+    workspace: &Workspace,
+    mut harness: Command,
+) -> impl FnOnce() -> Result<Command, String> + use<> {
     let (envoy, previous) = (envoy(workspace), previous_release(workspace));
-    Stage::prepared(name, move || {
+    move || {
         let consul = cache::conda_program("consul", "1.7.3").map_err(|error| error.to_string())?;
         harness.env("SPINE_CONSUL_BINARY", consul).env("SPINE_ENVOY_BINARY", envoy()?);
         harness.env("SPINE_OLD_BIN", previous?);
         Ok(harness)
-    })
+    }
 }
 
 /// Returns a function that installs Envoy.
