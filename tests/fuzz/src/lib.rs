@@ -12,7 +12,8 @@ mod seeds;
 mod state;
 
 /// Compiles files of other crates as modules of this one. Depending on those crates would add the whole
-/// server to the fuzzer's build, and their parsers are private.
+/// server to the fuzzer's build, and their parsers are private. These files, with their unit tests, can use
+/// only the dependencies of this crate, and no other module of their own.
 macro_rules! files_of_other_crates {
     ($($name:ident = $path:literal;)*) => {$(
         #[allow(dead_code, unreachable_pub, clippy::all, clippy::pedantic, reason = "its own crate lints it")]

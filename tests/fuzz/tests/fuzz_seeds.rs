@@ -2,7 +2,7 @@
 
 use spine_fuzz::TARGETS;
 
-/// A target whose seeds are refused has lost its way past a checksum, or its seeds are outdated.
+/// If the seeds of a target are refused, they are outdated, or the target computes a wrong checksum.
 #[test]
 fn each_target_accepts_most_of_its_seeds() {
     for target in TARGETS {

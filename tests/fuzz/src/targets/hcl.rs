@@ -53,7 +53,7 @@ fn is_same(node: &Node, value: &Value) -> bool {
             object.members.iter().all(|member| fields.contains_key(&member.key))
                 && fields.iter().all(|(key, value)| last(key).is_some_and(|last| is_same(&last.value, value)))
         }
-        // It doesn't round exactly.
+        // `serde_json` doesn't always round to the nearest float.
         (Node::Scalar(Value::Number(ours)), Value::Number(theirs)) if theirs.is_f64() => {
             let (ours, theirs) = (ours.as_f64().unwrap(), theirs.as_f64().unwrap());
             (ours - theirs).abs() <= theirs.abs() / 1e12 + 1e-300

@@ -31,7 +31,7 @@ fn check_invitation(text: &str) -> bool {
 fn check_founding_secret(text: &str) -> bool {
     let Ok(secret) = text.parse::<FoundingSecret>() else { return false };
     assert_eq!(secret.expose().parse::<FoundingSecret>().unwrap(), secret);
-    // Any long word is a secret, so it says nothing that one is accepted.
+    // Any long word is a valid secret. So only one in Spine's own format counts as accepted.
     text.contains(&secret.expose())
 }
 

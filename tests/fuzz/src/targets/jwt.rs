@@ -62,7 +62,7 @@ pub(crate) fn run(input: &[u8]) -> bool {
     assert!(forged == signature || log_in_with(claims, forged).is_none(), "a forged signature");
     assert_eq!(log_in_with(&[claims, b" "].concat(), &signature), None, "changed claims");
 
-    // The header's other fields may be such that only a parser that skips them accepts them.
+    // A login skips unknown fields of the header, so it accepts some headers that `Value` can't hold.
     if let Ok(header) = serde_json::from_slice::<Value>(header) {
         assert!(header["alg"] == "EdDSA" && header["crit"].is_null(), "{header}");
     }
