@@ -128,4 +128,11 @@ mod tests {
         known.meet(other.clone(), Some(&other.name())).unwrap();
         assert_eq!((known.reach(1), known.epoch), (false, 2));
     }
+
+    #[test]
+    fn addresses_are_part_of_the_name_only_without_other_marks() {
+        for (one, other, is_same) in [("a||1", "a||2", true), ("|x|1", "|x|2", true), ("||1", "||2", false)] {
+            assert_eq!(identity(one).name() == identity(other).name(), is_same, "{one}");
+        }
+    }
 }

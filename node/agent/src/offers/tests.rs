@@ -48,6 +48,11 @@ impl Cluster {
         Catalog::of_state(serde_json::from_slice::<HostState<Value, Value>>(&state).unwrap())
     }
 
+    /// Registers a service past the agent.
+    async fn register(&self, service: &Value) {
+        assert_eq!(self.send("PUT", "/v1/agent/service/register", &service.to_string()).await.0, 200);
+    }
+
     /// One round of the agent. Returns the number of its requests.
     async fn round(&self, offers: &mut Offers) -> usize {
         let catalog = self.catalog().await;
@@ -325,4 +330,110 @@ fn a_corrected_file_loses_its_old_check_while_another_file_is_wrong() {
     corrected.whole_services.insert(InstanceId::parse("a").unwrap());
     offers.apply_files(&corrected);
     assert!(offers.checks.keys().map(CheckId::as_str).eq(["service:b"]));
+}
+
+/// Records a call of the agent's API.
+fn call(offers: &mut Offers, call: &str, body: &Value, source: &Source) {
+    offers.apply(&decode(&format!("/v1/agent/{call}"), &body.to_string()), source);
+}
+
+fn steps(offers: &Offers, catalog: &Catalog) -> Vec<Step> {
+    offers.plan(catalog).concat()
+}
+
+#[tokio::test]
+async fn a_listed_service_is_sent_only_for_a_program_that_no_server_has_authorized() {
+    let cluster = Cluster::new().await;
+    let store = |tag: &str| json!({"Name": "store", "Tags": [tag], "EnableTagOverride": true});
+    cluster.register(&store("active")).await;
+    let catalog = cluster.catalog().await;
+    let pending = |origin| Source::new(origin, None, None);
+    let authorized = Source::new(Origin::Api, None, Some(catalog.node_created));
+    for (source, is_sent) in
+        [(pending(Origin::Api), true), (authorized, false), (pending(Origin::File), false)]
+    {
+        for tag in ["active", "standby"] {
+            let mut offers = Offers::default();
+            call(&mut offers, "service/register", &store(tag), &source);
+            offers.learn(&catalog);
+            let sent: Vec<_> =
+                steps(&offers, &catalog).iter().map(|it| it.request.body.contains(tag)).collect();
+            assert_eq!(sent, Vec::from_iter(is_sent.then_some(true)), "{source:?} {tag}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_check_of_a_missing_service_is_sent_only_for_a_new_definition() {
+    let catalog = Cluster::new().await.catalog().await;
+    for (origin, accepted_on, sent) in
+        [(Origin::File, None, 1), (Origin::File, Some(catalog.node_created), 0), (Origin::Api, None, 0)]
+    {
+        let (mut offers, source) = (Offers::default(), Source::new(origin, None, accepted_on));
+        call(&mut offers, "check/register", &json!({"Name": "c", "ServiceID": "a", "TTL": "1s"}), &source);
+        offers.learn(&catalog);
+        assert_eq!(steps(&offers, &catalog).len(), sent, "{source:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_agent_without_a_store_takes_over_only_rows_that_nobody_else_has_decided_about() {
+    let (cluster, mut offers) = (Cluster::new().await, Offers::default());
+    let check = |id: &str| json!({"CheckID": id, "Name": id, "ServiceID": "a", "TTL": "1h"});
+    let checks = ["implicit", "listed", "offered", "removed"].map(check);
+    cluster.register(&json!({"Name": "a", "Checks": checks})).await;
+    let monitored = json!({"CheckID": "external", "Name": "external", "ServiceID": "foreign"});
+    let foreign =
+        json!({"Node": "h", "SkipNodeUpdate": true, "Service": {"Service": "foreign"}, "Check": monitored});
+    assert_eq!(cluster.send("PUT", "/v1/catalog/register", &foreign.to_string()).await.0, 200);
+    let mut catalog = cluster.catalog().await;
+    Arc::make_mut(catalog.checks.get_mut(&CheckId::parse("implicit").unwrap()).unwrap()).implicit = true;
+
+    let pending = Source::new(Origin::Api, None, None);
+    call(&mut offers, "check/register", &check("offered"), &pending);
+    call(&mut offers, "check/deregister/removed", &Value::Null, &pending);
+    offers.learn(&catalog);
+    let origins: Vec<_> =
+        offers.sources().map(|(row, source)| format!("{row} {:?}", source.origin)).collect();
+    assert_eq!(origins, [r#"service "a" Adopted"#, r#"check "listed" Adopted"#, r#"check "offered" Api"#]);
+}
+
+#[tokio::test]
+async fn an_accepted_service_is_sent_again_if_its_row_differs_unless_it_was_adopted() {
+    let cluster = Cluster::new().await;
+    cluster.register(&json!({"Name": "a", "Port": 81})).await;
+    let catalog = cluster.catalog().await;
+    for (origin, sent) in [(Origin::Api, 1), (Origin::Adopted, 0)] {
+        let (mut offers, source) = (Offers::default(), Source::new(origin, None, Some(catalog.node_created)));
+        call(&mut offers, "service/register", &json!({"Name": "a", "Port": 80}), &source);
+        assert_eq!(steps(&offers, &catalog).len(), sent, "{origin:?}");
+        assert_eq!(steps(&offers, &Catalog::default()), [], "an incomplete catalog may have the row");
+    }
+}
+
+#[tokio::test]
+async fn a_removal_is_sent_with_its_token_until_it_is_accepted_and_then_only_if_the_row_returns() {
+    let (cluster, mut offers) = (Cluster::new().await, Offers::default());
+    cluster.register(&json!({"Name": "a"})).await;
+    let (listing, incomplete) = (cluster.catalog().await, Catalog::default());
+    let source = Source::new(Origin::Api, Some("own".into()), None);
+    call(&mut offers, "service/deregister/a", &Value::Null, &source);
+    offers.learn(&listing);
+    let sent = |offers: &Offers| {
+        [&listing, &incomplete].map(|catalog| steps(offers, catalog).pop().map(|step| step.source))
+    };
+    assert_eq!(sent(&offers), [Some(Some(source.clone())), Some(Some(source))]);
+    offers.confirm(&steps(&offers, &listing)[0], listing.node_created);
+    assert_eq!(sent(&offers), [Some(None), None]);
+}
+
+#[test]
+fn without_tombstones_a_programs_service_counts_as_removed_if_its_node_is_still_there() {
+    let catalog = Catalog { node_created: Index(5), is_complete: true, ..Catalog::default() };
+    for (origin, accepted_on, sent) in [(Origin::Api, 5, 0), (Origin::Api, 3, 1), (Origin::File, 5, 1)] {
+        let (mut offers, source) = (Offers::default(), Source::new(origin, None, Some(Index(accepted_on))));
+        call(&mut offers, "service/register", &json!({"Name": "a"}), &source);
+        offers.learn(&catalog);
+        assert_eq!(steps(&offers, &catalog).len(), sent, "{source:?}");
+    }
 }

@@ -279,3 +279,16 @@ fn instance_and_check(key: &CheckKey, failure: &CheckFailure) -> (InstanceKey, C
     let instance = InstanceKey { node: key.node.clone(), id: failure.instance.clone() };
     (instance, key.id.clone())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_of_zero_leaves_no_row() {
+        let mut counts = Counts::default();
+        counts.set(&"web", 1);
+        counts.set(&"web", 0);
+        assert_eq!(counts.greatest(), None);
+    }
+}

@@ -177,3 +177,18 @@ impl LeaseTerms {
         self.node_checks.iter().chain(&self.service_checks).filter_map(key)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(deprecated, reason = "the earlier name is the subject")]
+    fn the_earlier_name_of_ids_after_keeps_working() {
+        let mut leases = Leases::default();
+        for id in [1, 2] {
+            leases.rows.put(LeaseId(id), Lease { ttl: Ttl(0), create_index: Index(1) });
+        }
+        assert!(leases.behind(Some(LeaseId(1))).eq([LeaseId(2)]));
+    }
+}

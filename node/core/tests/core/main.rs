@@ -6,6 +6,7 @@ mod script;
 
 mod access;
 mod audit;
+mod built_in_access;
 mod effects;
 mod etcd_import;
 mod fuzz;

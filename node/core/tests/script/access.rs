@@ -11,12 +11,13 @@ use bytes::Bytes;
 use goldenscript::ArgumentConsumer;
 use serde::{Serialize, de::DeserializeOwned};
 use spine_core::{
-    Command, Dialect, GovernanceDone, GovernanceUpdate, Index, KeyRange, LeaseId, Renewal, Request, State,
-    Ttl, WallTime,
+    AllChecks, Command, Dialect, GetKey, GovernanceDone, GovernanceUpdate, Index, KeyNames, KeyRange,
+    LeaseId, Query, Renewal, Request, State, Ttl, WallTime,
     access::{
         Access, Authorization, AuthorizedRange, BoundIdentity, CredentialId, Decision, Governance,
-        GrantBlock, GrantClaims, NamePattern, Need, Needs, PolicyLinks, Principal, Reason, RequestAuthor,
-        Resource, Rule, RuleSet, SecretHash, TokenOrigin, needs, renewal_needs,
+        GrantBlock, GrantClaims, NamePattern, Need, Needs, PolicyLinks, Principal, Reader, Reason,
+        RequestAuthor, Resource, Rule, RuleSet, SecretHash, TokenOrigin, needs, needs_no_credential,
+        registered_addresses, renewal_needs,
     },
     codec,
 };
@@ -24,11 +25,13 @@ use spine_core::{
 use super::{
     CommandOutput, governance, hex,
     parse::{check_key, command, expand, instance, pos, request, ttl},
-    show,
+    show, stored,
 };
 
 /// Name of this data centre.
 pub(super) const DATACENTER: &str = "dc1";
+/// Time at which requests are authorized, and from which credentials of other systems are valid.
+const NOW: WallTime = WallTime(10);
 
 /// Governance tables of a script.
 #[derive(Default)]
@@ -36,7 +39,7 @@ pub(crate) struct AccessScript {
     governance: Governance,
     /// Index of the last change.
     index: Index,
-    /// Rules of the commands `rules`, `may`, `within` and `narrow`.
+    /// Rules of the commands `rules`, `may`, `within`, `narrow` and `seen`.
     rules: RuleSet,
     grants: BTreeMap<String, GrantClaims>,
     /// Authorization by the last `authorize`, with its command.
@@ -70,9 +73,12 @@ impl AccessScript {
             }
             "needs" => {
                 let command = command(pos(args)?, args)?;
-                show_needs(&needs(&command, state))
+                let credential = if needs_no_credential(&command) { ", not even a credential" } else { "" };
+                show_needs(&needs(&command, state)) + credential
             }
-            "renewal_needs" => show_needs(&renewal_needs(&renewal(args)?, state)),
+            "renewal_needs" => show_needs(&renewal_needs(&renewal(args, state)?, state)),
+            "addresses" => format!("{:?}", registered_addresses(&command(pos(args)?, args)?, state)),
+            "seen" => self.seen(args, state)?,
             "principal" => {
                 let who = pos(args)?;
                 self.principal(&self.governance, who)?
@@ -191,6 +197,30 @@ impl AccessScript {
         })
     }
 
+    /// `seen get KEY`, `seen names`, `seen checks` or `seen execute NAME`: the answer for a reader with the
+    /// rules, in the mode of the state.
+    fn seen(&self, args: &mut ArgumentConsumer<'_>, state: &State) -> CommandOutput {
+        let reader = &Reader::new(state.governance().settings().content.mode, Some(&self.rules));
+        let shown = match pos(args)? {
+            "get" => GetKey(bytes(pos(args)?)).ask_as(state, reader).map(|row| show::row(&row.value)),
+            "names" => {
+                let names = KeyNames { prefix: Bytes::new(), separator: None }.ask_as(state, reader);
+                names.map(|names| show::keys(&names.value))
+            }
+            "checks" => {
+                let checks = AllChecks { status: None }.ask_as(state, reader);
+                checks.map(|checks| show::lines(&checks.value, show::check_view))
+            }
+            "execute" => {
+                let found = stored::execution(state, args)?.ask_as(state, reader);
+                found.map(|found| stored::show_execution(found.value.as_ref()))
+            }
+            other => return Err(format!("no query {other:?}").into()),
+        };
+        let hidden = if reader.has_hidden() { "\nand rows that are left out" } else { "" };
+        Ok(shown.map_or_else(|need| format!("refused for {need}"), |shown| shown + hidden))
+    }
+
     /// `decide PRINCIPAL NEED… [at=TIME] [skew=D]`
     fn decide(&self, args: &mut ArgumentConsumer<'_>) -> CommandOutput {
         let skew = args.take_key("skew").map(ttl).transpose()?.unwrap_or_default();
@@ -227,7 +257,7 @@ impl AccessScript {
         let author = principal.as_ref().map(|principal| principal.author(Dialect::Native, None));
         let author = author.unwrap_or_default();
         let needs = &needs(&author);
-        let decision = authorizer.decide(principal.as_ref().map_err(|reason| *reason), needs, WallTime(0));
+        let decision = authorizer.decide(principal.as_ref().map_err(|reason| *reason), needs, NOW);
         let (true, Ok(principal)) = (decision.allowed, principal) else {
             return Ok(Err(show_decision(&decision)));
         };
@@ -265,30 +295,30 @@ impl AccessScript {
     }
 }
 
-/// Principal of a credential of another system: `METHOD/POLICY`, for a holder that the binding rules give
-/// this policy.
+/// Principal of a credential of another system: `METHOD/POLICY[/ROLE]`, for a holder that the binding rules
+/// give this policy and this role.
 fn identity(governance: &Governance, text: &str) -> Result<Principal, Reason> {
-    let (method, policy) = text.split_once('/').unwrap_or((text, ""));
+    let mut parts = text.split('/');
+    let (method, policy) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let identity = BoundIdentity {
         origin: TokenOrigin { method: method.into(), method_since: Index(0), subject: "ci".into() },
         accessor: policy.into(),
         links: with(|links: &mut PolicyLinks| links.policies = vec![policy.into()]),
-        roles: Vec::new(),
-        not_before: Some(WallTime(10)),
+        roles: list(parts.next()),
+        not_before: Some(NOW),
         expires: Some(WallTime(20)),
     };
     governance.identity(&identity, DATACENTER)
 }
 
-/// `lease ID`, `instance NODE/ID` or `check NODE/ID`
-fn renewal(args: &mut ArgumentConsumer<'_>) -> Result<Renewal, Box<dyn Error>> {
+/// `lease ID`, `instance NODE/ID`, `check NODE/ID`, or a command that is a renewal in this state.
+fn renewal(args: &mut ArgumentConsumer<'_>, state: &State) -> Result<Renewal, Box<dyn Error>> {
     let content = 0;
     Ok(match pos(args)? {
         "lease" => Renewal::Lease(LeaseId(pos(args)?.parse()?)),
         "instance" => Renewal::Instance { instance: instance(args)?, content },
         "check" => Renewal::Check { check: check_key(args)?, content },
-        "host-check" => Renewal::HostCheck { check: check_key(args)?, content },
-        other => return Err(format!("no renewal of {other:?}").into()),
+        name => state.as_renewal(&command(name, args)?).ok_or("not a renewal")?,
     })
 }
 

@@ -33,8 +33,8 @@ use spine_core::{
     AllChecks, AllEndpoints, AllLeases, AutopilotSettings, CaRoots, Command, CountKeys, Entry, FindInstance,
     GetKey, Index, InstanceHealth, KeyNames, LeaseId, LeaseUsage, ListKeys, ListKeysAt, Members,
     MirrorStatus, NodeChecks, NodeServices, Nodes, OneCheck, OneLease, Query, ReadCatalogTxn, ReadTxn,
-    RenewalRequest, Request, Revision, ServiceChecks, ServiceHealth, Services, State, Status, Time, Topic,
-    WallTime,
+    RenewalRequest, Request, Revision, ServiceChecks, ServiceHealth, Services, SessionId, State, Status,
+    Time, Topic, WallTime,
     access::Authorization,
     codec,
     snapshot::{self, Header, Restore},
@@ -124,6 +124,10 @@ impl Script {
                 Ok(String::new())
             }
             "held" => Ok(format!("{:?}", self.state.hold())),
+            "clients_session" => {
+                let checked = self.state.check_clients_session(SessionId(pos(args)?.parse()?));
+                Ok(checked.map_or_else(|rejection| rejection.to_string(), |()| "yes".into()))
+            }
             "snapshot" => self.snapshot(),
             "header" => Ok(hex(&Header::of(&self.state).encode())),
             "rows" => self.rows(args),
@@ -444,13 +448,16 @@ pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Health of a service. Asserts that its pages show the same, also during a hold.
+/// Health of a service. Asserts that its pages show the same, also during a hold, and that each held instance
+/// says so in a check's output.
 fn service_health(
     state: &State,
     service: &spine_core::ServiceName,
 ) -> spine_core::Answer<Vec<spine_core::Endpoint>> {
     let all = ServiceHealth(service.clone()).ask(state);
-    for at in 0..all.value.len() {
+    for (at, endpoint) in all.value.iter().enumerate() {
+        let says_held = endpoint.checks.iter().any(|check| check.output.starts_with("held as passing"));
+        assert_eq!(says_held, endpoint.held, "{endpoint:?}");
         let page = spine_core::ShuffledInstances {
             service: service.clone(),
             tag: None,

@@ -4,8 +4,9 @@ use std::{collections::BTreeMap, error::Error, sync::Arc};
 
 use goldenscript::ArgumentConsumer;
 use spine_core::{
-    AllPreparedQueries, CheckId, ExecutePreparedQuery, LeaseId, NewestUserEvents, OnePreparedQuery,
-    PreparedQuery, PreparedQueryUpdate, Query, ResolvePreparedQuery, State, StoredDone, StoredRow, WallTime,
+    AllPreparedQueries, CheckId, ExecutePreparedQuery, Execution, LeaseId, NewestUserEvents,
+    OnePreparedQuery, PreparedQuery, PreparedQueryUpdate, Query, ResolvePreparedQuery, State, StoredDone,
+    StoredRow, WallTime,
     stored::{NameTemplate, QueryTarget, UserEvent},
 };
 
@@ -112,21 +113,7 @@ pub(super) fn ask(
             row.as_ref().map_or("none".into(), show_query)
         }),
         "execute" => {
-            let text = |args: &mut ArgumentConsumer<'_>, key| args.take_key(key).unwrap_or_default().into();
-            let query = ExecutePreparedQuery {
-                name: pos(args)?.into(),
-                near: text(args, "near"),
-                only_passing: args.take_key("passing") == Some("yes"),
-                agent: spine_core::NodeName::parse(args.take_key("agent").unwrap_or("n1"))?,
-                client: text(args, "client"),
-                seed: args.take_key("seed").unwrap_or("0").parse()?,
-                datacenter: DATACENTER.into(),
-                wall: WallTime(state.time().0),
-            };
-            show::answer(&query.ask(state), |found| match found {
-                None => "none".into(),
-                Some(found) => show::lines(&found.endpoints, show::endpoint),
-            })
+            show::answer(&execution(state, args)?.ask(state), |found| show_execution(found.as_ref()))
         }
         "user_events" => {
             let name = args.take_key("name").unwrap_or_default().into();
@@ -142,6 +129,27 @@ pub(super) fn ask(
             None => return super::secret::ask(state, question, args),
         },
     }))
+}
+
+pub(super) fn execution(
+    state: &State,
+    args: &mut ArgumentConsumer<'_>,
+) -> Result<ExecutePreparedQuery, Box<dyn Error>> {
+    let text = |args: &mut ArgumentConsumer<'_>, key| args.take_key(key).unwrap_or_default().into();
+    Ok(ExecutePreparedQuery {
+        name: pos(args)?.into(),
+        near: text(args, "near"),
+        only_passing: args.take_key("passing") == Some("yes"),
+        agent: spine_core::NodeName::parse(args.take_key("agent").unwrap_or("n1"))?,
+        client: text(args, "client"),
+        seed: args.take_key("seed").unwrap_or("0").parse()?,
+        datacenter: DATACENTER.into(),
+        wall: WallTime(state.time().0),
+    })
+}
+
+pub(super) fn show_execution(found: Option<&Execution>) -> String {
+    found.map_or("none".into(), |found| show::lines(&found.endpoints, show::endpoint))
 }
 
 fn show_query(row: &StoredRow<PreparedQuery>) -> String {

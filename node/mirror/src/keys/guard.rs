@@ -365,4 +365,56 @@ mod tests {
         assert_eq!(copies.delete(19..101, 600), 82);
         assert!(copies.0.plan().is_none());
     }
+
+    #[test]
+    fn a_plan_stays_until_later_deletions_exceed_a_tenth_of_it() {
+        let mut copies = Copies::new(100);
+        copies.delete(0..20, 0);
+        let plan = copies.plan();
+        copies.delete(20..22, 0);
+        assert_eq!(copies.plan(), plan);
+        assert_eq!(
+            copies.0.summary(),
+            "deletion of 20 keys in Spine, such as \"a/0\", \"a/1\", \"a/10\": the old registry has lost \
+             more than a tenth of a prefix within ten minutes; 2 later deletions wait behind this plan"
+        );
+        copies.delete(22..23, 0);
+        assert_ne!(copies.plan(), plan);
+    }
+
+    #[test]
+    fn after_a_break_deletions_that_nobody_saw_are_held_until_none_is_left() {
+        let mut copies = Copies::new(100);
+        assert_eq!([1, 1, 2].map(|epoch| copies.0.enter(epoch)), [false, false, true]);
+        copies.0.witness(key(0));
+        assert_eq!(copies.delete(0..2, 0), 1);
+        assert_eq!(["a/", "z/"].map(|prefix| copies.0.holds_under(&prefix.into())), [true, false]);
+        assert_eq!(
+            copies.0.summary(),
+            "deletion of 1 keys in Spine, such as \"a/1\": the old registry lacks them, but no client is \
+             known to have deleted them"
+        );
+        assert_eq!(copies.delete(1..2, 0), 0);
+
+        copies.0.settle(&key(1));
+        copies.0.review(false);
+        assert_eq!(copies.delete(2..3, 0), 1);
+    }
+
+    #[test]
+    fn a_deletion_is_known_until_its_key_exists_on_neither_side() {
+        let mut copies = Copies::new(100);
+        copies.0 = Guard::new(None, true);
+        copies.0.witness(key(0));
+        copies.0.count(&key(1), &Ownership::default(), 0);
+        copies.delete(2..3, 0);
+        for (prefix, existing, unknown) in [
+            ("z/", 0..0, [false, false, false, true]),
+            ("a/", 0..3, [false, false, false, true]),
+            ("a/", 0..0, [true; 4]),
+        ] {
+            copies.0.settle_absent(&prefix.into(), &existing.map(key).collect());
+            assert_eq!([0, 1, 2, 3].map(|number| copies.0.is_unknown(&key(number))), unknown, "{prefix}");
+        }
+    }
 }

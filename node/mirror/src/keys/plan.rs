@@ -147,6 +147,13 @@ mod tests {
     }
 
     #[test]
+    fn keys_are_known_by_side() {
+        let known = known("a=1 new/old=1", "new/spine=1");
+        assert_eq!(crate::pair::SIDES.map(|side| known.has(side, &"a".into())), [true, false]);
+        assert_eq!(known.names(&"new/".into()), BTreeSet::from(["new/old", "new/spine"].map(Key::from)));
+    }
+
+    #[test]
     fn a_listing_says_nothing_about_other_prefixes() {
         let known = known("a=1 new/gone=1 new/same=1 z=1", "");
         let news = known.news(Side::Old, &"new/".into(), Update::All(keys("new/same=1")));
@@ -164,8 +171,10 @@ mod tests {
     #[test]
     fn batches_are_bounded_by_count_and_size() {
         let write = |size| (Key::from("k"), Some(content(&"v".repeat(size))));
+        let sizes = |writes: &[Write]| batches(writes).into_iter().map(<[Write]>::len).collect::<Vec<_>>();
         let writes = [vec![write(1); 65], vec![write(BATCH_BYTES_MAX), write(1)]].concat();
-        let sizes: Vec<_> = batches(&writes).into_iter().map(<[Write]>::len).collect();
-        assert_eq!(sizes, [64, 1, 1, 1]);
+        assert_eq!(sizes(&writes), [64, 1, 1, 1]);
+        // Keys count, too.
+        assert_eq!(sizes(&[write(BATCH_BYTES_MAX - 2), write(0), write(0)]), [2, 1]);
     }
 }

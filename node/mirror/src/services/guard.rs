@@ -113,9 +113,12 @@ impl Guard {
 mod tests {
     use super::*;
 
+    fn copy(id: char) -> CopyName {
+        CopyName { service: "web".into(), node: "mirror-a".into(), id: id.into() }
+    }
+
     /// Each letter is a copy in Spine. Returns those that are removed.
     fn admit(guard: &mut Guard, vanished: &str, has_originals: bool) -> String {
-        let copy = |id: char| CopyName { service: "web".into(), node: "mirror-a".into(), id: id.into() };
         let removed = guard.admit(Side::Spine, vanished.chars().map(copy).collect(), has_originals, true);
         removed.into_iter().map(|copy| copy.id).collect()
     }
@@ -135,6 +138,12 @@ mod tests {
         assert_eq!(admit(&mut guard, "abc", false), "");
         let first = guard.plan().unwrap();
         assert_eq!(admit(&mut guard, "bcx", true), "x");
+        assert_eq!(['a', 'b'].map(|id| guard.holds(Side::Spine, &copy(id))), [false, true]);
+        assert_eq!(
+            guard.summary(),
+            "deletion of 2 copies of instances in Spine, such as \"b\", \"c\": all instances of the old \
+             registry have vanished"
+        );
         let mut guard = Guard::new(guard.memory());
         // After the restart, the first read of their service fails.
         guard.admit(Side::Spine, BTreeSet::new(), true, false);
@@ -142,7 +151,8 @@ mod tests {
         guard.confirm(&first);
         assert_eq!(admit(&mut guard, "bc", false), "");
         guard.confirm(&guard.plan().unwrap());
-        assert_eq!(admit(&mut guard, "bc", false), "bc");
-        assert_eq!(guard.plan(), None);
+        // Confirmed copies don't count, so one more is the last instance.
+        assert_eq!(admit(&mut guard, "bcd", false), "bcd");
+        assert_eq!((guard.plan(), guard.memory()), (None, [false; 2]));
     }
 }

@@ -169,6 +169,22 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_is_the_mirrors_only_on_a_node_with_its_prefix_and_its_mark() {
+        let copy = web("a", 1, Passing).copy_for(Side::Spine);
+        let (mut renamed, mut unmarked) = (copy.clone(), copy);
+        renamed.node = "a".into();
+        unmarked.host.meta.clear();
+        assert_eq!(writes(&[], &[&renamed, &unmarked]), ["", ""]);
+    }
+
+    #[test]
+    fn a_copy_has_the_metadata_that_consul_does_not_reserve() {
+        let mut original = web("a", 1, Passing);
+        original.host.meta = ["consul-version", "rack"].map(|name| (name.into(), "1".into())).into();
+        assert!(original.copy_for(Side::Old).host.meta.keys().eq(["rack", ORIGIN_MARK]));
+    }
+
+    #[test]
     fn servers_and_proxies_are_not_copied() {
         let (mut server, mut proxy) = (web("a", 1, Passing), web("b", 2, Passing));
         (server.service.name, proxy.service.kind) = ("consul".into(), "connect-proxy".into());
