@@ -13,6 +13,7 @@
 //! | `cargo x sim [--life] --seed N [--trace]`, `--seeds A..B` | one seed, or many; `tests/src/sim/options.rs` has all options |
 //! | `cargo x sim --breaks [NAME…]` | whether it finds the defects planted in `tests/sim/breaks`, built one after another |
 //! | `cargo x fuzz [TARGET…] [--time 10m]` | the targets of `tests/fuzz` under libFuzzer, one after another |
+//! | `cargo x mutants [ARGUMENT…]` | whether the tests notice small changes of the rules; takes hours |
 //! | `cargo x ci` | most of the above, partly in parallel, and the totals at the end |
 //! | `cargo x ci-rest` | the same without `cargo test --workspace`, which `.ci/run` calls by itself |
 //! | `cargo x smoke` | the measurements in small, on the debug build, for errors |
@@ -31,6 +32,7 @@ mod debian;
 mod fuzz;
 mod install;
 mod jepsen;
+mod mutants;
 mod packaging;
 mod programs;
 mod releasing;
@@ -39,12 +41,12 @@ mod stages;
 mod tally;
 mod workspace;
 
-use std::process::ExitCode;
+use std::{fmt::Display, process::ExitCode};
 
-use run::Plan;
+use run::{Plan, Stage};
 use workspace::Workspace;
 
-/// One subcommand of `cargo x`.
+/// Subcommand without arguments.
 struct Command {
     name: &'static str,
     purpose: &'static str,
@@ -84,7 +86,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "sim",
-        purpose: "seeds of the simulation, and that each repeats; with --seed N or --seeds A..B just those",
+        purpose: "seeds of the simulation, and that each repeats",
         plan: |workspace| stages::sim(workspace).into(),
     },
     Command {
@@ -100,74 +102,87 @@ const COMMANDS: &[Command] = &[
     Command { name: "ci-rest", purpose: "the same without `cargo test --workspace`", plan: ci::after_tests },
 ];
 
+/// Subcommand that takes arguments.
+struct Tool {
+    name: &'static str,
+    purpose: &'static str,
+    run: fn(&Workspace, &[String]) -> ExitCode,
+}
+
+const TOOLS: &[Tool] = &[
+    Tool {
+        name: "sim",
+        purpose: "with --seed N or --seeds A..B just those seeds; with --breaks the planted defects",
+        run: |workspace, arguments| match arguments {
+            [first, names @ ..] if first == "--breaks" => run_stages(breaks::stages(workspace, names)),
+            _ => run_plan(stages::simulate(workspace, arguments).into(), ""),
+        },
+    },
+    Tool {
+        name: "jepsen",
+        purpose: "a command of the fault harness, such as `matrix`, on the release build (root)",
+        run: |workspace, arguments| run_plan(jepsen::any(workspace, arguments).into(), ""),
+    },
+    Tool {
+        name: "fuzz",
+        purpose: "our parsers under a fuzzer: [TARGET…] [--time 10m]",
+        run: |workspace, arguments| run_stages(fuzz::stages(workspace, arguments)),
+    },
+    Tool {
+        name: "mutants",
+        purpose: "whether the tests notice small changes of the rules; takes hours",
+        run: mutants::run,
+    },
+    Tool {
+        name: "bench",
+        purpose: "Spine beside Consul and etcd, on the release build; --quick: smaller",
+        run: |workspace, arguments| run_plan(stages::bench(workspace, arguments).into(), ""),
+    },
+    Tool { name: "package", purpose: "the static binary and the packages of a release", run: packaging::run },
+    Tool {
+        name: "release",
+        purpose: "the same, with the Helm chart, the SBOM and checksums",
+        run: releasing::run,
+    },
+];
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let Some((name, rest)) = arguments.split_first() else {
         return misused();
     };
-    let command = COMMANDS.iter().find(|command| command.name == name);
-    let is_known = match command {
-        Some(command) => rest.is_empty() || command.name == "sim",
-        None => matches!(name.as_str(), "bench" | "fuzz" | "jepsen" | "package" | "release"),
-    };
-    if !is_known {
-        return misused();
-    }
     let workspace = match Workspace::find() {
         Ok(workspace) => workspace,
-        Err(error) => {
-            eprintln!("cargo x: {error}");
-            return ExitCode::FAILURE;
-        }
+        Err(error) => return failed(&error),
     };
-    if name == "package" {
-        return packaging::run(&workspace, rest);
+    if let Some(command) = COMMANDS.iter().find(|command| command.name == name && rest.is_empty()) {
+        let note = if name.starts_with("ci") { format!("{}\n\n", ci::left_out()) } else { String::new() };
+        return run_plan((command.plan)(&workspace), &note);
     }
-    if name == "release" {
-        return releasing::run(&workspace, rest);
-    }
-    let plan = match command {
-        Some(_) if rest.first().is_some_and(|first| first == "--breaks") => {
-            match breaks::stages(&workspace, &rest[1..]) {
-                Ok(stages) => stages.into(),
-                Err(error) => {
-                    eprintln!("cargo x: {error}");
-                    return ExitCode::FAILURE;
-                }
-            }
-        }
-        Some(_) if !rest.is_empty() => stages::simulate(&workspace, rest).into(),
-        Some(command) => (command.plan)(&workspace),
-        None if name == "jepsen" => jepsen::any(&workspace, rest).into(),
-        None if name == "fuzz" => match fuzz::stages(&workspace, rest) {
-            Ok(stages) => stages.into(),
-            Err(error) => {
-                eprintln!("cargo x fuzz: {error}");
-                return ExitCode::FAILURE;
-            }
-        },
-        None => stages::bench(&workspace, rest).into(),
-    };
+    TOOLS.iter().find(|tool| tool.name == name).map_or_else(misused, |tool| (tool.run)(&workspace, rest))
+}
+
+/// Runs a plan, and prints a note and the totals.
+fn run_plan(plan: Plan, note: &str) -> ExitCode {
     let tally = run::all(plan);
-    if name.starts_with("ci") {
-        println!("{}\n", ci::left_out());
-    }
-    println!("{tally}");
+    println!("{note}{tally}");
     if tally.is_green() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run_stages(stages: Result<Vec<Stage>, String>) -> ExitCode {
+    stages.map_or_else(|error| failed(&error), |stages| run_plan(stages.into(), ""))
+}
+
+fn failed(error: &dyn Display) -> ExitCode {
+    eprintln!("cargo x: {error}");
+    ExitCode::FAILURE
 }
 
 fn misused() -> ExitCode {
     eprintln!("usage: cargo x COMMAND\n");
-    for command in COMMANDS {
-        eprintln!("  {:8} {}", command.name, command.purpose);
+    let commands = COMMANDS.iter().map(|command| (command.name, command.purpose));
+    for (name, purpose) in commands.chain(TOOLS.iter().map(|tool| (tool.name, tool.purpose))) {
+        eprintln!("  {name:8} {purpose}");
     }
-    eprintln!("  {:8} Spine beside Consul and etcd, on the release build; --quick: smaller", "bench");
-    eprintln!(
-        "  {:8} a command of the fault harness, such as `matrix`, on the release build (root)",
-        "jepsen"
-    );
-    eprintln!("  {:8} our parsers under a fuzzer: [TARGET…] [--time 10m]", "fuzz");
-    eprintln!("  {:8} the static binary and the packages of a release", "package");
-    eprintln!("  {:8} the same, with the Helm chart, the SBOM and checksums", "release");
     ExitCode::from(2)
 }
