@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use spine_testbed::{directory::copy_directory, process::Readiness};
 
 use super::{FaultEffect, Nemesis};
@@ -25,6 +25,8 @@ const DAMAGED: [&str; 3] = ["damaged", OLD_COPY, "seal.key"];
 
 /// Places that one fault damages at most. A server repairs some files, and never reads others.
 const PLACES_MAX: u64 = 4;
+/// Size up to which a file is neither a part of the log nor of a checkpoint.
+const SMALL_BYTES_MAX: u64 = 16 * 1024;
 
 impl Nemesis<'_> {
     /// Kills a server, damages its data, and brings it back. As long as it runs on, another place is damaged.
@@ -131,10 +133,14 @@ struct UsedByte {
 }
 
 impl UsedByte {
-    /// Each file with content has the same chance, so that the small ones are damaged too.
+    /// Half of the time it is in the log or a checkpoint, and otherwise in one of the many small files.
     fn choose(directory: &Path, rng: &mut StdRng) -> io::Result<Self> {
         let mut paths = files_below(directory)?;
-        while let Some(path) = paths.choose(rng).cloned() {
+        paths.shuffle(rng);
+        let prefers_large = rng.random_bool(0.5);
+        let is_large = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > SMALL_BYTES_MAX);
+        paths.sort_by_key(|path| is_large(path) != prefers_large);
+        for path in paths {
             let bytes = fs::read(&path)?;
             let end = bytes.chunks(4096).rposition(|block| block != &[0; 4096][..block.len()]);
             let used = &bytes[..end.map_or(0, |block| bytes.len().min((block + 1) * 4096))];
@@ -148,7 +154,6 @@ impl UsedByte {
                 let path = path.strip_prefix(directory).unwrap_or(&path).to_owned();
                 return Ok(Self { path, offset, value });
             }
-            paths.retain(|other| *other != path);
         }
         Err(io::Error::other(format!("{} has no file with content", directory.display())))
     }
