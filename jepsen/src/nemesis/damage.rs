@@ -25,7 +25,7 @@ const DAMAGED: [&str; 3] = ["damaged", OLD_COPY, "seal.key"];
 
 /// Places that one fault damages at most. A server repairs some files, and never reads others.
 const PLACES_MAX: u64 = 4;
-/// Size up to which a file is neither a part of the log nor of a checkpoint.
+/// Size above which a file is taken for a segment of the log or the data of a checkpoint.
 const SMALL_BYTES_MAX: u64 = 16 * 1024;
 
 impl Nemesis<'_> {
@@ -133,7 +133,7 @@ struct UsedByte {
 }
 
 impl UsedByte {
-    /// Half of the time it is in the log or a checkpoint, and otherwise in one of the many small files.
+    /// Chooses a large file half of the time. Otherwise the many small files would get nearly all damage.
     fn choose(directory: &Path, rng: &mut StdRng) -> io::Result<Self> {
         let mut paths = files_below(directory)?;
         paths.shuffle(rng);

@@ -1,8 +1,9 @@
 //! `cargo x mutants`: cargo-mutants makes one small change after another in the files that
 //! `.cargo/mutants.toml` names, and a test of the changed crate must fail for each.
 //!
-//! A run takes hours. It skips the mutants that earlier runs have caught, until `mutants.out` in the target
-//! directory is deleted. Further arguments go to cargo-mutants, such as `--in-diff PATCH` or `--jobs 4`.
+//! A run takes hours. It skips the mutants that earlier runs have caught, even if the code has changed since,
+//! until `mutants.out` in the target directory is deleted. Further arguments go to cargo-mutants, such as
+//! `--in-diff PATCH` or `--jobs 4`.
 
 use std::{
     fs, io,
@@ -23,7 +24,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("cargo x: cargo-mutants: {error}");
+            eprintln!("cargo x mutants: {error}");
             ExitCode::FAILURE
         }
     }
