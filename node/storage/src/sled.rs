@@ -220,8 +220,7 @@ impl SledEngine {
         db.insert(HEADER_KEY, encode_header(header, totals)).map_err(CheckpointError::io("write to sled"))?;
         db.flush().map_err(CheckpointError::io("flush sled"))?;
         drop(db);
-        db::wait_until_closed(&file, &*self.options.pause)
-            .map_err(CheckpointError::io("wait for sled to close"))?;
+        db::finish_closing(&file, &*self.options.pause).map_err(CheckpointError::io("close sled"))?;
         db::collect_garbage();
         check_no_blobs(dir)?;
         sync_tree(dir).map_err(CheckpointError::io("flush a checkpoint"))?;

@@ -1,14 +1,18 @@
 //! Opens, flushes and closes sled databases, for checkpoints and for the log.
 //!
 //! sled's own `flush` writes the data and asks the kernel to begin writing it back. It makes neither the
-//! file's length nor its blocks durable. sled also panics at some kinds of damage.
+//! file's length nor its blocks durable. sled also panics at some kinds of damage, and if the flush with
+//! which it closes a database fails.
 
 #![expect(clippy::disallowed_methods, reason = "sled works on the real disk alone")]
 
 use std::{
+    cell::Cell,
     fs, io,
-    panic::{AssertUnwindSafe, catch_unwind},
+    ops::Deref,
+    panic::{self, AssertUnwindSafe},
     path::Path,
+    sync::Once,
     time::Duration,
 };
 
@@ -23,22 +27,59 @@ const CLOSE_PAUSE: Duration = Duration::from_millis(10);
 /// Number of rounds in which sled's garbage is collected.
 const GARBAGE_ROUNDS: u32 = 16;
 
+/// Open database. Dropping it doesn't panic if sled's last flush fails: [`finish_closing`] reports that. Its
+/// trees must be dropped first.
+pub(crate) struct Database(Option<sled::Db>);
+
+impl Deref for Database {
+    type Target = sled::Db;
+
+    fn deref(&self) -> &sled::Db {
+        self.0.as_ref().expect("it is only taken when it is dropped")
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        let _ = without_panic(|| drop(self.0.take()));
+    }
+}
+
 /// Opens the database in `dir`, or creates it. `cache_bytes` is the limit of its page cache.
-pub(crate) fn open(dir: &Path, cache_bytes: u64) -> Result<sled::Db, String> {
+pub(crate) fn open(dir: &Path, cache_bytes: u64) -> Result<Database, String> {
     let config = sled::Config::new()
         .path(dir)
         .segment_size(SEGMENT_BYTES)
         .cache_capacity(cache_bytes)
         .flush_every_ms(None);
-    guarded(|| config.open())
+    guarded(|| config.open()).map(|db| Database(Some(db)))
 }
 
 /// Makes a call of sled that may read a damaged file. Turns a panic into an error.
 pub(crate) fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, String> {
-    match catch_unwind(AssertUnwindSafe(call)) {
-        Ok(outcome) => outcome.map_err(|error| error.to_string()),
-        Err(_) => Err("sled panicked".to_owned()),
-    }
+    without_panic(call)?.map_err(|error| error.to_string())
+}
+
+/// Returns the message of a panic as an error. It isn't printed, because the disk has failed, not the program.
+fn without_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
+    thread_local!(static IS_CAUGHT: Cell<bool> = const { Cell::new(false) });
+    static HOOK: Once = Once::new();
+    // A thread that unwinds can't set the hook. It has opened the database before, and so the hook is set.
+    HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            if !IS_CAUGHT.get() {
+                print(info);
+            }
+        }));
+    });
+    let was_caught = IS_CAUGHT.replace(true);
+    let outcome = panic::catch_unwind(AssertUnwindSafe(call));
+    IS_CAUGHT.set(was_caught);
+    outcome.map_err(|payload| {
+        let text = payload.downcast_ref::<String>().map(String::as_str);
+        format!("sled gave up: {}", text.or(payload.downcast_ref().copied()).unwrap_or("no reason given"))
+    })
 }
 
 /// Opens sled's data file, so that it can be flushed.
@@ -57,6 +98,13 @@ pub(crate) fn wait_until_closed(file: &fs::File, pause: &dyn Fn(Duration)) -> io
         }
     }
     Err(io::Error::other("sled has not released its file"))
+}
+
+/// Waits for a database that was dropped, and flushes its data file. `file` must have been opened before the
+/// drop: a file that is opened later isn't told of a write error that sled's last flush has already seen.
+pub(crate) fn finish_closing(file: &fs::File, pause: &dyn Fn(Duration)) -> io::Result<()> {
+    wait_until_closed(file, pause)?;
+    file.sync_all()
 }
 
 /// Frees the memory of closed databases. sled defers that until some later calls, and a checkpoint's last
@@ -94,4 +142,16 @@ pub(crate) fn sync_tree(dir: &Path) -> io::Result<()> {
         }
     }
     sync(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_of_sled_is_an_error_with_its_message() {
+        let code = std::hint::black_box(5);
+        assert_eq!(guarded::<()>(|| panic!("error {code}")), Err("sled gave up: error 5".to_owned()));
+        assert_eq!(guarded::<()>(|| panic!("cut")), Err("sled gave up: cut".to_owned()));
+    }
 }

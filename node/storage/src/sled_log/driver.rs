@@ -137,7 +137,7 @@ impl Driver {
         drop(trees);
         let noted = MarkContent { sequence: state.sequence, closed: true };
         #[expect(clippy::disallowed_methods, reason = "the log's own thread, at its end")]
-        let closed = db::wait_until_closed(&file, &thread::sleep)
+        let closed = db::finish_closing(&file, &thread::sleep)
             .and_then(|()| db::sync_tree(&dir))
             .and_then(|()| mark.note(noted))
             .and_then(|()| mark.flush());

@@ -190,13 +190,14 @@ impl SledLogDirectory {
 
 /// sled's database and its trees.
 struct Trees {
-    db: sled::Db,
     state: sled::Tree,
     entries: sled::Tree,
+    /// The last field, so that it is dropped after its trees.
+    db: db::Database,
 }
 
 impl Trees {
-    fn open(db: sled::Db) -> Result<Self, String> {
+    fn open(db: db::Database) -> Result<Self, String> {
         let open = |name: &str| db::guarded(|| db.open_tree(name));
         Ok(Self { state: open("state")?, entries: open("entries")?, db })
     }
