@@ -15,6 +15,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -27,7 +28,10 @@ use spine_registry::{
     view::View,
     workers::half_of_the_processors,
 };
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::{
+    sync::{OnceCell, Semaphore},
+    time::Instant,
+};
 
 use super::{
     call::{Call, HandlerResult},
@@ -50,6 +54,10 @@ struct ResponseKey {
     /// Rights that restrict the content. `None` if nothing does.
     rights: Option<RightsId>,
 }
+
+/// Time after which the young generation becomes the old one, although it isn't full. Otherwise responses that
+/// nobody asks for again would pile up for hours. Most blocking queries ask again within this time.
+const GENERATION_AGE: Duration = limits::WAIT_DEFAULT;
 
 /// Parameters that don't affect the content. The token does only through its rights.
 const READ_PARAMETERS: [&str; 7] = ["index", "wait", "token", "stale", "consistent", "max_stale", "cached"];
@@ -140,14 +148,16 @@ struct FilterQueues {
     woken: WorkQueue,
 }
 
-/// Responses in two generations. When the young generation is full it replaces the old one, which drops the
-/// responses that were not used since.
+/// Responses in two generations. When the young generation is full or has reached its age, it replaces the
+/// old one, which drops the responses that were not used since.
 #[derive(Debug, Default)]
 struct RecentResponses {
     young: HashMap<ResponseKey, Arc<SharedResponse>>,
     old: HashMap<ResponseKey, Arc<SharedResponse>>,
     /// Size of the young generation in bytes: keys and responses.
     bytes: usize,
+    /// Time at which the young generation got its first response.
+    began: Option<Instant>,
 }
 
 impl Default for SharedResponses {
@@ -253,12 +263,13 @@ impl RecentResponses {
         self.grow(bytes);
     }
 
-    /// Counts bytes that were added to the young generation, and starts a new generation when it is full.
+    /// Counts bytes that were added to the young generation, and starts a new generation when it is due.
     fn grow(&mut self, bytes: usize) {
         self.bytes += bytes;
-        if self.bytes > limits::SHARED_BYTES_MAX / 2 || self.young.len() >= limits::SHARED_ANSWERS_MAX / 2 {
-            self.old = std::mem::take(&mut self.young);
-            self.bytes = 0;
+        let is_full =
+            self.bytes > limits::SHARED_BYTES_MAX / 2 || self.young.len() >= limits::SHARED_ANSWERS_MAX / 2;
+        if is_full || self.began.get_or_insert_with(Instant::now).elapsed() >= GENERATION_AGE {
+            *self = Self { old: std::mem::take(&mut self.young), ..Self::default() };
         }
     }
 }
@@ -414,6 +425,17 @@ mod tests {
             assert!(recent.young.len() + recent.old.len() <= limits::SHARED_ANSWERS_MAX);
         }
         assert!(recent.get(&key(1)).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn responses_that_nobody_asks_for_again_do_not_pile_up() {
+        let mut recent = RecentResponses::default();
+        for number in 0..100 {
+            recent.put(&key(number), found(1, 1, 0), None);
+            recent.get(&key(0)).expect("asked for again and again");
+            tokio::time::advance(GENERATION_AGE / 5).await;
+            assert!(recent.young.len() + recent.old.len() <= 14);
+        }
     }
 
     #[test]
