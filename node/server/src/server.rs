@@ -4,7 +4,8 @@
 //! 1. Bind every port. A port in use is reported at once, before any data is touched. Until the server is
 //!    ready, each port answers "not ready" and gives the reason.
 //! 2. Start the node and wait until it is ready. A founder looks for the other servers first.
-//! 3. Make sure that the cluster has a CA root for the mesh, and knows this server's identity.
+//! 3. Make sure that the cluster has a CA root for the mesh and its first credentials, and knows this server's
+//!    identity.
 //! 4. Start the health probes and the backups.
 //! 5. Answer requests.
 //!
@@ -20,6 +21,7 @@ mod definitions;
 mod dialects;
 mod dns;
 mod etcd;
+mod first_credentials;
 mod host;
 mod identity;
 mod in_process;
@@ -325,6 +327,7 @@ impl Server {
         report_mode(governance, config.identity.is_some(), &registry.hub().newest());
         let keeping_meta = Task::spawn(node_meta::keep(registry.clone(), host, config.node_meta.clone()));
         ca::ensure_root(&*registry, &world).await.map_err(|error| identity::explain(error, &config))?;
+        first_credentials::wait(governance, &*registry).await;
         tokio::select! {
             () = identity.record(&registry, &wait_status) => {}
             reason = node.fatal() => return Err(ServeError::Fatal(reason)),

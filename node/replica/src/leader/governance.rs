@@ -88,6 +88,11 @@ impl ConfiguredGovernance {
         state.admits(&command).is_ok().then_some(command)
     }
 
+    /// True if a leader with this configuration has yet to create the first token or the root authority.
+    pub fn is_pending(self, state: &State) -> bool {
+        self.first_token(state, WallTime::default()).is_some() || self.first_authority(state).is_some()
+    }
+
     /// Reason why this server takes no writes of clients: it is configured more strictly than its cluster.
     pub fn objection(self, state: &State) -> Option<Arc<str>> {
         let in_force = &state.governance().settings().content;
