@@ -58,7 +58,7 @@ impl User {
             command.envs(variable.split_once('='));
         }
         let words: Vec<_> = words.collect();
-        let has_timeout = !["context", "grant", "init", "join", "probe"].contains(&words[0])
+        let has_timeout = !["context", "grant", "init", "join", "probe", "serve"].contains(&words[0])
             && !words.contains(&"--timeout");
         let output = command.args(words).args(has_timeout.then_some("--timeout=30s")).output().unwrap();
         let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
