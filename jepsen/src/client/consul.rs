@@ -1,7 +1,7 @@
 //! Client of Consul's HTTP API. It uses no Consul library, so the history contains exactly what the server
 //! responds.
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{Failure, member_key, members, native::CONNECT_WITHIN};
 use crate::{
-    access::Access,
+    endpoint::Endpoint,
     history::{Call, Response, Row},
 };
 
@@ -24,18 +24,28 @@ pub struct Consul {
     http: Client,
     base: String,
     deadline: Duration,
+    /// True if a read without a mode must be linearizable. An agent may answer it with an earlier response.
+    is_server: bool,
 }
 
 impl Consul {
-    pub(crate) fn new(address: SocketAddr, deadline: Duration, access: &Access) -> Self {
+    pub(crate) fn new(endpoint: &Endpoint, deadline: Duration) -> Self {
+        let Endpoint { access, http: address, .. } = endpoint;
         let http = access.consul().connect_timeout(CONNECT_WITHIN).build().expect("the CA was read before");
-        Self { http, base: format!("{}/v1", access.url(address)), deadline }
+        // Of all that offer Consul's API, only Spine's servers offer etcd's as well.
+        Self {
+            http,
+            base: format!("{}/v1", access.url(*address)),
+            deadline,
+            is_server: endpoint.etcd.is_some(),
+        }
     }
 
     pub(crate) async fn perform(&self, call: &Call) -> Result<Response, Failure> {
         match call {
             Call::Read { key, stale } => {
-                let rows = self.rows(&format!("/kv/{key}?{}", mode(*stale))).await?.1;
+                let mode = if self.is_server && !stale { "" } else { mode(*stale) };
+                let rows = self.rows(&format!("/kv/{key}?{mode}")).await?.1;
                 Ok(Response::Row { row: rows.into_iter().next(), applied: None })
             }
             Call::Write { key, value } => self.put(&format!("/kv/{key}"), value.clone()).await,

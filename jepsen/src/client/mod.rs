@@ -72,7 +72,7 @@ impl NodeClient {
         Self {
             node: endpoint.name.clone(),
             native: Native::new(endpoint.grpc, DEADLINE, access),
-            consul: Consul::new(endpoint.http, DEADLINE, access),
+            consul: Consul::new(endpoint, DEADLINE),
             etcd: endpoint.etcd.map(|address| Etcd::new(address, access)),
         }
     }

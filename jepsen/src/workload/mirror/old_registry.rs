@@ -112,7 +112,8 @@ impl OldRegistry {
             Dialect::Consul | Dialect::Native => user.secret().to_owned(),
         };
         let (name, access) = (OLD_REGISTRY.to_owned(), Access::default().with_secret(&secret));
-        Ok(NodeClient::new(&Endpoint { name, http: ADDRESS, grpc: ADDRESS, etcd: Some(ADDRESS), access }))
+        let etcd = (self.dialect == Dialect::Etcd).then_some(ADDRESS);
+        Ok(NodeClient::new(&Endpoint { name, http: ADDRESS, grpc: ADDRESS, etcd, access }))
     }
 
     /// Changes the rights of the mirror. In etcd it has all of them or none, because only the role `root` may
