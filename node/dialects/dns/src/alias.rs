@@ -2,7 +2,7 @@
 
 use hickory_proto::{
     op::{Message, MessageType, OpCode, Query},
-    rr::{Name, Record, RecordType},
+    rr::{Name, RData, Record, RecordType},
 };
 
 use super::{
@@ -74,9 +74,9 @@ impl Unresolved {
 /// Addresses in a recursor's answer, with the aliases that lead to them.
 fn addresses(resolved: Option<&[u8]>) -> impl Iterator<Item = Record> {
     let resolved = resolved.and_then(|answer| Message::from_vec(answer).ok());
-    let is_address = |kind| matches!(kind, RecordType::A | RecordType::AAAA | RecordType::CNAME);
     let records = resolved.into_iter().flat_map(|answer| answer.answers);
-    records.filter(move |record| is_address(record.record_type()))
+    // By the data, because a record of these types may also be empty.
+    records.filter(|record| matches!(record.data, RData::A(_) | RData::AAAA(_) | RData::CNAME(_)))
 }
 
 /// Question for the address of a name.

@@ -488,6 +488,9 @@ fn the_address_behind_an_alias_comes_from_a_recursor() {
     let mut resolved = Message::from_vec(unresolved.question()).unwrap();
     let name = resolved.queries[0].name().clone();
     resolved.metadata.message_type = MessageType::Response;
+    // Only an update may have a record without data. In an answer, it would make the whole message invalid.
+    resolved.metadata.op_code = OpCode::Update;
+    resolved.add_answer(Record::update0(name.clone(), 0, RecordType::A));
     resolved.add_answer(Record::from_rdata(name, 60, RData::A(A::new(192, 0, 2, 1))));
     let answer = Message::from_vec(&unresolved.answer(Some(&resolved.to_vec().unwrap()))).unwrap();
     let answers: Vec<_> = answer.answers.iter().map(ToString::to_string).collect();
