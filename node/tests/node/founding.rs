@@ -141,7 +141,12 @@ fn a_damaged_file_of_the_identity_is_repaired_or_named() {
     for (name, damaged, code) in cases {
         let whole = read(name);
         fs::write(file(name), damaged).unwrap();
-        user.fails("serve --data-dir data", code, &format!("{name} is damaged"));
+        let mut server = Process::new("server", user.file("damaged.log"));
+        server.start(user.command(SPINE).args(["serve", "--data-dir", "data"])).unwrap();
+        assert_eq!(server.await_end(PATIENCE).unwrap().and_then(|end| end.code()), Some(code), "{name}");
+        let log = fs::read_to_string(user.file("damaged.log")).unwrap();
+        assert!(log.contains(&format!("{name} is damaged")), "{log}");
+        fs::remove_file(user.file("damaged.log")).unwrap();
         fs::write(file(name), whole).unwrap();
     }
 

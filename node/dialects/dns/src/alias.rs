@@ -60,23 +60,24 @@ impl Unresolved {
     /// The same with the answers to all questions, in their order.
     pub fn answer_all<'a>(mut self, resolved: impl IntoIterator<Item = Option<&'a [u8]>>) -> Vec<u8> {
         for ((host, _), resolved) in self.hosts.iter().zip(resolved) {
-            let records = addresses(resolved);
+            let Some(resolved) = resolved.and_then(|answer| Message::from_vec(answer).ok()) else { continue };
+            let records = resolved.answers.into_iter().filter(leads_to_address);
             if self.is_additional {
                 self.found.add_to_target(host, records.take(DNS_ALIASES_MAX + DNS_PLAIN_ANSWERS_MAX));
             } else {
                 self.found.items.extend(records.map(Item::from));
+                // The client then asks over TCP, and so does this server.
+                self.found.is_cut |= resolved.metadata.truncation;
             }
         }
         encode::found(self.response, self.found, self.limits)
     }
 }
 
-/// Addresses in a recursor's answer, with the aliases that lead to them.
-fn addresses(resolved: Option<&[u8]>) -> impl Iterator<Item = Record> {
-    let resolved = resolved.and_then(|answer| Message::from_vec(answer).ok());
-    let records = resolved.into_iter().flat_map(|answer| answer.answers);
+/// True if a record is an address or an alias.
+fn leads_to_address(record: &Record) -> bool {
     // By the data, because a record of these types may also be empty.
-    records.filter(|record| matches!(record.data, RData::A(_) | RData::AAAA(_) | RData::CNAME(_)))
+    matches!(record.data, RData::A(_) | RData::AAAA(_) | RData::CNAME(_))
 }
 
 /// Question for the address of a name.

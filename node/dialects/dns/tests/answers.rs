@@ -492,12 +492,17 @@ fn the_address_behind_an_alias_comes_from_a_recursor() {
     resolved.metadata.op_code = OpCode::Update;
     resolved.add_answer(Record::update0(name.clone(), 0, RecordType::A));
     resolved.add_answer(Record::from_rdata(name, 60, RData::A(A::new(192, 0, 2, 1))));
-    let answer = Message::from_vec(&unresolved.answer(Some(&resolved.to_vec().unwrap()))).unwrap();
-    let answers: Vec<_> = answer.answers.iter().map(ToString::to_string).collect();
-    assert_eq!(
-        answers,
-        ["db.service.consul. 0 IN CNAME db.example.com.", "db.example.com. 60 IN A 192.0.2.1"]
-    );
+    for is_cut in [false, true] {
+        resolved.metadata.truncation = is_cut;
+        let answer = unresolved.clone().answer(Some(&resolved.to_vec().unwrap()));
+        let answer = Message::from_vec(&answer).unwrap();
+        let answers: Vec<_> = answer.answers.iter().map(ToString::to_string).collect();
+        assert_eq!(
+            answers,
+            ["db.service.consul. 0 IN CNAME db.example.com.", "db.example.com. 60 IN A 192.0.2.1"]
+        );
+        assert_eq!(answer.metadata.truncation, is_cut);
+    }
 }
 
 #[test]
