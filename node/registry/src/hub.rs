@@ -192,7 +192,7 @@ impl Hub {
         waiters.all().for_each(|mark| mark.notify.notify_one());
     }
 
-    fn closed(&self) -> bool {
+    pub(crate) fn closed(&self) -> bool {
         self.waiters.lock().closed
     }
 }

@@ -214,6 +214,10 @@ impl Registry for Local {
     async fn view(&self, cx: &Context) -> Result<Arc<State>, Error> {
         if cx.consistency == Consistency::Linearizable {
             self.check_leader()?;
+            // Like a server of a cluster that lags, and no longer catches up.
+            if self.hub.closed() {
+                return Err(Error::ShuttingDown);
+            }
         }
         self.access.prepare(&self.hub.newest(), cx.credential.as_ref()).await;
         Ok(self.hub.newest())

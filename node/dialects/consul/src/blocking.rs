@@ -1,7 +1,10 @@
 //! Reads with Consul's options: consistency, blocking queries, and the response headers that describe the
 //! result.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use spine_core::{Answer, Index, Query};
@@ -98,12 +101,20 @@ impl Call {
             let cx = self.context(source.consistency());
             let blocking =
                 wait.map(|(floor, wait)| Blocking { floor, until: Instant::now() + self.spread(wait) });
-            let view = match self.registry().view_after(&cx, blocking, head).await {
+            // Until a request has had a first view, this server may lack writes that the request must see.
+            let had_view = AtomicBool::new(false);
+            let head = |view: &View| {
+                had_view.store(true, Ordering::Relaxed);
+                head(view)
+            };
+            let view = match self.registry().view_after(&cx, blocking, &head).await {
                 Err(Error::NoLeader) if source == (Source::CacheMiss { or_hit: true }) => {
                     source = Source::CacheHit;
                     continue;
                 }
-                Err(Error::ShuttingDown) if blocking.is_some() => self.registry().newest_view(&cx),
+                Err(Error::ShuttingDown) if had_view.load(Ordering::Relaxed) => {
+                    self.registry().newest_view(&cx)
+                }
                 view => view?,
             };
             return Ok(RequestedView { view, source });
