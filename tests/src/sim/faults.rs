@@ -424,6 +424,12 @@ impl Faults {
             }
         }
         self.broken = going;
+        // `is_down` no longer knows a node that comes back in this step. Crashed again, it would start twice.
+        let back: Vec<usize> = due
+            .iter()
+            .filter_map(|it| if let ActiveFault::Down(number) = it { Some(*number) } else { None })
+            .collect();
+        due.retain(|it| !matches!(it, ActiveFault::Doomed(number) if back.contains(number)));
         for broken in due {
             self.end(sim, fleet, broken, now);
         }
