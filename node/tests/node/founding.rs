@@ -138,15 +138,14 @@ fn a_damaged_file_of_the_identity_is_repaired_or_named() {
         ("authority.json", changed("authority.json", r#""generation": 1"#, r#""generation": 3"#), 1),
         ("settings.toml", changed("settings.toml", "etcd-addr", "etcd-adds"), 2),
     ];
-    for (name, damaged, code) in cases {
+    for (n, (name, damaged, code)) in cases.into_iter().enumerate() {
         let whole = read(name);
         fs::write(file(name), damaged).unwrap();
         let mut server = Process::new("server", user.file("damaged.log"));
+        server.keep_errors_apart(user.file(&format!("damaged-{n}.err")));
         server.start(user.command(SPINE).args(["serve", "--data-dir", "data"])).unwrap();
         assert_eq!(server.await_end(PATIENCE).unwrap().and_then(|end| end.code()), Some(code), "{name}");
-        let log = fs::read_to_string(user.file("damaged.log")).unwrap();
-        assert!(log.contains(&format!("{name} is damaged")), "{log}");
-        fs::remove_file(user.file("damaged.log")).unwrap();
+        assert!(server.error_output().contains(&format!("{name} is damaged")), "{name}");
         fs::write(file(name), whole).unwrap();
     }
 
