@@ -40,7 +40,7 @@ use crate::{
     log_directory::LogDirectory,
     startup::{
         StartError,
-        boot_history::boot_number,
+        boot_history::last_start,
         data_directory::{self, StoppedServer},
         identity::{ClusterId, Identity},
         peer_reports::PeerReports,
@@ -169,7 +169,7 @@ pub fn inspect(
     let rosters = Rosters::on_disk(base, &stopped.loaded.applied, &*stopped.log)?;
     let reports = PeerReports::open(world.files.clone(), directory)
         .map_err(StartError::io("reading what is known of the peers"))?;
-    let starts = boot_number(&*world.files, directory).map_err(StartError::io("reading the boot number"))?;
+    let starts = last_start(&world.files, directory).map_err(StartError::io("reading the boot number"))?;
     let (state, wall) = replay(&stopped.loaded, &*stopped.log)?;
     let roster = rosters.latest();
     let own = roster.member(stopped.identity.node);

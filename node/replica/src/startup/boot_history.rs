@@ -46,12 +46,15 @@ pub struct BootHistory {
 impl BootHistory {
     /// Records a new start in `directory`. Durable on return.
     pub fn record_start(files: &Arc<dyn Files>, directory: &Path, rng: &dyn Rng) -> io::Result<Self> {
-        let number = raise_boot_number(&**files, directory)?;
+        let mut number = raise_boot_number(&**files, directory)?;
         let file = AtomicFile::new(files.clone(), directory, HISTORY_FILE);
-        let HistoryMessage { mut nonces, release } = match file.read()? {
-            None => HistoryMessage::default(),
-            Some(bytes) => HistoryMessage::decode(bytes).map_err(|_| file.damaged())?,
-        };
+        let HistoryMessage { mut nonces, release } = read_history(&file)?;
+        // If `boot` was lost, continue after the last stored start. The peers know these starts, so they wouldn't
+        // take this directory for an old copy, but they would refuse its requests as those of an earlier start.
+        if let Some(last) = nonces.keys().next_back().filter(|last| **last >= number) {
+            number = last + 1;
+            atomic_file::replace(&**files, directory, BOOT_FILE, &boot_bytes(number))?;
+        }
         let nonce = rng.bits();
         nonces.insert(number, nonce);
         while nonces.len() > STARTS_MAX {
@@ -119,6 +122,20 @@ impl BootHistory {
     }
 }
 
+/// Number of the last start in `directory`, also if the file `boot` was lost. 0 before the first start.
+pub(crate) fn last_start(files: &Arc<dyn Files>, directory: &Path) -> io::Result<u64> {
+    let history = read_history(&AtomicFile::new(files.clone(), directory, HISTORY_FILE))?;
+    let stored = history.nonces.keys().next_back().copied().unwrap_or(0);
+    Ok(boot_number(&**files, directory)?.max(stored))
+}
+
+fn read_history(file: &AtomicFile) -> io::Result<HistoryMessage> {
+    match file.read()? {
+        None => Ok(HistoryMessage::default()),
+        Some(bytes) => HistoryMessage::decode(bytes).map_err(|_| file.damaged()),
+    }
+}
+
 #[derive(Clone, PartialEq, Message)]
 struct HistoryMessage {
     #[prost(btree_map = "uint64, fixed64", tag = "1")]
@@ -145,7 +162,7 @@ const BOOT_BYTES: usize = 20;
 /// Increments the boot number in `directory` and returns it. Durable on return. The first one is 1.
 ///
 /// A missing file counts as 0, because a crash during the first start leaves none. If the file was lost
-/// later, the number falls. The peers remember the higher one and refuse this node.
+/// later, the number falls, and [`BootHistory::record_start`] raises it again.
 pub fn raise_boot_number(files: &dyn Files, directory: &Path) -> io::Result<u64> {
     let number = boot_number(files, directory)? + 1;
     atomic_file::replace(files, directory, BOOT_FILE, &boot_bytes(number))?;
@@ -166,11 +183,7 @@ fn read_boot(files: &dyn Files, directory: &Path) -> io::Result<u64> {
     if length == BOOT_BYTES && bytes == boot_bytes(number) {
         return Ok(number);
     }
-    let text = format!(
-        "{} is damaged; if this node is its cluster's only voter, remove it; if not, restore the file as it was: the peers \
-         refuse a number that has fallen",
-        path.display()
-    );
+    let text = format!("{} is damaged; remove it, and start this server again", path.display());
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
@@ -220,6 +233,19 @@ mod tests {
             assert!(!start(copy.path()).contains(remembered));
         }
         assert!(start(own.path()).contains(remembered));
+    }
+
+    #[test]
+    fn the_number_goes_on_rising_after_its_file_is_lost() {
+        let directory = tempfile::tempdir().unwrap();
+        let first = start(directory.path()).current();
+        std::fs::remove_file(directory.path().join(BOOT_FILE)).unwrap();
+        let files: Arc<dyn Files> = Arc::new(OsFiles);
+        assert_eq!(last_start(&files, directory.path()).unwrap(), 1);
+        let history = start(directory.path());
+        assert_eq!(history.current().number, 2);
+        assert!(history.contains(first));
+        assert_eq!(boot_number(&OsFiles, directory.path()).unwrap(), 2);
     }
 
     #[test]
