@@ -253,12 +253,15 @@ fn each<'a>(
 /// the sealing key and the number of keys that were sealed again.
 ///
 /// # Errors
-/// [`Error::Unsafe`] with the names of the members that don't have the key.
+/// [`Error::Unsafe`] with the names of the members that don't have the key, or with a member's newest
+/// key if this server lacks it.
 pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId, usize), Error> {
     let view = registry.consistent_view(cx).await?;
     view.require(Need::unnamed(Access::Write, Resource::Operator))?;
     let by = registry.seal_keys().newest()?;
-    check_members(by.id(), &registry.member_seal_keys())?;
+    let members = registry.member_seal_keys();
+    check_members(by.id(), &members)?;
+    check_none_ahead(registry, &members)?;
     let own = own_context(cx);
     // Nothing is written if one of the keys can't be opened.
     let count = resealing(registry, &own, by).await?.len();
@@ -330,6 +333,22 @@ fn check_members(key: &KeyId, members: &[MemberSealKeys]) -> Result<(), Error> {
         "these servers don't have the sealing key {key}: {}; start them with --seal-key and its file, and with \
          --old-seal-key and the old one",
         lacking.join(", ")
+    );
+    Err(Error::Unsafe(text.into()))
+}
+
+/// Checks that this server has the newest key of each member. Otherwise the rotation would succeed with
+/// the old key, and the operator would remove that key.
+fn check_none_ahead(registry: &dyn Registry, members: &[MemberSealKeys]) -> Result<(), Error> {
+    let mut newest = members.iter().filter_map(|member| Some((&member.name, member.keys.as_ref()?.first()?)));
+    let Some((member, key)) = newest.find(|(_, key)| registry.seal_keys().ids().all(|own| own != *key))
+    else {
+        return Ok(());
+    };
+    let text = format!(
+        "{} doesn't have the sealing key {key}, which is the newest of {member}; start all servers with --seal-key \
+         and its file, and with --old-seal-key and the old one",
+        registry.status().name
     );
     Err(Error::Unsafe(text.into()))
 }
