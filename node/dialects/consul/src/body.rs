@@ -3,7 +3,8 @@
 //! Field names are matched without case and underscores, because clients send `Name`, `name`, `ServiceID` or
 //! `service_id`. So a body is first parsed as JSON, then its field names are normalized, and the structures
 //! below are read from the result. Maps whose keys are chosen by the client (metadata, headers) are left
-//! unchanged. A `null` counts as a missing field, and unknown fields are ignored.
+//! unchanged. A `null` counts as a missing field, and unknown fields are ignored, unless an
+//! important field is missing and one of them may be its misspelling.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use serde_path_to_error::{Path, Segment};
 
-use super::{duration::GoDuration, error::Failure};
+use super::{duration::GoDuration, error::Failure, field_names::is_same, shape};
 
 /// Decodes a body.
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
@@ -21,6 +22,19 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
         return Err(Failure::Decode("the body is not a JSON object".into()));
     }
     read(value, &|| parse(body)).map_err(Failure::Decode)
+}
+
+/// Decodes the body of `agent/service/register`.
+pub(crate) fn decode_service(body: &[u8]) -> Result<ServiceBody, Failure> {
+    let service: ServiceBody = decode(body)?;
+    // An empty check counts as none, and a service without checks is passing. A typo must not have that effect.
+    if service.check.as_ref().is_some_and(|check| *check == CheckBody::default()) {
+        let check = shape::parse(body)?.into_iter().find(|(name, _)| is_same("Check", name));
+        if let Some((_, Value::Object(fields))) = check {
+            shape::CHECK.check_no_stray_field("Check.", fields).map_err(Failure::Decode)?;
+        }
+    }
+    Ok(service)
 }
 
 /// Decodes a body that is a list of objects.

@@ -25,7 +25,7 @@ pub use self::{
 };
 use crate::{
     agent::{maintenance, run_on_host},
-    body::{self, CheckBody, ServiceBody},
+    body::{self, CheckBody},
     definition::{self, DetailedCheck},
     error::Failure,
     proxy,
@@ -100,7 +100,7 @@ impl ServiceOffer {
     }
 
     fn with_checks(json: &[u8]) -> Result<(Self, Vec<CheckOffer>), Failure> {
-        let mut decoded: ServiceBody = body::decode(json)?;
+        let mut decoded = body::decode_service(json)?;
         if decoded.name.is_empty() {
             return Err(Failure::MissingServiceName);
         }

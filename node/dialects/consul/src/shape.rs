@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::{error::Failure, field_names::is_same};
+use crate::{body::says_nothing, error::Failure, field_names::is_same};
 
 /// Least similarity, from 0 to 1, of a name that is suggested for an unknown one.
 const SIMILARITY_MIN: f64 = 0.8;
@@ -98,6 +98,21 @@ pub(crate) const PREPARED_QUERY: Shape = Shape {
     ],
 };
 
+/// Check within a service.
+pub(crate) const CHECK: Shape = flat(
+    "ID CheckID Name Notes Status ServiceID TTL HTTP TCP GRPC UDP H2PING OSService DockerContainerID Shell \
+    AliasNode AliasService Args ScriptArgs Script Interval Timeout Method Header Body TLSServerName TLSSkipVerify \
+    DisableRedirects TCPUseTLS GRPCUseTLS H2PingUseTLS DeregisterCriticalServiceAfter SuccessBeforePassing \
+    FailuresBeforeWarning FailuresBeforeCritical OutputMaxSize",
+);
+
+/// Operation on a key in a transaction.
+pub(crate) const KEY_OPERATION: Shape = Shape {
+    names: "Verb Key Value Flags Index Session",
+    read_only: "LockIndex CreateIndex ModifyIndex",
+    nested: &[],
+};
+
 /// Parses a JSON object, also after a byte order mark.
 pub(crate) fn parse(body: &[u8]) -> Result<Map<String, Value>, Failure> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
@@ -111,6 +126,23 @@ impl Shape {
     /// Text about the first field that is unknown, or that is there twice.
     pub(crate) fn normalized(&self, fields: Map<String, Value>) -> Result<Map<String, Value>, String> {
         self.normalized_at("", fields)
+    }
+
+    /// Checks that an object has no unknown field. This is for an object in which an important field is
+    /// missing, and so may be misspelt. Empty fields pass, and so do those of Consul Enterprise.
+    ///
+    /// # Errors
+    /// Text about the first unknown field.
+    pub(crate) fn check_no_stray_field(
+        &self,
+        path: &str,
+        mut fields: Map<String, Value>,
+    ) -> Result<(), String> {
+        fields.retain(|name, value| {
+            !says_nothing(value)
+                && ["namespace", "partition"].iter().all(|word| !name.eq_ignore_ascii_case(word))
+        });
+        self.normalized_at(path, fields).map(drop)
     }
 
     fn normalized_at(&self, path: &str, fields: Map<String, Value>) -> Result<Map<String, Value>, String> {

@@ -7,7 +7,6 @@ use spine_core::{
 
 use super::{
     super::{
-        body::says_nothing,
         call::{Call, HandlerResult},
         error::Failure,
         shape,
@@ -80,12 +79,8 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
 /// Refuses a body without rules that has an unknown field with content: that may be the rules. Otherwise
 /// unknown fields are ignored, as in Consul.
 fn check_no_stray_field(body: &[u8]) -> Result<(), Failure> {
-    let mut fields = shape::parse(body)?;
-    fields.retain(|name, value| {
-        !says_nothing(value) && ["namespace", "partition"].iter().all(|word| !name.eq_ignore_ascii_case(word))
-    });
     let invalid = |text| Failure::bad_request(format!("Policy decoding failed: {text}"));
-    shape::POLICY.normalized(fields).map(drop).map_err(invalid)
+    shape::POLICY.check_no_stray_field("", shape::parse(body)?).map_err(invalid)
 }
 
 /// Converts a body, and parses its rules.

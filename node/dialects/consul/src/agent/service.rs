@@ -30,7 +30,7 @@ use crate::{
 
 /// Registers a service with its checks and its sidecar, or renews an existing registration.
 pub(crate) async fn register(call: Call) -> HandlerResult {
-    let mut body: ServiceBody = body::decode(&call.body)?;
+    let mut body = body::decode_service(&call.body)?;
     if body.name.is_empty() {
         return Err(Failure::MissingServiceName);
     }
