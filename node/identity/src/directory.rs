@@ -130,7 +130,8 @@ impl IdentityDirectory {
 
     fn damaged(&self, path: &Path) -> Error {
         Error::Malformed(format!(
-            "{} is damaged; put it back, or remove {} and join again with a new invitation",
+            "{} is damaged; put it back, or remove {} and join again with a new invitation; a server needs an \
+             empty data directory for that",
             path.display(),
             self.0.display()
         ))

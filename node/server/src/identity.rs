@@ -95,7 +95,15 @@ impl ServerIdentity {
 
     fn authority(&self) -> Result<ClusterAuthority, Error> {
         let file = self.authority_file();
-        let found = self.directory.read(&file, |text| ClusterAuthority::parse(text.as_bytes()).ok())?;
+        let found = match self.directory.read(&file, |text| ClusterAuthority::parse(text.as_bytes()).ok()) {
+            // All servers have the same file, so this one needn't join again.
+            Err(Error::Malformed(_)) => {
+                let text =
+                    format!("{} is damaged; put it back, or copy it from another server", file.display());
+                return Err(Error::Malformed(text));
+            }
+            found => found?,
+        };
         found.ok_or_else(|| Error::File { path: file, source: std::io::ErrorKind::NotFound.into() })
     }
 

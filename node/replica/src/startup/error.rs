@@ -12,7 +12,8 @@ const SAFE_RECOVERY: &str = "if this server is the whole cluster, restore its da
                         stopped, or move the directory away and start over, which loses the data that was only here; if \
                         it is one of several servers, restore its own newest directory, or move the directory away and \
                         replace this server in the cluster by one with an empty directory: `spine join` with the peer \
-                        address of a server that runs";
+                        address of a server that runs, or in a secure cluster with an invitation from \
+                        `spine invite server --name NAME --replace`";
 
 /// Reason why a node can't start.
 #[derive(Debug, thiserror::Error)]

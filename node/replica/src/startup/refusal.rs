@@ -152,4 +152,5 @@ pub enum StartRefusal {
 /// Instructions for a member whose directory is lost or outdated.
 pub(super) const REJOIN: &str = "restore this server's own newest directory if it still exists; if it is lost, replace \
                                  this server in the cluster by one with an empty directory: `spine join` with the peer \
-                                 address of a server that runs";
+                                 address of a server that runs, or in a secure cluster with an invitation from \
+                                 `spine invite server --name NAME --replace`";
