@@ -81,8 +81,8 @@ struct Restore {
     /// Directory to create; it must be empty or not exist. It may be a mount point
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Number of indexes and revisions to skip. If another cluster that was restored from this file has been
-    /// in use, skip one billion more than that cluster did, so that its numbers aren't reused either
+    /// Number of indexes and revisions to skip. Add what was skipped since the file was saved, so that
+    /// those numbers aren't reused either: one billion by each `spine recover`, and at least that by each restore
     #[arg(long, value_name = "N", default_value_t = NUMBERS_SKIPPED,
           value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=NUMBERS_SKIPPED_MAX))]
     skip_numbers: u64,
