@@ -75,6 +75,12 @@ pub trait Registry: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Wall time on which most members agree. `own` is this server's wall time, and is returned unless it is
+    /// far off. Local, never waits.
+    fn agreed_wall(&self, own: WallTime) -> WallTime {
+        own
+    }
+
     /// Executes an administrative command.
     async fn admin(&self, cx: &Context, command: AdminCommand) -> Result<AdminOutcome, Error>;
 }

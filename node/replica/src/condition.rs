@@ -7,7 +7,7 @@
 //!  other servers ─────► PeerStatus::peers ──┘
 //! ```
 //!
-//! The condition has four uses:
+//! The condition has five uses:
 //! - `spine doctor` shows it, as each server sees it.
 //! - A leader whose disk is far slower than those of the other servers [hands leadership over](decide), as
 //!   long as that has no cost. All writes go through the leader's log. They wait for its disk as soon as
@@ -16,7 +16,9 @@
 //!   reports since when it does ([`ReleaseRun`]).
 //! - Secrets are sealed with a new key only once all servers have it. Each server reports the ids of its
 //!   sealing keys.
+//! - Certificates of the mesh are dated by the majority's wall clock if that of this server is far off.
 
+mod clocks;
 pub mod decide;
 mod flushes;
 pub(crate) mod heartbeats;
@@ -31,12 +33,15 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use spine_core::Time;
+use spine_core::{Time, WallTime};
 use spine_registry::seal::{KeyId, MemberSealKeys, SealKeys};
 use spine_storage::log::{Flush, LogObserver};
 
 pub use self::flushes::{Flushes, Pace, WINDOW};
-use self::root_key::{RootKeyFile, RootKeyRequest};
+use self::{
+    clocks::PeerClocks,
+    root_key::{RootKeyFile, RootKeyRequest},
+};
 use crate::{
     metrics_sink::NodeMetrics,
     raft::{ApplyProgress, Timing},
@@ -53,6 +58,7 @@ pub struct PeerStatus {
     /// Unset before Raft runs.
     apply_progress: OnceLock<Arc<ApplyProgress>>,
     peers: Mutex<BTreeMap<u64, KnownCondition>>,
+    peer_clocks: Mutex<PeerClocks>,
     /// Time at which this server last handed leadership over because of its disk.
     stepped_aside: Mutex<Option<Duration>>,
     release: Mutex<ReleaseRun>,
@@ -127,6 +133,7 @@ impl PeerStatus {
             flushes: Flushes::default(),
             apply_progress: OnceLock::new(),
             peers: Mutex::default(),
+            peer_clocks: Mutex::default(),
             stepped_aside: Mutex::default(),
             release: Mutex::default(),
             root_key_file: OnceLock::new(),
@@ -154,6 +161,11 @@ impl PeerStatus {
             MemberSealKeys { name: name.into(), keys: answering.and_then(|seen| seen.seal_keys.clone()) }
         });
         members.collect()
+    }
+
+    /// Wall time on which most members agree. `own` is this server's wall time.
+    pub(crate) fn agreed_wall(&self, own: WallTime) -> WallTime {
+        self.peer_clocks.lock().agreed(own, self.clock.monotonic())
     }
 
     /// Speed of this server's log.

@@ -39,7 +39,8 @@ use async_trait::async_trait;
 use parking_lot::RwLock;
 use serde::Serialize;
 use spine_core::{
-    Applied, Command, Index, NodeName, Outcome, Renewal, RenewalRequest, Renewed, Request, State, Ttl, codec,
+    Applied, Command, Index, NodeName, Outcome, Renewal, RenewalRequest, Renewed, Request, State, Ttl,
+    WallTime, codec,
 };
 use spine_registry::{
     AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, Role,
@@ -542,6 +543,10 @@ impl Registry for NodeRegistry {
         let members = self.consensus.member_names().into_iter();
         let others = members.filter(|(id, _)| *id != self.settings.identity.node);
         self.condition.seal_keys_of(others)
+    }
+
+    fn agreed_wall(&self, own: WallTime) -> WallTime {
+        self.condition.agreed_wall(own)
     }
 
     async fn admin(&self, cx: &Context, command: AdminCommand) -> Result<AdminOutcome, Error> {

@@ -157,7 +157,7 @@ fn new_root(registry: &dyn Registry, world: &World) -> Result<CaRoot, CaError> {
             keys.seal(by, Sealed::CaKey(root), plain)
         })
     };
-    Ok(first_root(&status.cluster_id, world.clock.wall(), seal)?)
+    Ok(first_root(&status.cluster_id, registry.agreed_wall(world.clock.wall()), seal)?)
 }
 
 #[doc(hidden)]

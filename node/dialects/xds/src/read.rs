@@ -14,7 +14,10 @@ mod upstreams;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use spine_core::{Dialect, Endpoint, FindInstance, InstanceHealth, InstanceKey, Interest};
-use spine_registry::{Context, Error, Read, Registry, View, mesh::ca::Leaves};
+use spine_registry::{
+    Context, Error, Read, Registry, View,
+    mesh::ca::{self, Leaves},
+};
 
 use self::{
     callers::UnnamedCallers,
@@ -129,11 +132,11 @@ impl ClientReader {
 
     /// Reads the configuration. `view` has the client's rights.
     pub(crate) fn read(&mut self, source: &Source, view: &View) -> Result<Configuration, ReadError> {
-        let full = source.full_view();
+        let (full, now) = (source.full_view(), ca::now(&*source.registry, view));
         if let Some(own) = &mut self.own
-            && own.refresh(source, &full)?
+            && own.refresh(source, &full, now)?
         {
-            return Ok(own.configuration(view.wall()));
+            return Ok(own.configuration(now));
         }
         // The old part lives until the new one is there, so that its upstreams stay in the cache.
         let mut reader = OwnReader::new(source, view, &full);
@@ -152,7 +155,7 @@ impl ClientReader {
             Identity::Gateway { name, address } => reader.gateway(name.as_str(), *address)?,
             Identity::Proxyless(_) => reader.proxyless(&self.listeners)?,
         }
-        Ok(self.own.insert(reader.finish()).configuration(view.wall()))
+        Ok(self.own.insert(reader.finish()).configuration(now))
     }
 }
 

@@ -10,7 +10,7 @@ mod leaves;
 use std::sync::Arc;
 
 use spine_core::{
-    Command, Index, MeshCa, Outcome, Rejection, StoredDone,
+    Command, Index, MeshCa, Outcome, Rejection, StoredDone, WallTime,
     access::{Access, Need, Resource},
     mesh::{CaUpdate, CaView},
 };
@@ -24,11 +24,18 @@ use crate::{
     read::Read,
     registry::{Context, Error, Registry},
     seal::{SealKeys, Sealed},
+    view::View,
 };
 
 const NO_ROOT: &str = "the cluster hasn't made the root of its CA yet: try again";
 const NO_KEY: &str = "the CA can't sign without a sealing key: make one with `head -c 32 /dev/urandom > seal.key; chmod 600 \
                       seal.key`, and start every server with --seal-key and this file";
+
+/// Time by which certificates are dated and renewed. Proxies check them by their own clocks, so a wrong clock
+/// on this server must not date them.
+pub fn now(registry: &dyn Registry, view: &View) -> WallTime {
+    registry.agreed_wall(view.wall())
+}
 
 /// Replaces the active root. Returns the index of the change and the id of the new root.
 ///
@@ -41,7 +48,7 @@ pub async fn rotate(registry: &dyn Registry, cx: &Context) -> Result<(Index, Arc
     let signer = signer(&view.ask(&MeshCa)?.value, keys)?;
     let by = keys.common(&registry.member_seal_keys())?;
     let seal = |id: &str, plain: &[u8]| Some(keys.seal(by, Sealed::CaKey(id), plain));
-    let rotation = signer.successor(view.wall(), seal).map_err(|error| unsigned(&error))?;
+    let rotation = signer.successor(now(registry, &view), seal).map_err(|error| unsigned(&error))?;
     let id = rotation.root.id.clone();
     Ok((update(registry, cx, CaUpdate::Rotate(rotation.into())).await?, id))
 }

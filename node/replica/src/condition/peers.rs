@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
-use spine_core::{Index, Time};
+use spine_core::{Index, Time, WallTime};
 use spine_proto::internal::v1::{
     self as proto,
     condition_client::ConditionClient,
@@ -89,6 +89,7 @@ impl ConditionPoller {
             return;
         };
         self.condition.peers.lock().retain(|id, _| roster.member(*id).is_some());
+        self.condition.peer_clocks.lock().set_members(roster.others(self.me.identity.node).map(|(id, _)| id));
         let mut answers: FuturesUnordered<_> = roster
             .others(self.me.identity.node)
             .map(|(id, member)| {
@@ -124,7 +125,12 @@ impl ConditionPoller {
         let answer = answer.map_err(|error| error.to_string())?;
         let seal_keys = answer.seal_keys.as_ref();
         let seal_keys = seal_keys.map(|keys| keys.ids.iter().map(|id| KeyId::from_text(id)).collect());
+        let wall = WallTime(answer.wall_ms);
         let answer = read_response(&answer, began, clock.monotonic(), clock.wall().0);
+        // A poll outlasts its timeout if this machine is suspended. The time of the reading is unknown then.
+        if answer.round_trip <= ANSWER_WITHIN {
+            self.condition.peer_clocks.lock().record(id, wall, began + answer.round_trip / 2);
+        }
         Ok((answer, seal_keys))
     }
 }

@@ -49,8 +49,9 @@ impl BootHistory {
         let mut number = raise_boot_number(&**files, directory)?;
         let file = AtomicFile::new(files.clone(), directory, HISTORY_FILE);
         let HistoryMessage { mut nonces, release } = read_history(&file)?;
-        // If `boot` was lost, continue after the last stored start. The peers know these starts, so they wouldn't
-        // take this directory for an old copy, but they would refuse its requests as those of an earlier start.
+        // If `boot` was lost, continue after the last stored start. The peers know these starts, so they
+        // wouldn't take this directory for an old copy, but they would refuse its requests as those of an
+        // earlier start.
         if let Some(last) = nonces.keys().next_back().filter(|last| **last >= number) {
             number = last + 1;
             atomic_file::replace(&**files, directory, BOOT_FILE, &boot_bytes(number))?;

@@ -1,7 +1,8 @@
 //! Clocks of a machine: a monotonic one and the wall clock.
 //!
 //! Cluster time is derived from the monotonic clock ([`crate::registry`]), and the state machine uses it.
-//! Wall time is only for display. Timers are tokio's, which a simulator can pause and advance.
+//! Wall time is for display, credentials and certificates. Timers are tokio's, which a simulator can pause
+//! and advance.
 
 use std::{fmt::Debug, time::Duration};
 

@@ -25,3 +25,4 @@ mod recovery;
 mod registry;
 mod root_key;
 mod snapshot;
+mod wall_clocks;

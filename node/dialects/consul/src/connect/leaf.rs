@@ -5,7 +5,7 @@ use std::{sync::Once, time::Duration};
 use serde_json::json;
 use spine_core::{Index, MeshCa, Topic};
 use spine_registry::{
-    mesh::ca::Leaf,
+    mesh::ca::{self, Leaf},
     read::Read,
     registry::{Consistency, Error},
     view::View,
@@ -28,7 +28,7 @@ pub(super) async fn get(call: Call) -> HandlerResult {
     let leaf = call.dialect.leaves.get(registry, &view, &service);
     let mut leaf = leaf.inspect_err(|error| log_missing_key(error, &service))?;
     if let Some((known, wait)) = call.wait()? {
-        let renewal = Duration::from_millis(leaf.term.renew_at.0.saturating_sub(view.wall().0));
+        let renewal = Duration::from_millis(leaf.term.renew_at.0.saturating_sub(ca::now(registry, &view).0));
         let until = Instant::now() + call.spread(wait).min(renewal);
         let is_known = |view: &View| Ok((index(view, &leaf)? == known).then(|| vec![Topic::CaRoots]));
         view = match registry.view_when(view, until, &is_known).await {

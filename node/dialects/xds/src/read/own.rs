@@ -66,9 +66,9 @@ impl OwnPart {
     }
 
     /// Brings the upstreams up to a view. Returns false if the part itself has to be built again.
-    pub(super) fn refresh(&mut self, source: &Source, view: &View) -> Result<bool, Error> {
+    pub(super) fn refresh(&mut self, source: &Source, view: &View, now: WallTime) -> Result<bool, Error> {
         let is_quiet = self.index.is_some_and(|index| view.is_quiet(&self.interest, index));
-        if !is_quiet || self.renew_at.is_some_and(|time| time <= view.wall()) {
+        if !is_quiet || self.renew_at.is_some_and(|time| time <= now) {
             return Ok(false);
         }
         for (shared, built) in &mut self.upstreams {
@@ -160,7 +160,8 @@ impl<'a> OwnReader<'a> {
             if intentions.callers.others {
                 callers = callers::find(self.full, service, interest)?;
             }
-            callers = unnamed.update(&intentions.callers, callers, self.full.wall(), snapshot);
+            let now = self.source.registry.agreed_wall(self.full.wall());
+            callers = unnamed.update(&intentions.callers, callers, now, snapshot);
         }
         let parse = |entry: &ConfigEntry| serde_json::from_str::<Value>(&entry.text).unwrap_or_default();
         let global = self.entry(ConfigKind::ProxyDefaults, "global", parse)?.unwrap_or_default();

@@ -93,9 +93,11 @@ impl Leaves {
         }
         view.require(Need::named(Access::Write, Resource::Service, service))?;
         let ca = view.ask(&MeshCa)?.value;
-        let now = view.wall();
+        let now = super::now(registry, view);
         let term = LeafTerm::at(&ca, service, now);
-        if let Some(leaf) = self.0.lock().get(&name).filter(|leaf| leaf.term == term) {
+        // A leaf of this term may still be invalid, if the clock was wrong when it was signed.
+        let is_usable = |leaf: &&Arc<Leaf>| leaf.term == term && leaf.not_before <= now;
+        if let Some(leaf) = self.0.lock().get(&name).filter(is_usable) {
             return Ok(leaf.clone());
         }
         let uri = spiffe_id(ca.trust_domain(), &registry.status().datacenter, service);
