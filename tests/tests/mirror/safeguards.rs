@@ -259,7 +259,7 @@ fn a_missing_key_stops_cutover_and_end_and_survives_their_force() {
     assert!(old.put("app/late", "1"));
     operator.sees("mirror end OLD", REFUSED, "\"app/late\" is left over in the old registry");
     let mirror = start();
-    operator.held_plan("deletion of 1 keys in the old registry, such as \"app/late\"");
+    operator.held_plan("deletion of 1 key in the old registry, such as \"app/late\"");
     await_key(&old, "app/gone", None);
     await_key(&old, "app/new", None);
 
@@ -267,7 +267,7 @@ fn a_missing_key_stops_cutover_and_end_and_survives_their_force() {
     operator.sees("mirror cutover app/", REFUSED, "\"app/../x\" can't be copied");
     operator.sees("mirror cutover app/ --force", 0, "the old registry owns \"app/\" now");
     await_key(&new, "app/late", Some("1"));
-    operator.held_plan("deletion of 1 keys in Spine, such as \"app/../x\"");
+    operator.held_plan("deletion of 1 key in Spine, such as \"app/../x\"");
     stop(mirror);
     operator.sees("mirror end", REFUSED, "\"app/../x\"");
     operator.sees("mirror end --force", 0, "Spine owns all keys");

@@ -240,9 +240,10 @@ impl Guard {
                 }
             };
             if !examples.is_empty() {
+                let count = keys().count();
+                let noun = if count == 1 { "key" } else { "keys" };
                 parts.push(format!(
-                    "deletion of {} keys in {}, such as {}: {reason}",
-                    keys().count(),
+                    "deletion of {count} {noun} in {}, such as {}: {reason}",
                     pair::name(hold.side()),
                     examples.join(", ")
                 ));
@@ -391,7 +392,7 @@ mod tests {
         assert_eq!(["a/", "z/"].map(|prefix| copies.0.holds_under(&prefix.into())), [true, false]);
         assert_eq!(
             copies.0.summary(),
-            "deletion of 1 keys in Spine, such as \"a/1\": the old registry lacks them, but no client is \
+            "deletion of 1 key in Spine, such as \"a/1\": the old registry lacks them, but no client is \
              known to have deleted them"
         );
         assert_eq!(copies.delete(1..2, 0), 0);

@@ -96,9 +96,10 @@ impl Guard {
         let describe = |side: Side| {
             let examples = self.held[side].iter().take(EXAMPLES);
             let examples: Vec<_> = examples.map(|copy| format!("{:?}", copy.id)).collect();
+            let count = self.held[side].len();
+            let noun = if count == 1 { "copy of an instance" } else { "copies of instances" };
             format!(
-                "deletion of {} copies of instances in {}, such as {}: all instances of {} have vanished",
-                self.held[side].len(),
+                "deletion of {count} {noun} in {}, such as {}: all instances of {} have vanished",
                 pair::name(side),
                 examples.join(", "),
                 pair::name(side.other())
