@@ -305,6 +305,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn no_field_of_a_check_is_taken_for_a_typo() {
+        let shown = format!("{:#?}", CheckBody::default());
+        let names = shown.lines().filter_map(|line| line.split_once(':'));
+        let fields: Map<_, _> = names.map(|(name, _)| (name.trim().to_owned(), Value::from("x"))).collect();
+        assert!(fields.contains_key("ttl"), "{shown}");
+        assert_eq!(shape::CHECK.check_no_stray_field("", fields), Ok(()));
+    }
+
+    #[test]
     fn field_names_are_matched_without_case_and_underscores() {
         for body in [
             r#"{"Name":"web","EnableTagOverride":true,"Check":{"DeregisterCriticalServiceAfter":"1m","TTL":"10s"}}"#,
