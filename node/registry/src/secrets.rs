@@ -7,8 +7,8 @@
 use std::{fmt, sync::Arc};
 
 use spine_core::{
-    Command, Dialect, NewDataKey, OneSecret, Outcome, Rejection, ResealedKey, SealedKeys, SealedKeysView,
-    SecretDelete, SecretDone, SecretPut, SecretUpdate, SecretVersion,
+    Command, Dialect, NewDataKey, NodeName, OneSecret, Outcome, Rejection, ResealedKey, SealedKeys,
+    SealedKeysView, SecretDelete, SecretDone, SecretPut, SecretUpdate, SecretVersion,
     access::{Access, Need, Resource},
     identity::{ClusterCaStatus, ClusterCaView, IdentityChange},
 };
@@ -253,15 +253,15 @@ fn each<'a>(
 /// the sealing key and the number of keys that were sealed again.
 ///
 /// # Errors
-/// [`Error::Unsafe`] with the names of the members that don't have the key, or with a member's newest
-/// key if this server lacks it.
+/// [`Error::Unsafe`] with the names of the members that don't have the key, or with a member whose newest
+/// key is another one.
 pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId, usize), Error> {
     let view = registry.consistent_view(cx).await?;
     view.require(Need::unnamed(Access::Write, Resource::Operator))?;
     let by = registry.seal_keys().newest()?;
     let members = registry.member_seal_keys();
     check_members(by.id(), &members)?;
-    check_none_ahead(registry, &members)?;
+    check_same_newest(&registry.status().name, by.id(), &members)?;
     let own = own_context(cx);
     // Nothing is written if one of the keys can't be opened.
     let count = resealing(registry, &own, by).await?.len();
@@ -337,18 +337,16 @@ fn check_members(key: &KeyId, members: &[MemberSealKeys]) -> Result<(), Error> {
     Err(Error::Unsafe(text.into()))
 }
 
-/// Checks that this server has the newest key of each member. Otherwise the rotation would succeed with
-/// the old key, and the operator would remove that key.
-fn check_none_ahead(registry: &dyn Registry, members: &[MemberSealKeys]) -> Result<(), Error> {
+/// Checks that `key` is the newest one of each member too. Otherwise it may be the old one: the rotation would
+/// succeed, and the operator would then remove the key that seals everything.
+fn check_same_newest(server: &NodeName, key: &KeyId, members: &[MemberSealKeys]) -> Result<(), Error> {
     let mut newest = members.iter().filter_map(|member| Some((&member.name, member.keys.as_ref()?.first()?)));
-    let Some((member, key)) = newest.find(|(_, key)| registry.seal_keys().ids().all(|own| own != *key))
-    else {
+    let Some((member, other)) = newest.find(|(_, other)| *other != key) else {
         return Ok(());
     };
     let text = format!(
-        "{} doesn't have the sealing key {key}, which is the newest of {member}; start all servers with --seal-key \
-         and its file, and with --old-seal-key and the old one",
-        registry.status().name
+        "the newest sealing key is {key} at {server}, but {other} at {member}; start all servers with --seal-key \
+         and the file of the new key, and with --old-seal-key and that of the old one"
     );
     Err(Error::Unsafe(text.into()))
 }

@@ -254,14 +254,15 @@ async fn a_right_to_secrets_has_no_large_message_of_an_administrator_decoded() {
 }
 
 #[tokio::test]
-async fn a_server_that_still_lacks_the_new_key_does_not_rotate_to_the_old_one() {
-    let (local, mut secrets) = start(keys(&[7])).await;
+async fn a_server_that_lacks_the_new_key_or_has_both_swapped_does_not_rotate_to_the_old_one() {
     let both: Vec<KeyId> = keys(&[8, 7]).ids().cloned().collect();
-    local.set_member_seal_keys(vec![MemberSealKeys { name: "n2".into(), keys: Some(both.clone()) }]);
-    let refused = secrets.rotate_seal(v1::RotateSealRequest {}).await.unwrap_err();
-    assert_eq!(code(&refused), "unsafe");
-    let expected = format!("doesn't have the sealing key {}, which is the newest of n2", both[0]);
-    assert!(refused.message().contains(&expected), "{}", refused.message());
+    for own in [&[7][..], &[7, 8]] {
+        let (local, mut secrets) = start(keys(own)).await;
+        local.set_member_seal_keys(vec![MemberSealKeys { name: "n2".into(), keys: Some(both.clone()) }]);
+        let refused = secrets.rotate_seal(v1::RotateSealRequest {}).await.unwrap_err();
+        assert_eq!(code(&refused), "unsafe");
+        assert!(refused.message().contains(&format!("but {} at n2", both[0])), "{}", refused.message());
+    }
 }
 
 #[tokio::test]
