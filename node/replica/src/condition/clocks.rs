@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use spine_core::WallTime;
+use spine_core::{WallTime, limits::LEAF_TTL_MIN};
 
 /// Difference from the other members' clocks up to which this server keeps to its own. Their readings vary a
-/// little from poll to poll, and an ordinary clock shouldn't move with them.
-const TOLERANCE_MS: u64 = 10_000;
+/// little from poll to poll, and an ordinary clock shouldn't move with them. A leaf is renewed a third of its
+/// life before its end, so a clock that is this much behind still renews it in time.
+const TOLERANCE_MS: u64 = LEAF_TTL_MIN.0 / 3;
 
 /// Last readings of the other members' wall clocks, by node id. `None`: it hasn't responded yet.
 ///

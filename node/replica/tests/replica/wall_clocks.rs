@@ -109,3 +109,13 @@ async fn a_single_server_replaces_a_leaf_that_is_not_valid_yet_once_its_clock_is
     assert!(begins() <= OsClock.wall());
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_root_from_a_clock_that_nobody_outvotes_is_valid() {
+    let clock = Arc::new(WrongClock { ahead_ms: DAY_MS.into() });
+    let cluster = prepare(Cluster::start_one().await, 0, clock.clone()).await;
+    ca::rotate(&*cluster.registry(0), &cx()).await.unwrap();
+    clock.ahead_ms.store(0, Ordering::Relaxed);
+    assert_valid(&*cluster.registry(0));
+    cluster.stop().await;
+}

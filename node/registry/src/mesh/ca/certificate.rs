@@ -78,6 +78,9 @@ impl Signer {
         link.name = format!("{} {:016x}", first_name(trust_domain), serial(&key)).into();
         link.replaced = self.root.id.clone();
         let mut params = root_params(trust_domain, &link.name, &key, now)?;
+        // A root that isn't valid yet would spoil the leaves of all servers, and this server's clock may be
+        // ahead. An earlier start does no harm.
+        params.not_before = params.not_before.min(moment(self.root.not_before));
         let root = self_signed(trust_domain, &params, &key, seal)?;
         params.use_authority_key_identifier_extension = true;
         link.cross_certificate_pem = params.signed_by(&key, &self.issuer)?.pem().into();
