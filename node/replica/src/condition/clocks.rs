@@ -6,8 +6,8 @@ use spine_core::{WallTime, limits::LEAF_TTL_MIN};
 
 /// Difference from the other members' clocks up to which this server keeps to its own. Their readings vary a
 /// little from poll to poll, and an ordinary clock shouldn't move with them. A leaf is renewed a third of its
-/// life before its end, so a clock that is this much behind still renews it in time.
-const TOLERANCE_MS: u64 = LEAF_TTL_MIN.0 / 3;
+/// life before its end, which is cut to whole seconds. So a clock that is this much behind renews it in time.
+const TOLERANCE_MS: u64 = LEAF_TTL_MIN.0 / 3 - 1_000;
 
 /// Last readings of the other members' wall clocks, by node id. `None`: it hasn't responded yet.
 ///
