@@ -99,6 +99,14 @@ impl WatchRequest {
         self
     }
 
+    /// Ends the watch with [`Error::Refused`] as soon as the credential may not read all keys of its
+    /// [`Topic::Keys`]. Otherwise the changes of such keys are left out silently. Servers before 0.5 ignore
+    /// this.
+    pub fn all_keys(mut self) -> Self {
+        self.request.all_keys = true;
+        self
+    }
+
     /// Sets the time without events after which the server sends an empty batch, from 100 ms to 10 min.
     /// Default: 10 s.
     pub fn progress_every(mut self, interval: Duration) -> Self {

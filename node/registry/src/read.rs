@@ -5,7 +5,10 @@
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use spine_core::{Answer, Dialect, EventsFrom, Index, Interest, Query};
+use spine_core::{
+    Answer, Dialect, EventsFrom, Index, Interest, Query, Topic,
+    access::{Access, Need},
+};
 pub use spine_core::{Compacted, EventBatch as Batch};
 use tokio::time::Instant;
 
@@ -199,6 +202,7 @@ impl<R: Registry + ?Sized> Read for R {
             access: self.access(),
             cx: cx.clone(),
             rest: EventsFrom { from: from.next(), interest, limit: limits::WATCH_BATCH_EVENTS },
+            needs: Vec::new(),
         }
     }
 
@@ -245,9 +249,23 @@ pub struct Cursor<'a> {
     cx: Context,
     /// Query for the events that the cursor has not returned yet.
     rest: EventsFrom,
+    /// Rights without which the cursor fails.
+    needs: Vec<Need>,
 }
 
 impl Cursor<'_> {
+    /// Makes the cursor fail, instead of leaving out changes, once the sender may not read all keys of its
+    /// [`Topic::Keys`].
+    #[must_use]
+    pub fn requiring_all_keys(mut self) -> Self {
+        let needs = self.rest.interest.iter().filter_map(|topic| match topic {
+            Topic::Keys(range) => Some(Need::keys(Access::Read, range)),
+            _ => None,
+        });
+        self.needs = needs.collect();
+        self
+    }
+
     /// Waits for the next events. With `idle`, returns an empty batch after this time without events;
     /// everything up to its index was read.
     ///
@@ -258,6 +276,8 @@ impl Cursor<'_> {
         loop {
             let mut ticket = self.hub.enroll(&self.interest())?;
             let view = View::new(self.hub.newest(), &self.cx, self.access);
+            // The same view decides on the rights and on the events, so no short loss of a right is missed.
+            self.needs.iter().try_for_each(|need| view.require(need.clone()))?;
             let batch = view.ask(&self.rest)?.value?;
             if !batch.events.is_empty() {
                 self.rest.from = batch.through.next();

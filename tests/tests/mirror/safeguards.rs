@@ -9,7 +9,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use spine_testbed::process::Process;
+use spine_testbed::process::{Process, Signal};
 use spine_tests::{
     compat,
     mirror::{Operator, PATIENCE, healthy_ports, put, register},
@@ -156,6 +156,33 @@ fn the_credential_for_spine_must_read_everything_too() {
         ));
         operator.sees("mirror OLD", REFUSED, &format!("read {resource}"));
     }
+}
+
+#[test]
+fn a_change_is_copied_although_spine_hid_it_between_two_checks_of_rights() {
+    let place = tempfile::tempdir().unwrap();
+    let old = server(place.path(), "old");
+    let new = SpineProcess::dev_with(&["--governance", "all", "--dns-addr", "off", "--etcd-addr", "off"]);
+    let rights = format!(r#"operator = "write" {ALL_RIGHTS}"#);
+    let token = Token::new(new.http_addr(), &rights);
+    let operator =
+        Operator { spine: new.grpc_addr(), old: format!("consul {} SPINE_TOKEN={}", old.http, token.secret) };
+    let mirror = operator.start_mirror(&place.path().join("mirror"), "");
+    operator.awaits(&format!("mirror status SPINE_TOKEN={}", token.root), "up to date");
+    operator.sees(&format!("mirror cutover app/ SPINE_TOKEN={}", token.root), 0, "Spine owns");
+    // The second value comes through the watch, which therefore runs.
+    for value in ["1", "2"] {
+        token.put("kv/app/a", &value.parse().unwrap());
+        await_key(&old, "app/a", Some(value));
+    }
+
+    mirror.signal(Signal::STOP).unwrap();
+    wait::until_true("the mirror is suspended", PATIENCE, || mirror.is_suspended());
+    token.set_rules(&format!(r#"{rights} key_prefix "app/" {{ policy = "deny" }}"#));
+    token.put("kv/app/a", &json!(3));
+    token.set_rules(&rights);
+    mirror.signal(Signal::CONT).unwrap();
+    await_key(&old, "app/a", Some("3"));
 }
 
 #[test]

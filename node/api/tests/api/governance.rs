@@ -123,6 +123,20 @@ async fn a_watch_gets_only_readable_events_and_ends_with_its_credential() {
 }
 
 #[tokio::test]
+async fn a_watch_of_all_keys_ends_instead_of_leaving_one_out() {
+    let governed = Governed::start(Mode::All, false).await;
+    governed.token("photo", "app/photo/").await;
+    let start = governed.local.newest_view(&client("photo")).index();
+    let interest = vec![Topic::Keys(spine_core::KeyRange::prefix("app/photo/".into()))];
+    let mut events = governed.local.events(&client("photo"), interest, start).requiring_all_keys();
+    let mut next = Box::pin(events.next(None));
+    assert!(futures::poll!(&mut next).is_pending());
+    governed.policy("photo", "app/photo/small/").await;
+    let ended = tokio::time::timeout(PATIENCE, next).await.unwrap().unwrap_err();
+    assert!(ended.to_string().contains(r#"read key prefix "app/photo/""#), "{ended}");
+}
+
+#[tokio::test]
 async fn reads_are_open_in_the_mode_writes_except_for_the_whole_state() {
     let governed = Governed::start(Mode::Writes, false).await;
     let anybody = Context::new(Dialect::Native);

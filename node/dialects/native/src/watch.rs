@@ -36,6 +36,7 @@ struct EventSender {
     cx: Context,
     interest: Interest,
     with_before: bool,
+    all_keys: bool,
     idle: Duration,
     /// Index up to which all events were sent.
     position: Index,
@@ -77,6 +78,7 @@ impl EventSender {
             cx,
             interest,
             with_before: request.with_before,
+            all_keys: request.all_keys,
             idle,
             position,
             pending: Vec::new(),
@@ -97,6 +99,9 @@ impl EventSender {
         if self.pending.is_empty() {
             let interest = self.interest.clone();
             let mut cursor = self.registry.events(&self.cx, interest, self.position);
+            if self.all_keys {
+                cursor = cursor.requiring_all_keys();
+            }
             let batch = cursor.next(Some(self.idle)).await?;
             self.through = batch.through;
             self.pending = batch.events;

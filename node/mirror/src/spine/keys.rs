@@ -44,7 +44,8 @@ impl KeyStore for Spine {
     }
 
     fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>> {
-        let watch = self.client.watch.topics([Topic::prefix(prefix.clone())]).after(position);
+        // A right may be lost and come back between two checks of the inspector.
+        let watch = self.client.watch.topics([Topic::prefix(prefix.clone())]).all_keys().after(position);
         let batches = watch.start().map_ok(WatchStream::into_stream).try_flatten_stream();
         batches.map_ok(update).err_into().boxed()
     }
