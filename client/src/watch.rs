@@ -99,8 +99,8 @@ impl WatchRequest {
         self
     }
 
-    /// Ends the watch with [`Error::Refused`] as soon as the credential may not read all keys of its
-    /// [`Topic::Keys`]. Otherwise the changes of such keys are left out silently. Servers before 0.5 ignore
+    /// Ends the watch with [`Error::Refused`] if the credential may read only a part of a [`Topic::Keys`],
+    /// or nothing of it. Otherwise the changes of such keys are left out silently. Servers before 0.5 ignore
     /// this.
     pub fn all_keys(mut self) -> Self {
         self.request.all_keys = true;

@@ -254,8 +254,8 @@ pub struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
-    /// Makes the cursor fail, instead of leaving out changes, once the sender may not read all keys of its
-    /// [`Topic::Keys`].
+    /// Makes the cursor fail, instead of leaving out changes, if a [`Topic::Keys`] has keys that the sender
+    /// may not read.
     #[must_use]
     pub fn requiring_all_keys(mut self) -> Self {
         let needs = self.rest.interest.iter().filter_map(|topic| match topic {
@@ -276,7 +276,7 @@ impl Cursor<'_> {
         loop {
             let mut ticket = self.hub.enroll(&self.interest())?;
             let view = View::new(self.hub.newest(), &self.cx, self.access);
-            // The same view decides on the rights and on the events, so no short loss of a right is missed.
+            // The same view decides on the rights and on the events, so no change is left out.
             self.needs.iter().try_for_each(|need| view.require(need.clone()))?;
             let batch = view.ask(&self.rest)?.value?;
             if !batch.events.is_empty() {
