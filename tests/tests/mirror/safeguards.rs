@@ -175,14 +175,20 @@ fn a_change_is_copied_although_spine_hid_it_between_two_checks_of_rights() {
         token.put("kv/app/a", &value.parse().unwrap());
         await_key(&old, "app/a", Some(value));
     }
+    token.register("web", 1);
+    await_ports(&old, "web", &[1]);
 
     mirror.signal(Signal::STOP).unwrap();
     wait::until_true("the mirror is suspended", PATIENCE, || mirror.is_suspended());
-    token.set_rules(&format!(r#"{rights} key_prefix "app/" {{ policy = "deny" }}"#));
+    token.set_rules(r#"operator = "write""#);
     token.put("kv/app/a", &json!(3));
+    token.register("web", 2);
+    token.register("db", 3);
     token.set_rules(&rights);
     mirror.signal(Signal::CONT).unwrap();
     await_key(&old, "app/a", Some("3"));
+    await_ports(&old, "web", &[2]);
+    await_ports(&old, "db", &[3]);
 }
 
 #[test]
@@ -196,7 +202,7 @@ fn a_mass_deletion_waits_for_the_confirmation_of_its_plan() {
     change_keys(&old, "delete", 6);
     await_key(&new, "app/5", None);
     wait::until_true("the log names the deletion", PATIENCE, || {
-        mirror.output().contains("6 keys were deleted in Spine")
+        mirror.output().contains("deleted 6 keys in Spine")
     });
     stop(mirror);
 
@@ -256,7 +262,7 @@ fn another_cluster_at_the_same_address_is_refused() {
     assert_eq!(code, REFUSED, "{refusal}");
     let option = refusal[refusal.find("--old-cluster").unwrap()..].lines().next().unwrap();
     let _mirror = operator.start_mirror(&place.path().join("mirror"), option);
-    operator.held_plan("no client is known to have deleted them");
+    operator.held_plan("not known to be deleted by a client");
     // The way to give the old registry its keys back.
     operator.sees("mirror cutover app/ --force", 0, "forced, although");
     await_key(&old, "app/a", Some("1"));

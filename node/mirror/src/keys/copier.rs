@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    Changes, Content, Entry, KeyStore, OldKeyStore, SpineKeyStore, Update, Write,
+    Changes, Content, Entry, KeyStore, OldKeyStore, SpineKeyStore, Update, Write, counted,
     export::Exports,
     guard::Guard,
     plan::{self, KnownKeys, Verdict},
@@ -237,7 +237,7 @@ impl<'a> KeyCopier<'a> {
         self.guard.settle_absent(prefix, &keys);
         let (compared, Written { copied, changed }) = (keys.len(), self.copy(keys).await?);
         if copied > 0 {
-            tracing::info!("{copied} keys under {} were copied", quoted(prefix));
+            tracing::info!("copied {} under {}", counted(copied), quoted(prefix));
         }
         self.is_complete = is_complete;
         Ok(Pass { positions, compared, changed })
@@ -397,9 +397,9 @@ impl<'a> KeyCopier<'a> {
             let written = batches.concat();
             let mut deleted = written.iter().filter(|(_, content)| content.is_none());
             if let Some((first, _)) = deleted.next() {
-                let count = 1 + deleted.count();
+                let keys = counted(1 + deleted.count());
                 let side = pair::name(side);
-                tracing::info!("{count} keys were deleted in {side}, such as {}", quoted(first));
+                tracing::info!("deleted {keys} in {side}, such as {}", quoted(first));
             }
             for (key, content) in written {
                 self.guard.settle(&key);

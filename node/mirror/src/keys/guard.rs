@@ -16,7 +16,7 @@ use spine_core::{
     mirror::{Ownership, Side},
 };
 
-use super::{plan::KnownKeys, quoted};
+use super::{counted, plan::KnownKeys, quoted};
 use crate::{pair, record::short_id};
 
 /// Deletions count for this many whole minutes after the one in which they happen.
@@ -236,14 +236,13 @@ impl Guard {
                     format!("{owner} has lost more than a tenth of a prefix within ten minutes")
                 }
                 Hold::Unproven(_) => {
-                    format!("{owner} lacks them, but no client is known to have deleted them")
+                    format!("missing in {owner}, but not known to be deleted by a client")
                 }
             };
             if !examples.is_empty() {
-                let count = keys().count();
-                let noun = if count == 1 { "key" } else { "keys" };
                 parts.push(format!(
-                    "deletion of {count} {noun} in {}, such as {}: {reason}",
+                    "deletion of {} in {}, such as {}: {reason}",
+                    counted(keys().count()),
                     pair::name(hold.side()),
                     examples.join(", ")
                 ));
@@ -392,8 +391,8 @@ mod tests {
         assert_eq!(["a/", "z/"].map(|prefix| copies.0.holds_under(&prefix.into())), [true, false]);
         assert_eq!(
             copies.0.summary(),
-            "deletion of 1 key in Spine, such as \"a/1\": the old registry lacks them, but no client is \
-             known to have deleted them"
+            "deletion of 1 key in Spine, such as \"a/1\": missing in the old registry, but not known \
+             to be deleted by a client"
         );
         assert_eq!(copies.delete(1..2, 0), 0);
 

@@ -144,3 +144,8 @@ pub(crate) fn probe(prefix: &Key) -> Key {
 pub(crate) fn quoted(key: &[u8]) -> String {
     format!("{:?}", String::from_utf8_lossy(key))
 }
+
+/// Number of keys in words, such as "1 key" or "2 keys".
+fn counted(keys: usize) -> String {
+    if keys == 1 { "1 key".to_owned() } else { format!("{keys} keys") }
+}

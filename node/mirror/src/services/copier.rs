@@ -2,7 +2,8 @@
 //!
 //! A hint only names a service. The copier then reads that service on both sides, so the order of hints
 //! doesn't matter. Consul doesn't name the service of each change. Those changes are found by a sweep, which
-//! reads all services at a limited rate.
+//! reads all services at a limited rate. Sweeps also run without a hint: a right that is lost and comes back
+//! between two checks hides changes, and neither registry reports that.
 //!
 //! A copy whose original has vanished is removed in a step of its own: the rights are checked, the
 //! [guard](super::guard) decides, and the service is read once more.
@@ -42,6 +43,8 @@ const SERVICES_AT_ONCE: usize = 16;
 const WRITES_AT_ONCE: usize = 4;
 /// Pause between two steps of a sweep, which makes at most 320 services a second.
 const SWEEP_PAUSE: Duration = Duration::from_millis(50);
+/// Interval of the sweeps that no hint has asked for.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Copies services until it is dropped.
 pub(crate) async fn run(
@@ -114,6 +117,7 @@ impl ServiceCopier {
         self.sweep = catalogs.services().await?;
         let mut sweep_at = Instant::now();
         let mut tidy_at = Instant::now();
+        let mut list_at = Instant::now() + SWEEP_INTERVAL;
         loop {
             while let Some(Some(found)) = hints.next().now_or_never() {
                 self.note(found?);
@@ -123,6 +127,10 @@ impl ServiceCopier {
                 self.check(catalogs, safety).await?;
                 self.tidy(catalogs).await?;
                 tidy_at = Instant::now() + CHECK_INTERVAL;
+            }
+            if list_at <= Instant::now() {
+                self.request_sweep(catalogs.services().await?);
+                list_at = Instant::now() + SWEEP_INTERVAL;
             }
             let count = self.changed.len().min(SERVICES_AT_ONCE);
             let mut due: BTreeSet<_> = self.changed.drain(..count).collect();
@@ -166,6 +174,13 @@ impl ServiceCopier {
             services.remove(waiting);
         }
         self.changed.extend(services);
+    }
+
+    /// Makes sweeps read the known services, and the `listed` ones. Only new names join the present sweep,
+    /// because one that began again each time might never reach its last services.
+    fn request_sweep(&mut self, listed: BTreeSet<String>) {
+        self.sweep.extend(listed.into_iter().filter(|service| !self.services.contains_key(service)));
+        self.needs_sweep = true;
     }
 
     /// Takes the next services of the sweep. A sweep that was asked for begins when the one before has ended.
@@ -240,7 +255,8 @@ impl ServiceCopier {
                 .await?;
             }
             if !remove.is_empty() {
-                tracing::info!("{} copies of {service:?} were deleted in {}", remove.len(), pair::name(side));
+                let (count, side) = (remove.len(), pair::name(side));
+                tracing::info!("deleted {count} of the copies of {service:?} in {side}");
             }
         }
         Ok((census, outcome))

@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use spine_core::{WallTime, limits::LEAF_TTL_MIN};
 
+use super::peers::millis;
+
 /// Difference from the other members' clocks up to which this server keeps to its own. Their readings vary a
 /// little from poll to poll, and an ordinary clock shouldn't move with them. A leaf is renewed a third of its
 /// life before its end, which is cut to whole seconds. So a clock that is this much behind renews it in time.
@@ -36,10 +38,8 @@ impl PeerClocks {
 
     /// Returns `own`, or the median of all clocks if `own` is far from it. `now` is the monotonic clock.
     pub(super) fn agreed(&self, own: WallTime, now: Duration) -> WallTime {
-        let advanced = |reading: Reading| {
-            let elapsed = u64::try_from(now.saturating_sub(reading.at).as_millis()).unwrap_or(u64::MAX);
-            reading.wall.0.saturating_add(elapsed)
-        };
+        let advanced =
+            |reading: Reading| reading.wall.0.saturating_add(millis(now.saturating_sub(reading.at)));
         // A member without a reading counts for this server's clock, so that a minority can't outvote it.
         let others = self.0.values().map(|reading| reading.map_or(own.0, advanced));
         let mut clocks: Vec<u64> = others.chain([own.0]).collect();

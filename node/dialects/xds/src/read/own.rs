@@ -19,7 +19,7 @@ use spine_registry::{
     Error, View,
     gateway::Gateway,
     mesh::{
-        permissions,
+        ca, permissions,
         settings::{PassiveHealthCheck, ServiceDefaults, UpstreamSettings},
     },
 };
@@ -160,7 +160,7 @@ impl<'a> OwnReader<'a> {
             if intentions.callers.others {
                 callers = callers::find(self.full, service, interest)?;
             }
-            let now = self.source.registry.agreed_wall(self.full.wall());
+            let now = ca::now(&*self.source.registry, self.full);
             callers = unnamed.update(&intentions.callers, callers, now, snapshot);
         }
         let parse = |entry: &ConfigEntry| serde_json::from_str::<Value>(&entry.text).unwrap_or_default();

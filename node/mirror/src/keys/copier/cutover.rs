@@ -9,7 +9,7 @@ use super::{FORCE_HINT, KeyCopier, REFUSED};
 use crate::{
     Error, Result,
     inspector::Age,
-    keys::{quoted, rule_name},
+    keys::{counted, quoted, rule_name},
     numbers::{self, Skip},
 };
 
@@ -78,7 +78,7 @@ impl KeyCopier<'_> {
                     notes.push(self.export().await?);
                 }
                 let locked: Vec<_> = self.locked.iter().filter(|key| key.starts_with(prefix)).collect();
-                notes.push(format!("equal on both sides: {} keys", pass.compared - locked.len()));
+                notes.push(format!("equal on both sides: {}", counted(pass.compared - locked.len())));
                 notes.extend(
                     locked
                         .iter()
