@@ -144,7 +144,7 @@ fn values_up_to_etcds_limit_move_and_a_larger_one_stops_the_end() {
     old.put("app/large", &largest);
     let mut mirror = operator.start_mirror(&place.path().join("mirror"), "");
     await_key(&server, "app/large", Some(&largest));
-    operator.sees("mirror cutover app/", 0, "equal on both sides: 1 key");
+    operator.sees("mirror cutover app/", 0, "equal on both sides: 1 key\n");
     Gateway(format!("http://{}", server.etcd.unwrap())).put("app/back", &largest[..1_500 << 10]);
     operator.awaits("mirror compare OLD", "keys: 2, instances: 0, differences: 0");
 

@@ -38,6 +38,12 @@ pub(crate) fn plan(side: Side, found: &Pair<Vec<Instance>>) -> Plan {
         .filter(|original| !is_replaced(original))
         .map(|original| original.copy_for(side));
     let mut missing: BTreeMap<_, _> = wanted.map(|copy| (key(&copy), copy)).collect();
+    // An original that isn't seen may be hidden and healthy, so only a healthy registration replaces its copy.
+    let seen: BTreeSet<_> = originals(side.other()).map(Instance::identity).collect();
+    let replaces_copy = |copy: &Instance| {
+        let replacing = if seen.contains(&copy.identity()) { &registered } else { &healthy };
+        replacing.contains(&copy.identity())
+    };
     let mut plan = Plan::default();
     for present in &found[side] {
         let wanted = missing.remove(&key(present));
@@ -45,7 +51,7 @@ pub(crate) fn plan(side: Side, found: &Pair<Vec<Instance>>) -> Plan {
             match wanted {
                 Some(wanted) if wanted == *present => {}
                 Some(wanted) => plan.register.push(wanted),
-                None if registered.contains(&present.identity()) => plan.replaced.push(present.clone()),
+                None if replaces_copy(present) => plan.replaced.push(present.clone()),
                 None => plan.vanished.push(present.clone()),
             }
         }
@@ -159,6 +165,14 @@ mod tests {
         assert_eq!(writes(&[&before], &[&copy, &web("b", 1, Critical)]), ["", ""]);
         assert_eq!(writes(&[&before], &[&copy, &after]), ["", "-mirror-a"]);
         assert_eq!(writes(&[&web("a", 1, Critical)], &[&after]), ["+mirror-b", ""]);
+    }
+
+    #[test]
+    fn a_critical_registration_replaces_a_copy_only_if_its_original_is_seen() {
+        let (copy, critical) = (web("a", 1, Passing).copy_for(Side::Spine), web("b", 1, Critical));
+        assert_eq!(writes(&[&web("a", 1, Critical)], &[&copy, &critical]), ["", "-mirror-a"]);
+        assert_eq!(writes(&[], &[&copy, &critical]), ["+mirror-b", "?mirror-a"]);
+        assert_eq!(writes(&[], &[&copy, &web("b", 1, Passing)]), ["+mirror-b", "-mirror-a"]);
     }
 
     #[test]
