@@ -2,8 +2,9 @@
 //! snapshot under load.
 //!
 //! A server writes a checkpoint after about 32 MiB of log, and purges the log behind the checkpoint before.
-//! So two checkpoints are needed. A leader keeps up to 1 GiB more for a member that lags. To write less than
-//! that, the fault makes a follower the leader.
+//! It reports the second checkpoint before that purge, so only the third shows that the log is gone. A leader
+//! keeps up to 1 GiB more for a member that lags. To write less than that, the fault makes a follower the
+//! leader.
 
 use std::{io, time::Duration};
 
@@ -24,7 +25,7 @@ const CHECKPOINT: &str = "checkpoint written";
 const SENT: &str = "a snapshot is sent";
 const RECEIVED: &str = "a snapshot has come and is durable";
 
-/// Time limit for two checkpoints, on a loaded machine, which may log less than 1 MiB a second.
+/// Time limit for three checkpoints, on a loaded machine, which may log less than 1 MiB a second.
 const WRITTEN_WITHIN: Duration = Duration::from_mins(3);
 /// Time limit for the leader to begin the transfer. TCP may have backed off during the absence.
 const SENT_WITHIN: Duration = Duration::from_secs(15);
@@ -92,8 +93,8 @@ impl Nemesis<'_> {
         let mut others = self.cluster.nodes();
         others.retain(|node| *node != absent);
         let outputs = self.outputs_from_now(&others);
-        let have_two = || outputs.iter().all(|output| output.count(CHECKPOINT) >= 2);
-        wait::until_true(WRITTEN_WITHIN, have_two).then_some(())?;
+        let have_purged = || outputs.iter().all(|output| output.count(CHECKPOINT) >= 3);
+        wait::until_true(WRITTEN_WITHIN, have_purged).then_some(())?;
         // Under this load a server may be too slow to say that it leads, or to take over.
         let leader = wait::until(READY_WITHIN, || self.cluster.leader().filter(|leader| *leader != absent))?;
         let heir = others.iter().copied().find(|node| *node != leader)?;
