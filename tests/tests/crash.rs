@@ -432,6 +432,7 @@ fn write_until_struck(
                 }
             });
         }
+        scopeguard::defer! { struck.store(true, Ordering::Release); }
         let until = Instant::now() + PATIENCE;
         while acknowledged.load(Ordering::Acquire) * (VALUE_BYTES as u64) < bytes {
             assert!(Instant::now() < until, "the writers get on:\n{}", server.server.output());
@@ -439,7 +440,6 @@ fn write_until_struck(
         }
         at_strike = in_flight.load(Ordering::Acquire);
         fault.strike(server);
-        struck.store(true, Ordering::Release);
     });
     WritesBeforeFault { acknowledged: acknowledged.load(Ordering::Acquire), in_flight: at_strike }
 }

@@ -151,6 +151,7 @@ fn no_lookup_names_a_critical_instance() {
                     set_health(&server, number, true);
                 }
             });
+            scopeguard::defer! { is_over.store(true, Ordering::SeqCst); }
             let end = Instant::now() + Duration::from_secs(20);
             while Instant::now() < end || judged < 20 {
                 let before = *changes.critical.lock().expect("no panic");
@@ -166,12 +167,11 @@ fn no_lookup_names_a_critical_instance() {
                     judged += 1;
                 }
             }
-            is_over.store(true, Ordering::SeqCst);
         });
     });
 }
 
-/// HTTP server of an instance, which answers with its number.
+/// HTTP server of an instance, which counts its requests.
 struct Instance {
     number: u8,
     answered: Arc<AtomicU64>,
@@ -187,16 +187,15 @@ impl Instance {
                 let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
                 if lines.any(|line| line.is_empty()) {
                     count.fetch_add(1, Ordering::SeqCst);
-                    let body = number.to_string();
-                    let head = format!(
-                        "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
-                        body.len()
-                    );
-                    let _ = (&stream).write_all((head + &body).as_bytes());
+                    let _ = (&stream).write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n");
                 }
             }
         });
         Self { number, answered }
+    }
+
+    fn answered(&self) -> u64 {
+        self.answered.load(Ordering::SeqCst)
     }
 }
 
@@ -212,18 +211,22 @@ impl Proxy {
         Self { process, address }
     }
 
-    /// Number of the instance that answers a request. `None` if none does.
-    fn ask(&self) -> Option<u8> {
-        let answer = http::get(&format!("http://{}/", self.address))?;
-        answer.error_for_status().ok()?.text().ok()?.parse().ok()
+    /// Sends a request, and returns whether an instance has answered it.
+    fn is_answered(&self) -> bool {
+        http::get(&format!("http://{}/", self.address)).is_some_and(|answer| answer.status().is_success())
     }
 
-    /// Waits until the requests reach exactly these instances.
-    fn await_instances(&self, expected: &[u8]) {
+    /// Waits until the requests reach exactly the expected instances.
+    ///
+    /// It counts the requests of all clients, at the instances. Those of one client can miss an instance for
+    /// long, because the proxy takes turns for all clients together.
+    fn await_instances(&self, instances: &[Instance], expected: &[u8]) {
         let what = format!("the proxy uses the instances {expected:?}");
         wait::until_true(&what, PATIENCE, || {
-            let reached: BTreeSet<_> = (0..expected.len() * 6).map(|_| self.ask()).collect();
-            reached == expected.iter().copied().map(Some).collect()
+            let before: Vec<_> = instances.iter().map(Instance::answered).collect();
+            let all_succeed = (0..100).all(|_| self.is_answered());
+            let reached = instances.iter().zip(before).filter(|(one, before)| one.answered() > *before);
+            all_succeed && reached.map(|(one, _)| &one.number).eq(expected)
         });
     }
 }
@@ -240,33 +243,32 @@ impl Drop for Proxy {
 fn keeps_up(server: &SpineProcess, proxy: &Proxy) {
     let instances: Vec<_> = (1..=8).map(Instance::start).collect();
     (1..=6).for_each(|number| register(server, number));
-    proxy.await_instances(&[1, 2, 3, 4, 5, 6]);
+    proxy.await_instances(&instances, &[1, 2, 3, 4, 5, 6]);
     let (is_over, sent) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
                 while !is_over.load(Ordering::SeqCst) {
-                    assert!(proxy.ask().is_some(), "a request failed");
+                    assert!(proxy.is_answered(), "a request failed");
                     sent.fetch_add(1, Ordering::SeqCst);
                 }
             });
         }
+        scopeguard::defer! { is_over.store(true, Ordering::SeqCst); }
         for critical in [3, 5] {
             set_health(server, critical, false);
             let rest: Vec<u8> = (1..=6).filter(|number| *number != critical).collect();
-            proxy.await_instances(&rest);
-            let instance = instances.iter().find(|instance| instance.number == critical);
-            let answered = &instance.expect("it was started").answered;
-            let (before, enough) = (answered.load(Ordering::SeqCst), sent.load(Ordering::SeqCst) + 100);
+            proxy.await_instances(&instances, &rest);
+            let instance = &instances[usize::from(critical) - 1];
+            let (before, enough) = (instance.answered(), sent.load(Ordering::SeqCst) + 100);
             wait::until_true("requests are sent", PATIENCE, || sent.load(Ordering::SeqCst) > enough);
-            assert_eq!(answered.load(Ordering::SeqCst), before, "a critical instance got requests");
+            assert_eq!(instance.answered(), before, "a critical instance got requests");
             set_health(server, critical, true);
         }
         register(server, 7);
         server.put("/v1/agent/service/deregister/web-1", "");
         register(server, 8);
-        proxy.await_instances(&[2, 3, 4, 5, 6, 7, 8]);
-        is_over.store(true, Ordering::SeqCst);
+        proxy.await_instances(&instances, &[2, 3, 4, 5, 6, 7, 8]);
     });
 }
 
