@@ -18,7 +18,7 @@ pub(crate) struct Plan {
     pub(crate) register: Vec<Instance>,
     /// Copies whose client has registered on this side.
     pub(crate) replaced: Vec<Instance>,
-    /// Copies whose original is gone. The [guard](super::guard) decides about them.
+    /// Copies whose original is gone or hidden. The [guard](super::guard) decides about them.
     pub(crate) vanished: Vec<Instance>,
 }
 
@@ -39,9 +39,9 @@ pub(crate) fn plan(side: Side, found: &Pair<Vec<Instance>>) -> Plan {
         .map(|original| original.copy_for(side));
     let mut missing: BTreeMap<_, _> = wanted.map(|copy| (key(&copy), copy)).collect();
     // An original that isn't seen may be hidden and healthy, so only a healthy registration replaces its copy.
-    let seen: BTreeSet<_> = originals(side.other()).map(Instance::identity).collect();
+    let seen: BTreeSet<_> = originals(side.other()).map(|original| key(&original.copy_for(side))).collect();
     let replaces_copy = |copy: &Instance| {
-        let replacing = if seen.contains(&copy.identity()) { &registered } else { &healthy };
+        let replacing = if seen.contains(&key(copy)) { &registered } else { &healthy };
         replacing.contains(&copy.identity())
     };
     let mut plan = Plan::default();
@@ -172,6 +172,7 @@ mod tests {
         let (copy, critical) = (web("a", 1, Passing).copy_for(Side::Spine), web("b", 1, Critical));
         assert_eq!(writes(&[&web("a", 1, Critical)], &[&copy, &critical]), ["", "-mirror-a"]);
         assert_eq!(writes(&[], &[&copy, &critical]), ["+mirror-b", "?mirror-a"]);
+        assert_eq!(writes(&[&web("c", 1, Critical)], &[&copy, &critical]), ["", "?mirror-a"]);
         assert_eq!(writes(&[], &[&copy, &web("b", 1, Passing)]), ["+mirror-b", "-mirror-a"]);
     }
 
