@@ -1,10 +1,10 @@
 //! A fault that keeps a server away until the others have purged the log that it needs, so that it gets a
 //! snapshot under load.
 //!
-//! A server writes a checkpoint after about 32 MiB of log, and purges the log behind the checkpoint before.
-//! It reports the second checkpoint before that purge, so only the third shows that the log is gone. A leader
-//! keeps up to 1 GiB more for a member that lags. To write less than that, the fault makes a follower the
-//! leader.
+//! A server writes a checkpoint after about 32 MiB of log, and then purges the log up to the previous one. So
+//! the second purge removes what the absent server needs. Only the third checkpoint shows that it has run. A
+//! leader keeps up to 1 GiB more for a member that lags. To write less than that, the fault makes a follower
+//! the leader.
 
 use std::{io, time::Duration};
 
@@ -26,7 +26,7 @@ const SENT: &str = "a snapshot is sent";
 const RECEIVED: &str = "a snapshot has come and is durable";
 
 /// Time limit for three checkpoints, on a loaded machine, which may log less than 1 MiB a second.
-const WRITTEN_WITHIN: Duration = Duration::from_mins(3);
+const WRITTEN_WITHIN: Duration = Duration::from_mins(5);
 /// Time limit for the leader to begin the transfer. TCP may have backed off during the absence.
 const SENT_WITHIN: Duration = Duration::from_secs(15);
 
