@@ -136,7 +136,7 @@ fn no_lookup_names_a_critical_instance() {
         let (changes, is_over) = (Changes::default(), AtomicBool::new(false));
         let mut judged = 0;
         thread::scope(|scope| {
-            scope.spawn(|| {
+            let changer = scope.spawn(|| {
                 for number in (1..=INSTANCES).cycle() {
                     if is_over.load(Ordering::SeqCst) {
                         break;
@@ -154,6 +154,7 @@ fn no_lookup_names_a_critical_instance() {
             scopeguard::defer! { is_over.store(true, Ordering::SeqCst); }
             let end = Instant::now() + Duration::from_secs(20);
             while Instant::now() < end || judged < 20 {
+                assert!(!changer.is_finished(), "the health of the instances isn't changed any more");
                 let before = *changes.critical.lock().expect("no panic");
                 let places = dig(&["+short", "web.service.consul", "SRV"]);
                 let after = *changes.critical.lock().expect("no panic");
@@ -213,13 +214,13 @@ impl Proxy {
 
     /// Sends a request, and returns whether an instance has answered it.
     fn is_answered(&self) -> bool {
-        http::get(&format!("http://{}/", self.address)).is_some_and(|answer| answer.status().is_success())
+        http::is_ok(&format!("http://{}/", self.address))
     }
 
     /// Waits until the requests reach exactly the expected instances.
     ///
     /// It counts the requests of all clients, at the instances. Those of one client can miss an instance for
-    /// long, because the proxy takes turns for all clients together.
+    /// long, because all clients share the proxy's round robin.
     fn await_instances(&self, instances: &[Instance], expected: &[u8]) {
         let what = format!("the proxy uses the instances {expected:?}");
         wait::until_true(&what, PATIENCE, || {
