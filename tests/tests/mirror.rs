@@ -215,6 +215,23 @@ fn a_wrong_start_changes_nothing() {
 }
 
 #[test]
+fn spine_is_not_mirrored_into_itself() {
+    let (place, etcd) = (tempfile::tempdir().unwrap(), free_address().to_string());
+    let spine = SpineProcess::dev_with(&["--etcd-addr", &etcd]);
+    wait::until_true("the CA has a root", PATIENCE, || {
+        http::get_json(&spine.url("/v1/connect/ca/roots")).is_some_and(|ca| ca["Roots"][0].is_object())
+    });
+    for (kind, address) in [("consul", spine.http_addr().to_string()), ("etcd", etcd)] {
+        let operator = Operator { spine: spine.grpc_addr(), old: format!("{kind} {address}") };
+        let mut mirror = operator.start_mirror(&place.path().join(kind), "--overwrite");
+        let status = mirror.await_end(PATIENCE).unwrap().expect("it is refused");
+        assert_eq!(status.code(), Some(REFUSED));
+        assert!(mirror.output().contains("the Spine cluster that the mirror writes to"));
+        operator.sees("mirror status", 3, "no registry is mirrored");
+    }
+}
+
+#[test]
 fn a_cutover_makes_consul_refuse_writes() {
     let place = tempfile::tempdir().unwrap();
     let (old, new) = (SpineProcess::governed(), server(place.path(), "new"));

@@ -28,6 +28,13 @@ impl Identity {
         short_id(self.id.iter().chain(&self.servers).chain(addresses))
     }
 
+    /// True if `found` is certainly this cluster: they share an id, and an address if `found` has any, and no
+    /// mark differs. The id alone isn't enough, because a cluster restored from a snapshot keeps the CA.
+    pub(crate) fn is_proven_by(&self, found: &Self) -> bool {
+        let shares_address = found.addresses.is_empty() || !self.addresses.is_disjoint(&found.addresses);
+        !self.id.is_disjoint(&found.id) && shares_address && !self.contradicts(found)
+    }
+
     /// True if a mark that both have differs. Servers are replaced one by one, so one common server is
     /// enough.
     fn contradicts(&self, other: &Self) -> bool {
@@ -116,6 +123,21 @@ mod tests {
             let mut known = KnownCluster::default();
             let met = history.iter().try_for_each(|text| known.meet(identity(text), None));
             assert_eq!((met.is_ok(), known.epoch), (is_same, 0), "{history:?}");
+        }
+    }
+
+    #[test]
+    fn a_restored_cluster_is_not_taken_for_its_source() {
+        for (own, found, is_same) in [
+            ("ab|xy|12", "a|x|1", true),
+            ("ab|xy|12", "a||2", true),
+            ("ab||", "b||", true),
+            ("ab|xy|12", "a|z|1", false),
+            ("ab|xy|12", "a|x|3", false),
+            ("ab||", "a||1", false),
+            ("ab|xy|12", "|x|1", false),
+        ] {
+            assert_eq!(identity(own).is_proven_by(&identity(found)), is_same, "{own} {found}");
         }
     }
 

@@ -136,7 +136,8 @@ impl OldRegistry {
         reading.boxed()
     }
 
-    /// Checks that both credentials read all that is mirrored, and that this is the cluster of the record.
+    /// Checks that both credentials read all that is mirrored, and that this is the cluster of the record,
+    /// not Spine itself.
     async fn check(&self, spine: &Spine, roots: &[Key], record: &Record) -> Result<()> {
         self.keys.check_reads(roots).await?;
         KeyStore::check_reads(spine, roots).await?;
@@ -147,7 +148,15 @@ impl OldRegistry {
             Catalogs { old, spine }.check_reads().await?;
             old.services().await?;
         }
+        let found = self.keys.identity().await?;
+        // The mirror would write outdated copies over their own originals.
+        if spine.identity().await?.is_proven_by(&found) {
+            return Err(Error::Conflict(format!(
+                "{} is the Spine cluster that the mirror writes to. Give the address of the old registry",
+                self.origin
+            )));
+        }
         let mut known: KnownCluster = record.memory(&Subject::Cluster).unwrap_or_default();
-        known.meet(self.keys.identity().await?, self.accepted.as_deref())
+        known.meet(found, self.accepted.as_deref())
     }
 }

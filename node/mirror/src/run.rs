@@ -55,7 +55,8 @@ pub struct Settings {
 ///
 /// # Errors
 /// At the start, a registry can't be used, a credential can't read all that is mirrored, or the old registry
-/// is another cluster. Or Spine refuses the mirror. Other errors are logged, and the mirror tries again.
+/// is another cluster or Spine itself. Or Spine refuses the mirror. Other errors are logged, and the mirror
+/// tries again.
 pub fn run(
     client: Client,
     old: OldRegistry,

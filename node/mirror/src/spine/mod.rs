@@ -1,6 +1,7 @@
 //! Spine's side, through its native API. This file has the mirror's record.
 
 mod catalog;
+mod identity;
 mod keys;
 
 use std::sync::atomic::{AtomicBool, Ordering};
