@@ -101,8 +101,8 @@ impl Operator {
 pub struct MoveFigures {
     /// Number of lookups on both sides.
     pub lookups: u32,
-    /// Lookups that had no answer, or no healthy instance.
-    pub failed_lookups: u32,
+    /// Descriptions of the lookups that had no answer, or no healthy instance.
+    pub failed_lookups: Vec<String>,
     /// Time from the acknowledgement of each change until the other side shows it.
     pub lags: Vec<Duration>,
 }
@@ -158,15 +158,19 @@ pub fn move_clients(place: &Path) -> MoveFigures {
     figures
 }
 
-/// Looks up all services on both sides until the end. Returns the number of all lookups and of the failed
-/// ones.
-fn look_up(sides: [SocketAddr; 2], is_over: &AtomicBool) -> (u32, u32) {
-    let (mut all, mut failed) = (0, 0);
+/// Looks up all services on both sides until the end. Returns the number of all lookups, and the
+/// failures.
+fn look_up(sides: [SocketAddr; 2], is_over: &AtomicBool) -> (u32, Vec<String>) {
+    let (mut all, mut failed) = (0, Vec::new());
     wait::until_true("the move ends", 5 * PATIENCE, || {
         let service = format!("app{}", u64::from(all / 2) % SERVICES);
         for side in sides {
             all += 1;
-            failed += u32::from(healthy_ports(side, &service).is_empty());
+            let url = format!("http://{side}/v1/health/service/{service}?passing");
+            match http::get(&url).and_then(|answer| Some((answer.status(), answer.text().ok()?))) {
+                Some((status, body)) if status.is_success() && body.contains("Port") => {}
+                answer => failed.push(format!("{url}: {answer:?}")),
+            }
         }
         is_over.load(Ordering::Relaxed)
     });

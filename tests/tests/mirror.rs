@@ -59,7 +59,7 @@ fn await_ports(server: &Server, service: &str, ports: &[u64]) {
 fn a_hundred_clients_move_while_the_leader_is_killed() {
     let figures = move_clients(tempfile::tempdir().unwrap().path());
     assert!(figures.lookups > 20);
-    assert_eq!(figures.failed_lookups, 0);
+    assert_eq!(figures.failed_lookups, [""; 0]);
 }
 
 #[test]

@@ -38,7 +38,7 @@ pub(crate) fn measure(plan: &Plan) -> BenchResult {
         let moved = move_clients(tempfile::tempdir()?.path());
         let lags = Figures::new(began.elapsed().as_secs_f64(), moved.lags);
         table.add("move: lookups", moved.lookups.into());
-        table.add("move: failed lookups", moved.failed_lookups.into());
+        table.add("move: failed lookups", u32::try_from(moved.failed_lookups.len())?.into());
         table.add("move: lag p50, ms", lags.percentile_ms(50));
         table.add("move: lag p99, ms", lags.percentile_ms(99));
     }
