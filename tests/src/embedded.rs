@@ -45,6 +45,14 @@ pub fn crates() -> BuildResult<Vec<String>> {
     Ok(crates)
 }
 
+/// Checks that the example compiles. That is much faster than a build.
+///
+/// # Errors
+/// The example doesn't compile.
+pub fn check() -> BuildResult<()> {
+    if cargo(&["check"])?.status()?.success() { Ok(()) } else { Err("the example doesn't compile".into()) }
+}
+
 /// Builds the example in the profile of the tests, and returns the path of the program.
 ///
 /// # Errors

@@ -1,26 +1,31 @@
 //! Program in `examples/embedded`, which has a registry embedded. It builds without the crates of the
 //! server's features, and prints the expected lines.
 
-use std::process::Command;
+use std::{process::Command, sync::Mutex};
 
 use spine_tests::embedded;
 
 /// Crates that only the server's features need. (clap isn't one of them, because openraft needs it.)
 const NEVER: [&str; 6] = ["clap_complete", "toml", "askama", "rcgen", "tracing-subscriber", "spine-client"];
 
+/// Each call of cargo first writes the program's lock file, so only one test runs at a time.
+static CARGO: Mutex<()> = Mutex::new(());
+
 #[test]
-fn a_program_runs_three_nodes_and_loses_one() {
+fn a_program_compiles_without_the_crates_of_the_server() {
+    let _alone = CARGO.lock();
     let crates = embedded::crates().unwrap();
     for never in NEVER {
         assert!(!crates.iter().any(|name| name == never), "{never} is of the server's features");
     }
-    let program = embedded::build().unwrap();
-    println!(
-        "{} crates, {} KiB unoptimized",
-        crates.len(),
-        std::fs::metadata(&program).unwrap().len() / 1024
-    );
+    embedded::check().unwrap();
+}
 
+/// CI leaves it out, because the program takes minutes to build.
+#[test]
+fn a_program_runs_three_nodes_and_loses_one() {
+    let _alone = CARGO.lock();
+    let program = embedded::build().unwrap();
     let directory = tempfile::tempdir().unwrap();
     let ran = Command::new(program).arg(directory.path()).output().unwrap();
     let said = String::from_utf8_lossy(&ran.stdout);

@@ -22,7 +22,8 @@ use std::{
 use spine_core::RULES_KNOWN;
 use spine_tests::{
     cluster::{Cluster, SERVERS},
-    http, release,
+    http,
+    release::{self, Release},
     server::Server,
     spine_process, wait,
     writers::{Load, Spread},
@@ -141,12 +142,14 @@ impl RollingUpgrade {
 
 /// `cargo x ci` runs this test before all others, so that no compiler runs beside their servers.
 #[test]
-fn each_release_builds() {
-    for release in release::all() {
-        let output = Command::new(release.binary()).arg("--version").output().unwrap();
-        let printed = String::from_utf8_lossy(&output.stdout);
-        assert!(printed.contains(&release.version), "{}: {printed}", release.version);
-    }
+fn the_previous_release_builds() {
+    must_build(&release::all().pop().unwrap());
+}
+
+fn must_build(release: &Release) {
+    let output = Command::new(release.binary()).arg("--version").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains(&release.version), "{}: {printed}", release.version);
 }
 
 #[test]
@@ -377,33 +380,45 @@ fn version(cluster: &Cluster, at: usize) -> String {
 }
 
 #[test]
-fn what_a_single_server_of_each_release_wrote_is_read() {
-    for release in release::all() {
-        let place = tempfile::tempdir().unwrap();
-        let mut server = Server::new(place.path(), "n1");
-        server.set_binary(&release.binary());
-        serve(&mut server, &[]);
-        fill(server.http);
-        let index = server.metric("spine_index").unwrap();
-        server.stop();
+fn the_data_of_the_previous_release_is_read() {
+    must_read_data_of(&release::all().pop().unwrap());
+}
 
-        server.set_binary(spine_process::binary());
-        serve(&mut server, &[]);
-        assert!(server.metric("spine_index").unwrap() >= index);
-        must_have_all(server.http);
-        if server.metric("spine_rules") == Some(1.0) {
-            let (status, said) = txn(server.http, &register("new", 0));
-            assert_eq!(status, 501, "{said}");
-            assert!(said.contains("run `spine upgrade finalize`"), "{said}");
-            let (status, said) = txn(server.http, &key_alone("mixed"));
-            assert_eq!(status, 200, "{said}");
-        }
-        finalize(server.grpc);
-        let (status, said) = txn(server.http, &register("new", 0));
-        assert_eq!(status, 200, "{said}");
-        server.stop();
-        println!("what a server of {} ({}) wrote is read", release.version, release.what);
+/// CI leaves it out, because each release takes minutes to build.
+#[test]
+fn the_data_of_older_releases_is_read() {
+    for release in release::all().split_last().unwrap().1 {
+        must_build(release);
+        must_read_data_of(release);
     }
+}
+
+/// Checks that this release reads what a single server of `release` has written.
+fn must_read_data_of(release: &Release) {
+    let place = tempfile::tempdir().unwrap();
+    let mut server = Server::new(place.path(), "n1");
+    server.set_binary(&release.binary());
+    serve(&mut server, &[]);
+    fill(server.http);
+    let index = server.metric("spine_index").unwrap();
+    server.stop();
+
+    server.set_binary(spine_process::binary());
+    serve(&mut server, &[]);
+    assert!(server.metric("spine_index").unwrap() >= index);
+    must_have_all(server.http);
+    if server.metric("spine_rules") == Some(1.0) {
+        let (status, said) = txn(server.http, &register("new", 0));
+        assert_eq!(status, 501, "{said}");
+        assert!(said.contains("run `spine upgrade finalize`"), "{said}");
+        let (status, said) = txn(server.http, &key_alone("mixed"));
+        assert_eq!(status, 200, "{said}");
+    }
+    finalize(server.grpc);
+    let (status, said) = txn(server.http, &register("new", 0));
+    assert_eq!(status, 200, "{said}");
+    server.stop();
+    println!("what a server of {} ({}) wrote is read", release.version, release.what);
 }
 
 #[test]

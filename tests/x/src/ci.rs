@@ -37,7 +37,7 @@ fn preparation(workspace: &Workspace) -> Plan {
     let builds = Sequence(vec![
         stages::check(workspace).into(),
         stages::build_all(workspace).into(),
-        stages::build_releases(workspace).into(),
+        stages::build_previous_release(workspace).into(),
         lane(workspace, Lane::Build),
     ]);
     // The Python client's tests wait for a registry that they simulate themselves.
@@ -58,8 +58,8 @@ fn clients(workspace: &Workspace) -> Plan {
 /// Programs of a lane, one after another.
 fn lane(workspace: &Workspace, lane: Lane) -> Plan {
     let stages = |program: &Program| match program.part_in_ci {
-        None => staged(workspace, &[program.name]),
-        Some(part) => vec![part_of(workspace, program.name, &[part])],
+        [] => staged(workspace, &[program.name]),
+        part => vec![part_of(workspace, program.name, part)],
     };
     lane.programs().flat_map(stages).collect::<Vec<_>>().into()
 }

@@ -26,7 +26,7 @@ pub(crate) fn any(workspace: &Workspace, arguments: &[String]) -> Vec<Stage> {
         install::must(&mut build)?;
         harness()
     });
-    vec![stages::system(), stages::build_releases(workspace), run]
+    vec![stages::system(), stages::build_previous_release(workspace), run]
 }
 
 /// Checks that the harness finds errors and that its faults have an effect, and one run for each of the most
@@ -35,7 +35,7 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
     let doctor = with_all_programs(workspace, command(workspace, "debug", &["doctor"]));
     let mut stages = vec![
         Stage::tool("jepsen, self-test", command(workspace, "debug", &["self-test"])),
-        stages::build_releases(workspace),
+        stages::build_previous_release(workspace),
         Stage::prepared("jepsen, doctor", doctor),
         run(workspace, "plain", "kill", GOVERNED_KEYS, "32s"),
         run(workspace, "plain", "pause", KEYS, "32s"),
@@ -110,7 +110,7 @@ fn envoy(workspace: &Workspace) -> impl FnOnce() -> Result<PathBuf, String> + us
     move || install::envoy(&environment, &requirements)
 }
 
-/// Binary of the newest earlier release, where [`stages::build_releases`] puts it.
+/// Binary of the newest earlier release, where [`stages::build_previous_release`] puts it.
 fn previous_release(workspace: &Workspace) -> Result<PathBuf, String> {
     let file = workspace.root.join("tests/upgrade/releases.toml");
     let releases = fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;

@@ -10,8 +10,8 @@ pub(crate) struct Program {
     suite: Suite,
     /// `None`: CI leaves it out, and says so.
     lane: Option<Lane>,
-    /// Part of the names of the only tests that CI runs. `None`: all.
-    pub(crate) part_in_ci: Option<&'static str>,
+    /// Arguments of the test runner that select the tests for CI. Without any, it runs all.
+    pub(crate) part_in_ci: &'static [&'static str],
 }
 
 /// Command of `cargo x` that runs a program.
@@ -48,25 +48,25 @@ pub(crate) enum Lane {
 
 /// All programs, in the order in which they run.
 const PROGRAMS: &[Program] = &[
-    program("embedding", Test, Some(Build)),
+    Program { part_in_ci: &["--skip", "runs_three_nodes"], ..program("embedding", Test, Some(Build)) },
     program("host_agent", Compat, Some(Clients1)),
     program("tenants", Compat, Some(Alone)),
     program("tutorial", Compat, Some(Clients1)),
     program("secure_cluster", Compat, Some(Alone)),
     program("demo", Compat, Some(Clients1)),
-    program("etcd_compat", Compat, Some(Alone)),
-    program("kubernetes", Compat, Some(Alone)),
+    Program { part_in_ci: &["--skip", "crate_etcd_client"], ..program("etcd_compat", Compat, Some(Alone)) },
+    program("kubernetes", Compat, None),
     program("consul_compat", Compat, Some(Clients2)),
     program("envoy", Compat, Some(Clients2)),
     program("guide", Compat, Some(Clients3)),
     program("mirror", Compat, Some(Clients3)),
     program("monitoring", Compat, Some(Clients3)),
     program("dns", Compat, Some(Clients3)),
-    program("backups", Compat, Some(Clients3)),
-    program("programs", Compat, Some(Clients1)),
+    program("backups", Compat, Some(Clients1)),
+    program("programs", Compat, None),
     program("packages", Compat, None),
     program("browser", Compat, Some(Alone)),
-    program("upgrade", Upgrade, Some(Clients2)),
+    Program { part_in_ci: &["--skip", "older_releases"], ..program("upgrade", Upgrade, Some(Clients2)) },
     program("crash", Faults, Some(Faults1)),
     program("powercut_storage", Faults, Some(Faults2)),
     program("runbooks", Faults, Some(Faults2)),
@@ -76,11 +76,11 @@ const PROGRAMS: &[Program] = &[
     program("starved", Faults, None),
     program("nemesis", Faults, None),
     program("outage", Faults, None),
-    Program { part_in_ci: Some("three_servers"), ..program("sim_repeats", Sim, Some(Simulation)) },
+    Program { part_in_ci: &["three_servers"], ..program("sim_repeats", Sim, Some(Simulation)) },
 ];
 
 const fn program(name: &'static str, suite: Suite, lane: Option<Lane>) -> Program {
-    Program { name, suite, lane, part_in_ci: None }
+    Program { name, suite, lane, part_in_ci: &[] }
 }
 
 /// One line for each command with programs that CI doesn't run completely.
@@ -88,8 +88,8 @@ pub(crate) fn left_out() -> Vec<String> {
     let line = |suite: Suite| {
         let names = suite.rows().filter_map(|program| match (program.lane, program.part_in_ci) {
             (None, _) => Some(program.name.to_owned()),
-            (Some(_), Some(_)) => Some(format!("the rest of {}", program.name)),
-            (Some(_), None) => None,
+            (Some(_), []) => None,
+            (Some(_), _) => Some(format!("the rest of {}", program.name)),
         });
         let names = names.collect::<Vec<_>>().join(", ");
         (!names.is_empty()).then(|| format!("  cargo x {:8} {names}", suite.command()))
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn what_ci_leaves_out_is_named() {
         let text = left_out().join("\n");
-        assert!(text.contains("compat   packages") && text.contains("the rest of sim_repeats"), "{text}");
+        assert!(text.contains("programs, packages") && text.contains("the rest of sim_repeats"), "{text}");
         assert!(!text.contains("browser"), "{text}");
     }
 }

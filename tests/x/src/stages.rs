@@ -172,11 +172,11 @@ pub(crate) fn build_all(workspace: &Workspace) -> Vec<Stage> {
     vec![Stage::tool("build tests", tests), Stage::tool("build examples", examples), programs(workspace)]
 }
 
-/// Builds the earlier releases, unless they were built before.
-pub(crate) fn build_releases(workspace: &Workspace) -> Stage {
+/// Builds the newest earlier release, unless it was built before.
+pub(crate) fn build_previous_release(workspace: &Workspace) -> Stage {
     let mut build = stage_tests(workspace, &["upgrade"]);
-    build.args(["--", "--exact", "each_release_builds"]);
-    Stage::tool("build releases", build)
+    build.args(["--", "--exact", "the_previous_release_builds"]);
+    Stage::tool("build the previous release", build)
 }
 
 /// One stage for each of these test programs, which use the built binary.
