@@ -166,10 +166,9 @@ fn look_up(sides: [SocketAddr; 2], is_over: &AtomicBool) -> (u32, Vec<String>) {
         let service = format!("app{}", u64::from(all / 2) % SERVICES);
         for side in sides {
             all += 1;
-            let url = format!("http://{side}/v1/health/service/{service}?passing");
-            match http::get(&url).and_then(|answer| Some((answer.status(), answer.text().ok()?))) {
-                Some((status, body)) if status.is_success() && body.contains("Port") => {}
-                answer => failed.push(format!("{url}: {answer:?}")),
+            let found = ask_healthy_ports(side, &service);
+            if !found.as_ref().is_ok_and(|ports| !ports.is_empty()) {
+                failed.push(format!("{service} at {side}: {found:?}"));
             }
         }
         is_over.load(Ordering::Relaxed)
@@ -202,10 +201,18 @@ pub fn register(server: SocketAddr, service: &str, port: u64) {
 
 /// Ports of a service's healthy instances.
 pub fn healthy_ports(server: SocketAddr, service: &str) -> Vec<u64> {
-    let found =
-        http::get_json(&format!("http://{server}/v1/health/service/{service}?passing")).unwrap_or_default();
-    let instances = found.as_array().into_iter().flatten();
-    instances.filter_map(|instance| instance["Service"]["Port"].as_u64()).collect()
+    ask_healthy_ports(server, service).unwrap_or_default()
+}
+
+/// The same, or the reason why the server has given no list.
+fn ask_healthy_ports(server: SocketAddr, service: &str) -> Result<Vec<u64>, String> {
+    let url = format!("http://{server}/v1/health/service/{service}?passing");
+    let answer = http::get(&url).ok_or("no response")?;
+    if !answer.status().is_success() {
+        return Err(format!("{}: {}", answer.status(), answer.text().unwrap_or_default()));
+    }
+    let instances: Vec<serde_json::Value> = answer.json().map_err(|error| error.to_string())?;
+    Ok(instances.iter().filter_map(|instance| instance["Service"]["Port"].as_u64()).collect())
 }
 
 /// Sends a `PUT` until it is accepted. Returns the response, if that is JSON.
