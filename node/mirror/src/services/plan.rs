@@ -34,12 +34,15 @@ pub(crate) fn plan(side: Side, found: &Pair<Vec<Instance>>) -> Plan {
         replacing.contains(&original.identity())
     };
     let key = |instance: &Instance| (instance.node.to_ascii_lowercase(), instance.service.id.clone());
-    let wanted = originals(side.other())
-        .filter(|original| !is_replaced(original))
-        .map(|original| original.copy_for(side));
-    let mut missing: BTreeMap<_, _> = wanted.map(|copy| (key(&copy), copy)).collect();
+    let (mut seen, mut missing) = (BTreeSet::new(), BTreeMap::new());
+    for original in originals(side.other()) {
+        let copy = original.copy_for(side);
+        seen.insert(key(&copy));
+        if !is_replaced(original) {
+            missing.insert(key(&copy), copy);
+        }
+    }
     // An original that isn't seen may be hidden and healthy, so only a healthy registration replaces its copy.
-    let seen: BTreeSet<_> = originals(side.other()).map(|original| key(&original.copy_for(side))).collect();
     let replaces_copy = |copy: &Instance| {
         let replacing = if seen.contains(&key(copy)) { &registered } else { &healthy };
         replacing.contains(&copy.identity())
