@@ -39,6 +39,11 @@ pub fn all() -> Vec<Release> {
     releases.release
 }
 
+/// Newest of the earlier releases.
+pub fn previous() -> Release {
+    all().pop().expect("the list of releases isn't empty")
+}
+
 impl Release {
     /// Path of its binary, which is built unless that was done before.
     ///

@@ -143,7 +143,7 @@ impl RollingUpgrade {
 /// `cargo x ci` runs this test before all others, so that no compiler runs beside their servers.
 #[test]
 fn the_previous_release_builds() {
-    must_build(&release::all().pop().unwrap());
+    must_build(&release::previous());
 }
 
 fn must_build(release: &Release) {
@@ -154,7 +154,7 @@ fn must_build(release: &Release) {
 
 #[test]
 fn three_servers_are_upgraded_under_load_taken_back_and_upgraded_again() {
-    let release = release::all().pop().expect("there is one");
+    let release = release::previous();
     let old = release.binary();
     let place = tempfile::tempdir().unwrap();
     println!("from {} ({}, {})", release.version, release.what, release.commit);
@@ -292,7 +292,7 @@ const PATIENT_STOP: &str = "--stop-within=1m";
 /// A server whose next log entry is purged installs a snapshot, whichever releases it and the leader run.
 #[test]
 fn a_state_is_sent_from_one_release_to_the_other_both_ways() {
-    let old = release::all().pop().expect("there is one").binary();
+    let old = release::previous().binary();
     let new = spine_process::binary();
     let place = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(["n1", "n2", "n3"].map(|name| place.path().join(name)), place.path());
@@ -381,7 +381,7 @@ fn version(cluster: &Cluster, at: usize) -> String {
 
 #[test]
 fn the_data_of_the_previous_release_is_read() {
-    must_read_data_of(&release::all().pop().unwrap());
+    must_read_data_of(&release::previous());
 }
 
 /// CI leaves it out, because each release takes minutes to build.
@@ -423,7 +423,7 @@ fn must_read_data_of(release: &Release) {
 
 #[test]
 fn what_an_earlier_release_saved_is_restored() {
-    let release = release::all().pop().unwrap();
+    let release = release::previous();
     let (binary, place) = (release.binary(), tempfile::tempdir().unwrap());
     let at = |name: &str| place.path().join(name);
     let mut before = Server::new(&at("before"), "n1");
