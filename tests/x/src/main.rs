@@ -10,7 +10,7 @@
 //! | `cargo x faults` | kills, partitions and power cuts (root: namespaces, loop devices) |
 //! | `cargo x jepsen ARGUMENT…` | a command of the harness in `jepsen/`, such as `matrix`, on the release build (root) |
 //! | `cargo x sim` | seeds of the node's simulation, and the proof that a seed repeats |
-//! | `cargo x sim [--life] --seed N [--trace]`, `--seeds A..B` | one seed, or many; `tests/src/sim/options.rs` has all options |
+//! | `cargo x sim [--release] [--life] --seed N [--trace]`, `--seeds A..B` | one seed, or many; `tests/src/sim/options.rs` has all options |
 //! | `cargo x sim --breaks [NAME…]` | whether it finds the defects planted in `tests/sim/breaks`, built one after another |
 //! | `cargo x fuzz [TARGET…] [--time 10m]` | the targets of `tests/fuzz` under libFuzzer, one after another |
 //! | `cargo x mutants [ARGUMENT…]` | whether the tests notice small changes of the rules; takes hours |

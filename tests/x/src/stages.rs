@@ -126,10 +126,13 @@ pub(crate) fn sim(workspace: &Workspace) -> Vec<Stage> {
     stages
 }
 
-/// Simulation of the seeds in these arguments.
+/// Simulation of the seeds in these arguments. With `--release` among them it is optimized, which pays off for
+/// thousands of seeds.
 pub(crate) fn simulate(workspace: &Workspace, arguments: &[impl AsRef<OsStr>]) -> Stage {
-    let mut run = in_root(workspace, ["run", "--example", "sim", "--"]);
-    run.args(arguments);
+    let (for_cargo, for_sim): (Vec<_>, Vec<_>) =
+        arguments.iter().partition(|argument| argument.as_ref() == "--release");
+    let mut run = in_root(workspace, ["run", "--example", "sim"]);
+    run.args(for_cargo).arg("--").args(for_sim);
     Stage::tool("sim", run)
 }
 
