@@ -211,6 +211,12 @@ fn a_wrong_start_changes_nothing() {
     operator.sees("mirror cutover app/", REFUSED, "no registry is mirrored");
     assert!(new.put("own", "1"));
     operator.sees("mirror OLD", REFUSED, "--overwrite");
+    for prefix in ["/app/", "app//", "../app"] {
+        operator.sees(&format!("mirror OLD --prefix own --prefix {prefix}"), 2, "without a leading slash");
+    }
+    for directory in [place.path().join("missing"), "/dev/null".into()] {
+        operator.sees(&format!("mirror OLD --export-dir {}", directory.display()), 2, "Give --export-dir");
+    }
     operator.sees("mirror status", 3, "no registry is mirrored");
 }
 

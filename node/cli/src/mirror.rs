@@ -3,7 +3,10 @@
 mod import;
 mod old;
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::{Args, Subcommand, ValueEnum};
 use futures::FutureExt;
@@ -165,6 +168,7 @@ impl MirrorRun {
         if self.no_keys && matches!(kind, OldKind::Etcd) {
             return Err(Failure::Usage("etcd has only keys: leave out --no-keys".into()));
         }
+        self.export_dir.as_deref().map_or(Ok(()), check_export_dir)?;
         let client = connection.lasting_client(streams).await?;
         let old = self.old.open(kind, self.url)?;
         let old = old.accepting(self.old_cluster).exporting_to(self.export_dir);
@@ -185,6 +189,18 @@ impl MirrorRun {
         };
         Ok(spine_mirror::run(client, old, settings, stop.boxed()).await?)
     }
+}
+
+/// Checks that files can be created in the directory. The first export may come weeks after the start, in a
+/// cutover for which the writers are already stopped.
+fn check_export_dir(directory: &Path) -> Result<(), Failure> {
+    // Only a directory has the entry `.`.
+    rustix::fs::access(directory.join("."), rustix::fs::Access::WRITE_OK).map_err(|error| {
+        Failure::Usage(format!(
+            "can't write to {}: {error}. Give --export-dir a directory that exists and is writable",
+            directory.display()
+        ))
+    })
 }
 
 async fn cut_over(

@@ -28,9 +28,10 @@ impl Identity {
         short_id(self.id.iter().chain(&self.servers).chain(addresses))
     }
 
-    /// True if `found` is certainly this cluster: they share an id, and an address if `found` has any, and no
-    /// mark differs. The id alone isn't enough, because a cluster restored from a snapshot keeps the CA.
-    pub(crate) fn is_proven_by(&self, found: &Self) -> bool {
+    /// True if `found` counts as this cluster: they share an id, and an address if `found` has any, and no
+    /// mark differs. The id alone isn't enough, because a cluster restored from a snapshot keeps the CA. If
+    /// such a cluster also keeps an address, only the ids of the servers tell the two apart.
+    pub(crate) fn is_same_cluster(&self, found: &Self) -> bool {
         let shares_address = found.addresses.is_empty() || !self.addresses.is_disjoint(&found.addresses);
         !self.id.is_disjoint(&found.id) && shares_address && !self.contradicts(found)
     }
@@ -137,7 +138,7 @@ mod tests {
             ("ab||", "a||1", false),
             ("ab|xy|12", "|x|1", false),
         ] {
-            assert_eq!(identity(own).is_proven_by(&identity(found)), is_same, "{own} {found}");
+            assert_eq!(identity(own).is_same_cluster(&identity(found)), is_same, "{own} {found}");
         }
     }
 

@@ -43,7 +43,7 @@ use self::{
     etcd::Etcd,
     http::Http,
     identity::KnownCluster,
-    keys::{KeyStore, OldKeyStore},
+    keys::{Content, KeyStore, OldKeyStore, probe, quoted},
     record::Record,
     services::{Catalog, Catalogs},
     spine::Spine,
@@ -136,6 +136,14 @@ impl OldRegistry {
         reading.boxed()
     }
 
+    /// Checks that this registry can have keys with the prefix.
+    fn check_prefix(&self, prefix: &Key) -> Result<()> {
+        match self.keys.objection(&probe(prefix), &Content::default()) {
+            Some(rule) => Err(Error::Usage(format!("invalid prefix {}: {rule}", quoted(prefix)))),
+            None => Ok(()),
+        }
+    }
+
     /// Checks that both credentials read all that is mirrored, and that this is the cluster of the record,
     /// not Spine itself.
     async fn check(&self, spine: &Spine, roots: &[Key], record: &Record) -> Result<()> {
@@ -150,7 +158,7 @@ impl OldRegistry {
         }
         let found = self.keys.identity().await?;
         // The mirror would write outdated copies over their own originals.
-        if spine.identity().await?.is_proven_by(&found) {
+        if spine.identity().await?.is_same_cluster(&found) {
             return Err(Error::Conflict(format!(
                 "{} is the Spine cluster that the mirror writes to. Give the address of the old registry",
                 self.origin

@@ -54,9 +54,9 @@ pub struct Settings {
 /// Mirrors until `stop` completes. While another mirror runs, this one waits to take its place.
 ///
 /// # Errors
-/// At the start, a registry can't be used, a credential can't read all that is mirrored, or the old registry
-/// is another cluster or Spine itself. Or Spine refuses the mirror. Other errors are logged, and the mirror
-/// tries again.
+/// At the start, a prefix is invalid, a registry can't be used, a credential can't read all that is mirrored,
+/// or the old registry is another cluster or Spine itself. Or Spine refuses the mirror. Other errors are
+/// logged, and the mirror tries again.
 pub fn run(
     client: Client,
     old: OldRegistry,
@@ -92,6 +92,7 @@ async fn keep_running(
         prefixes: settings.prefixes.clone().unwrap_or_else(|| is_first.then(Key::new).into_iter().collect()),
         overwrite: settings.overwrite,
     };
+    start.prefixes.iter().try_for_each(|prefix| old.check_prefix(prefix))?;
     // A wrong address or credential must show before Spine begins to refuse writes.
     let roots = [before.ownership.roots(), start.prefixes.clone()].concat();
     old.check(&Spine::without_lock(client.clone()), &roots, &before).await?;
