@@ -93,6 +93,7 @@ fn a_prefix_moves_to_spine_and_back() {
     // After the way back, this key would be deleted, because Consul lacks it.
     operator.sees("kv put app/../x 1", 0, "");
     operator.sees("mirror cutover app/", REFUSED, "\"app/../x\" can't be copied");
+    operator.sees("mirror cutover app/ --to spine", 0, "the owner was right already, but: \"app/../x\"");
     operator.sees("kv delete app/../x", 0, "");
     operator.sees("mirror cutover app/", 0, "the old registry owns \"app/\" now");
     assert!(old.put("app/a", "3") && !new.put("app/a", "4"));
@@ -257,6 +258,8 @@ fn a_cutover_makes_consul_refuse_writes() {
     await_key(&new, "app/a", Some("1"));
     operator.sees("mirror cutover app/", 0, "refuses writes that rest on spine-mirror-app");
     assert!(!may_write());
+    operator.sees("mirror cutover app/a", 0, "the rule spine-mirror-app stays at read");
+    assert!(!may_write());
     operator.sees("mirror cutover app/", 0, "");
     wait::until_true("the client may write again", PATIENCE, may_write);
 }
@@ -325,9 +328,14 @@ fn keys_move_from_etcd_and_back() {
     assert_eq!(as_client("put /app/a refused"), "");
     operator.sees("kv put /app/a third", 0, "");
     wait::until_true("etcd has the copy", PATIENCE, || as_client("get /app/a") == "/app/a\nthird\n");
+    // After the way back, this value would end with etcd's lease.
+    operator.sees("kv put /app/leased mine", 0, "");
+    operator.sees("mirror cutover /app/", REFUSED, "may be outdated: 1, the first is \"/app/leased\"");
+    compat::must(&mut etcdctl("--user root:pw lease revoke 7"));
     operator.sees("mirror cutover /app/", 0, "");
     wait::until_true("the client may write again", PATIENCE, || as_client("put /app/a fourth") == "OK\n");
     operator.awaits("kv get /app/a", "fourth");
+    assert_eq!(as_client("get /app/leased"), "/app/leased\nmine\n");
 
     as_client(&format!("put /app/{} 1", "k".repeat(5_000)));
     operator.awaits("mirror status", "1 can't be copied");

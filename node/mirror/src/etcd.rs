@@ -199,7 +199,8 @@ impl OldKeyStore for Etcd {
         let prefix = quoted(prefix);
         format!(
             "run `etcdctl role add {name}` and `etcdctl role grant-permission {name} --prefix read {prefix}`, and give that role \
-             to the clients in the place of their own permissions for this prefix"
+             to the clients in the place of their own permissions for this prefix. If it exists already, check its \
+             prefix, and that the mirror's user has the role root"
         )
     }
 

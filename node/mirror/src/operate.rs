@@ -90,10 +90,16 @@ fn change_owner(
             if ownership.cutover.as_ref() != Some(&cutover) {
                 let mut within =
                     ownership.owners.iter().filter(|(prefix, _)| prefix.starts_with(&cutover.prefix));
-                return Ok(CutoverOutcome {
-                    owner: within.all(|(_, owner)| *owner == cutover.to).then_some(cutover.to),
-                    notes: status.cutover_notes,
-                });
+                let owner = within.all(|(_, owner)| *owner == cutover.to).then_some(cutover.to);
+                // A repeated cutover ends with the wanted owner even if the mirror gives it up.
+                let reworded = |note: String| match note.strip_prefix(REFUSED).filter(|_| owner.is_some()) {
+                    Some(problem) => {
+                        format!("the owner was right already, but: {}", problem.trim_end_matches(FORCE_HINT))
+                    }
+                    None => note,
+                };
+                let notes = status.cutover_notes.into_iter().map(reworded).collect();
+                return Ok(CutoverOutcome { owner, notes });
             }
             if !status.running {
                 return Err(unknown("the mirror has stopped"));
@@ -157,7 +163,9 @@ pub fn compare(client: Client, old: OldRegistry) -> BoxFuture<'static, Result<Co
         let mut comparison = Comparison::default();
         let record = spine.record().await?;
         old.check(spine, &record.ownership.roots(), &record).await?;
-        comparison.add_keys(&*old.keys, spine, &record.ownership).await?;
+        for root in record.ownership.roots() {
+            comparison.add_keys(&read_keys(&*old.keys, spine, &root).await?, &root, &record.ownership);
+        }
         if let Some(old) = old.catalog.as_deref() {
             comparison.add_services(Catalogs { old, spine }).await?;
         }
@@ -172,25 +180,27 @@ pub fn compare(client: Client, old: OldRegistry) -> BoxFuture<'static, Result<Co
     comparing.boxed()
 }
 
+async fn read_keys(old: &dyn KeyStore, spine: &Spine, root: &Key) -> Result<KnownKeys> {
+    let (old, spine) = tokio::try_join!(old.list(root), spine.list(root))?;
+    Ok(KnownKeys(Pair { old: old.keys, spine: spine.keys }))
+}
+
 impl Comparison {
-    async fn add_keys(&mut self, old: &dyn KeyStore, spine: &Spine, ownership: &Ownership) -> Result<()> {
-        for root in ownership.roots() {
-            let (old, spine) = tokio::try_join!(old.list(&root), spine.list(&root))?;
-            let known = KnownKeys(Pair { old: old.keys, spine: spine.keys });
-            for key in known.names(&root) {
-                self.keys += 1;
-                let finding =
-                    |state| Finding { kind: "key", name: String::from_utf8_lossy(&key).into(), state };
-                match known.verdict(ownership, &key) {
-                    Verdict::Equal => {}
-                    Verdict::Held => self.not_copied.push(finding("not copied: locked or leased".into())),
-                    Verdict::Outdated(side, content) => {
-                        self.differences.push(finding(difference(side, content.is_some())));
-                    }
+    fn add_keys(&mut self, known: &KnownKeys, root: &Key, ownership: &Ownership) {
+        for key in known.names(root) {
+            self.keys += 1;
+            let finding = |state| Finding { kind: "key", name: String::from_utf8_lossy(&key).into(), state };
+            match known.verdict(ownership, &key) {
+                Verdict::Equal => {}
+                Verdict::Held if known.is_on_both_sides(&key) => {
+                    self.not_copied.push(finding("not copied: locked or leased; blocks a cutover".into()));
+                }
+                Verdict::Held => self.not_copied.push(finding("not copied: locked or leased".into())),
+                Verdict::Outdated(side, content) => {
+                    self.differences.push(finding(difference(side, content.is_some())));
                 }
             }
         }
-        Ok(())
     }
 
     async fn add_services(&mut self, catalogs: Catalogs<'_>) -> Result<()> {
@@ -264,7 +274,11 @@ async fn check_nothing_is_missing(
         let record = spine::record(status);
         let mut comparison = Comparison::default();
         old.check(spine, &record.ownership.roots(), &record).await?;
-        comparison.add_keys(&*old.keys, spine, &record.ownership).await?;
+        for root in record.ownership.roots() {
+            let known = read_keys(&*old.keys, spine, &root).await?;
+            comparison.add_keys(&known, &root, &record.ownership);
+            obstacles.extend(known.lock_note(&record.ownership, known.0.old.keys(), Side::Spine));
+        }
         let differences = comparison.differences;
         let examples = differences.iter().take(EXAMPLES);
         obstacles.extend(examples.map(|Finding { name, state, .. }| format!("the key {name:?} is {state}")));

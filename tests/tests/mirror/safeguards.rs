@@ -306,3 +306,28 @@ fn a_missing_key_stops_cutover_and_end_and_survives_their_force() {
     operator.sees("mirror end --force", 0, "Spine owns all keys");
     operator.sees("kv get app/../x", 0, "1");
 }
+
+#[test]
+fn a_value_that_was_written_under_a_lock_is_copied_before_the_owner_changes() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, new, operator) = two_registries(place.path());
+    let mirror = operator.start_mirror(&place.path().join("mirror"), "");
+    assert!(old.put("app/leader", "1"));
+    await_key(&new, "app/leader", Some("1"));
+    let session = put(old.http, "/v1/session/create", "{}")["ID"].as_str().unwrap().to_owned();
+    assert!(old.put(&format!("app/leader?acquire={session}"), "2"));
+
+    let note = "may be outdated: 1, the first is \"app/leader\"";
+    operator.awaits("mirror status", note);
+    operator.sees("mirror compare OLD", 0, "blocks a cutover");
+    stop(mirror);
+    operator.sees("mirror end", REFUSED, note);
+    operator.sees("mirror end OLD", REFUSED, note);
+
+    let _mirror = operator.start_mirror(&place.path().join("second"), "");
+    operator.awaits("mirror cutover app/ --to spine", note);
+    assert!(!new.put("app/leader", "3"));
+    put(old.http, &format!("/v1/session/destroy/{session}"), "");
+    operator.sees("mirror cutover app/", 0, "Spine owns");
+    assert_eq!([&old, &new].map(|side| side.get("app/leader").unwrap()), ["2", "2"]);
+}

@@ -147,7 +147,8 @@ impl OldKeyStore for Consul {
     fn rule_advice(&self, prefix: &Key) -> String {
         format!(
             "run `consul acl policy create -name {} -rules '{}'`, and give that policy to the clients in the place of their own \
-             rules for this prefix",
+             rules for this prefix. If it exists already, check that it has only this rule, and that the mirror's \
+             token has acl = \"write\"",
             rule_name(prefix),
             rules(prefix, false)
         )

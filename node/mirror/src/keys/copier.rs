@@ -71,6 +71,8 @@ pub(crate) struct KeyCopier<'a> {
     is_complete: bool,
     /// Keys that aren't copied, because they are locked or leased.
     locked: BTreeSet<Key>,
+    /// Those of them that both sides have. Each update reports on these, and etcd may have thousands of others.
+    locked_with_copy: BTreeSet<Key>,
     /// Keys that the other side can't store, with the reason.
     unfit: BTreeMap<Key, &'static str>,
     /// Number of late writes, and the key of the last one.
@@ -99,6 +101,7 @@ impl<'a> KeyCopier<'a> {
             has_read: false,
             is_complete: false,
             locked: BTreeSet::new(),
+            locked_with_copy: BTreeSet::new(),
             unfit: BTreeMap::new(),
             late_writes: (0, Key::new()),
         }
@@ -232,6 +235,7 @@ impl<'a> KeyCopier<'a> {
         }
         self.has_read |= prefix == self.root;
         self.locked.retain(|key| !key.starts_with(prefix));
+        self.locked_with_copy.retain(|key| !key.starts_with(prefix));
         self.unfit.retain(|key, _| !key.starts_with(prefix));
         let keys = self.known.names(prefix);
         self.guard.settle_absent(prefix, &keys);
@@ -320,6 +324,7 @@ impl<'a> KeyCopier<'a> {
         let mut deletions = Vec::new();
         for key in keys {
             self.locked.remove(&key);
+            self.locked_with_copy.remove(&key);
             self.unfit.remove(&key);
             let verdict = self.known.verdict(&self.ownership, &key);
             if !matches!(verdict, Verdict::Outdated(_, None)) {
@@ -327,7 +332,12 @@ impl<'a> KeyCopier<'a> {
             }
             match verdict {
                 Verdict::Equal => {}
-                Verdict::Held => self.locked.extend([key]),
+                Verdict::Held => {
+                    if self.known.is_on_both_sides(&key) {
+                        self.locked_with_copy.insert(key.clone());
+                    }
+                    self.locked.insert(key);
+                }
                 Verdict::Outdated(side, None) => deletions.push((side, key)),
                 Verdict::Outdated(side, Some(content)) => match self.store(side).objection(&key, &content) {
                     Some(reason) => self.unfit.extend([(key, reason)]),
@@ -416,7 +426,9 @@ impl<'a> KeyCopier<'a> {
         let unfit = self.unfit.first_key_value().map(|(key, reason)| {
             format!("{} can't be copied, such as {}: {reason}", self.unfit.len(), quoted(key))
         });
-        [unfit, self.slot.unstored_plan(), late].into_iter().flatten().collect()
+        // `spine mirror end` gives all keys to Spine, and may have only these notes to decide by.
+        let locked = self.known.lock_note(&self.ownership, self.locked_with_copy.iter(), Side::Spine);
+        [unfit, locked, self.slot.unstored_plan(), late].into_iter().flatten().collect()
     }
 
     fn store(&self, side: Side) -> &'a dyn KeyStore {

@@ -57,7 +57,7 @@ impl Exports for ExportDirectory {
     }
 }
 
-/// Encodes all keys but the locked and leased ones, which the mirror never changes.
+/// Encodes all keys but the locked and leased ones, whose values the mirror doesn't keep.
 fn encode(keys: &Keys) -> Vec<u8> {
     let exported = keys.iter().filter_map(|(key, entry)| match entry {
         Entry::Held => None,

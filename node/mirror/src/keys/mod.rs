@@ -55,7 +55,7 @@ pub(crate) trait OldKeyStore: KeyStore {
     async fn newest(&self, prefixes: &[Key]) -> Result<OldPosition>;
 
     /// Sets the [access rule](rule_name) of a prefix to write or to read. Returns false if the operator has
-    /// created none.
+    /// created none, or the mirror may not change it.
     async fn allow_writes(&self, prefix: &Key, is_allowed: bool) -> Result<bool>;
 
     /// Instruction to create that rule.

@@ -7,8 +7,8 @@ use spine_core::{
     mirror::{Ownership, Side},
 };
 
-use super::{Changes, Content, Entry, Keys, Update, Write};
-use crate::pair::Pair;
+use super::{Changes, Content, Entry, Keys, Update, Write, quoted};
+use crate::pair::{Pair, SIDES};
 
 /// Operations in one transaction. Consul before 1.14 accepts no more.
 const BATCH_WRITES_MAX: usize = 64;
@@ -65,6 +65,10 @@ impl KnownKeys {
         self.0[side].contains_key(key)
     }
 
+    pub(crate) fn is_on_both_sides(&self, key: &Key) -> bool {
+        SIDES.iter().all(|side| self.has(*side, key))
+    }
+
     /// Keys with a prefix on one side.
     pub(crate) fn names_on(&self, side: Side, prefix: &Key) -> impl Iterator<Item = &Key> {
         under(&self.0[side], prefix)
@@ -85,6 +89,30 @@ impl KnownKeys {
             (Some(Entry::Plain(content)), _) => Verdict::Outdated(owner.other(), Some(content.clone())),
             (None, _) => Verdict::Outdated(owner.other(), None),
         }
+    }
+
+    /// True if the newest value of a key may be lost when `to` becomes its owner. The key exists on both
+    /// sides, and a lock or a lease keeps it from being copied. When that ends, the new owner's value wins.
+    fn blocks_cutover(&self, ownership: &Ownership, key: &Key, to: Side) -> bool {
+        ownership.owner(key) != Some(to)
+            && self.is_on_both_sides(key)
+            && self.verdict(ownership, key) == Verdict::Held
+    }
+
+    /// Note for the operator about those of the keys that [block a cutover](Self::blocks_cutover).
+    pub(crate) fn lock_note<'a>(
+        &self,
+        ownership: &Ownership,
+        keys: impl Iterator<Item = &'a Key>,
+        to: Side,
+    ) -> Option<String> {
+        let mut blocking = keys.filter(|key| self.blocks_cutover(ownership, key, to));
+        let first = quoted(blocking.next()?);
+        Some(format!(
+            "locked or leased keys whose copy may be outdated: {}, the first is {first}. Before their owner \
+             changes, release the locks, and write leased keys again without a lease",
+            1 + blocking.count()
+        ))
     }
 }
 
@@ -147,9 +175,21 @@ mod tests {
     }
 
     #[test]
+    fn a_locked_key_blocks_a_cutover_if_both_sides_have_it_and_its_owner_changes() {
+        let known = known(
+            "a=held b=1 c=held only-old=held plain=1 new/a=held",
+            "a=1 b=held c=held only-spine=held plain=2 new/a=1",
+        );
+        let keys = known.names(&Key::new());
+        let note = |to| known.lock_note(&ownership(), keys.iter(), to).unwrap();
+        assert!(note(Side::Spine).contains(r#": 3, the first is "a""#));
+        assert!(note(Side::Old).contains(r#": 1, the first is "new/a""#));
+    }
+
+    #[test]
     fn keys_are_known_by_side() {
         let known = known("a=1 new/old=1", "new/spine=1");
-        assert_eq!(crate::pair::SIDES.map(|side| known.has(side, &"a".into())), [true, false]);
+        assert_eq!(SIDES.map(|side| known.has(side, &"a".into())), [true, false]);
         assert_eq!(known.names(&"new/".into()), BTreeSet::from(["new/old", "new/spine"].map(Key::from)));
     }
 

@@ -47,11 +47,8 @@ impl KeyCopier<'_> {
     }
 
     /// Stops the writes in the old registry, and catches up until a comparison finds no difference.
-    async fn prepare_cutover(
-        &mut self,
-        Cutover { prefix, to }: &Cutover,
-        notes: &mut Vec<String>,
-    ) -> Result<()> {
+    async fn prepare_cutover(&mut self, cutover: &Cutover, notes: &mut Vec<String>) -> Result<()> {
+        let Cutover { prefix, to } = cutover;
         let has_rule = self.set_access_rules(prefix).await?;
         notes.push(match to {
             Side::Old => "Spine refuses writes".to_owned(),
@@ -61,6 +58,9 @@ impl KeyCopier<'_> {
                 self.stores.old.rule_advice(prefix)
             ),
         });
+        if *to == Side::Old && !has_rule {
+            notes.extend(self.outer_rule_note(prefix).await?);
+        }
         notes.push(match to {
             Side::Old => numbers::WAY_BACK.to_owned(),
             Side::Spine => Skip::attempt(self.stores.old, self.stores.spine, std::slice::from_ref(self.root))
@@ -72,7 +72,7 @@ impl KeyCopier<'_> {
         }
         for _ in 0..COMPARISONS_MAX {
             let pass = self.catch_up(prefix).await?;
-            self.check_nothing_is_missing(prefix)?;
+            self.check_nothing_is_missing(cutover)?;
             if pass.changed == 0 {
                 if *to == Side::Spine {
                     notes.push(self.export().await?);
@@ -90,7 +90,8 @@ impl KeyCopier<'_> {
         Err(Error::Conflict("clients keep changing keys in the old registry: stop them first".into()))
     }
 
-    fn check_nothing_is_missing(&self, prefix: &Key) -> Result<()> {
+    fn check_nothing_is_missing(&self, cutover: &Cutover) -> Result<()> {
+        let prefix = &cutover.prefix;
         let mut unfit = self.unfit.iter().filter(|(key, _)| key.starts_with(prefix));
         let unfit = unfit.next().map(|(key, reason)| match unfit.count() {
             0 => format!("{} can't be copied: {reason}", quoted(key)),
@@ -98,11 +99,32 @@ impl KeyCopier<'_> {
         });
         let plan = self.guard.plan().filter(|_| self.guard.holds_under(prefix));
         let held = plan.map(|plan| format!("the plan {} is held: {}", plan.id, self.guard.summary()));
-        let obstacles: Vec<_> = unfit.into_iter().chain(held).collect();
+        let locked = self.locked_with_copy.iter().filter(|key| key.starts_with(prefix));
+        let locked = self.known.lock_note(&self.ownership, locked, cutover.to);
+        let obstacles: Vec<_> = [unfit, held, locked].into_iter().flatten().collect();
         if obstacles.is_empty() {
             return Ok(());
         }
         Err(Error::Conflict(obstacles.join("; ")))
+    }
+
+    /// Warning for a prefix that goes back to the old registry, if the rule of a shorter one refuses its
+    /// writers there.
+    async fn outer_rule_note(&self, prefix: &Key) -> Result<Option<String>> {
+        for (outer, owner) in self.ownership.owners.iter().rev() {
+            let stays_in_spine = outer != prefix && prefix.starts_with(outer) && *owner == Side::Spine;
+            // Such a rule refuses writes already, so the call only tells whether it exists.
+            if stays_in_spine && self.stores.old.allow_writes(outer, false).await? {
+                return Ok(Some(format!(
+                    "the rule {} stays at read, because Spine owns the rest of {}. Give the clients of the old \
+                     registry another right to write {}",
+                    rule_name(outer),
+                    quoted(outer),
+                    quoted(prefix)
+                )));
+            }
+        }
+        Ok(None)
     }
 
     /// Sets the old registry's access rules for a prefix and for those within it. Returns true if the prefix

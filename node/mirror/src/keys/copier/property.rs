@@ -6,12 +6,15 @@
 //!   deletion.
 //! - No copy was deleted because of a wrong answer that can be recognized.
 //! - The old registry's keys weren't changed without an export, and those of another cluster not at all.
+//! - Until the first wrong answer or forced cutover, the last value that a client has written at a key's
+//!   owner is on one of the sides.
 //!
 //! In the end, right answers and confirmations make both sides equal.
 
 use std::path::PathBuf;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::{executor::block_on, stream::BoxStream};
 use parking_lot::Mutex;
 use proptest::prelude::*;
@@ -35,6 +38,12 @@ enum Step {
         kind: Kind,
         is_late: bool,
     },
+    /// Clients write new values to keys at their owner.
+    Rewrite {
+        prefix: usize,
+        count: usize,
+        is_locked: bool,
+    },
     Delete {
         prefix: usize,
         count: usize,
@@ -52,6 +61,13 @@ enum Step {
     Confirm,
     Restart,
     Wait,
+}
+
+impl Step {
+    fn may_lose_values(&self) -> bool {
+        matches!(self, Self::Answer(fault) if *fault != Fault::None)
+            || matches!(self, Self::Cutover { is_forced: true, .. })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -97,6 +113,12 @@ struct World {
     created: usize,
     /// Keys that no client has deleted and no confirmed plan names.
     protected: BTreeSet<Key>,
+    /// Last value of each key that a client has rewritten.
+    newest: BTreeMap<Key, Bytes>,
+    /// Values that were rewritten under a lock. The mirror doesn't see them.
+    locked_values: Pair<BTreeMap<Key, Bytes>>,
+    /// True after a wrong answer or a forced cutover.
+    may_lose_values: bool,
 }
 
 impl World {
@@ -127,9 +149,33 @@ impl World {
         self.protected.insert(key);
     }
 
-    fn delete(&mut self, prefix: usize, count: usize) {
+    fn first_keys(&self, prefix: usize, count: usize) -> Vec<Key> {
         let keys = self.protected.iter().filter(|key| key.starts_with(PREFIXES[prefix].as_bytes()));
-        for key in keys.take(count).cloned().collect::<Vec<_>>() {
+        keys.take(count).cloned().collect()
+    }
+
+    fn rewrite(&mut self, prefix: usize, count: usize, is_locked: bool) {
+        let value = Bytes::from(self.now.to_string());
+        for key in self.first_keys(prefix, count) {
+            let Some(side) = self.writable(&key).filter(|side| !is_unfit(*side, &key)) else { continue };
+            self.set(side, &key, Some(Entry::new(value.clone(), 0, is_locked)));
+            if is_locked {
+                self.locked_values[side].insert(key.clone(), value.clone());
+            }
+            self.newest.insert(key, value.clone());
+        }
+    }
+
+    /// Value of a key, also under a lock. The first value of each key is its name.
+    fn value(&self, side: Side, key: &Key) -> Option<Bytes> {
+        Some(match self.keys[side].get(key)? {
+            Entry::Plain(content) => content.value.clone(),
+            Entry::Held => self.locked_values[side].get(key).unwrap_or(key).clone(),
+        })
+    }
+
+    fn delete(&mut self, prefix: usize, count: usize) {
+        for key in self.first_keys(prefix, count) {
             if let Some(side) = self.writable(&key).filter(|side| self.keys[*side].contains_key(&key)) {
                 self.set(side, &key, None);
                 self.protected.remove(&key);
@@ -140,7 +186,7 @@ impl World {
     fn release_locks(&mut self) {
         for side in SIDES {
             for (key, _) in self.keys[side].clone().iter().filter(|(_, entry)| **entry == Entry::Held) {
-                self.set(side, key, Some(Entry::new(key.clone(), 0, false)));
+                self.set(side, key, self.value(side, key).map(|value| Entry::new(value, 0, false)));
             }
         }
     }
@@ -174,6 +220,10 @@ impl World {
         self.fail_after = self.fail_after.and_then(|left| left.checked_sub(1));
         refuse_if(fails)
     }
+}
+
+fn is_unfit(side: Side, key: &Key) -> bool {
+    key.ends_with(format!("only in {:?}", side.other()).as_bytes())
 }
 
 fn refuse_if(is_refused: bool) -> Result<()> {
@@ -211,7 +261,7 @@ impl KeyStore for Registry<'_> {
     }
 
     fn objection(&self, key: &Key, _: &Content) -> Option<&'static str> {
-        key.ends_with(format!("only in {:?}", self.0.other()).as_bytes()).then_some("unfit")
+        is_unfit(self.0, key).then_some("unfit")
     }
 
     async fn write(&self, batch: &[Write]) -> Result<()> {
@@ -365,10 +415,12 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
     for step in steps {
         let mut world = shared.lock();
         world.now += 1_000;
+        world.may_lose_values |= step.may_lose_values();
         match *step {
             Step::Create { prefix, count, kind, is_late } => {
                 (0..count).for_each(|_| world.create(prefix, kind, is_late));
             }
+            Step::Rewrite { prefix, count, is_locked } => world.rewrite(prefix, count, is_locked),
             Step::Delete { prefix, count } => world.delete(prefix, count),
             Step::ReleaseLocks => world.release_locks(),
             Step::Backup if world.fault != Fault::Older => {
@@ -401,6 +453,10 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
         let world = shared.lock();
         for key in &world.protected {
             assert!(SIDES.iter().any(|side| world.keys[*side].contains_key(key)), "{key:?} has vanished");
+            if let Some(newest) = world.newest.get(key).filter(|_| !world.may_lose_values) {
+                let values = SIDES.map(|side| world.value(side, key));
+                assert!(values.contains(&Some(newest.clone())), "{key:?} has {values:?}, not {newest:?}");
+            }
         }
     }
 }
@@ -421,6 +477,7 @@ fn step() -> impl Strategy<Value = Step> {
     let sometimes = prop::bool::weighted(0.3);
     prop_oneof![
         5 => (prefix(), count(), kind, rarely).prop_map(|(prefix, count, kind, is_late)| Step::Create { prefix, count, kind, is_late }),
+        3 => (prefix(), count(), sometimes).prop_map(|(prefix, count, is_locked)| Step::Rewrite { prefix, count, is_locked }),
         2 => (prefix(), count()).prop_map(|(prefix, count)| Step::Delete { prefix, count }),
         5 => fault.prop_map(Step::Answer),
         1 => (0..8_u8).prop_map(Step::FailAfter),
@@ -431,33 +488,44 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Plays the steps, and then lets the mirror make both sides equal.
+fn check_history(steps: Vec<Step>, keeps_safeguards: bool) {
+    let mut world = World { keeps_safeguards, ..World::default() };
+    world.record.ownership.owners.insert(Key::new(), Side::Old);
+    world.other_cluster.insert("a/foreign".into(), Entry::new("v".into(), 0, false));
+    (0..PREFIXES.len()).for_each(|prefix| world.create(prefix, Kind::Plain, false));
+    let shared = Mutex::new(world);
+    let steps = [vec![Step::Copy], steps].concat();
+    for (number, life) in steps.split(|step| matches!(step, Step::Restart)).enumerate() {
+        play(&shared, life, number == 0);
+    }
+
+    let mut world = shared.lock();
+    world.fault = Fault::None;
+    world.fail_after = None;
+    world.keeps_safeguards = true;
+    world.release_locks();
+    drop(world);
+    play(&shared, &[vec![Step::Copy; 3], vec![Step::Confirm; 3]].concat(), false);
+    let Pair { mut old, mut spine } = shared.into_inner().keys;
+    for keys in [&mut old, &mut spine] {
+        keys.retain(|key, _| !String::from_utf8_lossy(key).contains("only in"));
+    }
+    assert_eq!(old, spine);
+}
+
 proptest! {
     #[test]
     fn no_key_vanishes_from_both_sides_unless_a_client_has_deleted_it(
         steps in prop::collection::vec(step(), 0..60),
         keeps_safeguards in prop::bool::weighted(0.8),
     ) {
-        let mut world = World { keeps_safeguards, ..World::default() };
-        world.record.ownership.owners.insert(Key::new(), Side::Old);
-        world.other_cluster.insert("a/foreign".into(), Entry::new("v".into(), 0, false));
-        (0..PREFIXES.len()).for_each(|prefix| world.create(prefix, Kind::Plain, false));
-        let shared = Mutex::new(world);
-        let steps = [vec![Step::Copy], steps].concat();
-        for (number, life) in steps.split(|step| matches!(step, Step::Restart)).enumerate() {
-            play(&shared, life, number == 0);
-        }
+        check_history(steps, keeps_safeguards);
+    }
 
-        let mut world = shared.lock();
-        world.fault = Fault::None;
-        world.fail_after = None;
-        world.keeps_safeguards = true;
-        world.release_locks();
-        drop(world);
-        play(&shared, &[vec![Step::Copy; 3], vec![Step::Confirm; 3]].concat(), false);
-        let Pair { mut old, mut spine } = shared.into_inner().keys;
-        for keys in [&mut old, &mut spine] {
-            keys.retain(|key, _| !String::from_utf8_lossy(key).contains("only in"));
-        }
-        prop_assert_eq!(old, spine);
+    #[test]
+    fn no_value_is_lost_without_a_wrong_answer_or_force(mut steps in prop::collection::vec(step(), 0..60)) {
+        steps.retain(|step| !step.may_lose_values());
+        check_history(steps, true);
     }
 }
