@@ -327,7 +327,11 @@ fn a_value_that_was_written_under_a_lock_is_copied_before_the_owner_changes() {
     let _mirror = operator.start_mirror(&place.path().join("second"), "");
     operator.awaits("mirror cutover app/ --to spine", note);
     assert!(!new.put("app/leader", "3"));
-    put(old.http, &format!("/v1/session/destroy/{session}"), "");
-    operator.sees("mirror cutover app/", 0, "Spine owns");
+    assert!(old.put(&format!("app/leader?release={session}"), "2"));
+    // These have no copy, so they block nothing.
+    for number in 0..50 {
+        assert!(old.put(&format!("app/{number}?acquire={session}"), "1"));
+    }
+    operator.sees("mirror cutover app/", 0, "and 30 more");
     assert_eq!([&old, &new].map(|side| side.get("app/leader").unwrap()), ["2", "2"]);
 }

@@ -8,7 +8,7 @@ use spine_core::{
 };
 
 use super::{Changes, Content, Entry, Keys, Update, Write, quoted};
-use crate::pair::{Pair, SIDES};
+use crate::pair::{self, Pair, SIDES};
 
 /// Operations in one transaction. Consul before 1.14 accepts no more.
 const BATCH_WRITES_MAX: usize = 64;
@@ -107,11 +107,18 @@ impl KnownKeys {
         to: Side,
     ) -> Option<String> {
         let mut blocking = keys.filter(|key| self.blocks_cutover(ownership, key, to));
-        let first = quoted(blocking.next()?);
+        let first = blocking.next()?;
+        // Clients can't write a copy, not even to release it.
+        let advice = if self.0[to].get(first) == Some(&Entry::Held) {
+            format!("end its session or lease in {}; the owner's value then replaces it", pair::name(to))
+        } else {
+            format!("release its lock in {}, or write it again there without a lease", pair::name(to.other()))
+        };
         Some(format!(
-            "locked or leased keys whose copy may be outdated: {}, the first is {first}. Before their owner \
-             changes, release the locks, and write leased keys again without a lease",
-            1 + blocking.count()
+            "locked or leased keys whose copy may be outdated: {}, the first is {}. Before its owner changes, \
+             {advice}",
+            1 + blocking.count(),
+            quoted(first)
         ))
     }
 }
@@ -184,6 +191,8 @@ mod tests {
         let note = |to| known.lock_note(&ownership(), keys.iter(), to).unwrap();
         assert!(note(Side::Spine).contains(r#": 3, the first is "a""#));
         assert!(note(Side::Old).contains(r#": 1, the first is "new/a""#));
+        assert!(note(Side::Spine).contains("release its lock in the old registry"));
+        assert!(note(Side::Old).contains("end its session or lease in the old registry"));
     }
 
     #[test]

@@ -15,6 +15,8 @@ use crate::{
 
 /// Comparisons after which a cutover is given up, if each has found new changes.
 const COMPARISONS_MAX: usize = 5;
+/// Locked keys that a cutover names. With its other notes they must fit into one request.
+const LOCKED_KEYS_NAMED: usize = 20;
 
 impl KeyCopier<'_> {
     /// Completes a cutover. After an error it is given up, so that clients can write again, unless it is
@@ -82,8 +84,12 @@ impl KeyCopier<'_> {
                 notes.extend(
                     locked
                         .iter()
+                        .take(LOCKED_KEYS_NAMED)
                         .map(|key| format!("not copied, because it is locked or leased: {}", quoted(key))),
                 );
+                let more = locked.len().saturating_sub(LOCKED_KEYS_NAMED);
+                notes
+                    .extend((more > 0).then(|| format!("and {more} more: `spine mirror compare` lists all")));
                 return Ok(());
             }
         }
