@@ -6,7 +6,7 @@
 //! leader keeps up to 1 GiB more for a member that lags. To write less than that, the fault makes a follower
 //! the leader.
 
-use std::{io, time::Duration};
+use std::{io, thread, time::Duration};
 
 use spine_testbed::{
     process::{NewOutput, Signal},
@@ -25,6 +25,9 @@ const CHECKPOINT: &str = "checkpoint written";
 const SENT: &str = "a snapshot is sent";
 const RECEIVED: &str = "a snapshot has come and is durable";
 
+/// Time for which a server keeps its log after it has started or sent a snapshot: its `OFFER_TIMEOUT`. Nothing
+/// shows from outside when that ends.
+const LOG_KEPT_FOR: Duration = Duration::from_secs(30);
 /// Time limit for three checkpoints, on a loaded machine, which may log less than 1 MiB a second.
 const WRITTEN_WITHIN: Duration = Duration::from_mins(5);
 /// Time limit for the leader to begin the transfer. TCP may have backed off during the absence.
@@ -93,7 +96,13 @@ impl Nemesis<'_> {
         let mut others = self.cluster.nodes();
         others.retain(|node| *node != absent);
         let outputs = self.outputs_from_now(&others);
-        let have_purged = || outputs.iter().all(|output| output.count(CHECKPOINT) >= 3);
+        thread::sleep(LOG_KEPT_FOR);
+        // The checkpoint that purges, and the next one, must come after that time.
+        let later_outputs = self.outputs_from_now(&others);
+        let have_written = |outputs: &[NewOutput], checkpoints| {
+            outputs.iter().all(|output| output.count(CHECKPOINT) >= checkpoints)
+        };
+        let have_purged = || have_written(&outputs, 3) && have_written(&later_outputs, 2);
         wait::until_true(WRITTEN_WITHIN, have_purged).then_some(())?;
         // Under this load a server may be too slow to say that it leads, or to take over.
         let leader = wait::until(READY_WITHIN, || self.cluster.leader().filter(|leader| *leader != absent))?;
