@@ -118,10 +118,11 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
 pub(crate) fn sim(workspace: &Workspace) -> Vec<Stage> {
     let mut stages = staged(workspace, &Suite::Sim.programs());
     // The last seeds of each list once found a defect (the clock of a deposed leader, entries that a failed
-    // log never held, members that had all moved, a simulated server that started twice) or didn't count.
+    // log never held, members that had all moved, a simulated server that started twice, a checker that read
+    // a restarted server too early) or didn't count.
     stages.extend([
         simulate(workspace, &["--seeds", "1..101,108,200,890,968,11068"]),
-        simulate(workspace, &["--life", "--seeds", "1..41,531,576"]),
+        simulate(workspace, &["--life", "--seeds", "1..41,531,576,34787"]),
     ]);
     stages
 }
