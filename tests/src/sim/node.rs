@@ -125,6 +125,7 @@ pub(crate) struct SimServer {
     /// True if the current run has stopped in order.
     stopped: Cell<bool>,
     starts: Cell<u64>,
+    revoked_at: Cell<u64>,
     /// Typical interval between two requested checkpoints; `None` if none are requested.
     checkpoint_every: Option<Duration>,
     installs: Arc<Installs>,
@@ -162,6 +163,7 @@ impl SimServer {
             died: RefCell::default(),
             stopped: Cell::default(),
             starts: Cell::default(),
+            revoked_at: Cell::default(),
             checkpoint_every: plan.checkpoint_every,
             installs: Arc::default(),
             trace,
@@ -210,6 +212,11 @@ impl SimServer {
     /// Number of starts.
     pub(crate) fn starts(&self) -> u64 {
         self.starts.get()
+    }
+
+    /// Index of the last revocation that it has acknowledged, also if it has crashed since.
+    pub(crate) fn revoked_at(&self) -> u64 {
+        self.revoked_at.get()
     }
 
     /// Counters of installed snapshots.
@@ -382,7 +389,10 @@ impl SimServer {
                 return revocation::create_token(&*node.registry(), round).await;
             }
             ServerCommand::RevokeToken { round } => {
-                return revocation::revoke_token(&*node.registry(), round).await;
+                revocation::revoke_token(&*node.registry(), round).await?;
+                // The operator alone changes these tables, so their newest change is the revocation.
+                self.revoked_at.set(node.registry().hub().newest().governance().revision().0);
+                return Ok(());
             }
             ServerCommand::Leave => AdminCommand::Leave,
             ServerCommand::Stop => return Ok(()),

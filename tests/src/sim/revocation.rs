@@ -68,8 +68,8 @@ pub(crate) struct Operator {
 enum Phase {
     /// There is no token for this round yet.
     Begin,
-    /// A server was asked to create or to revoke the token. `run` is its number of starts at that time.
-    Asked { command: ServerCommand, server: Rc<SimServer>, run: u64, answer: CommandResult, until: Duration },
+    /// A server was asked to create or to revoke the token.
+    Asked { command: ServerCommand, server: Rc<SimServer>, answer: CommandResult, until: Duration },
     /// The team uses the token until this time.
     Used { until: Duration },
 }
@@ -94,7 +94,7 @@ impl Operator {
             Phase::Begin => self.ask(now, fleet, create),
             Phase::Used { until } if now < *until => {}
             Phase::Used { .. } => self.ask(now, fleet, revoke),
-            Phase::Asked { command, server, run, answer, until } => {
+            Phase::Asked { command, server, answer, until } => {
                 let is_created = *command == create;
                 let answer = answer.borrow().clone();
                 match answer {
@@ -104,13 +104,8 @@ impl Operator {
                         let until = now + Duration::from_millis(300 + self.rng.below(3_000));
                         self.phase = Phase::Used { until };
                     }
-                    // A server that has restarted since its answer may not have applied the revocation again.
-                    Some(Ok(()))
-                        if let Some(registry) = server.registry().filter(|_| server.starts() == *run) =>
-                    {
-                        // The operator alone changes these tables, so their newest change is the revocation.
-                        let index = registry.hub().newest().governance().revision();
-                        self.revoked.push((self.round, index.0));
+                    Some(Ok(())) => {
+                        self.revoked.push((self.round, server.revoked_at()));
                         self.begin_round();
                     }
                     // The request may still create the token, so this round's is never used.
@@ -131,8 +126,7 @@ impl Operator {
         let server = Rc::clone(fleet.subject(number));
         // A server that is down takes no command. The next step asks another one.
         if let Some(answer) = server.send(command) {
-            let run = server.starts();
-            self.phase = Phase::Asked { command, server, run, answer, until: now + ANSWERED_WITHIN };
+            self.phase = Phase::Asked { command, server, answer, until: now + ANSWERED_WITHIN };
         }
     }
 
