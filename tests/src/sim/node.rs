@@ -214,7 +214,7 @@ impl SimServer {
         self.starts.get()
     }
 
-    /// Index of the last revocation that it has acknowledged, also if it has crashed since.
+    /// Index that is not before the last revocation that it has acknowledged, also if it has crashed since.
     pub(crate) fn revoked_at(&self) -> u64 {
         self.revoked_at.get()
     }
@@ -390,7 +390,7 @@ impl SimServer {
             }
             ServerCommand::RevokeToken { round } => {
                 revocation::revoke_token(&*node.registry(), round).await?;
-                // The operator alone changes these tables, so their newest change is the revocation.
+                // The newest change of these tables is the revocation, or rarely a later one.
                 self.revoked_at.set(node.registry().hub().newest().governance().revision().0);
                 return Ok(());
             }
