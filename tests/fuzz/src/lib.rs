@@ -24,6 +24,7 @@ macro_rules! files_of_other_crates {
 
 files_of_other_crates! {
     agent_message = "../../../node/agent/src/dns/message.rs";
+    etcd_jwt = "../../../node/dialects/etcd/src/auth/jwt.rs";
     hcl_of_0_4 = "../../../node/server/src/definitions/release_0_4/hcl.rs";
     size = "../../../node/server/src/config/size.rs";
     syntax = "../../../node/server/src/definitions/syntax.rs";
@@ -38,6 +39,7 @@ mod targets {
     pub(crate) mod dns;
     pub(crate) mod duration;
     pub(crate) mod etcd_snapshot;
+    pub(crate) mod etcd_token;
     pub(crate) mod filter;
     pub(crate) mod hcl;
     pub(crate) mod invitation;
@@ -69,7 +71,7 @@ macro_rules! table {
 
 /// All targets.
 pub const TARGETS: &[Target] =
-    table![dns, duration, etcd_snapshot, filter, hcl, invitation, jwt, log, rules, snapshot];
+    table![dns, duration, etcd_snapshot, etcd_token, filter, hcl, invitation, jwt, log, rules, snapshot];
 
 /// Limit of the allocated memory. The fuzzer only notices the part that is written to.
 const ALLOCATED_BYTES_MAX: u64 = 2 << 30;
