@@ -565,8 +565,9 @@ impl Rejection {
             ),
             Self::KeyMirrored(_) => (
                 "key_mirrored",
-                "the key belongs to the mirrored registry",
-                "write it there, or move its prefix here with `spine mirror cutover`",
+                "the key belongs to the mirrored registry, or its cutover is under way",
+                "wait for the end of any cutover; then write it at its owner, or move its prefix here with \
+                 `spine mirror cutover`",
                 false,
             ),
             Self::Etcd(_) => ("etcd", "a condition of etcd's API isn't met", "correct the request", false),

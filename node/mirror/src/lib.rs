@@ -43,7 +43,7 @@ use self::{
     etcd::Etcd,
     http::Http,
     identity::KnownCluster,
-    keys::{Content, KeyStore, OldKeyStore, probe, quoted},
+    keys::{KeyStore, OldKeyStore},
     record::Record,
     services::{Catalog, Catalogs},
     spine::Spine,
@@ -134,14 +134,6 @@ impl OldRegistry {
             consul.definitions(&kinds).await
         };
         reading.boxed()
-    }
-
-    /// Checks that this registry can have keys with the prefix.
-    fn check_prefix(&self, prefix: &Key) -> Result<()> {
-        match self.keys.objection(&probe(prefix), &Content::default()) {
-            Some(rule) => Err(Error::Usage(format!("invalid prefix {}: {rule}", quoted(prefix)))),
-            None => Ok(()),
-        }
     }
 
     /// Checks that both credentials read all that is mirrored, and that this is the cluster of the record,

@@ -84,15 +84,26 @@ async fn keep_running(
     settings: &Settings,
     lease: &mut Option<Lease>,
 ) -> Result<()> {
-    let before = client.admin.mirror().await?;
-    let is_first = before.is_none();
-    let before = before.as_ref().map(spine::record).unwrap_or_default();
+    let status = client.admin.mirror().await?;
+    let is_first = status.is_none();
+    let before = status.as_ref().map(spine::record).unwrap_or_default();
     let start = v1::MirrorStart {
         origin: old.origin.clone(),
         prefixes: settings.prefixes.clone().unwrap_or_else(|| is_first.then(Key::new).into_iter().collect()),
         overwrite: settings.overwrite,
     };
-    start.prefixes.iter().try_for_each(|prefix| old.check_prefix(prefix))?;
+    start.prefixes.iter().try_for_each(|prefix| old.keys.check_prefix(prefix))?;
+    // Spine's own refusal names only the address, and following it would also replace these keys.
+    if let Some(status) = status.filter(|status| status.origin != start.origin && !start.overwrite)
+        && let Some(new) = start.prefixes.iter().find(|prefix| before.ownership.owner(prefix).is_none())
+    {
+        return Err(Error::Conflict(format!(
+            "this cluster has copies from {}. If that registry is at the new address now, start once with \
+             --overwrite and without --prefix: --overwrite would also replace Spine's keys under {}",
+            status.origin,
+            quoted(new)
+        )));
+    }
     // A wrong address or credential must show before Spine begins to refuse writes.
     let roots = [before.ownership.roots(), start.prefixes.clone()].concat();
     old.check(&Spine::without_lock(client.clone()), &roots, &before).await?;

@@ -322,6 +322,7 @@ fn a_value_that_was_written_under_a_lock_is_copied_before_the_owner_changes() {
     operator.sees("mirror compare OLD", 0, "blocks a cutover");
     stop(mirror);
     operator.sees("mirror end", REFUSED, note);
+    operator.sees("mirror end", REFUSED, "add `consul URL` or `etcd URL`");
     operator.sees("mirror end OLD", REFUSED, note);
 
     let _mirror = operator.start_mirror(&place.path().join("second"), "");
@@ -334,4 +335,24 @@ fn a_value_that_was_written_under_a_lock_is_copied_before_the_owner_changes() {
     }
     operator.sees("mirror cutover app/", 0, "and 30 more");
     assert_eq!([&old, &new].map(|side| side.get("app/leader").unwrap()), ["2", "2"]);
+}
+
+#[test]
+fn the_advice_for_a_new_address_replaces_no_key_of_spine() {
+    let place = tempfile::tempdir().unwrap();
+    let (mut old, new, operator) = two_registries(place.path());
+    let mirror = operator.start_mirror(&place.path().join("mirror"), "--prefix app/");
+    operator.awaits("mirror status", "up to date");
+    stop(mirror);
+    old.stop();
+    old.http = free_address();
+    old.start(&["serve"]);
+    old.await_ready();
+    assert!(new.put("own/a", "mine") && old.put("app/a", "1"));
+
+    let operator = Operator { old: format!("consul {}", old.http), ..operator };
+    operator.sees("mirror OLD --prefix app/ --prefix own/", REFUSED, "with --overwrite and without --prefix");
+    let _mirror = operator.start_mirror(&place.path().join("second"), "--overwrite");
+    await_key(&new, "app/a", Some("1"));
+    assert_eq!(new.get("own/a").unwrap(), "mine");
 }

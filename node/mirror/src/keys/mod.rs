@@ -15,7 +15,7 @@ use spine_core::{
     mirror::{Cutover, OldPosition},
 };
 
-use crate::{Result, identity::Identity, record::RecordStore};
+use crate::{Error, Result, identity::Identity, record::RecordStore};
 
 /// Name that nobody uses. A read of it shows rights and positions, and returns no data.
 pub(crate) const PROBE: &str = "spine-mirror-probe";
@@ -45,6 +45,14 @@ pub(crate) trait KeyStore: Send + Sync {
 /// Keys of the old registry, with its access control.
 #[async_trait]
 pub(crate) trait OldKeyStore: KeyStore {
+    /// Checks that this registry can have keys with the prefix.
+    fn check_prefix(&self, prefix: &Key) -> Result<()> {
+        match self.objection(&probe(prefix), &Content::default()) {
+            Some(rule) => Err(Error::Usage(format!("invalid prefix {}: {rule}", quoted(prefix)))),
+            None => Ok(()),
+        }
+    }
+
     /// Reads the marks of the cluster. It needs no right to keys.
     async fn identity(&self) -> Result<Identity>;
 

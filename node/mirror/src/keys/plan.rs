@@ -108,11 +108,15 @@ impl KnownKeys {
     ) -> Option<String> {
         let mut blocking = keys.filter(|key| self.blocks_cutover(ownership, key, to));
         let first = blocking.next()?;
-        // Clients can't write a copy, not even to release it.
+        // Neither advice is to release the lock. Clients can't write a copy, and at the owner a release
+        // without a body empties the key.
         let advice = if self.0[to].get(first) == Some(&Entry::Held) {
-            format!("end its session or lease in {}; the owner's value then replaces it", pair::name(to))
+            format!("end its session or lease in {}", pair::name(to))
         } else {
-            format!("release its lock in {}, or write it again there without a lease", pair::name(to.other()))
+            format!(
+                "stop the holder of its lock in {}, or write it again there without a lease",
+                pair::name(to.other())
+            )
         };
         Some(format!(
             "locked or leased keys whose copy may be outdated: {}, the first is {}. Before its owner changes, \
@@ -191,7 +195,7 @@ mod tests {
         let note = |to| known.lock_note(&ownership(), keys.iter(), to).unwrap();
         assert!(note(Side::Spine).contains(r#": 3, the first is "a""#));
         assert!(note(Side::Old).contains(r#": 1, the first is "new/a""#));
-        assert!(note(Side::Spine).contains("release its lock in the old registry"));
+        assert!(note(Side::Spine).contains("stop the holder of its lock in the old registry"));
         assert!(note(Side::Old).contains("end its session or lease in the old registry"));
     }
 

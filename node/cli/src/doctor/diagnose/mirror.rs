@@ -28,6 +28,8 @@ pub(super) fn copies(facts: &ClusterFacts) -> Vec<Finding> {
     let check = "check that these deletions are wanted; `spine mirror compare` lists them";
     findings
         .extend(HeldPlan::all(mirror).iter().map(|held| warn(&format!("held: {}", held.describe()), check)));
-    findings.extend(mirror.notes.iter().map(|note| warn(note, "see the mirror's log")));
+    findings.extend(
+        mirror.notes.iter().map(|note| warn(note, "see `spine mirror compare` and the mirror's log")),
+    );
     findings
 }

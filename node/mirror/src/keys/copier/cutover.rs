@@ -51,6 +51,7 @@ impl KeyCopier<'_> {
     /// Stops the writes in the old registry, and catches up until a comparison finds no difference.
     async fn prepare_cutover(&mut self, cutover: &Cutover, notes: &mut Vec<String>) -> Result<()> {
         let Cutover { prefix, to } = cutover;
+        self.stores.old.check_prefix(prefix)?;
         let has_rule = self.set_access_rules(prefix).await?;
         notes.push(match to {
             Side::Old => "Spine refuses writes".to_owned(),
