@@ -78,7 +78,7 @@ fn a_prefix_moves_to_spine_and_back() {
     operator.sees("kv put app/a 2", REFUSED, "spine mirror cutover");
     operator.sees("kv put app/a 2", REFUSED, "wait for the end of any cutover");
 
-    operator.sees("mirror cutover /app/", REFUSED, "without a leading slash");
+    operator.sees("mirror cutover /app/", REFUSED, "without a leading slash, `//`, `.` and `..`\n");
     operator.sees("mirror cutover app/", 0, "can't make the old registry refuse writes");
     let largest = "v".repeat(512 << 10);
     assert!(new.put("app/a", "2") && new.put("app/large", &largest) && !new.put("other", "2"));

@@ -290,10 +290,8 @@ async fn check_nothing_is_missing(
     if obstacles.is_empty() {
         return Ok(());
     }
-    // A refused cutover stays in the reports until the next one, also after its cause has gone.
-    let compare = if old.is_some() { "" } else { ", add `consul URL` or `etcd URL` to compare the keys now" };
     Err(Error::Conflict(format!(
-        "the move isn't complete: {}. Resolve that and let the mirror catch up{compare}, or add --force",
+        "the move isn't complete: {}. Resolve that and let the mirror catch up, or add --force",
         obstacles.join("; ")
     )))
 }

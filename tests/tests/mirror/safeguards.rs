@@ -322,7 +322,6 @@ fn a_value_that_was_written_under_a_lock_is_copied_before_the_owner_changes() {
     operator.sees("mirror compare OLD", 0, "blocks a cutover");
     stop(mirror);
     operator.sees("mirror end", REFUSED, note);
-    operator.sees("mirror end", REFUSED, "add `consul URL` or `etcd URL`");
     operator.sees("mirror end OLD", REFUSED, note);
 
     let _mirror = operator.start_mirror(&place.path().join("second"), "");

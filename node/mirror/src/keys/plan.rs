@@ -114,7 +114,7 @@ impl KnownKeys {
             format!("end its session or lease in {}", pair::name(to))
         } else {
             format!(
-                "stop the holder of its lock in {}, or write it again there without a lease",
+                "save its value and stop the holder of its lock in {}, or write it again there without a lease",
                 pair::name(to.other())
             )
         };
