@@ -78,7 +78,11 @@ fn a_prefix_moves_to_spine_and_back() {
     operator.sees("kv put app/a 2", REFUSED, "spine mirror cutover");
     operator.sees("kv put app/a 2", REFUSED, "wait for the end of any cutover");
 
-    operator.sees("mirror cutover /app/", REFUSED, "without a leading slash, `//`, `.` and `..`\n");
+    for options in ["", "--to old", "--force"] {
+        operator.sees(&format!("mirror cutover /app/ {options}"), 2, "without a leading slash");
+    }
+    let (code, status) = operator.run("mirror status");
+    assert!(code == 0 && !status.contains("/app/"), "{status}");
     operator.sees("mirror cutover app/", 0, "can't make the old registry refuse writes");
     let largest = "v".repeat(512 << 10);
     assert!(new.put("app/a", "2") && new.put("app/large", &largest) && !new.put("other", "2"));
@@ -187,6 +191,35 @@ fn a_second_mirror_takes_over_from_a_killed_one() {
     assert!(old.put("app/a", "1"));
     await_key(&new, "app/a", Some("1"));
     assert!(new.put("other", "1"), "a later start adds no prefix");
+}
+
+#[test]
+fn mirrors_that_outlive_the_migration_do_not_begin_it_again() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, new, operator) = two_registries(place.path());
+    assert!(old.put("app/a", "old"));
+    let start = |name| operator.start_mirror(&place.path().join(name), "--prefix app/ --overwrite");
+    let first = start("first");
+    await_key(&new, "app/a", Some("old"));
+    operator.sees("mirror cutover app/", 0, "Spine owns");
+    let second = start("second");
+    wait::until_true("the second one waits", PATIENCE, || second.output().contains("another mirror runs"));
+    for mirror in [&second, &first] {
+        mirror.signal(Signal::STOP).unwrap();
+    }
+    operator.awaits("mirror end OLD", "Spine owns all keys");
+    assert!(new.put("app/a", "new") && new.put("app/b", "new"));
+
+    for mut mirror in [first, second] {
+        mirror.signal(Signal::CONT).unwrap();
+        wait::until_true("the mirror sees the end, or copies", PATIENCE, || {
+            mirror.output().contains("the migration has ended") || new.get("app/b").is_none()
+        });
+        assert_eq!([new.get("app/a"), new.get("app/b")], [Some("new".into()), Some("new".into())]);
+        let status = mirror.stop(PATIENCE).unwrap();
+        assert!(status.is_some_and(|status| status.success()), "{}", mirror.output());
+    }
+    operator.sees("mirror status", 3, "no registry is mirrored");
 }
 
 #[test]

@@ -124,7 +124,8 @@ impl KeyStore for Etcd {
             match self.call("/v3/kv/txn", &request).await {
                 Err(Error::Refused { status, .. }) if status == StatusCode::FORBIDDEN => {
                     return Err(Error::Unusable(format!(
-                        "the user may not read all keys under {}; give it that right, or mirror less with --prefix",
+                        "the user may not read all keys under {}; give it that right. At the first start, \
+                         --prefix can select fewer keys",
                         quoted(prefix)
                     )));
                 }

@@ -32,6 +32,7 @@ mod record;
 mod run;
 mod services;
 mod spine;
+mod start;
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -80,7 +81,7 @@ impl OldRegistry {
     /// [`Error::Usage`] if the URL or a certificate is invalid.
     pub fn consul(url: &str, tls: &TlsPem, token: Option<String>) -> Result<Self> {
         let http = Http::new(url, 8500, tls)?;
-        let origin = format!("consul {}", http.base());
+        let origin = format!("{}{}", consul::ORIGIN_PREFIX, http.base());
         let consul = Arc::new(Consul { http, token, reduced: consul::ReducedCopies::default() });
         Ok(Self {
             origin,

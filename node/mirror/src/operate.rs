@@ -20,9 +20,9 @@ use spine_core::{
 use tokio::time::sleep;
 
 use crate::{
-    Error, OldRegistry, Result,
+    Error, OldRegistry, Result, consul,
     keys::{
-        KeyStore,
+        KeyStore, check_prefix,
         copier::{FORCE_HINT, LATE_WRITES, REFUSED},
         plan::{KnownKeys, Verdict},
         quoted,
@@ -52,7 +52,7 @@ pub struct CutoverOutcome {
 /// doesn't own it.
 ///
 /// # Errors
-/// No mirror runs, the prefix isn't mirrored, or another cutover is under way.
+/// No mirror runs, the prefix is invalid or isn't mirrored, or another cutover is under way.
 pub fn cut_over(client: Client, prefix: Key, to: Option<Side>) -> BoxFuture<'static, Result<CutoverOutcome>> {
     change_owner(client, prefix, to, false)
 }
@@ -74,7 +74,14 @@ fn change_owner(
 ) -> BoxFuture<'static, Result<CutoverOutcome>> {
     let waiting = async move {
         let spine = Spine::without_lock(client);
-        let other = spine.record().await?.ownership.owner(&prefix).map(Side::other);
+        let status = spine.status().await?;
+        let ownership = spine::ownership(&status);
+        // A cutover records its prefix for good, so an invalid one is refused first. One that release 0.4.0
+        // has recorded can still be given back.
+        if status.origin.starts_with(consul::ORIGIN_PREFIX) && !ownership.owners.contains_key(&prefix) {
+            check_prefix(&prefix, consul::objection_to_key)?;
+        }
+        let other = ownership.owner(&prefix).map(Side::other);
         let cutover = Cutover { prefix, to: to.or(other).unwrap_or(Side::Spine) };
         spine.begin_cutover(&cutover, force).await?;
         let unknown = |why: &str| {
@@ -291,7 +298,7 @@ async fn check_nothing_is_missing(
         return Ok(());
     }
     Err(Error::Conflict(format!(
-        "the move isn't complete: {}. Resolve that and let the mirror catch up, or add --force",
+        "the move isn't complete: {}. Resolve that, start the mirror and let it catch up. Or add --force",
         obstacles.join("; ")
     )))
 }

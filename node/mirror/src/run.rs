@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::{
     FutureExt,
-    future::{BoxFuture, join_all},
+    future::{BoxFuture, join_all, pending},
 };
 use spine_client::{
     Client, Lease,
@@ -32,6 +32,7 @@ use crate::{
     record::{Record, RecordStore},
     services::{self, Catalogs},
     spine::{self, Spine},
+    start::Start,
 };
 
 /// Time after which the lock of a killed mirror is free.
@@ -51,7 +52,8 @@ pub struct Settings {
     pub overwrite: bool,
 }
 
-/// Mirrors until `stop` completes. While another mirror runs, this one waits to take its place.
+/// Mirrors until `stop` completes. While another mirror runs, this one waits to take its place. If the
+/// migration ends meanwhile, it does nothing more.
 ///
 /// # Errors
 /// At the start, a prefix is invalid, a registry can't be used, a credential can't read all that is mirrored,
@@ -85,40 +87,47 @@ async fn keep_running(
     lease: &mut Option<Lease>,
 ) -> Result<()> {
     let status = client.admin.mirror().await?;
-    let is_first = status.is_none();
     let before = status.as_ref().map(spine::record).unwrap_or_default();
-    let start = v1::MirrorStart {
-        origin: old.origin.clone(),
-        prefixes: settings.prefixes.clone().unwrap_or_else(|| is_first.then(Key::new).into_iter().collect()),
-        overwrite: settings.overwrite,
-    };
-    start.prefixes.iter().try_for_each(|prefix| old.keys.check_prefix(prefix))?;
-    // Spine's own refusal names only the address, and following it would also replace these keys.
-    if let Some(status) = status.filter(|status| status.origin != start.origin && !start.overwrite)
-        && let Some(new) = start.prefixes.iter().find(|prefix| before.ownership.owner(prefix).is_none())
-    {
-        return Err(Error::Conflict(format!(
-            "this cluster has copies from {}. If that registry is at the new address now, start once with \
-             --overwrite and without --prefix: --overwrite would also replace Spine's keys under {}",
-            status.origin,
-            quoted(new)
-        )));
-    }
+    settings.prefixes.iter().flatten().try_for_each(|prefix| old.keys.check_prefix(prefix))?;
+    let mut start = Start::new(&old.origin, settings, status.as_ref())?;
     // A wrong address or credential must show before Spine begins to refuse writes.
-    let roots = [before.ownership.roots(), start.prefixes.clone()].concat();
+    let roots = [&before.ownership.roots(), &start.request().prefixes[..]].concat();
     old.check(&Spine::without_lock(client.clone()), &roots, &before).await?;
+    if settings.overwrite {
+        tracing::warn!(
+            "keep --overwrite out of a service's definition: a start with it after `spine mirror end` replaces \
+             Spine's keys"
+        );
+    }
     let condition = Condition::new("lock".to_owned());
     loop {
-        let error = match take_lock(client, old, &start).await {
+        let error = match take_lock(client, old, &mut start).await {
             Ok((held, spine, earlier_roots)) => tokio::select! {
                 _ = lease.insert(held).lost() => spine_client::Error::LeaseLost.into(),
                 error = copy(&spine, old, &earlier_roots) => error,
             },
-            Err(error @ Error::Spine(spine_client::Error::Refused(_))) => return Err(error),
-            Err(error) => error,
+            Err(NoLock::MigrationEnded) => {
+                tracing::warn!("the migration has ended: stop this mirror, and don't start it again");
+                // If the process ended, a service manager would start another, which begins a new migration.
+                return pending().await;
+            }
+            Err(NoLock::Failed(error @ Error::Spine(spine_client::Error::Refused(_)))) => return Err(error),
+            Err(NoLock::Failed(error)) => error,
         };
         *lease = None;
         condition.failed(error).await;
+    }
+}
+
+/// Reason why a mirror didn't get the lock.
+enum NoLock {
+    MigrationEnded,
+    Failed(Error),
+}
+
+impl<E: Into<Error>> From<E> for NoLock {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
     }
 }
 
@@ -126,27 +135,34 @@ async fn keep_running(
 async fn take_lock(
     client: &Client,
     old: &OldRegistry,
-    start: &v1::MirrorStart,
-) -> Result<(Lease, Spine, Vec<Key>)> {
-    let earlier_roots = check_lock_is_free(client).await?;
+    start: &mut Start,
+) -> Result<(Lease, Spine, Vec<Key>), NoLock> {
+    check_lock_is_free(client, start).await?;
     let lease = client.lease.grant(LOCK_TTL).await?;
+    // If the process is paused after this check, its lease expires, and Spine refuses the request.
+    let earlier_roots = check_lock_is_free(client, start).await?;
     let mut spine = Spine::new(client.clone(), lease.id().into());
     spine.has_etcds_clients = old.consul.is_none();
-    if let Err(error) = spine.update(Update::Start(start.clone())).await {
-        check_lock_is_free(client).await?;
-        return Err(error);
+    if let Err(error) = spine.update(Update::Start(start.request().clone())).await {
+        check_lock_is_free(client, start).await?;
+        return Err(error.into());
     }
-    tracing::info!("mirroring {}", start.origin);
+    start.note_accepted();
+    tracing::info!("mirroring {}", old.origin);
     Ok((lease, spine, earlier_roots))
 }
 
-/// Fails if a mirror runs. Returns the mirrored roots.
-async fn check_lock_is_free(client: &Client) -> Result<Vec<Key>> {
-    match client.admin.mirror().await? {
-        Some(status) if status.running => Err(Error::Conflict("another mirror runs".into())),
-        Some(status) => Ok(spine::ownership(&status).roots()),
-        None => Ok(Vec::new()),
+/// Fails if a mirror runs, or the migration has ended. Returns the mirrored roots.
+async fn check_lock_is_free(client: &Client, start: &mut Start) -> Result<Vec<Key>, NoLock> {
+    let Some(status) = client.admin.mirror().await? else {
+        return if start.has_seen_migration() { Err(NoLock::MigrationEnded) } else { Ok(Vec::new()) };
+    };
+    let ownership = spine::ownership(&status);
+    start.note_migration(&ownership);
+    if status.running {
+        return Err(Error::Conflict("another mirror runs".into()).into());
     }
+    Ok(ownership.roots())
 }
 
 /// Runs all copiers, until Spine refuses this mirror.

@@ -41,6 +41,13 @@ struct NamedWire {
     name: String,
 }
 
+/// Reason why Consul can't store a key. `None` if it can.
+pub(crate) fn objection_to_key(key: &Key) -> Option<&'static str> {
+    let is_path = |key: &str| key.split_terminator('/').all(|part| !matches!(part, "" | "." | ".."));
+    (!str::from_utf8(key).is_ok_and(is_path))
+        .then_some("Consul's keys are paths in UTF-8, without a leading slash, `//`, `.` and `..`")
+}
+
 #[async_trait]
 impl KeyStore for Consul {
     async fn list(&self, prefix: &Key) -> Result<Listing> {
@@ -64,9 +71,7 @@ impl KeyStore for Consul {
     }
 
     fn objection(&self, key: &Key, _content: &Content) -> Option<&'static str> {
-        let is_path = |key: &str| key.split_terminator('/').all(|part| !matches!(part, "" | "." | ".."));
-        (!str::from_utf8(key).is_ok_and(is_path))
-            .then_some("Consul's keys are paths in UTF-8, without a leading slash, `//`, `.` and `..`")
+        objection_to_key(key)
     }
 
     async fn write(&self, batch: &[Write]) -> Result<()> {

@@ -19,12 +19,14 @@ use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
 pub use self::definitions::{Definitions, Unread};
-pub(crate) use self::reduced::ReducedCopies;
+pub(crate) use self::{keys::objection_to_key, reduced::ReducedCopies};
 use crate::{
     Error, Result,
     http::{self, Http, WATCH_TIME},
 };
 
+/// Beginning of the origin in Spine's record, before the URL.
+pub(crate) const ORIGIN_PREFIX: &str = "consul ";
 /// Pause between two blocking queries. Each answer is a whole list, so a burst of changes should share one.
 const QUERY_PAUSE: Duration = Duration::from_millis(20);
 

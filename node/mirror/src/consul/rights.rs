@@ -116,7 +116,8 @@ impl Consul {
             )
         } else {
             format!(
-                "the token may not {need}, or not all of them; give it that right, or mirror less with --prefix or --no-services"
+                "the token may not {need}, or not all of them; give it that right. \
+                 --no-services leaves out the services, and at the first start --prefix can select fewer keys"
             )
         })
     }

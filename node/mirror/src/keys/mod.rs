@@ -47,10 +47,7 @@ pub(crate) trait KeyStore: Send + Sync {
 pub(crate) trait OldKeyStore: KeyStore {
     /// Checks that this registry can have keys with the prefix.
     fn check_prefix(&self, prefix: &Key) -> Result<()> {
-        match self.objection(&probe(prefix), &Content::default()) {
-            Some(rule) => Err(Error::Usage(format!("invalid prefix {}: {rule}", quoted(prefix)))),
-            None => Ok(()),
-        }
+        check_prefix(prefix, |key| self.objection(key, &Content::default()))
     }
 
     /// Reads the marks of the cluster. It needs no right to keys.
@@ -146,6 +143,14 @@ pub(crate) fn rule_name(prefix: &[u8]) -> String {
 /// Key that nobody uses, with a prefix.
 pub(crate) fn probe(prefix: &Key) -> Key {
     [prefix, PROBE.as_bytes()].concat().into()
+}
+
+/// Checks that a registry can have keys with the prefix. `objection` says why it can't store a key.
+pub(crate) fn check_prefix(prefix: &Key, objection: impl FnOnce(&Key) -> Option<&'static str>) -> Result<()> {
+    match objection(&probe(prefix)) {
+        Some(rule) => Err(Error::Usage(format!("invalid prefix {}: {rule}", quoted(prefix)))),
+        None => Ok(()),
+    }
 }
 
 /// Key in quotes, for messages.

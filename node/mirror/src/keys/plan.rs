@@ -114,7 +114,8 @@ impl KnownKeys {
             format!("end its session or lease in {}", pair::name(to))
         } else {
             format!(
-                "save its value and stop the holder of its lock in {}, or write it again there without a lease",
+                "save its value, stop the holder of its lock in {}, and write the value there again if the key \
+                 is gone or empty afterwards. A leased key needs only a write there without the lease",
                 pair::name(to.other())
             )
         };
@@ -195,7 +196,9 @@ mod tests {
         let note = |to| known.lock_note(&ownership(), keys.iter(), to).unwrap();
         assert!(note(Side::Spine).contains(r#": 3, the first is "a""#));
         assert!(note(Side::Old).contains(r#": 1, the first is "new/a""#));
-        assert!(note(Side::Spine).contains("stop the holder of its lock in the old registry"));
+        assert!(
+            note(Side::Spine).contains("save its value, stop the holder of its lock in the old registry")
+        );
         assert!(note(Side::Old).contains("end its session or lease in the old registry"));
     }
 

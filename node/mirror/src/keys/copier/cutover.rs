@@ -28,9 +28,6 @@ impl KeyCopier<'_> {
             self.is_complete = false;
             notes.push(if is_forced {
                 format!("forced, although: {error}")
-            } else if matches!(error, Error::Usage(_)) {
-                // Force doesn't mend a typo.
-                format!("{REFUSED}{error}")
             } else {
                 format!("{REFUSED}{error}{FORCE_HINT}")
             });
