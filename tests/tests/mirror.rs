@@ -10,7 +10,7 @@ mod numbers;
 #[path = "mirror/safeguards.rs"]
 mod safeguards;
 
-use std::{path::Path, process::Command};
+use std::{path::Path, process::Command, time::Duration};
 
 use serde_json::json;
 use spine_testbed::process::{Process, Signal};
@@ -210,16 +210,18 @@ fn mirrors_that_outlive_the_migration_do_not_begin_it_again() {
     operator.awaits("mirror end OLD", "Spine owns all keys");
     assert!(new.put("app/a", "new") && new.put("app/b", "new"));
 
-    for mut mirror in [first, second] {
+    for mirror in [&first, &second] {
         mirror.signal(Signal::CONT).unwrap();
         wait::until_true("the mirror sees the end, or copies", PATIENCE, || {
             mirror.output().contains("the migration has ended") || new.get("app/b").is_none()
         });
         assert_eq!([new.get("app/a"), new.get("app/b")], [Some("new".into()), Some("new".into())]);
-        let status = mirror.stop(PATIENCE).unwrap();
-        assert!(status.is_some_and(|status| status.success()), "{}", mirror.output());
     }
     operator.sees("mirror status", 3, "no registry is mirrored");
+    for mut mirror in [first, second] {
+        assert_eq!(mirror.await_end(Duration::ZERO).unwrap(), None, "a service manager would start another");
+        assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
+    }
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn change_owner(
         let status = spine.status().await?;
         let ownership = spine::ownership(&status);
         // A cutover records its prefix for good, so an invalid one is refused first. One that release 0.4.0
-        // has recorded can still be given back.
+        // has recorded can still be given back by force.
         if status.origin.starts_with(consul::ORIGIN_PREFIX) && !ownership.owners.contains_key(&prefix) {
             check_prefix(&prefix, consul::objection_to_key)?;
         }

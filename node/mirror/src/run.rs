@@ -48,7 +48,8 @@ pub struct Settings {
     /// Prefixes to mirror, beside those of earlier runs. `None` means all keys at the first start, and adds
     /// none later.
     pub prefixes: Option<Vec<Key>>,
-    /// True if keys of Spine may be lost: those under a new prefix, and the copies from another address.
+    /// True if keys of Spine may be lost: those under a new prefix, if the mirror gets the lock within a
+    /// minute, and the copies from another address.
     pub overwrite: bool,
 }
 
@@ -86,12 +87,13 @@ async fn keep_running(
     settings: &Settings,
     lease: &mut Option<Lease>,
 ) -> Result<()> {
+    let began = Instant::now();
     let status = client.admin.mirror().await?;
     let before = status.as_ref().map(spine::record).unwrap_or_default();
     settings.prefixes.iter().flatten().try_for_each(|prefix| old.keys.check_prefix(prefix))?;
-    let mut start = Start::new(&old.origin, settings, status.as_ref())?;
+    let mut start = Start::new(&old.origin, settings, status.as_ref(), began)?;
     // A wrong address or credential must show before Spine begins to refuse writes.
-    let roots = [&before.ownership.roots(), &start.request().prefixes[..]].concat();
+    let roots = [&before.ownership.roots(), start.prefixes()].concat();
     old.check(&Spine::without_lock(client.clone()), &roots, &before).await?;
     if settings.overwrite {
         tracing::warn!(
@@ -107,7 +109,10 @@ async fn keep_running(
                 error = copy(&spine, old, &earlier_roots) => error,
             },
             Err(NoLock::MigrationEnded) => {
-                tracing::warn!("the migration has ended: stop this mirror, and don't start it again");
+                tracing::warn!(
+                    "the migration has ended, or Spine was restored from before it. This mirror does nothing \
+                     more: stop it, and start it again only to begin a new migration"
+                );
                 // If the process ended, a service manager would start another, which begins a new migration.
                 return pending().await;
             }
@@ -143,7 +148,7 @@ async fn take_lock(
     let earlier_roots = check_lock_is_free(client, start).await?;
     let mut spine = Spine::new(client.clone(), lease.id().into());
     spine.has_etcds_clients = old.consul.is_none();
-    if let Err(error) = spine.update(Update::Start(start.request().clone())).await {
+    if let Err(error) = spine.update(Update::Start(start.request(Instant::now()))).await {
         check_lock_is_free(client, start).await?;
         return Err(error.into());
     }

@@ -1,34 +1,58 @@
 //! Request with which a mirror takes the lock.
 //!
-//! Much time may pass between two attempts, while the mirror waits for another one or is paused. Meanwhile
-//! the operator may have ended the migration, and clients may have written in Spine. To Spine, the next
-//! request would look like the beginning of a new migration.
+//! Much time may pass before a mirror gets the lock, while it waits for another one or is paused. Meanwhile
+//! clients may have written in Spine, and the operator may have ended the migration. Spine can't tell a late
+//! request from one that the operator has just made, so the mirror must.
+
+use std::time::Duration;
 
 use spine_client::proto as v1;
 use spine_core::{Key, mirror::Ownership};
+use tokio::time::Instant;
 
 use crate::{Error, Result, Settings, keys::quoted, spine};
+
+/// Time from the start of the process in which `--overwrite` replaces keys. It outlasts the lock of a killed
+/// mirror.
+const OVERWRITE_TIME: Duration = Duration::from_mins(1);
 
 /// Request for the lock, and what this process has seen of the migration.
 pub(crate) struct Start {
     request: v1::MirrorStart,
+    /// True if the operator has named the prefixes.
+    are_prefixes_chosen: bool,
     has_seen_migration: bool,
+    began: Instant,
 }
 
 impl Start {
     /// Creates the request from Spine's present record. Fails for a new prefix at a new address, unless keys
     /// may be replaced.
-    pub(crate) fn new(origin: &str, settings: &Settings, status: Option<&v1::MirrorStatus>) -> Result<Self> {
-        let default_prefixes = || status.is_none().then(Key::new).into_iter().collect();
-        let request = v1::MirrorStart {
-            origin: origin.to_owned(),
-            prefixes: settings.prefixes.clone().unwrap_or_else(default_prefixes),
-            overwrite: settings.overwrite,
+    pub(crate) fn new(
+        origin: &str,
+        settings: &Settings,
+        status: Option<&v1::MirrorStatus>,
+        began: Instant,
+    ) -> Result<Self> {
+        let mut start = Self {
+            request: v1::MirrorStart {
+                origin: origin.to_owned(),
+                prefixes: settings.prefixes.clone().unwrap_or_else(|| vec![Key::new()]),
+                overwrite: settings.overwrite,
+            },
+            are_prefixes_chosen: settings.prefixes.is_some(),
+            has_seen_migration: false,
+            began,
         };
+        let Some(status) = status else {
+            return Ok(start);
+        };
+        let ownership = spine::ownership(status);
+        start.note_migration(&ownership);
         // Spine's own refusal names only the address, and following it would also replace these keys.
-        if let Some(status) = status.filter(|status| status.origin != origin && !request.overwrite)
-            && let ownership = spine::ownership(status)
-            && let Some(new) = request.prefixes.iter().find(|prefix| ownership.owner(prefix).is_none())
+        if status.origin != origin
+            && !settings.overwrite
+            && let Some(new) = start.prefixes().iter().find(|prefix| ownership.owner(prefix).is_none())
         {
             return Err(Error::Conflict(format!(
                 "this cluster has copies from {}. If that registry is at the new address now, start once with \
@@ -37,11 +61,22 @@ impl Start {
                 quoted(new)
             )));
         }
-        Ok(Self { request, has_seen_migration: status.is_some() })
+        Ok(start)
     }
 
-    pub(crate) fn request(&self) -> &v1::MirrorStart {
-        &self.request
+    pub(crate) fn prefixes(&self) -> &[Key] {
+        &self.request.prefixes
+    }
+
+    /// Returns the request to send now.
+    pub(crate) fn request(&self, now: Instant) -> v1::MirrorStart {
+        let mut request = self.request.clone();
+        // Without prefixes, the option only accepts another address.
+        if request.overwrite && !request.prefixes.is_empty() && now > self.began + OVERWRITE_TIME {
+            tracing::warn!("ignoring --overwrite: it replaces keys only in the first minute after the start");
+            request.overwrite = false;
+        }
+        request
     }
 
     /// True if a missing record means that the migration has ended.
@@ -51,18 +86,23 @@ impl Start {
 
     /// Records a migration that is under way.
     pub(crate) fn note_migration(&mut self, ownership: &Ownership) {
-        self.has_seen_migration = true;
-        // Another migration may follow before the next attempt. A prefix that was mirrored once must not be
-        // replaced in that one.
-        if self.request.overwrite {
-            self.request.prefixes.retain(|prefix| ownership.owner(prefix).is_none());
-        }
+        self.note_mirrored(|prefix| ownership.owner(prefix).is_some());
     }
 
     /// Records that Spine has accepted the request, and so mirrors all of its prefixes.
     pub(crate) fn note_accepted(&mut self) {
+        self.note_mirrored(|_| true);
+    }
+
+    fn note_mirrored(&mut self, is_mirrored: impl Fn(&Key) -> bool) {
         self.has_seen_migration = true;
-        self.request.prefixes.clear();
+        if !self.are_prefixes_chosen {
+            // All keys are the default only for the mirror that begins a migration.
+            self.request.prefixes.clear();
+        } else if self.request.overwrite {
+            // In a later migration they would be new, and be replaced again.
+            self.request.prefixes.retain(|prefix| !is_mirrored(prefix));
+        }
     }
 }
 
@@ -70,23 +110,45 @@ impl Start {
 mod tests {
     use super::*;
 
+    fn overwriting(prefixes: Option<Vec<Key>>) -> Start {
+        let settings = Settings { prefixes, overwrite: true };
+        Start::new("consul http://old:8500", &settings, None, Instant::now()).unwrap()
+    }
+
+    fn mirrored(prefix: &'static str) -> Ownership {
+        let owners = vec![v1::PrefixOwner { prefix: prefix.into(), spine: true }];
+        spine::ownership(&v1::MirrorStatus { owners, ..Default::default() })
+    }
+
     #[test]
     fn the_keys_of_a_prefix_are_replaced_only_once() {
-        let ownership = |prefix: &'static str| {
-            let owners = vec![v1::PrefixOwner { prefix: prefix.into(), spine: true }];
-            spine::ownership(&v1::MirrorStatus { owners, ..Default::default() })
-        };
-        let settings = Settings { prefixes: Some(vec!["a/".into(), "b/".into()]), overwrite: true };
-        let mut start = Start::new("consul http://old:8500", &settings, None).unwrap();
+        let mut start = overwriting(Some(vec!["a/".into(), "b/".into()]));
         assert!(!start.has_seen_migration());
-
-        for mirrored in ["a/", "other/"] {
-            start.note_migration(&ownership(mirrored));
+        for prefix in ["a/", "other/"] {
+            start.note_migration(&mirrored(prefix));
             assert!(start.has_seen_migration());
-            assert_eq!(start.request().prefixes, ["b/"]);
+            assert_eq!(start.prefixes(), ["b/"]);
         }
         start.note_accepted();
-        assert_eq!(start.request().prefixes, [""; 0]);
-        assert!(start.request().overwrite, "another mirror may use another address meanwhile");
+        assert_eq!(start.prefixes(), [""; 0]);
+    }
+
+    #[test]
+    fn a_mirror_that_loses_the_race_for_the_first_start_adds_no_default_prefix() {
+        let mut start = overwriting(None);
+        assert_eq!(start.prefixes(), [""]);
+        start.note_migration(&mirrored("a/"));
+        assert_eq!(start.prefixes(), [""; 0]);
+    }
+
+    #[test]
+    fn a_late_request_replaces_no_keys_but_may_have_another_address() {
+        let mut start = overwriting(None);
+        let last = start.began + OVERWRITE_TIME;
+        let late = last + Duration::from_secs(1);
+        assert!(start.request(last).overwrite);
+        assert!(!start.request(late).overwrite);
+        start.note_accepted();
+        assert!(start.has_seen_migration() && start.request(late).overwrite);
     }
 }
