@@ -14,6 +14,8 @@ const SAMPLES_MIN: usize = 120;
 /// Percentile that counts as the floor of a part. It ignores a few odd samples. A higher one would depend on
 /// the phase of a sawtooth.
 const FLOOR_PERCENTILE: usize = 2;
+/// The same for memory. That of an agent dips by a tenth now and then, in more than a few samples.
+const MEMORY_FLOOR_PERCENTILE: usize = 25;
 const GROWTH_PERCENT_MAX: f64 = 5.0;
 /// Ratio of the second half to the distance between its first and last third.
 const TO_WHOLE_HALF: f64 = 1.5;
@@ -27,15 +29,22 @@ struct Measure {
     of: fn(&Usage) -> u32,
     /// Growth that is accepted whatever its share.
     slack: u32,
+    /// Percentile that counts as its floor.
+    floor: usize,
 }
 
 static MEASURES: [Measure; 5] = [
-    Measure { name: "anonymous KiB", of: |usage| usage.anonymous_kib, slack: 0 },
-    Measure { name: "open files", of: |usage| usage.open_files, slack: 2 },
-    Measure { name: "threads", of: |usage| usage.threads, slack: 2 },
+    Measure {
+        name: "anonymous KiB",
+        of: |usage| usage.anonymous_kib,
+        slack: 0,
+        floor: MEMORY_FLOOR_PERCENTILE,
+    },
+    Measure { name: "open files", of: |usage| usage.open_files, slack: 2, floor: FLOOR_PERCENTILE },
+    Measure { name: "threads", of: |usage| usage.threads, slack: 2, floor: FLOOR_PERCENTILE },
     // One segment, and the blocks in which the file system describes the files.
-    Measure { name: "log KiB", of: |usage| usage.log_kib, slack: 65 << 10 },
-    Measure { name: "disk KiB", of: |usage| usage.disk_kib, slack: 0 },
+    Measure { name: "log KiB", of: |usage| usage.log_kib, slack: 65 << 10, floor: FLOOR_PERCENTILE },
+    Measure { name: "disk KiB", of: |usage| usage.disk_kib, slack: 0, floor: FLOOR_PERCENTILE },
 ];
 
 /// Result of a soak. It is displayed as tables and a verdict.
@@ -87,7 +96,7 @@ pub(super) fn judge(samples: &[Sample], incidents: Option<&[String]>) -> SoakRep
                 values.sort_unstable();
                 values.get(values.len().saturating_sub(1) * percent / 100).copied().unwrap_or_default()
             };
-            let [early, late] = [early, late].map(|part| percentile(part, FLOOR_PERCENTILE));
+            let [early, late] = [early, late].map(|part| percentile(part, measure.floor));
             let peak = percentile(half, 100);
             let trend = Trend { process: process.clone(), measure, early, late, peak };
             // In a short run the histories still fill.
@@ -157,6 +166,8 @@ impl fmt::Display for SoakReport {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::{RoundCounts, RoundKind, Sample, Usage, judge};
 
     /// Returns two hours of samples of one process, in which all planned rounds succeed.
@@ -217,6 +228,19 @@ mod tests {
         assert_eq!(verdict(&run(|at| memory(at, 12_000))), "ok");
         let report = judge(&run(|at| memory(at, 12_000 + at)), Some(&[]));
         assert_eq!(report.failures, ["n1 grows: anonymous KiB"]);
+    }
+
+    #[test]
+    fn a_dip_of_memory_now_and_then_is_no_leak_and_hides_none() {
+        // For 40 s every five minutes, in only one of the compared thirds.
+        let memory = |third: Range<u32>, leak: u32| {
+            run(|at| {
+                let freed = if third.contains(&at) && at % 300 < 40 { 3_000 } else { 0 };
+                Usage { anonymous_kib: 25_000 + leak * at / 3600 - freed, ..Usage::default() }
+            })
+        };
+        assert_eq!(verdict(&memory(3600..4800, 0)), "ok");
+        assert_eq!(verdict(&memory(6000..7200, 2_000)), "FAIL");
     }
 
     #[test]
