@@ -29,6 +29,9 @@ pub const REVISIONS_MIN: u64 = 1_000;
 pub const HISTORY_BYTES_MIN: u64 = 32 * limits::VALUE_BYTES_MAX as u64;
 /// Longest interval between two checks whether history is to be removed.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
+/// Time from an election to the first check. Watchers resume meanwhile. With a whole interval, leaders that
+/// change every minute would never check.
+const FIRST_LOOK_AFTER: Duration = Duration::from_secs(10);
 /// Interval between two checks while the state is near its quota.
 const LOOK_EVERY_WHEN_TIGHT: Duration = Duration::from_secs(1);
 /// Shortest time between two warnings that the ceiling has removed what a client may need.
@@ -91,7 +94,7 @@ impl Compaction {
             kept,
             ceiling: policy.history_ceiling.unwrap_or(kept.into()),
             clients: ClientNeeds::new(policy.serves_etcd),
-            next_check: now + look_every(kept),
+            next_check: now + look_every(kept).min(FIRST_LOOK_AFTER),
             tight: false,
             next_warning: now,
             ages: kept.age.map(RevisionAges::new),
@@ -264,6 +267,20 @@ mod tests {
         write(&mut state, 50);
         assert_eq!(compaction.due(&state, Time(0), SECOND * 601), None, "it was looked a second ago");
         assert_eq!(compaction.due(&state, Time(0), SECOND * 660), Some(Revision(state.revision().0 - 100)));
+    }
+
+    #[test]
+    fn leaders_that_last_less_than_a_minute_remove_history_too() {
+        let history = HistoryKept { revisions: 100, ..HistoryKept::default() };
+        let policy = Policy { history, ..Policy::default() };
+        let mut state = State::new();
+        for began in (0..5).map(|term| SECOND * 59 * term) {
+            write(&mut state, 200);
+            let mut compaction = Compaction::new(&policy, began);
+            let floor = (0..59).find_map(|second| compaction.due(&state, Time(0), began + SECOND * second));
+            assert_eq!(floor, Some(Revision(state.revision().0 - 100)));
+            apply(&mut state, Command::Compact(floor.unwrap()));
+        }
     }
 
     #[test]
