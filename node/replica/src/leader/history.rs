@@ -29,8 +29,8 @@ pub const REVISIONS_MIN: u64 = 1_000;
 pub const HISTORY_BYTES_MIN: u64 = 32 * limits::VALUE_BYTES_MAX as u64;
 /// Longest interval between two checks whether history is to be removed.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
-/// Time from an election to the first check. Watchers resume meanwhile. With a whole interval, leaders that
-/// change every minute would never check.
+/// Time from an election to the first check. It gives watchers time to resume. With a whole interval, leaders
+/// that change every minute would never check.
 const FIRST_LOOK_AFTER: Duration = Duration::from_secs(10);
 /// Interval between two checks while the state is near its quota.
 const LOOK_EVERY_WHEN_TIGHT: Duration = Duration::from_secs(1);

@@ -43,6 +43,7 @@ impl Play {
         let duties = Duties::new(1, policy, Duration::ZERO);
         let mut play = Self { state: State::new(), policy, duties, now: Duration::ZERO, value_bytes: 0 };
         play.send(Dialect::Internal, Command::RulesRaise(level));
+        play.pass_first_check();
         play
     }
 
@@ -62,6 +63,16 @@ impl Play {
         self.now += Duration::from_secs(60 / WRITES_PER_MINUTE);
         let value = self.state.index().to_string() + &" ".repeat(self.value_bytes);
         self.send(Dialect::Etcd, put("k", value));
+        self.do_duty();
+    }
+
+    /// Goes on to a new leader's first check of the history, so that the later ones end the minutes of `run`.
+    fn pass_first_check(&mut self) {
+        self.now += Duration::from_secs(10);
+        self.do_duty();
+    }
+
+    fn do_duty(&mut self) {
         let view = View {
             state: &self.state,
             time: self.time(),
@@ -90,6 +101,7 @@ impl Play {
         chunks(&self.state).for_each(|chunk| restore.push(&chunk).unwrap());
         self.state = restore.finish().unwrap();
         self.duties = Duties::new(1, self.policy, self.now);
+        self.pass_first_check();
     }
 
     fn compacted(&self) -> Revision {
