@@ -103,7 +103,8 @@ struct MirrorRun {
     /// Add no prefix: at the first start, only services are mirrored
     #[arg(long, conflicts_with_all = ["prefix", "no_services"])]
     no_keys: bool,
-    /// Replace the keys that Spine has under a new prefix, or that were copied from another address
+    /// Replace the keys that Spine has under a new prefix (only in the first minute after the start), or that
+    /// were copied from another address
     #[arg(long)]
     overwrite: bool,
     /// Accept this cluster in the place of the one from which the copies are. The refusal of a start gives
