@@ -3,7 +3,7 @@
 //! The checker replays all changes up to the snapshot's index ([`Ledger`]) and compares the result with the
 //! rows on the restored server. A snapshot must contain every change that was acknowledged before the
 //! snapshot was requested, and no change that began after it was saved. The old cluster continues beside the
-//! restored one, and both must never assign the same index.
+//! restored one, and both must never assign the same index or revision.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -126,6 +126,15 @@ impl Snapshot<'_> {
         if let Some(change) = history.operations.iter().find(given) {
             let detail = format!("{saved}; restored, a write is at {next:?}; {}", change.describe());
             findings.violation("index assigned again", detail);
+        }
+        // The history has no revisions of writes, so the old cluster's later snapshots stand for them.
+        let has_reached = |save: &&Operation| match save.response() {
+            Some(Response::Saved { revision, .. }) => *revision >= next.1,
+            _ => false,
+        };
+        if let Some(save) = history.operations.iter().find(has_reached) {
+            let detail = format!("{saved}; restored, a write is at {next:?}; {}", save.describe());
+            findings.violation("revision assigned again", detail);
         }
     }
 }

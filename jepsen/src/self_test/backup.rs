@@ -208,6 +208,19 @@ pub(super) fn number_given_again(history: &mut History, rng: &mut StdRng) -> Opt
     Some(())
 }
 
+/// Gives the first write after the restore the revision of a later snapshot of the old cluster.
+pub(super) fn revision_given_again(history: &mut History, rng: &mut StdRng) -> Option<()> {
+    let (at, index) = any(history, rng);
+    let given = history.operations.iter().find_map(|one| match one.response()? {
+        Response::Saved { index: saved, revision } if *saved > index => Some(*revision),
+        _ => None,
+    })?;
+    if let Observation::Restored { next, .. } = &mut history.observations[at].observation {
+        next.1 = given;
+    }
+    Some(())
+}
+
 /// Lets a watch of the old cluster resume on the restored one, as if there were no gap.
 pub(super) fn watch_goes_on(history: &mut History, rng: &mut StdRng) -> Option<()> {
     let (at, _) = any(history, rng);

@@ -336,6 +336,7 @@ const CHECKER_TESTS: &[CheckerTest] = &[
             ("index falls", backup::index_falls),
             ("revision falls", backup::revision_falls),
             ("index assigned again", backup::number_given_again),
+            ("revision assigned again", backup::revision_given_again),
             ("watch continues", backup::watch_goes_on),
             ("not restored", backup::not_restored),
         ],
