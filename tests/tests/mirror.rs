@@ -249,6 +249,7 @@ fn a_wrong_start_changes_nothing() {
     operator.sees("mirror cutover app/", REFUSED, "no registry is mirrored");
     assert!(new.put("own", "1"));
     operator.sees("mirror OLD", REFUSED, "--overwrite");
+    operator.sees("mirror OLD --prefix own --prefix app/", REFUSED, r#"under "own" and "app/""#);
     for prefix in ["/app/", "app//", "../app"] {
         operator.sees(&format!("mirror OLD --prefix own --prefix {prefix}"), 2, "without a leading slash");
     }

@@ -148,8 +148,12 @@ async fn take_lock(
     let earlier_roots = check_lock_is_free(client, start).await?;
     let mut spine = Spine::new(client.clone(), lease.id().into());
     spine.has_etcds_clients = old.consul.is_none();
-    if let Err(error) = spine.update(Update::Start(start.request(Instant::now()))).await {
+    let sent = Instant::now();
+    if let Err(mut error) = spine.update(Update::Start(start.request(sent))).await {
         check_lock_is_free(client, start).await?;
+        if let Error::Spine(spine_client::Error::Refused(refusal)) = &mut error {
+            start.explain(refusal, sent, &earlier_roots);
+        }
         return Err(error.into());
     }
     start.note_accepted();

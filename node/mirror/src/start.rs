@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use spine_client::proto as v1;
+use spine_client::{Refusal, proto as v1};
 use spine_core::{Key, mirror::Ownership};
 use tokio::time::Instant;
 
@@ -71,12 +71,47 @@ impl Start {
     /// Returns the request to send now.
     pub(crate) fn request(&self, now: Instant) -> v1::MirrorStart {
         let mut request = self.request.clone();
-        // Without prefixes, the option only accepts another address.
-        if request.overwrite && !request.prefixes.is_empty() && now > self.began + OVERWRITE_TIME {
+        if self.ignores_overwrite(now) {
             tracing::warn!("ignoring --overwrite: it replaces keys only in the first minute after the start");
             request.overwrite = false;
         }
         request
+    }
+
+    fn ignores_overwrite(&self, now: Instant) -> bool {
+        // Without prefixes, the option only accepts another address.
+        self.request.overwrite && !self.prefixes().is_empty() && now > self.began + OVERWRITE_TIME
+    }
+
+    /// Completes the refusal of a request that was sent at `sent`, while `roots` were mirrored. Spine advises
+    /// `--overwrite`, but names only one prefix, and doesn't know that the option was ignored.
+    pub(crate) fn explain(&self, refusal: &mut Refusal, sent: Instant, roots: &[Key]) {
+        // All conflicts have the same code, and the option resolves only some of them.
+        if refusal.message.contains("add --overwrite")
+            && let Some(advice) = self.advice(sent, roots)
+        {
+            refusal.message = format!("{}. {advice}", refusal.message);
+        }
+    }
+
+    fn advice(&self, sent: Instant, roots: &[Key]) -> Option<String> {
+        let is_new = |prefix: &&Key| !roots.iter().any(|root| prefix.starts_with(root));
+        let new: Vec<String> = self.prefixes().iter().filter(is_new).map(|prefix| quoted(prefix)).collect();
+        let keys = if self.prefixes().iter().any(Key::is_empty) {
+            "all of Spine's keys".to_owned()
+        } else {
+            format!("Spine's keys under {}", new.join(" and "))
+        };
+        if self.ignores_overwrite(sent) && !new.is_empty() {
+            Some(format!(
+                "--overwrite was ignored, because this mirror started over a minute ago. A new start with it \
+                 replaces {keys} that aren't mirrored yet"
+            ))
+        } else if !self.request.overwrite && new.len() > 1 {
+            Some(format!("--overwrite replaces {keys} that aren't mirrored yet"))
+        } else {
+            None
+        }
     }
 
     /// True if a missing record means that the migration has ended.
@@ -148,6 +183,9 @@ mod tests {
         let late = last + Duration::from_secs(1);
         assert!(start.request(last).overwrite);
         assert!(!start.request(late).overwrite);
+        assert_eq!(start.advice(last, &[]), None);
+        assert!(start.advice(late, &[]).unwrap().contains("A new start with it replaces all of Spine's"));
+        assert_eq!(start.advice(late, &[Key::new()]), None, "no prefix is new");
         start.note_accepted();
         assert!(start.has_seen_migration() && start.request(late).overwrite);
     }
