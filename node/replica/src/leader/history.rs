@@ -9,7 +9,8 @@
 //! [`HistoryCeiling`] and the quota spare nothing.
 //!
 //! A leader knows the age of a revision only if it was leading when the revision was made. So after an
-//! election history may be kept for up to twice the configured age, and never for less.
+//! election history may be kept for up to twice the configured age, and never for less. While no leader
+//! lasts as long as that age, this limit removes nothing.
 
 mod ages;
 mod clients;
@@ -277,7 +278,8 @@ mod tests {
         for began in (0..5).map(|term| SECOND * 59 * term) {
             write(&mut state, 200);
             let mut compaction = Compaction::new(&policy, began);
-            let floor = (0..59).find_map(|second| compaction.due(&state, Time(0), began + SECOND * second));
+            assert_eq!(compaction.due(&state, Time(0), began + SECOND * 9), None, "watchers still resume");
+            let floor = compaction.due(&state, Time(0), began + SECOND * 10);
             assert_eq!(floor, Some(Revision(state.revision().0 - 100)));
             apply(&mut state, Command::Compact(floor.unwrap()));
         }
