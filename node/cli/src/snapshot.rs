@@ -82,7 +82,8 @@ struct Restore {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Number of indexes and revisions to skip. Add what was skipped since the file was saved, so that
-    /// those numbers aren't reused either: one billion by each `spine recover`, and at least that by each restore
+    /// those numbers aren't reused either: one billion by each `spine recover`, at least that by each restore,
+    /// and one billion plus the old registry's index or revision by the first `spine mirror`
     #[arg(long, value_name = "N", default_value_t = NUMBERS_SKIPPED,
           value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=NUMBERS_SKIPPED_MAX))]
     skip_numbers: u64,
