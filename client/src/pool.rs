@@ -368,7 +368,8 @@ impl Shared {
                 }
                 Retry::Never | Retry::InNewSession => false,
             };
-            if goes_on {
+            // Also if this call ends here: otherwise a client that only writes would stay with a hung server.
+            if matches!(failure.retry, Retry::Safe | Retry::IfNumbered) {
                 servers.failed(at);
                 self.lost.notify_one();
             }

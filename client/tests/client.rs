@@ -44,6 +44,19 @@ async fn a_write_without_a_response_is_unknown_and_not_retried() {
 }
 
 #[tokio::test]
+async fn the_write_after_one_without_a_response_goes_to_another_server() {
+    for act in [Act::Refuse("outcome_unknown"), Act::Hang, Act::Drop] {
+        // Both fail, because the client begins at a random one.
+        let (one, other) = (Server::start([act; 2]).await, Server::start([act; 2]).await);
+        let client = client(&[&one, &other]);
+        for _ in 0..2 {
+            client.kv.put("k", "v").await.unwrap_err();
+        }
+        assert_eq!([one.calls(), other.calls()], [1, 1], "{act:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_read_without_a_response_is_retried_at_another_server() {
     for act in [Act::Hang, Act::Drop, Act::Refuse("shutting_down")] {
         let bad = Server::start([act; 9]).await;
