@@ -16,6 +16,8 @@ use crate::{
 
 /// Default address of the native API on this machine.
 pub(crate) const ADDR_DEFAULT: &str = "127.0.0.1:8502";
+/// Longest search for a server that answers. It is enough to pass over two hung ones.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Options for the connection to a cluster.
 #[derive(Clone, Debug)]
@@ -69,6 +71,11 @@ impl Connection {
                 writeln!(streams.err, "note: {line}")?;
                 client = self.client_for(&others)?;
             }
+        }
+        if client.servers().len() > 1 {
+            // A write that a hung server has accepted can't be repeated at another, but this read can. The
+            // client stays with the server that answers it. If none does, the command's own call says why.
+            let _ = client.within(SEARCH_TIMEOUT.min(self.timeout)).members.server_status().await;
         }
         Ok(if self.stale { client.stale() } else { client })
     }

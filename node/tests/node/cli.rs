@@ -97,6 +97,19 @@ fn a_command_asks_another_server_when_the_one_it_names_is_gone() {
 }
 
 #[test]
+fn a_write_is_not_sent_to_a_hung_server() {
+    let script = Script::default();
+    let hung = script.runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
+    let addresses = format!("{},{}", hung.local_addr().expect("an address"), script.address);
+    // Each command begins at a random server.
+    for _ in 0..10 {
+        let put = ["kv", "put", "a", "1", "--addr", &addresses];
+        let (exit, _, err) = script.spine(put.map(str::to_owned).into());
+        assert_eq!(exit, Exit::Ok, "{err}");
+    }
+}
+
+#[test]
 fn the_port_of_the_http_api_is_told_from_a_server_that_is_gone() {
     let script = Script::default();
     let port = script.runtime.block_on(async {
