@@ -7,6 +7,8 @@
 mod import;
 #[path = "mirror/numbers.rs"]
 mod numbers;
+#[path = "mirror/restore.rs"]
+mod restore;
 #[path = "mirror/safeguards.rs"]
 mod safeguards;
 

@@ -47,7 +47,7 @@ enum MirrorCommand {
     Consul(MirrorRun),
     /// Mirror the keys of etcd, until this command is stopped
     Etcd(MirrorRun),
-    /// Show whether the mirror runs, the age of the copies, the owner of each prefix, and held deletions
+    /// Show whether the mirror runs, the age of the copies, the owner of each prefix, and held changes
     Status,
     /// Move the ownership of a prefix to the other registry. Run it again to move it back
     Cutover {
@@ -60,7 +60,7 @@ enum MirrorCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Confirm the deletions that the mirror has held back
+    /// Confirm the changes that the mirror has held back
     Confirm {
         /// Id of the plan, as `spine mirror status` shows it
         plan: String,
@@ -291,7 +291,7 @@ struct MirrorReport {
     held: Vec<HeldPlan>,
 }
 
-/// Deletions that wait for a confirmation.
+/// Changes that wait for a confirmation.
 #[derive(Serialize)]
 pub(super) struct HeldPlan {
     plan: String,
@@ -315,7 +315,7 @@ impl HeldPlan {
         if *confirmed {
             format!("{summary}; confirmed, and waiting for the mirror")
         } else {
-            format!("{summary}; to delete them, run `spine mirror confirm {plan}`")
+            format!("{summary}; to confirm, run `spine mirror confirm {plan}`")
         }
     }
 }

@@ -22,8 +22,8 @@ use tokio::time::sleep;
 use crate::{
     Error, OldRegistry, Result, consul,
     keys::{
-        KeyStore, check_prefix,
-        copier::{FORCE_HINT, LATE_WRITES, REFUSED},
+        KeyStore, SpineKeyStore, check_prefix,
+        copier::{FORCE_HINT, LATE_WRITES, REFUSED, restore},
         plan::{KnownKeys, Verdict},
         quoted,
     },
@@ -277,8 +277,8 @@ async fn check_nothing_is_missing(
     old: Option<&OldRegistry>,
 ) -> Result<()> {
     let mut obstacles = unfinished_work(status);
+    let record = spine::record(status);
     if let Some(old) = old {
-        let record = spine::record(status);
         let mut comparison = Comparison::default();
         old.check(spine, &record.ownership.roots(), &record).await?;
         for root in record.ownership.roots() {
@@ -293,6 +293,9 @@ async fn check_nothing_is_missing(
         obstacles.extend((more > 0).then(|| format!("{more} more keys differ")));
     } else {
         obstacles.extend(reported_problems(status));
+        if restore::is_unnoticed(&record, &spine.cluster_id().await?) {
+            obstacles.push("no mirror has compared the keys since Spine was restored or recovered".into());
+        }
     }
     if obstacles.is_empty() {
         return Ok(());

@@ -24,7 +24,7 @@ use crate::{
     condition::{self, Condition},
     inspector::Inspector,
     keys::{
-        copier::{KeyCopier, Stores},
+        copier::{KeyCopier, Stores, restore},
         export::ExportDirectory,
         quoted,
     },
@@ -216,6 +216,9 @@ async fn copy(spine: &Spine, old: &OldRegistry, earlier_roots: &[Key]) -> Error 
 async fn current_record(spine: &Spine, old: &OldRegistry) -> Result<Record> {
     let record = spine.record().await?;
     let roots = record.ownership.roots();
+    for root in &roots {
+        restore::inherit(spine, &record, root).await?;
+    }
     for subject in record.safeguards.by_subject.keys() {
         let is_used = match subject {
             Subject::Cluster => true,

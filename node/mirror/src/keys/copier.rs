@@ -9,6 +9,7 @@
 mod cutover;
 #[cfg(test)]
 mod property;
+pub(crate) mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +23,7 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
+use self::restore::SpineCluster;
 use super::{
     Changes, Content, Entry, KeyStore, OldKeyStore, SpineKeyStore, Update, Write, counted,
     export::Exports,
@@ -91,12 +93,14 @@ impl<'a> KeyCopier<'a> {
     /// Creates a copier. `has_earlier_copies` is true if an earlier mirror has worked under this root.
     pub(crate) fn new(root: &'a Key, stores: Stores<'a>, record: &Record, has_earlier_copies: bool) -> Self {
         let subject = Subject::Keys(root.clone());
+        let mut guard = Guard::new(record.memory(&subject), has_earlier_copies);
+        guard.memory.spine = SpineCluster::remembered(record, root);
         Self {
             root,
             stores,
             ownership: Ownership::default(),
             known: KnownKeys::default(),
-            guard: Guard::new(record.memory(&subject), has_earlier_copies),
+            guard,
             slot: Slot::new(stores.spine, subject),
             has_read: false,
             is_complete: false,
@@ -129,7 +133,7 @@ impl<'a> KeyCopier<'a> {
         let mut checks = interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            if self.guard.plan().is_some() {
+            if self.guard.plan().is_some() || self.is_held_after_restore() {
                 condition.holding(self.notes());
             } else {
                 condition.synced(self.notes());
@@ -162,9 +166,12 @@ impl<'a> KeyCopier<'a> {
         Ok(Some(pass.positions))
     }
 
-    /// Carries out a confirmed plan. Returns true if a cutover waits.
+    /// Carries out a confirmed plan. Returns true if a cutover waits, or all keys must be compared again.
     async fn take_requests(&mut self) -> Result<bool> {
         let record = self.read_record().await?;
+        if !self.is_complete {
+            return Ok(true);
+        }
         if let Some(id) = record.confirmed(&self.slot.subject) {
             let released = self.guard.confirm(id);
             self.copy(released).await?;
@@ -174,7 +181,9 @@ impl<'a> KeyCopier<'a> {
 
     async fn read_record(&mut self) -> Result<Record> {
         let record = self.stores.spine.record().await?;
+        self.detect_restore().await?;
         self.ownership.clone_from(&record.ownership);
+        self.review_restore(&record);
         Ok(record)
     }
 
@@ -184,11 +193,16 @@ impl<'a> KeyCopier<'a> {
         cutover.filter(|cutover| cutover.prefix.starts_with(self.root))
     }
 
+    /// Prefixes under the root that Spine owns.
+    fn prefixes_of_spine(&self) -> impl Iterator<Item = &Key> {
+        let owned = self.ownership.owners.iter().filter(|(_, owner)| **owner == Side::Spine);
+        owned.map(|(prefix, _)| prefix).filter(|prefix| prefix.starts_with(self.root))
+    }
+
     /// Repeats the checks, and keeps the guard's revision within Spine's history.
     async fn check(&mut self) -> Result<()> {
         self.inspect(Age::Recent).await?;
-        let mut owners = self.ownership.owners.iter();
-        if owners.any(|(prefix, owner)| *owner == Side::Spine && prefix.starts_with(self.root)) {
+        if self.prefixes_of_spine().next().is_some() {
             let revision = self.stores.spine.revision(self.root).await?;
             if revision > self.guard.memory.revision + REVISION_LAG {
                 self.guard.memory.revision = revision;
@@ -219,6 +233,10 @@ impl<'a> KeyCopier<'a> {
     }
 
     async fn save(&mut self) -> Result<()> {
+        // A root has room for one plan, so held deletions are shown after this one.
+        if let Some((id, summary)) = self.restore_plan() {
+            return self.slot.save(&self.guard.memory, Some(&id), summary).await;
+        }
         let plan = self.guard.plan().map(|plan| plan.id.as_str());
         self.slot.save(&self.guard.memory, plan, self.guard.summary()).await
     }
@@ -227,6 +245,7 @@ impl<'a> KeyCopier<'a> {
     async fn catch_up(&mut self, prefix: &Key) -> Result<Pass> {
         let is_complete = std::mem::take(&mut self.is_complete) || prefix == self.root;
         let listings = [self.stores.old.list(prefix).await?, self.stores.spine.list(prefix).await?];
+        self.detect_restore().await?;
         self.inspect(Age::Fresh).await?;
         let mut positions = Pair::default();
         for (side, listing) in SIDES.into_iter().zip(listings) {
@@ -338,6 +357,7 @@ impl<'a> KeyCopier<'a> {
                     }
                     self.locked.insert(key);
                 }
+                Verdict::Outdated(Side::Old, _) if self.is_held_after_restore() => {}
                 Verdict::Outdated(side, None) => deletions.push((side, key)),
                 Verdict::Outdated(side, Some(content)) => match self.store(side).objection(&key, &content) {
                     Some(reason) => self.unfit.extend([(key, reason)]),
@@ -380,6 +400,9 @@ impl<'a> KeyCopier<'a> {
                 self.known.set(side.other(), key.clone(), entry);
                 present.insert(key.clone());
             }
+        }
+        if !present.is_empty() {
+            self.detect_restore().await?;
         }
         Ok(present)
     }

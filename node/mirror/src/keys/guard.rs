@@ -16,7 +16,7 @@ use spine_core::{
     mirror::{Ownership, Side},
 };
 
-use super::{counted, plan::KnownKeys, quoted};
+use super::{copier::restore::SpineCluster, counted, plan::KnownKeys, quoted};
 use crate::{pair, record::short_id};
 
 /// Deletions count for this many whole minutes after the one in which they happen.
@@ -60,6 +60,7 @@ pub(crate) struct Memory {
     pub(crate) revision: u64,
     /// [Epoch](crate::identity::KnownCluster::epoch) to which all this belongs.
     epoch: Option<u64>,
+    pub(super) spine: SpineCluster,
 }
 
 /// Reason why a deletion is held, with the side that has the key.

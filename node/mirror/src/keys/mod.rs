@@ -73,6 +73,9 @@ pub(crate) trait OldKeyStore: KeyStore {
 /// Keys of Spine, with their history and the mirror's record.
 #[async_trait]
 pub(crate) trait SpineKeyStore: KeyStore + RecordStore {
+    /// Reads the id of the cluster.
+    async fn cluster_id(&self) -> Result<String>;
+
     /// Reads the present revision, with the right to read a prefix.
     async fn revision(&self, prefix: &Key) -> Result<u64>;
 

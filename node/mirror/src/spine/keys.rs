@@ -84,6 +84,10 @@ impl KeyStore for Spine {
 
 #[async_trait]
 impl SpineKeyStore for Spine {
+    async fn cluster_id(&self) -> Result<String> {
+        Ok(self.client.members.server_status().await?.cluster_id)
+    }
+
     async fn revision(&self, prefix: &Key) -> Result<u64> {
         Ok(self.first_page(KeyRange::Key(probe(prefix))).await?.revision)
     }

@@ -6,7 +6,7 @@ use crate::mirror::{HeldPlan, age_of_copies};
 /// Age of the copies that causes a warning. The mirror reports every 5 s.
 const AGE_WARN_MS: u64 = 30_000;
 
-/// Checks the age of the copies, and names held deletions. There is no finding if no registry is mirrored.
+/// Checks the age of the copies, and names held changes. There is no finding if no registry is mirrored.
 pub(super) fn copies(facts: &ClusterFacts) -> Vec<Finding> {
     let mirror = match &facts.mirror {
         Ok(Some(mirror)) => mirror,
@@ -25,7 +25,7 @@ pub(super) fn copies(facts: &ClusterFacts) -> Vec<Finding> {
     } else {
         Finding::ok("mirror", age)
     }];
-    let check = "check that these deletions are wanted; `spine mirror compare` lists them";
+    let check = "check that these changes are wanted; `spine mirror compare` lists them";
     findings
         .extend(HeldPlan::all(mirror).iter().map(|held| warn(&format!("held: {}", held.describe()), check)));
     findings.extend(

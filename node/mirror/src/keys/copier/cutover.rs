@@ -52,6 +52,7 @@ impl KeyCopier<'_> {
     async fn prepare_cutover(&mut self, cutover: &Cutover, notes: &mut Vec<String>) -> Result<()> {
         let Cutover { prefix, to } = cutover;
         self.stores.old.check_prefix(prefix)?;
+        self.check_restore_is_decided()?;
         let has_rule = self.set_access_rules(prefix).await?;
         notes.push(match to {
             Side::Old => "Spine refuses writes".to_owned(),
@@ -141,8 +142,9 @@ impl KeyCopier<'_> {
         self.inspect(Age::Recent).await?;
         let mut has_rule = false;
         for within in self.ownership.owners.keys() {
-            if within.starts_with(prefix) {
-                let is_allowed = self.ownership.is_writable(Side::Old, within);
+            let is_allowed = self.ownership.is_writable(Side::Old, within);
+            // A restored record may not know that a prefix was given back, and must not lock its writers out.
+            if within.starts_with(prefix) && (is_allowed || !self.is_held_after_restore()) {
                 has_rule |= self.stores.old.allow_writes(within, is_allowed).await? && within == prefix;
             }
         }

@@ -7,7 +7,8 @@
 //! - No copy was deleted because of a wrong answer that can be recognized.
 //! - The old registry's keys weren't changed without an export, and those of another cluster not at all.
 //! - Until the first wrong answer or forced cutover, the last value that a client has written at a key's
-//!   owner is on one of the sides.
+//!   owner is on one of the sides. A restore of Spine loses only what the old registry lacks, until an
+//!   operator confirms more.
 //!
 //! In the end, right answers and confirmations make both sides equal.
 
@@ -50,6 +51,8 @@ enum Step {
     },
     ReleaseLocks,
     Backup,
+    BackupSpine,
+    RestoreSpine,
     Answer(Fault),
     /// The mirror's request with this number, from now, fails.
     FailAfter(u8),
@@ -102,6 +105,8 @@ struct World {
     /// Revisions at which each key of Spine was created and deleted.
     history: BTreeMap<Key, Vec<u64>>,
     backup: (Keys, u64),
+    backup_of_spine: Option<(Keys, Record)>,
+    restores_of_spine: u32,
     other_cluster: Keys,
     record: Record,
     /// False below feature level 8.
@@ -200,6 +205,19 @@ impl World {
             ownership.cutover = Some(Cutover { prefix, to: owner.other() });
             self.record.safeguards.is_cutover_forced = is_forced && self.keeps_safeguards;
         }
+    }
+
+    fn restore_spine(&mut self) {
+        let Some((keys, record)) = self.backup_of_spine.clone() else { return };
+        self.restores_of_spine += 1;
+        self.positions.spine += 1;
+        self.history = keys.keys().map(|key| (key.clone(), vec![self.positions.spine])).collect();
+        self.keys.spine = keys;
+        self.record = record;
+        self.has_export = false;
+        self.protected.retain(|key| self.keys.old.contains_key(key));
+        let survivors = self.protected.iter().map(|key| (key.clone(), self.value(Side::Old, key).unwrap()));
+        self.newest = survivors.collect();
     }
 
     fn answer(&self, side: Side) -> Keys {
@@ -321,6 +339,12 @@ impl OldKeyStore for Registry<'_> {
 
 #[async_trait]
 impl SpineKeyStore for Registry<'_> {
+    async fn cluster_id(&self) -> Result<String> {
+        let mut world = self.1.lock();
+        world.request()?;
+        Ok(world.restores_of_spine.to_string())
+    }
+
     async fn revision(&self, _: &Key) -> Result<u64> {
         Ok(self.1.lock().positions.spine)
     }
@@ -426,6 +450,14 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
             Step::Backup if world.fault != Fault::Older => {
                 world.backup = (world.keys.old.clone(), world.positions.old);
             }
+            Step::BackupSpine if world.keeps_safeguards => {
+                world.backup_of_spine = Some((world.keys.spine.clone(), world.record.clone()));
+            }
+            Step::RestoreSpine => {
+                world.restore_spine();
+                // A restore ends all watches.
+                is_following = false;
+            }
             Step::Answer(fault) => world.fault = fault,
             Step::FailAfter(requests) => world.fail_after = Some(requests),
             Step::Cutover { prefix, is_forced } => world.begin_cutover(prefix, is_forced),
@@ -436,13 +468,17 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
                     .by_subject
                     .get(&copier.slot.subject)
                     .and_then(|held| held.plan.clone());
+                if copier.restore_plan().is_some_and(|(id, _)| stored.as_deref() == Some(&id)) {
+                    world.newest.clear();
+                    world.record.safeguards.confirmed.insert(copier.slot.subject.clone());
+                }
                 if let Some(plan) = copier.guard.plan().filter(|plan| stored.as_deref() == Some(&plan.id)) {
                     world.protected.retain(|key| !plan.keys.contains(key));
                     world.record.safeguards.confirmed.insert(copier.slot.subject.clone());
                 }
             }
             Step::Wait => world.now += 11 * 60_000,
-            Step::Copy | Step::Restart | Step::Backup => {}
+            Step::Copy | Step::Restart | Step::Backup | Step::BackupSpine => {}
         }
         drop(world);
         if matches!(step, Step::Copy | Step::Cutover { .. } | Step::Confirm) {
@@ -484,6 +520,8 @@ fn step() -> impl Strategy<Value = Step> {
         8 => Just(Step::Copy),
         4 => (prefix(), sometimes).prop_map(|(prefix, is_forced)| Step::Cutover { prefix, is_forced }),
         3 => Just(Step::Restart),
+        2 => Just(Step::BackupSpine),
+        1 => Just(Step::RestoreSpine),
         4 => prop::sample::select(vec![Step::ReleaseLocks, Step::Backup, Step::Confirm, Step::Wait]),
     ]
 }
@@ -506,7 +544,7 @@ fn check_history(steps: Vec<Step>, keeps_safeguards: bool) {
     world.keeps_safeguards = true;
     world.release_locks();
     drop(world);
-    play(&shared, &[vec![Step::Copy; 3], vec![Step::Confirm; 3]].concat(), false);
+    play(&shared, &[vec![Step::Copy; 4], vec![Step::Confirm; 4]].concat(), false);
     let Pair { mut old, mut spine } = shared.into_inner().keys;
     for keys in [&mut old, &mut spine] {
         keys.retain(|key, _| !String::from_utf8_lossy(key).contains("only in"));

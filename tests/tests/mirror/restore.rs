@@ -1,0 +1,82 @@
+//! The mirror after Spine was restored from a backup that was saved during the migration.
+
+use std::{fs, path::Path};
+
+use spine_tests::{
+    mirror::{Operator, PATIENCE},
+    server::{REFUSED, Server},
+};
+
+use super::{await_key, two_registries};
+
+const HELD: &str = "the old registry may have newer keys under \"app/\"";
+
+/// Saves a backup in which Spine owns `app/`.
+fn cut_over_and_save(place: &Path, operator: &Operator) {
+    operator.awaits("mirror status", "up to date");
+    operator.sees("mirror cutover app/", 0, "Spine owns");
+    operator.sees(&format!("snapshot save {}/backup", place.display()), 0, "");
+}
+
+fn restore(place: &Path, operator: &Operator, server: &mut Server) {
+    server.stop();
+    operator.sees(&format!("snapshot restore {0}/backup --data-dir {0}/restored", place.display()), 0, "");
+    server.set_data_dir(&place.join("restored"));
+    server.start(&["serve"]);
+    server.await_ready();
+}
+
+#[test]
+fn a_prefix_that_was_given_back_after_the_backup_keeps_its_writes() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, mut new, operator) = two_registries(place.path());
+    assert!(old.put("app/a", "1"));
+    let _mirror = operator.start_mirror(&place.path().join("mirror"), "");
+    cut_over_and_save(place.path(), &operator);
+    operator.sees("mirror cutover app/", 0, "the old registry owns");
+    assert!(old.put("app/a", "2") && old.put("app/b", "2"));
+    await_key(&new, "app/b", Some("2"));
+
+    restore(place.path(), &operator, &mut new);
+    await_key(&new, "app/a", Some("1"));
+    assert!(old.put("other", "1"));
+    await_key(&new, "other", Some("1"));
+    operator.sees("mirror cutover app/", REFUSED, "restored");
+    operator.held_plan(HELD);
+    assert_eq!([old.get("app/a"), old.get("app/b")], [Some("2".into()), Some("2".into())]);
+
+    operator.sees("mirror cutover app/ --to old --force", 0, "the old registry owns");
+    await_key(&new, "app/a", Some("2"));
+    await_key(&new, "app/b", Some("2"));
+    operator.sees("mirror cutover app/", 0, "Spine owns");
+}
+
+#[test]
+fn newer_copies_are_overwritten_only_after_a_confirmation_and_an_export() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, mut new, operator) = two_registries(place.path());
+    let start = |options| operator.start_mirror(&place.path().join("mirror"), options);
+    assert!(old.put("app/a", "1"));
+    let mut mirror = start("--prefix app/");
+    cut_over_and_save(place.path(), &operator);
+    assert!(new.put("app/a", "2"));
+    await_key(&old, "app/a", Some("2"));
+    assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
+
+    restore(place.path(), &operator, &mut new);
+    operator.awaits("mirror end", "no mirror has compared the keys since Spine was restored");
+    // A shorter prefix has no memory of its own yet.
+    let mut mirror = start("--prefix ap");
+    let plan = operator.held_plan(HELD);
+    assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
+    operator.sees("mirror end", REFUSED, &plan);
+    assert!(old.put("apple", "1"));
+    let _mirror = start("");
+    await_key(&new, "apple", Some("1"));
+    assert_eq!(old.get("app/a").unwrap(), "2");
+
+    operator.sees(&format!("mirror confirm {plan}"), 0, HELD);
+    await_key(&old, "app/a", Some("1"));
+    let export = fs::read(place.path().join("spine-mirror-ap-export-1.json")).unwrap();
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&export).unwrap()[0]["value"], "Mg==");
+}
