@@ -293,8 +293,8 @@ async fn check_nothing_is_missing(
         obstacles.extend((more > 0).then(|| format!("{more} more keys differ")));
     } else {
         obstacles.extend(reported_problems(status));
-        if restore::is_unnoticed(&record, &spine.cluster_id().await?) {
-            obstacles.push("no mirror has compared the keys since Spine was restored or recovered".into());
+        if restore::is_unsettled(&record, &spine.cluster_id().await?) {
+            obstacles.push("no mirror has caught up since Spine was restored or recovered".into());
         }
     }
     if obstacles.is_empty() {

@@ -5,6 +5,7 @@ use std::{fs, path::Path};
 use spine_tests::{
     mirror::{Operator, PATIENCE},
     server::{REFUSED, Server},
+    wait,
 };
 
 use super::{await_key, two_registries};
@@ -64,14 +65,14 @@ fn newer_copies_are_overwritten_only_after_a_confirmation_and_an_export() {
     assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
 
     restore(place.path(), &operator, &mut new);
-    operator.awaits("mirror end", "no mirror has compared the keys since Spine was restored");
+    operator.awaits("mirror end", "no mirror has caught up since Spine was restored");
     // A shorter prefix has no memory of its own yet.
     let mut mirror = start("--prefix ap");
     let plan = operator.held_plan(HELD);
     assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
     operator.sees("mirror end", REFUSED, &plan);
     assert!(old.put("apple", "1"));
-    let _mirror = start("");
+    let mut mirror = start("");
     await_key(&new, "apple", Some("1"));
     assert_eq!(old.get("app/a").unwrap(), "2");
 
@@ -79,4 +80,13 @@ fn newer_copies_are_overwritten_only_after_a_confirmation_and_an_export() {
     await_key(&old, "app/a", Some("1"));
     let export = fs::read(place.path().join("spine-mirror-ap-export-1.json")).unwrap();
     assert_eq!(serde_json::from_slice::<serde_json::Value>(&export).unwrap()[0]["value"], "Mg==");
+
+    // The old registry owns "ap" already, so only the prefix within it changes its owner.
+    operator.sees("mirror cutover ap --to old", 0, "change their owner too: 1, the first is \"app/\"");
+    wait::until_true("the mirror reports no problem", PATIENCE, || {
+        let (_, status) = operator.run("mirror status");
+        status.contains("up to date") && !status.contains("problem")
+    });
+    assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
+    operator.sees("mirror end", 0, "Spine owns all keys");
 }

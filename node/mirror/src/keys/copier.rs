@@ -163,6 +163,8 @@ impl<'a> KeyCopier<'a> {
             // Otherwise the watches would begin with all of these writes.
             pass = self.catch_up(self.root).await?;
         }
+        self.guard.memory.spine.note_caught_up();
+        self.save().await?;
         Ok(Some(pass.positions))
     }
 
@@ -287,7 +289,7 @@ impl<'a> KeyCopier<'a> {
 
     /// Records changes of one side, and reports the late writes among them.
     fn learn(&mut self, side: Side, changes: Changes) {
-        if side == Side::Old && self.has_read {
+        if side == Side::Old && self.has_read && !self.is_held_after_restore() {
             for key in self.known.late_writes(&self.ownership, &changes) {
                 tracing::warn!(
                     "late write: a client changed {} in the old registry, but Spine owns it",

@@ -34,6 +34,7 @@ impl KeyCopier<'_> {
         }
         let completes = prepared.is_ok() || is_forced;
         if completes {
+            notes.extend(self.inner_prefixes_note(cutover));
             if prepared.is_err() {
                 self.forget();
                 self.guard.memory.is_exported &= cutover.to == Side::Old;
@@ -114,6 +115,17 @@ impl KeyCopier<'_> {
             return Ok(());
         }
         Err(Error::Conflict(obstacles.join("; ")))
+    }
+
+    /// Note about the longer prefixes that a cutover takes along.
+    fn inner_prefixes_note(&self, Cutover { prefix, to }: &Cutover) -> Option<String> {
+        let owners = self.ownership.owners.iter().filter(|(_, owner)| *owner != to);
+        let mut inner = owners.filter(|(inner, _)| *inner != prefix && inner.starts_with(prefix));
+        let first = quoted(inner.next()?.0);
+        Some(format!(
+            "longer prefixes that change their owner too: {}, the first is {first}",
+            1 + inner.count()
+        ))
     }
 
     /// Warning for a prefix that goes back to the old registry, if the rule of a shorter one refuses its

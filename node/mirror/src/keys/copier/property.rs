@@ -552,6 +552,35 @@ fn check_history(steps: Vec<Step>, keeps_safeguards: bool) {
     assert_eq!(old, spine);
 }
 
+#[test]
+fn a_restore_is_unsettled_until_the_chosen_keys_are_copied() {
+    let cutover = |is_forced| Step::Cutover { prefix: 1, is_forced };
+    let rewrite = Step::Rewrite { prefix: 1, count: 1, is_locked: false };
+    let until_restore =
+        [Step::Copy, cutover(false), Step::BackupSpine, rewrite, Step::Copy, Step::RestoreSpine];
+    for decision in [Step::Confirm, cutover(true)] {
+        let mut settled = 0;
+        for requests in 0..40 {
+            let mut world = World { keeps_safeguards: true, ..World::default() };
+            world.record.ownership.owners.insert(Key::new(), Side::Old);
+            world.create(1, Kind::Plain, false);
+            let shared = Mutex::new(world);
+            play(&shared, &until_restore, true);
+            // The decision is only recorded. The mirror that copies by it stops after `requests`.
+            play(&shared, &[Step::Copy, Step::Copy, Step::FailAfter(0), decision.clone()], false);
+            if matches!(decision, Step::Cutover { .. }) {
+                play(&shared, &[Step::Copy], false);
+            }
+            play(&shared, &[Step::FailAfter(requests), Step::Copy], false);
+            let world = shared.into_inner();
+            let is_settled = !restore::is_unsettled(&world.record, "1");
+            assert!(!is_settled || world.keys.old == world.keys.spine, "{decision:?}, {requests} requests");
+            settled += usize::from(is_settled);
+        }
+        assert!(settled > 0, "{decision:?}");
+    }
+}
+
 proptest! {
     #[test]
     fn no_key_vanishes_from_both_sides_unless_a_client_has_deleted_it(

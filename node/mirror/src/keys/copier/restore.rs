@@ -25,6 +25,8 @@ pub(crate) struct SpineCluster {
     id: Option<String>,
     /// True from a change of the id until the operator has decided.
     is_held: bool,
+    /// True from a change of the id until the keys are copied as the operator has decided.
+    is_unsettled: bool,
 }
 
 impl SpineCluster {
@@ -37,6 +39,7 @@ impl SpineCluster {
         let mut cluster = Self::default();
         for memory in within.filter_map(|subject| record.memory::<Memory>(subject)) {
             cluster.is_held |= memory.spine.is_held;
+            cluster.is_unsettled |= memory.spine.is_unsettled;
             if let Some(id) = &memory.spine.id {
                 cluster.meet(id);
             }
@@ -48,7 +51,13 @@ impl SpineCluster {
     fn meet(&mut self, id: &str) -> bool {
         let is_new = self.id.replace(id.to_owned()).is_some_and(|before| before != id);
         self.is_held |= is_new;
+        self.is_unsettled |= is_new;
         is_new
+    }
+
+    /// Records that all keys of the root were compared, and copied unless that is held.
+    pub(super) fn note_caught_up(&mut self) {
+        self.is_unsettled &= self.is_held;
     }
 }
 
@@ -64,9 +73,12 @@ pub(crate) async fn inherit(store: &dyn RecordStore, record: &Record, root: &Key
     Slot::new(store, subject).save(&memory, None, String::new()).await
 }
 
-/// True if the keys of a root were last compared before the restore that made this cluster.
-pub(crate) fn is_unnoticed(record: &Record, cluster_id: &str) -> bool {
-    record.ownership.roots().iter().any(|root| SpineCluster::remembered(record, root).meet(cluster_id))
+/// True if a restore has made this cluster, and no mirror has copied the keys of all roots since.
+pub(crate) fn is_unsettled(record: &Record, cluster_id: &str) -> bool {
+    record.ownership.roots().iter().any(|root| {
+        let mut cluster = SpineCluster::remembered(record, root);
+        cluster.meet(cluster_id) || cluster.is_unsettled
+    })
 }
 
 impl KeyCopier<'_> {
@@ -124,7 +136,10 @@ impl KeyCopier<'_> {
             return Ok(());
         }
         Err(Error::Conflict(match self.restore_plan() {
-            Some((id, summary)) => format!("decide about the plan {id} first: {summary}"),
+            Some((id, _)) => format!(
+                "no keys were compared, because Spine was restored and the plan {id} is held (see \
+                 `spine mirror status`)"
+            ),
             None => {
                 "the cutover may be from before Spine was restored: repeat it if you still want it".into()
             }
