@@ -581,6 +581,16 @@ fn a_restore_is_unsettled_until_the_chosen_keys_are_copied() {
     }
 }
 
+#[test]
+fn restored_keys_that_the_old_registry_has_lost_are_not_deleted() {
+    use Step::{Answer, BackupSpine, Copy, RestoreSpine};
+    let forced = Step::Cutover { prefix: 0, is_forced: true };
+    check_history(
+        vec![BackupSpine, Answer(Fault::Older), forced, Copy, Copy, RestoreSpine, Copy, Copy],
+        true,
+    );
+}
+
 proptest! {
     #[test]
     fn no_key_vanishes_from_both_sides_unless_a_client_has_deleted_it(

@@ -90,6 +90,8 @@ impl KeyCopier<'_> {
     pub(super) async fn detect_restore(&mut self) -> Result<()> {
         let id = self.stores.spine.cluster_id().await?;
         if self.guard.memory.spine.meet(&id) {
+            // The backup may have keys that the old registry has lost since, without a client's request.
+            self.guard.memory.is_wary = true;
             self.forget();
             return Err(Error::Conflict(
                 "Spine was restored or recovered, so all keys are read again".into(),
