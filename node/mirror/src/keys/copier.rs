@@ -331,7 +331,7 @@ impl<'a> KeyCopier<'a> {
             self.guard.memory.revision = self.stores.spine.revision(self.root).await?;
         }
         // The count is durable before the deletions are sent, so no crash resets it.
-        self.guard.review(self.expects_unproven());
+        self.guard.review(self.expects_unproven(), now);
         self.save().await?;
         for side in SIDES {
             self.write(side, &writes[side]).await?;

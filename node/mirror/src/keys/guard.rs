@@ -75,6 +75,7 @@ enum Hold {
 pub(crate) struct Plan {
     pub(crate) id: String,
     pub(crate) keys: BTreeSet<Key>,
+    has_shrunk: bool,
 }
 
 impl Guard {
@@ -179,12 +180,12 @@ impl Guard {
     /// Updates the plan, and ends a hold that has no keys left. All keys of the root must have been compared.
     ///
     /// `expects_unproven` is true if Spine may get keys that the old registry owns and lacks.
-    pub(crate) fn review(&mut self, expects_unproven: bool) {
+    pub(crate) fn review(&mut self, expects_unproven: bool, now: u64) {
         self.memory.is_holding = self.held.values().any(|hold| matches!(hold, Hold::TooMany(_)));
         self.memory.is_wary &=
             expects_unproven || self.held.values().any(|hold| *hold == Hold::Unproven(Side::Spine));
         let planned = self.plan.as_mut().map_or(0, |plan| {
-            plan.keys.retain(|key| self.held.contains_key(key));
+            plan.shrink_to(&self.held, now);
             plan.keys.len()
         });
         // A few later deletions stay outside of the plan. Otherwise its id could change faster than anybody
@@ -192,11 +193,7 @@ impl Guard {
         if self.held.is_empty() {
             self.plan = None;
         } else if (self.held.len() - planned) * SHARE > planned {
-            let sides = self.held.values().map(|hold| pair::name(hold.side()).as_bytes());
-            self.plan = Some(Plan {
-                id: short_id(self.held.keys().map(|key| &key[..]).chain(sides)),
-                keys: self.held.keys().cloned().collect(),
-            });
+            self.plan = Some(Plan::new(&self.held));
         }
     }
 
@@ -255,6 +252,29 @@ impl Guard {
     }
 }
 
+impl Plan {
+    /// The same deletions get the same id, so a restarted mirror can carry out their confirmation.
+    fn new(held: &BTreeMap<Key, Hold>) -> Self {
+        let sides = held.values().map(|hold| pair::name(hold.side()).as_bytes());
+        let id = short_id(held.keys().map(|key| &key[..]).chain(sides));
+        Self { id, keys: held.keys().cloned().collect(), has_shrunk: false }
+    }
+
+    /// Drops the keys that are no longer held.
+    ///
+    /// A restarted mirror may hold them again, and must not delete them on a confirmation of the smaller
+    /// plan. So the plan gets an id that no later mirror computes. It keeps that id as it shrinks further, or
+    /// nobody could confirm a plan whose keys return one by one.
+    fn shrink_to(&mut self, held: &BTreeMap<Key, Hold>, now: u64) {
+        let before = self.keys.len();
+        self.keys.retain(|key| held.contains_key(key));
+        if self.keys.len() < before && !self.has_shrunk {
+            self.id = short_id([self.id.as_bytes(), &now.to_le_bytes()]);
+            self.has_shrunk = true;
+        }
+    }
+}
+
 impl Hold {
     const fn side(self) -> Side {
         match self {
@@ -310,8 +330,14 @@ mod tests {
                 self.0.settle(key);
                 self.1.set(*side, key.clone(), None);
             }
-            self.0.review(false);
+            self.0.review(false, minute * 60_000);
             allowed.len()
+        }
+
+        /// The owner has the key again.
+        fn bring_back(&mut self, number: usize, minute: u64) {
+            self.0.settle(&key(number));
+            self.0.review(false, minute * 60_000);
         }
 
         fn restart(&mut self) {
@@ -384,6 +410,30 @@ mod tests {
     }
 
     #[test]
+    fn a_plan_can_be_confirmed_while_its_keys_return() {
+        let mut copies = Copies::new(100);
+        copies.delete(0..30, 0);
+        copies.bring_back(0, 1);
+        let plan = copies.plan();
+        copies.bring_back(1, 2);
+        assert_eq!(copies.0.confirm(&plan), (2..30).map(key).collect());
+    }
+
+    #[test]
+    fn the_id_of_a_plan_that_has_shrunk_releases_nothing_after_a_restart() {
+        let mut copies = Copies::new(100);
+        copies.delete(0..30, 0);
+        copies.bring_back(0, 1);
+        copies.bring_back(1, 1);
+        let plan = copies.plan();
+        copies.restart();
+        copies.delete(0..30, 2);
+        assert!(copies.0.confirm(&plan).is_empty());
+        copies.bring_back(0, 2);
+        assert!(copies.0.confirm(&plan).is_empty());
+    }
+
+    #[test]
     fn after_a_break_deletions_that_nobody_saw_are_held_until_none_is_left() {
         let mut copies = Copies::new(100);
         assert_eq!([1, 1, 2].map(|epoch| copies.0.enter(epoch)), [false, false, true]);
@@ -397,8 +447,7 @@ mod tests {
         );
         assert_eq!(copies.delete(1..2, 0), 0);
 
-        copies.0.settle(&key(1));
-        copies.0.review(false);
+        copies.bring_back(1, 0);
         assert_eq!(copies.delete(2..3, 0), 1);
     }
 

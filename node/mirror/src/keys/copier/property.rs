@@ -582,6 +582,22 @@ fn a_restore_is_unsettled_until_the_chosen_keys_are_copied() {
 }
 
 #[test]
+fn the_plan_after_a_restore_gets_a_new_id_when_an_inner_prefix_is_given_back() {
+    use Step::{BackupSpine, Copy, Cutover, RestoreSpine};
+    let mut world = World { keeps_safeguards: true, ..World::default() };
+    world.record.ownership.owners.insert(Key::new(), Side::Spine);
+    let shared = Mutex::new(world);
+    let plan_after = |steps: &[Step]| {
+        play(&shared, steps, false);
+        shared.lock().record.safeguards.by_subject.values().find_map(|held| held.plan.clone()).unwrap()
+    };
+    let whole = plan_after(&[Copy, BackupSpine, RestoreSpine, Copy, Copy]);
+    let rest = plan_after(&[Cutover { prefix: 1, is_forced: true }, Copy, Copy]);
+    assert_eq!(shared.lock().record.ownership.owner(b"a/"), Some(Side::Old));
+    assert_ne!(rest, whole);
+}
+
+#[test]
 fn restored_keys_that_the_old_registry_has_lost_are_not_deleted() {
     use Step::{Answer, BackupSpine, Copy, RestoreSpine};
     let forced = Step::Cutover { prefix: 0, is_forced: true };
@@ -589,6 +605,24 @@ fn restored_keys_that_the_old_registry_has_lost_are_not_deleted() {
         vec![BackupSpine, Answer(Fault::Older), forced, Copy, Copy, RestoreSpine, Copy, Copy],
         true,
     );
+}
+
+#[test]
+fn a_confirmation_does_not_delete_keys_that_were_hidden_from_its_plan() {
+    let create = |prefix, kind, is_late| Step::Create { prefix, count: 1, kind, is_late };
+    let steps = vec![
+        create(0, Kind::Unfit, false),
+        Step::Cutover { prefix: 0, is_forced: true },
+        create(1, Kind::Plain, true),
+        Step::Copy,
+        Step::Answer(Fault::Filtered { side: Side::Old, prefix: 1, is_in_rules: false }),
+        Step::Copy,
+        Step::Copy,
+        create(0, Kind::Plain, false),
+        // The round after it fails, so the confirmation waits for the next mirror, which sees all keys.
+        Step::Confirm,
+    ];
+    check_history(steps, true);
 }
 
 proptest! {

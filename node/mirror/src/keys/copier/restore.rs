@@ -14,6 +14,7 @@ use crate::{
         guard::{Guard, Memory},
         quoted,
     },
+    pair,
     record::{Record, RecordStore, Slot, short_id},
 };
 
@@ -128,8 +129,11 @@ impl KeyCopier<'_> {
              `spine mirror cutover PREFIX --to old --force` overwrites Spine's keys with them. A confirmation \
              overwrites the old registry's keys instead"
         );
-        let prefixes = self.prefixes_of_spine().map(|prefix| &prefix[..]);
-        Some((short_id(prefixes.chain([cluster.as_bytes()])), summary))
+        // A prefix of the old registry within one of Spine's makes the plan smaller, so it counts too.
+        let is_covered = |inner: &Key| self.prefixes_of_spine().any(|outer| inner.starts_with(outer));
+        let owners = self.ownership.owners.iter().filter(|(prefix, _)| is_covered(prefix));
+        let names = owners.flat_map(|(prefix, owner)| [&prefix[..], pair::name(*owner).as_bytes()]);
+        Some((short_id(names.chain([cluster.as_bytes()])), summary))
     }
 
     /// Refuses a cutover during the hold, because the two sides can't be made equal.
