@@ -119,6 +119,11 @@ impl<'a> Inspector<'a> {
         Ok(findings.cluster.epoch)
     }
 
+    /// Makes the next check store its findings again if the record lacks them.
+    pub(crate) async fn compare_with(&self, record: &Record) {
+        self.findings.lock().await.slot.compare_with(record);
+    }
+
     async fn identify(&self, findings: &mut Findings<'_>) -> Result<()> {
         findings.of_identity = None;
         findings.of_keys = None;

@@ -46,11 +46,13 @@ pub(crate) struct Slot<'a> {
     pub(crate) subject: Subject,
     wanted: Safeguard,
     is_stored: bool,
+    /// True if a record had another safeguard. Clearing `is_stored` instead would advise an upgrade.
+    is_outdated: bool,
 }
 
 impl<'a> Slot<'a> {
     pub(crate) fn new(store: &'a dyn RecordStore, subject: Subject) -> Self {
-        Self { store, subject, wanted: Safeguard::default(), is_stored: false }
+        Self { store, subject, wanted: Safeguard::default(), is_stored: false, is_outdated: false }
     }
 
     /// Stores the safeguard, unless Spine has it already.
@@ -68,12 +70,18 @@ impl<'a> Slot<'a> {
         if let Some(plan) = plan.filter(|_| wanted.plan != self.wanted.plan) {
             tracing::warn!("held until `spine mirror confirm {plan}`: {}", wanted.summary);
         }
-        if !self.is_stored || wanted != self.wanted {
+        if std::mem::take(&mut self.is_outdated) || !self.is_stored || wanted != self.wanted {
             self.wanted = wanted;
             self.is_stored = false;
             self.is_stored = self.store.remember(&self.subject, &self.wanted).await?;
         }
         Ok(())
+    }
+
+    /// Makes the next save write again if the record has another safeguard. A restore of Spine brings back an
+    /// older one, and the mirror keeps running if its lease is in the backup.
+    pub(crate) fn compare_with(&mut self, record: &Record) {
+        self.is_outdated |= record.safeguards.by_subject.get(&self.subject) != Some(&self.wanted);
     }
 
     /// Note about a plan that Spine can't store, and so can't show.

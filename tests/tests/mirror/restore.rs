@@ -2,13 +2,14 @@
 
 use std::{fs, path::Path};
 
+use serde_json::json;
 use spine_tests::{
-    mirror::{Operator, PATIENCE},
+    mirror::{Operator, PATIENCE, put},
     server::{REFUSED, Server},
     wait,
 };
 
-use super::{await_key, two_registries};
+use super::{await_key, await_ports, two_registries};
 
 const HELD: &str = "the old registry may have newer keys under \"app/\"";
 
@@ -89,4 +90,25 @@ fn newer_copies_are_overwritten_only_after_a_confirmation_and_an_export() {
     });
     assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
     operator.sees("mirror end", 0, "Spine owns all keys");
+}
+
+#[test]
+fn copies_of_instances_that_were_held_after_the_backup_can_still_be_confirmed() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, mut new, operator) = two_registries(place.path());
+    for service in ["web", "db"] {
+        let body = json!({"Node": "host", "Address": "10.0.0.1", "Service": {"Service": service, "Port": 1}});
+        put(old.http, "/v1/catalog/register", &body.to_string());
+    }
+    let _mirror = operator.start_mirror(&place.path().join("mirror"), "--no-keys");
+    operator.awaits("mirror status", "up to date");
+    operator.sees(&format!("snapshot save {}/backup", place.path().display()), 0, "");
+    put(old.http, "/v1/catalog/deregister", r#"{"Node": "host"}"#);
+    let plan = operator.held_plan("deletion of 2 copies of instances in Spine");
+
+    // The mirror keeps its lock, unless this takes longer than its lease lasts.
+    restore(place.path(), &operator, &mut new);
+    operator.awaits("mirror status", &plan);
+    operator.sees(&format!("mirror confirm {plan}"), 0, "");
+    await_ports(&new, "web", &[]);
 }

@@ -184,6 +184,8 @@ impl<'a> KeyCopier<'a> {
     async fn read_record(&mut self) -> Result<Record> {
         let record = self.stores.spine.record().await?;
         self.detect_restore().await?;
+        // The copier's own memory has Spine's cluster id, so it is stored again after a restore anyway.
+        self.stores.inspector.compare_with(&record).await;
         self.ownership.clone_from(&record.ownership);
         self.review_restore(&record);
         Ok(record)

@@ -267,7 +267,7 @@ impl ServiceCopier {
         self.services.values().flat_map(move |census| &census.vanished[side])
     }
 
-    /// Checks the rights, and takes a confirmation.
+    /// Checks the rights and what Spine has stored, and takes a confirmation.
     async fn check(&mut self, catalogs: Catalogs<'_>, safety: &mut Safety<'_, '_>) -> Result<()> {
         let mut checked = catalogs.check_reads().await;
         if self.blindness.is_some() && checked.is_ok() {
@@ -278,9 +278,10 @@ impl ServiceCopier {
             self.sweep = catalogs.services().await?;
             self.has_swept = false;
         }
-        if safety.guard.plan().is_some()
-            && let Some(id) = safety.store.record().await?.confirmed(&Subject::Catalog)
-        {
+        let record = safety.store.record().await?;
+        safety.slot.compare_with(&record);
+        safety.inspector.compare_with(&record).await;
+        if let Some(id) = record.confirmed(&Subject::Catalog) {
             safety.guard.confirm(id);
         }
         Ok(())

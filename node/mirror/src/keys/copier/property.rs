@@ -608,6 +608,15 @@ fn restored_keys_that_the_old_registry_has_lost_are_not_deleted() {
 }
 
 #[test]
+fn a_mirror_that_outlives_a_restore_stores_the_position_of_the_old_registry_again() {
+    use Step::{Answer, BackupSpine, Copy, Restart, RestoreSpine};
+    let low_position = [Answer(Fault::Older), Copy, BackupSpine];
+    let restore = [Answer(Fault::None), Copy, RestoreSpine, Copy, Copy];
+    let next_mirror = [Restart, Answer(Fault::Older), Copy];
+    check_history([&low_position[..], &restore, &next_mirror].concat(), true);
+}
+
+#[test]
 fn a_confirmation_does_not_delete_keys_that_were_hidden_from_its_plan() {
     let create = |prefix, kind, is_late| Step::Create { prefix, count: 1, kind, is_late };
     let steps = vec![
