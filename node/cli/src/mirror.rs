@@ -134,9 +134,11 @@ impl Mirror {
             MirrorCommand::Consul(run) => run.run(OldKind::Consul, &connection, streams).await,
             MirrorCommand::Etcd(run) => run.run(OldKind::Etcd, &connection, streams).await,
             MirrorCommand::Status => {
-                let status = connection.client(streams).await?.admin.mirror().await?;
+                let client = connection.client(streams).await?;
+                let status = client.admin.mirror().await?;
                 let status = status.ok_or_else(|| Failure::NotFound("no registry is mirrored".into()))?;
-                print_report(streams, format, &MirrorReport::of(status))
+                let cluster_id = client.members.server_status().await?.cluster_id;
+                print_report(streams, format, &MirrorReport::of(status, &cluster_id))
             }
             MirrorCommand::Cutover { prefix, to, force } => {
                 cut_over(connection.lasting_client(streams).await?, prefix, to, force, streams).await
@@ -289,6 +291,8 @@ struct MirrorReport {
     /// Name of the cluster from which the copies are.
     old_cluster: Option<String>,
     held: Vec<HeldPlan>,
+    /// Warning after a restore of Spine.
+    restore: Option<String>,
 }
 
 /// Changes that wait for a confirmation.
@@ -321,7 +325,7 @@ impl HeldPlan {
 }
 
 impl MirrorReport {
-    fn of(status: v1::MirrorStatus) -> Self {
+    fn of(status: v1::MirrorStatus, cluster_id: &str) -> Self {
         let prefix = |row: &v1::PrefixOwner| String::from_utf8_lossy(&row.prefix).into_owned();
         let owners = status.owners.iter();
         let is_cluster = |row: &&v1::MirrorSafeguard| {
@@ -330,6 +334,7 @@ impl MirrorReport {
         Self {
             old_cluster: status.safeguards.iter().find(is_cluster).map(|row| row.summary.clone()),
             held: HeldPlan::all(&status),
+            restore: spine_mirror::restore_problem(&status, cluster_id),
             owners: owners.map(|row| (prefix(row), if row.spine { "spine" } else { "old" })).collect(),
             cutover: status.cutover.as_ref().map(prefix),
             origin: status.origin,
@@ -353,6 +358,7 @@ impl Report for MirrorReport {
         facts
             .extend(self.cutover.iter().map(|prefix| Fact::new("cutover under way", &format!("{prefix:?}"))));
         facts.extend(self.old_cluster.iter().map(|name| Fact::new("old cluster", name)));
+        facts.extend(self.restore.iter().map(|warning| Fact::new("restore", warning)));
         facts.extend(self.held.iter().map(|held| Fact::new("held", &held.describe())));
         // Nobody updates the report of a stopped mirror.
         let name = if self.running { "problem" } else { "problem before it stopped" };

@@ -55,6 +55,7 @@ pub use self::{
     http::TlsPem,
     operate::{
         Comparison, CutoverOutcome, Finding, compare, confirm, cut_over, end, force_cutover, force_end,
+        restore_problem,
     },
     run::{Settings, run},
 };

@@ -29,6 +29,7 @@ use crate::{
     },
     pair::{self, Pair, SIDES},
     record::RecordStore,
+    run::NO_LONGER_MIRRORED,
     run::POLL_INTERVAL,
     services::{Catalog, Catalogs, plan},
     spine::{self, Spine},
@@ -270,6 +271,14 @@ fn finish(client: Client, old: Option<OldRegistry>, force: bool) -> BoxFuture<'s
     ending.boxed()
 }
 
+/// Warning for the time from a restore of Spine until a mirror has copied the keys again. The status doesn't
+/// tell that by itself: at first, its lock and its report are those of the backup.
+#[must_use]
+pub fn restore_problem(status: &v1::MirrorStatus, cluster_id: &str) -> Option<String> {
+    restore::is_unsettled(&spine::record(status), cluster_id)
+        .then(|| "no mirror has caught up since Spine was restored or recovered".into())
+}
+
 /// Uses a comparison if the old registry is given, and otherwise the last report of the mirror.
 async fn check_nothing_is_missing(
     spine: &Spine,
@@ -291,11 +300,11 @@ async fn check_nothing_is_missing(
         obstacles.extend(examples.map(|Finding { name, state, .. }| format!("the key {name:?} is {state}")));
         let more = differences.len().saturating_sub(EXAMPLES);
         obstacles.extend((more > 0).then(|| format!("{more} more keys differ")));
+        // The comparison covers only the prefixes that the record has.
+        obstacles.extend(status.notes.iter().filter(|note| note.starts_with(NO_LONGER_MIRRORED)).cloned());
     } else {
         obstacles.extend(reported_problems(status));
-        if restore::is_unsettled(&record, &spine.cluster_id().await?) {
-            obstacles.push("no mirror has caught up since Spine was restored or recovered".into());
-        }
+        obstacles.extend(restore_problem(status, &spine.cluster_id().await?));
     }
     if obstacles.is_empty() {
         return Ok(());

@@ -41,6 +41,8 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Least interval between two reports that say the same.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Beginning of the note about prefixes that the record has lost.
+pub(crate) const NO_LONGER_MIRRORED: &str = "no longer mirrored";
 
 /// Settings of a mirror.
 #[derive(Clone, Debug, Default)]
@@ -106,7 +108,7 @@ async fn keep_running(
         let error = match take_lock(client, old, &mut start).await {
             Ok((held, spine, earlier_roots)) => tokio::select! {
                 _ = lease.insert(held).lost() => spine_client::Error::LeaseLost.into(),
-                error = copy(&spine, old, &earlier_roots) => error,
+                error = copy(&spine, old, settings, &earlier_roots) => error,
             },
             Err(NoLock::MigrationEnded) => {
                 tracing::warn!(
@@ -175,12 +177,13 @@ async fn check_lock_is_free(client: &Client, start: &mut Start) -> Result<Vec<Ke
 }
 
 /// Runs all copiers, until Spine refuses this mirror.
-async fn copy(spine: &Spine, old: &OldRegistry, earlier_roots: &[Key]) -> Error {
+async fn copy(spine: &Spine, old: &OldRegistry, settings: &Settings, earlier_roots: &[Key]) -> Error {
     let record = match current_record(spine, old).await {
         Ok(record) => record,
         Err(error) => return error,
     };
     let roots = record.ownership.roots();
+    let missing = missing_prefixes(settings, &record).inspect(|note| tracing::warn!("{note}"));
     let skipper = Skipper::start(&*old.keys, spine, &roots).await;
     let inspector = &Inspector::new(&*old.keys, spine, &record, old.accepted.as_deref());
     let stores =
@@ -204,11 +207,27 @@ async fn copy(spine: &Spine, old: &OldRegistry, earlier_roots: &[Key]) -> Error 
         conditions.push(&of_services);
     }
     tokio::select! {
-        error = keep_record(spine, &conditions, &requests) => error,
+        error = keep_record(spine, &conditions, missing, &requests) => error,
         never = skipper.run() => match never {},
         // Copiers never end, so there are none.
         _ = join_all(copiers) => Error::Usage("neither keys nor services are selected".into()),
     }
+}
+
+/// Note about the prefixes of this mirror that the record lacks. With `--overwrite` it doesn't add them a
+/// second time, because that would replace Spine's keys.
+fn missing_prefixes(settings: &Settings, record: &Record) -> Option<String> {
+    let missing =
+        settings.prefixes.iter().flatten().filter(|prefix| record.ownership.owner(prefix).is_none());
+    let names: Vec<_> = missing.map(|prefix| quoted(prefix)).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "{NO_LONGER_MIRRORED}: {}. Spine was restored, or another migration has begun. To keep Spine's \
+             keys there, restart the mirror without such a prefix. To replace them, export them and restart \
+             it once with --overwrite",
+            names.join(", ")
+        )
+    })
 }
 
 /// Reads the record, and removes the safeguards for which this mirror has no copier. Nobody would carry out
@@ -234,11 +253,17 @@ async fn current_record(spine: &Spine, old: &OldRegistry) -> Result<Record> {
 
 /// Reports the condition of the copiers, and wakes them while a cutover or a confirmation waits. Ends when a
 /// report is refused.
-async fn keep_record(spine: &Spine, conditions: &[&Condition], requests: &watch::Sender<()>) -> Error {
+async fn keep_record(
+    spine: &Spine,
+    conditions: &[&Condition],
+    lasting_note: Option<String>,
+    requests: &watch::Sender<()>,
+) -> Error {
     let mut reported = v1::MirrorReport::default();
     let mut due = Instant::now();
     loop {
-        let report = condition::report(conditions, Instant::now());
+        let mut report = condition::report(conditions, Instant::now());
+        report.notes = condition::bounded(lasting_note.iter().cloned().chain(report.notes).collect());
         // Spine counts the age of the copies from the report, so a repeated one needs a new word of each
         // copier.
         if report != reported || condition::are_updated_since(conditions, due) {

@@ -66,7 +66,9 @@ fn newer_copies_are_overwritten_only_after_a_confirmation_and_an_export() {
     assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
 
     restore(place.path(), &operator, &mut new);
-    operator.awaits("mirror end", "no mirror has caught up since Spine was restored");
+    for command in ["mirror status", "doctor", "mirror end"] {
+        operator.awaits(command, "no mirror has caught up since Spine was restored");
+    }
     // A shorter prefix has no memory of its own yet.
     let mut mirror = start("--prefix ap");
     let plan = operator.held_plan(HELD);
@@ -86,7 +88,7 @@ fn newer_copies_are_overwritten_only_after_a_confirmation_and_an_export() {
     operator.sees("mirror cutover ap --to old", 0, "change their owner too: 1, the first is \"app/\"");
     wait::until_true("the mirror reports no problem", PATIENCE, || {
         let (_, status) = operator.run("mirror status");
-        status.contains("up to date") && !status.contains("problem")
+        status.contains("up to date") && !status.contains("problem") && !status.contains("restore")
     });
     assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
     operator.sees("mirror end", 0, "Spine owns all keys");
@@ -111,4 +113,24 @@ fn copies_of_instances_that_were_held_after_the_backup_can_still_be_confirmed() 
     operator.awaits("mirror status", &plan);
     operator.sees(&format!("mirror confirm {plan}"), 0, "");
     await_ports(&new, "web", &[]);
+}
+
+#[test]
+fn a_prefix_that_the_backup_lacks_is_reported_and_not_overwritten_again() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, mut new, operator) = two_registries(place.path());
+    let start = |options| operator.start_mirror(&place.path().join("mirror"), options);
+    assert!(old.put("cfg/a", "old") && new.put("cfg/a", "spine"));
+    let mut mirror = start("--prefix app/");
+    operator.awaits("mirror status", "up to date");
+    assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
+    operator.sees(&format!("snapshot save {}/backup", place.path().display()), 0, "");
+    let mut mirror = start("--prefix app/ --prefix cfg/ --overwrite");
+    await_key(&new, "cfg/a", Some("old"));
+
+    restore(place.path(), &operator, &mut new);
+    operator.awaits("mirror status", "no longer mirrored: \"cfg/\"");
+    assert_eq!(new.get("cfg/a").unwrap(), "spine");
+    assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
+    operator.sees("mirror end OLD", REFUSED, "no longer mirrored");
 }

@@ -61,7 +61,11 @@ async fn gather_through(
     let servers = join_all(listed.members.into_iter().map(|member| cluster.server(member)));
     let identities = stale.identities();
     let ca = async { if has_quorum { identities.ca().await } else { Err(Error::NoLeader) } };
-    let (servers, mirror, ca) = tokio::join!(servers, stale.admin.mirror(), ca);
+    let (servers, mut mirror, ca) = tokio::join!(servers, stale.admin.mirror(), ca);
+    if let Ok(Some(status)) = &mut mirror {
+        let problem = spine_mirror::restore_problem(status, &cluster.cluster_id);
+        status.notes.extend(problem);
+    }
     Ok(ClusterFacts {
         servers,
         has_quorum,
