@@ -29,8 +29,7 @@ use crate::{
     },
     pair::{self, Pair, SIDES},
     record::RecordStore,
-    run::NO_LONGER_MIRRORED,
-    run::POLL_INTERVAL,
+    run::{NO_LONGER_MIRRORED, POLL_INTERVAL},
     services::{Catalog, Catalogs, plan},
     spine::{self, Spine},
 };
@@ -304,8 +303,9 @@ async fn check_nothing_is_missing(
         obstacles.extend(status.notes.iter().filter(|note| note.starts_with(NO_LONGER_MIRRORED)).cloned());
     } else {
         obstacles.extend(reported_problems(status));
-        obstacles.extend(restore_problem(status, &spine.cluster_id().await?));
     }
+    // Equal keys don't settle a restore: the backup may lack a prefix, which only a mirror can report.
+    obstacles.extend(restore_problem(status, &spine.cluster_id().await?));
     if obstacles.is_empty() {
         return Ok(());
     }

@@ -69,6 +69,7 @@ fn newer_copies_are_overwritten_only_after_a_confirmation_and_an_export() {
     for command in ["mirror status", "doctor", "mirror end"] {
         operator.awaits(command, "no mirror has caught up since Spine was restored");
     }
+    operator.sees("mirror end OLD", REFUSED, "no mirror has caught up since Spine was restored");
     // A shorter prefix has no memory of its own yet.
     let mut mirror = start("--prefix ap");
     let plan = operator.held_plan(HELD);
