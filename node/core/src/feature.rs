@@ -145,11 +145,14 @@ pub enum Feature {
     RootUserClosesBootstrap,
     /// The change log keeps fewer events and bytes.
     ShortChangeLog,
+
+    /// A program's registration restarts the time after which its critical instance is removed.
+    RegistrationsRestartRemoval,
 }
 
 impl Feature {
     /// Any feature of the highest level.
-    pub(crate) const NEWEST: Self = Self::MirrorKeepsSafeguards;
+    pub(crate) const NEWEST: Self = Self::RegistrationsRestartRemoval;
 
     /// First feature level that has this feature. It never changes after a release.
     pub const fn level(self) -> u32 {
@@ -217,6 +220,8 @@ impl Feature {
             | Self::SnapshotsInArchives
             | Self::RootUserClosesBootstrap
             | Self::MirrorKeepsSafeguards => 8,
+            // Release 0.6.0.
+            Self::RegistrationsRestartRemoval => 9,
         }
     }
 }

@@ -16,7 +16,7 @@ pub struct IdentityKey(KeyPair);
 
 impl IdentityKey {
     pub(crate) fn generate() -> Result<Self, Error> {
-        Ok(Self(KeyPair::generate()?))
+        Ok(Self(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?))
     }
 
     pub(crate) fn from_pem(text: &str) -> Option<Self> {

@@ -98,7 +98,7 @@ mod tests {
     fn valid_until(not_after: OffsetDateTime) -> CertificateDer<'static> {
         let mut params = CertificateParams::default();
         params.not_after = not_after;
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().into()
+        params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap().into()
     }
 
     #[test]

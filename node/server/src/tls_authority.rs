@@ -36,7 +36,7 @@ impl Authority {
     /// # Errors
     /// The key can't be created.
     pub fn create(now: WallTime) -> Result<Self, Error> {
-        Ok(Self::with_key(KeyPair::generate()?, now))
+        Ok(Self::with_key(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?, now))
     }
 
     /// Reads an authority from its private key in PEM form.
@@ -100,7 +100,7 @@ impl Authority {
         params.not_after = self.now + Duration::days(days.into());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Ok(IssuedCertificate {
             certificate: params.signed_by(&key, &self.issuer)?.pem(),
             key: key.serialize_pem(),

@@ -46,7 +46,7 @@ impl Signer {
         ttl: Ttl,
         term: LeafTerm,
     ) -> Result<Leaf, rcgen::Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(&uri, &key, now)?;
         params.not_after = moment(WallTime(now.0.saturating_add(ttl.0)));
         params.is_ca = IsCa::ExplicitNoCa;
@@ -72,7 +72,7 @@ impl Signer {
         seal: impl FnOnce(&str, &[u8]) -> Option<Vec<u8>>,
     ) -> Result<RootRotation, rcgen::Error> {
         let trust_domain = &self.root.trust_domain;
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut link = RotatedRoot::default();
         // Verifiers find an issuer by its name, so each root has another one.
         link.name = format!("{} {:016x}", first_name(trust_domain), serial(&key)).into();
@@ -97,7 +97,7 @@ pub fn first_root(
 ) -> Result<CaRoot, rcgen::Error> {
     // Consul's form, which the tests of its clients expect. SPIFFE accepts any name.
     let trust_domain = format!("{cluster_id}.consul");
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let params = root_params(&trust_domain, &first_name(&trust_domain), &key, now)?;
     self_signed(&trust_domain, &params, &key, seal)
 }
