@@ -14,6 +14,7 @@ use spine_replica::world::rng::Rng;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
+    boot::Boot,
     disk,
     host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
     servers::{Answer, NoAnswer, ServerRequest},
@@ -65,8 +66,8 @@ impl Presence {
 }
 
 /// Registers the host and renews its lease, until it is dropped or the host leaves.
-pub(super) async fn run(host: Arc<Host>, duration: Duration) {
-    let mut lease = Lease { host: &host, duration, is_described: false };
+pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
+    let mut lease = Lease { host: &host, duration, boot, is_described: false };
     let mut tokens = host.tokens.subscribe();
     let mut waiting = Waiting::default();
     loop {
@@ -80,6 +81,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration) {
         drop(sending);
         let pause = match outcome {
             Renewal::Done => {
+                lease.boot.record().await;
                 if lease.report(Presence::Registered) | waiting.end() {
                     tracing::info!(node = %host.name, "this host is registered");
                 }
@@ -120,6 +122,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration) {
 struct Lease<'a> {
     host: &'a Host,
     duration: Duration,
+    boot: Boot,
     /// True if the catalog has the node as this run of the agent describes it.
     is_described: bool,
 }
@@ -129,8 +132,9 @@ impl Lease<'_> {
         if !self.is_described {
             let node = &self.host.node;
             let lease = format!("{}ms", self.duration.as_millis());
-            let body =
+            let mut body =
                 json!({ "ID": node.id, "Address": node.address, "NodeMeta": node.meta, "Lease": lease });
+            body["Rebooted"] = self.boot.is_news().into();
             let answer = self.put("/v1/spine/host", body).await;
             // Below feature level 8, a full quota refuses even the registration that the catalog has.
             if !answer.as_ref().is_ok_and(|answer| answer.status == StatusCode::TOO_MANY_REQUESTS) {

@@ -21,6 +21,7 @@
 //! The crate depends on `spine-server` for options, definition files and ports, on `spine-replica` for probes
 //! and connections, and on `spine-identity`. It starts no replica.
 
+mod boot;
 mod cache;
 mod catalog;
 mod checks;
@@ -75,6 +76,7 @@ use tokio::{
 
 pub use self::options::{InvalidOption, Options, Settings};
 use self::{
+    boot::Boot,
     checks::HostChecks,
     dns::{DnsPorts, DnsRelay},
     host::{ANSWER_TIME, Host},
@@ -207,7 +209,7 @@ impl Agent {
         let mut tasks = JoinSet::new();
         tasks.spawn(host.servers.clone().watch());
         tasks.spawn(host.servers.clone().search());
-        tasks.spawn(lease::run(host.clone(), settings.lease));
+        tasks.spawn(lease::run(host.clone(), settings.lease, Boot::read(&settings.data_dir)));
         if enrolled.is_some() {
             let (directory, clock) = (IdentityDirectory::within(&settings.data_dir), world.clock.clone());
             tasks.spawn(Renewer { host: host.clone(), directory, clock, sets_servers }.run());

@@ -17,6 +17,7 @@ use tokio::{
 
 use crate::{
     Options,
+    boot::Boot,
     host::{Host, RETRY_DELAY},
     kept::index_of,
     lease::{self, Presence},
@@ -50,7 +51,7 @@ impl SimulatedAgent {
         let host = Arc::new(crate::open_host(&settings, world).await?);
         let mut tasks = JoinSet::new();
         tasks.spawn(host.servers.clone().watch());
-        tasks.spawn(lease::run(host.clone(), settings.lease));
+        tasks.spawn(lease::run(host.clone(), settings.lease, Boot::read(&settings.data_dir)));
         host.presence.subscribe().wait_for(Presence::is_registered).await?;
         for service in services {
             let (service, checks) = ServiceOffer::decode(service.as_bytes())?;

@@ -51,6 +51,8 @@ struct HostBody {
     address: String,
     nodemeta: BTreeMap<String, String>,
     lease: GoDuration,
+    /// True if the machine has rebooted since its last registration.
+    rebooted: bool,
     problems: Vec<String>,
 }
 
@@ -92,6 +94,7 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
         return Ok(refusal);
     }
     let check = lease_check(lease, call.offered_proof(), &body.problems)?;
+    let has_rebooted = body.rebooted;
     let register = Register {
         node,
         node_update: Some(definition(body)),
@@ -103,8 +106,21 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     let mut details = CheckDetails::default();
     details.host_lease = true;
     let registration = Registration::from(register).with_checks([(check, details)]);
+    if has_rebooted {
+        call.register(with_ended_lease(registration.clone())).await?;
+    }
     call.register(registration).await?;
     Ok(Reply::empty(StatusCode::OK))
+}
+
+/// Registration that ends the sessions of a host's lease. Unlike a report, it is refused if it comes from a clone
+/// of a living host.
+fn with_ended_lease(mut registration: Registration) -> Registration {
+    for lease in &mut registration.register.checks {
+        lease.status = Some(Status::Critical);
+        lease.output = "The machine has rebooted".into();
+    }
+    registration
 }
 
 /// Explains why an agent needs the right to a name that it doesn't use any more. The core would only name the
