@@ -8,7 +8,7 @@ use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Failure, member_key, members, native::CONNECT_WITHIN};
+use super::{Failure, INSTANCE_HOST, member_key, members, native::CONNECT_WITHIN};
 use crate::{
     endpoint::Endpoint,
     history::{Call, Response, Row},
@@ -67,7 +67,7 @@ impl Consul {
             Call::Members { set, stale, .. } => self.members(set, *stale).await,
             Call::RegisterInstance { service, id, address, interval_ms, timeout_ms, failures } => {
                 let body = json!({
-                    "Name": service, "ID": id, "Address": address.ip().to_string(), "Port": address.port(),
+                    "Name": service, "ID": id, "Address": INSTANCE_HOST, "Port": address.port(),
                     "Check": {
                         "HTTP": format!("http://{address}/health"),
                         "Interval": format!("{interval_ms}ms"), "Timeout": format!("{timeout_ms}ms"),

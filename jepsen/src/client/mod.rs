@@ -33,6 +33,9 @@ use crate::{
 /// Deadline of a call. The servers' own deadline is 5 s, so the history records their response, and not a
 /// timeout of the client.
 const DEADLINE: Duration = Duration::from_secs(6);
+/// Address under which instances are registered; only their checks have the real one. The clients of other
+/// workloads lose locks at that address, and a hold wouldn't serve the instances there.
+const INSTANCE_HOST: &str = "instance.invalid";
 
 /// Error of an operation without a response.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use spine_client::{
 };
 use tonic::transport::Channel;
 
-use super::{DEADLINE, Failure, member_key, members};
+use super::{DEADLINE, Failure, INSTANCE_HOST, member_key, members};
 use crate::{
     access::Access,
     history::{Call, Expect, Response, Row},
@@ -82,7 +82,7 @@ impl Native {
             Call::Members { set, stale, .. } => self.members(set, *stale).await,
             Call::RegisterInstance { service, id, address, interval_ms, timeout_ms, failures } => {
                 let check = check(*address, *interval_ms, *timeout_ms, *failures);
-                let registration = Registration::new(service, &address.ip().to_string(), address.port());
+                let registration = Registration::new(service, INSTANCE_HOST, address.port());
                 self.register(registration.id(id).check(check)).await
             }
             Call::DeregisterInstance { id, .. } => {

@@ -67,7 +67,7 @@ pub enum Change {
     /// Status of a member: the leader lost contact to it, or receives from it again.
     MemberStatus(Arc<Member>, Delta<Liveness>),
     /// Instances of a service became suspects of a mass failure (`true`), or stopped being suspects. The
-    /// service's answers may change.
+    /// service's answers may change. `true` is repeated when the host of a suspect loses a lock.
     Hold(ServiceName, bool),
     /// Row of a governance table. The event doesn't hold the row, because most watchers mustn't see it.
     Governance(GovernanceRowId),

@@ -148,6 +148,12 @@ pub enum Feature {
 
     /// A program's registration restarts the time after which its critical instance is removed.
     RegistrationsRestartRemoval,
+    /// A check that has never passed removes its instance after a minute at the earliest.
+    NewInstancesGetAMinute,
+    /// Repeated registrations become a lease also if its time to live is a few seconds or less.
+    ShortHeartbeatsCount,
+    /// Lost locks are recorded by host, and a hold doesn't serve the instances of such a host.
+    LostLocksAreNotHeld,
 }
 
 impl Feature {
@@ -221,7 +227,10 @@ impl Feature {
             | Self::RootUserClosesBootstrap
             | Self::MirrorKeepsSafeguards => 8,
             // Release 0.6.0.
-            Self::RegistrationsRestartRemoval => 9,
+            Self::RegistrationsRestartRemoval
+            | Self::NewInstancesGetAMinute
+            | Self::ShortHeartbeatsCount
+            | Self::LostLocksAreNotHeld => 9,
         }
     }
 }

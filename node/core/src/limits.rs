@@ -144,6 +144,11 @@ pub const MASS_FAILURE_MIN: usize = 20;
 pub const MASS_FAILURE_PERCENT: usize = 15;
 /// Time within which the instances must become critical to count as a mass failure.
 pub const MASS_FAILURE_WITHIN: Ttl = Ttl::seconds(30);
+/// Time that a host gets to notice a lost lock and withdraw its role. If it falls silent earlier, a hold
+/// doesn't serve its instances.
+pub const LOST_LOCK_NOTICED_WITHIN: Ttl = Ttl::seconds(60);
+/// Shortest time after which a check that has never passed removes its instance. Consul has it for every check.
+pub const FIRST_PASS_WITHIN: Ttl = Ttl::seconds(60);
 /// Default of the longest hold of a mass failure.
 pub const HOLD_LIMIT_DEFAULT: Ttl = Ttl::seconds(600);
 /// Greatest value that an operator can set for the longest hold of a mass failure.

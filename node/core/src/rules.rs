@@ -79,6 +79,9 @@ impl State {
         if begun.contains(&Feature::SessionsHaveOwners.level()) {
             self.end_sessions();
         }
+        if begun.contains(&Feature::LostLocksAreNotHeld.level()) {
+            self.record_present_lock_holders();
+        }
         self.feature_level = level;
         Ok(Outcome::RulesRaised(level))
     }

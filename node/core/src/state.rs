@@ -19,6 +19,7 @@ mod hold;
 mod identity;
 mod lease;
 mod lost_hosts;
+mod lost_locks;
 mod lost_revocations;
 mod member;
 mod mirror;
@@ -27,6 +28,7 @@ mod new_cluster;
 mod one_instance;
 mod references;
 mod register;
+mod removal;
 mod renew;
 mod report;
 mod restore_plan;
@@ -49,7 +51,10 @@ use std::{borrow::Cow, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 pub use self::{hold::Hold, restore_plan::Restoration};
-use self::{one_instance::Origin, session::Recalled, settings::ClusterSettings};
+use self::{
+    lost_locks::LockHosts, one_instance::Origin, removal::RemovalDelays, session::Recalled,
+    settings::ClusterSettings,
+};
 pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
 use crate::{
     access::{Governance, Need, Needs, SecretHash, UserLogin},
@@ -92,6 +97,8 @@ pub struct State {
     host_tombstones: HostTombstones,
     health: Health,
     check_failures: CheckFailures,
+    lock_hosts: LockHosts,
+    removal_delays: RemovalDelays,
     leases: Leases,
     heartbeats: Table<InstanceKey, Heartbeat>,
     origins: Table<InstanceKey, Origin>,
@@ -164,6 +171,8 @@ impl Default for State {
             host_tombstones: HostTombstones::default(),
             health: Health::default(),
             check_failures: CheckFailures::default(),
+            lock_hosts: LockHosts::default(),
+            removal_delays: RemovalDelays::default(),
             leases: Leases::default(),
             heartbeats: Table::default(),
             origins: Table::default(),
@@ -242,6 +251,7 @@ impl State {
         if result.is_ok() {
             self.record_lease_users(request, &w.events);
         }
+        self.follow_locks(&mut w, request);
         self.replace_copies(&mut w);
         self.follow_members(&w.events);
         self.follow_hosts(&w.events);

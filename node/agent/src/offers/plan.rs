@@ -80,10 +80,10 @@ impl Offers {
     }
 
     /// An offer that the catalog has already needs no request, and so no token. Only a program's registration
-    /// that no server has authorized is still sent.
+    /// is still sent, if no server has authorized it, or if it has to restart the removal of its service.
     fn accept_listed(&mut self, catalog: &Catalog) {
-        let services =
-            self.services.values_mut().map(|it| (service_is_listed(&it.content, catalog), &mut it.source));
+        let services = self.services.values_mut().filter(|it| !restarts_removal(it, catalog));
+        let services = services.map(|it| (service_is_listed(&it.content, catalog), &mut it.source));
         let checks =
             self.checks.values_mut().map(|it| (check_is_listed(&it.content, catalog), &mut it.source));
         for (is_listed, source) in services.chain(checks) {
@@ -219,6 +219,16 @@ fn check_step(offer: &Offer<CheckOffer>, catalog: &Catalog) -> Option<Step> {
         request: offer.content.registration(),
         source: Some(offer.source.clone()),
     })
+}
+
+/// True for a program's deferred registration of a service that the catalog is about to remove as critical.
+fn restarts_removal(offer: &Offer<ServiceOffer>, catalog: &Catalog) -> bool {
+    offer.source.origin == Origin::Api
+        && offer.source.accepted_on.is_none()
+        && catalog.checks.values().any(|check| {
+            check.definition.service.as_ref() == Some(&offer.content.service.id)
+                && check.critical_since.and(check.definition.deregister_after).is_some()
+        })
 }
 
 /// True if the catalog has a service as it is offered. `None` if it has no such row.

@@ -364,6 +364,24 @@ async fn a_listed_service_is_sent_only_for_a_program_that_no_server_has_authoriz
 }
 
 #[tokio::test]
+async fn only_a_programs_deferred_registration_is_sent_to_restart_a_removal() {
+    let cluster = Cluster::new().await;
+    let body = json!({"Name": "web", "Check": {"TTL": "1h", "DeregisterCriticalServiceAfter": "1m"}});
+    cluster.register(&body).await;
+    let catalog = cluster.catalog().await;
+    let accepted = Some(catalog.node_created);
+    for (origin, again, sent) in [(Origin::Api, None, 1), (Origin::Api, accepted, 0), (Origin::File, None, 0)]
+    {
+        let mut offers = Offers::default();
+        for accepted_on in [accepted, again] {
+            call(&mut offers, "service/register", &body, &Source::new(origin, None, accepted_on));
+        }
+        offers.learn(&catalog);
+        assert_eq!(steps(&offers, &catalog).len(), sent, "{origin:?} {again:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_check_of_a_missing_service_is_sent_only_for_a_new_definition() {
     let catalog = Cluster::new().await.catalog().await;
     for (origin, accepted_on, sent) in

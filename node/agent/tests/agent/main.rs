@@ -4,5 +4,6 @@ mod changes;
 mod host_agent;
 mod multiplexed;
 mod ownership;
+mod restarts;
 mod support;
 mod unsent;

@@ -33,7 +33,7 @@ use super::fixture::{
 /// Requests that wait for one entry, and the state that they meet.
 pub(crate) struct Case {
     pub(crate) name: String,
-    pub(crate) state: State,
+    pub(crate) state: Box<State>,
     requests: Vec<Command>,
 }
 
@@ -154,7 +154,7 @@ impl Fixture {
             work.admit(steps) && size <= limits::ENTRY_BYTES_MAX as u64
         };
         let requests = requests.into_iter().take(self.scaled(limits::ENTRY_REQUESTS_MAX));
-        Case { name: name.into(), requests: requests.take_while(fits).collect(), state }
+        Case { name: name.into(), requests: requests.take_while(fits).collect(), state: Box::new(state) }
     }
 
     fn once(&self, name: &str, command: Command) -> Case {

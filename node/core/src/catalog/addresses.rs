@@ -31,9 +31,17 @@ impl AddressIndex {
 
     /// Services and nodes of the instances with an address, by service.
     pub(crate) fn instances_at(&self, address: IpAddr) -> impl Iterator<Item = (&ServiceName, &NodeName)> {
+        self.entries_at(address).map(|(_, service, key)| (service, &key.node))
+    }
+
+    /// Instances with an address, by service.
+    pub(crate) fn keys_at(&self, address: IpAddr) -> impl Iterator<Item = &InstanceKey> {
+        self.entries_at(address).map(|(_, _, key)| key)
+    }
+
+    fn entries_at(&self, address: IpAddr) -> impl Iterator<Item = &(IpAddr, ServiceName, InstanceKey)> {
         let rows = self.instances.range((address, ServiceName::least(), least_key())..);
-        let rows = rows.take_while(move |((own, ..), ())| *own == address);
-        rows.map(|((_, service, key), ())| (service, &key.node))
+        rows.map(|(entry, ())| entry).take_while(move |(own, ..)| *own == address)
     }
 
     /// Nodes that have an IPv6 address or a host name.

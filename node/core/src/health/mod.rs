@@ -175,6 +175,13 @@ impl Health {
         })
     }
 
+    /// True if one of an instance's own checks is critical.
+    pub(crate) fn has_critical_check(&self, InstanceKey { node, id }: &InstanceKey) -> bool {
+        let first = (node.clone(), Some(id.clone()), Status::Critical, CheckId::least());
+        let next = self.failing.range(first..).next();
+        next.is_some_and(|((on, of, ..), ())| on == node && of.as_ref() == Some(id))
+    }
+
     /// Nodes and instances with a maintenance check that isn't passing.
     pub(crate) fn maintenances(&self) -> impl Iterator<Item = (&NodeName, Option<&InstanceId>)> {
         let rows = self.failing.iter().filter(|((.., id), ())| id.is_maintenance());

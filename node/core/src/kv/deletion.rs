@@ -28,7 +28,7 @@ use super::{
 use crate::{
     codec::{self, DecodeError},
     event::{Change, Delta, Event, Topic},
-    id::{Index, Key, Revision},
+    id::{Index, Key, LeaseId, Revision},
     limits,
     tree::{Stamped, Tree},
     writer::Writer,
@@ -102,6 +102,11 @@ impl DeletedKeys {
     /// True if one of the keys lies in an interval.
     pub fn any_in(&self, range: &KeyRange) -> bool {
         self.rows.count_within(range) > 0
+    }
+
+    /// Leases to which the keys were attached, or which had locked them. A lease is repeated for each key.
+    pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseId> {
+        self.rows.all_records().map(Record::head).flat_map(|row| [row.lease, row.lock]).flatten()
     }
 
     pub(crate) fn bytes(&self) -> u64 {

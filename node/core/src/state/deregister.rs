@@ -165,6 +165,7 @@ impl State {
         }
         self.forget_heartbeat(key);
         self.origins.remove(key);
+        self.removal_delays.registered.remove(key);
         self.forget_lost(w, std::slice::from_ref(key));
         self.catalog.remove_instance(w, key)
     }
@@ -186,6 +187,7 @@ impl State {
         {
             self.deadlines.clear(&deadline(key.clone()));
         }
+        self.removal_delays.never_passed.remove(key);
         if let Some(id) = check.definition.service.clone() {
             self.catalog.forget_content(&InstanceKey { node: key.node.clone(), id });
         }

@@ -101,6 +101,11 @@ impl State {
     /// for its whole node.
     fn deregister_critical(&mut self, w: &mut Writer, key: &CheckKey) {
         let check = self.health.check(key).expect("a check's deadlines are removed with the check");
+        if let Some(at) = self.removal_time(check).filter(|at| *at > w.time) {
+            // The instance was registered again since the deadline was set.
+            self.deadlines.set(DeadlineKey::Critical(key.clone()), at);
+            return;
+        }
         if let Some(after) = check.definition.deregister_after
             && (self.is_suspect(key) || check.instance_key().is_some_and(|key| self.is_held_with_host(&key)))
         {

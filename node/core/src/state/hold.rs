@@ -5,14 +5,16 @@
 //! - If less than half of a service's instances would remain, its suspects are shown as passing.
 //! - No suspect is deregistered for being critical.
 //!
-//! Sessions, locks and leases end as usual. A hold ends when few suspects remain, when an operator releases
-//! it, or after a time limit.
+//! Sessions, locks and leases end as usual. So a suspect that may have [lost a role](roles) is never shown as
+//! passing. A hold ends when few suspects remain, when an operator releases it, or after a time limit.
 //!
 //! Whoever may write one service can make up any number of instances, on any node, and let them fail. So the
 //! failures of one service count for a hold of the whole cluster only up to the number of all other failures.
 //! A service that is a mass failure by itself is held alone. Likewise one
 //! [lost host](super::lost_hosts) counts only up to the number of all other failures, so alone it is never
 //! held.
+
+mod roles;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -282,8 +284,11 @@ impl State {
         }
         let left = endpoints.iter().filter(|endpoint| endpoint.status() != Status::Critical);
         if left.count() * 2 < endpoints.len() {
+            let passed_on = self.tags_passed_on(&endpoints);
             for endpoint in &mut endpoints {
-                self.show_failed_checks_as_passing(endpoint, through_aliases);
+                if self.may_serve(endpoint, &passed_on) {
+                    self.show_failed_checks_as_passing(endpoint, through_aliases);
+                }
             }
         }
         endpoints

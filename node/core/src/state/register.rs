@@ -8,6 +8,7 @@ use super::{Heartbeat, State};
 use crate::{
     command::{CheckDefinition, CheckKind, ExistingChecks, Register, Registration, Status},
     deadline::DeadlineKey,
+    feature::Feature,
     health::Check,
     id::{CheckId, CheckKey, InstanceId, InstanceKey, NodeName, ServiceName},
     limits,
@@ -33,6 +34,7 @@ impl State {
             return Ok(Outcome::Registered { changed: false });
         }
         self.check_registration(registration)?;
+        self.restart_removals(w, register);
         let Register { node, node_update, service, checks, existing, heartbeat } = register;
         let is_new_node = self.catalog.node(node).is_none() || self.former_node(registration).is_some();
         let mut changed = self.rename_host(w, registration);
@@ -60,6 +62,7 @@ impl State {
             };
             for old in &previous {
                 self.take_over_checks(w, old, &key, is_wanted);
+                self.restart_removal(w, key.clone());
                 self.merge_origins(old, &key);
                 changed = true;
             }
@@ -194,6 +197,7 @@ impl State {
     /// affected, or `None` if those of the whole node are.
     fn write_check(&mut self, w: &mut Writer, check: Check) -> Option<InstanceId> {
         let key = check.key();
+        self.record_first_pass(&key, &check);
         self.set_check_deadlines(w, &key, &check);
         self.deadlines.clear(&DeadlineKey::Output(key.clone()));
         let service = self.service_of(&check);
@@ -233,8 +237,8 @@ impl State {
         let ttl = if let CheckKind::Ttl(ttl) = check.definition.kind { Some(ttl) } else { None };
         let silence = ttl.filter(|_| alive).map(|ttl| w.time.after(ttl));
         set(self, DeadlineKey::CheckTtl(key.clone()), silence);
-        let doomed = check.critical_since.zip(check.definition.deregister_after);
-        set(self, DeadlineKey::Critical(key.clone()), doomed.map(|(since, after)| since.after(after)));
+        let removal = self.removal_time(check);
+        set(self, DeadlineKey::Critical(key.clone()), removal);
         // An implicit check is removed after ten times its time to live.
         let forgotten = ttl.filter(|_| check.implicit).map(|ttl| w.time.after(Ttl(ttl.0.saturating_mul(10))));
         set(self, DeadlineKey::Implicit(key.clone()), forgotten);
@@ -261,9 +265,10 @@ impl State {
             return;
         };
         let before = self.heartbeats.get(&key).copied().filter(|heartbeat| heartbeat.ttl == ttl);
+        let gap_min = self.heartbeat_gap_min(ttl);
         let row = match before {
             // An instance with established heartbeats keeps them when it is registered with other content.
-            Some(before) if repeated || before.repeats >= HEARTBEATS_MIN => before.after_repeat(w),
+            Some(before) if repeated || before.repeats >= HEARTBEATS_MIN => before.after_repeat(w, gap_min),
             _ => Heartbeat { last: w.time, repeats: 0, ttl },
         };
         if row.repeats >= HEARTBEATS_MIN {
@@ -274,6 +279,13 @@ impl State {
         self.heartbeats.put(key, row);
     }
 
+    /// Shortest gap between two heartbeats with this time to live. It is at most half of that, so that one of
+    /// any series of timely repeats comes neither too early nor too late.
+    fn heartbeat_gap_min(&self, ttl: Ttl) -> Ttl {
+        let is_short = self.has(Feature::ShortHeartbeatsCount) && ttl.0 < 2 * HEARTBEAT_GAP_MIN.0;
+        if is_short { Ttl(ttl.0.div_ceil(4)) } else { HEARTBEAT_GAP_MIN }
+    }
+
     pub(super) fn forget_heartbeat(&mut self, key: &InstanceKey) {
         self.heartbeats.remove(key);
         self.deadlines.clear(&DeadlineKey::Heartbeat(key.clone()));
@@ -282,9 +294,9 @@ impl State {
 
 impl Heartbeat {
     /// Row after a repeat at this time.
-    fn after_repeat(self, w: &Writer) -> Self {
+    fn after_repeat(self, w: &Writer, gap_min: Ttl) -> Self {
         let gap = w.time.since(self.last);
-        if gap < HEARTBEAT_GAP_MIN {
+        if gap < gap_min {
             self
         } else if gap <= self.ttl || self.repeats >= HEARTBEATS_MIN {
             // A late repeat still counts if its lease hasn't ended yet.

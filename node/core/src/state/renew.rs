@@ -122,6 +122,7 @@ impl State {
         if self.catalog.instance(instance).is_none_or(|row| row.content != content) {
             return Renewed::NotARenewal;
         }
+        self.restart_removal(w, instance.clone());
         // An instance without heartbeats has no row here. It stays whether or not it is repeated.
         if let Some(heartbeat) = self.heartbeats.get(instance).copied() {
             self.record_heartbeat(w, instance.clone(), Some(heartbeat.ttl), true);

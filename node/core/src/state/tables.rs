@@ -186,4 +186,8 @@ tables! { state:
     Invitations = 52, Some(38), Some("invitations"), state.governance.identities.invitations;
     ClusterKeys = 53, Some(39), None, state.governance.identities.keys;
     LeaseTtlTexts = 54, Some(40), None, state.leases.ttl_texts;
+    LockHolders = 55, Some(41), None, state.lock_hosts.holders;
+    LockLosses = 56, Some(42), None, state.lock_hosts.losses;
+    NeverPassedChecks = 57, Some(43), None, state.removal_delays.never_passed;
+    RegistrationTimes = 58, Some(44), None, state.removal_delays.registered;
 }

@@ -14,6 +14,7 @@ mod host_model;
 mod hosts;
 mod identities;
 mod large_catalog;
+mod lost_locks;
 mod model;
 mod regex_bounds;
 mod restore;

@@ -44,7 +44,7 @@ pub(crate) fn request(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Req
         Some(other) => return Err(format!("the dialect {other}").into()),
     };
     Ok(Request {
-        authorization: RequestAuthor::new(dialect, None).into(),
+        authorization: RequestAuthor::new(dialect, args.take_key("sender").map(Into::into)).into(),
         id,
         ..Request::internal(command(name, args)?)
     })

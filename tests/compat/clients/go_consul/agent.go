@@ -179,10 +179,10 @@ func agentHealth(c *api.Client) {
 	equal(got, api.HealthCritical)
 }
 
-// Consul's floor for this is a minute; Spine honours what was asked for.
+// Consul's floor for this is a minute; after the first pass, Spine honours what was asked for.
 func deregisterCritical(c *api.Client) {
 	register(c, &api.AgentServiceRegistration{Name: "doomed", Check: &api.AgentServiceCheck{
-		TTL: "1s", DeregisterCriticalServiceAfter: "2s",
+		TTL: "1s", Status: api.HealthPassing, DeregisterCriticalServiceAfter: "2s",
 	}})
 	eventually("a service that stays critical is deregistered", func() bool {
 		rows, _, err := c.Catalog().Service("doomed", "", nil)

@@ -42,9 +42,9 @@ pub(super) struct Effect<'a> {
 }
 
 /// True for the tables that only record the changes of other tables: counters, history, events, the audit
-/// trail, and failures of checks.
+/// trail, failures of checks, and the hosts of locks.
 pub(super) fn is_bookkeeping(table: u8) -> bool {
-    matches!(table, 0 | 2..=4 | 14..=16 | 23..=25 | 34 | 35 | 47 | 50)
+    matches!(table, 0 | 2..=4 | 14..=16 | 23..=25 | 34 | 35 | 47 | 50 | 55 | 56)
 }
 
 fn require(is_permitted: bool, row: impl Debug) -> Result<(), String> {
@@ -61,8 +61,8 @@ impl Effect<'_> {
             // The checks of a removed server are assigned to the others.
             18 if self.old.members().count() > self.new.members().count() => unnamed(Resource::Operator),
             NODES | 18 => self.node(&row.read()),
-            INSTANCES | 9 | 49 => self.instance(&row.read()),
-            CHECKS => self.health_check(&row.read()),
+            INSTANCES | 9 | 49 | 58 => self.instance(&row.read()),
+            CHECKS | 57 => self.health_check(&row.read()),
             LEASES | 19 | 46 | 54 => self.lease(row.read()),
             10 => self.deadline(&row.read()),
             11 | 17 | 44 | 45 => self.session(row.read()),

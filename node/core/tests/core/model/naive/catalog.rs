@@ -24,6 +24,8 @@ pub(crate) struct Instance {
     /// Last registration, as long as all of it still holds.
     sent: Option<Register>,
     pub(crate) heartbeat: Option<Heartbeat>,
+    /// Time at which it was last registered again while it was critical, or 0.
+    pub(super) registered_again: u64,
     /// Other servers through which it was registered.
     through: Vec<NodeName>,
     /// True if a catalog registration has created it on a server's node.
@@ -122,6 +124,7 @@ impl Model {
     /// Returns true if anything changed.
     pub(super) fn register(&mut self, register: &Register) -> Result<bool, &'static str> {
         self.refuse(register)?;
+        self.restart_removals(register);
         let mut changed = false;
         if let Some(definition) = &register.node_update {
             changed |= self.put_node(&register.node, definition);
@@ -191,6 +194,7 @@ impl Model {
             service: service.clone(),
             sent: Some(register.clone()),
             heartbeat: before.as_ref().and_then(|row| row.heartbeat.clone()),
+            registered_again: before.as_ref().map_or(0, |row| row.registered_again),
             through: before.as_ref().map(|row| row.through.clone()).unwrap_or_default(),
             is_of_catalog: before.as_ref().map_or(
                 self.level() >= 8
@@ -206,6 +210,7 @@ impl Model {
         changed |= !previous.is_empty();
         for old in &previous {
             self.take_over_checks(old, &key, register);
+            self.restart_removal(&key);
             if self.level() >= 8 {
                 let mut servers = self.instances[old].through.clone();
                 servers.push(NodeName::parse(&old.0).expect("a name"));
@@ -288,7 +293,7 @@ impl Model {
     fn record_heartbeat(&mut self, key: &RowKey, ttl: Option<u64>, repeated: bool) {
         let own = |check: &RowKey| !self.checks[check].implicit;
         let checked = self.checks_of(key).iter().any(own);
-        let now = self.now;
+        let (now, level) = (self.now, self.level());
         let Some(row) = self.instances.get_mut(key) else {
             return;
         };
@@ -297,8 +302,9 @@ impl Model {
             return;
         };
         let fresh = Heartbeat { last: now, repeats: 0, ttl, ends: None };
+        let least = if level >= 9 && ttl < 4_000 { ttl.div_ceil(4) } else { 2_000 };
         let heard = |before: Heartbeat| match now - before.last {
-            0..2_000 => before,
+            gap if gap < least => before,
             gap if gap <= ttl || before.repeats >= 2 => {
                 Heartbeat { last: now, repeats: before.repeats + 1, ..before }
             }
@@ -322,6 +328,7 @@ impl Model {
         if sent.map(codec::content_hash) != Some(content) {
             return Err(Renewed::NotARenewal);
         }
+        self.restart_removal(&key);
         if let Some(ttl) = self.instances[&key].heartbeat.as_ref().map(|row| row.ttl) {
             self.record_heartbeat(&key, Some(ttl), true);
         }

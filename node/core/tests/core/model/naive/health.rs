@@ -23,6 +23,8 @@ pub(crate) struct Check {
     pub(crate) silent: Option<u64>,
     /// Time at which its instance is deregistered.
     pub(crate) doomed: Option<u64>,
+    /// True if it can deregister its instance, and has been critical since its creation.
+    never_passed: bool,
     /// Time at which the implicit check is removed.
     pub(crate) forgotten: Option<u64>,
     /// Time at which an output that changed without the status is published.
@@ -67,11 +69,16 @@ impl Check {
         };
     }
 
-    fn set_deadlines(&mut self, now: u64) {
+    /// Time at which it removes an instance that was last registered again at this time.
+    fn removal(&self, registered: u64) -> Option<u64> {
+        let least = if self.never_passed { 60_000 } else { 0 };
+        Some(self.critical_since?.max(registered) + self.definition.deregister_after?.0.max(least))
+    }
+
+    fn set_deadlines(&mut self, now: u64, registered: u64) {
         let alive = self.status != Status::Critical;
         self.silent = self.ttl().filter(|_| alive).map(|ttl| now + ttl);
-        let after = self.definition.deregister_after;
-        self.doomed = self.critical_since.zip(after).map(|(since, after)| since + after.0);
+        self.doomed = self.removal(registered);
         self.forgotten = self.ttl().filter(|_| self.implicit).map(|ttl| now + 10 * ttl);
     }
 }
@@ -82,6 +89,36 @@ impl Model {
         let monitors = |row: &Check| row.definition.service.as_ref().is_some_and(|of| of.as_str() == id);
         let checks = self.checks.iter().filter(|(key, row)| key.0 == *node && monitors(row));
         checks.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Time at which the instance of a check was last registered again while it was critical, or 0.
+    fn registered_again(&self, node: &str, check: &Check) -> u64 {
+        let key = check.definition.service.as_ref().map(|id| (node.to_owned(), id.to_string()));
+        key.and_then(|key| self.instances.get(&key)).map_or(0, |row| row.registered_again)
+    }
+
+    /// Restarts the time after which a critical instance is removed.
+    pub(super) fn restart_removal(&mut self, key: &RowKey) {
+        let is_critical = |check: &RowKey| self.checks[check].status == Status::Critical;
+        if self.level() >= 9 && self.checks_of(key).iter().any(is_critical) {
+            self.instances.get_mut(key).expect("it has a check").registered_again = self.now;
+        }
+    }
+
+    /// Does that for a registration, unless it only reports the results of an external monitor.
+    pub(super) fn restart_removals(&mut self, register: &Register) {
+        let is_external = |check: &CheckDefinition| check.kind == CheckKind::External;
+        if register.existing == ExistingChecks::Overwrite && register.checks.iter().all(is_external) {
+            return;
+        }
+        let timed = register.checks.iter().filter(|check| check.deregister_after.is_some());
+        let ids = match &register.service {
+            Some(service) => vec![&service.id],
+            None => timed.filter_map(|check| check.service.as_ref()).collect(),
+        };
+        for id in ids {
+            self.restart_removal(&(register.node.to_string(), id.to_string()));
+        }
     }
 
     pub(super) fn remove_check(&mut self, key: &RowKey) -> bool {
@@ -163,7 +200,10 @@ impl Model {
     pub(super) fn store(&mut self, key: RowKey, mut row: Check) {
         row.modified = Index(self.index);
         row.untold = None;
-        row.set_deadlines(self.now);
+        let can_remove = row.definition.service.is_some() && row.definition.deregister_after.is_some();
+        row.never_passed = row.status == Status::Critical
+            && self.checks.get(&key).map_or(self.level() >= 9 && can_remove, |before| before.never_passed);
+        row.set_deadlines(self.now, self.registered_again(&key.0, &row));
         if row.status == Status::Critical {
             self.doom_of_check(&key);
         }
@@ -201,12 +241,12 @@ impl Model {
             _ => {}
         }
         row.set_status(self.now, update.status, &update.output);
-        let before = &self.checks[&key];
+        let (before, registered) = (&self.checks[&key], self.registered_again(&key.0, &row));
         if row == *before && !created {
-            row.set_deadlines(self.now);
+            row.set_deadlines(self.now, registered);
             self.checks.insert(key, row);
         } else if self.level() >= 3 && row.status == before.status && !created {
-            row.set_deadlines(self.now);
+            row.set_deadlines(self.now, registered);
             row.untold.get_or_insert(self.now + 300_000);
             self.checks.insert(key, row);
         } else {
@@ -239,14 +279,13 @@ impl Model {
 
     pub(super) fn renew_check(&mut self, check: &CheckKey, content: u64) -> Result<Option<u64>, Renewed> {
         let now = self.now;
-        let row = self
-            .checks
-            .get_mut(&(check.node.to_string(), check.id.to_string()))
-            .ok_or(Renewed::NotARenewal)?;
+        let key = (check.node.to_string(), check.id.to_string());
+        let registered = self.registered_again(&key.0, self.checks.get(&key).ok_or(Renewed::NotARenewal)?);
+        let row = self.checks.get_mut(&key).expect("it was just read");
         if row.ttl().is_none() || codec::content_hash(&(row.status, &*row.output)) != content {
             return Err(Renewed::NotARenewal);
         }
-        row.set_deadlines(now);
+        row.set_deadlines(now, registered);
         Ok(row.silent)
     }
 
@@ -272,9 +311,10 @@ impl Model {
     }
 
     pub(super) fn end_critical(&mut self, key: &RowKey) {
+        let (now, registered) = (self.now, self.registered_again(&key.0, &self.checks[key]));
         let row = self.checks.get_mut(key).expect("it is due");
-        row.doomed = None;
-        if let Some(id) = row.definition.service.clone() {
+        row.doomed = row.removal(registered).filter(|at| *at > now);
+        if let (None, Some(id)) = (row.doomed, row.definition.service.clone()) {
             self.remove_instance(&(key.0.clone(), id.to_string()));
             self.remove_node_if_unused(&key.0);
         }
@@ -293,6 +333,7 @@ fn new(definition: CheckDefinition, index: Index) -> Check {
         modified: index,
         silent: None,
         doomed: None,
+        never_passed: false,
         forgotten: None,
         untold: None,
     }
