@@ -122,7 +122,7 @@ def test_what_nobody_foresaw_is_told_and_no_end_of_following(
 ) -> None:
     """The resolver reports an unexpected exception, and continues."""
     with monkeypatch.context() as patched:
-        patched.setattr("hms_spine.service.instances_in", lambda _: 1 // 0)
+        patched.setattr("hms_spine.watch.instances_in", lambda _: 1 // 0)
         resolver = spine.resolver("photo")
         with pytest.raises(Unavailable, match="nothing about 'photo': ZeroDivisionError"):
             resolver.lookup()

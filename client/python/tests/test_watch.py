@@ -6,7 +6,7 @@ import pytest
 
 from hms_spine import SpineError
 from hms_spine.message import Answer
-from hms_spine.service import Watch
+from hms_spine.watch import Watch
 
 
 def test_the_first_question_is_answered_at_once_and_the_next_waits_for_news() -> None:

@@ -12,7 +12,7 @@ Modules without I/O, which both clients share:
 - `balancer`: choice of the instance for the next call
 - `breaker`: the circuit breaker of one instance
 - `service`: the known instances of one service, with their circuit breakers
-- `watch`: the blocking queries of resolvers and watches, and the pauses between them
+- `watch`, `_queries`: the blocking queries of resolvers and watches, and the pauses between them
 - `servers`: the order in which the registry's servers are asked
 
 Both also share the modules that read the environment and small files: `settings`, `context`, `tls`, `credential` and
@@ -20,6 +20,8 @@ Both also share the modules that read the environment and small files: `settings
 
 Modules with connections: `transport`, `resolver`, `serving`, `lock` and `core`. They exist twice: here for threads, and
 under `aio`.
+
+Every name without an underscore stays in later releases, so a new internal one begins with an underscore.
 """
 
 from .breaker import BreakerPolicy

@@ -11,7 +11,7 @@ from .message import Visibility
 
 
 def of_version(
-    name: str, instances: Sequence[Instance], version: str | None, visibility: Visibility
+    name: str, instances: Sequence[Instance], version: str | None, visibility: Visibility = Visibility.ALL
 ) -> Sequence[Instance]:
     """Returns the instances that have this version, or all if it is `None`. Raises `NotFound` if there are none."""
     matching = [instance for instance in instances if version is None or instance.is_version(version)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -19,6 +20,13 @@ class Credential:
     token: str | None = None
     #: File with the token. It is read for each request, so a replaced token needs no restart.
     file: str | None = None
+
+    @classmethod
+    def given(cls, token: str | None, file: str | None) -> Credential:
+        """Returns the credential of the arguments, or that of the environment without them. Reads no context."""
+        if token or file:
+            return cls(token, file)
+        return cls(os.getenv("SPINE_TOKEN"), os.getenv("SPINE_TOKEN_FILE"))
 
     def headers(self) -> Mapping[str, str]:
         """Returns the headers that carry the token. Raises `SpineError` if it is unreadable or malformed."""

@@ -9,9 +9,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Generic
 from urllib.parse import quote
 
+from ._queries import Queries
 from .exceptions import Conflict, Hidden, SpineError, Unavailable
 from .message import Answer, Operation, Request, T
-from .watch import Queries
 
 
 @dataclass(frozen=True)

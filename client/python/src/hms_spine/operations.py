@@ -19,6 +19,10 @@ from .exceptions import Forbidden, SpineError, Unavailable
 from .instance import Instance, Registration
 from .message import Answer, Operation, Request, Visibility
 
+# isort: split
+# Names that this module had in release 0.4.0.
+from .exceptions import NotFound as NotFound
+
 # Attempts at a compare-and-set of the key `services/NAME`, which other clients may change at the same time.
 _CAS_ATTEMPTS_MAX = 5
 
@@ -75,11 +79,11 @@ def lookup(name: str, version: str | None = None) -> Operation[str]:
     return choose(sharing(passing(name, of_version(name, instances, version, answer.visibility)))).url
 
 
-def health(name: str) -> Request:
-    """Creates the request for all instances of `name` with their checks."""
+def health(name: str, index: int = 0, wait: float = 0.0) -> Request:
+    """Creates the request for all instances of `name` with their checks. With `index`, it is a blocking query."""
     if not name:
         raise ValueError("a service needs a name")
-    return Request("GET", f"/v1/health/service/{quote(name, safe='')}")
+    return Request("GET", f"/v1/health/service/{quote(name, safe='')}").after(index, wait)
 
 
 def instances_in(answer: Answer) -> list[Instance]:

@@ -12,8 +12,9 @@ from types import TracebackType
 from .breaker import BreakerPolicy
 from .exceptions import SpineError, trouble_of
 from .instance import Instance
-from .service import Service, Watch
+from .service import Service
 from .transport import CONNECT_TIMEOUT, Cut, Line, Transport
+from .watch import Watch
 
 
 class Resolver:

@@ -108,6 +108,10 @@ class Round:
         self._servers.prefer(server)
         return replace(answer, is_repeat=self._may_be_applied)
 
+    def settled_by(self, server: Server, answer: Answer) -> bool:
+        """Returns true if this response is final, and false if the next server must be asked."""
+        return self.settle(server, answer) is not None
+
     def failed(self, server: Server, error: Exception) -> None:
         """Records that this server didn't respond."""
         self._failures.append(f"{server.url}: {_describe(server, error)}")
@@ -119,14 +123,19 @@ class Round:
 
 
 def answer_of(response: http.client.HTTPResponse, body: bytes, *, has_token: bool) -> Answer:
-    """Converts a response. An index that is missing or invalid becomes 0."""
-    index = response.headers.get("X-Consul-Index", "")
+    """Converts a response."""
     visibility = Visibility.ALL
     if response.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true":
         visibility = Visibility.FILTERED
     elif response.headers.get("X-Consul-Default-ACL-Policy") == "deny" and not has_token:
         visibility = Visibility.UNKNOWN
-    return Answer(response.status, body, int(index) if re.fullmatch(r"[0-9]{1,20}", index) else 0, visibility)
+    return Answer(response.status, body, index_of(response.headers), visibility)
+
+
+def index_of(headers: http.client.HTTPMessage) -> int:
+    """Returns the index in the header `X-Consul-Index`; 0 if it is missing or invalid."""
+    value = headers.get("X-Consul-Index", "")
+    return int(value) if re.fullmatch(r"[0-9]{1,20}", value) else 0
 
 
 def _describe(server: Server, error: Exception) -> str:

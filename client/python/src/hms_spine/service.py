@@ -15,9 +15,15 @@ from .balancer import choose, of_version, passing, sharing
 from .breaker import Breaker, BreakerPolicy
 from .exceptions import CircuitOpen, NonePasses, SpineError, Unavailable
 from .instance import Instance
-from .message import Answer, Visibility
-from .operations import health, instances_in
-from .watch import Queries
+from .message import Visibility
+
+# isort: split
+# Names that this module had in release 0.5.0.
+from .message import Answer as Answer
+from .operations import health as health
+from .operations import instances_in as instances_in
+from .watch import Queries as Queries
+from .watch import Watch as Watch
 
 
 class Service:
@@ -128,20 +134,6 @@ class Service:
 
     def _raise_open(self) -> NoReturn:
         raise CircuitOpen(self.name, self._policy.failures, self._policy.failures)
-
-
-class Watch(Queries):
-    """Progress of one resolver in following a service."""
-
-    def __init__(self, name: str) -> None:
-        """Starts before the first query."""
-        super().__init__(health(name))
-
-    def answered(self, answer: Answer) -> list[Instance]:
-        """Returns the instances in the response. Raises `SpineError` if it has another content: then call `failed`."""
-        instances = instances_in(answer)
-        self.advance(answer)
-        return instances
 
 
 def _key(instance: Instance) -> tuple[str, str, str]:

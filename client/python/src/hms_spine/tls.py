@@ -23,6 +23,13 @@ class TlsFiles:
     #: Name that the servers' certificates must have. `None`: the host in the URL.
     server_name: str | None = None
 
+    @classmethod
+    def given(cls, ca: str | None, certificate: str | None, key: str | None) -> TlsFiles:
+        """Returns the files of these arguments, or of `REG_CA_FILE`, `REG_CLIENT_CERT` and `REG_CLIENT_KEY`."""
+        if certificate is None and key is None:
+            certificate, key = os.getenv("REG_CLIENT_CERT") or None, os.getenv("REG_CLIENT_KEY") or None
+        return cls(ca or os.getenv("REG_CA_FILE") or None, certificate, key)
+
     def context(self) -> ssl.SSLContext:
         """Reads the files. Raises `OSError` if one is missing or unusable."""
         context = ssl.create_default_context(cafile=self.ca)

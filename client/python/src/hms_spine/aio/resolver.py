@@ -11,7 +11,8 @@ from types import TracebackType
 from ..breaker import BreakerPolicy
 from ..exceptions import SpineError, trouble_of
 from ..instance import Instance
-from ..service import Service, Watch
+from ..service import Service
+from ..watch import Watch
 from .transport import Transport
 
 

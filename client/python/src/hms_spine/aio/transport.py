@@ -19,6 +19,10 @@ from ..message import Answer, Operation, Request, T
 from ..servers import Server, Servers, answer_of
 from ..transport import CONNECT_TIMEOUT, HEADERS, too_long
 
+# isort: split
+# Names that this module had in release 0.4.0.
+from ..servers import index_of as index_of
+
 _HEAD_BYTES_MAX = 64 * 1024
 _READ_BYTES = 64 * 1024
 
