@@ -142,6 +142,9 @@ class Lock:
     def is_held(self) -> bool:
         return self._lock.is_held
 
+    def remaining(self) -> float:
+        return self._lock.remaining()
+
     def wait_lost(self, timeout: float | None = None) -> bool:
         return self._loop.run(self._lock.wait_lost(timeout))
 

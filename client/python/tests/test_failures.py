@@ -80,3 +80,59 @@ def test_a_write_that_may_conflict_with_itself_is_no_conflict(
     registry.down = True
     with pytest.raises(Conflict):
         connect([registry.url, second.url]).put("count", "1", expected=0)
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda spine: spine.put_secret("db", "two", expected=1),
+        lambda spine: spine.delete_secret("db"),
+    ],
+    ids=["put", "delete"],
+)
+def test_a_repeated_write_of_a_secret_does_not_deny_its_first_attempt(
+    connect: Callable[..., AnySpine],
+    registry: Registry,
+    second: Registry,
+    monkeypatch: pytest.MonkeyPatch,
+    write: Callable[[AnySpine], object],
+) -> None:
+    second.secrets = registry.secrets = {"db": [b"one"]}
+    lose_responses(registry, "", monkeypatch)
+    with pytest.raises(Unavailable):
+        write(connect([registry.url, second.url]))
+    assert registry.secrets != {"db": [b"one"]}
+
+
+def test_the_refusal_of_a_repeated_write_leaves_its_outcome_unknown(
+    connect: Callable[..., AnySpine], registry: Registry, second: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    second.token = "another"
+    lose_responses(registry, "", monkeypatch)
+    with pytest.raises(Unavailable, match="may have applied the write.*403"):
+        connect([registry.url, second.url]).put("color", "blue")
+    assert "color" in registry.keys
+    with pytest.raises(Forbidden):
+        connect([registry.url, second.url]).get("color")
+
+
+def test_a_registration_that_cannot_be_undone_is_no_refusal(
+    spine: AnySpine, registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_: object) -> tuple[int, bytes]:
+        registry.token = "another"
+        return 403, b"ACL not found"
+
+    monkeypatch.setattr(registry, "_register", refuse)
+    with pytest.raises(Unavailable, match="'services/identity' was written"):
+        spine.register("identity", NEW)
+    assert "services/identity" in registry.keys
+
+
+def test_a_deregistration_that_is_refused_halfway_names_what_it_did(
+    spine: AnySpine, registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spine.register("identity", OLD)
+    monkeypatch.setattr(registry, "_key", lambda *_: (403, b"Permission denied"))
+    with pytest.raises(Forbidden, match="were deregistered: identity@localhost:8001"):
+        spine.deregister("identity")

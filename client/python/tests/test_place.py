@@ -6,58 +6,111 @@ import json
 
 import pytest
 
-from hms_spine import LockLost, Unavailable
-from hms_spine.message import Answer
+from hms_spine import LockLost, SpineError, Unavailable
+from hms_spine.message import Answer, Operation
 from hms_spine.place import Place
 
-OWN = Answer(200, json.dumps([{"Key": "job/s", "Value": None, "CreateIndex": 7, "ModifyIndex": 7}]).encode(), 7)
+
+def row(**changes: object) -> dict[str, object]:
+    return {"Key": "job/5e", "Value": None, "CreateIndex": 7, "ModifyIndex": 7, "Session": "5e", **changes}
+
+
+def found(*rows: dict[str, object]) -> Answer:
+    return Answer(200, json.dumps(rows).encode(), 9)
+
+
 RENEWED = Answer(200, b"[{}]")
 
 
-class Holder:
-    """Holder of a lock with a TTL of 10 s, from the time 0 on. Its first query is open."""
+def entered(place: Place) -> Operation[int]:
+    """Returns the acquisition of a place that is about to learn its position."""
+    acquiring = place.acquire(None)
+    # The registry doubles the TTL of sessions with another name.
+    assert json.loads(next(acquiring).body or b"")["Name"] == "hms_spine"
+    for answer in (Answer(200, b'{"ID": "5e"}'), Answer(200, b"true"), RENEWED):
+        acquiring.send(answer)
+    return acquiring
 
-    def __init__(self) -> None:
+
+class Holder:
+    """Holder of a lock from the time 0 on. Its first renewal and its first query are open."""
+
+    def __init__(self, ttl: float = 10) -> None:
         self.now = 0.0
-        self.place = Place("job", 10, lambda: self.now)
-        acquiring = self.place.acquire(None)
-        next(acquiring)
-        for answer in (Answer(200, b'{"ID": "s"}'), Answer(200, b"true"), RENEWED):
-            acquiring.send(answer)
+        self.place = Place("job", ttl, lambda: self.now)
         with pytest.raises(StopIteration, match="7"):
-            acquiring.send(OWN)
-        self.holding = self.place.hold()
-        next(self.holding)
+            entered(self.place).send(found(row()))
+        self.renewing, self.watching = self.place._duties()
+        self.renewal, self.query = next(self.renewing), next(self.watching)
+
+
+@pytest.mark.parametrize(("ttl", "remaining"), [(10, 9), (15, 13.5), (600, 595)])
+def test_a_holder_gives_up_before_its_session_can_end(ttl: float, remaining: float) -> None:
+    holder = Holder(ttl)
+    assert holder.place.remaining() == remaining
 
 
 def test_a_renewal_counts_from_when_it_was_sent() -> None:
     holder = Holder()
-    holder.now = 2.0
-    renewal = holder.holding.send(OWN)
+    assert (holder.renewal.path, holder.renewal.delay) == ("/v1/session/renew/5e", 2.0)
     holder.now = 6.0
-    holder.holding.send(RENEWED)
-    assert (renewal.path, holder.place.remaining()) == ("/v1/session/renew/s", 6.0 + renewal.delay)
+    holder.renewing.send(RENEWED)
+    assert holder.place.remaining() == 5.0
 
 
 def test_a_late_response_does_not_bring_the_lock_back() -> None:
     holder = Holder()
     holder.now = 9.0
-    holder.holding.send(OWN)
-    holder.now = 10.0
     with pytest.raises(StopIteration):
-        holder.holding.send(RENEWED)
-    with pytest.raises(LockLost, match="no renewal has succeeded for 10 s"):
+        holder.renewing.send(RENEWED)
+    with pytest.raises(LockLost, match="no renewal has succeeded for 9 s"):
         holder.place.check()
 
 
-def test_an_outage_within_the_ttl_is_survived() -> None:
+def test_an_outage_is_survived_until_the_margin_whatever_the_watch_does() -> None:
     holder = Holder()
-    for _ in range(6):
-        holder.now += 1.5
-        holder.holding.throw(Unavailable())
-    holder.holding.send(OWN)
-    holder.holding.send(RENEWED)
-    assert holder.place.remaining() >= 10.0
+    for holder.now in (2.0, 4.0, 6.0, 8.5):
+        assert holder.renewing.throw(Unavailable()).delay == holder.watching.throw(Unavailable()).delay == 0.25
+    holder.now = 8.75
+    holder.renewing.send(RENEWED)
+    assert holder.place.remaining() == 9.0
+
+
+@pytest.mark.parametrize(
+    ("answer", "reason"),
+    [
+        (Answer(404, b"", 9), "deleted"),
+        (found(row(CreateIndex=9)), "deleted"),
+        (found(row(Session="other")), "taken"),
+        (found(row(Session=None)), "taken"),
+    ],
+)
+def test_a_key_that_is_no_longer_the_place_ends_the_lock(answer: Answer, reason: str) -> None:
+    holder = Holder()
+    assert (holder.query.target, holder.query.delay) == ("/v1/kv/job/5e?index=9&wait=2s", 0)
+    holder.watching.send(found(row(ModifyIndex=8)))
+    with pytest.raises(StopIteration):
+        holder.watching.send(answer)
+    with pytest.raises(LockLost, match=f"its key was {reason}"):
+        holder.place.check()
+
+
+def test_one_task_can_hold_a_lock() -> None:
+    holder = Holder()
+    holding = holder.place.hold()
+    next(holding)
+    assert holding.send(found(row())).path == "/v1/session/renew/5e"
+    holding.send(RENEWED)
+    with pytest.raises(StopIteration):
+        holding.send(Answer(404, b"", 9))
+    assert not holder.place.remaining()
+
+
+def test_a_data_key_before_the_place_is_named() -> None:
+    with pytest.raises(SpineError, match="key 'job/last-run' is no place"):
+        entered(Place("job", 10)).send(found(row(), row(Key="job/last-run", CreateIndex=6)))
+    with pytest.raises(StopIteration):
+        entered(Place("job", 10)).send(found(row(), row(Key="job/last-run", CreateIndex=8)))
 
 
 @pytest.mark.parametrize(("name", "ttl"), [("", 15), ("job", 9), ("job", float("nan"))])

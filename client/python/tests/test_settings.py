@@ -95,3 +95,23 @@ def test_a_context_that_was_named_must_be_readable(prod: Path, monkeypatch: pyte
 def test_none_and_a_missing_file_stand_for_no_context(prod: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     monkeypatch.setenv("SPINE_CONTEXT", name)
     assert given() == Settings(["http://localhost:8500"], TlsFiles(), Credential())
+
+
+@pytest.mark.parametrize("name", ["SPINE_TOKEN", "SPINE_TOKEN_FILE", "token", "token_file"])
+@pytest.mark.parametrize("empty", ["", " "])
+def test_the_context_does_not_replace_an_empty_credential(
+    prod: Path, monkeypatch: pytest.MonkeyPatch, name: str, empty: str
+) -> None:
+    arguments: dict[str, Any] = {name: empty}
+    if name.isupper():
+        monkeypatch.setenv(name, arguments.pop(name))
+    with pytest.raises(ValueError, match=f"{name} is empty"):
+        given(**arguments)
+    assert given(**arguments, context_name="none").credential == Credential()
+    assert given(**{**arguments, "token": "own"}).credential == Credential("own")
+
+
+def test_an_empty_token_file_sends_no_credential(prod: Path, tmp_path: Path) -> None:
+    (prod / "token").write_text("management")
+    (tmp_path / "empty").touch()
+    assert given(token_file=str(tmp_path / "empty")).credential.headers() == {}

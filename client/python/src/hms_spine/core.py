@@ -176,7 +176,8 @@ class Spine:
         """Waits for a lock, holds it for the length of a `with` block, and releases it. Clients get it in turn.
 
         `timeout`: seconds after which `LockBusy` is raised (0: if the lock isn't free; `None`: never). `ttl`: seconds
-        for which the lock outlives a holder that has crashed or reaches no server, at least 10.
+        for which the lock outlives a holder that has crashed or reaches no server, at least 10. Such a holder learns of
+        its loss a tenth of the TTL earlier, at most 5 s.
 
         A thread renews the lock. Nothing interrupts the block if it is lost: the block asks its `Lock`, and the end of
         the block raises `LockLost`. The lock isn't reentrant.

@@ -48,7 +48,10 @@ class NonePasses(CircuitOpen):
 
 
 class Forbidden(SpineError):
-    """The registry refused the request because of the token, or because there is none. Nothing was written."""
+    """The registry refused the request because of the token, or because there is none.
+
+    The refused request wrote nothing. `deregister` sends several, and its text names those that were applied.
+    """
 
 
 class Hidden(NotFound, Forbidden):

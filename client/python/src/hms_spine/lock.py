@@ -7,12 +7,13 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from .message import Operation as _Operation
 from .place import Held, Place
 from .transport import Cut, Line, Transport
 
 
 class Lock(Held):
-    """Lock that this client has acquired. A thread renews it. May be shared by threads."""
+    """Lock that this client has acquired. Threads renew and watch it. May be shared by threads."""
 
     def __init__(self, place: Place, fence: int, ended: threading.Event) -> None:
         """Wraps a place that is the first of its queue. `ended` is set when its renewals have ended."""
@@ -29,24 +30,28 @@ class Lock(Held):
 @contextmanager
 def locked(transport: Transport, place: Place, timeout: float | None) -> Iterator[Lock]:
     """Acquires a lock for a `with` block. Called by `Spine.lock`."""
-    owner_pid, line, ended = os.getpid(), Line(), threading.Event()
+    owner_pid, ended = os.getpid(), threading.Event()
+    lines: list[Line] = []
 
-    def renew() -> None:
+    def run(duty: _Operation[None], line: Line) -> None:
         try:
             with suppress(Cut):
-                transport.run(place.hold(), line)
+                transport.run(duty, line)
         finally:
             ended.set()
 
     try:
         fence = transport.run(place.acquire(timeout))
-        threading.Thread(target=renew, name=f"hms_spine: {place.name}", daemon=True).start()
+        for duty in place._duties():
+            lines.append(Line())
+            threading.Thread(target=run, args=(duty, lines[-1]), name=f"hms_spine: {place.name}", daemon=True).start()
         yield Lock(place, fence, ended)
         place.check()
     finally:
-        # In a forked worker, the lock and the connection belong to the parent process.
+        # In a forked worker, the lock and the connections belong to the parent process.
         if os.getpid() == owner_pid:
             try:
                 transport.run(place.release())
             finally:
-                line.cut()
+                for line in lines:
+                    line.cut()

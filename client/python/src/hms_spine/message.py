@@ -14,7 +14,7 @@ from enum import Enum, auto
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
-from .exceptions import Forbidden, SpineError
+from .exceptions import Forbidden, SpineError, Unavailable
 
 T = TypeVar("T")
 
@@ -68,7 +68,7 @@ class Answer:
     #: Index for the next blocking query, from the header `X-Consul-Index`; 0 if the response has none.
     index: int = 0
     visibility: Visibility = Visibility.ALL
-    #: True if another server got the request before, and may have applied it.
+    #: True if another server got this write before, and may have applied it.
     is_repeat: bool = False
 
     @property
@@ -89,7 +89,10 @@ class Answer:
 
     def done(self) -> Answer:
         """Returns this response. Raises `SpineError` if the registry refused the request, and `Forbidden` if the token
-        doesn't allow it."""
+        doesn't allow it. The refusal of a write that another server may have applied is `Unavailable`."""
+        if self.status >= 300 and self.is_repeat:
+            refusal = f"{self.status} {self.text()}"
+            raise Unavailable(f"a server didn't answer and may have applied the write; the next one refused: {refusal}")
         if self.status in (401, 403):
             raise Forbidden(f"the registry refused: {self.status} {self.text()}")
         if self.status >= 300:

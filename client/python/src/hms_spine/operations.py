@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 from . import keys
 from .balancer import choose, not_found, of_version, passing, sharing
-from .exceptions import Forbidden, SpineError, Unavailable
+from .exceptions import Conflict, Forbidden, SpineError, Unavailable
 from .instance import Instance, Registration
 from .message import Answer, Operation, Request, Visibility
 
@@ -34,13 +34,19 @@ def register(registration: Registration) -> Operation[None]:
     """
     body, key = registration.body(), _key(registration.name)
     before = yield from keys.get(key)
+    is_written = False
     try:
         yield from keys.put(key, registration.url)
+        is_written = True
         yield from _register_instance(registration.name, body)
-    except SpineError:
-        # The caller needs the first error. A registry that is still unavailable can't undo anything.
-        with suppress(SpineError):
-            yield from _restore_key(key, registration.url.encode(), before)
+    except SpineError as error:
+        try:
+            # After a conflict, the key has the value of another client.
+            with suppress(Conflict):
+                yield from _restore_key(key, registration.url.encode(), before)
+        except SpineError as failure:
+            if is_written:
+                raise Unavailable(f"{error}; key {key!r} was written, and may not be restored: {failure}") from error
         raise
 
 
@@ -60,12 +66,18 @@ def deregister(name: str, url: str | None = None) -> Operation[None]:
     answer = yield health(name)
     instances = instances_in(answer)
     removed = [instance for instance in instances if url is None or instance.url == url]
-    for instance in removed:
-        # Node and ID together identify an instance. The same ID may exist on several nodes.
-        row = {"Node": instance.node, "ServiceID": instance.id}
-        (yield _put("/v1/catalog/deregister", row)).done()
-    remaining = [instance for instance in instances if instance not in removed]
-    yield from _release_key(name, url, remaining)
+    done = []
+    try:
+        for instance in removed:
+            # Node and ID together identify an instance. The same ID may exist on several nodes.
+            row = {"Node": instance.node, "ServiceID": instance.id}
+            (yield _put("/v1/catalog/deregister", row)).done()
+            done.append(instance.id)
+        yield from _release_key(name, url, [instance for instance in instances if instance not in removed])
+    except Forbidden as error:
+        if done:
+            raise Forbidden(f"{error}; before that, these instances were deregistered: {', '.join(done)}") from error
+        raise
     if answer.is_filtered and not instances:
         raise not_found(name, None, answer.visibility)
 

@@ -5,17 +5,19 @@ place holds the lock. `spine lock` and the Rust client use the same keys, so all
 
 - The fencing number is the index at which the place was created. Places hold the lock in that order.
 - A session never ends before its TTL has passed since its last renewal arrived. The client counts from the moment at
-  which it sent that renewal, so it gives the lock up before the registry does.
+  which it sent that renewal, and gives the lock up a margin earlier, so that the holder has time to stop.
+- A holder renews its session and watches its key side by side, so that neither waits for the other.
 """
 
 from __future__ import annotations
 
 import json
 import math
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from . import keys
@@ -29,14 +31,24 @@ TTL = 15.0
 _TTL_MIN = 10
 _TTL_MAX = 86_400
 
-# Share of the TTL for which a query waits between two renewals, and for which one server may be silent. A server that
-# hangs thus costs two fifths, and the next one still renews in time.
+# Name of the sessions. The registry keeps their TTL, while it doubles that of other sessions as Consul does.
+_SESSION_NAME = "hms_spine"
+
+# Share of the TTL by which a holder learns of its loss before the session can end, and its limit in seconds.
+_MARGIN = 1 / 10
+_MARGIN_MAX = 5.0
+
+# Share of the TTL between two renewals, and for which one server may be silent. A server that hangs thus costs a fifth,
+# and the next one still renews in time.
 _STEP = 1 / 5
 # Limit of these waits in seconds, so that a silent server is noticed with a long TTL, too.
 _STEP_MAX = 20.0
 
 # Seconds between two renewals at least, also after a failure.
 _ROUND_MIN = 0.25
+
+# Last part of the key of a place: the id of a session, or that of a lease in hexadecimal.
+_PLACE_NAME = re.compile(r"[0-9a-f-]+")
 
 
 class Place:
@@ -51,9 +63,15 @@ class Place:
         self.name = name
         self._ttl = ttl
         self._step = min(ttl * _STEP, _STEP_MAX)
+        self._trusted_for = ttl - min(ttl * _MARGIN, _MARGIN_MAX)
         self._clock = clock
         self._session: str | None = None
         self._renewed_at = 0.0
+        self._fence = 0
+        # Index of the last response about the key. 0: the next query is answered at once.
+        self._watched_index = 0
+        # Index of the key after somebody has taken it from its session, with which it then doesn't end.
+        self._detached_index: int | None = None
         self._loss: str | None = None
         # Makes a loss final: no renewal gets between the reading of the clock and the verdict.
         self._lock = threading.Lock()
@@ -74,7 +92,8 @@ class Place:
                     self._lose("its key was deleted")
                 elif ahead is None:
                     if self.remaining():
-                        return own.create_index
+                        self._fence, self._watched_index = own.create_index, index
+                        return self._fence
                 elif self._clock() >= give_up_at:
                     raise LockBusy(f"the lock {self.name!r} is still held by another client after {timeout:g} s")
                 else:
@@ -88,24 +107,13 @@ class Place:
         raise Unavailable(f"the place in the queue of the lock {self.name!r} is lost, try again: {self._loss}")
 
     def hold(self) -> Operation[None]:
-        """Renews the session and watches the place, until the lock is lost."""
-        index = 0
-        try:
+        """Renews the session and watches the place in turn, until the lock is lost. For a caller with one task."""
+        with self._holding():
             while self.remaining():
-                try:
-                    answer = yield self._watch(self._key, index, self._step)
-                    index = answer.index
-                    if keys.entry_in(answer) is None:
-                        self._lose("its key was deleted")
-                        return
-                except SpineError:
-                    # The renewal decides: a token that is being replaced, or an election, may be over in time.
-                    index = 0
-                with suppress(SpineError):
-                    yield from self._renew(_ROUND_MIN)
-        finally:
-            # Also after an unexpected exception: without renewals the holder must stop.
-            self._lose("its renewals have ended")
+                yield from self._check_key()
+                if self.remaining():
+                    with suppress(SpineError):
+                        yield from self._renew(_ROUND_MIN)
 
     def release(self) -> Operation[None]:
         """Leaves the queue. If the registry can't be told, the place ends with the TTL."""
@@ -113,9 +121,11 @@ class Place:
         if self._session is not None:
             with suppress(SpineError):
                 yield Request("PUT", f"/v1/session/destroy/{self._session}")
+                if self._detached_index is not None:
+                    yield from keys.delete(self._key, self._detached_index)
 
     def remaining(self) -> float:
-        """Returns the seconds for which the place is certain to last. 0 once it is lost, and from then on."""
+        """Returns the seconds until the place counts as lost without a renewal. 0 once it is lost, and from then on."""
         with self._lock:
             return self._remaining()
 
@@ -128,9 +138,50 @@ class Place:
     def _key(self) -> str:
         return f"{self.name}/{self._session}"
 
+    def _duties(self) -> tuple[Operation[None], Operation[None]]:
+        """Returns the two operations that a holder runs side by side. The lock is lost once one of them has ended."""
+        return self._keep_renewing(), self._keep_watching()
+
+    def _keep_renewing(self) -> Operation[None]:
+        with self._holding():
+            while self.remaining():
+                # A token that is being replaced, or an election, may be over in time.
+                with suppress(SpineError):
+                    yield from self._renew(max(self._renewed_at + self._step - self._clock(), _ROUND_MIN))
+
+    def _keep_watching(self) -> Operation[None]:
+        with self._holding():
+            while self.remaining():
+                yield from self._check_key()
+
+    @contextmanager
+    def _holding(self) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            # Also after an unexpected exception: without renewals the holder must stop.
+            self._lose("its renewals have ended")
+
+    def _check_key(self) -> Operation[None]:
+        """Waits for a change of the key, and loses the lock if the key isn't this place any more."""
+        request = self._watch(self._key, self._watched_index, self._step)
+        try:
+            answer = yield request if self._watched_index else replace(request, delay=_ROUND_MIN)
+            entry = keys.entry_in(answer)
+        except SpineError:
+            # A failed query is no loss: the renewals decide.
+            self._watched_index = 0
+            return
+        self._watched_index = answer.index
+        if entry is None or entry.create_index != self._fence:
+            self._lose("its key was deleted")
+        elif (session := answer.json()[0].get("Session")) != self._session:
+            self._detached_index = None if session else entry.index
+            self._lose("its key was taken from its session")
+
     def _enter(self) -> Operation[None]:
         # Without checks, the session outlives the server that created it. The fencing number replaces the lock delay.
-        terms = {"Name": "hms_spine", "TTL": f"{self._ttl:g}s", "Behavior": "delete", "LockDelay": "0s"}
+        terms = {"Name": _SESSION_NAME, "TTL": f"{self._ttl:g}s", "Behavior": "delete", "LockDelay": "0s"}
         body = json.dumps({**terms, "NodeChecks": [], "Checks": []}).encode()
         self._renewed_at = self._clock()
         created = (yield Request("PUT", "/v1/session/create", body=body, timeout=self._step)).done().json()
@@ -164,6 +215,11 @@ class Place:
         for place in sorted(places, key=lambda place: (place.create_index, place.key)):
             if place.key == self._key:
                 return place, ahead, answer.index
+            if not _PLACE_NAME.fullmatch(place.key[len(prefix) :]):
+                raise SpineError(
+                    f"key {place.key!r} is no place in the queue of the lock {self.name!r}, and would hold it for ever:"
+                    " delete the key, or give the lock another name"
+                )
             ahead = place
         return None, None, answer.index
 
@@ -172,9 +228,9 @@ class Place:
         return replace(Request("GET", keys.path(key)).after(index, wait), timeout=self._step)
 
     def _remaining(self) -> float:
-        left = self._renewed_at + self._ttl - self._clock()
+        left = self._renewed_at + self._trusted_for - self._clock()
         if left <= 0 and self._loss is None:
-            self._loss = f"no renewal has succeeded for {self._ttl:g} s"
+            self._loss = f"no renewal has succeeded for {self._trusted_for:g} s"
         return left if self._loss is None else 0.0
 
     def _lose(self, reason: str) -> None:
@@ -197,6 +253,13 @@ class Held:
         """False once the lock is lost or released. Sends no request."""
         return self._place.remaining() > 0
 
+    def remaining(self) -> float:
+        """Returns the seconds for which the lock is held without another renewal; 0 once it is lost. Sends no request.
+
+        A tenth of the TTL, at most 5 s, is left after that before a successor can begin, unless the key is deleted.
+        """
+        return self._place.remaining()
+
     def check(self) -> None:
         """Raises `LockLost`, with the reason, unless the lock is still held. Sends no request."""
         self._place.check()
@@ -204,7 +267,7 @@ class Held:
     def _waits(self, timeout: float | None) -> Iterator[float]:
         """Yields the seconds to wait for the end of the renewals, until the lock is lost or `timeout` has passed.
 
-        The wait ends with the TTL even if a renewal hangs.
+        The wait ends in time even if a renewal hangs.
         """
         until = math.inf if timeout is None else time.monotonic() + timeout
         while (seconds := min(self._place.remaining(), until - time.monotonic())) > 0:

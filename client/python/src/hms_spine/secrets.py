@@ -6,7 +6,7 @@ import base64
 from typing import Any
 from urllib.parse import quote
 
-from .exceptions import NotFound, SpineError
+from .exceptions import NotFound, SpineError, Unavailable
 from .message import Answer, Operation, Request
 
 
@@ -31,7 +31,11 @@ def rotate(name: str) -> Operation[int]:
 
 def delete(name: str) -> Operation[bool]:
     """Deletes a secret with all its versions. Returns false if there is none."""
-    return (yield Request("DELETE", _path(name))).done().json() is True
+    answer = (yield Request("DELETE", _path(name))).done()
+    was_found = answer.json() is True
+    if answer.is_repeat and not was_found:
+        raise Unavailable(f"a server didn't answer, and there is no secret {name!r} now, maybe because of this call")
+    return was_found
 
 
 def newest(prefix: str = "") -> Operation[dict[str, int]]:
@@ -54,7 +58,7 @@ def _path(name: str) -> str:
 
 
 def _found(answer: Answer) -> Answer:
-    if answer.status == 404:
+    if answer.status == 404 and not answer.is_repeat:
         raise NotFound(answer.text())
     return answer.done()
 

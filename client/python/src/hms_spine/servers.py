@@ -67,10 +67,10 @@ class Servers:
         self._timeout = timeout
         self._preferred_index = 0
 
-    def round(self) -> Round:
+    def round(self, *, writes: bool = True) -> Round:
         """Returns the attempts for one request: each server once, beginning with the one that answered last."""
         first = self._preferred_index
-        return Round(self, self._servers[first:] + self._servers[:first])
+        return Round(self, self._servers[first:] + self._servers[:first], writes=writes)
 
     def prefer(self, server: Server) -> None:
         """Makes this server the first one to be asked."""
@@ -86,12 +86,13 @@ class Round:
     """Attempts to send one request, to one server after the other.
 
     No request of this package does harm if it is sent twice. Therefore all of them, including writes, are repeated on
-    the next server. A compare-and-set may then fail because of its own first attempt, which `Answer.is_repeat` tells.
+    the next server. A write may then be refused after its first attempt was applied, which `Answer.is_repeat` tells.
     """
 
-    def __init__(self, servers: Servers, turns: Sequence[Server]) -> None:
+    def __init__(self, servers: Servers, turns: Sequence[Server], *, writes: bool = True) -> None:
         """Creates the attempts. `turns`: the servers in the order in which they are asked."""
         self._servers = servers
+        self._writes = writes
         self._order = turns
         self._failures: list[str] = []
         self._may_be_applied = False
@@ -106,7 +107,7 @@ class Round:
             self._may_be_applied |= answer.status != 429 and answer.text() != "No cluster leader"
             return None
         self._servers.prefer(server)
-        return replace(answer, is_repeat=self._may_be_applied)
+        return replace(answer, is_repeat=self._writes and self._may_be_applied)
 
     def settled_by(self, server: Server, answer: Answer) -> bool:
         """Returns true if this response is final, and false if the next server must be asked."""

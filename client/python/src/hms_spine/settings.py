@@ -21,6 +21,8 @@ _OWN_VARIABLES = {
     "SPINE_CLIENT_KEY": "REG_CLIENT_KEY",
 }
 
+_CREDENTIAL_KEYS = ("SPINE_TOKEN", "SPINE_TOKEN_FILE")
+
 #: Settings from one source, by the names of their variables.
 _Layer = Mapping[str, str]
 
@@ -46,7 +48,8 @@ class Settings:
         client_key: str | None,
         server_name: str | None,
     ) -> Settings:
-        """Completes the arguments of `Spine`. Raises `ValueError` if a context that was named can't be read."""
+        """Completes the arguments of `Spine`. Raises `ValueError` if a context that was named can't be read, or if
+        the context's credential would replace one that was given empty."""
         arguments = {
             "SPINE_TOKEN": token,
             "SPINE_TOKEN_FILE": token_file,
@@ -63,6 +66,8 @@ class Settings:
             urls = _split(listed)
         addresses = _split(_first(layers, "SPINE_ADDR") or "")
         cluster = _context(context_name, urls, addresses)
+        if _pair(layers, *_CREDENTIAL_KEYS) == (None, None) and any(key in cluster for key in _CREDENTIAL_KEYS):
+            _refuse_empty_credential(token, token_file)
         layers.append(cluster)
 
         ca = _first(layers, "SPINE_CA_FILE")
@@ -70,7 +75,18 @@ class Settings:
             urls = _urls(cluster, addresses, has_ca=ca is not None)
         certificate, key = _pair(layers, "SPINE_CLIENT_CERT", "SPINE_CLIENT_KEY")
         tls = TlsFiles(ca, certificate, key, _first(layers, "SPINE_TLS_SERVER_NAME"))
-        return cls(urls, tls, Credential(*_pair(layers, "SPINE_TOKEN", "SPINE_TOKEN_FILE")))
+        return cls(urls, tls, Credential(*_pair(layers, *_CREDENTIAL_KEYS)))
+
+
+def _refuse_empty_credential(token: str | None, token_file: str | None) -> None:
+    """Refuses a credential that is set to nothing. The context's may allow much more than the intended one."""
+    given = {"the argument token": token, "the argument token_file": token_file}
+    for name, value in {**given, **{key: os.getenv(key) for key in _CREDENTIAL_KEYS}}.items():
+        if value is not None:
+            raise ValueError(
+                f"{name} is empty, and the context's credential isn't used in its place: give it a value, unset it to"
+                " use the context's credential, or set SPINE_CONTEXT=none to send none"
+            )
 
 
 def _context(name: str | None, urls: Sequence[str] | None, addresses: Sequence[str]) -> _Layer:

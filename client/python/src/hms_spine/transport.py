@@ -103,7 +103,7 @@ class Transport:
         line.pause(request.delay)
         timeout = self._servers.timeout(request)
         headers = {**HEADERS, **self._credential.headers()}
-        attempts = self._servers.round()
+        attempts = self._servers.round(writes=request.method != "GET")
         for server in attempts:
             try:
                 response = _send(server, request, headers, timeout, line)

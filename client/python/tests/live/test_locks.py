@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from hms_spine import LockBusy, LockLost, aio
+from hms_spine import LockBusy, LockLost, Spine, aio
 
 from ..conftest import AnySpine
 from ..wait import until
@@ -55,11 +55,31 @@ def test_the_holder_learns_that_its_key_was_deleted(spine: AnySpine) -> None:
         assert lock.wait_lost(15) and not lock.is_held
 
 
+def test_the_holder_learns_that_its_key_was_taken_and_frees_the_queue(spine: AnySpine, server: Server) -> None:
+    with pytest.raises(LockLost, match="its key was taken"), spine.lock("job", ttl=600) as lock:
+        (key,) = spine.list_keys("job/")
+        assert server.put(f"/v1/kv/{key}?release={key.removeprefix('job/')}")
+        assert lock.wait_lost(15)
+    assert spine.list_keys() == {}
+
+
+def test_a_stuck_event_loop_loses_its_lock_before_the_successor_begins(server: Server) -> None:
+    async def scenario() -> None:
+        async with aio.Spine(server.url).lock("job", ttl=10) as stuck:
+            # Blocks the loop. The timeout is too short for a session that lasts twice its TTL.
+            with Spine(server.url).lock("job", timeout=18):
+                assert not stuck.is_held
+
+    with pytest.raises(LockLost, match="no renewal has succeeded"):
+        asyncio.run(scenario())
+
+
 def test_a_lock_outlives_its_ttl_until_the_server_hangs(spine: AnySpine, server: Server) -> None:
     with pytest.raises(LockLost, match="no renewal has succeeded"), spine.lock("job", ttl=10) as lock:
         assert not lock.wait_lost(11)
         server.process.send_signal(signal.SIGSTOP)
-        assert lock.wait_lost(11)
+        assert 0 < lock.remaining() <= 9
+        assert lock.wait_lost(9.5) and lock.remaining() == 0
 
 
 def test_python_and_the_command_line_exclude_each_other(spine: AnySpine, server: Server, tmp_path: Path) -> None:

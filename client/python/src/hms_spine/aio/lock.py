@@ -33,7 +33,7 @@ async def locked(transport: Transport, place: Place, timeout: float | None) -> A
     owner_pid, renewing = os.getpid(), None
     try:
         fence = await transport.run(place.acquire(timeout))
-        renewing = asyncio.get_running_loop().create_task(transport.run(place.hold()))
+        renewing = asyncio.get_running_loop().create_task(_hold(transport, place))
         yield Lock(place, fence, renewing)
         place.check()
     finally:
@@ -42,3 +42,13 @@ async def locked(transport: Transport, place: Place, timeout: float | None) -> A
             if renewing is not None:
                 renewing.cancel()
             await transport.run(place.release())
+
+
+async def _hold(transport: Transport, place: Place) -> None:
+    """Runs the duties of a holder until the lock is lost."""
+    tasks = [asyncio.create_task(transport.run(duty)) for duty in place._duties()]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()

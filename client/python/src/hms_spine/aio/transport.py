@@ -57,7 +57,7 @@ class Transport:
         await asyncio.sleep(request.delay)
         timeout = self._servers.timeout(request)
         headers = {**HEADERS, **self._credential.headers()}
-        attempts = self._servers.round()
+        attempts = self._servers.round(writes=request.method != "GET")
         for server in attempts:
             try:
                 response = await _send(server, request, headers, timeout)
