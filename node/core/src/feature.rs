@@ -154,6 +154,8 @@ pub enum Feature {
     ShortHeartbeatsCount,
     /// Lost locks are recorded by host, and a hold doesn't serve the instances of such a host.
     LostLocksAreNotHeld,
+    /// The place of a lock's holder stays in its queue for the lock delay of its lease.
+    QueuesHaveLockDelays,
 }
 
 impl Feature {
@@ -230,6 +232,7 @@ impl Feature {
             Self::RegistrationsRestartRemoval
             | Self::NewInstancesGetAMinute
             | Self::ShortHeartbeatsCount
+            | Self::QueuesHaveLockDelays
             | Self::LostLocksAreNotHeld => 9,
         }
     }

@@ -72,7 +72,10 @@ pub use self::{
         ResolvePreparedQuery, UncompiledTemplate,
     },
     proxies::{ReadableCallers, ReadableDestinations, ServicesWithProxies},
-    queue::{FirstInQueue, KeyQueue, PlaceInQueue, QueueFront, QueuePlace, QueuePosition, RoomInQueue},
+    queue::{
+        FirstInQueue, HolderOfQueue, KeyQueue, NoDataKeyAhead, PlaceInQueue, QueueFront, QueuePlace,
+        QueuePosition, RoomInQueue,
+    },
     secrets::{ListSecrets, OneSecret, SealedKeys, SealedKeysView, SecretWithKeys},
     servers::{NodeOfInstanceCheck, RegisteredThrough, ServiceThrough},
     shuffled::{ShuffledInstances, ShuffledPage},

@@ -14,7 +14,7 @@ use tonic::{
     metadata::{MetadataMap, MetadataValue},
 };
 
-use crate::{excess::Excess, read::CursorError, registry::Error, view::View};
+use crate::{excess::Excess, queue::PlaceFailure, read::CursorError, registry::Error, view::View};
 
 const CODE: &str = "spine-code";
 const REMEDY: &str = "spine-remedy";
@@ -27,6 +27,8 @@ const RETRY_AFTER: &str = "spine-retry-after-ms";
 pub const NOT_APPLIED: &str = "not-applied";
 /// Outcome of a write that may have taken effect, or may still do so.
 const UNKNOWN: &str = "unknown";
+/// Outcome of a request for a lock that failed while it waited, and whose place stays in the queue.
+const QUEUED: &str = "queued";
 
 /// Adds the meaning of an error and the outcome of the call to a status's metadata.
 pub fn add_metadata(metadata: &mut MetadataMap, row: &RejectionRow, outcome: &'static str) {
@@ -48,6 +50,20 @@ impl From<Error> for Status {
         let outcome = if is_unknown(&error) { UNKNOWN } else { NOT_APPLIED };
         add_metadata(status.metadata_mut(), &row(&error), outcome);
         status
+    }
+}
+
+impl From<PlaceFailure> for Status {
+    fn from(failure: PlaceFailure) -> Self {
+        match failure {
+            PlaceFailure::Kept(error) if !is_unknown(&error) => {
+                // The code stays, because it tells clients to continue at another server.
+                let mut status = Self::from(error);
+                status.metadata_mut().insert(OUTCOME, MetadataValue::from_static(QUEUED));
+                status
+            }
+            PlaceFailure::Plain(error) | PlaceFailure::Kept(error) => error.into(),
+        }
     }
 }
 

@@ -35,15 +35,17 @@
 //!   attempt, so none deletes it.
 //!
 //! In doubt, a place is kept although no call waits for it. The next call finds it, `Release` removes it, and
-//! it ends with its lease. The opposite error would be two holders of one lock.
+//! it ends with its lease. The opposite error would be two holders of one lock. A place that is kept will
+//! hold the lock, so its client is never told that nothing was applied: see [`PlaceFailure`].
 
-use std::sync::Arc;
+use std::{fmt::Display, sync::Arc};
 
 use bytes::Bytes;
 use spine_core::{
-    Applied, Command, Compare, Delete, GetKey, Guard, Interest, Key, KeyQueue, KeyRange, KvRow, LeaseId,
-    OneLease, OpDone, Operand, Outcome, PlaceInQueue, Put, QueuePlace, QueuePosition, ReadKeys, Rejection,
-    Relation, Repeat, Revision, RoomInQueue, Topic, Txn, TxnOp,
+    Applied, Command, Compare, Delete, Dialect, Feature, GetKey, Guard, Interest, Key, KeyQueue, KeyRange,
+    KvRow, LeaseId, Locking, NoDataKeyAhead, OneLease, OpDone, Operand, Outcome, PlaceInQueue, Put,
+    QueuePlace, QueuePosition, ReadKeys, Rejection, Relation, Repeat, Revision, RoomInQueue, Topic, Ttl, Txn,
+    TxnOp,
 };
 use tokio::{task::JoinHandle, time::Instant};
 
@@ -116,6 +118,10 @@ impl Queue {
                 view.ask(&RoomInQueue(places))?.value?;
             }
             drop(view);
+            if seen.as_ref().is_some_and(|row| row.is_delayed_place()) {
+                let exists = own_view(registry).ask(&OneLease(lease))?.value.is_some();
+                return Err(if exists { place_is_locked() } else { Rejection::UnknownLease(lease).into() });
+            }
             // If another attempt was faster, this server has applied its write by now.
             let touched = touch(&key, lease, value.as_ref(), seen.as_deref());
             if let Some(place) = self.write(registry, cx, touched).await? {
@@ -135,6 +141,7 @@ impl Queue {
         let outcome = registry.propose(cx, Command::Txn(touched)).await?.result?;
         match outcome {
             Outcome::Txn { held: false, .. } => Ok(None),
+            Outcome::TxnUnmet { .. } => Err(place_is_locked()),
             Outcome::Txn { mut done, .. } => match done.pop() {
                 Some(OpDone::Read { mut rows, .. }) if rows.len() == 1 => {
                     let (key, row) = rows.remove(0);
@@ -248,6 +255,10 @@ fn touch(key: &Key, lease: LeaseId, value: Option<&Bytes>, seen: Option<&KvRow>)
         guard: Guard::Always,
         repeat: Repeat::Write,
     };
+    write_if_unchanged(key, seen, TxnOp::Put(put))
+}
+
+fn write_if_unchanged(key: &Key, seen: Option<&KvRow>, write: TxnOp) -> Txn {
     let read = ReadKeys { range: KeyRange::one(key.clone()), revision: None, limit: None, required: false };
     Txn {
         when: vec![Compare {
@@ -255,8 +266,50 @@ fn touch(key: &Key, lease: LeaseId, value: Option<&Bytes>, seen: Option<&KvRow>)
             relation: Relation::Equal,
             operand: Operand::ModRevision(seen.map_or(Revision(0), |row| row.mod_revision)),
         }],
-        then: vec![TxnOp::Put(put), TxnOp::Read(read)],
+        then: vec![write, TxnOp::Read(read)],
         otherwise: Vec::new(),
+    }
+}
+
+/// View for this server's own decisions, which don't depend on the client's rights.
+fn own_view(registry: &Arc<dyn Registry>) -> View {
+    registry.newest_view(&Context::new(Dialect::Internal))
+}
+
+fn place_is_locked() -> Error {
+    let text = "the key of this lease's place is locked, or in the lock delay of an earlier lease with the same \
+                id: use a lease with another id";
+    Rejection::Invalid(text.into()).into()
+}
+
+fn place_may_remain(why: &dyn Display) -> Error {
+    let text =
+        format!("the place may still be in the queue and get the lock: call again, or release it ({why})");
+    Error::Unknown(text.into())
+}
+
+/// Failure of a call that has entered a queue.
+#[derive(Debug)]
+pub enum PlaceFailure {
+    /// The error tells the outcome: the place is gone, or the error is [`Error::Unknown`].
+    Plain(Error),
+    /// The place is kept on purpose, although the error says that nothing was written.
+    Kept(Error),
+}
+
+impl From<Error> for PlaceFailure {
+    fn from(error: Error) -> Self {
+        Self::Plain(error)
+    }
+}
+
+impl PlaceFailure {
+    /// Converts it for an API that can't tell a client that its place is kept.
+    pub fn into_error(self) -> Error {
+        match self {
+            Self::Plain(error) => error,
+            Self::Kept(error) => place_may_remain(&error),
+        }
     }
 }
 
@@ -296,7 +349,7 @@ impl PlaceAttempt {
             Ok(entered) => entered,
             Err(ended) => match ended.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
-                Err(_) => Err(Error::ShuttingDown),
+                Err(_) => Err(place_may_remain(&Error::ShuttingDown)),
             },
         }
     }
@@ -311,11 +364,19 @@ impl PlaceAttempt {
                 return Ok(None);
             };
             let seen = &position.place.row;
-            if !position.is_first() || seen.mod_revision == self.place.row.mod_revision {
+            let key = &self.place.key;
+            let claim = if !position.is_first() {
                 return Ok(Some(position));
-            }
-            // Another attempt has entered since and might release the place.
-            let claim = touch(&self.place.key, self.lease, None, Some(seen));
+            } else if seen.lock != Some(self.lease) && self.has_lock_delay()? {
+                // Tells the core that this place holds the lock, so that the delay applies to it.
+                let locking = Locking { key: key.clone(), lease: self.lease, content: None };
+                write_if_unchanged(key, Some(seen), TxnOp::Lock(locking))
+            } else if seen.mod_revision != self.place.row.mod_revision {
+                // Another attempt has entered since and might release the place.
+                touch(key, self.lease, None, Some(seen))
+            } else {
+                return Ok(Some(position));
+            };
             if let Some(place) =
                 self.queue.write(&self.registry, &self.cx.with_default_deadline(), claim).await?
             {
@@ -325,28 +386,78 @@ impl PlaceAttempt {
         }
     }
 
+    fn has_lock_delay(&self) -> Result<bool, Error> {
+        let view = own_view(&self.registry);
+        let terms = view.ask(&OneLease(self.lease))?.value.and_then(|lease| lease.terms);
+        let is_honoured = view.rules() >= Feature::QueuesHaveLockDelays.level();
+        Ok(is_honoured && terms.is_some_and(|terms| terms.lock_delay > Ttl(0)))
+    }
+
+    /// Returns the rejection that names a data key before the place, which would never become the first.
+    pub fn data_key_ahead(&self) -> Option<Rejection> {
+        // This server has applied the write of the place, and so everything before it. A client that may not
+        // read the queue is refused when it waits.
+        let query = NoDataKeyAhead { queue: self.queue.places(), place: self.place.clone() };
+        self.registry.newest_view(&self.cx).ask(&query).ok()?.value.err()
+    }
+
     /// Keeps the place.
     pub fn stay(mut self) {
         self.leaves = false;
     }
 
     /// Releases the place, even if another call created it, unless another call has entered it since.
-    pub async fn leave(mut self) {
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if the place may still exist.
+    pub async fn give_up(mut self) -> Result<(), Error> {
         self.leaves = false;
-        // If it fails, the place ends with the lease.
-        let _ = self.leaving().await;
+        self.leaving().await.unwrap_or_else(|_| Err(place_may_remain(&Error::ShuttingDown)))
+    }
+
+    /// Like [`give_up`](Self::give_up), without its result.
+    #[deprecated(since = "0.6.0", note = "use `give_up`, which tells if the place may still exist")]
+    pub async fn leave(self) {
+        let _ = self.give_up().await;
+    }
+
+    /// Ends an attempt whose wait has failed. Releases the place unless it must be kept.
+    pub async fn fail(self, error: Error) -> PlaceFailure {
+        if matches!(error, Error::Refused(Rejection::UnknownLease(_))) {
+            return PlaceFailure::Plain(error);
+        }
+        if !self.leaves {
+            return PlaceFailure::Kept(error);
+        }
+        // The release would only time out. It is tried when the attempt is dropped, and the client can
+        // continue at another server meanwhile.
+        if !*self.registry.ready().borrow() {
+            return PlaceFailure::Plain(place_may_remain(&error));
+        }
+        PlaceFailure::Plain(self.give_up().await.err().unwrap_or(error))
     }
 
     /// Starts the release in a task. There is at most one for each call that waited.
-    fn leaving(&self) -> JoinHandle<()> {
+    fn leaving(&self) -> JoinHandle<Result<(), Error>> {
         let registry = self.registry.clone();
         let cx = self.cx.with_default_deadline();
-        let queue = self.queue.clone();
-        let lease = self.lease;
-        let touched = PlaceSelector::Touched(self.place.row.mod_revision);
+        let (queue, lease, place) = (self.queue.clone(), self.lease, self.place.clone());
+        let touched = PlaceSelector::Touched(place.row.mod_revision);
         tokio::spawn(async move {
-            // If it fails, the place ends with the lease.
-            let _ = queue.leave(&registry, &cx, lease, touched).await;
+            let left = match queue.leave(&registry, &cx, lease, touched).await {
+                // The credential has ended during the wait. The server takes back what it wrote for this call.
+                Err(Error::Refused(Rejection::Forbidden(_))) => {
+                    let own = Context { dialect: Dialect::Internal, credential: None, ..cx };
+                    queue.leave(&registry, &own, lease, touched).await
+                }
+                left => left,
+            };
+            left.map_err(|error| place_may_remain(&error))?;
+            let row = own_view(&registry).ask(&GetKey(place.key))?.value;
+            if row.is_some_and(|row| row.create_revision == place.row.create_revision) {
+                return Err(place_may_remain(&"another call has written it"));
+            }
+            Ok(())
         })
     }
 }

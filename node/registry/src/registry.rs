@@ -197,6 +197,17 @@ impl Error {
     pub fn unexpected(outcome: &Outcome) -> Self {
         Self::Unknown(format!("the registry answered with {outcome:?}").into())
     }
+
+    /// Converts the error of a later step of a call that has written something already, which `done`
+    /// describes. Every other error than [`Error::Unknown`] would say that the call had no effect.
+    #[must_use]
+    pub fn after_write(self, done: &str) -> Self {
+        let why = match self {
+            Self::Unknown(why) => why.to_string(),
+            other => other.to_string(),
+        };
+        Self::Unknown(format!("{done}: {why}").into())
+    }
 }
 
 impl From<NameError> for Error {

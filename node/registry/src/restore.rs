@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use spine_core::{Command, State};
 use tokio::time::{Instant, sleep};
 
@@ -23,14 +23,23 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Gives the registry the keys and the catalog of a saved state.
 ///
 /// # Errors
-/// Before anything is changed: the registry has no leader, or refuses the saved data as a whole. Later: a
-/// command failed.
+/// Before anything is changed: the registry has no leader, or refuses the saved data as a whole. Once a
+/// command may have been applied, every failure is [`Error::Unknown`].
 pub async fn restore(registry: &dyn Registry, cx: &Context, saved: Arc<State>) -> Result<(), Error> {
     let present = registry.view(&cx.with_default_deadline()).await?;
     let compared = tokio::task::spawn_blocking(move || present.restoration(&saved));
     let restoration = compared.await.map_err(|_| Error::ShuttingDown)??;
-    for commands in restoration.steps.iter().flat_map(|step| step.chunks(COMMANDS_AT_ONCE)) {
-        try_join_all(commands.iter().map(|command| execute(registry, cx, command))).await?;
+    for (position, commands) in
+        restoration.steps.iter().flat_map(|step| step.chunks(COMMANDS_AT_ONCE)).enumerate()
+    {
+        // All are awaited, because one that is dropped may still be applied.
+        let results = join_all(commands.iter().map(|command| execute(registry, cx, command))).await;
+        let has_written =
+            position > 0 || results.iter().any(|result| matches!(result, Ok(()) | Err(Error::Unknown(_))));
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            let done = "the snapshot may be partly restored, so restore it again";
+            return Err(if has_written { error.after_write(done) } else { error });
+        }
     }
     Ok(())
 }
@@ -38,19 +47,23 @@ pub async fn restore(registry: &dyn Registry, cx: &Context, saved: Arc<State>) -
 /// Executes a command, again if it failed for a reason that may pass.
 async fn execute(registry: &dyn Registry, cx: &Context, command: &Command) -> Result<(), Error> {
     let until = Instant::now() + limits::RESTORE_RETRIES_TIME_MAX;
+    let mut unanswered = None;
     loop {
-        match registry.propose(&cx.with_default_deadline(), command.clone()).await {
-            Ok(applied) => {
-                applied.result?;
-                return Ok(());
-            }
-            Err(Error::NoLeader | Error::Unknown(_) | Error::Deadline(_) | Error::Overloaded { .. })
-                if Instant::now() < until =>
-            {
-                sleep(RETRY_PAUSE).await;
-            }
-            Err(error) => return Err(error),
+        let proposed = registry.propose(&cx.with_default_deadline(), command.clone()).await;
+        let Err(error) = proposed.and_then(|applied| Ok(applied.result?)) else {
+            return Ok(());
+        };
+        let may_pass = matches!(
+            error,
+            Error::NoLeader | Error::Unknown(_) | Error::Deadline(_) | Error::Overloaded { .. }
+        );
+        if !may_pass || Instant::now() >= until {
+            return Err(unanswered.unwrap_or(error));
         }
+        if matches!(error, Error::Unknown(_)) {
+            unanswered = Some(error);
+        }
+        sleep(RETRY_PAUSE).await;
     }
 }
 

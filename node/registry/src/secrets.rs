@@ -284,17 +284,26 @@ pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId
         Err(Error::Refused(rejection @ Rejection::TooMany { .. })) => Some(rejection),
         Err(error) => return Err(error),
     };
+    let resealed = reseal(registry, &own, by).await;
+    resealed.map_err(|error| error.after_write("the rotation has begun and isn't complete"))?;
+    match rejection {
+        Some(rejection) => {
+            Err(Error::from(rejection).after_write("all keys were sealed again, but no data key was added"))
+        }
+        None => Ok((by.id().clone(), count)),
+    }
+}
+
+/// Seals with `by` what another key seals.
+async fn reseal(registry: &dyn Registry, own: &Context, by: &SecretKey) -> Result<(), Error> {
     // The keys are read again, because a new data key removes the unused ones.
-    for update in resealing(registry, &own, by).await? {
-        if registry.propose(&own, update).await?.result? == Outcome::Secret(SecretDone::KeyConflict) {
+    for update in resealing(registry, own, by).await? {
+        if registry.propose(own, update).await?.result? == Outcome::Secret(SecretDone::KeyConflict) {
             let text = "another server seals the same keys at the moment: try again";
             return Err(Error::Unsafe(text.into()));
         }
     }
-    match rejection {
-        Some(rejection) => Err(rejection.into()),
-        None => Ok((by.id().clone(), count)),
-    }
+    Ok(())
 }
 
 /// Commands that seal with `by` what another key seals.

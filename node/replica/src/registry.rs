@@ -566,7 +566,7 @@ impl Registry for NodeRegistry {
                     Ok(Ok(Ok(position))) => Ok(AdminOutcome::Checkpointed { position }),
                     Ok(Ok(Err(reason))) => Err(Error::Unsupported(reason)),
                     Ok(Err(_)) => Err(Error::ShuttingDown),
-                    Err(_) => Err(Error::Deadline("writing the checkpoint, which continues".into())),
+                    Err(_) => Err(Error::Unknown("the checkpoint is still being written".into())),
                 }
             }
             AdminCommand::RemoveMember { name, forced } => {

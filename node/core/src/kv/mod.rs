@@ -1,6 +1,7 @@
 //! Key/value store: rows, revisions, history, compaction, locks, transactions.
 
 mod changes;
+mod delayed_place;
 mod deletion;
 mod import;
 mod load;

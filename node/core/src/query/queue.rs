@@ -8,6 +8,10 @@
 //! job/7        create revision 9
 //! job/nightly/4    a place of the queue `job/nightly/`
 //! ```
+//!
+//! A *data key* is one that no lease ends or has locked, such as `job/last-run`. It counts as a place,
+//! because etcd's clients count it, and would hold the lock for ever. [`HolderOfQueue`] and
+//! [`NoDataKeyAhead`] name it.
 
 use std::sync::Arc;
 
@@ -46,6 +50,23 @@ impl QueuePlace {
     /// Sort key by age. An older place has a lower one.
     fn age(&self) -> (Revision, &Key) {
         (self.row.create_revision, &self.key)
+    }
+
+    /// True if the holder is lost, and its lock delay runs.
+    fn is_delayed(&self, state: &State) -> bool {
+        self.row.is_delayed_place() && state.awaits_end_of_lock_delay(&self.key)
+    }
+
+    /// Refuses a data key.
+    fn check_ends(&self, state: &State) -> Result<(), Rejection> {
+        if self.row.lease.is_some() || self.row.lock.is_some() || self.is_delayed(state) {
+            return Ok(());
+        }
+        let key = String::from_utf8_lossy(&self.key);
+        let text = format!(
+            "key {key:?} has no lease and would hold the lock for ever: delete it, or give the lock another name"
+        );
+        Err(Rejection::Invalid(text.into()))
     }
 }
 
@@ -135,6 +156,62 @@ impl Query for FirstInQueue {
 
     fn restrict(&self, value: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         reader.require(self.0.need())?;
+        Ok(value)
+    }
+}
+
+/// Holder of a lock: the first place of its queue, or none during a lock delay. The answer is a rejection if
+/// a data key is the first.
+#[derive(Clone, Debug)]
+pub struct HolderOfQueue(pub KeyQueue);
+
+impl Query for HolderOfQueue {
+    type Value = Result<QueueFront, Rejection>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let holder =
+            FirstInQueue(self.0.clone()).ask(state).value.and_then(|QueueFront { first, waiting }| {
+                first.iter().try_for_each(|first| first.check_ends(state))?;
+                Ok(QueueFront { first: first.filter(|first| !first.is_delayed(state)), waiting })
+            });
+        self.head(state).with(holder)
+    }
+
+    fn head(&self, state: &State) -> Answer<()> {
+        Answer::new(state, self.0.topics(), ())
+    }
+
+    fn restrict(&self, value: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        reader.require(self.0.need())?;
+        Ok(value)
+    }
+}
+
+/// Check that a place can become the first. The answer is a rejection if a data key is before it.
+#[derive(Clone, Debug)]
+pub struct NoDataKeyAhead {
+    /// Queue of the place.
+    pub queue: KeyQueue,
+    /// Place.
+    pub place: QueuePlace,
+}
+
+impl Query for NoDataKeyAhead {
+    type Value = Result<(), Rejection>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let rows = self.queue.rows(state).take(self.queue.places_max);
+        let checked = rows
+            .filter(|record| record.head().lease.is_none())
+            .map(Record::entry)
+            .map(|(key, row)| QueuePlace { key, row })
+            .filter(|other| other.age() < self.place.age())
+            .try_for_each(|other| other.check_ends(state));
+        Answer::new(state, self.queue.topics(), checked)
+    }
+
+    fn restrict(&self, value: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        reader.require(self.queue.need())?;
         Ok(value)
     }
 }

@@ -62,6 +62,9 @@ impl State {
                 self.remove_node_if_unused(w, &check.node);
             }
             DeadlineKey::Session(id) => self.sessions.close(id, at),
+            DeadlineKey::LockDelay(key) if self.has(Feature::QueuesHaveLockDelays) => {
+                self.kv.end_delayed_place(w, key);
+            }
             // From now on the lock can be acquired. Nothing else changes.
             DeadlineKey::LockDelay(_) => {}
             DeadlineKey::Orphans(node) => self.end_orphans(w, &node),

@@ -149,10 +149,12 @@ impl State {
             return Err(Rejection::UnknownLease(id));
         };
         self.deadlines.clear(&DeadlineKey::Lease(id));
+        let delays_places = terms.lock_delay > Ttl(0) && self.has(Feature::QueuesHaveLockDelays);
+        let places = if delays_places { self.kv.delay_places(w, open_revision, id) } else { Vec::new() };
         let (keys, locked) = self.kv.end_lease(w, open_revision, id, terms.end == LeaseEnd::Delete);
         if terms.lock_delay > Ttl(0) {
             let until = w.time.after(terms.lock_delay);
-            for key in locked {
+            for key in locked.into_iter().chain(places) {
                 self.deadlines.set(DeadlineKey::LockDelay(key), until);
             }
         }

@@ -77,7 +77,9 @@ impl State {
     fn keys_to_restore(&self, saved: &Self) -> Vec<Command> {
         let mut commands = Vec::new();
         let mut start = Key::new();
-        let mut rows = saved.kv.rows(&KeyRange::all()).filter(|(_, row)| row.lease.is_none()).peekable();
+        // The deadline that ends a delayed place isn't restored.
+        let rows = saved.kv.rows(&KeyRange::all());
+        let mut rows = rows.filter(|(_, row)| row.lease.is_none() && !row.is_delayed_place()).peekable();
         loop {
             let mut keys = Vec::new();
             let mut bytes = 0;

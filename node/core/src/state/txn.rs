@@ -4,7 +4,7 @@ use super::{State, work::WorkCounter};
 use crate::{
     command::{Locking, Put, Txn, TxnOp},
     deadline::DeadlineKey,
-    id::LeaseId,
+    id::{Key, LeaseId},
     kv::{OpenRevision, TxnBudget},
     limits,
     outcome::{OpDone, OpUnmet, Outcome, Rejection, Unmet},
@@ -120,6 +120,11 @@ impl State {
             return Err(Rejection::too_many("keys of one lease", limits::LEASE_KEYS_MAX));
         }
         Ok(())
+    }
+
+    /// True until the pulse that ends the lock delay of a key.
+    pub(crate) fn awaits_end_of_lock_delay(&self, key: &Key) -> bool {
+        self.deadlines.get(&DeadlineKey::LockDelay(key.clone())).is_some()
     }
 
     fn has_lock_delay(&self, w: &Writer, locking: &Locking) -> bool {

@@ -356,6 +356,8 @@ impl Script {
             "read_nested" => etcd::read(state, args)?,
             "etcd-cluster" => format!("{:?}", state.etcd_cluster()),
             "queue" => queue::front(state, args, limit)?,
+            "holder" => queue::holder(state, args)?,
+            "data_key" => queue::data_key(state, args)?,
             "place" => queue::position(state, args, limit)?,
             "terms" => {
                 let answer = OneLease(LeaseId(pos(args)?.parse()?)).ask(state);

@@ -3,7 +3,10 @@
 use std::error::Error;
 
 use goldenscript::ArgumentConsumer;
-use spine_core::{FirstInQueue, KeyQueue, PlaceInQueue, Query, QueuePlace, Revision, RoomInQueue, State};
+use spine_core::{
+    FirstInQueue, HolderOfQueue, KeyQueue, NoDataKeyAhead, PlaceInQueue, Query, QueuePlace, Revision,
+    RoomInQueue, State,
+};
 
 use super::{
     parse::pos,
@@ -64,4 +67,24 @@ pub(crate) fn position(
         Ok(None) => "no such place".into(),
         Err(rejection) => rejection.to_string(),
     }))
+}
+
+/// `holder PREFIX`: the holder of the lock.
+pub(crate) fn holder(state: &State, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
+    Ok(match HolderOfQueue(queue(pos(args)?, None)).ask(state).value {
+        Ok(front) => {
+            let holder = front.first.map_or("nobody".into(), |place| text(&place.key));
+            format!("{holder} holds, {} waiting", front.waiting)
+        }
+        Err(rejection) => rejection.to_string(),
+    })
+}
+
+/// `data_key PREFIX KEY`: the data key before a place.
+pub(crate) fn data_key(state: &State, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
+    let queue = queue(pos(args)?, None);
+    let key = pos(args)?.to_owned().into();
+    let row = state.kv().get(&key).ok_or("no such place")?;
+    let checked = NoDataKeyAhead { queue, place: QueuePlace { key, row } }.ask(state).value;
+    Ok(checked.map_or_else(|rejection| rejection.to_string(), |()| "no data key ahead".into()))
 }

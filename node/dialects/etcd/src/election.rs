@@ -40,7 +40,7 @@ async fn become_first(call: &Call, name: &[u8], lease: i64, value: Option<Bytes>
             Ok(None) | Err(spine_registry::Error::Refused(Rejection::UnknownLease(_))) => {
                 return Err(Status::unknown("mutex: session is expired").into());
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(attempt.fail(error).await.into_error().into()),
         }
     }
 }
@@ -80,7 +80,14 @@ async fn as_leader(
 ) -> Result<TxnResult> {
     let leader = leader.ok_or_else(|| Status::unknown(r#""leader" field must be provided"#))?;
     let key = decode::key(leader.key)?;
-    let mut txn = NestedTxn::from(op(key.clone()));
+    let op = op(key.clone());
+    let is_put = matches!(op, KeyOp::Put(_));
+    let mut txn = NestedTxn::from(op);
+    // A place without its lease is in its lock delay. A new value would make it stay for ever.
+    if is_put {
+        let range = KeyRange::one(key.clone());
+        txn.when.push(Compare { range, relation: Relation::NotEqual, operand: Operand::Lease(None) });
+    }
     txn.when.push(Compare {
         range: KeyRange::one(key),
         relation: Relation::Equal,

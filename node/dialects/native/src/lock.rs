@@ -5,12 +5,12 @@ use std::{pin::Pin, time::Duration};
 use bytes::Bytes;
 use futures::{Stream, stream};
 use spine_core::{
-    Answer, Command, Compare, FirstInQueue, Guard, Interest, KeyRange, LeaseId, Operand, Outcome, Put,
+    Answer, Command, Compare, Guard, HolderOfQueue, Interest, KeyRange, LeaseId, Operand, Outcome, Put,
     QueueFront, QueuePlace, QueuePosition, Relation, Repeat, Revision, Txn, TxnOp,
 };
 use spine_proto::v1::{self, election_server::Election, lock_server::Lock};
 use spine_registry::{
-    queue::{PlaceAttempt, PlaceSelector, Queue},
+    queue::{PlaceAttempt, PlaceFailure, PlaceSelector, Queue},
     read::Read,
     registry::{Consistency, Context, Error},
     view::View,
@@ -171,9 +171,9 @@ impl Election for Api {
 }
 
 impl Api {
-    /// Reads the first place of a queue, and the number of places after it.
+    /// Reads the holder of a lock, and the number of waiting places.
     async fn front(&self, cx: &Context, queue: &Queue) -> Result<(QueueFront, v1::ReadHeader), Error> {
-        let (front, header) = self.ask(cx, &FirstInQueue(queue.places())).await?;
+        let (front, header) = self.ask(cx, &HolderOfQueue(queue.places())).await?;
         Ok((front?, header))
     }
 }
@@ -189,14 +189,21 @@ struct PlaceRequest {
 
 impl PlaceRequest {
     /// Takes the place and waits until it is the first. `None` if another call released the place.
-    async fn execute(self, api: &Api, cx: &Context) -> Result<Option<QueuePosition>, Error> {
+    async fn execute(self, api: &Api, cx: &Context) -> Result<Option<QueuePosition>, PlaceFailure> {
         let until = Instant::now() + self.wait.min(limits::LOCK_WAIT_MAX);
         let entry = (&self.queue, self.lease);
         let mut attempt = PlaceAttempt::begin(&api.registry, cx, entry, self.value, self.keep).await?;
-        let waited = attempt.wait(until).await?;
+        if let Some(rejection) = attempt.data_key_ahead() {
+            attempt.give_up().await?;
+            return Err(Error::from(rejection).into());
+        }
+        let waited = match attempt.wait(until).await {
+            Ok(waited) => waited,
+            Err(error) => return Err(attempt.fail(error).await),
+        };
         match &waited {
             Some(position) if position.is_first() || self.keep => attempt.stay(),
-            Some(_) => attempt.leave().await,
+            Some(_) => attempt.give_up().await?,
             None => attempt.stay(),
         }
         Ok(waited)
@@ -256,7 +263,7 @@ impl Observer {
     /// Waits for the next message. Dropping the future loses nothing.
     async fn next(&mut self) -> Result<v1::LeaderResponse, Error> {
         let quiet = Instant::now() + limits::OBSERVE_PROGRESS;
-        let query = FirstInQueue(self.queue.places());
+        let query = HolderOfQueue(self.queue.places());
         let is_known = |view: &View| -> Result<Option<Interest>, Error> {
             let Answer { value, interest, .. } = view.ask(&query)?;
             let leader = ObservedLeader::of(&value?);

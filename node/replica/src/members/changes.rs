@@ -231,9 +231,13 @@ impl Members {
             let why = match (removed, counts) {
                 (Ok(Removed::Done(id)), _) => return Ok(id),
                 (Ok(Removed::Unknown), Some(id)) if may_be_done => return Ok(id),
+                (Ok(Removed::Unknown), None) if may_be_done => {
+                    let text = "there is no such server now, and an unanswered attempt may have removed it";
+                    return Err(Error::Unknown(text.into()));
+                }
                 (Ok(Removed::Unknown), _) => return Err(Error::NoMember(wish.name.as_str().into())),
                 (Ok(Removed::Refused(why)), _)
-                    if began.elapsed() >= election_timeout * UNSAFE_RETRY_TIMEOUTS =>
+                    if !may_be_done && began.elapsed() >= election_timeout * UNSAFE_RETRY_TIMEOUTS =>
                 {
                     return Err(Error::Unsafe(why.into()));
                 }

@@ -99,7 +99,12 @@ impl v1::enrollment_server::Enrollment for Enrollment {
         let invitation = SecretHash(secret.ok_or_else(|| invalid("the secret has another length"))?.hash());
         let state = call.registry.view(&call.cx).await?;
         call.apply(&state, IdentityChange::Enroll { invitation, newcomer: call.newcomer.clone() }).await?;
-        Ok(Response::new(call.response()?))
+        let response = call.response().map_err(|error| match error {
+            // The newcomer repeats its request after an unknown outcome. The other errors would last.
+            Error::Deadline(_) => error.after_write("the invitation was used"),
+            other => other,
+        });
+        Ok(Response::new(response?))
     }
 
     async fn renew(

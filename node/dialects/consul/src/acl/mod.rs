@@ -23,14 +23,14 @@ use std::sync::Arc;
 
 use serde::{Serialize, de::DeserializeOwned};
 use spine_core::{
-    Command, GovernanceChange, GovernanceDone, GovernanceStatus, GovernanceTables, GovernanceUpdate, Guard,
-    Outcome,
+    Command, Dialect, GovernanceChange, GovernanceDone, GovernanceStatus, GovernanceTables, GovernanceUpdate,
+    Guard, Outcome,
     access::{Access, Governance, Mode, Need, Resource},
 };
 use spine_registry::{
     access::{Demand, ExternalIdentities, hash_secret},
     read::Read,
-    registry::Consistency,
+    registry::{Consistency, Context},
 };
 use uuid::Uuid;
 
@@ -92,8 +92,10 @@ where
             Outcome::Governance(GovernanceDone::Removed { found }) => found,
             _ => true,
         };
-        // This server has applied the change.
-        return Ok((call.query_local(&GovernanceTables).await?, found));
+        // This server has applied the change. It may have taken the sender's rights, and a refusal now would
+        // say that nothing was written.
+        let view = call.registry().newest_view(&Context::new(Dialect::Internal));
+        return Ok((view.ask(&GovernanceTables)?.value, found));
     }
     Err(contended())
 }

@@ -85,8 +85,12 @@ async fn register_sidecar(call: &Call, of: &InstanceId, sidecar: Registration) -
         scope: call.scope(),
         source: SidecarSource::Instance(sidecar.into()),
     };
-    mesh::register_sidecar(call.registry(), &call.context(Consistency::Linearizable), &plan).await?;
-    Ok(())
+    match mesh::register_sidecar(call.registry(), &call.context(Consistency::Linearizable), &plan).await {
+        Ok(_) => Ok(()),
+        // A refusal keeps its status: the same request would fail again.
+        Err(error @ (Error::Refused(_) | Error::Unsupported(_))) => Err(error.into()),
+        Err(error) => Err(error.after_write("the service was registered, maybe without its sidecar").into()),
+    }
 }
 
 fn decode_registration(call: &Call, body: ServiceBody) -> Result<Registration, Failure> {

@@ -202,13 +202,30 @@ async fn long_responses_are_compressed() {
     }
 }
 
-/// Registry with a disk that doesn't respond: a proposal has no result before its deadline.
-struct Stalled(Arc<Local>);
+/// Registry with a fault.
+pub(crate) struct Faulty(pub(crate) Arc<Local>, pub(crate) Fault);
+
+pub(crate) enum Fault {
+    /// The disk doesn't respond: a proposal has no result before its deadline.
+    Stalled,
+    /// The leader is lost after the first write.
+    LosesLeader,
+    /// The same, and the answer to that write is lost with it.
+    LosesAnswer,
+}
 
 #[async_trait]
-impl Registry for Stalled {
-    async fn propose(&self, cx: &Context, _command: Command) -> Result<Applied, Error> {
-        tokio::time::sleep_until(cx.deadline).await;
+impl Registry for Faulty {
+    async fn propose(&self, cx: &Context, command: Command) -> Result<Applied, Error> {
+        if let Fault::Stalled = self.1 {
+            tokio::time::sleep_until(cx.deadline).await;
+        } else {
+            let applied = self.0.propose(cx, command).await?;
+            self.0.set_leaderless(true);
+            if let Fault::LosesLeader = self.1 {
+                return Ok(applied);
+            }
+        }
         Err(Error::Unknown("no answer in time".into()))
     }
 
@@ -217,6 +234,7 @@ impl Registry for Stalled {
     }
 
     async fn view(&self, cx: &Context) -> Result<Arc<State>, Error> {
+        let Fault::Stalled = self.1 else { return self.0.view(cx).await };
         tokio::time::sleep_until(cx.deadline).await;
         Err(Error::NoLeader)
     }
@@ -244,7 +262,7 @@ impl Registry for Stalled {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_does_not_block_is_answered_within_its_deadline() {
-    let router = router(Arc::new(Stalled(local())));
+    let router = router(Arc::new(Faulty(local(), Fault::Stalled)));
     let began = Instant::now();
     let written = put(&router, "/v1/kv/a", "1").await;
     assert_eq!(began.elapsed(), limits::REQUEST_DEADLINE);

@@ -18,7 +18,7 @@ use futures::{
 use goldenscript::{Argument, Command, Context, Runner};
 use http::Request;
 use serde_json::{Value, json};
-use spine_core::Ttl;
+use spine_core::{LeaseId, LeaseOpen, LeaseTerms, Ttl};
 use spine_fixtures::echo::Echo;
 use spine_registry::Registry;
 use tower::ServiceExt;
@@ -82,6 +82,11 @@ impl Script {
                 server.join(first.parse()?, args.next_pos() == Some("voter")).await;
             }
             "quota" => server.apply(spine_core::Command::QuotaSet(first.parse()?)).await,
+            "lease_with_delay" => {
+                let terms = LeaseTerms { lock_delay: Ttl::seconds(30), ..LeaseTerms::default() };
+                let open = LeaseOpen { id: LeaseId(first.parse()?), ttl: Some(Ttl::seconds(2)), terms };
+                server.apply(spine_core::Command::LeaseOpen(open.into())).await;
+            }
             "stop" => server.local.hub().close(),
             "close" => drop(self.calls.remove(first)),
             "GET" => {

@@ -196,12 +196,17 @@ async fn leaders_are_elected_observed_and_followed() {
     assert_eq!(leaders().await, None);
 }
 
-/// Stores this many keys below a prefix.
+/// Stores this many keys of one lease below a prefix.
 async fn fill(served: &TestServer, below: &str, count: usize) {
+    let lease = lease(served).await;
     let keys: Vec<_> = (0..count).map(|n| format!("{below}{n:05}")).collect();
     for batch in keys.chunks(128) {
         let then = batch.iter().map(|key| v1::TxnOp {
-            op: Some(v1::txn_op::Op::Put(v1::PutRequest { key: key.clone().into(), ..put("", "") })),
+            op: Some(v1::txn_op::Op::Put(v1::PutRequest {
+                key: key.clone().into(),
+                lease: lease.clone(),
+                ..put("", "")
+            })),
         });
         let request = v1::TxnRequest { then: then.collect(), ..v1::TxnRequest::default() };
         served.kv().txn(request).await.unwrap();

@@ -118,8 +118,8 @@ async fn a_call_that_gives_up_does_not_affect_one_that_holds_the_lock() {
     let held = timeout(SOON, patient).await.unwrap().unwrap().unwrap();
     assert!(held.acquired);
     served.registry.hold_deletions(false);
-    let gave_up = timeout(SOON, gives_up).await.unwrap().unwrap().unwrap();
-    assert!(!gave_up.acquired);
+    let gave_up = timeout(SOON, gives_up).await.unwrap().unwrap().unwrap_err();
+    assert_eq!(gave_up.code(), tonic::Code::Unknown, "its lease holds the lock");
     settled(&served).await;
     assert_eq!(holder(&served).await, Some(second));
 }

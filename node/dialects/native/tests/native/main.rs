@@ -10,6 +10,7 @@ mod catalog;
 mod keys;
 mod lease;
 mod lock;
+mod lock_failures;
 mod lock_repeats;
 mod numbered;
 mod overview;

@@ -81,6 +81,7 @@ struct ScriptedReplies {
     fail: Option<Error>,
     fail_once: Option<Error>,
     fail_view_once: Option<Error>,
+    fail_deletion_once: Option<Error>,
     /// Key that is stored before the next view is returned.
     arrives: Option<&'static str>,
     cluster: Option<&'static str>,
@@ -107,6 +108,7 @@ impl ScriptedRegistry {
             fail: None,
             fail_once: None,
             fail_view_once: None,
+            fail_deletion_once: None,
             arrives: None,
             cluster: None,
             last: None,
@@ -117,6 +119,11 @@ impl ScriptedRegistry {
             hold: watch::Sender::new(false),
             ready: watch::Sender::new(true),
         }
+    }
+
+    /// Makes the next deletion end with this error.
+    pub(crate) fn fail_deletion_once_with(&self, error: Error) {
+        self.replies.lock().unwrap().fail_deletion_once = Some(error);
     }
 
     /// Makes all further proposals end with this error.
@@ -190,6 +197,7 @@ impl Registry for ScriptedRegistry {
         if matches!(command, Command::Delete(_)) {
             let mut held = self.hold.subscribe();
             held.wait_for(|held| !held).await.expect("the registry is there");
+            self.replies.lock().unwrap().fail_deletion_once.take().map_or(Ok(()), Err)?;
         }
         match fail {
             Some(error) => Err(error),
