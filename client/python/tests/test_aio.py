@@ -106,3 +106,26 @@ def test_cancelling_who_waits_for_the_first_answer_does_not_end_following(regist
             assert found == [URL]
 
     asyncio.run(main())
+
+
+def test_a_call_can_be_cancelled_at_every_step() -> None:
+    """A lost cancellation would leave a waiter in the queue of a lock."""
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(1024)
+        writer.write(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
+        writer.close()
+
+    async def main() -> None:
+        server = await asyncio.start_server(respond, "127.0.0.1", 0)
+        spine = aio.Spine(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        for steps in range(40):
+            call = asyncio.create_task(spine.get("key"))
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            is_running = call.cancel()
+            await asyncio.wait([call])
+            assert call.cancelled() == is_running, steps
+        server.close()
+
+    asyncio.run(main())

@@ -9,7 +9,7 @@ import asyncio
 import http.client
 import io
 import socket
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import cast
 
 from .. import transport as bounds
@@ -73,13 +73,30 @@ async def _send(server: Server, request: Request, headers: Mapping[str, str], ti
     tls = server.tls.context() if server.secure else None
     name = server.tls.server_name if server.secure else None
     connecting = asyncio.open_connection(server.host, server.port, ssl=tls, server_hostname=name, limit=_HEAD_BYTES_MAX)
-    reader, writer = await asyncio.wait_for(connecting, CONNECT_TIMEOUT)
+    reader, writer = await _within(CONNECT_TIMEOUT, connecting, discard=lambda streams: streams[1].close())
     try:
         writer.write(_encode(server, request, headers))
-        return await asyncio.wait_for(_read_response(server, reader, TOKEN_HEADER in headers), timeout)
+        return await _within(timeout, _read_response(server, reader, TOKEN_HEADER in headers))
     finally:
         # No data is left to send, so there is no need to wait until the connection is closed.
         writer.close()
+
+
+async def _within(seconds: float, work: Awaitable[T], discard: Callable[[T], None] = lambda _: None) -> T:
+    """Like `asyncio.wait_for`, which before Python 3.12 ignores a cancellation that arrives together with the result.
+
+    `discard` gets such a result.
+    """
+    task = asyncio.ensure_future(work)
+    try:
+        await asyncio.wait([task], timeout=seconds)
+    except asyncio.CancelledError:
+        if not task.cancel() and task.exception() is None:
+            discard(task.result())
+        raise
+    if task.cancel():
+        raise asyncio.TimeoutError
+    return task.result()
 
 
 def _encode(server: Server, request: Request, common: Mapping[str, str]) -> bytes:
