@@ -9,6 +9,7 @@ use tonic::Streaming;
 use crate::{
     error::{Error, Kind, Result, broken_off},
     pool::Caller,
+    runtime::anywhere,
 };
 
 /// Longest silence in a snapshot stream before the client takes the server for lost. The server gives up a
@@ -111,7 +112,8 @@ impl SnapshotStream {
     /// start a new download.
     pub async fn next(&mut self) -> Result<Part> {
         let silent = || broken(&format!("the server sent nothing for {SILENCE_MAX:?}"));
-        let message = timeout(SILENCE_MAX, self.parts.message()).await.map_err(|_| silent())?;
+        let received = async { timeout(SILENCE_MAX, self.parts.message()).await.map_err(|_| silent()) };
+        let message = anywhere(received).await?;
         let message = message.map_err(|status| broken_off(BROKEN_OFF, &status))?;
         message
             .and_then(|message| message.part)

@@ -10,6 +10,7 @@ use tonic::{Request, transport::Channel};
 use crate::{
     error::{Failure, Kind, Result, Retry},
     pool::{Caller, MESSAGE_BYTES_MAX, OpenStream, ServerRotation},
+    runtime::anywhere,
 };
 
 /// Silence of a server after which another one is asked. Servers send a message every 10 s.
@@ -78,20 +79,24 @@ impl AuditStream {
     /// # Errors
     /// [`Error::Refused`](crate::Error::Refused), which a retry can't resolve.
     pub async fn next(&mut self) -> Result<Vec<v1::AuditRecord>> {
-        loop {
-            match self.step().await {
-                Ok(records) if records.is_empty() => {}
-                Ok(records) => return Ok(records),
-                Err(failure) => {
-                    self.open = None;
-                    if failure.retry != Retry::Safe {
-                        return Err(failure.error);
+        anywhere(async {
+            self.open.take_if(|open| open.is_foreign());
+            loop {
+                match self.step().await {
+                    Ok(records) if records.is_empty() => {}
+                    Ok(records) => return Ok(records),
+                    Err(failure) => {
+                        self.open = None;
+                        if failure.retry != Retry::Safe {
+                            return Err(failure.error);
+                        }
+                        self.rotation.failed();
+                        self.rotation.pause().await;
                     }
-                    self.rotation.failed();
-                    self.rotation.pause().await;
                 }
             }
-        }
+        })
+        .await
     }
 
     /// Converts this into a [`Stream`], which ends with its first error.

@@ -41,9 +41,10 @@ pub enum Error {
         /// Oldest index whose changes are kept.
         oldest: u64,
     },
-    /// The lease of a lock or a leadership was lost, and with it the lock or the leadership.
+    /// The lease of a lock or a leadership was lost, and with it the lock or the leadership. A place in the
+    /// queue may remain until the cluster ends the lease.
     LeaseLost,
-    /// The client was built with an invalid setting.
+    /// The client has an invalid setting, or lacks a runtime or a thread.
     Config(String),
 }
 
@@ -158,7 +159,35 @@ pub struct Refusal {
 impl Error {
     /// Returns true if the request was not applied and won't be.
     pub fn is_not_applied(&self) -> bool {
-        !matches!(self, Self::Unknown(_))
+        !matches!(self, Self::Unknown(_) | Self::LeaseLost)
+    }
+
+    /// Returns true if a repeated request may succeed.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Refused(refusal) => refusal.retry,
+            Self::NoLeader
+            | Self::Unknown(_)
+            | Self::Deadline(_)
+            | Self::Overloaded(_)
+            | Self::Unreachable(_) => true,
+            Self::BrokenOff(_) | Self::Compacted { .. } | Self::LeaseLost | Self::Config(_) => false,
+        }
+    }
+
+    /// Converts the error of one step into that of a call of which something may remain, as `what` says.
+    pub(crate) fn into_unknown(self, what: &str) -> Self {
+        let words = match &self {
+            Self::Unknown(reason) => format!("{what}: {reason}"),
+            error => format!("{what}: {error}"),
+        };
+        let status = self.source().and_then(|source| source.downcast_ref::<Status>());
+        Self::Unknown(Reason { words: words.into(), status: status.cloned().map(Arc::new) })
+    }
+
+    /// Converts the error of a write that the client tries again in the background, where it may succeed.
+    pub(crate) fn continued(self, write: &str) -> Self {
+        if self.is_transient() { self.into_unknown(&format!("{write} is not confirmed")) } else { self }
     }
 
     /// Names the context that has the addresses of unreachable servers.
@@ -171,7 +200,7 @@ impl Error {
         }
     }
 
-    /// Combines the last error of a numbered write with an earlier attempt whose outcome is unknown
+    /// Combines the last error of a repeated write with an earlier attempt whose outcome is unknown
     /// (`doubt`).
     pub(crate) fn after(self, doubt: Option<Self>) -> Self {
         match (&self, doubt) {
@@ -190,8 +219,10 @@ impl Error {
 /// Rejections that only arise when a command is applied. The cluster remembers them under the number of the
 /// write, so after a lost response they are the outcome of the earlier attempt, too. Any other rejection may
 /// concern the last attempt alone: a server rejects many requests before it proposes anything, and a command
-/// that was proposed earlier may still be applied.
-const OUTCOMES: [&str; 7] = [
+/// that was proposed earlier may still be applied. The two about leases also settle the repeatable
+/// writes: the lease was granted, or nothing is left of it.
+const OUTCOMES: [&str; 8] = [
+    "lease_exists",
     "unknown_node",
     "unknown_instance",
     "unknown_check",
@@ -208,6 +239,8 @@ pub(crate) enum Kind {
     Read,
     /// Changes data. It may be sent again only if it was not applied, or under the same request number.
     Write,
+    /// Changes data, and may be sent any number of times with the same effect, like a renewal.
+    Repeatable,
 }
 
 /// Failed attempt of a call.
@@ -224,7 +257,8 @@ pub(crate) enum Retry {
     Never,
     /// The attempt had no effect: another one is safe, and may succeed.
     Safe,
-    /// The attempt may have taken effect: another one is safe only under the same request number.
+    /// The attempt may have taken effect: another one is safe only under the same request number, or if the
+    /// write is repeatable.
     IfNumbered,
     /// The request session is not open, so this attempt had no effect. Another one needs a new session.
     InNewSession,
@@ -262,6 +296,11 @@ impl Failure {
         rank(self) > rank(other)
     }
 
+    /// Returns true if there was no connection, so that no server has seen the request.
+    pub(crate) fn was_not_sent(&self) -> bool {
+        matches!(&self.error, Error::Unreachable(reason) if reason.status().is_some_and(was_not_sent))
+    }
+
     /// Failure of a call without a response before the end of the attempt.
     pub(crate) fn silence(kind: Kind, server: &str) -> Self {
         Self::lost(kind, format!("{server} did not answer in time").into())
@@ -271,7 +310,7 @@ impl Failure {
     fn lost(kind: Kind, reason: Reason) -> Self {
         match kind {
             Kind::Read => Self::again(Error::Unreachable(reason)),
-            Kind::Write => Self::doubt(reason),
+            Kind::Write | Kind::Repeatable => Self::doubt(reason),
         }
     }
 
@@ -302,14 +341,21 @@ impl Failure {
             let words = format!("{server}: {}", innermost(status));
             return Self::again(Error::Unreachable(Reason::of(status, words)));
         }
+        // gRPC's library turns errors of the connection into codes of all kinds. Only these have a source.
+        if was_cut_off(status) {
+            return Self::lost(kind, said_by(server, status));
+        }
         match status.code() {
+            // The library refuses a response that is too large. A server adds its code if a request is.
+            Code::OutOfRange => Self::stop(match kind {
+                Kind::Read => Error::BrokenOff(said_by(server, status)),
+                Kind::Write | Kind::Repeatable => Error::Unknown(said_by(server, status)),
+            }),
             Code::InvalidArgument
             | Code::NotFound
             | Code::AlreadyExists
             | Code::PermissionDenied
-            | Code::ResourceExhausted
             | Code::FailedPrecondition
-            | Code::OutOfRange
             | Code::Unimplemented
             | Code::Unauthenticated => {
                 let code = format!("{:?}", status.code()).to_lowercase();
@@ -319,6 +365,7 @@ impl Failure {
             | Code::Cancelled
             | Code::Unknown
             | Code::DeadlineExceeded
+            | Code::ResourceExhausted
             | Code::Aborted
             | Code::Internal
             | Code::Unavailable

@@ -1,27 +1,25 @@
 //! Leases that are renewed in the background.
 
-use std::{
-    collections::{BTreeMap, btree_map::Entry},
-    fmt,
-    sync::Arc,
-    time::Duration,
-};
+mod renewal;
+mod status;
+
+use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use spine_proto::v1;
-use tokio::{
-    sync::watch,
-    task::JoinHandle,
-    time::{Instant, sleep, sleep_until, timeout_at},
-};
+use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::Instant};
 
+pub(crate) use self::status::LeaseStatus;
+use self::{renewal::RenewalTask, status::LeaseState};
 use crate::{
     error::{Error, Kind, Result},
-    pool::{Caller, jittered},
+    pool::Caller,
+    queue::Claims,
+    runtime,
 };
 
-/// Pause between a failed renewal and the next attempt.
-const RENEW_PAUSE: Duration = Duration::from_millis(200);
+/// Shortest time from a renewal until the holder of a lock is told, unless another renewal succeeds.
+const WITHOUT_MARGIN_MIN: Duration = Duration::from_millis(500);
 
 /// Id of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -69,9 +67,17 @@ impl Leases {
     /// Grants a lease and renews it until its last clone is dropped. Servers raise a time to live below 2 s
     /// to 2 s.
     ///
+    /// The renewals are a task of the caller's tokio runtime. If that is stuck, idle or gone, the lease is
+    /// lost.
+    ///
     /// # Errors
-    /// Those of every write. The call may always be repeated: a lease that nobody renews expires.
+    /// [`Error::Config`] outside of a tokio runtime, and those of every write. The call may always be
+    /// repeated: a lease that nobody renews expires.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease> {
+        let holder = Handle::try_current().map_err(|_| {
+            Error::Config("a lease needs a tokio runtime that renews it: grant it within one".to_owned())
+        })?;
+        let background = runtime::background()?;
         let id = LeaseId::draw();
         let request = v1::LeaseGrantRequest {
             id: id.into(),
@@ -80,13 +86,31 @@ impl Leases {
         };
         let sent = Instant::now();
         // The id is new, so a repeated request finds the lease that the first attempt granted.
-        let granted = self.0.pool.call(Kind::Read, request).await;
+        let granted = self.0.pool.call(Kind::Repeatable, request).await;
         let ttl_ms = match granted {
             Ok(v1::LeaseGrantResponse { ttl_ms, .. }) => ttl_ms,
-            Err(Error::Refused(refusal)) if refusal.code == "lease_exists" => self.renew(id).await?.ttl_ms,
+            Err(Error::Refused(refusal)) if refusal.code == "lease_exists" => {
+                let renewed = self.renew(id).await;
+                renewed
+                    .map_err(|error| error.into_unknown("a lease was granted, and expires by itself"))?
+                    .ttl_ms
+            }
             Err(error) => return Err(error),
         };
-        Ok(Lease::keep(self.clone(), id, Duration::from_millis(ttl_ms), sent))
+        let ttl = Duration::from_millis(ttl_ms);
+        let status = LeaseStatus::new(sent + held_for(ttl), background);
+        let margin = watch::Sender::default();
+        let renewal = RenewalTask {
+            leases: self.clone(),
+            id,
+            ttl,
+            margin: margin.subscribe(),
+            confirmed: sent,
+            status: status.clone(),
+        };
+        let renewal = holder.spawn(renewal.run());
+        let claims = Claims::default();
+        Ok(Lease(Arc::new(LeaseInner { leases: self.clone(), id, ttl, margin, status, renewal, claims })))
     }
 
     /// Grants a lease with all options of the request message, such as the checks that it depends on. It
@@ -98,10 +122,11 @@ impl Leases {
     /// Renews a lease.
     ///
     /// # Errors
-    /// [`Error::Refused`] with the code `unknown_lease` if the lease has ended.
+    /// [`Error::Refused`] with the code `unknown_lease` if the lease has ended, and those of every write. The
+    /// call may always be repeated.
     pub async fn renew(&self, id: LeaseId) -> Result<v1::LeaseRenewResponse> {
         let request = v1::LeaseRenewRequest { id: id.into() };
-        self.0.pool.call(Kind::Read, request).await
+        self.0.pool.call(Kind::Repeatable, request).await
     }
 
     /// Revokes a lease and removes everything attached to it.
@@ -114,7 +139,7 @@ impl Leases {
 
     /// Revokes a lease, retrying as needed. A lease that has ended already counts as revoked.
     async fn end(&self, id: LeaseId) -> Result<()> {
-        match self.send_revocation(Kind::Read, id).await {
+        match self.send_revocation(Kind::Repeatable, id).await {
             Ok(_) => Ok(()),
             Err(Error::Refused(refusal)) if refusal.code == "unknown_lease" => Ok(()),
             Err(error) => Err(error),
@@ -150,12 +175,14 @@ impl Leases {
     }
 }
 
-/// Reason for which a lease is no longer held.
+/// Reason for which a lease or a lock is no longer held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseLost {
-    /// The lease has ended, as the cluster reports, or this client has revoked it.
+    /// The lease has ended, as the cluster reports, or this client has revoked it. For a lock also: its key
+    /// was deleted. Another client may hold the lock already.
     Ended,
-    /// No renewal succeeded for the whole time to live, so the lease may have expired.
+    /// No renewal succeeded for the whole time to live, so the lease may have expired. A lock reports this
+    /// earlier, by its [margin](crate::Lock::margin).
     Unsure,
 }
 
@@ -165,70 +192,8 @@ fn held_for(ttl: Duration) -> Duration {
     ttl.saturating_sub(ttl / 100)
 }
 
-/// State of a lease as this client knows it. It only ever increases: a lost lease is never held again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum LeaseState {
-    /// The lease is valid at least until this instant.
-    Held(Instant),
-    /// The lease was not renewed in time and may have expired.
-    Unsure,
-    /// This client has begun to revoke the lease.
-    Ending,
-    /// The lease has ended; there is nothing left to revoke.
-    Ended,
-}
-
-impl LeaseState {
-    fn lost(self) -> Option<LeaseLost> {
-        match self {
-            Self::Held(_) => None,
-            Self::Unsure => Some(LeaseLost::Unsure),
-            Self::Ending | Self::Ended => Some(LeaseLost::Ended),
-        }
-    }
-}
-
-/// Lease state, shared by the renewal task and the clones of the lease.
-#[derive(Clone, Debug)]
-struct SharedLeaseState(watch::Sender<LeaseState>);
-
-impl SharedLeaseState {
-    fn new(until: Instant) -> Self {
-        Self(watch::Sender::new(LeaseState::Held(until)))
-    }
-
-    /// Raises the state to `next`; a lower one changes nothing.
-    fn advance_to(&self, next: LeaseState) {
-        self.0.send_if_modified(|state| {
-            let news = next > *state;
-            *state = next.max(*state);
-            news
-        });
-    }
-
-    /// Current state. Also compares the clock with the expiry, because the renewal task may have been
-    /// suspended together with the process.
-    fn now(&self) -> LeaseState {
-        self.0.send_if_modified(|state| {
-            let is_over = matches!(state, LeaseState::Held(until) if *until <= Instant::now());
-            if is_over {
-                *state = LeaseState::Unsure;
-            }
-            is_over
-        });
-        *self.0.borrow()
-    }
-
-    async fn lost(&self) -> LeaseLost {
-        let mut shared = self.0.subscribe();
-        let lost = shared.wait_for(|state| state.lost().is_some()).await;
-        // The sender is part of `self` and outlives the wait.
-        lost.ok().and_then(|state| state.lost()).unwrap_or(LeaseLost::Ended)
-    }
-}
-
-/// Lease that is renewed in the background. Clones share the lease. When the last clone is dropped, renewal
-/// stops and the lease is revoked in the background, if a runtime and a server are available.
+/// Lease that is renewed in the background. Clones share the lease. When the last clone is dropped, on any
+/// thread, renewal stops and the lease is revoked in the background.
 #[derive(Clone, Debug)]
 pub struct Lease(Arc<LeaseInner>);
 
@@ -236,25 +201,15 @@ pub struct Lease(Arc<LeaseInner>);
 struct LeaseInner {
     leases: Leases,
     id: LeaseId,
-    shared: SharedLeaseState,
+    ttl: Duration,
+    /// Largest margin that a lock on this lease has had.
+    margin: watch::Sender<Duration>,
+    status: LeaseStatus,
     renewal: JoinHandle<()>,
-    /// Number of pending releases in each lock queue, by the name of the queue.
-    returns: watch::Sender<BTreeMap<Bytes, usize>>,
+    claims: Claims,
 }
 
 impl Lease {
-    fn keep(leases: Leases, id: LeaseId, ttl: Duration, sent: Instant) -> Self {
-        let shared = SharedLeaseState::new(sent + held_for(ttl));
-        let task = RenewalTask { leases: leases.clone(), id, ttl, confirmed: sent, shared: shared.clone() };
-        Self(Arc::new(LeaseInner {
-            leases,
-            id,
-            shared,
-            renewal: tokio::spawn(task.run()),
-            returns: watch::Sender::default(),
-        }))
-    }
-
     /// Id of the lease.
     pub fn id(&self) -> LeaseId {
         self.0.id
@@ -263,16 +218,22 @@ impl Lease {
     /// Returns the reason if the lease is no longer held, and `None` while it is. Compares the clock, so the
     /// answer is right immediately after the process was suspended.
     pub fn is_lost(&self) -> Option<LeaseLost> {
-        self.0.shared.now().lost()
+        self.0.status.remaining().err()
+    }
+
+    /// Time for which the lease can't expire, even if no further renewal succeeds. It is counted from sending
+    /// the last acknowledged renewal, and is zero once the lease is lost.
+    pub fn remaining(&self) -> Duration {
+        self.0.status.remaining().unwrap_or_default()
     }
 
     /// Waits until the lease is no longer held. Stop all work that depends on it then: another client may
-    /// have taken over.
+    /// have taken over. The wait has its own timer, and works in any runtime and without one.
     ///
     /// The client notices this before the cluster passes on anything that was attached to the lease, as long
     /// as the clocks of both differ in speed by less than 1 %.
     pub async fn lost(&self) -> LeaseLost {
-        self.0.shared.lost().await
+        self.0.status.lost().await
     }
 
     /// Revokes the lease and removes everything attached to it. Clones see it as lost. The call may be
@@ -280,140 +241,49 @@ impl Lease {
     /// clone is dropped.
     ///
     /// # Errors
-    /// Those of every write. The lease then expires by itself.
+    /// [`Error::Refused`] or [`Error::Unknown`]. The lease then expires by itself at the latest.
     pub async fn revoke(self) -> Result<()> {
-        self.0.shared.advance_to(LeaseState::Ending);
+        self.end().await.map_err(|error| error.continued("the revocation"))
+    }
+
+    pub(crate) async fn end(&self) -> Result<()> {
+        self.0.status.advance_to(LeaseState::Ending);
         self.0.renewal.abort();
         self.0.leases.end(self.0.id).await?;
-        self.0.shared.advance_to(LeaseState::Ended);
+        self.0.status.advance_to(LeaseState::Ended);
         Ok(())
     }
 
-    /// Marks the lease's place in this queue as being released, until the returned value is dropped.
-    pub(crate) fn start_release(&self, queue: Bytes) -> PendingRelease {
-        let begin = |returns: &mut BTreeMap<Bytes, usize>| *returns.entry(queue.clone()).or_default() += 1;
-        self.0.returns.send_modify(begin);
-        PendingRelease { lease: self.clone(), queue }
+    /// Makes the renewals early enough for a lock with this margin, and returns the margin. Default: a fifth
+    /// of the time to live.
+    pub(crate) fn reserve_margin(&self, margin: Option<Duration>) -> Result<Duration> {
+        let ttl = self.0.ttl;
+        let margin = margin.unwrap_or(ttl / 5);
+        if held_for(ttl).saturating_sub(margin) < WITHOUT_MARGIN_MIN {
+            return Err(Error::Config(format!(
+                "a margin of {margin:?} leaves no time to renew a lease of {ttl:?}: choose a longer time to live"
+            )));
+        }
+        self.0.margin.send_modify(|largest| *largest = margin.max(*largest));
+        Ok(margin)
     }
 
-    /// Waits until no place in this queue is being released.
-    pub(crate) async fn wait_for_releases(&self, queue: &Bytes) {
-        let mut returns = self.0.returns.subscribe();
-        // The sender is part of this lease and outlives the wait.
-        let _ = returns.wait_for(|returns| !returns.contains_key(queue)).await;
+    pub(crate) fn status(&self) -> &LeaseStatus {
+        &self.0.status
     }
-}
 
-/// Marks a place in a lock queue whose release has not been confirmed yet.
-#[derive(Debug)]
-pub(crate) struct PendingRelease {
-    lease: Lease,
-    queue: Bytes,
-}
-
-impl Drop for PendingRelease {
-    fn drop(&mut self) {
-        self.lease.0.returns.send_modify(|returns| {
-            if let Entry::Occupied(mut count) = returns.entry(self.queue.clone()) {
-                *count.get_mut() -= 1;
-                if *count.get() == 0 {
-                    count.remove();
-                }
-            }
-        });
+    pub(crate) fn claims(&self) -> &Claims {
+        &self.0.claims
     }
 }
 
 impl Drop for LeaseInner {
     fn drop(&mut self) {
         self.renewal.abort();
-        let is_over = self.shared.now() == LeaseState::Ended;
-        if let (false, Ok(runtime)) = (is_over, tokio::runtime::Handle::try_current()) {
-            let leases = self.leases.clone();
-            let id = self.id;
-            runtime.spawn(async move { leases.end(id).await });
+        self.status.advance_to(LeaseState::Ending);
+        if self.status.now() != LeaseState::Ended {
+            let (leases, id) = (self.leases.clone(), self.id);
+            self.status.background().spawn(async move { leases.end(id).await });
         }
-    }
-}
-
-/// Background task that renews a lease.
-struct RenewalTask {
-    leases: Leases,
-    id: LeaseId,
-    ttl: Duration,
-    /// Time at which the last confirmed renewal was sent. The lease is valid from then on for at least its
-    /// time to live.
-    confirmed: Instant,
-    shared: SharedLeaseState,
-}
-
-impl RenewalTask {
-    /// Renews the lease until it is lost.
-    async fn run(mut self) {
-        loop {
-            sleep_until(self.confirmed + self.ttl / 3).await;
-            // The timer may have fired late, for example after the machine was suspended.
-            if self.shared.now().lost().is_some() {
-                return;
-            }
-            let renewed = timeout_at(self.ends(), self.renew()).await;
-            self.shared.advance_to(renewed.unwrap_or(LeaseState::Unsure));
-        }
-    }
-
-    /// Time until which the lease is held without another renewal.
-    fn ends(&self) -> Instant {
-        self.confirmed + held_for(self.ttl)
-    }
-
-    /// Renews the lease once, retrying until it succeeds or the lease has ended.
-    async fn renew(&mut self) -> LeaseState {
-        loop {
-            let sent = Instant::now();
-            // An attempt at one server must leave time for the other servers.
-            let left = self.ends().saturating_duration_since(sent);
-            let caller = &self.leases.0;
-            let leases = Leases(Caller {
-                pool: caller.pool.within(left.min(caller.pool.deadline())),
-                ..caller.clone()
-            });
-            match leases.renew(self.id).await {
-                Ok(renewed) => {
-                    self.confirmed = sent;
-                    self.ttl = Duration::from_millis(renewed.ttl_ms);
-                    return LeaseState::Held(self.ends());
-                }
-                Err(Error::Refused(refusal)) if refusal.code == "unknown_lease" => {
-                    return LeaseState::Ended;
-                }
-                Err(_) => sleep(jittered(RENEW_PAUSE)).await,
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::time::advance;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn an_expired_lease_is_never_held_again() {
-        let shared = SharedLeaseState::new(Instant::now() + Duration::from_secs(10));
-        advance(Duration::from_secs(9)).await;
-        assert_eq!(shared.now().lost(), None);
-        shared.advance_to(LeaseState::Held(Instant::now() + Duration::from_secs(10)));
-        advance(Duration::from_secs(9)).await;
-        assert_eq!(shared.now().lost(), None, "it was renewed");
-
-        // Nothing has waited for the state or updated it.
-        advance(Duration::from_secs(1)).await;
-        assert_eq!(shared.now().lost(), Some(LeaseLost::Unsure));
-        shared.advance_to(LeaseState::Held(Instant::now() + Duration::from_secs(10)));
-        assert_eq!(shared.now().lost(), Some(LeaseLost::Unsure));
-        assert_eq!(shared.lost().await, LeaseLost::Unsure);
-        shared.advance_to(LeaseState::Ended);
-        assert_eq!(shared.now().lost(), Some(LeaseLost::Ended));
     }
 }

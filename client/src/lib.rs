@@ -37,6 +37,7 @@ mod queue;
 mod registration;
 pub mod resolver;
 mod rpc;
+mod runtime;
 mod secrets;
 mod session;
 mod text_file;
@@ -79,7 +80,8 @@ use self::{
     tls::Tls,
 };
 
-/// Client of a cluster, with one field for each service of the API. Clones share their connections.
+/// Client of a cluster, with one field for each service of the API. It works in any tokio runtime, and in
+/// threads without one. Clones in the same runtime share their connections.
 #[derive(Clone, Debug)]
 pub struct Client {
     /// The key/value store.
@@ -110,13 +112,10 @@ pub struct Client {
 
 impl Client {
     /// Creates a client of these servers, `HOST:PORT,…` or `https://HOST:PORT,…`, with the defaults of a
-    /// [`Builder`]. Connections are opened when they are needed. Must be called within a tokio runtime.
+    /// [`Builder`]. Connections are opened when they are needed.
     ///
     /// # Errors
     /// [`Error::Config`] if an address is invalid.
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
     pub fn connect(addresses: &str) -> Result<Self> {
         Self::builder(addresses).build()
     }
@@ -333,13 +332,10 @@ impl Builder {
         self
     }
 
-    /// Builds the client. Must be called within a tokio runtime. Connections are opened when they are needed.
+    /// Builds the client. Connections are opened when they are needed.
     ///
     /// # Errors
     /// [`Error::Config`] if an address, the token or a certificate is invalid.
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
     pub fn build(self) -> Result<Client> {
         Ok(Client::over(Caller { pool: Pool::new(&self.0)?, consistency: proto::Consistency::Linearizable }))
     }

@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, stream};
-use spine_proto::v1;
+use spine_proto::v1::{self, election_client::ElectionClient};
 use tokio::time::{timeout, timeout_at};
 use tonic::{Request, Status, transport::Channel};
 
 use crate::{
     error::{Error, Failure, Kind, Result, Retry},
-    lease::{Lease, LeaseLost},
-    pool::{Caller, OpenStream, ServerRotation},
-    queue::{QueueKind, QueuePlace, elections},
+    lease::{Lease, LeaseLost, Leases},
+    pool::{Caller, MESSAGE_BYTES_MAX, OpenStream, ServerRotation},
+    queue::{Holding, Patience, QueueKind, QueuePlace},
+    runtime::anywhere,
 };
 
 /// Time to live of the lease that a lock creates if none is given.
@@ -28,13 +29,14 @@ pub struct Lock {
     caller: Caller,
     name: Bytes,
     ttl: Duration,
+    margin: Option<Duration>,
     lease: Option<Lease>,
     wait: Option<Duration>,
 }
 
 impl Lock {
     pub(crate) fn new(caller: Caller, name: Bytes) -> Self {
-        Self { caller, name, ttl: TTL_DEFAULT, lease: None, wait: None }
+        Self { caller, name, ttl: TTL_DEFAULT, margin: None, lease: None, wait: None }
     }
 
     /// Sets the time after which the lock is released if this process is gone. Default: 10 s.
@@ -43,15 +45,24 @@ impl Lock {
         self
     }
 
+    /// Sets the time that the holder needs to stop its work. If renewals fail, [`LockGuard::lost`] returns this
+    /// long before another client can get the lock. Default: a fifth of the lease's time to live. The rest of
+    /// that time is for renewals, and must be more than half a second.
+    pub fn margin(mut self, margin: Duration) -> Self {
+        self.margin = Some(margin);
+        self
+    }
+
     /// Ties the lock to this lease, with which it ends. Default: a new lease. A lease has one place in a
-    /// queue, so two guards of one lock on one lease share a place. The lock is only taken again after an
-    /// earlier release, even one in the background, is complete.
+    /// queue, so two guards of one lock on one lease share a place, and the last one releases it. The lock is
+    /// only taken again after an earlier release, even one in the background, is complete.
     pub fn lease(mut self, lease: &Lease) -> Self {
         self.lease = Some(lease.clone());
         self
     }
 
-    /// Sets the longest time to wait for the lock. Default: unlimited.
+    /// Sets the longest time to wait for the lock. Default: unlimited. If servers don't answer, the call ends
+    /// at most 2 s after this time, or after the client's deadline if that is longer.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = Some(wait);
         self
@@ -61,10 +72,11 @@ impl Lock {
     /// queue.
     ///
     /// # Errors
-    /// [`Error::Deadline`] after [`wait`](Self::wait), [`Error::LeaseLost`], and those of every write.
+    /// [`Error::Deadline`] after [`wait`](Self::wait), [`Error::LeaseLost`], and those of every write. After
+    /// [`Error::Unknown`] a place in the queue may remain, which the client releases in the background.
     pub async fn acquire(self) -> Result<LockGuard> {
         let name = String::from_utf8_lossy(&self.name).into_owned();
-        let guard = self.take().await?;
+        let guard = self.take(QueueKind::Lock).await?.map(LockGuard);
         guard.ok_or_else(|| Error::Deadline(format!("the lock {name:?} is held by others").into()))
     }
 
@@ -73,7 +85,7 @@ impl Lock {
     /// # Errors
     /// Those of every write.
     pub async fn try_acquire(self) -> Result<Option<LockGuard>> {
-        self.wait(Duration::ZERO).take().await
+        Ok(self.wait(Duration::ZERO).take(QueueKind::Lock).await?.map(LockGuard))
     }
 
     /// Reads the current holder.
@@ -83,47 +95,69 @@ impl Lock {
         self.caller.pool.call(Kind::Read, request).await
     }
 
-    async fn take(self) -> Result<Option<LockGuard>> {
-        let mut place =
-            QueuePlace::new(self.caller, QueueKind::Lock, self.name, self.lease, self.ttl).await?;
-        let fence = place.wait(&Bytes::new(), self.wait).await?;
-        Ok(fence.map(|fence| LockGuard { place, fence }))
+    async fn take(self, kind: QueueKind) -> Result<Option<Holding>> {
+        let Self { caller, name, ttl, margin, lease, wait } = self;
+        let patience = Patience::new(wait, caller.pool.deadline());
+        let owns_lease = lease.is_none();
+        let lease = match lease {
+            Some(lease) => lease,
+            None => Leases::new(caller.clone()).grant(ttl).await?,
+        };
+        let margin = lease.reserve_margin(margin)?;
+        let place = QueuePlace::new(caller.pool, name, lease, owns_lease, margin);
+        anywhere(Box::pin(place.take(kind, patience))).await
     }
 }
 
-/// Lock that is held. When the guard is dropped, the lock is released in the background, if a runtime and a
-/// server are available.
+/// Lock that is held. When the guard is dropped, on any thread, the lock is released in the background. A
+/// program that is about to exit calls [`release`](Self::release) instead.
 #[derive(Debug)]
 #[must_use = "the lock is released when the guard is dropped"]
-pub struct LockGuard {
-    place: QueuePlace,
-    fence: u64,
-}
+pub struct LockGuard(Holding);
 
 impl LockGuard {
     /// Fencing number, which is greater than that of every earlier holder. A holder that lost the lock may
     /// not know it yet, so the protected resource should reject requests with a lower number than it has
     /// seen.
     pub fn fence(&self) -> u64 {
-        self.fence
+        self.0.fence
     }
 
     /// Lease that the lock is tied to.
     pub fn lease(&self) -> &Lease {
-        self.place.lease()
+        self.0.place.lease()
     }
 
-    /// Waits until the lock is no longer held, like [`Lease::lost`].
+    /// Waits until the holder must stop its work. The wait has its own timer, and works in any runtime and
+    /// without one.
+    ///
+    /// - [`LeaseLost::Unsure`]: renewals fail. The holder has the [margin](Lock::margin) to stop.
+    /// - [`LeaseLost::Ended`]: the lock's key was deleted, or its lease has ended. Another client may hold the
+    ///   lock already.
+    ///
+    /// A lost guard stays lost. Drop it, so that the next client gets the lock.
     pub async fn lost(&self) -> LeaseLost {
-        self.lease().lost().await
+        self.0.lost().await
     }
 
-    /// Releases the lock. If the future is dropped or fails, the release continues in the background.
+    /// Returns the reason if [`lost`](Self::lost) would return at once.
+    pub fn is_lost(&self) -> Option<LeaseLost> {
+        self.0.is_lost()
+    }
+
+    /// Time in which no other client can get the lock, unless somebody deletes its key or revokes its lease.
+    /// It includes the margin, so after [`lost`](Self::lost) it is the time that is left to stop.
+    pub fn remaining(&self) -> Duration {
+        self.0.remaining()
+    }
+
+    /// Releases the lock, unless another guard shares its place. If the future is dropped or fails, the release
+    /// continues in the background.
     ///
     /// # Errors
-    /// Those of every write. The lock is then released when its lease ends.
+    /// [`Error::Refused`] or [`Error::Unknown`]. The lock is released when its lease ends at the latest.
     pub async fn release(self) -> Result<()> {
-        self.place.leave().await
+        anywhere(self.0.place.leave()).await
     }
 }
 
@@ -145,6 +179,12 @@ impl Election {
         self
     }
 
+    /// Sets the time that the leader needs to stop its work, like [`Lock::margin`].
+    pub fn margin(mut self, margin: Duration) -> Self {
+        self.lock = self.lock.margin(margin);
+        self
+    }
+
     /// Ties the leadership to this lease. Default: a new lease.
     pub fn lease(mut self, lease: &Lease) -> Self {
         self.lock = self.lock.lease(lease);
@@ -161,15 +201,11 @@ impl Election {
     /// leader, such as its address. Dropping the future gives up the place in the queue.
     ///
     /// # Errors
-    /// [`Error::Deadline`] after [`wait`](Self::wait), [`Error::LeaseLost`], and those of every write.
+    /// Those of [`Lock::acquire`].
     pub async fn campaign(self, value: impl Into<Bytes>) -> Result<Leadership> {
-        let Lock { caller, name, ttl, lease, wait } = self.lock;
-        let shown = String::from_utf8_lossy(&name).into_owned();
-        let mut place = QueuePlace::new(caller, QueueKind::Election, name, lease, ttl).await?;
-        match place.wait(&value.into(), wait).await? {
-            Some(fence) => Ok(Leadership { place, fence }),
-            None => Err(Error::Deadline(format!("others lead {shown:?}").into())),
-        }
+        let name = String::from_utf8_lossy(&self.lock.name).into_owned();
+        let leadership = self.lock.take(QueueKind::Election(value.into())).await?.map(Leadership);
+        leadership.ok_or_else(|| Error::Deadline(format!("others lead {name:?}").into()))
     }
 
     /// Reads the current leader. The response's `leader` is absent if there is none.
@@ -192,29 +228,35 @@ impl Election {
     }
 }
 
-/// Leadership of an election. When it is dropped, it is given up in the background, if a runtime and a server
-/// are available.
+/// Leadership of an election. When it is dropped, on any thread, it is given up in the background.
 #[derive(Debug)]
 #[must_use = "the leadership is given up when this value is dropped"]
-pub struct Leadership {
-    place: QueuePlace,
-    fence: u64,
-}
+pub struct Leadership(Holding);
 
 impl Leadership {
     /// Fencing number, like [`LockGuard::fence`].
     pub fn fence(&self) -> u64 {
-        self.fence
+        self.0.fence
     }
 
     /// Lease that the leadership is tied to.
     pub fn lease(&self) -> &Lease {
-        self.place.lease()
+        self.0.place.lease()
     }
 
-    /// Waits until the leadership is lost, like [`Lease::lost`].
+    /// Waits until the leader must stop its work, like [`LockGuard::lost`].
     pub async fn lost(&self) -> LeaseLost {
-        self.lease().lost().await
+        self.0.lost().await
+    }
+
+    /// Returns the reason if [`lost`](Self::lost) would return at once.
+    pub fn is_lost(&self) -> Option<LeaseLost> {
+        self.0.is_lost()
+    }
+
+    /// Time in which no other candidate can lead, like [`LockGuard::remaining`].
+    pub fn remaining(&self) -> Duration {
+        self.0.remaining()
     }
 
     /// Changes the value that the leader publishes.
@@ -223,12 +265,12 @@ impl Leadership {
     /// [`Error::LeaseLost`] if this client no longer leads, and those of every write.
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<()> {
         let request = v1::ProclaimRequest {
-            name: self.place.name().clone(),
+            name: self.0.place.name().clone(),
             lease: self.lease().id().into(),
-            fence: self.fence,
+            fence: self.0.fence,
             value: value.into(),
         };
-        let pool = self.place.pool();
+        let pool = self.0.place.pool();
         let answer: v1::ProclaimResponse = pool.call(Kind::Write, request).await?;
         if answer.leads { Ok(()) } else { Err(Error::LeaseLost) }
     }
@@ -236,9 +278,9 @@ impl Leadership {
     /// Resigns. If the future is dropped or fails, this continues in the background.
     ///
     /// # Errors
-    /// Those of every write. Another candidate then leads when the lease ends.
+    /// Those of [`LockGuard::release`].
     pub async fn resign(self) -> Result<()> {
-        self.place.leave().await
+        anywhere(self.0.place.leave()).await
     }
 }
 
@@ -262,14 +304,18 @@ impl Observer {
     /// # Errors
     /// Those that a retry can't resolve.
     pub async fn next(&mut self) -> Result<Option<v1::Place>> {
-        loop {
-            match self.step().await {
-                Ok(Some(last)) => return Ok(last.leader),
-                Ok(None) => {}
-                Err(failure) if failure.retry == Retry::Safe => self.rotation.pause().await,
-                Err(failure) => return Err(failure.error),
+        anywhere(async {
+            self.open.take_if(|open| open.is_foreign());
+            loop {
+                match self.step().await {
+                    Ok(Some(last)) => return Ok(last.leader),
+                    Ok(None) => {}
+                    Err(failure) if failure.retry == Retry::Safe => self.rotation.pause().await,
+                    Err(failure) => return Err(failure.error),
+                }
             }
-        }
+        })
+        .await
     }
 
     /// Converts the observer into a [`Stream`], which ends with its first error.
@@ -316,7 +362,8 @@ impl Observer {
         let (connection, server, end) = self.rotation.take();
         let mut request = Request::new(v1::ObserveRequest { name: self.name.clone() });
         self.caller.pool.authorize(&mut request);
-        let mut client = elections(Channel::clone(&connection));
+        let mut client =
+            ElectionClient::new(Channel::clone(&connection)).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = async {
             let mut open = client.observe(request).await?.into_inner();
             let first = open.message().await;

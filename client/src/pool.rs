@@ -2,11 +2,11 @@
 //!
 //! A call starts at the server that answered last. The outcome of each attempt decides the next step:
 //!
-//! | outcome of the attempt | read | write | numbered write |
+//! | outcome of the attempt | read | write | numbered or repeatable write |
 //! |---|---|---|---|
 //! | response, or rejection by the cluster | ends | ends | ends |
 //! | not sent, no leader, or server overloaded or stopping | retried | retried | retried |
-//! | sent, but no response | retried | ends as unknown | retried with the same number |
+//! | sent, but no response | retried | ends as unknown | retried, with the same number |
 //!
 //! A retry goes to the next server. After each server was tried once, a pause follows and the next round
 //! starts, until the deadline. The deadline also covers the session and the number that a write needs first.
@@ -48,6 +48,7 @@ use crate::{
     error::{Error, Failure, Kind, Result, Retry},
     limits::DURATION_MAX,
     rpc::Rpc,
+    runtime::{self, anywhere},
     session::{Number, Sessions},
     tls::Tls,
 };
@@ -63,7 +64,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Shortest timeout of an attempt that may be repeated, while there are other servers to try.
-const READ_ATTEMPT_MIN: Duration = Duration::from_millis(500);
+pub(crate) const READ_ATTEMPT_MIN: Duration = Duration::from_millis(500);
 /// Shortest timeout of a write without a number, while there are other servers to try. It covers several
 /// elections in a row, because the outcome of such a write is unknown when it times out.
 const WRITE_ATTEMPT_MIN: Duration = Duration::from_secs(2);
@@ -136,7 +137,7 @@ impl Pool {
         });
         // A client in a server's process would send its credential to the others in plain text.
         if settings.follow_members && settings.in_process.is_none() {
-            tokio::spawn(follow::follow(Arc::downgrade(&shared)));
+            runtime::background()?.spawn(follow::follow(Arc::downgrade(&shared)));
         }
         Ok(Self { shared, deadline: settings.deadline.min(DURATION_MAX) })
     }
@@ -162,19 +163,37 @@ impl Pool {
         Ok(call.into_response())
     }
 
+    /// Makes one attempt of a repeatable write that the server may hold for `wait`. After a failure, the next
+    /// attempt goes to another server, and has some of the time before `until`.
+    pub(crate) async fn call_once<T: Rpc>(
+        &self,
+        request: T,
+        wait: Duration,
+        until: Instant,
+    ) -> Result<T::Response, Failure> {
+        let mut call = Call::new(request);
+        let servers = self.shared.servers.list();
+        let now = Instant::now();
+        let after_wait = until.saturating_duration_since(now + wait).min(self.deadline);
+        let end = end_of_read(now + after_wait, servers.all().len() - 1) + wait;
+        let attempt = Attempt::new(Kind::Repeatable, None, end);
+        self.shared.send(&servers, servers.preferred(), &attempt, end, &mut call).await?;
+        Ok(call.into_response())
+    }
+
     fn attempt_numbered<'a>(&'a self, call: &'a mut dyn Exchange) -> BoxFuture<'a, Result<()>> {
         let until = Instant::now() + self.deadline;
-        Box::pin(async move {
+        Box::pin(anywhere(async move {
             let number = match &self.shared.sessions {
                 Some(sessions) => sessions.number(until, self.open_session(until)).await?,
                 None => None,
             };
             self.attempt(Attempt::new(Kind::Write, number, until), call).await
-        })
+        }))
     }
 
     fn attempt<'a>(&'a self, attempt: Attempt, call: &'a mut dyn Exchange) -> BoxFuture<'a, Result<()>> {
-        Box::pin(self.attempt_until_answered(attempt, call))
+        Box::pin(anywhere(self.attempt_until_answered(attempt, call)))
     }
 
     async fn attempt_until_answered(&self, mut attempt: Attempt, call: &mut dyn Exchange) -> Result<()> {
@@ -187,7 +206,7 @@ impl Pool {
             };
             match failure.retry {
                 Retry::Never => return Err(failure.error.after(attempt.doubt)),
-                Retry::IfNumbered if attempt.number.is_none() => return Err(failure.error),
+                Retry::IfNumbered if !attempt.may_repeat() => return Err(failure.error),
                 Retry::Safe | Retry::IfNumbered => {}
                 Retry::InNewSession => {
                     let (Some(sessions), Some(number), None) =
@@ -303,11 +322,16 @@ impl Attempt {
         Self { kind, number, doubt: None, until }
     }
 
+    /// Returns true if the request may be sent again after an attempt that may have taken effect.
+    fn may_repeat(&self) -> bool {
+        self.number.is_some() || self.kind == Kind::Repeatable
+    }
+
     /// Time at which an attempt that starts now times out. `others` is the number of servers still to be
     /// tried. An attempt that can't be repeated after a timeout gets a larger share of the remaining time.
     fn end(&self, others: usize) -> Instant {
         let least = match (self.kind, &self.number) {
-            (Kind::Read, _) | (Kind::Write, Some(_)) => READ_ATTEMPT_MIN,
+            (Kind::Read | Kind::Repeatable, _) | (Kind::Write, Some(_)) => READ_ATTEMPT_MIN,
             (Kind::Write, None) => WRITE_ATTEMPT_MIN,
         };
         end_of_attempt(self.until, others, least)
@@ -342,37 +366,17 @@ impl Shared {
         for step in 0..count {
             let at = (first + step) % count;
             let end = attempt.end(count - step - 1);
-            let server = servers.at(at);
-            let mut request = Request::new(());
-            request.set_timeout(end.saturating_duration_since(Instant::now()));
-            self.authorize(&mut request);
-            if let Some(number) = &attempt.number {
-                request.metadata_mut().insert(REQUEST, number.metadata());
-            }
-            let connection = server.connection();
-            let answer = timeout_at(end, call.send(Channel::clone(&connection), request)).await;
-            drop(connection);
-            let failure = match answer {
-                Ok(Ok(metadata)) => {
-                    servers.answered(at, attempt.kind, self.prefer_leader, &metadata);
-                    return Ok(());
-                }
-                Ok(Err(status)) => server.failure(&status, attempt.kind).await,
-                Err(_) => Failure::silence(attempt.kind, &server.address),
+            let Err(failure) = self.send(&servers, at, attempt, end, call).await else {
+                return Ok(());
             };
             let goes_on = match failure.retry {
                 Retry::Safe => true,
                 Retry::IfNumbered => {
                     attempt.doubt = Some(failure.error.clone());
-                    attempt.number.is_some()
+                    attempt.may_repeat()
                 }
                 Retry::Never | Retry::InNewSession => false,
             };
-            // Also if this call ends here: otherwise a client that only writes would stay with a hung server.
-            if matches!(failure.retry, Retry::Safe | Retry::IfNumbered) {
-                servers.failed(at);
-                self.lost.notify_one();
-            }
             reported = Some(match reported {
                 Some(before) if goes_on && before.says_more_than(&failure) => before,
                 _ => failure,
@@ -384,9 +388,44 @@ impl Shared {
         Err(reported.expect("a pool has at least one server"))
     }
 
+    /// Sends the request to the server at this index, and records whether it serves.
+    async fn send(
+        &self,
+        servers: &List,
+        at: usize,
+        attempt: &Attempt,
+        end: Instant,
+        call: &mut dyn Exchange,
+    ) -> Result<(), Failure> {
+        let server = servers.at(at);
+        let mut request = Request::new(());
+        request.set_timeout(end.saturating_duration_since(Instant::now()));
+        self.authorize(&mut request);
+        if let Some(number) = &attempt.number {
+            request.metadata_mut().insert(REQUEST, number.metadata());
+        }
+        let connection = server.connection();
+        let answer = timeout_at(end, call.send(Channel::clone(&connection), request)).await;
+        drop(connection);
+        let failure = match answer {
+            Ok(Ok(metadata)) => {
+                servers.answered(at, attempt.kind, self.prefer_leader, &metadata);
+                return Ok(());
+            }
+            Ok(Err(status)) => server.failure(&status, attempt.kind).await,
+            Err(_) => Failure::silence(attempt.kind, &server.address),
+        };
+        // Also if this call ends here: otherwise a client that only writes would stay with a hung server.
+        if matches!(failure.retry, Retry::Safe | Retry::IfNumbered) {
+            servers.failed(at);
+            self.lost.notify_one();
+        }
+        Err(failure)
+    }
+
     /// Index of the server at which a call starts.
     fn first(&self, servers: &List, kind: Kind) -> usize {
-        let leader = servers.leader().filter(|_| self.prefer_leader && kind != Kind::Read);
+        let leader = servers.leader().filter(|_| self.prefer_leader && kind == Kind::Write);
         leader.unwrap_or_else(|| servers.preferred())
     }
 

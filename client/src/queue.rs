@@ -1,288 +1,231 @@
 //! Place in the queue of a lock or an election, from the first request to the release.
 //!
-//! A lease has one place in a queue. A request to release it may arrive late, so it names the fencing number
-//! and can't release a place that was taken later. This requires that the later place has another number. So
-//! the lease keeps a record of the places that are being released, and the client takes no new place before
-//! they are gone.
-//!
 //! ```text
-//!            request                 response
-//!  Absent ─────────────► Requested ─────────────► Held(fence)
-//!     ▲                      │ dropped: asks for      │ released,
-//!     │                      ▼ the fencing number     ▼ or dropped
-//!     └──────────────── release in progress ◄─────────┘
+//!  claim ──► enter ──► wait ──► Holding ──► released or dropped ──┐
+//!              │        │                                         ├──► the last claim releases the place
+//!              └────────┴──► timeout, error or dropped ───────────┘
 //! ```
 //!
-//! The lease records a release from its start to its end.
+//! A call that doesn't get the lock releases its place before it returns. If it can't be sure that the place
+//! is gone, it ends as unknown, and the release continues in the background.
+
+mod claims;
+mod holding;
+mod requests;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use spine_proto::v1::{self, election_client::ElectionClient};
-use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
+use spine_proto::v1;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
+pub(crate) use self::{claims::Claims, holding::Holding, requests::QueueKind};
+use self::{
+    claims::{PendingRelease, PlaceRecord},
+    requests::PlaceRequests,
+};
 use crate::{
-    error::{Error, Kind, Result},
-    lease::{Lease, Leases, PendingRelease},
-    limits::DURATION_MAX,
-    pool::{Caller, MESSAGE_BYTES_MAX, Pool, jittered, longer},
+    error::{Error, Result, Retry},
+    lease::Lease,
+    pool::{Pool, jittered, longer},
 };
 
+/// Longest wait, which stands for one without an end: 30 years.
+const WAIT_MAX: Duration = Duration::from_hours(30 * 365 * 24);
 /// Longest time that one request waits at a server. The request is then repeated.
 const WAIT_AT_ONCE: Duration = Duration::from_secs(30);
+/// Time after the end of a wait for the server's response.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// Time after the end of a wait for that response and the release of the place together.
+const WITHDRAW_WITHIN: Duration = Duration::from_secs(2);
 
-pub(crate) fn elections(channel: Channel) -> ElectionClient<Channel> {
-    ElectionClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-/// Kind of a queue.
+/// Time limits of a call that waits for a lock.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum QueueKind {
-    Lock,
-    Election,
+pub(crate) struct Patience {
+    /// End of the wait for other holders.
+    wait_until: Instant,
+    /// End of the retries. Even a call that doesn't wait has the deadline of any call.
+    retry_until: Instant,
 }
 
-/// Place in a queue, taken or requested. It is released when this value is dropped.
+impl Patience {
+    /// Limits of a call that begins now.
+    pub(crate) fn new(wait: Option<Duration>, deadline: Duration) -> Self {
+        let now = Instant::now();
+        let wait = wait.map_or(WAIT_MAX, |wait| wait.min(WAIT_MAX));
+        Self { wait_until: now + wait, retry_until: now + wait.max(deadline) }
+    }
+}
+
+/// Claim of one call or guard on the place of a lease. The last one releases the place when it is dropped.
 #[derive(Debug)]
 pub(crate) struct QueuePlace {
-    handle: PlaceHandle,
-    of: QueueKind,
-    /// Set if the lease was created for this place alone and ends with it.
-    own: bool,
-    state: PlaceState,
-    /// Set while the place is being released.
-    pending_release: Option<PendingRelease>,
-}
-
-/// State of a place as this client knows it.
-#[derive(Clone, Copy, Debug)]
-enum PlaceState {
-    /// No place.
-    Absent,
-    /// A request for a place got no response, so there may be one.
-    Requested,
-    /// Place with this fencing number.
-    Held(u64),
-}
-
-/// Identity of a place, with the requests for it. A lease has one place in a queue.
-#[derive(Clone, Debug)]
-struct PlaceHandle {
-    caller: Caller,
-    name: Bytes,
+    requests: PlaceRequests,
     lease: Lease,
+    /// Set if the lease was created for this place, and ends with it.
+    owns_lease: bool,
+    /// Time before the end of the lease at which the holder is told.
+    margin: Duration,
+    record: PlaceRecord,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The claim has not begun, or was left to others.
+    Unclaimed,
+    Waiting,
+    /// The place with this fencing number holds the lock.
+    Holding(u64),
+    /// The claim was the last one.
+    Releasing(PendingRelease),
 }
 
 impl QueuePlace {
-    pub(crate) async fn new(
-        caller: Caller,
-        of: QueueKind,
-        name: Bytes,
-        lease: Option<Lease>,
-        ttl: Duration,
-    ) -> Result<Self> {
-        let own = lease.is_none();
-        let lease = match lease {
-            Some(lease) => lease,
-            None => Leases::new(caller.clone()).grant(ttl).await?,
-        };
-        Ok(Self {
-            handle: PlaceHandle { caller, name, lease },
-            of,
-            own,
-            state: PlaceState::Absent,
-            pending_release: None,
-        })
+    pub(crate) fn new(pool: Pool, name: Bytes, lease: Lease, owns_lease: bool, margin: Duration) -> Self {
+        let requests = PlaceRequests::new(pool, name, &lease);
+        Self { requests, lease, owns_lease, margin, record: PlaceRecord::default(), stage: Stage::Unclaimed }
     }
 
     /// Name of the queue.
     pub(crate) fn name(&self) -> &Bytes {
-        &self.handle.name
+        &self.requests.name
     }
 
     /// Lease of the place.
     pub(crate) fn lease(&self) -> &Lease {
-        &self.handle.lease
+        &self.lease
     }
 
     /// Connection pool.
     pub(crate) fn pool(&self) -> &Pool {
-        &self.handle.caller.pool
+        &self.requests.pool
     }
 
-    /// Waits until the place is the first in the queue. Returns its fencing number, or `None` after a
-    /// timeout.
-    pub(crate) async fn wait(&mut self, value: &Bytes, wait: Option<Duration>) -> Result<Option<u64>> {
-        let wait = wait.map(|wait| wait.min(DURATION_MAX));
-        let until = wait.map(|wait| Instant::now() + wait);
-        self.wait_for_earlier_releases(wait).await?;
-        let mut pause = None;
-        loop {
-            let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-            let at_once = left.map_or(WAIT_AT_ONCE, |left| left.min(WAIT_AT_ONCE));
-            self.state = PlaceState::Requested;
-            let asked = tokio::select! {
-                biased;
-                _ = self.handle.lease.lost() => Err(Error::LeaseLost),
-                asked = self.handle.ask(self.of, value, at_once) => asked,
-            };
-            let is_over = left.is_some_and(|left| left <= at_once);
-            if let Ok((_, fence)) = asked {
-                self.state = fence.map_or(PlaceState::Absent, PlaceState::Held);
-            }
-            match asked {
-                Ok((true, Some(fence))) => return Ok(Some(fence)),
-                Ok(_) if is_over => return Ok(None),
-                Ok(_) => pause = None,
-                Err(Error::LeaseLost) => {
-                    self.state = PlaceState::Absent;
-                    return Err(Error::LeaseLost);
-                }
-                // The place exists as long as its lease, so the request is repeated.
-                Err(error) if is_transient(&error) && !is_over => {
-                    let next = longer(pause);
-                    pause = Some(next);
-                    sleep(jittered(next)).await;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Waits until no earlier place of this lease is being released. The timeout is `wait`, and at least the
-    /// deadline of a call.
-    async fn wait_for_earlier_releases(&self, wait: Option<Duration>) -> Result<()> {
-        let PlaceHandle { name, lease, .. } = &self.handle;
-        let at_most = wait.map_or(Duration::MAX, |wait| wait.max(self.pool().deadline()));
-        let returned = tokio::select! {
+    /// Takes the place and waits until it is the first. `None` if it isn't by the end of the wait.
+    pub(crate) async fn take(mut self, kind: QueueKind, patience: Patience) -> Result<Option<Holding>> {
+        let status = self.lease.status().clone();
+        let waited = tokio::select! {
             biased;
-            _ = lease.lost() => return Err(Error::LeaseLost),
-            returned = timeout(at_most, lease.wait_for_releases(name)) => returned,
+            _ = status.lost() => Err(Error::LeaseLost),
+            waited = self.wait(&kind, patience) => waited,
         };
-        let name = String::from_utf8_lossy(name);
-        returned.map_err(|_| {
-            Error::Deadline(format!("the last place in {name:?} is still on its way back").into())
-        })
+        let error = match waited {
+            Ok(Some(first)) => {
+                self.lease.claims().hold(self.name(), first.fence);
+                self.stage = Stage::Holding(first.fence);
+                return Ok(Some(Holding::new(self, first)));
+            }
+            // Nothing renews the lease any more, and the place ends with it.
+            Err(Error::LeaseLost) => return Err(Error::LeaseLost),
+            Ok(None) => None,
+            Err(error) => Some(error),
+        };
+        let latest = patience.retry_until + WITHDRAW_WITHIN;
+        let until = latest.min(Instant::now() + self.pool().deadline().max(WITHDRAW_WITHIN));
+        match (self.withdraw(until).await, error) {
+            (true, None) => Ok(None),
+            (true, Some(Error::Unknown(reason))) => Err(Error::Unreachable(reason)),
+            (true, Some(error)) => Err(self.pool().in_context(error)),
+            (false, error) => {
+                let name = String::from_utf8_lossy(self.name());
+                let what = format!("{name:?} was not acquired, and a place in its queue may remain");
+                let error = error.unwrap_or_else(|| Error::Deadline("it is held by others".into()));
+                Err(error.into_unknown(&what))
+            }
+        }
     }
 
-    /// Releases the place. If the future is dropped, the release continues in the background.
+    async fn wait(&mut self, kind: &QueueKind, patience: Patience) -> Result<Option<v1::Place>> {
+        let Patience { wait_until, retry_until } = patience;
+        let name = String::from_utf8_lossy(self.name()).into_owned();
+        let claimed = timeout_at(retry_until, self.lease.claims().begin(self.name())).await;
+        claimed
+            .map_err(|_| Error::Deadline(format!("the last place in {name:?} isn't released yet").into()))?;
+        self.stage = Stage::Waiting;
+        let answer_until = retry_until + ANSWER_WITHIN;
+        let (mut pause, mut unreachable) = (None, 0);
+        loop {
+            // A request that enters doesn't wait. So a hung server is left soon, and a refusal proves that
+            // no place was created.
+            let has_entered = self.record.fence.is_some() && !self.record.is_uncertain;
+            let left = wait_until.saturating_duration_since(Instant::now());
+            let wait = if has_entered { left.min(WAIT_AT_ONCE) } else { Duration::ZERO };
+            match self.requests.ask(kind, wait, answer_until, &mut self.record).await {
+                Ok(Some(first)) => {
+                    // A holder must have its whole margin to stop.
+                    return match timeout_at(answer_until, self.lease.status().outlasts(self.margin)).await {
+                        Ok(Ok(())) => Ok(Some(first)),
+                        Ok(Err(_)) => Err(Error::LeaseLost),
+                        Err(_) => Err(Error::Deadline("the lease could not be renewed in time".into())),
+                    };
+                }
+                Ok(None) if left <= wait || wait_until <= Instant::now() => return Ok(None),
+                Ok(None) => (pause, unreachable) = (None, 0),
+                Err(failure) if failure.retry == Retry::Never => return Err(failure.error),
+                Err(failure) => {
+                    unreachable = if failure.was_not_sent() { unreachable + 1 } else { 0 };
+                    let gives_up = !self.pool().waits() && unreachable >= self.pool().servers();
+                    let until = if gives_up { wait_until } else { retry_until };
+                    sleep_until(until.min(Instant::now() + jittered(*pause.insert(longer(pause))))).await;
+                    if until <= Instant::now() {
+                        return Err(failure.error);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Gives up a place that didn't get the lock. Returns true if nothing that this call did remains.
+    async fn withdraw(&mut self, until: Instant) -> bool {
+        if self.record == PlaceRecord::default() {
+            return true;
+        }
+        let is_released = matches!(timeout_at(until, self.give_back()).await, Ok(Ok(())));
+        let has_late_request = match &self.stage {
+            Stage::Releasing(release) => release.record.has_late_request,
+            Stage::Unclaimed | Stage::Waiting | Stage::Holding(_) => self.record.has_late_request,
+        };
+        is_released && !has_late_request
+    }
+
+    /// Ends the claim. If it fails or the future is dropped, the release continues in the background.
     pub(crate) async fn leave(mut self) -> Result<()> {
-        if self.own {
-            return self.handle.lease.clone().revoke().await;
+        // The calls have deadlines of their own, and say more when they fail.
+        let until = Instant::now() + self.pool().deadline() + ANSWER_WITHIN;
+        let released = timeout_at(until, self.give_back()).await;
+        let released = released.unwrap_or_else(|_| Err(Error::Deadline("no server answers".into())));
+        released.map_err(|error| error.continued("the release"))
+    }
+
+    async fn give_back(&mut self) -> Result<()> {
+        self.end_claim();
+        let Stage::Releasing(release) = &mut self.stage else { return Ok(()) };
+        if self.owns_lease && self.lease.claims().is_empty() {
+            self.lease.end().await?;
+            // No request can create a place for a lease that has ended.
+            release.record = PlaceRecord::default();
+            return Ok(());
         }
-        if let PlaceState::Held(fence) = self.state {
-            self.pending_release = Some(self.handle.start_release());
-            self.handle.release(fence).await?;
-            self.state = PlaceState::Absent;
-        }
-        Ok(())
+        self.requests.give_back(&mut release.record).await
+    }
+
+    fn end_claim(&mut self) {
+        let held = match self.stage {
+            Stage::Waiting => None,
+            Stage::Holding(fence) => Some(fence),
+            Stage::Unclaimed | Stage::Releasing(_) => return,
+        };
+        let release = self.lease.claims().end(self.name(), held, self.record);
+        self.stage = release.map_or(Stage::Unclaimed, Stage::Releasing);
     }
 }
 
 impl Drop for QueuePlace {
     fn drop(&mut self) {
-        // An own lease is revoked when it is dropped, which also removes the place.
-        if self.own || matches!(self.state, PlaceState::Absent) {
-            return;
-        }
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let place = self.handle.clone();
-            let state = self.state;
-            let pending = self.pending_release.take();
-            let pending = pending.unwrap_or_else(|| place.start_release());
-            runtime.spawn(async move {
-                place.give_back(state).await;
-                drop(pending);
-            });
+        self.end_claim();
+        if let Stage::Releasing(release) = std::mem::replace(&mut self.stage, Stage::Unclaimed) {
+            self.requests.release_in_background(release);
         }
     }
-}
-
-impl PlaceHandle {
-    /// Requests the place, which may be repeated any number of times. Returns whether it is the first in the
-    /// queue, and its fencing number; `None` if another call released it in the meantime.
-    async fn ask(&self, of: QueueKind, value: &Bytes, wait: Duration) -> Result<(bool, Option<u64>)> {
-        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        // One attempt gets half of the time, so that some is left for another server.
-        let pool = self.caller.pool.within((wait + self.caller.pool.deadline()) * 2);
-        let name = self.name.clone();
-        let lease = self.lease.id().into();
-        let asked = match of {
-            QueueKind::Lock => {
-                let request = v1::LockAcquireRequest { name, lease, wait_ms, keep_place: true };
-                let asked = pool.call(Kind::Read, request).await;
-                asked.map(|answer: v1::LockAcquireResponse| (answer.acquired, answer.place))
-            }
-            QueueKind::Election => {
-                let request =
-                    v1::CampaignRequest { name, lease, value: value.clone(), wait_ms, keep_place: true };
-                let asked = pool.call(Kind::Read, request).await;
-                asked.map(|answer: v1::CampaignResponse| (answer.elected, answer.place))
-            }
-        };
-        match asked {
-            Ok((is_first, place)) => Ok((is_first, place.map(|place| place.fence))),
-            Err(Error::Refused(refusal)) if refusal.code == "unknown_lease" => Err(Error::LeaseLost),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Releases the place with this fencing number. The same request works for elections, whose queues are
-    /// those of locks.
-    async fn release(&self, fence: u64) -> Result<()> {
-        let request =
-            v1::LockReleaseRequest { name: self.name.clone(), lease: self.lease.id().into(), fence };
-        let answer: Result<v1::LockReleaseResponse> = self.caller.pool.call(Kind::Read, request).await;
-        answer.map(drop)
-    }
-
-    fn start_release(&self) -> PendingRelease {
-        self.lease.start_release(self.name.clone())
-    }
-
-    /// Releases the place, retrying for as long as its lease lives.
-    async fn give_back(&self, mut state: PlaceState) {
-        let mut pause = None;
-        loop {
-            let tried = tokio::select! {
-                biased;
-                _ = self.lease.lost() => return,
-                tried = self.try_give_back(&mut state) => tried,
-            };
-            match tried {
-                Err(error) if is_transient(&error) => {
-                    let next = longer(pause);
-                    pause = Some(next);
-                    sleep(jittered(next)).await;
-                }
-                Ok(()) | Err(_) => return,
-            }
-        }
-    }
-
-    /// Releases the place. If it is unknown whether there is one, a request for it returns its number first.
-    /// A release without a number could remove a place that is taken later.
-    async fn try_give_back(&self, state: &mut PlaceState) -> Result<()> {
-        if matches!(state, PlaceState::Requested) {
-            let (_, fence) = self.ask(QueueKind::Lock, &Bytes::new(), Duration::ZERO).await?;
-            *state = fence.map_or(PlaceState::Absent, PlaceState::Held);
-        }
-        match *state {
-            PlaceState::Held(fence) => self.release(fence).await,
-            PlaceState::Absent | PlaceState::Requested => Ok(()),
-        }
-    }
-}
-
-/// Returns true if a repeated request may succeed.
-fn is_transient(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::NoLeader
-            | Error::Unknown(_)
-            | Error::Deadline(_)
-            | Error::Overloaded(_)
-            | Error::Unreachable(_)
-    )
 }

@@ -12,6 +12,7 @@ use crate::{
     error::{Error, Failure, Kind, Result, Retry},
     kv::KeyRange,
     pool::{Caller, MESSAGE_BYTES_MAX, OpenStream, ServerRotation},
+    runtime::anywhere,
 };
 
 /// Time allowed for the network, in addition to the interval at which the server promises a message.
@@ -73,6 +74,7 @@ impl Watch {
         WatchRequest {
             caller: self.0.clone(),
             request: v1::WatchRequest { topics, progress_interval_ms, ..v1::WatchRequest::default() },
+            grace: GRACE,
         }
     }
 }
@@ -83,6 +85,7 @@ impl Watch {
 pub struct WatchRequest {
     caller: Caller,
     request: v1::WatchRequest,
+    grace: Duration,
 }
 
 impl WatchRequest {
@@ -114,22 +117,28 @@ impl WatchRequest {
         self
     }
 
+    /// Leaves a server as soon as it has been silent for two intervals.
+    pub(crate) fn without_grace(self) -> Self {
+        Self { grace: Duration::ZERO, ..self }
+    }
+
     /// Starts the watch. Returns when a server has confirmed the index at which the stream begins.
     ///
     /// # Errors
     /// Those of every read, and [`Error::Compacted`].
     pub async fn start(self) -> Result<WatchStream> {
-        let Self { caller, request } = self;
+        let Self { caller, request, grace } = self;
         let mut stream = WatchStream {
             position: request.from_index,
             rotation: ServerRotation::new(caller.pool.clone()),
             caller,
             request,
+            grace,
             delivered_ahead: 0,
             skip: 0,
             open: None,
         };
-        stream.begin().await?;
+        anywhere(stream.begin()).await?;
         Ok(stream)
     }
 }
@@ -149,6 +158,7 @@ pub struct Batch {
 pub struct WatchStream {
     caller: Caller,
     request: v1::WatchRequest,
+    grace: Duration,
     /// Index up to which all events were delivered.
     position: Option<u64>,
     /// Number of delivered events after `position`. They are the first ones of an index whose events arrive
@@ -173,14 +183,18 @@ impl WatchStream {
     /// Those that a retry can't resolve: [`Error::Refused`] and [`Error::Compacted`]. The latter also occurs
     /// if the cluster's data were restored or started anew in the meantime.
     pub async fn next(&mut self) -> Result<Batch> {
-        loop {
-            match self.step(None).await {
-                Ok(Some(batch)) => return Ok(batch),
-                Ok(None) => {}
-                Err(failure) if failure.retry == Retry::Safe => self.rotation.pause().await,
-                Err(failure) => return Err(failure.error),
+        anywhere(async {
+            self.open.take_if(|open| open.is_foreign());
+            loop {
+                match self.step(None).await {
+                    Ok(Some(batch)) => return Ok(batch),
+                    Ok(None) => {}
+                    Err(failure) if failure.retry == Retry::Safe => self.rotation.pause().await,
+                    Err(failure) => return Err(failure.error),
+                }
             }
-        }
+        })
+        .await
     }
 
     /// Converts the watch into a [`Stream`], which ends with its first error.
@@ -216,7 +230,7 @@ impl WatchStream {
     /// message of a stream is not a batch.
     async fn step(&mut self, until: Option<Instant>) -> Result<Option<Batch>, Failure> {
         let stepped = if let Some(OpenStream { messages, server, .. }) = &mut self.open {
-            let promised = Duration::from_millis(self.request.progress_interval_ms) * 2 + GRACE;
+            let promised = Duration::from_millis(self.request.progress_interval_ms) * 2 + self.grace;
             match timeout(promised, messages.message()).await {
                 Ok(Ok(Some(message))) => Ok(self.take(message)),
                 Ok(Ok(None)) | Err(_) => Err(Failure::silence(Kind::Read, server)),

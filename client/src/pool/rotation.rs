@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Streaming, transport::Channel};
 
 use super::{Pool, end_of_read, jittered, longer};
+use crate::runtime::RuntimeMark;
 
 /// Round in which each server is tried once.
 #[derive(Clone, Copy, Debug)]
@@ -27,11 +28,18 @@ pub(crate) struct OpenStream<T> {
     /// Address of the server.
     pub(crate) server: Arc<str>,
     _connection: Arc<Channel>,
+    runtime: RuntimeMark,
 }
 
 impl<T> OpenStream<T> {
     pub(crate) fn new(messages: Streaming<T>, server: Arc<str>, connection: Arc<Channel>) -> Self {
-        Self { messages, server, _connection: connection }
+        Self { messages, server, _connection: connection, runtime: RuntimeMark::current() }
+    }
+
+    /// Returns true if the connection belongs to another runtime than the caller's, which may be idle or gone.
+    /// The stream must be opened again then.
+    pub(crate) fn is_foreign(&self) -> bool {
+        !self.runtime.is_current()
     }
 }
 

@@ -19,6 +19,7 @@ use crate::{
     address::host_and_port,
     error::{Error, Failure, Kind, Result, innermost, was_cut_off},
     limits::{CALLS_PER_CONNECTION, SERVERS_MAX},
+    runtime::RuntimeMark,
     tls::Tls,
 };
 
@@ -62,11 +63,18 @@ pub(super) struct Server {
 struct Connections {
     endpoint: Endpoint,
     connector: Connector,
-    /// Open connections. Each user holds a clone of the `Arc`, so its count is the number of users plus one.
-    open: Mutex<Vec<Arc<Channel>>>,
+    open: Mutex<Vec<RuntimeConnections>>,
     /// Set once the server has answered a call, so that it is known to speak gRPC.
     has_answered: AtomicBool,
     uses_tls: bool,
+}
+
+/// Connections of one runtime. Its tasks drive them, so they serve no other runtime.
+#[derive(Debug)]
+struct RuntimeConnections {
+    runtime: RuntimeMark,
+    /// Each user holds a clone of the `Arc`, so its count is the number of users plus one.
+    open: Vec<Arc<Channel>>,
 }
 
 /// Function that opens a connection, once a call needs it.
@@ -81,7 +89,13 @@ impl fmt::Debug for Connector {
 
 impl Connections {
     fn take(&self) -> Arc<Channel> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|connections| !connections.runtime.has_ended());
+        let at = all.iter().position(|connections| connections.runtime.is_current()).unwrap_or_else(|| {
+            all.push(RuntimeConnections { runtime: RuntimeMark::current(), open: Vec::new() });
+            all.len() - 1
+        });
+        let open = &mut all[at].open;
         let users = |connection: &Arc<Channel>| Arc::strong_count(connection) - 1;
         while open.len() > 1 && open.last().is_some_and(|last| users(last) == 0) {
             open.pop();
@@ -174,7 +188,7 @@ impl List {
             self.leader.store(leader, Ordering::Relaxed);
         }
         // A write that was sent to the leader doesn't show which server is good for reads.
-        if !prefer_leader || kind == Kind::Read {
+        if !prefer_leader || kind != Kind::Write {
             self.preferred.store(at, Ordering::Relaxed);
         }
     }

@@ -1,11 +1,15 @@
 //! The client library over the native API, on registries in memory: numbered writes, resolvers, balanced
-//! channels.
+//! channels, broken connections, holders of locks.
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 
 mod balanced;
+mod broken;
 mod cluster;
 mod connections;
 mod examples;
+mod holders;
 mod numbered;
+mod relayed;
 mod resolver;
+mod runtimes;

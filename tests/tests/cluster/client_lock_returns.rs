@@ -192,16 +192,16 @@ async fn who_waited_in_vain_or_broke_off_takes_nothing_from_the_next_call() {
         let holder = client.lock("job").acquire().await.unwrap();
         let old = holder.fence();
         registry.hold(true);
+        let lock = client.lock("job").lease(&lease);
+        let lock = if breaks_off { lock } else { lock.wait(Duration::ZERO) };
+        let first = tokio::spawn(async move { lock.acquire().await.map(drop) });
+        let waiting = async || client.lock("job").holder().await.unwrap().waiting;
+        until_true("it has a place", SOON, async || waiting().await == 1).await;
         if breaks_off {
-            let lock = client.lock("job").lease(&lease);
-            let waiting = tokio::spawn(async move { lock.acquire().await.map(drop) });
-            until_true("it waits", SOON, async || registry.hub().waiting() == 1).await;
-            waiting.abort();
-        } else {
-            let tried = client.lock("job").lease(&lease).try_acquire().await.unwrap();
-            assert!(tried.is_none());
+            first.abort();
         }
         registry.held(1).await;
+        assert!(breaks_off || !first.is_finished(), "it has given up while its place exists");
         let next = client.lock("job").lease(&lease);
         let next = tokio::spawn(async move { next.acquire().await.unwrap() });
         let released = tokio::spawn(holder.release());

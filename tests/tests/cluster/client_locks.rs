@@ -52,6 +52,11 @@ impl Served {
         self.local.hub().newest().leases().iter().count()
     }
 
+    /// Number of places behind the holder of the lock `job`.
+    async fn waiting(&self) -> u32 {
+        self.client.lock("job").holder().await.unwrap().waiting
+    }
+
     async fn revoke(&self, id: LeaseId) {
         let cx = Context::new(Dialect::Internal);
         self.local.propose(&cx, Command::LeaseRevoke(core_id(id))).await.unwrap().result.unwrap();
@@ -114,7 +119,7 @@ async fn a_lock_passes_on_in_order_with_greater_fences() {
     for place in 1..4 {
         let lock = client.lock("job");
         waiting.push(tokio::spawn(async move { lock.acquire().await.unwrap() }));
-        until_true("it waits", SOON, async || served.local.hub().waiting() == place).await;
+        until_true("it waits", SOON, async || served.waiting().await == place).await;
     }
     assert!(client.lock("job").try_acquire().await.unwrap().is_none());
     let told = client.lock("job").holder().await.unwrap();
@@ -144,7 +149,7 @@ async fn who_waits_in_vain_leaves_nothing_behind() {
     // A future that is dropped leaves nothing behind, either.
     let lock = served.client.lock("job");
     let waiting = tokio::spawn(async move { lock.acquire().await.map(drop) });
-    until_true("it waits", SOON, async || served.local.hub().waiting() == 1).await;
+    until_true("it waits", SOON, async || served.waiting().await == 1).await;
     waiting.abort();
     until_true("its lease ends", SOON, async || served.leases() == 1).await;
 
@@ -170,7 +175,7 @@ async fn a_wait_without_an_end_is_none_that_panics() {
     let held = served.client.lock("job").wait(Duration::MAX).acquire().await.unwrap();
     let next = served.client.lock("job").wait(Duration::MAX);
     let next = tokio::spawn(async move { next.acquire().await.unwrap() });
-    until_true("it waits", SOON, async || served.local.hub().waiting() == 1).await;
+    until_true("it waits", SOON, async || served.waiting().await == 1).await;
     held.release().await.unwrap();
     soon("its turn", next).await.unwrap().release().await.unwrap();
     let election = served.client.election("leader").wait(Duration::MAX);

@@ -1,0 +1,171 @@
+//! Requests for the place of a lease in a queue, and for its release.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use spine_proto::v1;
+use tokio::time::{Instant, sleep};
+
+use super::claims::{Claims, PendingRelease, PlaceRecord};
+use crate::{
+    error::{Error, Failure, Kind, Result, Retry},
+    lease::{Lease, LeaseId, LeaseStatus},
+    pool::{Pool, jittered, longer},
+};
+
+/// Duration of the search for a place that a late request creates, and the interval of its reads.
+const SEARCH_FOR: Duration = Duration::from_mins(10);
+const SEARCH_EVERY: Duration = Duration::from_secs(1);
+
+/// Kind of a queue.
+#[derive(Clone, Debug)]
+pub(crate) enum QueueKind {
+    Lock,
+    /// Election, with the value of the candidate.
+    Election(Bytes),
+}
+
+/// Identity of a place, with the requests for it. It doesn't keep the lease alive.
+#[derive(Clone, Debug)]
+pub(super) struct PlaceRequests {
+    pub(super) pool: Pool,
+    pub(super) name: Bytes,
+    lease: LeaseId,
+    status: LeaseStatus,
+    claims: Claims,
+}
+
+impl PlaceRequests {
+    pub(super) fn new(pool: Pool, name: Bytes, lease: &Lease) -> Self {
+        Self { pool, name, lease: lease.id(), status: lease.status().clone(), claims: lease.claims().clone() }
+    }
+
+    /// Requests the place at one server, which waits up to `wait` for it to become the first. Returns the
+    /// place if it is the first. `record` stays true if the future is dropped.
+    pub(super) async fn ask(
+        &self,
+        kind: &QueueKind,
+        wait: Duration,
+        until: Instant,
+        record: &mut PlaceRecord,
+    ) -> Result<Option<v1::Place>, Failure> {
+        let before = *record;
+        *record = PlaceRecord { is_uncertain: true, has_late_request: true, ..before };
+        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        let (name, lease) = (self.name.clone(), self.lease.into());
+        let asked = match kind {
+            QueueKind::Lock => {
+                let request = v1::LockAcquireRequest { name, lease, wait_ms, keep_place: true };
+                let asked = self.pool.call_once(request, wait, until).await;
+                asked.map(|answer| (answer.acquired, answer.place))
+            }
+            QueueKind::Election(value) => {
+                let request =
+                    v1::CampaignRequest { name, lease, value: value.clone(), wait_ms, keep_place: true };
+                let asked = self.pool.call_once(request, wait, until).await;
+                asked.map(|answer| (answer.elected, answer.place))
+            }
+        };
+        match asked {
+            Ok((is_first, place)) => {
+                let fence = place.as_ref().map(|place| place.fence);
+                *record = PlaceRecord { fence, is_uncertain: false, ..before };
+                Ok(place.filter(|_| is_first))
+            }
+            Err(Failure { error: Error::Refused(refusal), .. }) if refusal.code == "unknown_lease" => {
+                *record = PlaceRecord::default();
+                Err(Failure::stop(Error::LeaseLost))
+            }
+            Err(failure) => {
+                // Servers of 0.5 say "not applied" also of an error that follows the creation of the place.
+                let is_refused = failure.retry == Retry::Never && failure.error.is_not_applied();
+                if failure.was_not_sent() || (is_refused && wait.is_zero()) {
+                    *record = before;
+                } else if failure.error.is_not_applied() {
+                    record.has_late_request = before.has_late_request;
+                }
+                Err(failure)
+            }
+        }
+    }
+
+    /// Reads the holder of the lock, as the leader confirms it.
+    pub(super) async fn holder(&self) -> Result<v1::LockHolderResponse> {
+        let consistency = v1::Consistency::Linearizable.into();
+        self.pool.call(Kind::Read, v1::LockHolderRequest { name: self.name.clone(), consistency }).await
+    }
+
+    /// Releases the place. If it is uncertain whether there is one, a request for it returns its number
+    /// first: a release without a number could remove a place that is taken later. That request is repeated
+    /// without a time limit.
+    pub(super) async fn give_back(&self, record: &mut PlaceRecord) -> Result<()> {
+        let mut pause = None;
+        while record.is_uncertain {
+            let until = Instant::now() + self.pool.deadline();
+            match self.ask(&QueueKind::Lock, Duration::ZERO, until, record).await {
+                Ok(_) | Err(Failure { error: Error::LeaseLost, .. }) => {}
+                Err(failure) if failure.retry == Retry::Never => {
+                    // A credential that may no longer enter the queue may still be able to leave it.
+                    self.release(record).await?;
+                    return Err(failure.error);
+                }
+                Err(_) => sleep(jittered(*pause.insert(longer(pause)))).await,
+            }
+        }
+        self.release(record).await
+    }
+
+    /// Releases the place with the record's fencing number. The same request works for elections, whose queues
+    /// are those of locks.
+    async fn release(&self, record: &mut PlaceRecord) -> Result<()> {
+        if let Some(fence) = record.fence {
+            let request = v1::LockReleaseRequest { name: self.name.clone(), lease: self.lease.into(), fence };
+            self.pool.call(Kind::Repeatable, request).await?;
+            record.fence = None;
+        }
+        Ok(())
+    }
+
+    /// Completes a release in the background, for as long as the lease lives.
+    pub(super) fn release_in_background(&self, release: PendingRelease) {
+        if release.record == PlaceRecord::default() {
+            return;
+        }
+        let place = self.clone();
+        self.status.background().spawn(async move {
+            tokio::select! {
+                biased;
+                _ = place.status.lost() => {}
+                () = place.complete(release) => {}
+            }
+        });
+    }
+
+    async fn complete(&self, mut release: PendingRelease) {
+        let mut pause = None;
+        while self.give_back(&mut release.record).await.is_err_and(|error| error.is_transient()) {
+            sleep(jittered(*pause.insert(longer(pause)))).await;
+        }
+        let has_late_request = release.record.has_late_request;
+        drop(release);
+        if has_late_request && self.claims.extend_search(&self.name, Instant::now() + SEARCH_FOR) {
+            self.search().await;
+        }
+    }
+
+    /// Releases a place that a late request creates, once it is the first. It would hold the lock for nobody,
+    /// for as long as the lease is renewed.
+    async fn search(&self) {
+        while self.claims.continues_search(&self.name) {
+            sleep(SEARCH_EVERY).await;
+            let holder = self.holder().await.ok().and_then(|answer| answer.holder);
+            if let Some(place) = holder.filter(|place| place.lease == Bytes::from(self.lease))
+                && let Some(mut release) = self.claims.release_unclaimed(&self.name)
+            {
+                release.record.fence = Some(place.fence);
+                // After a failure, the next read finds the place again.
+                let _ = self.release(&mut release.record).await;
+            }
+        }
+    }
+}
