@@ -41,9 +41,7 @@ impl Native {
             Call::Renew { lease } => match self.client().lease.renew(id(lease)?).await {
                 Ok(_) => Ok(Response::Lives { alive: true }),
                 Err(error) if is_gone(&error) => Ok(Response::Lives { alive: false }),
-                // The client library may retry a renewal, so it reports that a failed one had no effect. But
-                // each attempt may have renewed the lease.
-                Err(error) => Err(Failure::Unknown(Failure::from(error).into_text())),
+                Err(error) => Err(error.into()),
             },
             Call::Revoke { lease } => match self.client().lease.revoke(id(lease)?).await {
                 Ok(answer) => Ok(written(true, Some(answer.index))),

@@ -1,12 +1,13 @@
 //! Client of the native gRPC API, through the client library for users.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use spine_client::{
     Client, Error, Guard, KeyRange, Registration,
     proto::{self, check_definition::Kind},
 };
+use spine_testbed::relay::Relay;
 use tonic::transport::Channel;
 
 use super::{DEADLINE, Failure, INSTANCE_HOST, member_key, members};
@@ -17,6 +18,8 @@ use crate::{
 
 /// Time limit for a connection.
 pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+/// One of this many pieces of traffic breaks a connection that is meant to break.
+const BREAK_ONE_IN: u64 = 20;
 
 /// gRPC client of one server.
 #[derive(Clone, Debug)]
@@ -27,6 +30,8 @@ pub struct Native {
     pub(super) access: Access,
     /// Connection for requests that the library doesn't offer by themselves.
     channel: Channel,
+    /// Relay that breaks the connections of the library, if there is one.
+    _relay: Option<Arc<Relay>>,
 }
 
 impl Native {
@@ -35,7 +40,7 @@ impl Native {
         let fresh = builder.build().expect("a socket address is an address");
         let stale = fresh.stale();
         let channel = access.grpc(address).connect_timeout(CONNECT_WITHIN).connect_lazy();
-        Self { fresh, stale, address, access: access.clone(), channel }
+        Self { fresh, stale, address, access: access.clone(), channel, _relay: None }
     }
 
     /// The same client, but its writes open no request session.
@@ -43,6 +48,20 @@ impl Native {
         let builder = self.access.native(&self.address.to_string()).deadline(DEADLINE).wait_for_server(false);
         let fresh = builder.exactly_once(false).build().expect("a socket address is an address");
         Self { stale: fresh.stale(), fresh, ..self }
+    }
+
+    /// The same client, but its connections break at random points. The checkers compare what the library
+    /// then says of a write with the state.
+    pub(crate) fn with_breaking_connections(&self, seed: u64, exactly_once: bool) -> Self {
+        let relay = Relay::start(self.address).expect("the loopback interface has a free port");
+        relay.break_connections(BREAK_ONE_IN, seed);
+        let mut builder = self.access.native(&relay.address().to_string());
+        if self.access.ca_file().is_some() {
+            builder = builder.tls_server_name(self.address.ip().to_string());
+        }
+        let builder = builder.deadline(DEADLINE).wait_for_server(false).exactly_once(exactly_once);
+        let fresh = builder.build().expect("a socket address is an address");
+        Self { stale: fresh.stale(), fresh, _relay: Some(Arc::new(relay)), ..self.clone() }
     }
 
     /// Returns the client with linearizable reads.
@@ -177,15 +196,15 @@ impl Native {
     }
 }
 
-/// Converts an error of the client library. The library promises that all but one of its errors mean "nothing
-/// was written". The checkers find out whether that is true.
+/// Converts an error of the client library by the library's own verdict. The checkers find out whether that is
+/// true.
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        match error {
-            Error::Refused(refusal) => Self::Fail(format!("{}: {refusal}", refusal.code)),
-            _ if error.is_not_applied() => Self::Fail(error.to_string()),
-            _ => Self::Unknown(error.to_string()),
-        }
+        let text = match &error {
+            Error::Refused(refusal) => format!("{}: {refusal}", refusal.code),
+            error => error.to_string(),
+        };
+        if error.is_not_applied() { Self::Fail(text) } else { Self::Unknown(text) }
     }
 }
 

@@ -33,7 +33,13 @@ pub(super) struct AddedMembers(AtomicU64);
 pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) -> Arc<AddedMembers> {
     let added_members = Arc::new(AddedMembers::default());
     for client in 0..CLIENTS {
-        let worker = Worker::new(context, Workload::Set, client.into());
+        let mut worker = Worker::new(context, Workload::Set, client.into());
+        // The connections of two clients break, and one of them numbers its writes.
+        if client < 2 {
+            for node in &mut worker.nodes {
+                node.native = node.native.with_breaking_connections(worker.rng.random(), client == 0);
+            }
+        }
         workers.spawn(work(worker, Arc::clone(&added_members)));
     }
     added_members
