@@ -70,6 +70,7 @@ impl ServerArgs {
 }
 
 fn main() -> ExitCode {
+    spine_cli::answer_watchdog();
     spine_cli::completion::answer_shell(|| without_empty_variables(Program::command()));
     let command = without_empty_variables(help::arrange(Program::command()));
     let line = aliases::rewrite(&command, std::env::args_os());

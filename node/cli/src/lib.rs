@@ -73,7 +73,7 @@ use spine_server::config::{Malformed, Span};
 use self::exit::Failure;
 #[doc(hidden)]
 pub use self::exit::{ADVICE, DIFFERS};
-pub use self::{connection::Connection, exit::Exit};
+pub use self::{connection::Connection, exit::Exit, lock::answer_watchdog};
 
 /// Former name of [`aliases`].
 #[doc(hidden)]

@@ -1,9 +1,19 @@
 //! `spine lock`: runs a command while it holds a lock, and ends it if the lock is lost.
 //!
-//! The command leads its own process group, so that its child processes get the signals as well, and end when
-//! the lock is lost. It gets the fencing number of the lock. Any resource that it writes to should reject a
-//! lower number than it has seen, because a lock can't stop a process that was suspended and continues after
-//! the lock was lost.
+//! If renewals fail, the command has ended before another client can get the lock:
+//!
+//! ```text
+//!  last acknowledged renewal is sent       SIGTERM        SIGKILL        the lease may end
+//!  ├───────────────── --ttl ─────────────────┼─── --grace ───┼──── margin ────┤
+//! ```
+//!
+//! The command leads its own process group, so that its child processes get the signals as well. A
+//! [`watchdog`] ends them if this process can't. The command gets the fencing number of the lock. Any resource
+//! that it writes to should reject a lower number than it has seen, because a lock can't stop a machine that
+//! was suspended and continues after the lock was lost.
+
+mod processes;
+mod watchdog;
 
 use std::{
     ffi::OsString,
@@ -15,15 +25,28 @@ use std::{
 
 use clap::Args;
 use futures::{FutureExt, future::select_all};
-use rustix::process::{Pid, Signal, kill_process_group};
-use spine_client::{Error, LeaseLost, LockGuard};
+use rustix::process::{Pid, Signal};
+use spine_client::{Client, Error, Lease, LeaseLost, LockGuard};
 use tokio::{
     process::{Child, Command},
     signal::unix::{self, SignalKind},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
+pub use self::watchdog::answer_watchdog;
+use self::{processes::Processes, watchdog::Watchdog};
 use super::{Connection, Streams, duration, exit::Failure};
+
+/// Shortest time for renewals, as of any lease.
+const TTL_MIN: Duration = Duration::from_secs(2);
+/// Time between SIGKILL and the earliest end of the lease.
+const KILL_MARGIN: Duration = Duration::from_secs(1);
+/// Part of that margin that remains even if this process is late: the grace is cut short then.
+const KILL_MARGIN_MIN: Duration = Duration::from_millis(500);
+/// Interval at which the watchdog learns of renewals. It is shorter than the rest of the margin.
+const REPORT_EVERY: Duration = Duration::from_millis(200);
+/// Time limit for leaving the queue without the lock, so that `--wait` holds without servers.
+const LEAVE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Environment variable with the fencing number, for the command.
 const FENCE: &str = "SPINE_FENCE";
@@ -40,6 +63,9 @@ const FORWARDED_SIGNALS: [(SignalKind, Signal); 6] = [
     (SignalKind::user_defined2(), Signal::USR2),
 ];
 
+/// Signals by which a user ends the command.
+const ENDING_SIGNALS: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
+
 /// Run a command while holding a lock. The environment variable `SPINE_FENCE` contains its fencing number. If
 /// the lock is lost, the command is ended. The exit code is that of the command, 7 if the lock was lost, and
 /// 4 if it couldn't be acquired in time (--wait).
@@ -47,7 +73,8 @@ const FORWARDED_SIGNALS: [(SignalKind, Signal); 6] = [
 pub struct Lock {
     /// Name of the lock
     name: String,
-    /// Time after which the lock is released if this process dies
+    /// Time without a renewal after which the lock counts as lost. Others get it after this time, --grace and a
+    /// margin of about 1 s
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     ttl: Duration,
     /// Timeout for acquiring the lock [default: none]
@@ -67,36 +94,76 @@ impl Lock {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let mut signals = Signals::new()?;
         let client = self.connection.client(streams).await?;
+        let mut watchdog = match Watchdog::start(self.grace) {
+            Ok(watchdog) => watchdog,
+            Err(error) => {
+                let line = format!(
+                    "can't start the watchdog: {error}; the command will outlive a killed spine lock"
+                );
+                writeln!(streams.err, "warning: {line}")?;
+                Watchdog::absent()
+            }
+        };
         // A separate lease. Revoking it releases the lock, or the position in the queue, at once.
-        let lease = client.lease.grant(self.ttl).await?;
-        let mut lock = client.lock(self.name.clone()).lease(&lease);
-        if let Some(wait) = self.wait {
-            lock = lock.wait(wait);
-        }
-        let acquired = tokio::select! {
-            acquired = lock.acquire() => acquired.map_err(|error| match error {
-                Error::Deadline(why) if self.wait.is_some() => Failure::GuardFailed(why.to_string()),
-                error => error.into(),
-            }),
-            signal = signals.next() => Err(Failure::Command(128 + number(signal))),
+        let lease = client.lease.grant(self.lease_ttl()).await?;
+        let guard = match self.acquire(&client, &lease, &mut signals).await {
+            Ok(guard) => guard,
+            Err(failure) => {
+                let has_left = matches!(timeout(LEAVE_WITHIN, lease.revoke()).await, Ok(Ok(())));
+                return Err(match failure {
+                    // The place has ended with the lease, whatever became of the requests for it.
+                    Failure::Client(Error::Unknown(_)) if has_left && self.wait.is_some() => {
+                        Failure::GuardFailed(format!("the lock {:?} was not acquired in time", self.name))
+                    }
+                    failure => failure,
+                });
+            }
         };
-        let ended = match acquired {
-            Ok(guard) => self.run_command(&guard, &mut signals).await,
-            Err(failure) => Err(failure),
-        };
+        let ended = self.run_command(&guard, &mut signals, &mut watchdog, streams).await;
+        watchdog.dismiss();
         match (lease.revoke().await, &ended) {
             // A lost lock doesn't need to be released.
             (Ok(()), _) | (Err(_), Err(Failure::LockLost(_))) => {}
             (Err(error), _) => {
-                let line = format!("can't release the lock: {error}; it expires after {:?}", self.ttl);
+                let line =
+                    format!("can't release the lock: {error}; it expires after {:.0?}", self.lease_ttl());
                 writeln!(streams.err, "warning: {line}")?;
             }
         }
         ended
     }
 
-    /// Runs the command.
-    async fn run_command(&self, guard: &LockGuard, signals: &mut Signals) -> Result<(), Failure> {
+    /// Time that the command needs to end.
+    fn margin(&self) -> Duration {
+        self.grace.saturating_add(KILL_MARGIN)
+    }
+
+    /// Time to live of the lease. The client counts on 99 % of it.
+    fn lease_ttl(&self) -> Duration {
+        let needed = self.ttl.max(TTL_MIN).saturating_add(self.margin());
+        needed.saturating_add(needed / 99)
+    }
+
+    async fn acquire(
+        &self,
+        client: &Client,
+        lease: &Lease,
+        signals: &mut Signals,
+    ) -> Result<LockGuard, Failure> {
+        let mut lock = client.lock(self.name.clone()).lease(lease).margin(self.margin());
+        if let Some(wait) = self.wait {
+            lock = lock.wait(wait);
+        }
+        tokio::select! {
+            acquired = lock.acquire() => acquired.map_err(|error| match error {
+                Error::Deadline(why) if self.wait.is_some() => Failure::GuardFailed(why.to_string()),
+                error => error.into(),
+            }),
+            signal = signals.next() => Err(Failure::Command(128 + number(signal))),
+        }
+    }
+
+    fn spawn(&self, guard: &LockGuard) -> Result<(Child, Processes), Failure> {
         let [program, arguments @ ..] = &self.command[..] else {
             return Err(Failure::Other("there is no command".to_owned()));
         };
@@ -108,41 +175,80 @@ impl Lock {
             .process_group(0)
             .kill_on_drop(true)
             .spawn();
-        let mut child = spawned.map_err(|error| start_error(program, &error))?;
-        let status = loop {
-            tokio::select! {
-                biased;
-                status = child.wait() => break status?,
-                lost = guard.lost() => {
-                    self.end(&mut child).await?;
-                    let why = match lost {
-                        LeaseLost::Ended => "its lease was ended",
-                        LeaseLost::Unsure => "its lease could not be renewed in time, so others may have it",
-                    };
-                    return Err(Failure::LockLost(format!("the lock {:?} was lost: {why}; the command was ended", self.name)));
-                }
-                signal = signals.next() => signal_group(&child, signal),
-            }
-        };
-        match status_code(status) {
-            0 => Ok(()),
-            code => Err(Failure::Command(code)),
-        }
+        let child = spawned.map_err(|error| start_error(program, &error))?;
+        let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        Ok((child, Processes::of_group(group.expect("nothing has waited for the child"))))
     }
 
-    /// Ends the command and its child processes.
-    async fn end(&self, child: &mut Child) -> io::Result<()> {
-        let group = group(child);
-        signal_group(child, Signal::TERM);
-        let ended = timeout(self.grace, child.wait()).await;
-        // Its child processes may still run.
-        if let Some(group) = group {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
+    /// Runs the command, until it and its processes have ended.
+    async fn run_command(
+        &self,
+        guard: &LockGuard,
+        signals: &mut Signals,
+        watchdog: &mut Watchdog,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        let (mut child, mut processes) = self.spawn(guard)?;
+        let mut ending_signal = None;
+        let ended = loop {
+            watchdog.allow(&processes, self.time_to_kill(guard));
+            tokio::select! {
+                biased;
+                status = child.wait() => break Ok(status?),
+                lost = guard.lost() => break Err(lost),
+                signal = signals.next() => {
+                    processes.signal_group(signal);
+                    ending_signal = ENDING_SIGNALS.contains(&signal).then_some(signal).or(ending_signal);
+                }
+                () = sleep(REPORT_EVERY) => {}
+            }
+        };
+        let ended = match (ended, guard.is_lost()) {
+            // The watchdog has killed it while this process was suspended.
+            (Ok(status), Some(lost)) if status.signal().is_some() => Err(lost),
+            (ended, _) => ended,
+        };
         match ended {
-            Ok(status) => status.map(drop),
-            Err(_) => child.wait().await.map(drop),
+            Ok(status) if status.signal().is_none() && ending_signal.is_none() => {
+                // The command may have started them on purpose, as a script that restarts a server does.
+                if processes.find() {
+                    let line = "the command has ended, and processes that it started go on without the lock";
+                    let _ = writeln!(streams.err, "warning: {line}");
+                }
+                return exit_of(status);
+            }
+            // Many programs take a second SIGTERM as an order to skip their cleanup.
+            Ok(_) if ending_signal == Some(Signal::TERM) => processes.signal_others(Signal::TERM),
+            Ok(_) | Err(_) => processes.signal(Signal::TERM),
         }
+        let grace = self.grace.min(self.time_to_kill(guard));
+        watchdog.allow(&processes, self.time_to_kill(guard));
+        let (all_ended, _) = tokio::join!(processes.end_within(grace), child.wait());
+        if !all_ended {
+            let _ = writeln!(streams.err, "warning: some processes of the command can't be killed");
+        }
+        let why = match ended {
+            Ok(status) => return exit_of(status),
+            Err(LeaseLost::Ended) => "its key was deleted, or its lease was ended",
+            Err(LeaseLost::Unsure) => "its lease could not be renewed in time, so others may have it",
+        };
+        Err(Failure::LockLost(format!("the lock {:?} was lost: {why}; the command was ended", self.name)))
+    }
+
+    /// Time until the command must be killed, unless the lease is renewed.
+    fn time_to_kill(&self, guard: &LockGuard) -> Duration {
+        match guard.lease().is_lost() {
+            // Somebody has revoked it. No haste could keep the next holder from beginning.
+            Some(LeaseLost::Ended) => self.grace,
+            Some(LeaseLost::Unsure) | None => guard.lease().remaining().saturating_sub(KILL_MARGIN_MIN),
+        }
+    }
+}
+
+fn exit_of(status: ExitStatus) -> Result<(), Failure> {
+    match status_code(status) {
+        0 => Ok(()),
+        code => Err(Failure::Command(code)),
     }
 }
 
@@ -165,19 +271,6 @@ impl Signals {
             .boxed()
         });
         select_all(received).await.0
-    }
-}
-
-/// Process group of the command. `None` once the command has ended.
-fn group(child: &Child) -> Option<Pid> {
-    let id = i32::try_from(child.id()?).ok()?;
-    Pid::from_raw(id)
-}
-
-fn signal_group(child: &Child, signal: Signal) {
-    if let Some(group) = group(child) {
-        // This fails if the whole group has ended.
-        let _ = kill_process_group(group, signal);
     }
 }
 

@@ -6,6 +6,7 @@ mod client_lock_returns;
 mod client_locks;
 mod cluster_start;
 mod dialect_rows;
+mod lock_command;
 mod node_crash;
 mod operations;
 mod quota;

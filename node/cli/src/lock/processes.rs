@@ -1,0 +1,134 @@
+//! Processes of the command that runs under a lock.
+//!
+//! They are the members of the command's process group, and their descendants in other groups, as `timeout`
+//! and `setsid` make them. A process that has left the group and whose parent has ended is a daemon, and isn't
+//! found. Without Linux's `/proc`, only the group is known.
+
+use std::{collections::BTreeSet, fs, time::Duration};
+
+use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
+use tokio::time::{sleep, timeout};
+
+/// Interval at which processes that are to end are looked for.
+const LOOK_EVERY: Duration = Duration::from_millis(25);
+/// Longest wait for killed processes. One that belongs to another user or hangs in the kernel may never end.
+const KILLED_WITHIN: Duration = Duration::from_secs(5);
+
+/// Processes of a command.
+pub(super) struct Processes {
+    group: Pid,
+    /// Descendants outside of the group. They stay known when their parent ends.
+    others: BTreeSet<ProcessId>,
+}
+
+/// Identity of a process. Its number alone may be given to another one later.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ProcessId {
+    number: i32,
+    started: u64,
+}
+
+/// Process that runs.
+struct Process {
+    id: ProcessId,
+    parent: i32,
+    group: i32,
+}
+
+impl Processes {
+    /// Processes of the command that leads this group.
+    pub(super) fn of_group(group: Pid) -> Self {
+        Self { group, others: BTreeSet::new() }
+    }
+
+    pub(super) fn group(&self) -> Pid {
+        self.group
+    }
+
+    /// Looks for the processes. Returns true if any of them runs.
+    pub(super) fn find(&mut self) -> bool {
+        let Some(mut rest) = running_processes() else {
+            return test_kill_process_group(self.group).is_ok();
+        };
+        let group = self.group.as_raw_nonzero().get();
+        let mut found: Vec<_> = rest
+            .extract_if(.., |process| process.group == group || self.others.contains(&process.id))
+            .collect();
+        let mut next = 0;
+        while let Some(parent) = found.get(next).map(|process| process.id.number) {
+            found.extend(rest.extract_if(.., |process| process.parent == parent));
+            next += 1;
+        }
+        self.others =
+            found.iter().filter(|process| process.group != group).map(|process| process.id).collect();
+        !found.is_empty()
+    }
+
+    /// Sends a signal to the group.
+    pub(super) fn signal_group(&mut self, signal: Signal) {
+        // The signal may end the parents by which the others are found.
+        self.find();
+        // This fails if the whole group has ended.
+        let _ = kill_process_group(self.group, signal);
+    }
+
+    /// Sends a signal to the processes outside of the group.
+    pub(super) fn signal_others(&mut self, signal: Signal) {
+        self.find();
+        for process in self.others.iter().filter_map(|id| Pid::from_raw(id.number)) {
+            let _ = kill_process(process, signal);
+        }
+    }
+
+    /// Sends a signal to all processes.
+    pub(super) fn signal(&mut self, signal: Signal) {
+        self.signal_group(signal);
+        self.signal_others(signal);
+    }
+
+    /// Waits up to `grace` for all processes to end, and kills the rest. Returns false if some still run.
+    pub(super) async fn end_within(&mut self, grace: Duration) -> bool {
+        let ending = async {
+            while self.find() {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        let _ = timeout(grace, ending).await;
+        let killing = async {
+            // A process may have started another one just before it was killed.
+            loop {
+                self.signal(Signal::KILL);
+                if !self.find() {
+                    return;
+                }
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        timeout(KILLED_WITHIN, killing).await.is_ok()
+    }
+}
+
+/// Lists the processes of the machine; `None` if `/proc` is missing or belongs to another PID namespace.
+fn running_processes() -> Option<Vec<Process>> {
+    if fs::read_link("/proc/self").ok()?.to_str()? != std::process::id().to_string() {
+        return None;
+    }
+    let numbers =
+        fs::read_dir("/proc").ok()?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    Some(numbers.filter_map(read_process).collect())
+}
+
+/// Reads a process; `None` if it has ended.
+fn read_process(number: i32) -> Option<Process> {
+    let stat = fs::read(format!("/proc/{number}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    // The fields follow the name, which may contain anything. proc_pid_stat(5) numbers them from 3 on.
+    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    let field = |number: usize| fields.get(number - 3).copied();
+    let (state, threads) = (field(3)?, field(20)?);
+    if matches!(state, "Z" | "X") && matches!(threads, "0" | "1") {
+        return None;
+    }
+    let id = ProcessId { number, started: field(22)?.parse().ok()? };
+    Some(Process { id, parent: field(4)?.parse().ok()?, group: field(5)?.parse().ok()? })
+}

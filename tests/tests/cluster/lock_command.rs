@@ -1,0 +1,130 @@
+//! `spine lock` has ended its command, with the processes that it started, before the next holder begins.
+
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+use std::{
+    fs,
+    net::SocketAddr,
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use spine_testbed::relay::Relay;
+use spine_tests::{
+    spine_process::{self, SpineProcess},
+    wait,
+};
+use tempfile::TempDir;
+
+const PATIENCE: Duration = Duration::from_mins(1);
+
+/// Command that ends at SIGTERM. It has two workers: one needs time for its cleanup, and one ignores SIGTERM
+/// and has left the process group.
+const HOLDER: &str = r#"
+sh -c 'trap "sleep 0.3; touch cleaned; exit" TERM; echo $$ >> workers; sleep 120 & wait' &
+setsid sh -c 'trap "" TERM; echo $$ >> workers; exec sleep 120' &
+wait"#;
+/// Command that fails if a worker runs.
+const SUCCESSOR: &str = r"for id in $(cat workers); do ! grep -qs ') [RSD] ' /proc/$id/stat || exit 99; done";
+
+/// Holder that reaches its server through a relay.
+struct Scene {
+    holder: Child,
+    relay: Relay,
+    server: SpineProcess,
+    place: TempDir,
+}
+
+impl Scene {
+    fn start() -> Self {
+        let (server, place) = (SpineProcess::dev(), tempfile::tempdir().unwrap());
+        let relay = Relay::start(server.grpc_addr()).unwrap();
+        let holder = lock(&place, relay.address(), &[], HOLDER);
+        wait::until_true("the workers run", PATIENCE, || {
+            fs::read_to_string(place.path().join("workers")).is_ok_and(|ids| ids.lines().count() == 2)
+        });
+        Self { holder, relay, server, place }
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.holder), signal).unwrap();
+    }
+
+    /// Runs the next holder, which must find no worker.
+    fn succeed(&self) {
+        let mut next = lock(&self.place, self.server.grpc_addr(), &[], SUCCESSOR);
+        assert_eq!(exit_code(&mut next), Some(0), "two commands have run together");
+    }
+
+    fn has_cleaned_up(&self) -> bool {
+        self.place.path().join("cleaned").exists()
+    }
+}
+
+impl Drop for Scene {
+    fn drop(&mut self) {
+        let _ = self.holder.kill();
+        let _ = self.holder.wait();
+    }
+}
+
+fn lock(place: &TempDir, server: SocketAddr, options: &[&str], script: &str) -> Child {
+    let mut spine = Command::new(spine_process::binary());
+    spine.args(["lock", "--addr", &server.to_string(), "--ttl", "3s", "--grace", "2s"]).args(options);
+    spine.args(["job", "--", "sh", "-c", script]).current_dir(place).stdin(Stdio::null()).spawn().unwrap()
+}
+
+fn exit_code(child: &mut Child) -> Option<i32> {
+    wait::until("spine lock ends", PATIENCE, || child.try_wait().unwrap()).code()
+}
+
+#[test]
+fn when_it_is_cut_off() {
+    let mut scene = Scene::start();
+    scene.relay.hold(true);
+    scene.succeed();
+    assert!(scene.has_cleaned_up());
+    scene.relay.hold(false);
+    assert_eq!(exit_code(&mut scene.holder), Some(7));
+}
+
+#[test]
+fn when_it_is_told_to_end() {
+    let mut scene = Scene::start();
+    let mut impatient = lock(&scene.place, scene.server.grpc_addr(), &["--wait", "100ms"], "exit 99");
+    assert_eq!(exit_code(&mut impatient), Some(4));
+    scene.signal(Signal::TERM);
+    scene.succeed();
+    assert!(scene.has_cleaned_up());
+    assert_eq!(exit_code(&mut scene.holder), Some(143));
+}
+
+#[test]
+fn when_it_is_killed() {
+    let scene = Scene::start();
+    scene.signal(Signal::KILL);
+    scene.succeed();
+    assert!(scene.has_cleaned_up());
+}
+
+#[test]
+fn when_it_is_suspended() {
+    let mut scene = Scene::start();
+    scene.signal(Signal::STOP);
+    scene.succeed();
+    scene.signal(Signal::CONT);
+    assert_eq!(exit_code(&mut scene.holder), Some(7));
+}
+
+/// The next holder can begin at once then, so the command can only follow as fast as it stops.
+#[test]
+fn or_right_after_its_key_was_deleted() {
+    let mut scene = Scene::start();
+    let (url, client) =
+        (scene.server.url("/v1/kv/job/?recurse"), spine_tests::http::builder().build().unwrap());
+    assert!(client.delete(url).send().unwrap().status().is_success());
+    assert_eq!(exit_code(&mut scene.holder), Some(7));
+    assert!(scene.has_cleaned_up());
+    scene.succeed();
+}
