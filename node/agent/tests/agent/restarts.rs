@@ -1,10 +1,6 @@
 //! A restart of the agent keeps sessions and timers as they are. A reboot of its machine ends the sessions.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "clients are part of the world outside; a test that can't go on fails"
-)]
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 use std::{fs, net::SocketAddr};
 
