@@ -167,6 +167,30 @@ impl Context {
         self.path("SPINE_TOKEN_FILE")
     }
 
+    /// File with the credential, for a program whose flags and variables give it none.
+    ///
+    /// # Errors
+    /// [`Error::Config`] if there is such a file, and `SPINE_TOKEN` or `SPINE_TOKEN_FILE` is set but empty. A
+    /// script that has failed to get its own credential must not go on with the rights of the context.
+    pub fn default_token_file(&self) -> Result<Option<PathBuf>> {
+        self.default_token_file_with(&variable)
+    }
+
+    pub(crate) fn default_token_file_with(
+        &self,
+        variable: &dyn Fn(&str) -> Option<OsString>,
+    ) -> Result<Option<PathBuf>> {
+        let is_empty =
+            |name: &&str| variable(name).is_some_and(|value| value.to_string_lossy().trim().is_empty());
+        match (self.token_file(), ["SPINE_TOKEN", "SPINE_TOKEN_FILE"].into_iter().find(is_empty)) {
+            (Some(_), Some(name)) => Err(Error::Config(format!(
+                "{name} is set but empty: give it a value, or unset it to use the credential of the context {}",
+                self.name
+            ))),
+            (file, _) => Ok(file),
+        }
+    }
+
     /// Settings for TLS.
     pub fn tls_files(&self) -> TlsFiles {
         TlsFiles {

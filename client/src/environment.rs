@@ -64,7 +64,8 @@ impl Builder {
     /// An empty variable counts as not set. The current context isn't used if `SPINE_ADDR` has other hosts.
     ///
     /// # Errors
-    /// The same as for [`tls_files`](Self::tls_files) and [`Context::find`].
+    /// The same as for [`tls_files`](Self::tls_files), [`Context::find`] and [`Context::default_token_file`]:
+    /// an empty variable for the credential doesn't select that of a context.
     pub fn from_env() -> Result<Self> {
         Self::from_variables(context::variable)
     }
@@ -92,6 +93,7 @@ impl Builder {
             value.map_err(|_| Error::Config(format!("{name} is no valid text")))
         };
         let addresses = text("SPINE_ADDR")?;
+        let token = text("SPINE_TOKEN")?;
         let mut token_file = variable("SPINE_TOKEN_FILE").map(PathBuf::from);
         let mut tls = TlsFiles {
             ca: variable("SPINE_CA_FILE").map(Into::into),
@@ -101,14 +103,16 @@ impl Builder {
         };
         let mut builder = match Context::select(None, addresses.as_deref(), &variable)? {
             Some(context) => {
-                token_file = token_file.or_else(|| context.token_file());
+                if token.is_none() && token_file.is_none() {
+                    token_file = context.default_token_file_with(&read)?;
+                }
                 tls = context.complete_tls(tls);
                 Client::builder(&context.complete_addresses(addresses.as_deref()))
                     .context_name(context.name())
             }
             None => Client::builder(addresses.as_deref().unwrap_or(ADDRESS)),
         };
-        if let Some(token) = text("SPINE_TOKEN")? {
+        if let Some(token) = token {
             builder = builder.token(token);
         } else if let Some(file) = token_file {
             builder = builder.token_file(file);
@@ -211,6 +215,12 @@ mod tests {
         ] {
             let built = built(&[home, ("SPINE_ADDR", address), ("SPINE_CONTEXT", context)]).unwrap();
             assert_eq!(built, format!("{addresses} {rest} certificate=false name=None"));
+        }
+        for (empty, other) in [("SPINE_TOKEN", "SPINE_TOKEN_FILE"), ("SPINE_TOKEN_FILE", "SPINE_TOKEN")] {
+            let error = built(&[home, (empty, "")]).unwrap_err();
+            assert!(error.contains(&format!("{empty} is set but empty")), "{error}");
+            assert!(built(&[home, (empty, ""), (other, "x")]).unwrap().contains("token=true"));
+            assert!(built(&[home, (empty, ""), ("SPINE_CONTEXT", "none")]).unwrap().contains("token=false"));
         }
         assert!(built(&[home, ("SPINE_CONTEXT", "test")]).unwrap_err().contains("there is no context test"));
     }

@@ -25,7 +25,8 @@ pub struct Connection {
     pub(crate) addr: String,
     /// Credential. At most one of it and `token_file` is set.
     token: Option<String>,
-    token_file: Option<PathBuf>,
+    /// Its error waits for the first call, like that of the context.
+    token_file: Result<Option<PathBuf>, Error>,
     pub(crate) tls: TlsFiles,
     pub(crate) timeout: Duration,
     stale: bool,
@@ -38,7 +39,7 @@ pub struct Connection {
 impl Connection {
     /// The same connection with another credential.
     pub(crate) fn with_token(self, token: &str) -> Self {
-        Self { token: Some(token.to_owned()), token_file: None, ..self }
+        Self { token: Some(token.to_owned()), token_file: Ok(None), ..self }
     }
 
     /// The same connection without `--stale`.
@@ -53,7 +54,7 @@ impl Connection {
 
     /// Reads the credential, for a program other than the client.
     pub(crate) fn credential(&self) -> Result<Option<String>, Error> {
-        let in_file = self.token_file.as_deref().map(read_token_file).transpose()?;
+        let in_file = self.token_file.clone()?.as_deref().map(read_token_file).transpose()?;
         Ok(self.token.clone().or(in_file))
     }
 
@@ -111,7 +112,7 @@ impl Connection {
 
     fn builder_for(&self, addresses: &str) -> Result<Builder, Error> {
         let builder = self.anonymous_builder_for(addresses)?;
-        Ok(match (&self.token, &self.token_file) {
+        Ok(match (&self.token, self.token_file.clone()?) {
             (Some(token), _) => builder.token(token),
             (None, Some(file)) => builder.token_file(file),
             (None, None) => builder,

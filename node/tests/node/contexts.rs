@@ -31,6 +31,17 @@ fn a_setting_comes_from_its_flag_or_its_variable_or_the_context() {
     user.succeeds(&format!("SPINE_TOKEN_FILE=wrong kv put a 1 --token {TOKEN}"));
     user.fails("kv put a 1 --token-file right --token x", 2, "cannot be used with");
 
+    // A script that has failed to get its credential doesn't act with that of the context.
+    fs::write(user.file("empty"), "").unwrap();
+    user.fails("SPINE_TOKEN_FILE=empty kv put a 1", 4, "no such token");
+    for empty in ["SPINE_TOKEN", "SPINE_TOKEN_FILE"] {
+        user.fails(&format!("{empty}= kv put a 1"), 2, &format!("{empty} is set but empty"));
+        user.succeeds(&format!("{empty}= kv put a 1 --token-file right"));
+        user.succeeds(&format!("{empty}= kv get a --context none --addr {host}"));
+        user.succeeds(&format!("{empty}= context list"));
+    }
+    user.succeeds("SPINE_TOKEN= SPINE_TOKEN_FILE=right kv put a 1");
+
     let anonymous = format!("kv put a 1 --addr {host}");
     user.fails(&format!("SPINE_CONTEXT=none {anonymous}"), 4, "no credential");
     user.fails(&format!("SPINE_CONTEXT=./absent.env {anonymous}"), 4, "no credential");

@@ -109,7 +109,12 @@ impl FromArgMatches for Connection {
 
         let given = options.addr.as_deref();
         let token = options.token.filter(|_| !is_flag("token_file"));
-        let token_file = options.token_file.or_else(|| found?.token_file()).filter(|_| token.is_none());
+        let token_file = match (options.token_file, found) {
+            _ if token.is_some() => Ok(None),
+            (None, Some(context)) if ignores_variables => Ok(context.token_file()),
+            (None, Some(context)) => context.default_token_file(),
+            (file, _) => Ok(file),
+        };
         let tls = TlsFiles {
             ca: options.ca_file,
             certificate: options.client_cert,
