@@ -74,6 +74,11 @@ impl Chosen {
 }
 
 impl Contexts {
+    /// True for the subcommand that prints a script for a shell.
+    pub(super) fn prints_script(&self) -> bool {
+        matches!(self.command, ContextCommand::Env(_))
+    }
+
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let format = self.printing.output;
         match self.command {

@@ -143,6 +143,11 @@ fn guard(index: Option<u64>, revision: Option<u64>) -> Option<Guard> {
 }
 
 impl Kv {
+    /// True for the subcommand that prints a value as it is stored.
+    pub(super) fn prints_value(&self) -> bool {
+        matches!(self.command, KvCommand::Get { .. })
+    }
+
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let client = self.connection.client(streams).await?;
         let format = self.printing.output;

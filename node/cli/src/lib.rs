@@ -70,10 +70,10 @@ use futures::{FutureExt, future::BoxFuture};
 use indicatif::ProgressDrawTarget;
 use spine_server::config::{Malformed, Span};
 
-use self::exit::Failure;
 #[doc(hidden)]
 pub use self::exit::{ADVICE, DIFFERS};
 pub use self::{connection::Connection, exit::Exit, lock::answer_watchdog};
+use self::{exit::Failure, print::escape::Escaper};
 
 /// Former name of [`aliases`].
 #[doc(hidden)]
@@ -177,6 +177,20 @@ pub enum ClientCommand {
     },
 }
 
+impl ClientCommand {
+    /// True if the output may be data that a pipe must get byte for byte.
+    fn prints_bytes(&self) -> bool {
+        match self {
+            Self::Kv(kv) => kv.prints_value(),
+            Self::Secret(secret) => secret.prints_value(),
+            Self::Snapshot(snapshot) => snapshot.saves(),
+            Self::Context(contexts) => contexts.prints_script(),
+            Self::Debug(_) | Self::Completion { .. } => true,
+            _ => false,
+        }
+    }
+}
+
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -241,6 +255,15 @@ pub fn run<'a>(
     streams: &'a mut Streams<'_>,
 ) -> BoxFuture<'a, Exit> {
     let running = async move {
+        let prints_bytes = command.prints_bytes();
+        let has_colours = print::colour::is_wanted(streams) && !prints_bytes;
+        let mut out = Escaper { output: streams.out, has_colours };
+        let streams = &mut Streams {
+            out: if prints_bytes && !streams.terminal { &mut *out.output } else { &mut out },
+            err: &mut Escaper { output: streams.err, has_colours: false },
+            input: streams.input,
+            ..*streams
+        };
         let Err(failure) = dispatch(command, program, streams).await else {
             return Exit::Ok;
         };

@@ -1,6 +1,7 @@
 //! Output of rows as a table, as JSON or as YAML.
 
 pub(crate) mod colour;
+pub(crate) mod escape;
 mod table;
 
 use std::io;
@@ -55,14 +56,13 @@ pub(super) fn data<T: Serialize + ?Sized>(
         return json(streams, value);
     }
     // The detour through JSON's values gives both formats the same structure.
-    let text = serde_saphyr::to_string(&serde_json::to_value(value)?).map_err(io::Error::other)?;
-    streams.out.write_all(text.as_bytes())
+    streams.out.write_all(escape::yaml(serde_json::to_value(value)?)?.as_bytes())
 }
 
 /// Prints a value as JSON, indented.
 pub(super) fn json<T: Serialize + ?Sized>(streams: &mut Streams<'_>, value: &T) -> io::Result<()> {
-    serde_json::to_writer_pretty(&mut *streams.out, value)?;
-    writeln!(streams.out)
+    // Commands that can print raw bytes have no escaper in a pipe.
+    writeln!(streams.out, "{}", escape::escaped(&serde_json::to_string_pretty(value)?))
 }
 
 fn table(streams: &mut Streams<'_>, table: &Table) -> io::Result<()> {
@@ -94,8 +94,7 @@ pub(super) fn wrap(text: &str, room: usize) -> Vec<String> {
 /// Replaces characters that would move the terminal's cursor or change the direction of the text. An empty
 /// cell becomes "-".
 pub(super) fn sanitize(cell: &str) -> String {
-    let is_mark = |c| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let shown = |c: char| if c.is_control() || is_mark(c) { '·' } else { c };
+    let shown = |c: char| if escape::is_unsafe(c) { '·' } else { c };
     if cell.is_empty() { "-".to_owned() } else { cell.chars().map(shown).collect() }
 }
 

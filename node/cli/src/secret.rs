@@ -88,6 +88,11 @@ struct Put {
 }
 
 impl Secret {
+    /// True for the subcommand that prints a value as it is stored.
+    pub(super) fn prints_value(&self) -> bool {
+        matches!(self.command, SecretCommand::Get { .. })
+    }
+
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let format = self.printing.output;
         let secrets = self.connection.client(streams).await?.secrets;

@@ -111,6 +111,11 @@ enum Opened {
 }
 
 impl Snapshot {
+    /// True for the subcommand that can print a snapshot.
+    pub(super) fn saves(&self) -> bool {
+        matches!(self.command, SnapshotCommand::Save { .. })
+    }
+
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         match self.command {
             SnapshotCommand::Save { file } => {

@@ -84,6 +84,34 @@ fn overview_and_history_show_a_harmless_beginning_of_an_output() {
 }
 
 #[test]
+fn no_form_of_output_has_a_control_character_or_a_direction_mark_but_a_value_in_a_pipe() {
+    const TEXT: &str = "a\u{202e}b\u{9b}c\u{7f}";
+    let (user, _server) = with_failing_instance();
+    user.succeeds(&format!("service heartbeat {ID} --status=warning --note {TEXT}"));
+    user.succeeds(&format!("kv put {TEXT} {TEXT}"));
+    let entry = format!(r#"{{"Kind": "service-defaults", "Name": "web", "Meta": {{"{TEXT}": "{TEXT}"}}}}"#);
+    std::fs::write(user.file("entry.json"), entry).unwrap();
+    user.succeeds("config write entry.json");
+    let check = |line: &str, seen: &str| {
+        assert!(seen.contains("a\\u202eb") || seen.contains("a·b"), "{line}: {seen:?}");
+        assert!(!seen.contains(['\u{202e}', '\u{9b}', '\u{7f}']), "{line}: {seen:?}");
+    };
+    for command in ["config read service-defaults web", "overview", "kv list a", "service list checkout"] {
+        for format in ["table", "json", "yaml"] {
+            let line = format!("{command} -o {format}");
+            check(&line, &user.succeeds(&line).out);
+        }
+    }
+    for line in ["kv export", "watch --prefix a --from 1 --count 1", &format!("kv get {TEXT} -o json")] {
+        check(line, &user.succeeds(line).out);
+    }
+    check("an error", &user.run(&format!("config write {TEXT}")).err);
+    let get = format!("kv get {TEXT}");
+    check(&get, &on_terminal(&user, 80, "", &get));
+    assert_eq!(user.succeeds(&get).out, TEXT);
+}
+
+#[test]
 fn states_have_colours_on_a_terminal_unless_they_are_turned_off() {
     let (user, _server) = with_failing_instance();
     let seen = on_terminal(&user, 200, "", "service list checkout");
