@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use spine_core::limits::VALUE_BYTES_MAX;
+use spine_core::{Ttl, limits::VALUE_BYTES_MAX};
 
 /// Size limit of an HTTP request's body, in bytes: the largest value.
 pub const BODY_BYTES_MAX: usize = VALUE_BYTES_MAX;
@@ -12,6 +12,9 @@ pub const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 /// Size in bytes above which a body or a message is decoded only if its credential allows something. A login
 /// with the longest JWT is smaller.
 pub const UNCHECKED_BYTES_MAX: usize = 32 << 10;
+/// Bytes of such larger bodies and messages that a server holds, while they arrive, for all senders together
+/// who may write nothing.
+pub const STRANGER_BODIES_BYTES_MAX: usize = 32 << 20;
 
 /// Default deadline of a request that does not block.
 pub const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
@@ -73,6 +76,10 @@ pub const FILTER_REGEX_BYTES_MAX: usize = spine_core::limits::REGEX_COMPILED_BYT
 /// Leaf certificates that one cache keeps. Further ones replace others, which are signed again when they are
 /// needed.
 pub const LEAVES_KEPT_MAX: usize = 4_096;
+/// Time without contact to a leader from which a server signs only short-lived leaf certificates.
+pub const LEAF_SILENCE_MAX: Duration = Duration::from_mins(1);
+/// Lifetime of these certificates.
+pub const CUT_OFF_LEAF_TTL_MAX: Ttl = Ttl::seconds(3_600);
 
 /// Pairs of host and path in one `ingress-gateway`, and its listeners.
 pub const GATEWAY_ROUTES_MAX: usize = 512;

@@ -38,6 +38,8 @@ pub struct Local {
     /// Set while there is a leader. Without one, the registry responds like a server that has had no leader
     /// for some time.
     led: watch::Sender<bool>,
+    /// Time since the last contact with a leader, while there is none.
+    silence: Mutex<Option<Duration>>,
     /// Servers by id. The value is true for a voter and false for a learner.
     votes: Mutex<BTreeMap<u64, bool>>,
     access: Arc<AccessControl>,
@@ -79,6 +81,7 @@ impl Local {
             hub: Hub::new(state.clone()),
             now: Mutex::new((state, Time(0))),
             led: watch::Sender::new(true),
+            silence: Mutex::default(),
             votes: Mutex::new([(NODE, true)].into()),
         }
     }
@@ -118,6 +121,12 @@ impl Local {
     /// Sets whether the registry responds like a server that has had no leader for some time and isn't ready.
     pub fn set_leaderless(&self, leaderless: bool) {
         self.led.send_replace(!leaderless);
+    }
+
+    /// Sets the time since the last contact with a leader that a leaderless registry reports. By default it has
+    /// never heard one.
+    pub fn set_silence(&self, silence: Duration) {
+        *self.silence.lock() = Some(silence);
     }
 
     /// Number of the refusals that a server would have counted and logged.
@@ -241,7 +250,7 @@ impl Registry for Local {
             datacenter: "dc1".into(),
             role: if leader { Role::Leader } else { Role::Follower },
             leader: leader.then(|| self.name.clone()),
-            last_contact: leader.then_some(Duration::ZERO),
+            last_contact: if leader { Some(Duration::ZERO) } else { *self.silence.lock() },
             term: 1,
             last_log: state.index().0,
             committed: state.index().0,

@@ -143,6 +143,8 @@ pub(crate) struct Resource {
     pub is_empty: bool,
     /// Routes for a client that rejects these.
     pub fallback: Option<Arc<Self>>,
+    /// Version of a better resource that this server may not send. A client that has it keeps it.
+    pub better_version: Option<Version>,
 }
 
 impl Resource {
@@ -156,7 +158,13 @@ impl Resource {
             clusters: BTreeSet::new(),
             is_empty: false,
             fallback: None,
+            better_version: None,
         }
+    }
+
+    /// True if a client with this version needs no other.
+    pub(crate) fn is_met_by(&self, version: Version) -> bool {
+        version == self.version || Some(version) == self.better_version
     }
 
     pub(crate) fn pack(&self) -> envoy::Any {

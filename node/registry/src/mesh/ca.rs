@@ -1,5 +1,5 @@
 //! Certificate authority of the mesh. Every server that has the sealing key signs from its own state, also
-//! without a quorum.
+//! without a quorum, but then only for a short time.
 //!
 //! `certificate` makes certificates, and `leaves` says when a service gets a new one. A root's private key is
 //! opened for one signature. The private key of a leaf is only in memory.

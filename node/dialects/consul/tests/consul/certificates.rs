@@ -91,9 +91,8 @@ async fn proxies_accept_each_other_whichever_rotations_they_know() {
 }
 
 #[tokio::test]
-async fn a_leaf_is_renewed_at_two_thirds_of_its_life_also_without_a_leader() {
+async fn a_leaf_is_renewed_at_two_thirds_of_its_life() {
     let mesh = Mesh::start().await;
-    mesh.local.set_leaderless(true);
     mesh.local.advance(Ttl(mesh.leaf("web").term.renew_at.0 - mesh.view().wall().0));
     let (leaf, third) = (mesh.leaf("web"), LEAF_TTL_DEFAULT.0 / 3);
     mesh.local.advance(Ttl(2 * third - 1));
@@ -107,6 +106,35 @@ async fn a_leaf_is_renewed_at_two_thirds_of_its_life_also_without_a_leader() {
     assert!(mesh.accepts(&mesh.roots(), &leaf));
     mesh.local.advance(Ttl(third + 1_000));
     assert!(!mesh.accepts(&mesh.roots(), &leaf) && mesh.accepts(&mesh.roots(), &renewed));
+}
+
+#[tokio::test]
+async fn a_server_that_is_cut_off_signs_for_an_hour_and_renews_in_time() {
+    let mesh = Mesh::start().await;
+    let lifetime = |leaf: &Leaf| Ttl(leaf.not_after.0 - mesh.view().wall().0 / 1_000 * 1_000);
+    mesh.local.advance(Ttl(mesh.leaf("web").term.renew_at.0 - mesh.view().wall().0));
+    mesh.local.set_leaderless(true);
+    mesh.local.set_silence(limits::LEAF_SILENCE_MAX.saturating_sub(Duration::from_millis(1)));
+    let ordinary = mesh.leaf("web");
+    assert_eq!(lifetime(&ordinary), LEAF_TTL_DEFAULT);
+
+    mesh.local.set_silence(limits::LEAF_SILENCE_MAX);
+    let mut before = ordinary;
+    // These are more than an ordinary term has.
+    for _ in 0..80 {
+        let leaf = mesh.leaf("web");
+        assert_eq!(lifetime(&leaf), limits::CUT_OFF_LEAF_TTL_MAX);
+        assert!(leaf.term.since > before.term.since && leaf.term.version != before.term.version);
+        mesh.local.advance(Ttl(leaf.term.renew_at.0 - mesh.view().wall().0));
+        assert!(leaf.not_after.0 - mesh.view().wall().0 > 19 * 60_000 && mesh.accepts(&mesh.roots(), &leaf));
+        before = leaf;
+    }
+    mesh.local.set_leaderless(false);
+    assert_eq!(lifetime(&mesh.leaf("web")), LEAF_TTL_DEFAULT);
+
+    ca::update(&*mesh.local, &cx(), CaUpdate::SetLeafTtl(Ttl::seconds(30))).await.unwrap();
+    mesh.local.set_leaderless(true);
+    assert_eq!(lifetime(&mesh.leaf("web")), Ttl::seconds(30));
 }
 
 #[tokio::test]

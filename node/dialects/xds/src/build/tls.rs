@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use spine_core::mesh::spiffe_id;
-use spine_registry::mesh::ca::Leaf;
+use spine_registry::mesh::ca::{Leaf, LeafTerm};
 
 use super::common::{escaped, exact, file, inline, same_stream};
 use crate::{
@@ -40,11 +40,14 @@ impl TrustDomain {
     }
 }
 
-/// Secrets of a proxy in the mesh.
-pub(crate) fn secrets(leaf: &Leaf, roots_pem: &str) -> [Resource; 2] {
+/// Secrets of a proxy in the mesh. `ordinary` is the term of the leaves that servers with a leader sign.
+pub(crate) fn secrets(leaf: &Leaf, ordinary: LeafTerm, roots_pem: &str) -> [Resource; 2] {
     let mut own = certificate(LEAF, inline(&leaf.chain_pem), inline(&leaf.key_pem));
     // Each server signs a certificate of its own. Those of one term are as good as each other.
-    own.version = Version::of(format!("{} {}", leaf.uri, leaf.term.version).as_bytes());
+    let version = |term: LeafTerm| Version::of(format!("{} {}", leaf.uri, term.version).as_bytes());
+    own.version = version(leaf.term);
+    // With a short-lived leaf in the place of its own, a proxy would fail sooner once no server is left.
+    own.better_version = (ordinary != leaf.term).then(|| version(ordinary));
     let roots = Secret {
         name: ROOTS.into(),
         validation_context: Some(CertificateValidationContext {

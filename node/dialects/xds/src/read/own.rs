@@ -256,7 +256,8 @@ impl<'a> OwnReader<'a> {
     fn add_secrets(&mut self, service: &str) -> Result<TrustDomain, Error> {
         let leaf = self.source.leaves.get(&*self.source.registry, self.client, service)?;
         let ca = self.client.ask(&MeshCa)?.value;
-        for secret in tls::secrets(&leaf, &ca.trusted_pem()) {
+        let ordinary = ca::LeafTerm::at(&ca, service, ca::now(&*self.source.registry, self.client));
+        for secret in tls::secrets(&leaf, ordinary, &ca.trusted_pem()) {
             self.part.snapshot.add(secret);
         }
         self.part.renew_at = Some(leaf.term.renew_at);

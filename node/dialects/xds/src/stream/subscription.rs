@@ -137,11 +137,16 @@ impl Subscription {
     /// true then.
     pub(super) fn resume_set(&mut self, version: Version, resources: &Resources) -> bool {
         let wanted: Vec<_> = resources.values().filter(|resource| self.wants(&resource.name)).collect();
-        let is_current = Version::of_set(wanted.iter().map(|resource| resource.version)) == version;
-        if is_current {
-            self.resume(wanted.iter().map(|resource| (resource.name.clone(), resource.version)));
+        // Only one resource of a type has a better version: the leaf.
+        let choices: [fn(&Resource) -> Version; 2] =
+            [|resource| resource.version, |resource| resource.better_version.unwrap_or(resource.version)];
+        let found = choices.into_iter().find(|version_of| {
+            Version::of_set(wanted.iter().map(|resource| version_of(resource))) == version
+        });
+        if let Some(version_of) = found {
+            self.resume(wanted.iter().map(|resource| (resource.name.clone(), version_of(resource))));
         }
-        is_current
+        found.is_some()
     }
 
     pub(super) fn check_bounds(&self) -> Result<(), StreamError> {
@@ -257,7 +262,7 @@ impl Subscription {
 
     /// True if a resource has to be sent.
     pub(super) fn lacks(&self, resource: &Resource) -> bool {
-        let is_current = |delivery: &Delivery| delivery.sent == resource.version && !delivery.is_suspect;
+        let is_current = |delivery: &Delivery| resource.is_met_by(delivery.sent) && !delivery.is_suspect;
         !(self.was_sent(&resource.name) && self.held.get(&resource.name).is_some_and(is_current))
     }
 
@@ -284,7 +289,7 @@ impl Subscription {
         self.in_flight.is_none()
             && resources.values().all(|resource| {
                 let delivery = self.held.get(&resource.name);
-                delivery.is_some_and(|it| it.sent == resource.version && it.acknowledged == Some(it.sent))
+                delivery.is_some_and(|it| resource.is_met_by(it.sent) && it.acknowledged == Some(it.sent))
             })
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use parking_lot::Mutex;
 use spine_core::{
-    MeshCa, Rejection, ServiceName, WallTime,
+    MeshCa, Rejection, ServiceName, Ttl, WallTime,
     access::{Access, Need, Resource},
     mesh::{CaView, spiffe_id},
 };
@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{signer, unsigned};
 use crate::{
     limits,
-    registry::{Error, Registry},
+    registry::{Error, NodeStatus, Registry},
     view::View,
 };
 
@@ -60,8 +60,24 @@ pub struct LeafTerm {
 impl LeafTerm {
     /// Term of a service at a time.
     pub fn at(ca: &CaView, service: &str, now: WallTime) -> Self {
+        Self::with_lifetime(ca, service, now, ca.leaf_ttl)
+    }
+
+    /// Term of a short-lived certificate. It lies within the ordinary term, and never begins with it: the
+    /// index of a blocking query follows from the beginning, and must tell the two certificates apart.
+    fn cut_off(ca: &CaView, service: &str, now: WallTime) -> Self {
+        let ordinary = Self::at(ca, service, now);
+        let short = Self::with_lifetime(ca, service, now, limits::CUT_OFF_LEAF_TTL_MAX);
+        Self {
+            version: short.version,
+            since: short.since.max(WallTime(ordinary.since.0 + 1)),
+            renew_at: short.renew_at.min(ordinary.renew_at),
+        }
+    }
+
+    fn with_lifetime(ca: &CaView, service: &str, now: WallTime, lifetime: Ttl) -> Self {
         let service = service.to_ascii_lowercase();
-        let length = (ca.leaf_ttl.0 / 3 * 2).max(1);
+        let length = (lifetime.0 / 3 * 2).max(1);
         let elapsed = (now.0 + xxh3_64(service.as_bytes()) % length) % length;
         let end = now.0 + length - elapsed;
         let root = ca.active().map_or("", |active| &active.root.id);
@@ -81,6 +97,9 @@ pub struct Leaves(Mutex<BTreeMap<ServiceName, Arc<Leaf>>>);
 impl Leaves {
     /// Returns the certificate of a service for the present term. The first call of a term signs it.
     ///
+    /// A server that is cut off can't know whether the sender's credential was revoked. It returns only
+    /// short-lived certificates, also if it has signed an ordinary one before.
+    ///
     /// # Errors
     /// The service can't have a SPIFFE ID, the sender may not write it, or this server can't sign
     /// ([`Error::NoSealKey`]).
@@ -94,14 +113,19 @@ impl Leaves {
         view.require(Need::named(Access::Write, Resource::Service, service))?;
         let ca = view.ask(&MeshCa)?.value;
         let now = super::now(registry, view);
-        let term = LeafTerm::at(&ca, service, now);
+        let status = registry.status();
+        let (term, lifetime) = if is_cut_off(&status) && ca.leaf_ttl > limits::CUT_OFF_LEAF_TTL_MAX {
+            (LeafTerm::cut_off(&ca, service, now), limits::CUT_OFF_LEAF_TTL_MAX)
+        } else {
+            (LeafTerm::at(&ca, service, now), ca.leaf_ttl)
+        };
         // A leaf of this term may still be invalid, if the clock was wrong when it was signed.
         let is_usable = |leaf: &&Arc<Leaf>| leaf.term == term && leaf.not_before <= now;
         if let Some(leaf) = self.0.lock().get(&name).filter(is_usable) {
             return Ok(leaf.clone());
         }
-        let uri = spiffe_id(ca.trust_domain(), &registry.status().datacenter, service);
-        let signed = signer(&ca, registry.seal_keys())?.leaf(uri, now, ca.leaf_ttl, term);
+        let uri = spiffe_id(ca.trust_domain(), &status.datacenter, service);
+        let signed = signer(&ca, registry.seal_keys())?.leaf(uri, now, lifetime, term);
         let mut leaf = signed.map_err(|error| unsigned(&error))?;
         leaf.chain_pem.extend(ca.intermediates());
         let (leaf, mut kept) = (Arc::new(leaf), self.0.lock());
@@ -111,4 +135,10 @@ impl Leaves {
         kept.insert(name, leaf.clone());
         Ok(leaf)
     }
+}
+
+/// True if a server has heard no leader for long. A former leader reports no contact, or an old one, until it
+/// hears its successor. It stays ready through an ordinary election.
+fn is_cut_off(status: &NodeStatus) -> bool {
+    !status.ready && status.last_contact.is_none_or(|silence| silence >= limits::LEAF_SILENCE_MAX)
 }
