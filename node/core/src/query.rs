@@ -26,6 +26,7 @@ mod mesh;
 mod mirror;
 mod newest;
 mod prepared_queries;
+mod protected;
 mod proxies;
 mod queue;
 mod secrets;
@@ -71,6 +72,7 @@ pub use self::{
         AllPreparedQueries, ExecutePreparedQuery, Execution, ExecutionPage, OnePreparedQuery,
         ResolvePreparedQuery, UncompiledTemplate,
     },
+    protected::{FindProtected, ProtectedRows},
     proxies::{ReadableCallers, ReadableDestinations, ServicesWithProxies},
     queue::{
         FirstInQueue, HolderOfQueue, KeyQueue, NoDataKeyAhead, PlaceInQueue, QueueFront, QueuePlace,
@@ -142,6 +144,11 @@ pub trait Query: Send + Sync {
     /// Function that finds the checks in the value, so that their secrets can be left out. `None` if it never
     /// has one.
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        None
+    }
+
+    /// Function that finds the other rows with secrets in the value. `None` if it never has one.
+    fn protected(&self) -> Option<FindProtected<Self::Value>> {
         None
     }
 }

@@ -1,6 +1,9 @@
 //! View of the registry's state for one request.
 
 mod check_secrets;
+#[cfg(feature = "dialects")]
+mod config_secrets;
+mod protected;
 
 use std::sync::Arc;
 
@@ -10,6 +13,8 @@ use spine_core::{
 };
 
 pub use self::check_secrets::remove_secrets;
+#[cfg(feature = "dialects")]
+pub use self::config_secrets::check_nothing_hidden;
 use crate::{
     access::{AccessControl, ReadRights, RightsId},
     registry::{Context, Error},
@@ -40,8 +45,8 @@ impl View {
         self
     }
 
-    /// Answers a query, without the rows that the sender may not read, and without the secrets of checks that
-    /// it may not write.
+    /// Answers a query, without the rows that the sender may not read, and without the secrets of checks and
+    /// config entries that it may not write.
     ///
     /// # Errors
     /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender may not read the answer at
@@ -53,6 +58,9 @@ impl View {
         };
         if let Some(visit) = query.checks() {
             self.conceal(&mut answer.value, visit);
+        }
+        if let Some(find) = query.protected() {
+            self.protect(find(&mut answer.value));
         }
         Ok(answer)
     }

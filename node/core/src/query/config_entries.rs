@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Answer, Query, has_many_rows};
+use super::{Answer, FindProtected, ProtectedRows, Query, has_many_rows};
 use crate::{
     access::{Access, Need, Reader, Resource},
     event::{Interest, Topic},
@@ -45,6 +45,10 @@ impl Query for ConfigEntriesOfKind {
         rows.retain(|row| reader.sees(row.content.key().is_readable(reader)));
         Ok(rows)
     }
+
+    fn protected(&self) -> Option<FindProtected<Self::Value>> {
+        self.0.may_have_secrets().then_some(|rows| ProtectedRows::ConfigEntries(rows))
+    }
 }
 
 /// One config entry.
@@ -62,6 +66,10 @@ impl Query for OneConfigEntry {
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         self.0.read_need().map_or(Ok(()), |need| reader.require(need))?;
         Ok(found)
+    }
+
+    fn protected(&self) -> Option<FindProtected<Self::Value>> {
+        self.0.kind.may_have_secrets().then_some(|row| ProtectedRows::ConfigEntries(row.as_mut_slice()))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Query on the change log.
 
-use super::{Answer, HoldsChecks, Query, VisitChecks};
+use super::{Answer, FindProtected, HoldsChecks, ProtectedRows, Query, VisitChecks};
 use crate::{
     access::{Need, Reader, Resource},
     event::{Change, Delta, Event, Interest},
@@ -57,6 +57,12 @@ impl Query for EventsFrom {
 
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
+    }
+
+    fn protected(&self) -> Option<FindProtected<Self::Value>> {
+        Some(|batch| {
+            batch.as_mut().map_or(ProtectedRows::None, |batch| ProtectedRows::Events(&mut batch.events))
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Queries of the newest changes, for people who look back from the present.
 
-use super::{Answer, HoldsChecks, Query, VisitChecks, events::may_read};
+use super::{Answer, FindProtected, HoldsChecks, ProtectedRows, Query, VisitChecks, events::may_read};
 use crate::{
     access::{Access, Need, Reader, Resource, Secrecy},
     audit::{AuditRecord, ChangedItem, ItemKind},
@@ -61,6 +61,10 @@ impl Query for NewestEvents {
 
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
+    }
+
+    fn protected(&self) -> Option<FindProtected<Self::Value>> {
+        Some(|events| ProtectedRows::Events(&mut events.rows))
     }
 }
 

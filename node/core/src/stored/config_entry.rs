@@ -106,6 +106,11 @@ impl ConfigKind {
         }
     }
 
+    /// True if entries of this kind can hold a private key or a shared secret.
+    pub const fn may_have_secrets(self) -> bool {
+        matches!(self, Self::InlineCertificate | Self::JwtProvider)
+    }
+
     /// True if entries of this kind are part of discovery chains.
     pub const fn is_in_chains(self) -> bool {
         matches!(

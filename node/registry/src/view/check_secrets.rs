@@ -5,20 +5,18 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use spine_core::{
-    Check, CheckKind, GovernanceTables, Query, ServiceName, VisitChecks,
-    access::{Access, Mode, Need, Resource},
+    Check, CheckKind, ServiceName, VisitChecks,
+    access::{Access, Need, Resource},
     health::without_password,
 };
 
 use super::View;
-use crate::{access::RightsId, registry::Context};
 
 impl View {
     /// Leaves out of a value the secrets of the checks that the sender may not write.
     #[doc(hidden)]
     pub fn conceal<T>(&self, value: &mut T, visit: VisitChecks<T>) {
-        let settings = &self.state.governance().settings().content;
-        if settings.mode == Mode::Open || settings.dry_run || self.cx.dialect.is_cluster() {
+        if self.shows_all_secrets() {
             return;
         }
         // Most checks of an answer have the same owner.
@@ -39,21 +37,6 @@ impl View {
                 remove_secrets(Arc::make_mut(check));
             }
         });
-    }
-
-    /// Identity of the rights that decide which secrets an answer has, for an answer that no right to read
-    /// restricts. `None` if all senders get the same.
-    pub(super) fn rights_to_secrets<Q: Query>(&self, query: &Q) -> Option<RightsId> {
-        if query.checks().is_none() || !self.state.health().may_have_secrets() {
-            return None;
-        }
-        // Reading these tables needs rights in every mode in which secrets do.
-        let id = |cx: &Context| {
-            let rights = self.access.reading(&self.state, cx, &GovernanceTables)?;
-            rights.check(&self.state).ok().map(|()| rights.id(&self.state))
-        };
-        // A credential that isn't valid may read in the mode `writes`, and is shown no secret.
-        id(&self.cx).or_else(|| id(&Context::new(self.cx.dialect)))
     }
 }
 

@@ -15,7 +15,10 @@ use spine_core::stored::{
     ChainPart, ConfigEntry, ConfigKind, ServiceResolver, ServiceSplit, ServiceSubset, ServiceTarget,
     SubsetDefinition,
 };
-use spine_registry::gateway::{Gateway, JwtProvider};
+use spine_registry::{
+    gateway::{Gateway, JwtProvider},
+    view::check_nothing_hidden,
+};
 
 use super::{
     names::{NAMES, NUMBER_DURATIONS, TEXT_DURATIONS},
@@ -100,6 +103,7 @@ pub(crate) fn entry(body: &[u8]) -> Result<ConfigEntry, Failure> {
     for unset in ["CreateIndex", "ModifyIndex", "Hash"] {
         fields.remove(unset);
     }
+    check_nothing_hidden(entry.kind, &fields).map_err(Failure::bad_request)?;
     write_durations(&mut fields)?;
     entry.part = part(entry.kind, &mut fields)?;
     settings::check(entry.kind, &fields)?;
