@@ -4,6 +4,7 @@
 //! hash of a secret, and caches of the principals. The leader authorizes writes here, and each server
 //! restricts its answers.
 
+mod bodies;
 mod holder;
 mod identities;
 mod identity;
@@ -23,7 +24,7 @@ use spine_core::{
     Ttl, WallTime,
     access::{
         ANONYMOUS, Access, Authorization, CredentialId, Decision, Governance, Mode, Need, Needs, Principal,
-        Reader, Reason, Refusal, RequestAuthor, RuleSet, SecretHash, needs_no_credential,
+        Reader, Reason, Refusal, RequestAuthor, Resource, RuleSet, SecretHash, needs, needs_no_credential,
         registered_addresses,
     },
 };
@@ -31,11 +32,12 @@ use tokio::sync::Semaphore;
 
 use self::holder::{Holder, Holders};
 pub use self::{
+    bodies::BodyMeter,
     identities::{ExternalIdentities, IdentityError},
     precheck::{Demand, precheck},
 };
 use crate::{
-    limits::PREPARED_MAX,
+    limits::{PREPARED_MAX, STRANGER_BODIES_BYTES_MAX},
     registry::{Context, Credential, Error},
 };
 
@@ -151,6 +153,8 @@ pub struct AccessControl {
     holders: Holders,
     /// Limits the credentials for which keys are fetched in the background.
     preparing: Arc<Semaphore>,
+    /// One permit for each byte that strangers may have on its way in.
+    stranger_bytes: Arc<Semaphore>,
 }
 
 impl fmt::Debug for AccessControl {
@@ -173,6 +177,7 @@ impl AccessControl {
             observer,
             holders: Holders::new(datacenter),
             preparing: Arc::new(Semaphore::new(PREPARED_MAX)),
+            stranger_bytes: Arc::new(Semaphore::new(STRANGER_BODIES_BYTES_MAX)),
         }
     }
 
@@ -196,7 +201,8 @@ impl AccessControl {
     /// request is authorized, because the authorizer doesn't wait.
     pub async fn prepare(&self, state: &State, credential: Option<&Credential>) {
         if let (Some(Credential(text)), Some(identities)) = (credential, self.identities())
-            && state.governance().settings().content.mode != Mode::Open
+            && (state.governance().settings().content.mode != Mode::Open
+                || state.governance().has_server_identity())
         {
             identities.prepare(state.governance(), text).await;
         }
@@ -286,6 +292,11 @@ impl AccessControl {
             }
             return Ok(authorization(author, Vec::new()));
         }
+        if let Write::Command(command) = write
+            && guards_governance(governance)
+        {
+            self.guard_governance(state, sender, &needs(command, state))?;
+        }
         let is_open = governance.settings().content.mode == Mode::Open;
         if is_open && sender.credential.is_none() {
             return Ok(authorization(sender.unnamed_author(), Vec::new()));
@@ -320,8 +331,23 @@ impl AccessControl {
         if sender.dialect.is_cluster() {
             return Ok(());
         }
+        if guards_governance(state.governance()) {
+            self.guard_governance(state, sender, needs)?;
+        }
         let holder = self.holders.find(state, sender);
         self.enforce(state, sender.dialect, principal(&holder), needs)
+    }
+
+    /// Enforces all needs of a request that changes governance, whatever the mode is.
+    fn guard_governance(&self, state: &State, sender: Sender<'_>, needs: &[Need]) -> Result<(), Rejection> {
+        if !needs.contains(&Need::unnamed(Access::Write, Resource::Governance)) {
+            return Ok(());
+        }
+        let holder = self.holders.find(state, sender);
+        let principal = principal(&holder);
+        let mut authorizer = state.governance().authorizer(self.clock_skew);
+        (authorizer.settings.mode, authorizer.settings.dry_run) = (Mode::Writes, false);
+        self.carry_out(authorizer.decide(principal, needs, self.wall()), principal, sender.dialect)
     }
 
     /// Decides whether a credential would allow an access if everything needed a right. Nothing is counted or
@@ -351,7 +377,8 @@ impl AccessControl {
         if principal.expires.is_some_and(|end| end < self.wall()) {
             return None;
         }
-        Some(state.governance().display_name(principal.credentials.first()?, &principal.id).to_string())
+        let Principal { id, credentials, authority, .. } = principal;
+        Some(state.governance().holder_name(credentials.first()?, id, authority.as_ref()).to_string())
     }
 
     /// Rights that restrict the answer to a query. `None` if everybody may read it, or the sender may read
@@ -380,7 +407,16 @@ impl AccessControl {
         needs: &[Need],
     ) -> Result<(), Rejection> {
         let authorizer = state.governance().authorizer(self.clock_skew);
-        let decision = authorizer.decide(principal, needs, (self.wall)());
+        self.carry_out(authorizer.decide(principal, needs, self.wall()), principal, dialect)
+    }
+
+    /// Reports a decision if it is a refusal, and fails unless it allows the request.
+    fn carry_out(
+        &self,
+        decision: Decision,
+        principal: Result<&Principal, Reason>,
+        dialect: Dialect,
+    ) -> Result<(), Rejection> {
         if decision.reason.row().is_none() {
             return Ok(());
         }
@@ -397,6 +433,13 @@ impl AccessControl {
         self.observer.refused(&refusal, dialect, is_dry_run);
         if is_dry_run { Ok(()) } else { Err(Rejection::Forbidden(refusal.into())) }
     }
+}
+
+/// True if the mode enforces nothing, but changes of governance need a credential all the same. A token, an
+/// authority or an invitation that a stranger makes would outlast the mode `open` and a dry run.
+fn guards_governance(governance: &Governance) -> bool {
+    let settings = &governance.settings().content;
+    (settings.mode == Mode::Open || settings.dry_run) && governance.has_server_identity()
 }
 
 /// Principal of a holder, or the reason why its credential isn't accepted.

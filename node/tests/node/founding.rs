@@ -196,6 +196,9 @@ fn an_open_cluster_switches_server_by_server_and_takes_writes_throughout() {
         user.fails(&format!("invite {role} --context none --addr {}", hosts[0]), 4, "management token");
     }
     user.succeeds("invite server");
+    for line in ["governance mode all", "authority revoke root", "identity revoke host web7"] {
+        user.fails(&format!("{line} --context none --addr {}", hosts[0]), 4, "no credential");
+    }
     user.succeeds("governance mode writes");
     user.fails(&format!("kv put a 2 --context none --addr {}", hosts[2]), 4, "no credential");
     user.succeeds("kv put a 2");

@@ -3,9 +3,12 @@
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
+mod bodies;
 mod check_secrets;
+mod config_secrets;
 mod costs;
 mod debug;
+mod identities;
 mod metadata;
 mod names;
 mod shapes;

@@ -1,7 +1,7 @@
 //! Timeline: its rows, its bounds, the counts of instances, and what a restart keeps.
 
 use spine_core::{
-    CountsUntil, Entry, FailingSince, Failures, Index, InstanceCounts, Query, RecentChanges,
+    AuthorOf, CountsUntil, Entry, FailingSince, Failures, Index, InstanceCounts, Query, RecentChanges,
     ServiceAuditRecords, ServiceName, State, Status, Time, TimeOf, TimelinePage, WallTime,
     access::{Access, CredentialId, Mode, NamePattern, Reader, Resource, Rule, RuleSet},
     limits,
@@ -225,6 +225,30 @@ fn audit_records_of_a_service_are_those_of_its_instances_and_config_entries() {
     };
     assert_eq!(indexes(Some("WEB"), 10), [8, 6, 4]);
     assert_eq!(indexes(None, 3), [8, 6, 5]);
+}
+
+#[test]
+fn the_author_of_a_grant_begins_with_its_signer() {
+    let mut state = State::new().with_newest_rules();
+    for line in ["identity invite a operator", "identity enroll a operator ada authority=k1"] {
+        apply(&mut state, 0, line);
+    }
+    let long = "x".repeat(limits::TIMELINE_OUTPUT_BYTES_MAX);
+    for (authority, subject, expected) in [
+        ("ada-6b310000", "operator bob", "operator ada (grant operator bob)"),
+        ("ada-6b310000", &long, "operator ada (grant xxx"),
+        ("team", "Spine", "authority team (grant Spine)"),
+    ] {
+        let mut requests =
+            requests_of(&format!("register n1 node-address=h service=web id=web-{}", state.index()))
+                .expect("a command");
+        let author = &mut requests[0].authorization.author;
+        author.credentials = vec![CredentialId::Grant("block".into())];
+        (author.authority, author.principal) = (Some(authority.into()), subject.into());
+        state.apply(&Entry { time: Time(0), wall: wall(0), requests });
+        let name = AuthorOf(state.index()).ask(&state).value.expect("the timeline has the change");
+        assert!(name.starts_with(expected), "{name}");
+    }
 }
 
 #[test]

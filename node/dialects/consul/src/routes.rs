@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt;
 use spine_registry::{
-    access::{Demand, precheck},
+    access::{BodyMeter, Demand, precheck},
     client_address,
     registry::Consistency,
 };
@@ -214,31 +214,28 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
         Encoding::Base64 => limits::BODY_BYTES_MAX,
         Encoding::Hex => limits::HEX_BODY_BYTES_MAX,
     };
-    // A snapshot is longer than all other bodies, and is read while it arrives.
-    let (body, upload) = if path == snapshot::PATH && parts.method == http::Method::PUT {
-        (Bytes::new(), Some(body))
-    } else {
-        (read_body(body, &parts.headers, limit).await?, None)
-    };
-    let call = Call {
+    let mut call = Call {
         dialect,
         path: whole.to_owned(),
         rest: rest.to_owned(),
         params,
         headers: parts.headers,
-        body,
+        body: Bytes::new(),
         encoding,
         peer: client_address::of(&parts.extensions),
         origin: None,
     };
-    match upload {
+    // A snapshot is longer than all other bodies, and is read while it arrives.
+    if path == snapshot::PATH && parts.method == http::Method::PUT {
         // Boxed, so that other requests needn't have room for its large state.
-        Some(upload) => Box::pin(snapshot::restore(call, upload)).await,
-        None if call.body.len() > limits::UNCHECKED_BYTES_MAX || call.params.text("filter").is_some() => {
-            Box::pin(handle_costly(call, route, &parts.method, *handler)).await
-        }
-        None => handler(call).await,
+        return Box::pin(snapshot::restore(call, body)).await;
     }
+    let meter = || BodyMeter::new(call.dialect.registry.clone(), call.context(Consistency::Stale));
+    call.body = read_body(body, &call.headers, limit, meter).await?;
+    if call.body.len() > limits::UNCHECKED_BYTES_MAX || call.params.text("filter").is_some() {
+        return Box::pin(handle_costly(call, route, &parts.method, *handler)).await;
+    }
+    handler(call).await
 }
 
 /// Handles a request with a large body or a filter. Nothing is decoded or compiled for a sender who may do
@@ -337,7 +334,12 @@ pub(crate) fn check_realm(datacenter: &str, params: &Params) -> Result<(), Failu
 ///
 /// A client that sends `Expect` gets the error before it sends the body, and so does one that announces a
 /// body far above the limit.
-async fn read_body(mut body: Body, headers: &HeaderMap, limit: usize) -> Result<Bytes, Failure> {
+async fn read_body(
+    mut body: Body,
+    headers: &HeaderMap,
+    limit: usize,
+    new_meter: impl Fn() -> BodyMeter,
+) -> Result<Bytes, Failure> {
     let too_large = |size: u64| Failure::BodyTooLarge { size, limit: limit as u64 };
     // The body itself doesn't know its length any more.
     let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok());
@@ -348,6 +350,8 @@ async fn read_body(mut body: Body, headers: &HeaderMap, limit: usize) -> Result<
     }
     let mut kept = BytesMut::new();
     let mut size = 0;
+    // Most requests have no body, and need none.
+    let mut meter = None;
     let until = tokio::time::Instant::now() + limits::BODY_TIME_MAX;
     loop {
         let frame = match tokio::time::timeout_at(until, body.frame()).await {
@@ -359,6 +363,7 @@ async fn read_body(mut body: Body, headers: &HeaderMap, limit: usize) -> Result<
         let Ok(data) = frame.into_data() else { continue };
         size += data.len();
         if size <= limit {
+            meter.get_or_insert_with(&new_meter).hold(size)?;
             kept.extend_from_slice(&data);
         } else if size > limit * limits::BODY_DRAINED_TIMES {
             break;
@@ -380,6 +385,11 @@ mod tests {
     use std::collections::HashSet;
 
     use super::*;
+
+    fn meter() -> BodyMeter {
+        let registry = spine_registry::local::Local::new(spine_core::NodeName::parse("n1").unwrap());
+        BodyMeter::new(Arc::new(registry), spine_registry::Context::new(spine_core::Dialect::Consul))
+    }
 
     fn path_of(path: &str) -> Option<(&'static str, &str)> {
         find(path).map(|(route, rest)| (route.path, rest))
@@ -404,7 +414,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_body_that_does_not_arrive_times_out() {
         let body = Body::from_stream(futures::stream::pending::<Result<Bytes, std::io::Error>>());
-        let failure = read_body(body, &HeaderMap::new(), 10).await.unwrap_err();
+        let failure = read_body(body, &HeaderMap::new(), 10, meter).await.unwrap_err();
         assert_eq!(failure.to_string(), "Request body could not be read: it took too long");
     }
 
@@ -412,7 +422,7 @@ mod tests {
     async fn an_endless_body_is_not_read_completely() {
         let chunk = || Ok::<_, std::io::Error>(Bytes::from_static(b"1234567"));
         let body = Body::from_stream(futures::stream::repeat_with(chunk));
-        let failure = read_body(body, &HeaderMap::new(), 10).await.unwrap_err();
+        let failure = read_body(body, &HeaderMap::new(), 10, meter).await.unwrap_err();
         assert_eq!(failure.to_string(), "Request body(84 bytes) too large, max size: 10 bytes");
     }
 
@@ -422,10 +432,10 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("11"));
-        let failure = read_body(unsent, &headers, 10).await.unwrap_err();
+        let failure = read_body(unsent, &headers, 10, meter).await.unwrap_err();
         assert_eq!(failure.to_string(), "Request body(11 bytes) too large, max size: 10 bytes");
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("10"));
-        let sent = read_body(Body::from("1234567890"), &headers, 10).await;
+        let sent = read_body(Body::from("1234567890"), &headers, 10, meter).await;
         assert_eq!(sent.unwrap(), "1234567890");
     }
 

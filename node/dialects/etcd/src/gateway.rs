@@ -18,7 +18,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
 use spine_core::etcd::EtcdRejection;
-use spine_registry::workers::Effort;
+use spine_registry::{access::BodyMeter, workers::Effort};
 use tonic::{Code, Status};
 
 use crate::{
@@ -60,14 +60,14 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
     let output = definition.output();
     let shape = id.method().shape;
     let (mut head, body) = request.into_parts();
-    let reader = JsonReader { body: body.into_data_stream(), buffer: Vec::new() };
-    let requests = match shape {
+    let reader = |meter| JsonReader { body: body.into_data_stream(), buffer: Vec::new(), meter };
+    let requests = |meter| match shape {
         Shape::Bidirectional => {
-            let values = stream::try_unfold(reader, JsonReader::next);
+            let values = stream::try_unfold(reader(meter), JsonReader::next);
             Requests::new(values.map(move |value| from_json(&input, value?)).fuse().boxed())
         }
         Shape::Unary | Shape::ServerStream => {
-            Requests::converted(reader.whole(), move |text| from_json(&input, parse(&text)?))
+            Requests::converted(reader(meter).whole(), move |text| from_json(&input, parse(&text)?))
         }
     };
     // A browser shows its certificate for any page's request, so a certificate makes nobody a user here.
@@ -83,7 +83,7 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
         responses.try_next().await?;
         return Ok(text.into());
     }
-    let messages = Deframer::new(responses, limits::JSON_RESPONSE_BYTES_MAX);
+    let messages = Deframer::new(responses, limits::JSON_RESPONSE_BYTES_MAX, None);
     let texts = messages.and_then(move |message| streamed_json(api.clone(), output.clone(), message)).boxed();
     let lines = stream::unfold(Some(texts), async |texts| {
         let mut texts = texts?;
@@ -99,6 +99,7 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
 struct JsonReader {
     body: BodyDataStream,
     buffer: Vec<u8>,
+    meter: BodyMeter,
 }
 
 impl JsonReader {
@@ -139,6 +140,7 @@ impl JsonReader {
         }
         let piece = self.body.try_next().await.map_err(malformed)?;
         self.buffer.extend_from_slice(piece.as_deref().unwrap_or_default());
+        self.meter.hold(self.buffer.len())?;
         Ok(piece.is_some())
     }
 }

@@ -39,7 +39,8 @@ pub(crate) async fn answer(api: Arc<Api>, request: Request) -> Response {
         received.inc_by(bytes.len() as u64);
         Ok(bytes)
     });
-    let requests = Requests::new(Deframer::new(bytes, limits::MESSAGE_BYTES_MAX).boxed());
+    let requests =
+        |meter| Requests::new(Deframer::new(bytes, limits::MESSAGE_BYTES_MAX, Some(meter)).boxed());
     let connection = head.extensions.remove().unwrap_or_default();
     match method.call(api, &head.headers, &connection, requests, Encoding::Protobuf).await {
         Ok(responses) => {

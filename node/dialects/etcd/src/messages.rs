@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream::BoxStream};
 use prost::Message;
 use spine_core::etcd::EtcdRejection;
-use spine_registry::limits::UNCHECKED_BYTES_MAX;
+use spine_registry::{access::BodyMeter, limits::UNCHECKED_BYTES_MAX};
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tonic::Status;
 
@@ -58,12 +58,17 @@ pub(crate) struct Deframer<S> {
     source: S,
     buffer: BytesMut,
     bytes_max: usize,
+    /// Meter, if the bytes come from a client.
+    meter: Option<BodyMeter>,
+    /// Size of the last message. It counts until the next one is complete, because a call keeps its only
+    /// request until the stream ends.
+    last_bytes: usize,
 }
 
 impl<S> Deframer<S> {
-    pub(crate) fn new(source: S, bytes_max: usize) -> Self {
+    pub(crate) fn new(source: S, bytes_max: usize, meter: Option<BodyMeter>) -> Self {
         let buffer = BytesMut::new();
-        Self { source, buffer, bytes_max }
+        Self { source, buffer, bytes_max, meter, last_bytes: 0 }
     }
 
     fn complete_message(&mut self) -> Result<Option<Bytes>> {
@@ -79,7 +84,13 @@ impl<S> Deframer<S> {
             return Ok(None);
         }
         self.buffer.advance(PREFIX_BYTES);
-        Ok(Some(self.buffer.split_to(length).freeze()))
+        let message = self.buffer.split_to(length).freeze();
+        if length > UNCHECKED_BYTES_MAX && self.buffer.len() <= UNCHECKED_BYTES_MAX {
+            // The rest would keep the memory of the message for as long as the stream lasts.
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        self.last_bytes = length;
+        Ok(Some(message))
     }
 }
 
@@ -88,6 +99,8 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Stream for Deframer<S> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
+            let held = self.last_bytes + self.buffer.len();
+            self.meter.as_mut().map_or(Ok(()), |meter| meter.hold(held)).map_err(CallError::from)?;
             if let Some(message) = self.complete_message()? {
                 return Poll::Ready(Some(Ok(message)));
             }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, future::BoxFuture};
 use http::HeaderMap;
 use spine_core::access::{Access, Need, Resource};
-use spine_registry::access::Demand;
+use spine_registry::access::{BodyMeter, Demand};
 use tonic::Code;
 
 use crate::{
@@ -200,13 +200,14 @@ impl MethodId {
         }
     }
 
-    /// Executes a call up to the beginning of its responses.
+    /// Executes a call up to the beginning of its responses. `requests` begins to read once the caller is
+    /// known.
     pub(crate) async fn call(
         self,
         api: Arc<Api>,
         headers: &HeaderMap,
         connection: &ClientConnection,
-        requests: Requests,
+        requests: impl FnOnce(BodyMeter) -> Requests,
         encoding: Encoding,
     ) -> Result<CountedResponses> {
         api.counters.started(self);
@@ -232,6 +233,7 @@ impl MethodId {
                 };
                 call.cx.set_caller(caller);
             }
+            let requests = requests(BodyMeter::new(call.api.registry.clone(), call.cx.clone()));
             handle(call, requests).await
         };
         counted.responses = responses.await.inspect_err(|error| counted.code = error.0.code())?;

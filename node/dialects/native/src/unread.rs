@@ -21,7 +21,7 @@ use spine_core::{
     access::{Access, Need, Resource},
 };
 use spine_registry::{
-    access::{Demand, precheck},
+    access::{BodyMeter, Demand, precheck},
     registry::{Context, Error, Registry},
 };
 use tokio::time::{Instant, timeout_at};
@@ -158,7 +158,7 @@ fn demand(path: &str) -> Demand {
 /// is alive, but an incomplete call counts towards the limit of concurrent calls.
 ///
 /// It also fails when it becomes large and the sender lacks what its method demands, because decoding it
-/// would take long.
+/// would take long. The large messages that strangers may send share a budget.
 fn in_time(body: Body, sender: UncheckedSender) -> Body {
     let until = Instant::now() + limits::BODY_TIME_MAX;
     let frames = stream::unfold(Some((BodyStream::new(body), sender)), move |rest| async move {
@@ -166,9 +166,7 @@ fn in_time(body: Body, sender: UncheckedSender) -> Body {
         match timeout_at(until, frames.next()).await {
             Ok(Some(frame)) => {
                 let data = frame.as_ref().ok().and_then(|frame| frame.data_ref());
-                if sender.becomes_large(data.map_or(0, Bytes::len))
-                    && let Err(refusal) = Box::pin(sender.precheck()).await
-                {
+                if let Err(refusal) = sender.count(data.map_or(0, Bytes::len)).await {
                     return Some((Err(axum::Error::new(Status::from(refusal))), None));
                 }
                 Some((frame, Some((frames, sender))))
@@ -187,6 +185,8 @@ struct UncheckedSender {
     peer: Option<SocketAddr>,
     demand: Demand,
     received_bytes: usize,
+    /// Set once the message is large, and the sender has what its method demands.
+    meter: Option<Box<BodyMeter>>,
 }
 
 impl UncheckedSender {
@@ -198,24 +198,28 @@ impl UncheckedSender {
             peer: connection.and_then(TcpConnectInfo::remote_addr),
             demand: demand(request.uri().path()),
             received_bytes: 0,
+            meter: None,
         }
     }
 
-    /// Counts a piece of the message. True for the one with which it exceeds the size that anybody may send.
-    fn becomes_large(&mut self, bytes: usize) -> bool {
-        let before = self.received_bytes;
+    /// Counts a piece of the message. Checks the sender when it exceeds the size that anybody may send.
+    async fn count(&mut self, bytes: usize) -> Result<(), Error> {
         self.received_bytes += bytes;
-        (before..self.received_bytes).contains(&limits::UNCHECKED_BYTES_MAX)
+        if self.meter.is_none() && self.received_bytes > limits::UNCHECKED_BYTES_MAX {
+            self.meter = Some(Box::pin(self.precheck()).await?.into());
+        }
+        self.meter.as_mut().map_or(Ok(()), |meter| meter.hold(self.received_bytes))
     }
 
-    async fn precheck(&self) -> Result<(), Error> {
+    async fn precheck(&self) -> Result<BodyMeter, Error> {
         let headers = self.authorization.clone().map(|line| (AUTHORIZATION, line));
         let cx = Context {
             credential: credential_of(&headers.into_iter().collect()),
             peer: self.peer.map(|address| address.to_string().into()),
             ..Context::new(Dialect::Native)
         };
-        precheck(&*self.registry, &cx, &self.demand).await
+        precheck(&*self.registry, &cx, &self.demand).await?;
+        Ok(BodyMeter::new(self.registry.clone(), cx))
     }
 }
 

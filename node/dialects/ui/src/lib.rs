@@ -132,7 +132,8 @@ async fn show(State(site): State<Site>, request: Request) -> Response {
 
 async fn submit(State(site): State<Site>, request: Request) -> Response {
     let (request, body) = request.into_parts();
-    let form = visit::read_form(&request.headers, body).await;
+    let form = Visit::new(site.clone(), &request).read_form(&request.headers, body).await;
+    // The form is carried out on the state after its arrival.
     let mut visit = Visit::new(site, &request);
     if let Err(page) = async { visit.take_form(&form?).await }.await {
         return page.respond(&visit);

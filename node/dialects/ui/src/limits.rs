@@ -8,6 +8,8 @@ pub(crate) use spine_registry::limits::BODY_TIME_MAX;
 pub const UI_ROWS_MAX: usize = 100;
 /// Size of a form of the web page. A browser sends up to six bytes for one byte of a value.
 pub const UI_FORM_BYTES_MAX: usize = 7 * VALUE_BYTES_MAX;
+/// Size of the form of a login or a logout. A cookie has at most 4 KiB.
+pub const UI_LOGIN_BYTES_MAX: usize = 8 << 10;
 /// Bytes of a check's output, or of a value, in a table of the web page. Its own page shows all of it.
 pub const UI_OUTPUT_BYTES_MAX: usize = 300;
 /// Size of a value that the history of a key compares with the one before it.

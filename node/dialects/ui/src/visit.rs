@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use axum::body::{Body, Bytes, to_bytes};
+use axum::body::Body;
+use futures::TryStreamExt;
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use spine_core::{Dialect, Query};
 use spine_registry::{
     Consistency, Context, Error, NodeStatus, Read, View,
-    access::{Demand, precheck},
+    access::{BodyMeter, Demand, precheck},
     client_address,
     registry::Credential,
 };
@@ -55,6 +56,42 @@ impl Visit {
             status,
             site,
         }
+    }
+
+    /// Reads the body of a form. It keeps no view while it waits.
+    ///
+    /// # Errors
+    /// The page for a form that another site has sent, that is too large, or for which there is no room.
+    pub(super) async fn read_form(self, headers: &HeaderMap, body: Body) -> Result<Vec<u8>, Box<Page>> {
+        if is_from_other_site(headers) {
+            let text = "Another site has sent this form. Nothing was changed.";
+            return Err(Page::problem(StatusCode::FORBIDDEN, text).into());
+        }
+        let (bytes_max, bound) = match self.path {
+            PagePath::Login | PagePath::Logout => {
+                (limits::UI_LOGIN_BYTES_MAX, "A credential has at most 4 KiB")
+            }
+            _ => (limits::UI_FORM_BYTES_MAX, "A value has at most 512 KiB"),
+        };
+        let mut meter = BodyMeter::new(self.site.registry.clone(), self.view.context().clone());
+        drop(self);
+        let incomplete = || {
+            let text =
+                format!("The form is too large, or didn't arrive in time. {bound}. Nothing was changed.");
+            Box::new(Page::problem(StatusCode::PAYLOAD_TOO_LARGE, text))
+        };
+        let reading = async {
+            let (mut pieces, mut form) = (body.into_data_stream(), Vec::new());
+            while let Some(piece) = pieces.try_next().await.map_err(|_| incomplete())? {
+                if form.len() + piece.len() > bytes_max {
+                    return Err(incomplete());
+                }
+                meter.hold(form.len() + piece.len()).map_err(Page::from)?;
+                form.extend_from_slice(&piece);
+            }
+            Ok(form)
+        };
+        timeout(limits::BODY_TIME_MAX, reading).await.map_err(|_| incomplete())?
     }
 
     /// Decodes a form. Only a change of a key needs a large one.
@@ -140,25 +177,6 @@ fn credential(headers: &HeaderMap, status: &NodeStatus) -> Option<Credential> {
     let cookies = String::from_utf8_lossy(headers.get(header::COOKIE)?.as_bytes());
     let value = cookies.split(';').find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))?;
     Some(Credential(String::from_utf8(path::decode(value)).ok()?.into()))
-}
-
-/// Reads the body of a form.
-///
-/// # Errors
-/// The page for a form that another site has sent, or that is too large.
-pub(super) async fn read_form(headers: &HeaderMap, body: Body) -> Result<Bytes, Box<Page>> {
-    if is_from_other_site(headers) {
-        return Err(Page::problem(
-            StatusCode::FORBIDDEN,
-            "Another site has sent this form. Nothing was changed.",
-        )
-        .into());
-    }
-    let Ok(Ok(body)) = timeout(limits::BODY_TIME_MAX, to_bytes(body, limits::UI_FORM_BYTES_MAX)).await else {
-        let text = "The form is too large, or didn't arrive in time. A value has at most 512 KiB. Nothing was changed.";
-        return Err(Page::problem(StatusCode::PAYLOAD_TOO_LARGE, text).into());
-    };
-    Ok(body)
 }
 
 /// Any site can make a browser send a form here. The browser then says so in one of two headers.

@@ -45,7 +45,12 @@ pub async fn precheck(registry: &dyn Registry, cx: &Context, demand: &Demand) ->
 
 impl AccessControl {
     /// Refusal that a request gets whatever else it contains. It isn't reported.
-    fn certain_refusal(&self, state: &State, sender: Sender<'_>, demand: &Demand) -> Option<Refusal> {
+    pub(super) fn certain_refusal(
+        &self,
+        state: &State,
+        sender: Sender<'_>,
+        demand: &Demand,
+    ) -> Option<Refusal> {
         let settings = &state.governance().settings().content;
         let is_governed = match demand {
             Demand::AnyAccess => settings.mode == Mode::All,

@@ -90,13 +90,12 @@ impl v1::identities_server::Identities for Administration {
             let for_server = (request.role() == v1::IdentityRole::Server).then_some(Resource::Operator);
             for resource in [Resource::Governance].into_iter().chain(for_server) {
                 let need = Need::unnamed(Access::Write, resource);
-                let is_allowed = view.explain(&need).allowed;
-                view.require(need)?;
-                if !is_allowed {
+                if view.allows_protected(&need) && !view.explain(&need).allowed {
                     let reason =
                         "inviting needs a management token in every mode; run the command on a server";
                     return Err(Status::permission_denied(reason));
                 }
+                view.require(need)?;
             }
         }
         Ok(Response::new(self.create_invitation(&cx, request).await?))

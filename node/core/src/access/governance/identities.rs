@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{Governance, GovernanceRow, check_name, put};
 use crate::{
-    access::{Authority, Token, consul::is_builtin_policy},
+    access::{Authority, CredentialId, Token, consul::is_builtin_policy},
     command::GovernanceRowId,
     id::Index,
     identity::{Identity, short_hex},
@@ -24,6 +24,30 @@ const NAME_KEY_BYTES: usize = 4;
 impl Governance {
     pub(crate) fn has_policy(&self, id: &Arc<str>) -> bool {
         is_builtin_policy(id) || self.policies.contains(id)
+    }
+
+    /// True if a server has an identity, and with it a management token. Changes of these tables then need a
+    /// credential in every mode.
+    pub fn has_server_identity(&self) -> bool {
+        self.identities.servers().any(|server| !server.is_revoked)
+    }
+
+    /// Name of a credential's holder for people. The signer of a grant chooses its subject freely, so the
+    /// operator or the authority that has signed comes first. Other names are the
+    /// [display names](Self::display_name).
+    pub fn holder_name(
+        &self,
+        credential: &CredentialId,
+        principal: &Arc<str>,
+        authority: Option<&Arc<str>>,
+    ) -> Arc<str> {
+        let Some(authority) = authority else {
+            return self.display_name(credential, principal);
+        };
+        match self.identities.with_authority(authority) {
+            Some(operator) => format!("operator {} (grant {principal})", operator.name).into(),
+            None => format!("authority {authority} (grant {principal})").into(),
+        }
     }
 
     /// Ends the creation of the first management token without a credential, because there is one now.

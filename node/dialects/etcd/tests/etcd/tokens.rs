@@ -6,7 +6,7 @@ use spine_core::{
     access::{AuthChange, RoleChange, UserLogin},
 };
 use spine_etcd::{ClientConnection, Host, Settings, TokenSettings};
-use spine_registry::{Context, Read, registry::Credential};
+use spine_registry::{Context, Read, access::BodyMeter, limits, registry::Credential};
 
 use crate::server::{TestServer, put, text};
 
@@ -100,7 +100,7 @@ async fn no_client_can_present_the_credential_of_a_verified_login() {
 async fn nothing_large_is_decoded_and_no_password_is_hashed_for_a_stranger() {
     const NO_USER: &str = "etcdserver: user name is empty";
     let server = with_root(TokenSettings::default()).await;
-    let large = "{".repeat(spine_registry::limits::UNCHECKED_BYTES_MAX + 1);
+    let large = "{".repeat(limits::UNCHECKED_BYTES_MAX + 1);
     for path in ["kv/range", "kv/put", "kv/txn", "auth/authenticate", "lease/grant"] {
         let said = text(server.post(path, large.clone()).await).await;
         assert!(said.contains(NO_USER), "{path}: {said}");
@@ -115,6 +115,21 @@ async fn nothing_large_is_decoded_and_no_password_is_hashed_for_a_stranger() {
         assert!(text(server.post(path, ROOT).await).await.contains(NO_USER), "{path}");
     }
     assert_eq!(server.host.random_bits() >> 65, drawn + 1);
+}
+
+#[tokio::test]
+async fn a_large_request_of_a_stranger_needs_room_in_their_budget() {
+    const FULL: &str = "etcdserver: too many requests";
+    let server = with_root(TokenSettings::default()).await;
+    let mut others = BodyMeter::new(server.local.clone(), Context::new(Dialect::Consul));
+    others.hold(limits::STRANGER_BODIES_BYTES_MAX).unwrap();
+    let large = || tonic::Request::new(put("a", 2 * limits::UNCHECKED_BYTES_MAX));
+    assert_eq!(server.kv().put(large()).await.unwrap_err().message(), FULL);
+    let said = text(server.post("kv/put", " ".repeat(limits::UNCHECKED_BYTES_MAX + 1)).await).await;
+    assert!(said.contains(FULL), "{said}");
+    let mut request = large();
+    request.metadata_mut().insert("token", log_in(&server).await.parse().unwrap());
+    server.kv().put(request).await.unwrap();
 }
 
 #[tokio::test]
@@ -134,7 +149,7 @@ async fn a_right_to_keys_has_no_large_request_of_an_administrator_decoded() {
         text(server.post("auth/authenticate", TENANT).await).await.parse().unwrap();
     let (tenant, root) = (login["token"].as_str().unwrap(), log_in(&server).await);
     // It is malformed, so the status is 400 once it is decoded.
-    let large = "{".repeat(spine_registry::limits::UNCHECKED_BYTES_MAX + 1);
+    let large = "{".repeat(limits::UNCHECKED_BYTES_MAX + 1);
     let status = async |path: &str, token: &str| {
         let request = http::Request::post(format!("/v3/{path}")).header("authorization", token);
         let request = request.body(axum::body::Body::from(large.clone())).unwrap();
@@ -159,7 +174,7 @@ async fn no_large_message_of_a_stream_is_decoded_for_a_stranger() {
         self as pb, watch_client::WatchClient, watch_request::RequestUnion,
     };
     let server = with_root(TokenSettings::default()).await;
-    let key = vec![1; spine_registry::limits::UNCHECKED_BYTES_MAX].into();
+    let key = vec![1; limits::UNCHECKED_BYTES_MAX].into();
     let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key, ..Default::default() });
     let requests = futures::stream::iter([pb::WatchRequest { request_union: Some(create) }]);
     let mut responses = WatchClient::new(server.router).watch(requests).await.unwrap().into_inner();
