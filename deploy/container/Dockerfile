@@ -9,7 +9,6 @@ FROM scratch AS files
 COPY --from=build /src/target/package/image/ /
 
 FROM scratch
-LABEL org.opencontainers.image.source=https://github.com/hardisonco/spine
 COPY --from=files /root-files/ /
 COPY --from=files --chown=65532:65532 /empty/ /tmp/
 COPY --from=files --chown=65532:65532 /empty/ /var/lib/spine/

@@ -5,5 +5,4 @@ type: application
 version: 0.6.0
 appVersion: 0.6.0
 kubeVersion: ">=1.25.0-0"
-home: https://github.com/hardisonco/spine
 icon: data:image/svg+xml;base64,PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCA4IDgiPjxwYXRoIGQ9Ik0xIDBoNnYySDF6bTAgM2g2djJIMXptMCAzaDZ2MkgxeiIvPjwvc3ZnPg==

@@ -179,8 +179,9 @@ fn verify_units(root: &Path) {
     let units = ["spine.service", "spine-agent.service"];
     must(Command::new("systemctl").arg("--root").arg(root).arg("enable").args(units));
     let mut verify = Command::new("systemd-analyze");
-    // The bare system lacks systemd's own units, on which all others depend.
-    verify.args(["verify", "--recursive-errors=no", "--root"]).arg(root);
+    // The bare system lacks systemd's own units, on which all others depend. Manual pages would be looked for
+    // outside of it.
+    verify.args(["verify", "--recursive-errors=no", "--man=no", "--root"]).arg(root);
     let verified = verify.args(units).output().unwrap();
     assert!(verified.status.success() && verified.stderr.is_empty(), "{verified:?}");
 }
