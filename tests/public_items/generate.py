@@ -23,13 +23,17 @@ EMBEDDING = [
     "spine_node::Node",
     "spine_node::NodeSettings",
     "spine_node::World",
-    "spine_node::metrics_sink::Uncounted",
+    "spine_node::Uncounted",
+    "spine_node::Server",
+    "spine_node::setup::Setup",
     "spine_api::Registry",
     "spine_api::Read",
     "spine_core::Query",
 ]
 # Machinery that an embedder only passes on. Only its paths stay.
-OPAQUE = ["spine_core::State", "spine_api::hub::Hub", "spine_api::access::AccessControl"]
+OPAQUE = ["spine_core::State", "spine_registry::hub::Hub", "spine_registry::access::AccessControl", "spine_node::Config"]
+# Structs that may get further fields, as protobuf messages may.
+GROWING = {"Options"}
 # Traits that only the compiler can name.
 UNSTABLE_TRAITS = {"StructuralPartialEq", "TrivialClone"}
 
@@ -146,7 +150,7 @@ class Program:
             except Private:
                 types, is_complete = ["_"] * len(fields), False
             pattern = ", ".join(f"{field.name}: a{at}" for at, field in enumerate(fields))
-            if is_complete and not (shape is item and item.is_message()):
+            if is_complete and not (shape is item and (item.is_message() or item.name in GROWING)):
                 # A literal doesn't compile if there is a further field.
                 parameters = ", ".join(f"a{at}: {kind}" for at, kind in enumerate(types))
                 self.function(syntax, [generics], f"({parameters}) -> {own}", f"{name} {{ {pattern} }}")

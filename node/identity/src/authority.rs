@@ -91,7 +91,7 @@ impl ClusterAuthority {
     /// # Errors
     /// Its key or its certificates can't be made.
     pub fn next(&self) -> Result<Self, Error> {
-        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut certified = authority_params(&key);
         certified.use_authority_key_identifier_extension = true;
         let certified = certified.signed_by(&key, &self.issuer()?)?.pem();

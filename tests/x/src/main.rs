@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `cargo x check` | formatting, clippy and rustdoc, each with warnings as errors |
 //! | `cargo x test` | `cargo test --workspace`: offline, unprivileged; and a program outside the workspace |
+//! | `cargo x outside` | the manual's Rust programs in new crates, from the last commit and on the newest dependencies |
 //! | `cargo x python` | the tests of `client/python` in an environment of their own |
 //! | `cargo x compat` | unmodified third-party clients, both tutorials and the demo, against the built binary |
 //! | `cargo x upgrade` | clusters of earlier releases, built from the history, upgraded under load |
@@ -63,6 +64,11 @@ const COMMANDS: &[Command] = &[
         name: "test",
         purpose: "every test that needs neither network nor privilege",
         plan: |workspace| stages::test(workspace).into(),
+    },
+    Command {
+        name: "outside",
+        purpose: "the manual's Rust programs in new crates, on the newest dependencies",
+        plan: |workspace| stages::outside(workspace).into(),
     },
     Command {
         name: "python",

@@ -2,7 +2,7 @@
 //! in CI.
 
 use Lane::{Alone, Build, Clients1, Clients2, Clients3, Faults1, Faults2, Simulation};
-use Suite::{Compat, Faults, Sim, Test, Upgrade};
+use Suite::{Compat, Faults, Outside, Sim, Test, Upgrade};
 
 /// A test program.
 pub(crate) struct Program {
@@ -19,6 +19,8 @@ pub(crate) struct Program {
 pub(crate) enum Suite {
     /// Tests that build a program outside of the workspace.
     Test,
+    /// New crates that depend on this repository, with the newest dependencies from crates.io.
+    Outside,
     /// Unmodified third-party clients, which the tests install by name from their registries, both tutorials,
     /// the demo and the packages.
     Compat,
@@ -49,6 +51,7 @@ pub(crate) enum Lane {
 /// All programs, in the order in which they run.
 const PROGRAMS: &[Program] = &[
     Program { part_in_ci: &["--skip", "runs_three_nodes"], ..program("embedding", Test, Some(Build)) },
+    program("outside", Outside, None),
     program("host_agent", Compat, Some(Clients1)),
     program("tenants", Compat, Some(Alone)),
     program("tutorial", Compat, Some(Clients1)),
@@ -94,7 +97,7 @@ pub(crate) fn left_out() -> Vec<String> {
         let names = names.collect::<Vec<_>>().join(", ");
         (!names.is_empty()).then(|| format!("  cargo x {:8} {names}", suite.command()))
     };
-    [Test, Compat, Upgrade, Faults, Sim].into_iter().filter_map(line).collect()
+    [Test, Outside, Compat, Upgrade, Faults, Sim].into_iter().filter_map(line).collect()
 }
 
 impl Suite {
@@ -110,6 +113,7 @@ impl Suite {
     fn command(self) -> &'static str {
         match self {
             Test => "test",
+            Outside => "outside",
             Compat => "compat",
             Upgrade => "upgrade",
             Faults => "faults",

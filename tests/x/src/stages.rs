@@ -49,6 +49,13 @@ pub(crate) fn test(workspace: &Workspace) -> Vec<Stage> {
     stages
 }
 
+/// The manual's Rust programs, as a reader builds them.
+pub(crate) fn outside(workspace: &Workspace) -> Vec<Stage> {
+    let mut stages = vec![programs(workspace)];
+    stages.extend(staged(workspace, &Suite::Outside.programs()));
+    stages
+}
+
 pub(crate) fn tests(workspace: &Workspace) -> Stage {
     let test = in_root(workspace, ["test", "--workspace", "--no-fail-fast"]);
     Stage::tests("cargo test", test)
@@ -100,6 +107,8 @@ pub(crate) fn compat(workspace: &Workspace) -> Vec<Stage> {
 pub(crate) fn upgrade(workspace: &Workspace) -> Vec<Stage> {
     let mut stages = vec![programs(workspace)];
     stages.extend(staged(workspace, &Suite::Upgrade.programs()));
+    // This test needs the machines of that program.
+    stages.push(part_of(workspace, "secure_cluster", &["upgrade::"]));
     stages
 }
 

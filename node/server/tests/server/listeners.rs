@@ -46,7 +46,7 @@ impl TestCertificates {
             let mut params = rcgen::CertificateParams::new([]).unwrap();
             params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
             params.distinguished_name.push(rcgen::DnType::CommonName, name);
-            (params, rcgen::KeyPair::generate().unwrap())
+            (params, rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
         };
         let (root, root_key) = authority("root");
         let root_certificate = root.self_signed(&root_key).unwrap();
@@ -54,7 +54,7 @@ impl TestCertificates {
         let (between, between_key) = authority("between");
         let between_certificate = between.signed_by(&between_key, &root).unwrap();
         let between = rcgen::Issuer::new(between, between_key);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let own = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
         let certificate = own.signed_by(&key, &between).unwrap();
 
