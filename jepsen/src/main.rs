@@ -143,7 +143,7 @@ struct Matrix {
     /// Kinds of faults to run them with
     #[arg(long, value_delimiter = ',', default_values = FaultKind::ALL.map(FaultKind::name))]
     fault: Vec<String>,
-    /// Setup of the clusters. Under the fault `upgrade` it is `plain`
+    /// Setup of the clusters
     #[arg(long, default_value = "production")]
     shape: Shape,
     /// Run the workloads at the same time, so that there are two runs for each fault
@@ -248,12 +248,6 @@ impl Run {
     /// Returns the kinds of faults, if they fit the other options.
     fn faults(&self) -> Result<Vec<FaultKind>, String> {
         let mut faults = kinds(&self.fault)?;
-        if self.shape == Shape::Production && faults.contains(&FaultKind::Upgrade) {
-            return Err(
-                "--fault upgrade begins with release 0.4.0, which has no `spine init`: use --shape plain"
-                    .into(),
-            );
-        }
         if !self.pairs {
             return Ok(faults);
         }

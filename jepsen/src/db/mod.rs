@@ -319,7 +319,7 @@ pub fn program(name: &str) -> io::Result<PathBuf> {
 /// # Errors
 /// The file doesn't exist.
 pub fn old_binary() -> io::Result<PathBuf> {
-    let missing = "there is no previous release to upgrade from: set SPINE_OLD_BIN to the binary of 0.4.0";
+    let missing = "there is no previous release to upgrade from: set SPINE_OLD_BIN to its binary";
     let found = env::var_os("SPINE_OLD_BIN").map(PathBuf::from).filter(|path| path.is_file());
     fs::canonicalize(found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, missing))?)
 }

@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn a_matrix_is_ok_only_if_each_cell_that_makes_sense_has_that_result() {
         let cells = [
-            ("secrets", "pause"),
+            ("mirror", "pause"),
             ("set", "pause"),
             ("lock", "pause"),
             ("cluster", "pause"),
@@ -121,7 +121,7 @@ mod tests {
         rows[0] = row("cluster", "pause", "void");
         assert_eq!(
             Grid::new(plan(), rows).to_string(),
-            "| fault | times | set | lock | secrets | cluster |\n\
+            "| fault | times | set | lock | mirror | cluster |\n\
              |---|---|---|---|---|---|\n\
              | pause | 4 | ok | ok | no result | void |\n\
              | upgrade | 2 | ok | ok | - | ok |\n\n\

@@ -38,12 +38,12 @@ pub struct MatrixRun {
 impl MatrixPlan {
     /// Returns the reason why a cell makes no sense, or `None` if it must be ok.
     pub fn why_not(&self, workload: Workload, fault: FaultKind) -> Option<&'static str> {
-        match (self.shape_under(fault), workload) {
+        match (self.shape, workload) {
             (Shape::Etcd, _) if !etcd::WORKLOADS.contains(&workload) || !etcd::FAULTS.contains(&fault) => {
                 Some("etcd lacks what the workload or the fault needs")
             }
             (Shape::Plain, Workload::Secrets | Workload::Tenants) => {
-                Some("the workload needs a cluster from `spine init`, which release 0.4.0 lacks")
+                Some("the workload needs a cluster from `spine init`")
             }
             (_, Workload::Mirror) if fault == FaultKind::Upgrade => {
                 Some("the mirror is upgraded after the servers")
@@ -84,7 +84,7 @@ impl MatrixPlan {
         let arguments = [
             format!("--workload={}", names.join(",")),
             format!("--fault={fault}"),
-            format!("--shape={}", self.shape_under(fault)),
+            format!("--shape={}", self.shape),
             // The seed also decides whether the mirror copies from Consul or from etcd.
             format!("--seed={}", self.seed.wrapping_add(fault as u64)),
         ];
@@ -92,11 +92,6 @@ impl MatrixPlan {
             name: format!("{fault}-{}", names[0]),
             arguments: arguments.into_iter().chain(self.options.iter().cloned()).collect(),
         }
-    }
-
-    fn shape_under(&self, fault: FaultKind) -> Shape {
-        // Release 0.4.0 founds the cluster.
-        if fault == FaultKind::Upgrade && self.shape == Shape::Production { Shape::Plain } else { self.shape }
     }
 }
 
@@ -106,7 +101,7 @@ pub(super) mod tests {
 
     pub(in crate::matrix) fn plan() -> MatrixPlan {
         MatrixPlan {
-            workloads: vec![Workload::Set, Workload::Lock, Workload::Secrets],
+            workloads: vec![Workload::Set, Workload::Lock, Workload::Mirror],
             faults: vec![FaultKind::Pause, FaultKind::Upgrade],
             shape: Shape::Production,
             together: true,
@@ -118,16 +113,15 @@ pub(super) mod tests {
     #[test]
     fn each_cell_that_makes_sense_is_in_one_run() {
         let names = |plan: MatrixPlan| plan.runs().into_iter().map(|run| run.name).collect::<Vec<_>>();
-        assert_eq!(names(plan()), ["pause-set", "pause-secrets", "upgrade-set"]);
+        assert_eq!(names(plan()), ["pause-set", "pause-mirror", "upgrade-set"]);
         assert_eq!(
             names(MatrixPlan { together: false, ..plan() }),
-            ["pause-set", "pause-lock", "pause-secrets", "upgrade-set", "upgrade-lock"]
+            ["pause-set", "pause-lock", "pause-mirror", "upgrade-set", "upgrade-lock"]
         );
         let runs = plan().runs();
         assert_eq!(
             runs[0].arguments.join(" "),
             "--workload=set,lock --fault=pause --shape=production --seed=11 --time=1m"
         );
-        assert_eq!(runs[2].arguments[2], "--shape=plain");
     }
 }

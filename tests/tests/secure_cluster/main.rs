@@ -16,3 +16,4 @@ mod renewal;
 mod setup;
 mod site;
 mod tutorials;
+mod upgrade;

@@ -6,14 +6,19 @@ use crate::site::{HOST, LAPTOP, SERVERS, Site, invitation_in};
 pub(crate) const PATIENT: &str = "--peer-round-trip=300ms";
 
 impl Site {
-    /// Creates the machines, with three servers and an operator. `options` are those of all servers.
+    /// Creates the machines, with three servers and an operator.
     pub(crate) fn with_servers(mode: &str, options: &str) -> Self {
         let mut site = Self::new();
-        site.found("n1", &format!("--governance {mode} {options}"));
-        site.add_servers(options);
-        let invitation = site.invite("n1", "operator", "");
-        site.must(LAPTOP, &format!("spine context add prod {invitation}"));
+        site.set_up(mode, options);
         site
+    }
+
+    /// Starts three servers with these options, and gives the laptop an operator's context.
+    pub(crate) fn set_up(&mut self, mode: &str, options: &str) {
+        self.found("n1", &format!("--governance {mode} {options}"));
+        self.add_servers(options);
+        let invitation = self.invite("n1", "operator", "");
+        self.must(LAPTOP, &format!("spine context add prod {invitation}"));
     }
 
     /// Founds a cluster of one server.

@@ -1,19 +1,17 @@
-//! Upgrade of a governed server of release 0.4.0: its credentials, secrets, config entries, leases and
-//! sessions keep working.
+//! Upgrade of a governed server: its credentials, secrets, config entries, leases and sessions keep working.
 
-use std::{
-    fs::OpenOptions,
-    io::Write,
-    os::unix::fs::OpenOptionsExt,
-    path::{Path, PathBuf},
-};
+use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt, path::Path};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use reqwest::{Method, blocking::Client as HttpClient};
 use serde_json::{Value, json};
 use spine_client::Client;
 use spine_core::RULES_KNOWN;
-use spine_tests::{cluster::Cluster, release, spine_process};
+use spine_tests::{
+    cluster::Cluster,
+    release::{self, Release},
+    spine_process,
+};
 use tokio::runtime::Runtime;
 
 use super::{PATIENT_STOP, restart, run, spine};
@@ -41,24 +39,46 @@ struct Team {
 }
 
 #[test]
-fn governed_data_of_0_4_0_survive_the_upgrade_the_way_back_and_the_new_rules() {
-    let old = old_binary();
+fn governed_data_survive_the_upgrade_the_way_back_and_the_new_rules() {
+    must_upgrade(&release::previous());
+}
+
+#[test]
+fn a_snapshot_of_a_governed_server_is_restored() {
+    must_restore(&release::previous());
+}
+
+/// CI leaves it out, because each release takes minutes to build. Governance began with release 0.4.0.
+#[test]
+fn governed_data_of_older_releases_are_upgraded_and_restored() {
+    let releases = release::all();
+    let older = releases.split_last().unwrap().1.iter();
+    for release in older.skip_while(|release| release.version != "0.4.0") {
+        must_upgrade(release);
+        must_restore(release);
+    }
+}
+
+fn must_upgrade(release: &Release) {
+    let old = release.binary();
     let (new, place) = (spine_process::binary(), tempfile::tempdir().unwrap());
-    let mut server = Governed::start(place.path(), &old);
+    let mut server = Governed::start(place.path(), release);
+    let rules = server.cluster.metric(0, "spine_rules");
+    assert!(rules.unwrap() < RULES_KNOWN.into());
     let mut teams = vec![server.add_team("checkpointed")];
     server.write_checkpoint();
     teams.push(server.add_team("logged"));
 
     for (binary, team) in [(new, "upgraded"), (&*old, "returned"), (new, "again")] {
         server.crash_and_run(binary);
-        assert_eq!(server.cluster.metric(0, "spine_rules"), Some(7.0));
+        assert_eq!(server.cluster.metric(0, "spine_rules"), rules);
         teams.push(server.add_team(team));
         for team in &teams {
             server.must_serve(team);
         }
         server.write_checkpoint();
     }
-    assert_eq!(server.warnings(), ["rules", "login"]);
+    assert_eq!(server.warnings(), [&["rules"], lasting_warnings(release)].concat());
 
     let output = spine(server.cluster.grpc(0), &["upgrade", "finalize", "--token", ROOT]);
     assert!(output.status.success(), "{output:?}");
@@ -68,18 +88,17 @@ fn governed_data_of_0_4_0_survive_the_upgrade_the_way_back_and_the_new_rules() {
     // The log now has entries of both feature levels.
     server.crash_and_run(new);
     assert_eq!(server.cluster.metric(0, "spine_rules"), Some(RULES_KNOWN.into()));
-    assert_eq!(server.warnings(), ["login"]);
+    assert_eq!(server.warnings(), lasting_warnings(release));
     for team in &teams {
         server.must_serve(team);
         server.must_end_leases(team);
     }
 }
 
-#[test]
-fn a_snapshot_of_a_governed_server_of_0_4_0_is_restored() {
-    let old = old_binary();
+fn must_restore(release: &Release) {
+    let old = release.binary();
     let (new, place) = (spine_process::binary(), tempfile::tempdir().unwrap());
-    let mut server = Governed::start(place.path(), &old);
+    let mut server = Governed::start(place.path(), release);
     let team = server.add_team("saved");
     let (file, data) = (place.path().join("saved"), server.cluster.data(0));
     let (file, address) = (file.to_str().unwrap(), server.cluster.grpc(0).to_string());
@@ -89,18 +108,24 @@ fn a_snapshot_of_a_governed_server_of_0_4_0_is_restored() {
     std::fs::remove_dir_all(&data).unwrap();
     run(new, &["snapshot", "restore", file, "--data-dir", data.to_str().unwrap()]);
     server.crash_and_run(new);
-    assert_eq!(server.warnings(), ["login"]);
+    assert_eq!(server.warnings(), lasting_warnings(release));
     server.must_serve(&team);
     server.must_end_leases(&team);
 }
 
-fn old_binary() -> PathBuf {
-    let mut releases = release::all().into_iter();
-    releases.find(|release| release.version == "0.4.0").unwrap().binary()
+/// Only release 0.4.0 stores an auth method without audiences.
+fn needs_audiences(release: &Release) -> bool {
+    release.version != "0.4.0"
+}
+
+/// Warnings of `spine doctor` about the data of a release that a final upgrade doesn't end.
+fn lasting_warnings(release: &Release) -> &'static [&'static str] {
+    if needs_audiences(release) { &[] } else { &["login"] }
 }
 
 impl Governed {
-    fn start(place: &Path, binary: &Path) -> Self {
+    fn start(place: &Path, release: &Release) -> Self {
+        let binary = &release.binary();
         let private = |name: &str, content: &[u8]| {
             let (path, mut options) = (place.join(name), OpenOptions::new());
             let file = options.write(true).create_new(true).mode(0o600).open(&path);
@@ -117,9 +142,12 @@ impl Governed {
         // No connection to an earlier run of the server may be used.
         let http = spine_tests::http::builder().pool_max_idle_per_host(0);
         let server = Self { cluster, http: http.build().unwrap(), runtime: Runtime::new().unwrap() };
-        // Later releases refuse a new auth method without audiences. No test logs in with it.
-        let method =
+        // No test logs in with it.
+        let mut method =
             json!({ "Name": "ci", "Type": "jwt", "Config": { "OIDCDiscoveryURL": "https://127.0.0.1" } });
+        if needs_audiences(release) {
+            method["Config"]["BoundAudiences"] = json!(["spine"]);
+        }
         server.must(Method::PUT, "acl/auth-method", ROOT, &method);
         server
     }

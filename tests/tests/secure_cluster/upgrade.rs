@@ -1,0 +1,72 @@
+//! Upgrade of a cluster that the previous release has set up. All that it wrote still works: the servers'
+//! identities, the agent's store, the operator's context, invitations, backups and the recovery file.
+
+use spine_core::RULES_KNOWN;
+use spine_tests::{namespace, release};
+
+use crate::{
+    setup::PATIENT,
+    site::{HOST, LAPTOP, SERVERS, Site},
+};
+
+#[test]
+fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
+    // A first call builds it, for which cargo needs the network.
+    let old = release::previous().binary();
+    namespace::sealed("upgrade::a_cluster_of_the_previous_release_is_upgraded_and_restored", || {
+        let mut site = Site::new();
+        for machine in SERVERS.into_iter().chain([HOST, LAPTOP]) {
+            site.must(machine, &format!("hash -p '{}' spine", old.display()));
+        }
+        site.set_up("all", "");
+        assert!(site.must(LAPTOP, "spine --version").contains(&release::previous().version));
+        let grant = site.grant("--write service:checkout --write key:app/ --read node:");
+        site.must(LAPTOP, "spine kv put app/color blue");
+        site.must("n1", "spine snapshot save old.snapshot");
+        let (host, operator) = (site.invite(LAPTOP, "host", ""), site.invite(LAPTOP, "operator", ""));
+        site.start_agent(&format!("--join {host}"));
+        let register = format!("localhost:8500/v1/agent/service/register?token={grant}");
+        site.must(HOST, &format!(r#"curl -f -X PUT {register} -d '{{"Name": "checkout"}}'"#));
+        let must_serve = |site: &mut Site| {
+            site.until_printed(LAPTOP, "spine service list checkout", "passing");
+            site.until_printed(LAPTOP, "spine kv get app/color", "blue");
+            site.until_printed(HOST, &format!("spine kv get app/color --token {grant}"), "blue");
+            assert_eq!(site.run(HOST, "curl -f localhost:8500/v1/kv/app/color").1, 22, "reads need a right");
+        };
+
+        for server in SERVERS {
+            site.stop(server);
+            upgrade(&mut site, server);
+            site.start(server, &format!("spine serve {PATIENT}"));
+            site.until_logged(server, "· ready");
+            must_serve(&mut site);
+        }
+        site.stop(HOST);
+        upgrade(&mut site, HOST);
+        site.start_agent("");
+        upgrade(&mut site, LAPTOP);
+        must_serve(&mut site);
+        site.until_printed(LAPTOP, "spine upgrade finalize", &format!("rules {RULES_KNOWN} are in force"));
+        must_serve(&mut site);
+        site.must(HOST, &format!("spine context add second {operator} --name bob"));
+        site.must(HOST, "spine members --context second && rm -r ~/.config/spine");
+
+        // The backup is older than the host, so only the agent's store has its service.
+        for server in SERVERS {
+            site.stop(server);
+            site.must(server, "rm -r /var/lib/spine");
+        }
+        site.must("n1", "spine snapshot restore old.snapshot --data-dir /var/lib/spine");
+        site.must("n1", "mv spine-recovery.txt kept");
+        site.found("n1", "--founding-secret-file kept");
+        site.add_servers("");
+        must_serve(&mut site);
+        site.assert_no_plain_text();
+    });
+}
+
+/// Lets the command `spine` of a machine be this release.
+fn upgrade(site: &mut Site, machine: &str) {
+    let version = site.must(machine, "hash -r; spine --version");
+    assert!(version.contains(env!("CARGO_PKG_VERSION")), "{version}");
+}
