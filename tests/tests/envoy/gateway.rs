@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Key for HS256 that signed the tokens below.
-const KEYS: &str =
+pub(crate) const KEYS: &str =
     r#"{"keys":[{"kty":"oct","alg":"HS256","k":"YSBrZXkgdGhhdCBvbmx5IHRoZXNlIHRlc3RzIHVzZS4"}]}"#;
 /// Token of the issuer `id` for the audience `shop`.
 const VALID: &str =
@@ -108,6 +108,8 @@ impl Outside<'_> {
         assert_eq!(self.target("any", "/shop/cart?id=1"), "shop/cart?id=1");
         assert_eq!(self.target("any", "/shop/news/1"), "blog/shop/news/1");
         assert_eq!(self.target("any", "/shopping"), "404");
+        assert_eq!(self.target("any", "/direct/..%252Fa"), "400");
+        assert_eq!(self.target("blog.example", "/..%252Fa"), "blog/..%252Fa", "nothing depends on the path");
         assert!(!self.get("any", "/shop", "").unwrap().to_string().contains("forged"));
 
         let route_to_blog = |condition: Value| {

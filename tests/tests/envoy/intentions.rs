@@ -34,7 +34,7 @@ fn permissions_decide_about_each_request() {
     mesh.register("api", "api", api.address.port());
     let _api = mesh.sidecar("api", &format!("--admin-bind {admin}"));
     let (web, _web) = mesh.caller("web", "api");
-    let _gateway = mesh.envoy("gateway", &format!("gateway --listen {front} --route /=api"));
+    let _gateway = mesh.envoy("gateway", &format!("gateway --listen {front} --route /=api,rate=1000"));
     for address in [web, front] {
         Caller::new(address).await_answer("api");
     }
@@ -48,7 +48,9 @@ fn permissions_decide_about_each_request() {
         "//a/./b/../c/?d=/../%2F",
         "/%61%2e/%2E%2e/%c3%A9",
         r"/a\b/.",
-        "/a/..;x/{b}",
+        "/a;x/../{b}",
+        "/a/%2e%2e;x/b",
+        "/a/%252e%252e/b",
         "/a%2fb",
         "/a%5Cb",
         "/%00",
@@ -83,7 +85,10 @@ fn permissions_decide_about_each_request() {
         ("GET /docs//%73ecret/a", "403"),
         ("GET /docs/caf%c3%a9%3Aa", "403"),
         ("GET /docs/../other", "403"),
-        ("GET /docs/%2e%2e;/other", "403"),
+        ("GET /docs/%2e%2e;/other", "400"),
+        ("GET /docs;x/secret", "403"),
+        ("GET /docs/;/secret x-spine-path-without-parameters:/docs", "403"),
+        ("GET /docs/a;jsessionid=1", "/docs/a;jsessionid=1"),
         ("GET /docs/%%32%66", "400"),
         (&format!("GET {by_id}"), &by_id),
         (&format!("GET /a{by_id}"), "403"),

@@ -11,6 +11,7 @@ mod grpc;
 mod intentions;
 mod load;
 mod mesh;
+mod paths;
 mod refusal;
 mod sidecars;
 mod silence;

@@ -1,7 +1,7 @@
 //! Clients that send exactly what they are given, and keep one connection.
 
 use std::{
-    io::{Read, Write},
+    io::{BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpStream},
 };
 
@@ -21,12 +21,23 @@ fn send(to: SocketAddr, request: &str) -> Option<TcpStream> {
     Some(connection)
 }
 
-/// Sends `METHOD PATH [NAME:VALUE]…` to an echo. Returns the path that arrived, or else the status.
-pub(crate) fn arrival(to: SocketAddr, request: &str) -> String {
-    let words: Vec<_> = request.split(' ').chain(["host:api", "connection:close", ""]).collect();
+/// Sends `METHOD PATH [NAME:VALUE]…`, and returns the whole response.
+pub(crate) fn exchange(to: SocketAddr, host: &str, request: &str) -> String {
+    let host = format!("host:{host}");
+    let words: Vec<_> = request.split(' ').chain([&host, "connection:close", ""]).collect();
     let request = format!("{} {} HTTP/1.1\r\n{}\r\n", words[0], words[1], words[2..].join("\r\n"));
-    let mut response = String::new();
-    send(to, &request).unwrap().read_to_string(&mut response).unwrap();
+    let (mut connection, mut response) = (BufReader::new(send(to, &request).unwrap()), String::new());
+    while !response.ends_with("\r\n\r\n") && connection.read_line(&mut response).unwrap() > 0 {}
+    // After an answer of its own, Envoy waits a second before it closes the connection.
+    let length =
+        response.to_lowercase().lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    connection.take(length.unwrap_or(u64::MAX)).read_to_string(&mut response).unwrap();
+    response
+}
+
+/// Sends such a request to an echo. Returns the path that arrived, or else the status.
+pub(crate) fn arrival(to: SocketAddr, request: &str) -> String {
+    let response = exchange(to, "api", request);
     let path = response.split_once(r#""path":""#).and_then(|(_, rest)| rest.split('"').next());
     path.or_else(|| response.split(' ').nth(1)).unwrap().into()
 }

@@ -10,6 +10,7 @@ pub(crate) mod intentions;
 pub(crate) mod listener;
 mod permissions;
 pub(crate) mod proxyless;
+mod readings;
 mod route;
 pub(crate) mod sidecar;
 pub(crate) mod tls;

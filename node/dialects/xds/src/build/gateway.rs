@@ -3,6 +3,7 @@
 //! Invariant: what can't be built as it is configured is closed. Such a route answers 503, and such a
 //! listener is left out.
 
+mod ambiguous;
 mod guards;
 mod mount;
 
@@ -16,7 +17,11 @@ use std::{
 
 use spine_registry::gateway::{Gateway, GatewayListener, GatewayRoute, JwtProvider};
 
-use self::{guards::Guards, mount::Mount};
+use self::{
+    ambiguous::{Mounted, Precision},
+    guards::Guards,
+    mount::Mount,
+};
 use super::{
     common::{duration, file},
     listener::{self, Caller},
@@ -28,7 +33,7 @@ use crate::{
         DirectResponseAction, Filter, FilterChain, HttpConnectionManager, PathWithEscapedSlashesAction,
         Route, RouteConfiguration,
     },
-    resource::{Name, Snapshot},
+    resource::{Name, Resource, Snapshot},
 };
 
 /// Prefix of a gateway's metrics.
@@ -90,8 +95,8 @@ impl GatewayConfig<'_> {
         snapshot: &mut Snapshot,
     ) -> (Vec<Filter>, BTreeSet<Name>) {
         let mut routes = Vec::from_iter(routes);
-        routes.sort_by_key(|route| Reverse(route.path().len()));
-        let (mut guards, mut hosts) = (Guards::default(), BTreeMap::<_, Vec<Route>>::new());
+        routes.sort_by_key(|route| Reverse((route.path().matches('/').count(), route.path().len())));
+        let (mut guards, mut hosts) = (Guards::default(), BTreeMap::<_, Vec<Mounted>>::new());
         for route in routes {
             let built = self.routes(route, &mut guards, snapshot).unwrap_or_else(|problem| {
                 snapshot.warn(format!(
@@ -102,17 +107,13 @@ impl GatewayConfig<'_> {
                 unavailable(route.path())
             });
             for host in route.hosts() {
-                hosts.entry(host).or_default().extend_from_slice(&built);
+                hosts.entry(host).or_default().push(Mounted::new(route.path(), built.clone()));
             }
         }
         // A replaced listener keeps its filters while it drains. It must not get routes that rely on other
         // filters.
         let name = format!("{name}-{}", guards.version());
-        let hosts = hosts.into_iter().map(|(host, routes)| route::virtual_host(&host, routes));
-        snapshot.add(route::resource(&RouteConfiguration {
-            internal_only_headers: guards::IDENTITY_HEADERS.map(String::from).into(),
-            ..route::outbound(&name, hosts.collect())
-        }));
+        snapshot.add(route_resource(&name, &hosts));
         let (filters, clusters) = guards.finish();
         let manager = HttpConnectionManager {
             use_remote_address: Some(true),
@@ -151,6 +152,21 @@ impl GatewayConfig<'_> {
         let upstream = self.upstreams.get(&(service, port));
         upstream.map(Arc::as_ref).ok_or_else(|| format!("{service} can't be called"))
     }
+}
+
+/// Routes of a listener. An Envoy that rejects their regular expressions gets smaller ones, which refuse
+/// more.
+fn route_resource(name: &str, hosts: &BTreeMap<String, Vec<Mounted>>) -> Resource {
+    let [exact, coarse] = [Precision::Exact, Precision::Coarse].map(|precision| {
+        let hosts = hosts
+            .iter()
+            .map(|(host, mounted)| route::virtual_host(host, ambiguous::with_refusals(mounted, precision)));
+        route::resource(&RouteConfiguration {
+            internal_only_headers: guards::IDENTITY_HEADERS.map(String::from).into(),
+            ..route::outbound(name, hosts.collect())
+        })
+    });
+    Resource { fallback: (coarse.version != exact.version).then(|| coarse.into()), ..exact }
 }
 
 /// Routes that keep the requests for a path from the routes of shorter paths.

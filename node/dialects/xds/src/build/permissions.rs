@@ -13,7 +13,10 @@
 use percent_encoding::percent_decode_str;
 use spine_registry::mesh::permissions::{self, HeaderCondition, RequestCondition};
 
-use super::common::{exact, unless_empty};
+use super::{
+    common::{exact, unless_empty},
+    readings::Reading,
+};
 use crate::envoy::{HeaderMatcher, PathMatcher, Permission, PermissionSet, RegexMatcher, StringMatcher};
 
 struct Rule {
@@ -21,13 +24,23 @@ struct Rule {
     allows: bool,
 }
 
-/// Condition for the requests that are allowed. `None` if none is.
+/// Condition for the requests that are allowed in each [`Reading`] of their path. `None` if none is.
 pub(super) fn allowed_requests(permissions: &[permissions::Permission], default: bool) -> Option<Permission> {
-    let rules = permissions.iter().map(|permission| {
-        let allows = permission.action == "allow";
-        Rule { condition: request(&permission.http, !allows), allows }
+    let allowed_in = |reading| {
+        let rules = permissions.iter().map(|permission| {
+            let allows = permission.action == "allow";
+            Rule { condition: request(&permission.http, !allows, reading), allows }
+        });
+        allowed(&rules.chain([Rule { condition: any(), allows: default }]).collect::<Vec<_>>())
+    };
+    let as_sent = allowed_in(None)?;
+    let others = Reading::ALL.into_iter().filter_map(|reading| {
+        let allowed = allowed_in(Some(reading)).filter(|allowed| *allowed != as_sent)?;
+        let present =
+            HeaderMatcher { name: reading.header().into(), present_match: Some(true), ..Default::default() };
+        any_of([not(with(present)), allowed].into_iter())
     });
-    allowed(&rules.chain([Rule { condition: any(), allows: default }]).collect::<Vec<_>>())
+    Some(all_of([as_sent.clone()].into_iter().chain(others)))
 }
 
 fn allowed(rules: &[Rule]) -> Option<Permission> {
@@ -46,23 +59,44 @@ fn allowed(rules: &[Rule]) -> Option<Permission> {
 }
 
 /// A denial also matches the other spellings of its path and its methods, which services take for the same.
-fn request(http: &RequestCondition, denies: bool) -> Permission {
+fn request(http: &RequestCondition, denies: bool, reading: Option<Reading>) -> Permission {
+    let path = path(http, denies, reading.filter(|reading| sees(http, denies, *reading)));
+    let methods = http.methods.iter().map(|method| HeaderMatcher {
+        name: ":method".into(),
+        string_match: Some(StringMatcher { ignore_case: denies, ..exact(method.to_ascii_uppercase()) }),
+        ..Default::default()
+    });
+    all_of(path.into_iter().chain(any_of(methods.map(with))).chain(http.header.iter().map(header).map(with)))
+}
+
+/// True if a condition is compared with this reading, and not with the path as it was sent.
+fn sees(http: &RequestCondition, denies: bool, reading: Reading) -> bool {
+    if denies {
+        // A literal denial matches each escape by itself.
+        return reading != Reading::Decoded || !http.path_regex.is_empty();
+    }
+    // The author of `/cars;color=red` knows that the service reads parameters.
+    reading.binds_allowances() && !http.path_exact.contains(';') && !http.path_prefix.contains(';')
+}
+
+/// Condition for the path as it was sent, or for a reading of it. `None` if any path will do.
+fn path(http: &RequestCondition, denies: bool, reading: Option<Reading>) -> Option<Permission> {
     let literal = StringMatcher {
         exact: unless_empty(&http.path_exact),
         prefix: unless_empty(&http.path_prefix),
         safe_regex: regex(&http.path_regex),
         ..Default::default()
     };
-    let path = all_spellings(http).filter(|_| denies).unwrap_or(literal);
-    let path = (path != StringMatcher::default())
-        .then(|| Permission { url_path: Some(PathMatcher { path: Some(path) }), ..Default::default() });
-    let methods = http.methods.iter().map(|method| HeaderMatcher {
-        name: ":method".into(),
-        string_match: Some(StringMatcher { ignore_case: denies, ..exact(method.to_ascii_uppercase()) }),
-        ..Default::default()
-    });
-    let with = |header| Permission { header: Some(header), ..Default::default() };
-    all_of(path.into_iter().chain(any_of(methods.map(with))).chain(http.header.iter().map(header).map(with)))
+    // Readings are decoded.
+    let matcher = all_spellings(http).filter(|_| denies || reading.is_some()).unwrap_or(literal);
+    (matcher != StringMatcher::default()).then(|| match reading {
+        Some(reading) => with(HeaderMatcher {
+            name: reading.header().into(),
+            string_match: Some(matcher),
+            ..Default::default()
+        }),
+        None => Permission { url_path: Some(PathMatcher { path: Some(matcher) }), ..Default::default() },
+    })
 }
 
 /// Matcher for a path or a prefix however it is escaped. Normalizing keeps `:`, `%3A` and `%3a` apart. `None`
@@ -109,6 +143,10 @@ fn regex(text: &str) -> Option<RegexMatcher> {
 /// Condition that everything meets.
 pub(super) fn any() -> Permission {
     Permission { any: Some(true), ..Default::default() }
+}
+
+fn with(header: HeaderMatcher) -> Permission {
+    Permission { header: Some(header), ..Default::default() }
 }
 
 fn not(condition: Permission) -> Permission {

@@ -21,6 +21,7 @@ use super::{
     common::{added_header, address, header_matching, inline, ip_of, is_http, millis, with_part},
     intentions::Intentions,
     listener::{self, Caller},
+    readings::Reading,
     route,
     tls::{self, TrustDomain},
     upstream::Upstream,
@@ -184,7 +185,9 @@ impl Inbound<'_> {
         };
         let route = Route { r#match: Some(route::any_request()), route: Some(action), ..Default::default() };
         let guarded = |rules, script: Option<LuaPerRoute>| {
-            let mut host = route::virtual_host("*", vec![route.clone()]);
+            let readings = script.iter().flat_map(|_| Reading::ALL).map(|reading| reading.header().into());
+            let route = Route { request_headers_to_remove: readings.collect(), ..route.clone() };
+            let mut host = route::virtual_host("*", vec![route]);
             let guard = RbacPerRoute { rbac: Some(HttpRbac { rules: Some(rules) }) };
             host.typed_per_filter_config.insert(INTENTIONS.into(), guard.pack());
             host.typed_per_filter_config.extend(script.map(|script| (NORMALIZATION.into(), script.pack())));

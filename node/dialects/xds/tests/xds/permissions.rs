@@ -159,8 +159,10 @@ impl Request {
             "header" => {
                 let headers =
                     BTreeMap::from([(":method", Some(self.method)), ("x-role", self.role.as_deref())]);
-                let (value, inverts) =
-                    (headers[inner["name"].as_str().unwrap()], inner["invert_match"] == true);
+                // These paths have one reading. The tests with Envoy have the others.
+                let name = inner["name"].as_str().unwrap();
+                let value = if name.starts_with("x-spine-path-") { None } else { headers[name] };
+                let inverts = inner["invert_match"] == true;
                 if inner["present_match"] == true {
                     return value.is_some() != inverts;
                 }
