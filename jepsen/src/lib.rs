@@ -19,6 +19,7 @@ pub mod endpoint;
 pub mod fault;
 pub mod governance;
 pub mod history;
+pub mod holders;
 pub mod hosts;
 pub mod load;
 pub mod matrix;

@@ -10,13 +10,18 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use spine_jepsen::{
     access::Access,
+    checker::holders::HoldersReport,
     db::{self, Shape},
     doctor,
     endpoint::{Endpoint, Endpoints},
     history::{Dialect, Workload},
+    holders::{
+        self, HoldersPlan,
+        record::{HolderFault, Program, Target, Trial},
+    },
     hosts::{self, HostFault, HostsPlan},
     matrix::{self, Grid, MatrixPlan},
     report,
@@ -40,6 +45,21 @@ enum Command {
     Run(Run),
     /// Run services on ten hosts with agents under faults, and check which instances are listed
     Hosts(Hosts),
+    /// Let real programs contend for locks under faults, on Spine, Consul and etcd, and compare them
+    Holders(Holders),
+    /// One trial of `holders`, which starts this command
+    #[command(hide = true)]
+    HoldersTrial {
+        #[command(flatten)]
+        trial: Trial,
+        #[arg(long)]
+        program: Vec<Program>,
+        #[arg(long)]
+        directory: PathBuf,
+    },
+    /// Hold a lock of the Rust client, as a program of `holders`
+    #[command(hide = true)]
+    Hold { actions: PathBuf, lock: String, addresses: String },
     /// Run a cluster under a steady load with ever new names, and check that it leaks nothing
     Soak(Soak),
     /// Check the history of an earlier run again, without a cluster
@@ -97,6 +117,29 @@ struct Hosts {
     #[arg(long, value_delimiter = ',')]
     fault: Vec<HostFault>,
     /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
+    #[arg(long)]
+    directory: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+struct Holders {
+    /// Registries
+    #[arg(long, value_delimiter = ',', default_value = "spine,consul,etcd")]
+    target: Vec<Target>,
+    /// Faults, each on a new cluster. Default: all
+    #[arg(long, value_delimiter = ',')]
+    fault: Vec<HolderFault>,
+    /// Programs, which all run at the same time. Default: all
+    #[arg(long, value_delimiter = ',')]
+    program: Vec<Program>,
+    /// Number of trials for each registry and fault. Those of a peer give the spread that Spine may have
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    runs: u8,
+    /// Number of trials at a time
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
+    /// Directory of the trials. Those that it already contains are checked too, and not repeated. Default: a
+    /// new one in jepsen-results
     #[arg(long)]
     directory: Option<PathBuf>,
 }
@@ -164,6 +207,17 @@ fn main() -> ExitCode {
     match command {
         Command::Run(run) => conclude(run.run()),
         Command::Hosts(hosts) => conclude(hosts.run()),
+        Command::Holders(holders) => conclude_holders(holders.run()),
+        Command::HoldersTrial { trial, program, directory } => {
+            let done = namespace::enter().and_then(|()| holders::trial::run(trial, &program, &directory));
+            finish(done.map(|()| (String::new(), true)).map_err(Into::into))
+        }
+        Command::Hold { actions, lock, addresses } => {
+            finish(holders::actions::hold(&actions, &lock, &addresses).map(|()| (String::new(), true)))
+        }
+        Command::Replay { directory } if directory.join(holders::REPORT).exists() => {
+            conclude_holders(holders::replay(&directory).map_err(Into::into))
+        }
         Command::Soak(soak) => conclude_soak(soak.run()),
         Command::Replay { directory } if directory.join(soak::SAMPLES).exists() => {
             conclude_soak(soak::replay(&directory).map_err(Into::into))
@@ -181,6 +235,10 @@ fn conclude(rows: Result<Vec<report::ReportRow>, Box<dyn Error>>) -> ExitCode {
 }
 
 fn conclude_soak(report: Result<soak::SoakReport, Box<dyn Error>>) -> ExitCode {
+    finish(report.map(|report| (report.to_string(), report.is_ok())))
+}
+
+fn conclude_holders(report: Result<HoldersReport, Box<dyn Error>>) -> ExitCode {
     finish(report.map(|report| (report.to_string(), report.is_ok())))
 }
 
@@ -288,6 +346,36 @@ impl Hosts {
         println!("writing to {}", directory.display());
         Ok(hosts::run(&HostsPlan { faults, seed: self.seed, directory, binary: db::binary()? })?)
     }
+}
+
+impl Holders {
+    fn run(self) -> Result<HoldersReport, Box<dyn Error>> {
+        let plan = HoldersPlan {
+            targets: each_once(&self.target),
+            faults: each_once(&self.fault),
+            programs: each_once(&self.program),
+            runs: self.runs,
+            jobs: self.jobs,
+            directory: self
+                .directory
+                .unwrap_or_else(|| format!("jepsen-results/{}-holders", unix_seconds()).into()),
+        };
+        if plan.trials().is_empty() {
+            return Err(
+                "none of these programs runs on these targets under these faults: choose others".into()
+            );
+        }
+        println!("writing {} trials to {}", plan.trials().len(), plan.directory.display());
+        Ok(holders::run(&plan, |trial, result| match result {
+            Ok(()) => println!("{trial} is done"),
+            Err(error) => eprintln!("{trial}: {error}"),
+        })?)
+    }
+}
+
+/// Returns the chosen values without repetitions, or all values if none is chosen.
+fn each_once<T: ValueEnum + PartialEq>(chosen: &[T]) -> Vec<T> {
+    T::value_variants().iter().filter(|value| chosen.is_empty() || chosen.contains(value)).cloned().collect()
 }
 
 impl Matrix {

@@ -28,6 +28,7 @@
 //! * [`secrets`]: secrets stay readable through rotations of the sealing key, and are in no file.
 //! * [`tenants`]: others can neither read nor change the things of a tenant.
 //! * [`hosts`]: on hosts with agents living instances are listed, dead ones are not, and maintenance holds.
+//! * [`holders`]: real programs have one holder of a lock at a time, and none is demoted without need.
 //! * [`cluster`]: terms and indexes never fall, and the cluster recovers from all faults.
 
 pub mod append;
@@ -39,6 +40,7 @@ pub mod compaction;
 pub mod counters;
 pub mod coverage;
 pub mod graph;
+pub mod holders;
 pub mod hosts;
 pub mod lease;
 pub mod ledger;

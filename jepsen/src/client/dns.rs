@@ -16,7 +16,7 @@ use crate::net::Host;
 const ANSWER_BYTES_MAX: u16 = 4096;
 
 /// Asks for the A records of a service over UDP, and returns their addresses. An unknown service has none.
-/// The caller sets the time limit.
+/// `TAG.SERVICE` asks for the instances with a tag. The caller sets the time limit.
 pub(crate) async fn resolve(server: SocketAddr, service: &str) -> Result<Vec<Ipv4Addr>, String> {
     let answer = ask(server, service).await.map_err(|error| error.to_string())?;
     let (code, is_truncated) = (answer.metadata.response_code, answer.metadata.truncation);
@@ -31,7 +31,7 @@ pub(crate) async fn resolve(server: SocketAddr, service: &str) -> Result<Vec<Ipv
 }
 
 async fn ask(server: SocketAddr, service: &str) -> Result<Message, Box<dyn Error + Send + Sync>> {
-    let name = Name::from_labels([service, "service", "consul"].map(str::as_bytes))?;
+    let name = Name::from_labels(service.split('.').chain(["service", "consul"]).map(str::as_bytes))?;
     let mut question = Message::new(1, MessageType::Query, OpCode::Query);
     question.add_query(Query::query(name, RecordType::A));
     // Without EDNS an answer has only three instances.

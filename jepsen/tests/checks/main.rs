@@ -2,4 +2,5 @@
 //! after every change.
 
 mod history;
+mod holders;
 mod linearizable;
