@@ -131,6 +131,14 @@ impl View {
         self.access.name_of(&self.state, (&self.cx).into())
     }
 
+    /// Time at which the sender's credential expires. `None` if it doesn't, or if nothing needs one.
+    #[doc(hidden)]
+    pub fn credential_expiry(&self) -> Option<WallTime> {
+        let settings = &self.state.governance().settings().content;
+        let is_enforced = settings.mode != Mode::Open && !settings.dry_run;
+        is_enforced.then(|| self.access.author(&self.state, (&self.cx).into()).expires)?
+    }
+
     /// Topic of the changes that may alter the sender's rights. `None` if they don't restrict the answer to a
     /// query.
     pub(crate) fn rights_topic<Q: Query>(&self, query: &Q) -> Option<Topic> {

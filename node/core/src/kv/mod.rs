@@ -68,6 +68,12 @@ pub struct KvRow {
 }
 
 impl KvRow {
+    /// True if the key is locked, or ends with a lease, as the keys of native locks and of etcd's do.
+    #[doc(hidden)]
+    pub fn is_held(&self) -> bool {
+        self.lock.is_some() || self.lease.is_some()
+    }
+
     fn without_value(&self) -> Self {
         Self { value: Bytes::new(), ..*self }
     }

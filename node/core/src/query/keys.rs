@@ -208,6 +208,13 @@ pub struct FolderListing {
     keys: Kv,
 }
 
+impl FolderListing {
+    /// True if a listed key is locked, or ends with a lease.
+    pub fn has_held_key(&self) -> bool {
+        self.names.iter().filter_map(|name| self.keys.record(name)).any(|record| record.head().is_held())
+    }
+}
+
 impl Query for KeysAndFolders {
     type Value = FolderListing;
 

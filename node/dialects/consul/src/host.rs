@@ -1,11 +1,13 @@
-//! Bodies of the routes below `/v1/spine/host`, which servers send and host agents read. Agents of every
-//! later release read them, so fields are only added.
+//! Headers and bodies that servers send and host agents read, most of them below `/v1/spine/host`. Agents of
+//! every later release read them, so fields are only added.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use http::HeaderName;
 use serde::{Deserialize, Serialize};
-use spine_core::{Check, CheckId, Index, Instance, InstanceId, access::Mode, codec::content_hash};
+use spine_core::{
+    Check, CheckId, Index, Instance, InstanceId, ServiceName, WallTime, access::Mode, codec::content_hash,
+};
 
 /// Name in TLS's negotiation of protocols for HTTP/2 between an agent and a server. It isn't `h2`, so other
 /// clients and proxies that end TLS stay with HTTP/1.1.
@@ -15,6 +17,36 @@ pub const MULTIPLEXED: &str = "spine-agent-h2";
 pub const FOLLOW: HeaderName = HeaderName::from_static("x-spine-follow");
 /// Longest time between two lines of that stream.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(1_500);
+/// Response header of a read of keys: `true` if one of them is locked or ends with a lease, else `false`.
+pub const LOCKED: HeaderName = HeaderName::from_static("x-spine-locked");
+/// Header in JSON. In a request it lists the [`Right`]s about which an agent asks, and in the response it is
+/// the server's [`Statement`]. Servers before release 0.6.0 send none.
+pub const RIGHTS: HeaderName = HeaderName::from_static("x-spine-rights");
+
+/// Right to write something on a host.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Right {
+    /// Instances of this service, with their checks.
+    Service(ServiceName),
+    /// The host's node, with its checks.
+    Node,
+    /// Control of the agent.
+    Agent,
+}
+
+/// Statement of a server about the credential of a request. A status can't replace it: a request that changes
+/// nothing may succeed without any right, and one right may stand in for another.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Statement {
+    /// Those of the listed rights that the credential has.
+    pub granted: Vec<Right>,
+    /// Time at which it expires.
+    pub expires: Option<WallTime>,
+    /// True if it is unknown, revoked or expired.
+    pub has_ended: bool,
+}
 
 /// Node of a host with everything on it. Its instances and checks are rows of the core, in the form of the
 /// stored state. An agent decodes each of them apart, because one may be newer than the agent.

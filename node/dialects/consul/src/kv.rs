@@ -13,6 +13,7 @@ use super::{
     body::{self, HexBody},
     call::{Call, HandlerResult},
     error::Failure,
+    host::LOCKED,
     reply::Reply,
     session,
     wire::{Encoding, KvWire, key_text},
@@ -35,10 +36,15 @@ pub(crate) async fn get(mut call: Call) -> HandlerResult {
     let query = GetKey(key.clone());
     let show = move |call: &Call, found: Option<Arc<KvRow>>| match found {
         None => Reply::empty(StatusCode::NOT_FOUND),
-        Some(row) if call.params.has("raw") => raw(row.value.clone()),
-        Some(row) => call.json(&[KvWire::of(&key, &row, call.encoding)]),
+        Some(row) if call.params.has("raw") => marked(raw(row.value.clone()), row.is_held()),
+        Some(row) => marked(call.json(&[KvWire::of(&key, &row, call.encoding)]), row.is_held()),
     };
     call.respond(query, show).await
+}
+
+/// Tells a host agent whether a response shows a lock. Raw values, names and leases don't say that.
+fn marked(reply: Reply, is_locked: bool) -> Reply {
+    reply.with(LOCKED, HeaderValue::from_static(if is_locked { "true" } else { "false" }))
 }
 
 /// Response with the raw value. The value may come from an untrusted client, so the headers keep browsers
@@ -54,7 +60,10 @@ async fn below(call: Call, prefix: Key) -> HandlerResult {
     let show = |call: &Call, page: Page| {
         let rows = page.rows.iter();
         let rows: Vec<_> = rows.map(|(key, row)| KvWire::of(key, row, call.encoding)).collect();
-        if rows.is_empty() { Reply::empty(StatusCode::NOT_FOUND) } else { call.json(&rows) }
+        if rows.is_empty() {
+            return Reply::empty(StatusCode::NOT_FOUND);
+        }
+        marked(call.json(&rows), page.rows.iter().any(|(_, row)| row.is_held()))
     };
     call.respond(query, show).await
 }
@@ -64,9 +73,12 @@ async fn names(call: Call, prefix: Key) -> HandlerResult {
     let separator = call.params.text("separator").or_else(|| call.params.text("seperator"));
     let separator = separator.map(|separator| Bytes::from(separator.to_owned()));
     let everything = prefix.is_empty();
-    let show = move |call: &Call, FolderListing { names, .. }| {
-        let names: Vec<_> = names.iter().map(key_text).collect();
-        if names.is_empty() && !everything { Reply::empty(StatusCode::NOT_FOUND) } else { call.json(&names) }
+    let show = move |call: &Call, listing: FolderListing| {
+        let names: Vec<_> = listing.names.iter().map(key_text).collect();
+        if names.is_empty() && !everything {
+            return Reply::empty(StatusCode::NOT_FOUND);
+        }
+        marked(call.json(&names), listing.has_held_key())
     };
     call.respond(KeysAndFolders(KeyNames { prefix, separator }), show).await
 }

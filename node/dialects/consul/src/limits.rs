@@ -56,3 +56,5 @@ pub const POLICY_NAMES_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
 pub const BIND_NAME_BYTES_MAX: usize = 1 << 10;
 /// Size limit of a DNS question that a host agent passes on: that of any DNS message.
 pub const HOST_DNS_BYTES_MAX: usize = 65_535;
+/// Rights about which a host agent may ask with one request. Further ones count as missing.
+pub const HOST_RIGHTS_ASKED_MAX: usize = 16;

@@ -178,10 +178,16 @@ const HEX_MOUNT: &str = "/hex";
 pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let is_gzip_accepted = accepts_gzip(&parts.headers);
-    let reply = match handle(dialect.clone(), parts, body).await {
+    let question = agent::rights::RightsQuestion::of(&parts);
+    let result = handle(dialect.clone(), parts, body).await;
+    let statement = question.and_then(|question| question.answer(&*dialect.registry, &result));
+    let mut reply = match result {
         Ok(reply) => reply,
         Err(failure) => forbidden::explained(failure, &*dialect.registry).reply(),
     };
+    if let Some(statement) = statement {
+        reply = reply.with(crate::host::RIGHTS, statement);
+    }
     let policy = forbidden::default_policy(&*dialect.registry);
     let reply = reply.with(DEFAULT_ACL_POLICY, HeaderValue::from_static(policy));
     reply.packed(is_gzip_accepted).into_response(&dialect.sending)

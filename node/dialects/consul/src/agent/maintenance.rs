@@ -2,10 +2,12 @@
 
 use http::StatusCode;
 use spine_core::{
-    CheckDefinition, CheckId, CheckKind, Command, Deregister, ExistingChecks, FindInstance, InstanceId,
-    InstanceKey, NodeName, Register, Scope, Status, Target, Thresholds,
+    CheckDefinition, CheckId, CheckKind, Command, Deregister, ExistingChecks, FindInstance, InstanceHealth,
+    InstanceId, InstanceKey, NodeName, Outcome, Register, Scope, Status, Target, Thresholds,
+    access::{Access, Need, Resource},
 };
 
+use super::sender::agents_need;
 use crate::{
     call::{Call, HandlerResult},
     error::Failure,
@@ -41,10 +43,10 @@ pub(crate) fn enable(params: &Params) -> Result<bool, Failure> {
 }
 
 async fn set(call: &Call, node: NodeName, service: Option<InstanceId>, enable: bool) -> HandlerResult {
-    let check = check(service, call.params.text("reason"))?;
+    let check = check(service.clone(), call.params.text("reason"))?;
     let command = if enable {
         Command::Register(Box::new(Register {
-            node,
+            node: node.clone(),
             node_update: None,
             service: None,
             checks: vec![check],
@@ -52,10 +54,25 @@ async fn set(call: &Call, node: NodeName, service: Option<InstanceId>, enable: b
             heartbeat: None,
         }))
     } else {
-        Command::Deregister(Deregister { node, target: Target::Check(check.id), scope: call.node_scope() })
+        let target = Target::Check(check.id);
+        Command::Deregister(Deregister { node: node.clone(), target, scope: call.node_scope() })
     };
-    call.propose(command).await?;
+    if let Outcome::Deregistered { found: false } = call.propose(command).await? {
+        // The removal of a missing check needs no right. This server has applied it, so it knows the newest
+        // rights.
+        call.require(need_to_end(call, node, service)?)?;
+    }
     Ok(Reply::empty(StatusCode::OK))
+}
+
+/// Right that the end of a maintenance would need if there were one.
+fn need_to_end(call: &Call, node: NodeName, service: Option<InstanceId>) -> Result<Need, Failure> {
+    let Some(id) = service.filter(|_| call.node_scope() != Scope::HostAgent) else {
+        return Ok(agents_need(&node));
+    };
+    let found = call.unrestricted_view().ask(&InstanceHealth(InstanceKey { node, id: id.clone() }))?.value;
+    let found = found.ok_or_else(|| Failure::UnknownServiceId(id.to_string()))?;
+    Ok(Need::named(Access::Write, Resource::Service, found.instance.service.name.as_str()))
 }
 
 /// Check that is the maintenance of an instance, or of a node.

@@ -17,6 +17,7 @@ pub(super) mod host;
 pub(super) mod listeners;
 pub(super) mod maintenance;
 mod monitor;
+pub(super) mod rights;
 pub(super) mod sender;
 pub(super) mod server;
 mod server_list;

@@ -346,6 +346,7 @@ fn shown_headers(headers: &HeaderMap, all: bool) -> BTreeMap<&str, &str> {
         "x-spine-outcome",
         "x-spine-implicit-check",
         "x-spine-replaced",
+        "x-spine-rights",
         "x-spine-not-supported",
     ];
     text.filter(|(name, _)| all || always.contains(name)).collect()
