@@ -158,3 +158,30 @@ fn both_tutorials_run_through_an_agent() {
         .env("SPINE_BEHIND_AGENT", spine_process::binary());
     assert!(tutorials.status().expect("cargo starts").success());
 }
+
+#[test]
+fn a_script_and_its_children_end_with_a_killed_agent() {
+    let place = tempfile::tempdir().expect("there is a directory for temporary files");
+    let cluster = Cluster::alone(place.path());
+    let (files, ids) = (place.path().join("definitions"), place.path().join("ids"));
+    let script = format!("sleep 300 & echo $$ $! > {}; wait", ids.display());
+    let check = serde_json::json!({"name": "c", "args": ["/bin/sh", "-c", script], "interval": "1s", "timeout": "1h"});
+    fs::create_dir(&files).expect("the directory can be written");
+    fs::write(files.join("c.json"), serde_json::json!({ "check": check }).to_string())
+        .expect("so can this one");
+    let mut agent = AgentProcess::start(place.path(), "web7", &cluster.http(0).to_string());
+    agent.process.kill().expect("it runs");
+    agent
+        .command
+        .extend(["--enable-local-script-checks".into(), format!("--config-dir={}", files.display())]);
+    agent.start_again();
+
+    let read_ids = || fs::read_to_string(&ids).unwrap_or_default();
+    let running = || {
+        let state = |id: &str| fs::read_to_string(format!("/proc/{id}/stat")).ok();
+        read_ids().split_whitespace().filter_map(state).filter(|state| !state.contains(") Z ")).count()
+    };
+    wait::until_true("the script and its child run", SOON, || running() == 2);
+    agent.process.kill().expect("it runs");
+    wait::until_true("both have ended", SOON, || running() == 0);
+}

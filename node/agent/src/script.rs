@@ -11,11 +11,18 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use spine_core::{Status, limits::OUTPUT_BYTES_MAX};
 use spine_replica::probe::ProbeResult;
 use spine_server::definitions::Script;
-use tokio::{io::AsyncReadExt, net::unix::pipe, process::Command, time::timeout};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::unix::pipe,
+    process::{Child, Command},
+    time::timeout,
+};
 
 /// Time for the rest of the output after a script has ended. A child that has left its process group may keep
 /// the pipe open for ever.
 const DRAIN_TIME: Duration = Duration::from_millis(100);
+/// Program of a guard. It reads the id of a process group, and kills that group at the end of its input.
+const GUARD: &str = r#"read -r group || exit; read -r _; kill -9 "-$group""#;
 
 /// Runs a script once. As in Consul, exit code 0 is passing, 1 is a warning, and everything else is critical.
 pub(super) async fn run(script: &Script) -> ProbeResult {
@@ -44,17 +51,32 @@ async fn execute(args: &[String], output: &mut Vec<u8>) -> io::Result<ExitStatus
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(b"SPINE_")) {
         command.env_remove(name);
     }
+    // A machine without a shell runs its scripts all the same.
+    let mut guard = start_guard().inspect_err(|error| tracing::debug!(%error, "a script has no guard")).ok();
     let mut child = command.spawn()?;
     // The command holds the writing end, which would keep the pipe open.
     drop(command);
     let group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
+    if let Some((input, id)) = guard.as_mut().and_then(|guard| guard.stdin.as_mut()).zip(child.id()) {
+        // It fails only if somebody has killed the guard.
+        let _ = input.write_all(format!("{id}\n").as_bytes()).await;
+    }
     let exit = tokio::select! {
         exit = child.wait() => exit,
         () = collect(&mut reader, output) => child.wait().await,
     };
-    drop(group);
+    drop((group, guard));
     let _ = timeout(DRAIN_TIME, collect(&mut reader, output)).await;
     exit
+}
+
+/// Starts the process that ends a script if the agent can't, as after SIGKILL: the kernel then closes the
+/// guard's input. A signal at the parent's death would reach only the script, and not its children.
+fn start_guard() -> io::Result<Child> {
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", GUARD]).env_clear().stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    // In a group of its own, it outlives a signal to that of the agent or of the script.
+    command.process_group(0).kill_on_drop(true).spawn()
 }
 
 /// Reads to the end, and keeps the beginning.
