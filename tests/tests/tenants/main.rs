@@ -10,6 +10,8 @@
 //! - B's host runs no probe that A has sent to a server.
 //! - Each route accepts one of A's requests, or is listed as closed and accepts none.
 //!
+//! `outage.rs` repeats that for the time in which the agent has no leader, or no server.
+//!
 //! A stays below the bounds that all clients share, which `SECURITY.md` lists. It knows B's names and ids
 //! from the start. Probes point only at listeners of this test, which runs in a network namespace of its own
 //! and therefore needs root.
@@ -22,7 +24,9 @@
 
 #![expect(clippy::unwrap_used, clippy::print_stderr, reason = "all of this is tests")]
 
+mod founded;
 mod messages;
+mod outage;
 mod script;
 mod site;
 mod stranger;
@@ -63,6 +67,19 @@ fn a_tenant_neither_harms_nor_reads_another_in_the_mode_all() {
     });
 }
 
+#[test]
+fn a_tenant_gains_nothing_from_an_outage() {
+    namespace::sealed("a_tenant_gains_nothing_from_an_outage", || {
+        let runtime = Runtime::new().unwrap();
+        for seed in seeds() {
+            // The seed of CI gets the mode that hides the most.
+            let verdict = runtime.block_on(outage::run(if seed % 2 == 1 { "all" } else { "writes" }, seed));
+            eprintln!("{verdict}");
+            assert!(!verdict.has_findings(), "the seed {seed} has findings");
+        }
+    });
+}
+
 fn seeds() -> Range<u64> {
     let given = env::var("SPINE_SEEDS").unwrap_or_else(|_| "1..2".into());
     let ends = given.split_once("..");
@@ -87,7 +104,9 @@ async fn prepare(mode: &str) -> (Site, Facts) {
     let mut facts = SCRIPTS.facts.clone();
     facts.insert("mode".into(), mode.to_uppercase());
     let mut site = Site::start(&mut facts).await;
-    script::must_run("operator", &site, &mut facts).await;
+    for name in ["bootstrap", "operator"] {
+        script::must_run(name, &site, &mut facts).await;
+    }
     site.start_agent(&facts["agent-token"]);
     script::must_run("b-begins", &site, &mut facts).await;
     (site, facts)

@@ -19,13 +19,14 @@ use spine_tests::{
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use crate::words::Facts;
+use crate::{founded::Founded, words::Facts};
 
 /// Names of the servers.
 pub(crate) const SERVER_NAMES: [&str; SERVERS] = ["n1", "n2", "n3"];
 /// Stands for the loopback address of B's host: only the agent's probes may reach it.
 const HOST_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
+const PROBE_ALLOW: &str = "--probe-allow=127.0.0.1/32";
 /// Option for long timeouts between the servers. An election or a lost server on a loaded machine would
 /// change B's answers.
 const PATIENT: &str = "--peer-round-trip=300ms";
@@ -45,11 +46,16 @@ impl Port {
     }
 }
 
+enum Servers {
+    /// Servers of `spine serve`, with their addresses for DNS.
+    Plain(Cluster, [SocketAddr; SERVERS]),
+    Founded(Founded),
+}
+
 pub(crate) struct Site {
     agent: Process,
-    cluster: Cluster,
-    /// Addresses for DNS of the servers, and then of the agent.
-    dns: [SocketAddr; SERVERS + 1],
+    servers: Servers,
+    agent_dns: SocketAddr,
     agent_http: SocketAddr,
     /// Requests that the listeners have received: path, headers and body.
     probes: Arc<Mutex<Vec<String>>>,
@@ -60,27 +66,45 @@ impl Site {
     /// Starts the servers in the mode `open`, and adds the addresses of the listeners to the facts.
     pub(crate) async fn start(facts: &mut Facts) -> Self {
         let place = tempfile::tempdir().unwrap();
-        let private = |name: &str, text: &str| {
-            let path = place.path().join(name);
-            fs::write(&path, text).unwrap();
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
-            format!("--{name}={}", path.display())
-        };
-        let seal_key = private("seal-key", &"5e".repeat(16));
-        // DNS has no credential in a request. All questions are asked as A.
-        let dns_token = private("dns-token-file", &facts["a-token"]);
-        let root = issue_grants(&place.path().join("keys"), facts);
+        let seal_key = private_file(place.path(), "seal-key", &"5e".repeat(16));
+        let dns_token = dns_token(place.path(), facts);
+        let keys = place.path().join("keys");
+        spine(&format!("governance init --out {}", keys.display()));
+        issue_grants(&keys.join("root.key"), facts);
+        let root = format!("--governance-root={}", keys.join("root.pub").display());
         let mut cluster = Cluster::new(SERVER_NAMES.map(|name| place.path().join(name)), place.path());
-        cluster.serve_etcd(&[&seal_key, &dns_token, &root, "--probe-allow=127.0.0.1/32", PATIENT]);
+        cluster.serve_etcd(&[&seal_key, &dns_token, &root, PROBE_ALLOW, PATIENT]);
         let dns = std::array::from_fn(|_| free_address());
-        for (at, address) in dns.iter().take(SERVERS).enumerate() {
+        for (at, address) in dns.iter().enumerate() {
             cluster.set_binary(at, binary(), &[&format!("--dns-addr={address}")]);
         }
         tokio::task::block_in_place(|| cluster.start_all());
+        Self::around(Servers::Plain(cluster, dns), place, facts).await
+    }
+
+    /// The same with a cluster of `spine init` in this mode. The facts get the token of its founder, too.
+    pub(crate) async fn found(mode: &str, facts: &mut Facts) -> Self {
+        let place = tempfile::tempdir().unwrap();
+        let dns_token = dns_token(place.path(), facts);
+        let options = [&*dns_token, PROBE_ALLOW, PATIENT];
+        let cluster = tokio::task::block_in_place(|| Founded::start(place.path(), mode, &options));
+        issue_grants(&cluster.recovery_file(), facts);
+        facts.insert("founder-token".into(), cluster.token());
+        facts.insert("mode".into(), mode.to_uppercase());
+        Self::around(Servers::Founded(cluster), place, facts).await
+    }
+
+    /// Servers of a site from [`Self::found`].
+    pub(crate) fn founded(&mut self) -> &mut Founded {
+        let Servers::Founded(cluster) = &mut self.servers else { panic!("no `spine init` has run") };
+        cluster
+    }
+
+    async fn around(servers: Servers, place: TempDir, facts: &mut Facts) -> Self {
         let site = Self {
             agent: Process::new("agent", place.path().join("agent.log")),
-            cluster,
-            dns,
+            servers,
+            agent_dns: free_address(),
             agent_http: free_address(),
             probes: Arc::default(),
             place,
@@ -109,16 +133,22 @@ impl Site {
         address
     }
 
-    /// Starts the agent of the host `bhost`, and doesn't wait for it.
+    /// Starts the agent of the host `bhost`, and doesn't wait for it. On a cluster of `spine init` it has an
+    /// invitation in place of the token.
     pub(crate) fn start_agent(&mut self, token: &str) {
         let all = |port| SERVER_NAMES.map(|name| self.address(name, port).to_string()).join(",");
         let mut command = Command::new(binary());
+        command.args(["agent", "--name=bhost", "--advertise-addr=127.0.0.1", "--lease=10m"]);
+        match &self.servers {
+            Servers::Plain(..) => {
+                command.args(["--token", token, "--join", &all(Port::Http), "--dns-servers", &all(Port::Dns)])
+            }
+            Servers::Founded(cluster) => command.args(["--join", &cluster.invite("host")]),
+        };
         command
-            .args(["agent", "--name=bhost", "--advertise-addr=127.0.0.1", "--lease=10m"])
-            .args(["--token", token, "--probe-allow=127.0.0.1/32,127.0.0.2/32"])
-            .args(["--join", &all(Port::Http), "--dns-servers", &all(Port::Dns)])
+            .arg("--probe-allow=127.0.0.1/32,127.0.0.2/32")
             .arg(format!("--http-addr={}", self.agent_http))
-            .arg(format!("--dns-addr={}", self.dns[SERVERS]))
+            .arg(format!("--dns-addr={}", self.agent_dns))
             .arg("--data-dir")
             .arg(self.place.path().join("agent"));
         self.agent.start(&mut command).unwrap();
@@ -126,12 +156,15 @@ impl Site {
 
     /// Address of a port of a server, or of `agent`.
     pub(crate) fn address(&self, receiver: &str, port: Port) -> SocketAddr {
-        match (SERVER_NAMES.iter().position(|name| *name == receiver), port) {
-            (at, Port::Dns) => self.dns[at.unwrap_or(SERVERS)],
-            (None, _) => self.agent_http,
-            (Some(at), Port::Http) => self.cluster.http(at),
-            (Some(at), Port::Grpc) => self.cluster.grpc(at),
-            (Some(at), Port::Etcd) => self.cluster.etcd(at),
+        let Some(at) = SERVER_NAMES.iter().position(|name| *name == receiver) else {
+            return if port == Port::Dns { self.agent_dns } else { self.agent_http };
+        };
+        match (&self.servers, port) {
+            (Servers::Founded(_), port) => Founded::address(at, port),
+            (Servers::Plain(_, dns), Port::Dns) => dns[at],
+            (Servers::Plain(cluster, _), Port::Http) => cluster.http(at),
+            (Servers::Plain(cluster, _), Port::Grpc) => cluster.grpc(at),
+            (Servers::Plain(cluster, _), Port::Etcd) => cluster.etcd(at),
         }
     }
 
@@ -142,27 +175,41 @@ impl Site {
 
     /// Lines about panics in the output of all processes.
     pub(crate) fn panics(&self) -> Vec<String> {
-        let outputs = (0..SERVERS).map(|at| self.cluster.output(at));
-        let all: String = outputs.chain([self.agent.output()]).collect();
+        let of_servers: String = match &self.servers {
+            Servers::Plain(cluster, _) => (0..SERVERS).map(|at| cluster.output(at)).collect(),
+            Servers::Founded(cluster) => cluster.output(),
+        };
+        let all = of_servers + &self.agent.output();
         let lines = all.lines().filter(|line| line.contains("panicked"));
         lines.map(str::to_owned).collect()
     }
 }
 
-/// Adds a grant of each tenant to the facts, and returns the option with which servers accept them. Only
-/// grants give rights to secrets.
-fn issue_grants(keys: &Path, facts: &mut Facts) -> String {
-    let spine = |arguments: &str| {
-        let output = Command::new(binary()).args(arguments.split(' ')).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap().trim().to_owned()
-    };
-    let keys = keys.display();
-    spine(&format!("governance init --out {keys}"));
+/// Writes a file for the option with its name, and returns that option.
+fn private_file(place: &Path, name: &str, text: &str) -> String {
+    let path = place.join(name);
+    fs::write(&path, text).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+    format!("--{name}={}", path.display())
+}
+
+/// Option with which all questions of DNS are asked as A: they have no credential of their own.
+fn dns_token(place: &Path, facts: &Facts) -> String {
+    private_file(place, "dns-token-file", &facts["a-token"])
+}
+
+fn spine(arguments: &str) -> String {
+    let output = Command::new(binary()).args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
+/// Adds a grant of each tenant to the facts. Only grants give rights to secrets.
+fn issue_grants(authority: &Path, facts: &mut Facts) {
+    let authority = authority.display();
     for tenant in ["a", "b"] {
         let rights = format!("--write secret:{tenant}/ --write key:{tenant}/ --write service:{tenant}");
-        let issue = format!("grant issue --authority {keys}/root.key --subject {tenant} --ttl 1h {rights}");
+        let issue = format!("grant issue --authority {authority} --subject {tenant} --ttl 1h {rights}");
         facts.insert(format!("{tenant}-grant"), spine(&issue));
     }
-    format!("--governance-root={keys}/root.pub")
 }

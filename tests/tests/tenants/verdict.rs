@@ -142,11 +142,24 @@ impl Verdict {
         }
     }
 
-    /// Judges the run as a whole: A has reached everything, and no process has panicked.
-    pub(crate) fn judge_run(&mut self, headers_sent: &BTreeSet<String>, panics: &[String]) {
+    /// Judges what A has received for the steps of a script.
+    pub(crate) fn judge_steps_of_a(&mut self, seen: &[Observation]) {
+        for Observation { step, answer, .. } in seen {
+            for name in self.hidden_in(answer.as_bytes()) {
+                self.add(format!("A receives <{name}> from {step}"), answer.chars().take(SHOWN).collect());
+            }
+        }
+    }
+
+    pub(crate) fn judge_panics(&mut self, panics: &[String]) {
         for line in panics {
             self.add("a process has panicked".into(), line.clone());
         }
+    }
+
+    /// Judges the run as a whole: A has reached everything, and no process has panicked.
+    pub(crate) fn judge_run(&mut self, headers_sent: &BTreeSet<String>, panics: &[String]) {
+        self.judge_panics(panics);
         // The run has ended early.
         if self.is_b_harmed {
             return;
