@@ -47,6 +47,9 @@ pub(crate) async fn run(mode: &'static str, seed: u64) -> Verdict {
             script::run("a-on-host", &site, &mut facts_of_a),
             a.send(routes, false, &site, &facts)
         );
+        if servers_left.is_none() {
+            script::run("a-changes-nothing", &site, &mut facts).await;
+        }
         let seen = script::run("b-on-host", &site, &mut facts).await;
         verdict.judge_steps_of_a(&tried);
         verdict.judge_a(&a.hang_up(), &site.take_probes());
