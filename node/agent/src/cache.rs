@@ -53,13 +53,13 @@ impl<K: Clone + Eq + Hash, V> Cache<K, V> {
     }
 
     /// Returns the value of a key, and counts that as a use.
-    pub(super) fn get(&mut self, key: &K) -> Option<&V> {
+    pub(super) fn get(&mut self, key: &K) -> Option<&mut V> {
         let entry = self.entries.get_mut(key)?;
         self.by_use.remove(&entry.used);
         self.uses += 1;
         entry.used = self.uses;
         self.by_use.insert(self.uses, key.clone());
-        Some(&entry.value)
+        Some(&mut entry.value)
     }
 
     /// Returns the value of a key, without counting that as a use.

@@ -16,6 +16,7 @@ use super::{
     programs::deferred,
     proxy::{refusal, response},
     servers::{Answer, NoAnswer, ServerRequest},
+    statements::Inquiry,
     sync::{self, Removals},
     tokens::{Token, TokenHash, TokenKind},
 };
@@ -85,6 +86,11 @@ impl Host {
         {
             return refusal;
         }
+        if call == LocalCall::Reload
+            && let Some(refusal) = self.refusal_of_host()
+        {
+            return refusal;
+        }
         let done = || refusal(StatusCode::OK, "");
         match call {
             LocalCall::Alive => refusal(StatusCode::OK, "ok"),
@@ -129,19 +135,19 @@ impl Host {
     /// Lets a server decide whether a client may control the agent. Without one, its last decision holds.
     async fn refusal_of_control(&self, token: Option<&Token>) -> Option<Response<Body>> {
         let hash = TokenHash::of(token);
-        let was_allowed = self.store.get().rights.allows(&hash, &Right::Agent);
+        let was_allowed = self.store.get().rights.allows(&hash, &Right::Agent, self.clock.wall());
         if was_allowed && self.servers.are_lost() {
             return None;
         }
-        match self.call_as(token, ServerRequest::own(Method::PUT, CONTROL, "")).await {
-            Ok(answer) if answer.status.is_success() => {
-                self.store.change(|stored| stored.rights.grant(&hash, &[Right::Agent]));
-                None
-            }
-            Ok(answer) if !answer.is_transient_failure() => {
-                self.store.change(|stored| stored.rights.refuse(&hash, &[Right::Agent]));
-                Some(response(Ok(answer)))
-            }
+        let mut request = ServerRequest::own(Method::PUT, CONTROL, "");
+        let inquiry = Inquiry::attach(&mut request, hash, vec![Right::Agent]);
+        let outcome = self.call_as(token, request).await;
+        if let Ok(answer) = &outcome {
+            self.learn_rights(&inquiry, answer, vec![Right::Agent]);
+        }
+        match outcome {
+            Ok(answer) if answer.status.is_success() => None,
+            Ok(answer) if !answer.is_transient_failure() => Some(response(Ok(answer))),
             Ok(_) | Err(_) if was_allowed => None,
             Ok(answer) => Some(response(Ok(answer))),
             Err(error) => Some(response(Err(NoAnswer::Unreachable(error.into_reason())))),

@@ -1,6 +1,7 @@
 //! DNS for the host's programs. Questions go to the servers through the pool, and the last response to each
 //! is kept for the time when none answers.
 
+mod corrections;
 mod forward;
 mod message;
 
@@ -17,6 +18,7 @@ use tokio::{
     time::timeout,
 };
 
+pub(super) use self::corrections::{KeptResponse, OwnInstance};
 use self::{
     forward::Forwarders,
     message::{HEADER_BYTES, MESSAGE_BYTES_MAX, NXDOMAIN, REFUSED, SERVFAIL, read_message, write_message},
@@ -24,7 +26,6 @@ use self::{
 use super::{
     host::{Host, Waiting},
     listen::{accept, bind},
-    memory::Memory,
     options::{DNS_PORT, DnsSettings},
     servers::{Lane, ServerRequest},
     tokens::TokenKind,
@@ -47,7 +48,6 @@ pub(super) type QuestionKey = (Transport, Box<[u8]>);
 /// Relay between the host's programs and the servers.
 pub(super) struct DnsRelay {
     host: Arc<Host>,
-    memory: Arc<Memory>,
     /// DNS ports of the servers. They are asked if the options name them, or if the servers are of release
     /// 0.4.0.
     ports: Forwarders,
@@ -79,7 +79,7 @@ impl DnsPorts {
 }
 
 impl DnsRelay {
-    pub(super) fn new(host: Arc<Host>, memory: Arc<Memory>, settings: DnsSettings) -> Self {
+    pub(super) fn new(host: Arc<Host>, settings: DnsSettings) -> Self {
         let net = &host.servers.dialer.net;
         let known = if settings.may_guess_servers { host.servers.addresses() } else { Vec::new() };
         let joined = || known.iter().map(|it| HostPort::new(&it.at.host, DNS_PORT)).collect();
@@ -92,7 +92,6 @@ impl DnsRelay {
             questions: Arc::new(Semaphore::new(AGENT_DNS_QUESTIONS_MAX)),
             refusal: Mutex::default(),
             host,
-            memory,
         }
     }
 
@@ -171,13 +170,26 @@ impl DnsRelay {
     /// Response of a server, or the last one that a server gave.
     async fn of_cluster(&self, transport: Transport, question: &[u8]) -> Vec<u8> {
         let key = (transport, message::recognizable(question).unwrap_or_else(|| question[2..].into()));
-        let kept = || self.memory.dns(&key).map(|kept| message::answering(question, kept));
-        if let Some(kept) = kept().filter(|_| self.host.servers.are_lost()) {
+        let host = &*self.host;
+        let corrected =
+            |kept: KeptResponse| message::answering(question, kept.corrected(&host.store.get().offers));
+        let kept = || host.memory.dns(&key).map(corrected);
+        if host.servers.are_lost()
+            && let Some(kept) = kept()
+        {
             return kept;
         }
         match self.ask_servers(transport, question).await {
             Some(response) if message::code(&response) != SERVFAIL => {
-                self.memory.keep_dns(key, &response);
+                let new = KeptResponse::new(
+                    &response,
+                    &host.node.address,
+                    &host.store.get().offers,
+                    &host.known_catalog(),
+                );
+                // A server without a leader doesn't have the host's last changes either.
+                let response = if host.servers.may_have_leader() { response } else { corrected(new.clone()) };
+                host.memory.keep_dns(key, new);
                 response
             }
             failure => kept().or(failure).unwrap_or_else(|| message::failure(question)),
@@ -222,8 +234,7 @@ mod tests {
         let line = ["--join", "127.0.0.1", "--data-dir", place.path().to_str().unwrap()];
         let settings = crate::options::tests::parse(&line).unwrap();
         let host = crate::open_host(&settings, &World::real()).await.unwrap();
-        let memory = Memory::open(place.path(), World::real().clock);
-        let relay = DnsRelay::new(host.into(), memory.into(), settings.dns);
+        let relay = DnsRelay::new(host.into(), settings.dns);
         let mut admitted: Vec<_> = (0..AGENT_DNS_QUESTIONS_MAX).map_while(|_| relay.admit()).collect();
         assert_eq!(admitted.len(), AGENT_DNS_QUESTIONS_MAX);
         assert!(relay.admit().is_none());

@@ -6,13 +6,15 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use parking_lot::Mutex;
 use spine_consul::{AGENT_TOKEN, HOST, Listeners, offer::Put};
-use spine_core::{NodeDefinition, NodeName};
+use spine_core::{NodeDefinition, NodeName, WallTime};
+use spine_replica::world::clock::Clock;
 use spine_server::definitions::{DefinitionFiles, Definitions};
 use tokio::sync::{Notify, RwLock, watch};
 
 use super::{
     catalog::Catalog,
     lease::Presence,
+    memory::Memory,
     renewal::RenewalState,
     reports::CheckResults,
     servers::{Answer, Lane, NoAnswer, ServerRequest, Servers, X_CONSUL_TOKEN},
@@ -39,6 +41,9 @@ pub(super) struct Host {
     pub(super) tokens: Tokens,
     pub(super) renewal: RenewalState,
     pub(super) store: Store,
+    pub(super) memory: Arc<Memory>,
+    /// Its wall time ends the rights of credentials that expire.
+    pub(super) clock: Arc<dyn Clock>,
     pub(super) presence: watch::Sender<Presence>,
     /// Asks for a new registration of the node, because the catalog has none or another host's.
     pub(super) node_is_lost: Notify,
@@ -93,16 +98,23 @@ impl Host {
         self.send(&request).await
     }
 
-    /// Sends any request. A token that has ended loses what it was allowed without a server.
+    /// Sends any request.
     pub(super) async fn send(&self, request: &ServerRequest) -> Result<Answer, NoAnswer> {
-        let outcome = self.servers.send(request).await;
-        if outcome.as_ref().is_ok_and(Answer::says_credential_ended) {
+        let answer = self.servers.send(request).await?;
+        self.forget_if_ended(request, &answer);
+        Ok(answer)
+    }
+
+    /// Forgets the rights and the kept responses of a request's credential, if the answer shows its end.
+    pub(super) fn forget_if_ended(&self, request: &ServerRequest, answer: &Answer) {
+        if answer.says_credential_ended(&request.target) {
             let token = TokenHash::of(Token::of(&Uri::default(), &request.headers).as_ref());
-            if self.store.get().rights.knows(&token) {
+            self.memory.forget(|question| question.credential == token);
+            // A change copies the store, and any client can send a wrong token.
+            if self.store.get().rights.knows(&token, WallTime(0)) {
                 self.store.change(|stored| stored.rights.end(&token));
             }
         }
-        outcome
     }
 
     pub(super) fn name_header(&self) -> HeaderValue {

@@ -5,6 +5,8 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use spine_consul::host::{RIGHTS, Statement};
+use spine_core::{WallTime, codec::content_hash};
 use tokio::time::Instant;
 
 use super::{cache::Cache, read::Question, servers::Answer};
@@ -12,7 +14,7 @@ use super::{cache::Cache, read::Question, servers::Answer};
 /// Bytes that an entry takes beside its texts.
 const ENTRY_BYTES: usize = 512;
 
-const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
+pub(super) const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 const EFFECTIVE_CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
@@ -30,6 +32,10 @@ struct KeptAnswer {
     at: Instant,
     /// Its age at that time, if it comes from the disk.
     age: Duration,
+    /// Hash of the corrected body that was last shown in its place.
+    correction: Option<u64>,
+    /// Number of times that the shown body has changed.
+    changes: u64,
 }
 
 /// Response on disk.
@@ -39,6 +45,9 @@ pub(super) struct SavedAnswer {
     index: u64,
     body: String,
     age: Duration,
+    /// End of the question's credential.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expires: Option<WallTime>,
 }
 
 /// Index of a response, by which a client waits for the next one.
@@ -63,21 +72,17 @@ impl KeptAnswers {
         let headers = answer.headers.iter();
         let headers: usize = headers.map(|(name, value)| name.as_str().len() + value.len()).sum();
         let bytes = ENTRY_BYTES + 2 * question.content.len() + headers + answer.body.len();
-        self.0.insert(question.clone(), KeptAnswer { answer: answer.clone(), at: now, age }, bytes);
+        let kept = KeptAnswer { answer: answer.clone(), at: now, age, correction: None, changes: 0 };
+        self.0.insert(question.clone(), kept, bytes);
     }
 
-    /// Forgets the response to a question that a server has refused. If the credential itself has ended, all
-    /// of its responses go. Returns true if there was any.
-    pub(super) fn forget_refused(&mut self, question: &Question, refusal: &Answer) -> bool {
-        let before = self.0.keys().len();
-        self.0.remove(question);
-        if refusal.says_credential_ended() {
-            let ended = self.0.keys().filter(|kept| kept.credential == question.credential);
-            for kept in ended.cloned().collect::<Vec<_>>() {
-                self.0.remove(&kept);
-            }
+    /// Forgets the responses to some questions. Returns true if there was any.
+    pub(super) fn forget(&mut self, is_meant: impl Fn(&Question) -> bool) -> bool {
+        let meant: Vec<_> = self.0.keys().filter(|question| is_meant(question)).cloned().collect();
+        for question in &meant {
+            self.0.remove(question);
         }
-        self.0.keys().len() < before
+        !meant.is_empty()
     }
 
     /// The last response to a question, with its age in the headers.
@@ -86,6 +91,19 @@ impl KeptAnswers {
         let mut answer = kept.answer.clone();
         describe_age(&mut answer.headers, now - kept.at + kept.age);
         Some(answer)
+    }
+
+    /// Records the correction with which a response is shown. Returns the index to show, unless the body has
+    /// always been the server's.
+    ///
+    /// Watchers ignore a response with the index that they have, so each change gets another one. It is lower:
+    /// with a higher one they could miss the cluster's next change.
+    pub(super) fn index_for(&mut self, question: &Question, corrected: Option<&Answer>) -> Option<u64> {
+        let kept = self.0.get(question)?;
+        let correction = corrected.map(|answer| content_hash(&&*answer.body));
+        kept.changes += u64::from(std::mem::replace(&mut kept.correction, correction) != correction);
+        let index = index_of(&kept.answer.headers).filter(|_| kept.changes > 0)?;
+        Some(index.saturating_sub(kept.changes).max(1))
     }
 
     pub(super) fn has(&self, question: &Question) -> bool {
@@ -104,6 +122,7 @@ impl KeptAnswers {
                 index: index_of(&kept.answer.headers)?,
                 body: body.to_string(),
                 age: now - kept.at + kept.age,
+                expires: kept.answer.statement().and_then(|it| it.expires),
             })
         });
         saved.collect()
@@ -111,9 +130,12 @@ impl KeptAnswers {
 
     /// Keeps responses that were saved some time ago.
     pub(super) fn restore(&mut self, saved: Vec<SavedAnswer>, since: Duration, now: Instant) {
-        for SavedAnswer { question, index, body, age } in saved {
+        for SavedAnswer { question, index, body, age, expires } in saved {
             let json = HeaderValue::from_static("application/json");
-            let headers = HeaderMap::from_iter([(INDEX, index.into()), (header::CONTENT_TYPE, json)]);
+            let mut headers = HeaderMap::from_iter([(INDEX, index.into()), (header::CONTENT_TYPE, json)]);
+            let statement =
+                serde_json::to_vec(&Statement { expires, ..Statement::default() }).expect("it has no maps");
+            headers.extend(HeaderValue::from_bytes(&statement).map(|statement| (RIGHTS, statement)));
             let answer = Answer { status: StatusCode::OK, headers, body: body.into() };
             self.keep_aged(&question, &answer, now, age.saturating_add(since));
         }
@@ -203,21 +225,12 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_ends_its_response_and_an_ended_credential_all_of_its_own() {
-        let (mut kept, now) = (KeptAnswers::new(10_000), Instant::now());
-        let asked = [("a", "one"), ("b", "one"), ("c", "one"), ("a", "two")].map(|(content, token)| {
-            Question { credential: TokenHash::of(Some(&token.into())), ..question(content) }
-        });
-        for question in &asked {
-            kept.keep(question, &answer("x"), now);
-        }
-        for (refusal, expected) in
-            [("Permission denied", [false, true, true, true]), ("ACL not found", [false, false, false, true])]
-        {
-            kept.forget_refused(&asked[0], &Answer { status: StatusCode::FORBIDDEN, ..answer(refusal) });
-            let there = asked.each_ref().map(|question| kept.find(question, now).is_some());
-            assert_eq!(there, expected, "{refusal}");
-        }
+    fn each_correction_and_its_end_get_a_lower_index() {
+        let mut kept = KeptAnswers::new(10_000);
+        kept.keep(&question("a"), &answer("x"), Instant::now());
+        let shown = [None, Some("y"), Some("y"), Some("z"), None, None];
+        let indexes = shown.map(|body| kept.index_for(&question("a"), body.map(answer).as_ref()));
+        assert_eq!(indexes, [None, Some(6), Some(6), Some(5), Some(4), Some(4)]);
     }
 
     #[test]

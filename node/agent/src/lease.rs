@@ -18,6 +18,7 @@ use super::{
     disk,
     host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
     servers::{Answer, NoAnswer, ServerRequest},
+    sync::{self, Interruption},
 };
 
 /// File with the id of the node.
@@ -25,6 +26,9 @@ const ID_FILE: &str = "node-id";
 /// Addition to the refusal of a token that isn't the identity's.
 const OTHER_TOKEN: &str = " (a token that the agent is given, as with --token, SPINE_TOKEN or --token-file, \
                            takes the place of the invitation's; start the agent without it)";
+/// Failed attempts to send pending changes, after which a host returns without them. Only those count for which
+/// a server had a leader.
+const SYNC_ATTEMPTS_MAX: u32 = 3;
 
 /// True if an agent has run in this directory before.
 pub(super) fn has_node_id(directory: &Path) -> bool {
@@ -67,21 +71,34 @@ impl Presence {
 
 /// Registers the host and renews its lease, until it is dropped or the host leaves.
 pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
-    let mut lease = Lease { host: &host, duration, boot, is_described: false };
+    let mut lease = Lease {
+        host: &host,
+        duration,
+        boot,
+        is_described: false,
+        lasts_until: Instant::now(),
+        failed_syncs: 0,
+    };
     let mut tokens = host.tokens.subscribe();
     let mut waiting = Waiting::default();
     loop {
         let began = Instant::now();
+        let synced = lease.send_pending_changes().await;
         // A removal of the node waits for this, so no registration follows it.
         let sending = host.leaving.lock().await;
         if *host.presence.borrow() == Presence::Left {
             return;
         }
-        let outcome = lease.renew().await;
+        let outcome = match synced {
+            Ok(()) => lease.renew().await,
+            Err(reason) => Renewal::Failed(reason),
+        };
         drop(sending);
         let pause = match outcome {
             Renewal::Done => {
                 lease.boot.record().await;
+                lease.lasts_until = began + duration;
+                lease.failed_syncs = 0;
                 if lease.report(Presence::Registered) | waiting.end() {
                     tracing::info!(node = %host.name, "this host is registered");
                 }
@@ -125,9 +142,37 @@ struct Lease<'a> {
     boot: Boot,
     /// True if the catalog has the node as this run of the agent describes it.
     is_described: bool,
+    /// Time before which the lease doesn't end.
+    lasts_until: Instant,
+    /// Failures of [`Self::send_pending_changes`] since the last renewal.
+    failed_syncs: u32,
 }
 
 impl Lease<'_> {
+    /// Lets pending changes go first, if the lease may have ended by the time that a renewal arrives. An error
+    /// postpones the renewal.
+    async fn send_pending_changes(&mut self) -> Result<(), String> {
+        if Instant::now() + self.answer_time() < self.lasts_until
+            || self.failed_syncs >= SYNC_ATTEMPTS_MAX
+            || !self.host.store.get().offers.has_pending()
+        {
+            return Ok(());
+        }
+        match sync::before_return(self.host).await {
+            // The renewal finds the reason for a refusal.
+            Ok(()) | Err(Interruption::Refused(_)) => Ok(()),
+            Err(Interruption::Failed(reason)) => {
+                self.failed_syncs += u32::from(self.host.servers.may_have_leader());
+                Err(reason)
+            }
+        }
+    }
+
+    /// A hung server must leave time to ask two others before the lease ends.
+    fn answer_time(&self) -> Duration {
+        ANSWER_TIME.min(self.duration / 4)
+    }
+
     async fn renew(&mut self) -> Renewal {
         if !self.is_described {
             let node = &self.host.node;
@@ -159,11 +204,10 @@ impl Lease<'_> {
         outcome
     }
 
-    /// A hung server must leave time to ask two others before the lease ends.
     async fn put(&self, path: &str, mut body: serde_json::Value) -> Result<Answer, NoAnswer> {
         body["Problems"] = self.host.problems().into();
         let request = ServerRequest::own(Method::PUT, path, body.to_string());
-        self.host.call(ServerRequest { within: ANSWER_TIME.min(self.duration / 4), ..request }).await
+        self.host.call(ServerRequest { within: self.answer_time(), ..request }).await
     }
 
     /// Returns true if the presence has changed.

@@ -12,11 +12,12 @@
 //! The agent owns what its host offers: `offers`, kept on disk by `store`. The catalog is a copy, which
 //! `sync` keeps equal to them. `lease` registers the node and renews its lease. `servers` is the one pool
 //! through which everything reaches the cluster. While no server answers, `programs` keeps changes for later,
-//! `offline` answers reads about the host, and `memory` has the last responses to other reads. `joining` uses
-//! an invitation, and `renewal` keeps the identity that it gave valid.
+//! `offline` answers reads about the host, and `memory` has the last responses to other reads, to which
+//! `corrections` applies the host's own changes. `statements` learns who may do that. `joining` uses an
+//! invitation, and `renewal` keeps the identity that it gave valid.
 //!
-//! `offers`, `read` and `kept` decide and change nothing outside. Everything runs on one thread, except for
-//! writes to the disk.
+//! `offers`, `read`, `kept` and `corrections` decide and change nothing outside. Everything runs on one thread,
+//! except for writes to the disk.
 //!
 //! The crate depends on `spine-server` for options, definition files and ports, on `spine-replica` for probes
 //! and connections, and on `spine-identity`. It starts no replica.
@@ -26,6 +27,7 @@ mod cache;
 mod catalog;
 mod checks;
 mod control;
+mod corrections;
 mod disk;
 mod dns;
 mod grpc;
@@ -48,6 +50,7 @@ mod script;
 mod servers;
 #[doc(hidden)]
 pub mod simulated;
+mod statements;
 mod store;
 mod sync;
 mod tokens;
@@ -155,7 +158,6 @@ pub struct Agent {
     /// True if a server has registered the host.
     pub is_registered: bool,
     host: Arc<Host>,
-    memory: Arc<Memory>,
     leaves_on_stop: bool,
     _directory_lock: disk::DirectoryLock,
     tasks: parking_lot::Mutex<JoinSet<()>>,
@@ -203,7 +205,6 @@ impl Agent {
             joining::complete(&mut settings, enrolled)?;
         }
         let host = Arc::new(open_host(&settings, &world).await?);
-        let memory = Arc::new(Memory::open(&settings.data_dir, world.clock.clone()));
         let grpc_address = grpc.as_ref().and_then(|grpc| grpc.address().ok());
 
         let mut tasks = JoinSet::new();
@@ -228,7 +229,7 @@ impl Agent {
         tasks.spawn(sync::follow(host.clone()));
         tasks.spawn(sync::run(host.clone()));
         tasks.spawn(reports::run(host.clone()));
-        tasks.spawn(memory.clone().keep_saved(host.servers.clone()));
+        tasks.spawn(host.memory.clone().keep_saved(host.servers.clone()));
         // Through the port for gRPC, a probe would reach a server with the agent's certificate.
         let grpc_port = if settings.grpc.is_none() {
             Some(defaults::GRPC_PORT)
@@ -248,10 +249,10 @@ impl Agent {
         *host.listeners.lock() = Listeners { dns: dns_address, grpc: expected_grpc, grpc_tls: None };
         let http_address = http.as_ref().and_then(|http| http.address().ok());
         if let Some(listener) = http {
-            tasks.spawn(listen::serve(listener, Arc::new(Proxy::new(host.clone(), memory.clone()))));
+            tasks.spawn(listen::serve(listener, Arc::new(Proxy::new(host.clone()))));
         }
         if let Some(ports) = dns {
-            tasks.spawn(Arc::new(DnsRelay::new(host.clone(), memory.clone(), settings.dns)).serve(ports));
+            tasks.spawn(Arc::new(DnsRelay::new(host.clone(), settings.dns)).serve(ports));
         }
         let dialer = host.servers.dialer.for_grpc();
         if let Some(listener) = grpc {
@@ -266,7 +267,6 @@ impl Agent {
             grpc: grpc_address,
             is_registered,
             host,
-            memory,
             leaves_on_stop: settings.leaves_on_stop,
             _directory_lock: directory_lock,
             tasks: tasks.into(),
@@ -319,7 +319,7 @@ impl Agent {
                 );
             }
         }
-        self.memory.save().await;
+        self.host.memory.save().await;
         // A failure is logged.
         let _ = self.host.store.flush().await;
     }
@@ -377,6 +377,8 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         tokens: Tokens::new(settings),
         renewal: RenewalState::default(),
         store,
+        memory: Arc::new(Memory::open(directory, world.clock.clone())),
+        clock: world.clock.clone(),
         presence: watch::Sender::new(Presence::Unknown),
         node_is_lost: tokio::sync::Notify::new(),
         leaving: tokio::sync::Mutex::default(),

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     cache::Cache,
     disk,
-    dns::QuestionKey,
+    dns::{KeptResponse, OwnInstance, QuestionKey},
     kept::{KeptAnswers, SavedAnswer},
     read::Question,
     servers::{Answer, Servers},
@@ -42,7 +42,7 @@ pub(super) struct Memory {
 
 struct Kept {
     http: KeptAnswers,
-    dns: Cache<QuestionKey, Box<[u8]>>,
+    dns: Cache<QuestionKey, KeptResponse>,
     unsaved: Unsaved,
 }
 
@@ -61,6 +61,9 @@ struct Saved {
     at: Option<WallTime>,
     http: Vec<SavedAnswer>,
     dns: Vec<(QuestionKey, Box<[u8]>)>,
+    /// Instances of this host for each element of `dns`. Release 0.5.0 has saved none.
+    #[serde(default)]
+    dns_instances: Vec<Vec<OwnInstance>>,
 }
 
 impl Memory {
@@ -74,8 +77,9 @@ impl Memory {
         };
         let since = saved.at.map_or(0, |at| clock.wall().0.saturating_sub(at.0));
         kept.http.restore(saved.http, Duration::from_millis(since), Instant::now());
-        for (key, response) in saved.dns {
-            kept.insert_dns(key, &response);
+        let mut instances = saved.dns_instances.into_iter();
+        for (key, message) in saved.dns {
+            kept.insert_dns(key, KeptResponse { message, instances: instances.next().unwrap_or_default() });
         }
         Self { file, clock, kept: Mutex::new(kept), saving: tokio::sync::Mutex::default() }
     }
@@ -89,26 +93,38 @@ impl Memory {
         }
     }
 
-    pub(super) fn forget_refused(&self, question: &Question, refusal: &Answer) {
+    /// Forgets the responses to some questions, soon on disk too.
+    pub(super) fn forget(&self, is_meant: impl Fn(&Question) -> bool) {
         let mut kept = self.kept.lock();
-        if kept.http.forget_refused(question, refusal) {
+        if kept.http.forget(is_meant) {
             kept.unsaved = Unsaved::OtherQuestions;
         }
     }
 
+    /// Last response to a question, unless its credential has expired since.
     pub(super) fn answer(&self, question: &Question) -> Option<Answer> {
-        self.kept.lock().http.find(question, Instant::now())
+        let answer = self.kept.lock().http.find(question, Instant::now())?;
+        if answer.statement().and_then(|it| it.expires).is_some_and(|end| end <= self.clock.wall()) {
+            self.forget(|kept| kept.credential == question.credential);
+            return None;
+        }
+        Some(answer)
     }
 
-    pub(super) fn keep_dns(&self, key: QuestionKey, response: &[u8]) {
+    /// See [`KeptAnswers::index_for`].
+    pub(super) fn index_for(&self, question: &Question, corrected: Option<&Answer>) -> Option<u64> {
+        self.kept.lock().http.index_for(question, corrected)
+    }
+
+    pub(super) fn keep_dns(&self, key: QuestionKey, response: KeptResponse) {
         let mut kept = self.kept.lock();
         let was_known = kept.dns.peek(&key).is_some();
         kept.insert_dns(key, response);
         kept.note_change(was_known);
     }
 
-    pub(super) fn dns(&self, key: &QuestionKey) -> Option<Vec<u8>> {
-        self.kept.lock().dns.peek(key).map(|response| response.to_vec())
+    pub(super) fn dns(&self, key: &QuestionKey) -> Option<KeptResponse> {
+        self.kept.lock().dns.peek(key).cloned()
     }
 
     /// Saves changes, until it is dropped.
@@ -135,8 +151,10 @@ impl Memory {
             if std::mem::replace(&mut kept.unsaved, Unsaved::Nothing) == Unsaved::Nothing {
                 return 0;
             }
-            let dns = kept.dns.iter().map(|(key, response)| (key.clone(), response.clone())).collect();
-            Saved { at: Some(self.clock.wall()), http: kept.http.save(Instant::now()), dns }
+            let dns =
+                kept.dns.iter().map(|(key, it)| ((key.clone(), it.message.clone()), it.instances.clone()));
+            let (dns, dns_instances) = dns.unzip();
+            Saved { at: Some(self.clock.wall()), http: kept.http.save(Instant::now()), dns, dns_instances }
         };
         let content = serde_json::to_vec(&saved).expect("it has no maps");
         let bytes = content.len();
@@ -148,10 +166,10 @@ impl Memory {
 }
 
 impl Kept {
-    fn insert_dns(&mut self, key: QuestionKey, response: &[u8]) {
+    fn insert_dns(&mut self, key: QuestionKey, response: KeptResponse) {
         // The tables around an entry take 200 bytes.
-        let bytes = 200 + 2 * key.1.len() + response.len();
-        self.dns.insert(key, response.into(), bytes);
+        let bytes = 200 + 2 * key.1.len() + response.bytes();
+        self.dns.insert(key, response, bytes);
     }
 
     fn note_change(&mut self, was_known: bool) {
@@ -174,11 +192,11 @@ mod tests {
         let open = || Memory::open(place.path(), World::real().clock);
         let memory = open();
         let key = |n: usize| (Transport::Udp, Box::from(n.to_be_bytes().as_slice()));
-        let response = vec![0; 60_000];
-        let last = AGENT_DNS_KEPT_BYTES_MAX / response.len() + 1;
+        let response = KeptResponse { message: vec![0; 60_000].into(), instances: Vec::new() };
+        let last = AGENT_DNS_KEPT_BYTES_MAX / response.bytes() + 1;
         for n in 0..=last {
-            memory.keep_dns(key(n), &response);
-            memory.keep_dns(key(n), &response);
+            memory.keep_dns(key(n), response.clone());
+            memory.keep_dns(key(n), response.clone());
         }
         assert!(memory.kept.lock().dns.is_within_limit());
         assert!(memory.save().await > 0);

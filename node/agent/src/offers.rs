@@ -21,11 +21,11 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
-use spine_core::{CheckId, Index, InstanceId, mesh::SIDECAR_SUFFIX};
+use spine_core::{CheckId, Index, InstanceId, Service, mesh::SIDECAR_SUFFIX};
 
 pub(super) use self::{
     plan::{Reason, Step},
-    rights::{KnownRights, Right},
+    rights::{KnownRights, Right, proven_by},
 };
 use super::tokens::Token;
 use crate::limits::AGENT_RETIRED_MAX;
@@ -106,6 +106,15 @@ struct Retired {
     row: Row,
     /// Token that registered it, until the row is known to be gone.
     pending: Option<Source>,
+}
+
+/// State of an instance, as its host knows it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fate<'a> {
+    Offered(&'a Service),
+    Removed,
+    /// It is a sidecar, or somebody else has registered it.
+    Unknown,
 }
 
 /// Offers of the definition files.
@@ -312,6 +321,21 @@ impl Offers {
     pub(super) fn sources(&self) -> impl Iterator<Item = (Row, &Source)> {
         let services = self.services.iter().map(|(id, offer)| (Row::Service(id.clone()), &offer.source));
         services.chain(self.checks.iter().map(|(id, offer)| (Row::Check(id.clone()), &offer.source)))
+    }
+
+    /// Present form of an instance that the catalog had on this host.
+    pub(super) fn fate_of(&self, id: &InstanceId) -> Fate<'_> {
+        match self.services.get(id) {
+            Some(offer) => Fate::Offered(&offer.content.service),
+            None if self.is_retired(&Row::Service(id.clone())) => Fate::Removed,
+            None => Fate::Unknown,
+        }
+    }
+
+    /// True if there is a change that no server has accepted.
+    pub(super) fn has_pending(&self) -> bool {
+        self.sources().any(|(_, source)| source.accepted_on.is_none())
+            || self.retired.iter().any(|retired| retired.pending.is_some())
     }
 
     /// True if the row was offered once, and isn't now.

@@ -33,14 +33,14 @@ impl Host {
         let stored = self.store.get();
         let (offers, rights) = (&stored.offers, &stored.rights);
         let token = TokenHash::of(Token::of(&request.uri, &request.headers).as_ref());
-        let reads_all = rights.mode? != Mode::All;
-        if !reads_all && !rights.knows(&token) {
+        let (reads_all, now) = (rights.mode? != Mode::All, self.clock.wall());
+        if !reads_all && !rights.knows(&token, now) {
             return None;
         }
         let catalog = self.known_catalog();
         let may_read = |service: Option<&InstanceId>| {
             let right = offers.right_to(service, &catalog);
-            right.is_some_and(|right| reads_all || rights.allows(&token, &right))
+            right.is_some_and(|right| reads_all || rights.allows(&token, &right, now))
         };
 
         let mut instances = catalog.instances.clone();
@@ -67,7 +67,7 @@ impl Host {
         checks.retain(|_, row| may_read(row.definition.service.as_ref()));
         let may_write = |row: &Check| {
             let right = offers.right_to(row.definition.service.as_ref(), &catalog).unwrap_or(Right::Node);
-            rights.allows(&token, &right)
+            rights.allows(&token, &right, now)
         };
 
         let description = HostDescription {

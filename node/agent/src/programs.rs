@@ -1,7 +1,7 @@
 //! Changes that programs make to their host's services and checks.
 //!
 //! A change goes to a server, and is stored once that has accepted it. If no server decides, a change that
-//! its token was allowed before is stored as pending, and [`sync`](crate::sync) sends it later.
+//! its token is known to have the rights for is stored as pending, and [`sync`](crate::sync) sends it later.
 
 use std::time::Duration;
 
@@ -14,10 +14,11 @@ use tokio::time::{Instant, timeout};
 use super::{
     host::Host,
     lease::Presence,
-    offers::{Origin, Right, Row, Source},
+    offers::{Origin, Row, Source, proven_by},
     proxy::{refusal, response},
     reports::CheckResult,
     servers::{NoAnswer, ServerRequest},
+    statements::Inquiry,
     tokens::{Token, TokenHash},
 };
 use crate::limits::AGENT_STORE_BYTES_MAX;
@@ -61,14 +62,20 @@ impl Host {
         let catalog = self.known_catalog();
         let hash = TokenHash::of(token.as_ref());
         let rights = stored.offers.rights_for(&write, &catalog);
-        let may_defer =
-            rights.as_ref().is_some_and(|all| all.iter().all(|it| stored.rights.allows(&hash, it)));
+        let now = self.clock.wall();
+        let host_refusal = self.refusal_of_host();
+        let may_defer = host_refusal.is_none()
+            && rights.as_ref().is_some_and(|all| all.iter().all(|it| stored.rights.allows(&hash, it, now)));
         let source = Source::new(Origin::Api, token, None);
         let presence = self.presence.borrow().clone();
         if presence == Presence::Left {
             return refusal(StatusCode::INTERNAL_SERVER_ERROR, "this host has left its cluster");
         }
-        // A host that is refused may only wait for the end of its lease at an earlier address.
+        // Otherwise a server decides: the client's own token may write the node.
+        if let Some(refusal) = host_refusal.filter(|_| !self.servers.may_have_leader()) {
+            return refusal;
+        }
+        // A host that is refused for another reason may only wait for the end of its lease at an earlier address.
         if may_defer && (!presence.is_registered() || !self.servers.may_have_leader()) {
             return self.defer(&write, &source).await;
         }
@@ -89,14 +96,16 @@ impl Host {
         }
         // If two servers execute it and the order gets mixed up, a round mends that.
         request.is_repeatable = may_defer;
+        let inquiry = Inquiry::attach(&mut request, hash, rights.unwrap_or_default());
         let outcome = self.send(&request).await;
-        let rights = rights.unwrap_or_default();
+        if let Ok(answer) = &outcome {
+            self.learn_rights(&inquiry, answer, proven_by(&write));
+        }
         match &outcome {
             Ok(answer) if answer.status.is_success() => {
                 self.record(
                     &write,
                     &Source::new(Origin::Api, source.token, Some(catalog.node_created)),
-                    &rights,
                     began,
                 );
                 // A registration holds without the store. A removal would be undone at the next start.
@@ -108,9 +117,6 @@ impl Host {
                     return response(Err(NoAnswer::Unknown(text)));
                 }
             }
-            Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
-                self.store.change(|stored| stored.rights.refuse(&hash, &rights));
-            }
             // The host has the row, so the catalog has lost it, or doesn't have it yet.
             Ok(answer)
                 if answer.status == StatusCode::NOT_FOUND
@@ -120,10 +126,23 @@ impl Host {
             }
             Ok(answer)
                 if !answer.is_transient_failure() || answer.status == StatusCode::TOO_MANY_REQUESTS => {}
+            Err(NoAnswer::Unreachable(_)) if let Some(refusal) = self.refusal_of_host() => return refusal,
             Ok(_) | Err(_) if may_defer => return self.defer(&write, &source).await,
             Ok(_) | Err(_) => {}
         }
         response(outcome)
+    }
+
+    /// Refusal while the cluster refuses the agent's credential, as after a revocation. A change that is kept
+    /// then might never arrive.
+    pub(super) fn refusal_of_host(&self) -> Option<Response<Body>> {
+        let Presence::Refused { status: StatusCode::FORBIDDEN, reason } = &*self.presence.borrow() else {
+            return None;
+        };
+        Some(refusal(
+            StatusCode::FORBIDDEN,
+            &format!("Permission denied: the cluster refuses this host: {reason}"),
+        ))
     }
 
     /// Refusal that needs no server.
@@ -209,7 +228,7 @@ impl Host {
             let text = format!("CheckID {:?} does not have associated TTL", check.id.as_str());
             return refusal(StatusCode::BAD_REQUEST, &text);
         }
-        self.record(write, source, &[], Instant::now());
+        self.record(write, source, Instant::now());
         match self.store.flush().await {
             Ok(()) => deferred(),
             Err(error) => response(Err(NoAnswer::Unknown(format!(
@@ -218,9 +237,8 @@ impl Host {
         }
     }
 
-    /// Records a change that arrived at this time. A server has granted `rights` for it.
-    fn record(&self, write: &HostWrite, source: &Source, rights: &[Right], at: Instant) {
-        let hash = TokenHash::of(source.token.as_ref());
+    /// Records a change that arrived at this time.
+    fn record(&self, write: &HostWrite, source: &Source, at: Instant) {
         if let HostWrite::Report { check, status, output } = write {
             let check = self.reported_check(check);
             // If a server says that the check is gone, its tombstone decides.
@@ -233,14 +251,9 @@ impl Host {
                 CheckResult::new(*status, output.clone(), at),
                 source.accepted_on.is_some(),
             );
-            if rights.iter().all(|right| self.store.get().rights.allows(&hash, right)) {
-                return;
-            }
+            return;
         }
-        self.store.change(|stored| {
-            stored.offers.apply(write, source);
-            stored.rights.grant(&hash, rights);
-        });
+        self.store.change(|stored| stored.offers.apply(write, source));
         let offers = &self.store.get().offers;
         if let HostWrite::Service { service, .. } = write {
             // A file may have a check that has waited for this service.

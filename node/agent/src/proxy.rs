@@ -1,7 +1,8 @@
 //! Answers the programs of the host with the help of the servers.
 //!
 //! - Clients that wait for the same change share one request to a server.
-//! - While no server can be reached, or there is no leader, reads get the last response, with its age.
+//! - While no server can be reached, or there is no leader, reads get the last response, with its age and
+//!   with the host's own changes. One that shows a lock is repeated only for `?stale`.
 //! - Changes of the host's services go through `programs`. Only a server answers other writes. If its
 //!   response is lost, the client is told that the outcome is unknown.
 //! - A probe is no program of the host: anybody who may register a check can send one. It only reads, and
@@ -18,26 +19,27 @@ use http::{
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
-use spine_consul::{AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE, offer::HostWrite};
+use spine_consul::{AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE, host::RIGHTS, offer::HostWrite};
 use spine_replica::probe::USER_AGENT;
 use spine_server::limits::BODY_PAUSE_MAX;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
     control,
+    corrections::corrected,
     host::{ANSWER_TIME, Host, RETRY_DELAY},
-    kept::index_of,
-    memory::Memory,
+    kept::{INDEX, index_of},
     programs::ProgramWrite,
     read::{Question, Read},
-    servers::{Answer, Lane, NoAnswer, ServerRequest, X_CONSUL_TOKEN},
+    servers::{Answer, Lane, NoAnswer, ServerRequest, X_CONSUL_TOKEN, X_SPINE_OUTCOME, collected},
+    statements::NO_RIGHTS,
     tokens::{Token, TokenKind},
 };
 use crate::limits::AGENT_REQUEST_BYTES_MAX;
 
-const X_SPINE_OUTCOME: HeaderName = HeaderName::from_static("x-spine-outcome");
 /// Headers of one connection, which aren't passed on. The body's length is set anew.
-const OF_CONNECTION: [HeaderName; 8] = [
+const OF_CONNECTION: [HeaderName; 9] = [
+    RIGHTS,
     header::CONNECTION,
     header::TRANSFER_ENCODING,
     header::CONTENT_LENGTH,
@@ -51,17 +53,23 @@ const OF_CONNECTION: [HeaderName; 8] = [
 type Outcome = Result<Answer, NoAnswer>;
 type Answering = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
+/// Kept response, as a client gets it.
+struct LastAnswer {
+    answer: Answer,
+    /// True if its index is the agent's own, because the host's changes have altered it.
+    has_own_index: bool,
+}
+
 /// Requests of clients on their way to the servers.
 pub(super) struct Proxy {
     host: Arc<Host>,
-    memory: Arc<Memory>,
     /// Requests for which clients wait, by question and target. Each ends when its last client leaves.
     shared: Mutex<HashMap<(Question, String), WeakShared<Answering>>>,
 }
 
 impl Proxy {
-    pub(super) fn new(host: Arc<Host>, memory: Arc<Memory>) -> Self {
-        Self { host, memory, shared: Mutex::default() }
+    pub(super) fn new(host: Arc<Host>) -> Self {
+        Self { host, shared: Mutex::default() }
     }
 
     /// Answers a request.
@@ -175,46 +183,70 @@ impl Proxy {
     async fn read_alone(self: Arc<Self>, read: Read, headers: HeaderMap) -> Outcome {
         let until = Instant::now() + read.wait.unwrap_or_default();
         let mut request = read.request(headers);
+        let mut has_waited = false;
         loop {
             let asks = !self.host.servers.are_lost() || self.last_answer(&read).is_none();
             let failure = if asks {
-                let outcome = self.host.send(&request).await.and_then(Answer::unpacked);
-                if let Ok(answer) = &outcome
-                    && !answer.has_no_leader()
-                {
-                    if answer.status == StatusCode::FORBIDDEN {
-                        self.memory.forget_refused(&read.question, answer);
-                    } else if read.may_be_old {
-                        self.memory.keep_answer(&read.question, answer);
-                    }
-                    return outcome;
+                match self.host.send(&request).await.and_then(Answer::unpacked) {
+                    Ok(answer) if !answer.has_no_leader() => return Ok(self.keep(&read, answer)),
+                    failure => Some(failure),
                 }
-                Some(outcome)
             } else {
                 None
             };
             let now = Instant::now();
             match (self.last_answer(&read), failure) {
-                (Some(last), _) if now >= until || is_news(&last, read.seen) => return Ok(last),
+                (Some(last), _) if now >= until || last.is_news(read.seen, has_waited) => {
+                    return Ok(last.answer);
+                }
                 (None, Some(failure)) => return failure,
                 _ => {}
             }
             sleep_until(until.min(now + RETRY_DELAY)).await;
+            has_waited = true;
             let left = until.saturating_duration_since(Instant::now());
             request.target = read.target_with(left);
         }
     }
 
-    fn last_answer(&self, read: &Read) -> Option<Answer> {
+    /// Keeps a server's response, and returns it for the client.
+    fn keep(&self, read: &Read, answer: Answer) -> Answer {
+        let host = &*self.host;
+        if answer.status == StatusCode::FORBIDDEN {
+            host.memory.forget(|question| *question == read.question);
+        } else if read.may_be_old {
+            host.memory.keep_answer(&read.question, &answer);
+        }
+        if host.servers.may_have_leader() {
+            return answer;
+        }
+        // A server without a leader doesn't have the host's last changes either.
+        corrected(&answer, &read.question, &host.name, &host.store.get().offers).unwrap_or(answer)
+    }
+
+    fn last_answer(&self, read: &Read) -> Option<LastAnswer> {
         if !read.may_be_old {
             return None;
         }
-        self.memory.answer(&read.question)
+        let host = &*self.host;
+        let kept = host.memory.answer(&read.question).filter(|kept| read.may_repeat(kept))?;
+        let corrected = corrected(&kept, &read.question, &host.name, &host.store.get().offers);
+        let index = host.memory.index_for(&read.question, corrected.as_ref());
+        let mut answer = corrected.unwrap_or(kept);
+        if let Some(index) = index {
+            answer.headers.insert(INDEX, index.into());
+        }
+        Some(LastAnswer { answer, has_own_index: index.is_some() })
     }
 
     /// Passes on a request and its response in pieces.
     async fn stream(&self, parts: &Parts, body: Incoming) -> Response<Body> {
-        match self.host.servers.stream(&self.request(parts, Bytes::new()), Body::new(body)).await {
+        let request = self.request(parts, Bytes::new());
+        match self.host.servers.stream(&request, Body::new(body)).await {
+            Ok(refused) if refused.status() == StatusCode::FORBIDDEN => {
+                let refusal = collected(refused).await.map_err(NoAnswer::Unknown);
+                response(refusal.inspect(|refusal| self.host.forget_if_ended(&request, refusal)))
+            }
             Ok(answer) => {
                 let (mut parts, body) = answer.into_parts();
                 remove_all(&mut parts.headers, &OF_CONNECTION);
@@ -248,6 +280,7 @@ impl Proxy {
         );
         if let Some(token) = Token::of(&parts.uri, &parts.headers).and_then(|token| token.header()) {
             headers.insert(X_CONSUL_TOKEN, token);
+            headers.insert(RIGHTS, NO_RIGHTS);
         }
         headers.insert(HOST, self.host.name_header());
         if parts.uri.path() == "/v1/agent/self" {
@@ -284,13 +317,24 @@ fn is_streamed(parts: &Parts) -> bool {
     parts.uri.path() == "/v1/snapshot"
 }
 
-/// True if a response is newer than what the client has seen.
-fn is_news(answer: &Answer, seen: u64) -> bool {
-    seen > 0 && index_of(&answer.headers).is_some_and(|index| index > seen)
+impl LastAnswer {
+    /// True if a client that has seen an index lacks this response. The agent's own indexes fall. A client that
+    /// ignores those asks again at once, so it has to wait a moment for each.
+    fn is_news(&self, seen: u64, has_waited: bool) -> bool {
+        let is_other = |index| index > seen || index < seen && self.has_own_index && has_waited;
+        seen > 0 && index_of(&self.answer.headers).is_some_and(is_other)
+    }
 }
 
 pub(super) fn response(outcome: Outcome) -> Response<Body> {
     let error = match outcome {
+        // Clients take such a status to mean that nothing was written.
+        Ok(answer) if answer.status.is_client_error() && answer.headers.contains_key(X_SPINE_OUTCOME) => {
+            NoAnswer::Unknown(format!(
+                "one server gave no response, and another one refused: {}",
+                answer.text()
+            ))
+        }
         Ok(answer) => {
             let mut response = Response::new(Body::from(answer.body));
             *response.status_mut() = answer.status;
@@ -336,8 +380,7 @@ mod tests {
 
     async fn proxy_for(server: &MockServer) -> (Arc<Proxy>, tempfile::TempDir) {
         let (host, place) = server.host().await;
-        let memory = Memory::open(place.path(), spine_replica::World::real().clock);
-        (Arc::new(Proxy::new(host.into(), memory.into())), place)
+        (Arc::new(Proxy::new(host.into())), place)
     }
 
     #[tokio::test]

@@ -4,13 +4,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
-use spine_consul::limits::{WAIT_DEFAULT, WAIT_MAX};
+use spine_consul::{
+    host::LOCKED,
+    limits::{WAIT_DEFAULT, WAIT_MAX},
+};
 
 use super::{
     host::ANSWER_TIME,
-    servers::{Lane, ServerRequest},
+    kept::index_of,
+    servers::{Answer, Lane, ServerRequest},
     tokens::{Token, TokenHash},
 };
 
@@ -45,9 +50,27 @@ pub(super) struct Question {
 impl Question {
     /// True if it asks where services are, and how they are. Only such responses are written to disk.
     pub(super) fn is_discovery(&self) -> bool {
+        self.is_below(&["/v1/catalog/", "/v1/health/"]) || self.executes_query()
+    }
+
+    /// True for the execution of a prepared query.
+    pub(super) fn executes_query(&self) -> bool {
         let path = self.content.split('?').next().unwrap_or_default();
-        ["/v1/catalog/", "/v1/health/"].iter().any(|start| path.starts_with(start))
-            || (path.starts_with("/v1/query/") && path.ends_with("/execute"))
+        path.starts_with("/v1/query/") && path.ends_with("/execute")
+    }
+
+    /// True if its path begins with one of these.
+    pub(super) fn is_below(&self, paths: &[&str]) -> bool {
+        paths.iter().any(|start| self.content.starts_with(start))
+    }
+
+    /// Decoded values of a parameter.
+    pub(super) fn values<'a>(&'a self, wanted: &'a str) -> impl Iterator<Item = String> {
+        let parameters = self.content.split_once('?').map_or("", |(_, query)| query).split('&');
+        parameters.filter(move |part| name(part) == wanted).map(|part| {
+            let value = part.split_once('=').map_or("", |(_, value)| value).replace('+', " ");
+            percent_decode_str(&value).decode_utf8_lossy().into_owned()
+        })
     }
 }
 
@@ -63,6 +86,8 @@ pub(super) struct Read {
     pub(super) wait: Option<Duration>,
     /// True if an older response may be used while no server can be reached.
     pub(super) may_be_old: bool,
+    /// True if the client asks for a response of any age, so that it may show a lock.
+    accepts_old_locks: bool,
 }
 
 impl Read {
@@ -90,6 +115,21 @@ impl Read {
             seen,
             wait: waits.then(|| asked.unwrap_or(WAIT_DEFAULT).min(WAIT_MAX)),
             may_be_old: is_kept && value("consistent").is_none(),
+            accepts_old_locks: value("stale").is_some() && value("max_stale").is_none(),
+        }
+    }
+
+    /// True if a kept response may answer this read. One that shows a lock may not: its holder would go on, or
+    /// begin again, after the cluster has given the lock to another.
+    pub(super) fn may_repeat(&self, kept: &Answer) -> bool {
+        if self.accepts_old_locks {
+            true
+        } else if self.question.is_below(&["/v1/kv", "/hex/v1/kv"]) {
+            // A client that has seen something newer may be watching a lock.
+            index_of(&kept.headers).is_some_and(|index| index >= self.seen) && !may_show_lock(kept)
+        } else {
+            // A prepared query may be tied to a session.
+            !self.question.is_below(&["/v1/query"]) || sessions_in(kept).is_none_or(|count| count == 0)
         }
     }
 
@@ -128,6 +168,27 @@ impl Read {
     pub(super) fn answered_within(&self) -> Duration {
         self.wait.map_or(ANSWER_TIME, |wait| wait + wait / 16 + ANSWER_TIME)
     }
+}
+
+/// False if no key of a response is locked. A server before release 0.6.0 doesn't say that, and its raw values
+/// and lists of names don't show it.
+fn may_show_lock(keys: &Answer) -> bool {
+    match keys.headers.get(LOCKED) {
+        Some(is_locked) => is_locked != "false",
+        None => keys.status != StatusCode::NOT_FOUND && sessions_in(keys) != Some(0),
+    }
+}
+
+/// Number of rows that name a session. `None` if the response is no list of rows.
+fn sessions_in(answer: &Answer) -> Option<usize> {
+    #[derive(Deserialize)]
+    struct Row {
+        #[serde(rename = "Session", default)]
+        session: String,
+    }
+    answer.headers.get(header::CONTENT_TYPE).filter(|kind| *kind == "application/json")?;
+    let rows: Vec<Row> = serde_json::from_slice(&answer.body).ok()?;
+    Some(rows.iter().filter(|row| !row.session.is_empty()).count())
 }
 
 fn name(parameter: &str) -> &str {
@@ -203,6 +264,31 @@ mod tests {
         let endless = read("/v1/kv/a?index=1");
         assert!(endless.answered_within() > WAIT_DEFAULT);
         assert_eq!(endless.target_with(minute), "/v1/kv/a?index=1&wait=60000ms");
+    }
+
+    #[test]
+    fn from_a_server_of_0_5_only_rows_without_a_session_are_repeated() {
+        let (json, locked) = ("application/json", r#"[{"Key": "a"}, {"Key": "b", "Session": "5e"}]"#);
+        for (target, kind, body, is_repeated) in [
+            ("/v1/kv/?recurse", json, r#"[{"Key": "Session"}]"#, true),
+            ("/v1/kv/?recurse&index=7", json, r#"[{"Key": "a"}]"#, true),
+            ("/v1/kv/?recurse&index=8", json, r#"[{"Key": "a"}]"#, false),
+            ("/v1/kv/?recurse", json, locked, false),
+            ("/hex/v1/kv/?recurse", json, locked, false),
+            ("/v1/kv/?recurse&stale", json, locked, true),
+            ("/v1/kv/?recurse&stale&max_stale=1s", json, locked, false),
+            ("/v1/kv/?keys", json, r#"["a"]"#, false),
+            ("/v1/kv/a?raw", "text/plain", "[]", false),
+            ("/v1/query", json, r#"[{"Session": ""}]"#, true),
+            ("/v1/query", json, r#"[{"Session": "5e"}]"#, false),
+            ("/v1/query/a/execute", json, r#"{"Nodes": []}"#, true),
+        ] {
+            let headers =
+                [(crate::kept::INDEX, 7.into()), (header::CONTENT_TYPE, HeaderValue::from_static(kind))];
+            let kept =
+                Answer { status: StatusCode::OK, headers: HeaderMap::from_iter(headers), body: body.into() };
+            assert_eq!(read(target).may_repeat(&kept), is_repeated, "{target} {body}");
+        }
     }
 
     #[test]

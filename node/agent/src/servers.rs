@@ -26,11 +26,11 @@ use std::{
 use axum::body::Body;
 use bytes::Bytes;
 use flate2::read::GzDecoder;
-use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use spine_consul::host::ServerEntry;
+use spine_consul::host::{RIGHTS, ServerEntry, Statement};
 use spine_core::NodeName;
 use tokio::{
     sync::{Notify, watch},
@@ -40,6 +40,7 @@ use tokio::{
 use self::connection::Server;
 pub(super) use self::{
     address::{ServerAddress, with_port},
+    connection::collected,
     dialer::Dialer,
     tls::{ClientTls, TlsSettings},
 };
@@ -47,6 +48,8 @@ use super::disk;
 use crate::limits::AGENT_ANSWER_BYTES_MAX;
 
 pub(super) const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+/// Response header of a write that may have been applied.
+pub(super) const X_SPINE_OUTCOME: HeaderName = HeaderName::from_static("x-spine-outcome");
 
 /// File with the members.
 const FILE: &str = "servers.json";
@@ -143,9 +146,31 @@ impl Answer {
         self.status == StatusCode::INTERNAL_SERVER_ERROR && self.body == NO_LEADER
     }
 
-    /// True if the request's credential is deleted, revoked or expired.
-    pub(super) fn says_credential_ended(&self) -> bool {
-        self.status == StatusCode::FORBIDDEN && self.body.starts_with(b"ACL not found")
+    /// True if this response to a request shows that its credential is unknown, revoked or expired.
+    pub(super) fn says_credential_ended(&self, target: &str) -> bool {
+        if self.status != StatusCode::FORBIDDEN {
+            return self.status.is_success() && target.split('?').next() == Some("/v1/acl/logout");
+        }
+        // The text may come from the leader, which knows more. Servers before release 0.6.0 have only that.
+        self.body.starts_with(b"ACL not found") && !target.starts_with("/v1/acl/login")
+            || self.statement().is_some_and(|statement| statement.has_ended)
+    }
+
+    /// Statement of the server about the request's credential.
+    pub(super) fn statement(&self) -> Option<Statement> {
+        serde_json::from_slice(self.headers.get(RIGHTS)?.as_bytes()).ok()
+    }
+
+    /// Outcome of a write that another server may have applied before this one answered. A failure here says
+    /// nothing about that attempt.
+    fn of_repetition(mut self, reasons: &[String]) -> Result<Self, NoAnswer> {
+        if self.is_transient_failure() {
+            return Err(NoAnswer::Unknown(format!("{}; then {}", reasons.join("; "), self.status)));
+        }
+        if !self.status.is_success() {
+            self.headers.insert(X_SPINE_OUTCOME, HeaderValue::from_static("unknown"));
+        }
+        Ok(self)
     }
 
     /// True if the same request may succeed later, without an operator's help.
@@ -334,14 +359,15 @@ impl Servers {
                     if !self.may_have_leader() && !may_have_arrived {
                         return Ok(answer);
                     }
-                    reasons.push(answer.text());
+                    // Not in the server's words: clients take those to mean that nothing was written.
+                    reasons.push(format!("{} has no leader", server.address));
                     leaderless = Some(answer);
                 }
                 Ok(answer) => {
                     if self.are_lost() {
                         self.recheck.notify_one();
                     }
-                    return Ok(answer);
+                    return if may_have_arrived { answer.of_repetition(&reasons) } else { Ok(answer) };
                 }
                 Err(NoAnswer::Unreachable(reason)) => reasons.push(reason),
                 Err(NoAnswer::Unknown(reason)) => {

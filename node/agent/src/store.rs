@@ -49,7 +49,11 @@ impl Store {
     pub(super) fn open(directory: &Path) -> Self {
         let path = directory.join(FILE);
         let content = match disk::read(&path) {
-            Ok(Some(Format::First(content))) => content,
+            Ok(Some(Format::First(mut content))) => {
+                let Stored { offers, rights } = Arc::make_mut(&mut content);
+                rights.keep_proven(offers);
+                content
+            }
             Ok(None) => Arc::default(),
             Err(error) => {
                 let is_kept = disk::set_aside(&path).is_ok();

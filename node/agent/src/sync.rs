@@ -10,6 +10,7 @@ use futures::{StreamExt, stream};
 use http::{Method, StatusCode};
 use serde_json::Value;
 use spine_consul::host::HostState;
+use spine_core::Status;
 use spine_server::unquoted::response_without_values;
 use tokio::{
     sync::RwLockWriteGuard,
@@ -85,6 +86,17 @@ async fn read(host: &Host, seen: u64) -> Result<u64, Interruption> {
 
 /// Returns the host's rows with their index. An index other than 0 must be that of the published rows.
 pub(super) async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64), Interruption> {
+    if !host.presence.borrow().is_registered() {
+        return Err(Interruption::Failed("this host isn't registered yet".to_owned()));
+    }
+    fetch_if_listed(host, seen).await?.ok_or_else(|| {
+        host.node_is_lost.notify_one();
+        Interruption::Failed("the catalog doesn't have this host".to_owned())
+    })
+}
+
+/// The same, also before the host is registered. `None` if the catalog lacks its node, or has another host's.
+async fn fetch_if_listed(host: &Host, seen: u64) -> Result<Option<(Arc<Catalog>, u64)>, Interruption> {
     let known = host.known_catalog();
     let changes = if seen > 0 && known.is_complete { "&changes" } else { "" };
     let get = async |route: &str| {
@@ -95,9 +107,6 @@ pub(super) async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64),
             ServerRequest { within: wait + ANSWER_TIME, ..ServerRequest::own(Method::GET, target, "") };
         host.call(request).await.map_err(|error| Interruption::Failed(error.to_string()))
     };
-    if !host.presence.borrow().is_registered() {
-        return Err(Interruption::Failed("this host isn't registered yet".to_owned()));
-    }
     let mut answer = get("state").await?;
     let catalog = if answer.is_unknown_route() {
         answer = get("checks").await?;
@@ -106,10 +115,7 @@ pub(super) async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64),
         let state: Option<HostState<Value, Value>> = decoded(&answer)?;
         let is_own =
             |state: &HostState<_, _>| state.node_id == host.node.id && state.address == host.node.address;
-        let Some(state) = state.filter(is_own) else {
-            host.node_is_lost.notify_one();
-            return Err(Interruption::Failed("the catalog doesn't have this host".to_owned()));
-        };
+        let Some(state) = state.filter(is_own) else { return Ok(None) };
         host.store.change(|stored| {
             stored.rights.mode = Some(state.mode);
             stored.rights.datacenter = Some(state.datacenter.clone());
@@ -119,10 +125,10 @@ pub(super) async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64),
         } else if let Some(catalog) = known.with_changes(state) {
             catalog
         } else {
-            return Box::pin(fetch(host, 0)).await;
+            return Box::pin(fetch_if_listed(host, 0)).await;
         }
     };
-    Ok((catalog.into(), index_of(&answer.headers).unwrap_or(0)))
+    Ok(Some((catalog.into(), index_of(&answer.headers).unwrap_or(0))))
 }
 
 fn decoded<T: serde::de::DeserializeOwned>(answer: &Answer) -> Result<T, Interruption> {
@@ -163,6 +169,23 @@ pub(super) async fn run(host: Arc<Host>) {
     }
 }
 
+/// Sends the pending changes of a host whose lease has ended. Once the lease is renewed, clients get its
+/// instances again, and must not find a role that one has given up.
+pub(super) async fn before_return(host: &Host) -> Result<(), Interruption> {
+    let is_lost = |catalog: &Catalog| {
+        catalog.checks.values().any(|row| row.details.host_lease && row.status == Status::Critical)
+    };
+    // Programs would wait for the lock while no server answers. And a lease that still runs must not wait.
+    if !fetch_if_listed(host, 0).await?.is_some_and(|(catalog, _)| is_lost(&catalog)) {
+        return Ok(());
+    }
+    let _lock = host.sync_lock.write().await;
+    if let Some((catalog, _)) = fetch_if_listed(host, 0).await? {
+        send_differences(host, &catalog, Removals::Always).await?;
+    }
+    Ok(())
+}
+
 /// True if a round would do something. The known catalog may be outdated, so this decides nothing else.
 fn has_work(host: &Host) -> bool {
     let Some(catalog) = host.catalog.borrow().clone() else { return false };
@@ -191,11 +214,20 @@ pub(super) async fn round(
 ) -> Result<Option<(Row, String)>, Interruption> {
     // The blocking query alone publishes, because this catalog may be older than its next one.
     let (catalog, _) = fetch(host, 0).await?;
-    host.store.change(|stored| stored.offers.learn(&catalog));
+    send_differences(host, &catalog, removals).await
+}
+
+/// Rest of a round. The caller has taken the lock before it read the catalog.
+async fn send_differences(
+    host: &Host,
+    catalog: &Catalog,
+    removals: Removals,
+) -> Result<Option<(Row, String)>, Interruption> {
+    host.store.change(|stored| stored.offers.learn(catalog));
     let mut refused = None;
     let mut refused_services = Vec::new();
     let stored = host.store.get();
-    for steps in stored.offers.plan(&catalog) {
+    for steps in stored.offers.plan(catalog) {
         let is_due = |step: &Step| match step.reason {
             Reason::Retired if refused.is_some() && removals == Removals::UnlessFileRefused => false,
             _ => !host.pauses.lock().holds(step) && !is_check_of(&stored.offers, step, &refused_services),

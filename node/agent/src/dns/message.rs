@@ -64,8 +64,8 @@ pub(super) fn code(response: &[u8]) -> u8 {
     if response.len() >= HEADER_BYTES { response[3] & 0x0f } else { SERVFAIL }
 }
 
-/// True if the name in a question is this domain, or below it.
-pub(super) fn is_in_domain(question: &[u8], domain: &str) -> bool {
+/// Labels of the name in a message's question.
+pub(super) fn labels(question: &[u8]) -> Vec<&[u8]> {
     let mut labels = Vec::new();
     let mut rest = question.get(HEADER_BYTES..).unwrap_or_default();
     while let Some((&length @ 1.., after)) = rest.split_first()
@@ -74,6 +74,12 @@ pub(super) fn is_in_domain(question: &[u8], domain: &str) -> bool {
         labels.push(label);
         rest = after;
     }
+    labels
+}
+
+/// True if the name in a question is this domain, or below it.
+pub(super) fn is_in_domain(question: &[u8], domain: &str) -> bool {
+    let mut labels = labels(question);
     let mut wanted = domain.split('.').filter(|label| !label.is_empty()).rev();
     wanted.all(|wanted| labels.pop().is_some_and(|label| label.eq_ignore_ascii_case(wanted.as_bytes())))
 }

@@ -1,24 +1,18 @@
-//! Rights that servers have granted before. While no server answers, they decide which changes the agent
-//! keeps for later. A server still authorizes each registration when it is sent.
+//! Rights that servers have stated. While no server answers, they decide which changes the agent keeps for
+//! later, and what it shows of its host. A server still authorizes each registration when it is sent.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use spine_consul::offer::{CheckOffer, HostWrite};
-use spine_core::{CheckId, InstanceId, ServiceName, access::Mode};
+pub(crate) use spine_consul::host::Right;
+use spine_consul::{
+    host::Statement,
+    offer::{CheckOffer, HostWrite, ServiceOffer},
+};
+use spine_core::{CheckId, InstanceId, ServiceName, WallTime, access::Mode};
 
-use super::Offers;
+use super::{Offers, Source};
 use crate::{catalog::Catalog, limits::AGENT_KNOWN_RIGHTS_MAX, tokens::TokenHash};
-
-/// Right to write something on this host.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Right {
-    Service(ServiceName),
-    Node,
-    /// Control of the agent.
-    Agent,
-}
 
 /// What the agent knows about the access control of its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,40 +20,108 @@ pub(crate) struct KnownRights {
     /// `None` until a server has said it.
     pub(crate) mode: Option<Mode>,
     pub(crate) datacenter: Option<Arc<str>>,
+    /// Rights that release 0.5.0 has concluded from any success. They allow nothing: see
+    /// [`Self::keep_proven`].
+    #[serde(rename = "granted")]
+    pub(super) inferred: Vec<(TokenHash, Right)>,
     /// Rights of tokens, the oldest first.
-    pub(super) granted: VecDeque<(TokenHash, Right)>,
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub(super) stated: VecDeque<StatedRight>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StatedRight {
+    token: TokenHash,
+    right: Right,
+    expires: Option<WallTime>,
 }
 
 impl KnownRights {
-    pub(crate) fn allows(&self, token: &TokenHash, right: &Right) -> bool {
-        self.mode == Some(Mode::Open)
-            || self.granted.iter().any(|known| known.0 == *token && known.1 == *right)
+    pub(crate) fn allows(&self, token: &TokenHash, right: &Right, now: WallTime) -> bool {
+        self.mode == Some(Mode::Open) || self.of(token, now).any(|known| known == right)
     }
 
     /// True if the token may write anything here.
-    pub(crate) fn knows(&self, token: &TokenHash) -> bool {
-        self.granted.iter().any(|(known, _)| known == token)
+    pub(crate) fn knows(&self, token: &TokenHash, now: WallTime) -> bool {
+        self.of(token, now).next().is_some()
     }
 
-    /// Records that a server has accepted a write. In the mode `open` that says nothing about the token.
-    pub(crate) fn grant(&mut self, token: &TokenHash, rights: &[Right]) {
-        for right in rights {
-            if !self.allows(token, right) {
-                self.granted.push_back((token.clone(), right.clone()));
+    fn of<'a>(&'a self, token: &'a TokenHash, now: WallTime) -> impl Iterator<Item = &'a Right> {
+        let is_valid = move |it: &&StatedRight| it.token == *token && it.expires.is_none_or(|end| now < end);
+        self.stated.iter().filter(is_valid).map(|it| &it.right)
+    }
+
+    /// Records the rights that came with a success. In the mode `open` nobody needs any.
+    pub(crate) fn grant(&mut self, token: &TokenHash, Statement { granted, expires, .. }: &Statement) {
+        if self.mode == Some(Mode::Open) {
+            return;
+        }
+        for right in granted {
+            if let Some(known) = self.stated.iter_mut().find(|it| it.token == *token && it.right == *right) {
+                known.expires = *expires;
+            } else {
+                self.stated.push_back(StatedRight {
+                    token: token.clone(),
+                    right: right.clone(),
+                    expires: *expires,
+                });
             }
         }
-        self.granted.drain(..self.granted.len().saturating_sub(AGENT_KNOWN_RIGHTS_MAX));
+        self.stated.drain(..self.stated.len().saturating_sub(AGENT_KNOWN_RIGHTS_MAX));
+    }
+
+    /// Forgets the rights about which the agent has asked, and which the statement lacks.
+    pub(crate) fn deny(&mut self, token: &TokenHash, asked: &[Right], statement: &Statement) {
+        let is_denied = |right: &Right| asked.contains(right) && !statement.granted.contains(right);
+        self.stated.retain(|it| it.token != *token || !is_denied(&it.right));
     }
 
     /// Records that a token is deleted, revoked or expired.
     pub(crate) fn end(&mut self, token: &TokenHash) {
-        self.granted.retain(|(known, _)| known != token);
+        self.stated.retain(|it| it.token != *token);
     }
 
-    /// Records that a server has refused a write.
-    pub(crate) fn refuse(&mut self, token: &TokenHash, rights: &[Right]) {
-        self.granted.retain(|(known, right)| known != token || !rights.contains(right));
+    /// Takes over the rights in a store of release 0.5.0, as far as an accepted registration proves them.
+    pub(crate) fn keep_proven(&mut self, offers: &Offers) {
+        for (token, right) in std::mem::take(&mut self.inferred) {
+            let is_accepted =
+                |source: &Source| source.is_authorized() && TokenHash::of(source.token.as_ref()) == token;
+            let mut services = offers.services.values();
+            let mut of_node = offers.checks.values().filter(|it| it.content.definition.service.is_none());
+            let is_proven = match &right {
+                Right::Service(_) => services
+                    .any(|it| rights_to(&it.content).any(|own| own == right) && is_accepted(&it.source)),
+                Right::Node => of_node.any(|it| is_accepted(&it.source)),
+                // It came from a call that does nothing but check it.
+                Right::Agent => true,
+            };
+            if is_proven {
+                self.stated.push_back(StatedRight { token, right, expires: None });
+            }
+        }
     }
+}
+
+/// Rights without which no server accepts a change. They stand in for the statement that a server before
+/// release 0.6.0 doesn't make. Removals and reports prove nothing: the right to the node may do for them, and
+/// one that changes nothing needs none.
+pub(crate) fn proven_by(write: &HostWrite) -> Vec<Right> {
+    match write {
+        HostWrite::Service { service, .. } => rights_to(service).collect(),
+        HostWrite::Check(check) if check.definition.service.is_none() => vec![Right::Node],
+        HostWrite::Check(_)
+        | HostWrite::RemoveService(_)
+        | HostWrite::RemoveCheck(_)
+        | HostWrite::EndMaintenance { .. }
+        | HostWrite::Report { .. } => Vec::new(),
+    }
+}
+
+/// Rights to a service, to its sidecar, and to the service whose proxy it is.
+fn rights_to(offer: &ServiceOffer) -> impl Iterator<Item = Right> {
+    let names = [&offer.service].into_iter().chain(&offer.sidecar).map(|it| it.name.clone());
+    let destination = offer.details.proxy.as_ref().map(|proxy| &proxy.destination);
+    names.chain(destination.and_then(|name| ServiceName::parse(name).ok())).map(Right::Service)
 }
 
 impl Offers {
@@ -70,15 +132,8 @@ impl Offers {
         Some(match write {
             HostWrite::Service { service, checks, .. } => {
                 let services = [&service.service].into_iter().chain(&service.sidecar);
-                let replaced = services.clone().filter_map(|it| self.right_to(Some(&it.id), catalog));
-                let destination = service.details.proxy.as_ref().map(|proxy| &proxy.destination);
-                let names = services.map(|it| it.name.clone());
-                let names = names.chain(destination.and_then(|name| ServiceName::parse(name).ok()));
-                names
-                    .map(Right::Service)
-                    .chain(replaced)
-                    .chain(checks.iter().filter_map(of_replaced))
-                    .collect()
+                let replaced = services.filter_map(|it| self.right_to(Some(&it.id), catalog));
+                rights_to(service).chain(replaced).chain(checks.iter().filter_map(of_replaced)).collect()
             }
             HostWrite::Check(check) => {
                 let own = self.right_to(check.definition.service.as_ref(), catalog)?;

@@ -5,8 +5,11 @@ use std::{collections::BTreeSet, sync::Arc};
 use axum::{body::Body, http::Request};
 use proptest::{prelude::*, sample::select};
 use serde_json::{Value, json};
-use spine_consul::{ConsulService, HOST, host::HostState};
-use spine_core::{Command, Dialect, NodeName, RULES_KNOWN, access::Mode};
+use spine_consul::{
+    ConsulService, HOST,
+    host::{HostState, Statement},
+};
+use spine_core::{Command, Dialect, NodeName, RULES_KNOWN, WallTime, access::Mode};
 use spine_registry::{Context, Registry, local::Local};
 use tower::ServiceExt;
 
@@ -295,10 +298,10 @@ fn retired_rows_and_known_rights_are_bounded_but_no_pending_removal_is_dropped()
     }
     assert_eq!([0, 1, 2].map(|number| offers.is_retired(&row(number))), [true, false, true]);
     for number in 0..=AGENT_KNOWN_RIGHTS_MAX {
-        rights.grant(&token(number), &[Right::Node]);
+        rights.grant(&token(number), &Statement { granted: vec![Right::Node], ..Statement::default() });
     }
-    assert_eq!([0, 1].map(|number| rights.allows(&token(number), &Right::Node)), [false, true]);
-    assert!(!rights.allows(&token(1), &Right::Agent));
+    assert_eq!([0, 1].map(|number| rights.allows(&token(number), &Right::Node, WallTime(0))), [false, true]);
+    assert!(!rights.allows(&token(1), &Right::Agent, WallTime(0)));
 }
 
 #[tokio::test]

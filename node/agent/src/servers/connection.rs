@@ -224,7 +224,8 @@ pub(super) async fn drive(connection: impl Future<Output = hyper::Result<()>>) {
     }
 }
 
-async fn collected(response: Response<Incoming>) -> Result<Answer, String> {
+/// Reads the whole body of a response.
+pub(crate) async fn collected(response: Response<Incoming>) -> Result<Answer, String> {
     let (parts, body) = response.into_parts();
     if body.size_hint().lower() > AGENT_ANSWER_BYTES_MAX as u64 {
         return Err(TOO_LARGE.to_owned());

@@ -131,6 +131,22 @@ async fn a_request_goes_to_another_server_if_one_has_no_leader() {
 }
 
 #[tokio::test]
+async fn no_later_failure_hides_that_a_write_may_have_arrived() {
+    let write = ServerRequest { is_repeatable: true, ..request(Method::PUT) };
+    for (status, text) in
+        [(500, "No cluster leader"), (500, "the node is shutting down"), (429, "too many"), (403, "denied")]
+    {
+        let second = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{text}", text.len());
+        let outcome = servers(vec![server("").await, server(second.leak()).await]).send(&write).await;
+        let response = crate::proxy::response(outcome);
+        assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR, "{text}");
+        assert_eq!(response.headers().get(X_SPINE_OUTCOME).unwrap(), "unknown", "{text}");
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert!(!String::from_utf8_lossy(&body).contains("No cluster leader"), "{body:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_bounded_number_of_connections_stays_open() {
     let servers = servers(vec![server(OK).await]);
     let request = request(Method::GET);

@@ -1,0 +1,242 @@
+//! An agent whose server falls silent shows no lost lock and no role that its host has given up.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "clients are part of the world outside; a test that can't go on fails"
+)]
+
+use std::net::SocketAddr;
+
+use hickory_proto::{
+    op::{Message, MessageType, OpCode, Query},
+    rr::Name,
+};
+use serde_json::{Value, json};
+use spine_agent::Agent;
+use spine_server::{config::Options, server::Server};
+use tempfile::TempDir;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream, UdpSocket},
+    sync::watch,
+    time::timeout,
+};
+
+use crate::support::{PATIENCE, REGISTER, Response, agent, ask, dev_server, http, put, read_until};
+
+/// Server that agents reach only through a link that can be cut.
+struct Site {
+    server: Server,
+    link: SocketAddr,
+    is_cut: watch::Sender<bool>,
+    data: TempDir,
+}
+
+impl Site {
+    async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let link = listener.local_addr().unwrap();
+        let advertise_http_addr = Some(link.to_string().parse().unwrap());
+        let server = dev_server(Options { advertise_http_addr, ..Options::default() }).await;
+        let (target, (is_cut, cut)) = (http(&server), watch::channel(false));
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(relay(client, target, cut.clone()));
+            }
+        });
+        Self { server, link, is_cut, data: tempfile::tempdir().unwrap() }
+    }
+
+    async fn agent(&self, lease: &str) -> Agent {
+        agent(self.data.path(), "db1", self.link, &["--lease", lease, "--advertise-addr", "10.0.0.1"]).await
+    }
+}
+
+/// Passes bytes on until the link is cut. The connection is silent then, and ends when the link returns.
+async fn relay(mut client: TcpStream, target: SocketAddr, mut cut: watch::Receiver<bool>) {
+    let Ok(mut server) = TcpStream::connect(target).await else { return };
+    tokio::select! {
+        biased;
+        _ = cut.wait_for(|is_cut| *is_cut) => {}
+        _ = copy_bidirectional(&mut client, &mut server) => return,
+    }
+    let _ = cut.wait_for(|is_cut| !is_cut).await;
+}
+
+async fn get(address: SocketAddr, path: &str) -> Response {
+    ask(address, &format!("GET {path}"), "").await
+}
+
+/// Blocking query for the next version of a response.
+fn after(path: &str, seen: &Response) -> String {
+    format!("{path}&index={}&wait=10m", seen.header("x-consul-index").unwrap())
+}
+
+fn registration(id: &str, port: u16, role: &str) -> String {
+    json!({"Name": "pg", "ID": id, "Port": port, "Tags": [role]}).to_string()
+}
+
+/// Response code and sorted data of the records for a question such as `A web.service.consul`.
+async fn resolve(agent: &Agent, question: &str) -> String {
+    let (kind, name) = question.split_once(' ').unwrap();
+    let mut message = Message::new(7, MessageType::Query, OpCode::Query);
+    message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind.parse().unwrap()));
+    let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    client.send_to(&message.to_vec().unwrap(), agent.dns.unwrap()).await.unwrap();
+    let mut buffer = [0; 512];
+    let length = timeout(PATIENCE, client.recv(&mut buffer)).await.unwrap().unwrap();
+    let response = Message::from_vec(&buffer[..length]).unwrap();
+    let mut data: Vec<_> = response.answers.iter().map(|record| record.data.to_string()).collect();
+    data.sort();
+    let ports = data.iter().map(|data| data.split(' ').nth(2).unwrap_or(data));
+    format!("{:?} {}", response.metadata.response_code, ports.collect::<Vec<_>>().join(" ")).trim().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_is_repeated_only_for_a_stale_read_and_its_watchers_fail() {
+    let site = Site::start().await;
+    let agent = site.agent("30s").await;
+    let local = agent.http.unwrap();
+    let session = ask(local, "PUT /v1/session/create", "{}").await.json();
+    put(local, "/v1/kv/pg/config", "plain").await;
+    put(local, &format!("/v1/kv/pg/leader?acquire={}", session["ID"].as_str().unwrap()), "db1").await;
+    let client = spine_client::Client::connect(&site.server.locations().grpc.unwrap().to_string()).unwrap();
+    let _guard = client.lock("native").acquire().await.unwrap();
+    let locked = ["pg/leader?", "pg/leader?raw", "pg/?recurse=1", "pg/?keys", "native?recurse"];
+    let plain = ["pg/config?", "pg/config?raw", "pg/c?recurse", "pg/c?keys", "pg/none?"];
+    let path = |read: &str| format!("/v1/kv/{read}");
+    let mut fresh = Vec::new();
+    for read in locked.iter().chain(&plain) {
+        fresh.push(get(local, &path(read)).await);
+    }
+    let watch = after(&path(locked[0]), &fresh[0]);
+    let waiting = tokio::spawn(async move { get(local, &watch).await });
+    // The agent has a blocking query of its own.
+    let is_open = |metrics: &Response| {
+        let mut waiters = metrics.body.lines().filter_map(|line| line.strip_prefix("spine_waiters "));
+        waiters.any(|count| count.parse::<f64>().unwrap() >= 2.0)
+    };
+    read_until(http(&site.server), "/metrics", is_open).await;
+
+    site.is_cut.send_replace(true);
+    assert_eq!(waiting.await.unwrap().status, 500);
+    let reads = locked.iter().chain(&plain).zip(&fresh).map(async |(read, fresh)| {
+        let (old, stale) = (get(local, &path(read)).await, get(local, &path(&format!("{read}&stale"))).await);
+        assert_eq!((stale.status, &stale.body), (fresh.status, &fresh.body), "{read}");
+        if plain.contains(read) {
+            assert_eq!((old.status, &old.body), (fresh.status, &fresh.body), "{read}");
+        } else {
+            assert_eq!([old.status, get(local, &after(&path(read), fresh)).await.status], [500; 2], "{read}");
+        }
+    });
+    futures::future::join_all(reads).await;
+}
+
+/// Reads, each with its instances before and after `a` has become a replica and `b` was removed.
+const LISTS: [[&str; 3]; 9] = [
+    ["/v1/health/service/pg?passing&tag=primary", "a:primary", ""],
+    ["/v1/health/service/pg?passing", "a:primary b:replica far:replica", "a:replica far:replica"],
+    ["/v1/health/service/pg?filter=primary+in+Service.Tags", "a:primary", ""],
+    ["/v1/catalog/service/pg?tag=PRIM%41RY", "a:primary", ""],
+    ["/v1/catalog/service/pg?tag=replica", "b:replica far:replica", "far:replica"],
+    ["/v1/catalog/node/db1", "a:primary b:replica", "a:replica"],
+    ["/v1/catalog/node-services/db1", "a:primary b:replica", "a:replica"],
+    ["/v1/query/writer/execute", "a:primary", ""],
+    ["/v1/agent/service/b", "b:replica", ""],
+];
+/// The same for DNS, with addresses or ports.
+const NAMES: [[&str; 3]; 6] = [
+    ["A primary.pg.service.consul", "NoError 10.0.0.1", "NXDomain"],
+    ["A replica.pg.service.dc1.consul", "NoError 10.0.0.1 10.0.0.2", "NoError 10.0.0.2"],
+    ["A pg.service.consul", "NoError 10.0.0.1 10.0.0.2", "NoError 10.0.0.1 10.0.0.2"],
+    ["SRV _pg._tcp.consul", "NoError 1 2 3", "NoError 1 3"],
+    ["SRV _pg._Primary.service.consul", "NoError 1", "NXDomain"],
+    ["A writer.query.consul", "NoError 10.0.0.1", "NXDomain"],
+];
+
+/// Instances anywhere in a response, as `ID:TAG`.
+fn instances(json: &Value) -> Vec<String> {
+    let own = [("ID", "Tags"), ("ServiceID", "ServiceTags")]
+        .iter()
+        .find_map(|(id, tags)| Some(format!("{}:{}", json[id].as_str()?, json[tags][0].as_str()?)));
+    let inner =
+        json.as_array().into_iter().flatten().chain(json.as_object().into_iter().flat_map(|it| it.values()));
+    let mut all: Vec<_> = own.into_iter().chain(inner.flat_map(instances)).collect();
+    all.sort();
+    all
+}
+
+/// Compares the agent's answers with a column of [`LISTS`] and [`NAMES`].
+async fn assert_answers(agent: &Agent, lists: &[[&str; 3]], column: usize) {
+    for row in lists {
+        let answer = get(agent.http.unwrap(), row[0]).await;
+        assert!([200, 404].contains(&answer.status), "{}: {}", row[0], answer.body);
+        let json = serde_json::from_str(&answer.body).unwrap_or_default();
+        assert_eq!(instances(&json).join(" "), row[column], "{}", row[0]);
+    }
+    for row in NAMES {
+        assert_eq!(resolve(agent, row[0]).await, row[column], "{}", row[0]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_answers_have_the_hosts_own_changes() {
+    let site = Site::start().await;
+    let agent = site.agent("30s").await;
+    let local = agent.http.unwrap();
+    put(local, REGISTER, &registration("a", 1, "primary")).await;
+    put(local, REGISTER, &registration("b", 2, "replica")).await;
+    let far = json!({"Service": "pg", "ID": "far", "Port": 3, "Tags": ["replica"]});
+    put(
+        local,
+        "/v1/catalog/register",
+        &json!({"Node": "db2", "Address": "10.0.0.2", "Service": far}).to_string(),
+    )
+    .await;
+    let query = json!({"Name": "writer", "Service": {"Service": "pg", "Tags": ["primary"]}});
+    assert_eq!(ask(local, "POST /v1/query", &query.to_string()).await.status, 200);
+    assert_answers(&agent, &LISTS, 1).await;
+    let watch = after(LISTS[0][0], &get(local, LISTS[0][0]).await);
+    let waiting = tokio::spawn(async move { get(local, &watch).await });
+
+    site.is_cut.send_replace(true);
+    put(local, REGISTER, &registration("a", 1, "replica")).await;
+    put(local, "/v1/agent/service/deregister/b", "").await;
+    assert_eq!(waiting.await.unwrap().body, "[]");
+    assert_answers(&agent, &LISTS, 2).await;
+
+    agent.stop().await;
+    let agent = site.agent("30s").await;
+    // The last one isn't on disk.
+    let (local, saved) = (agent.http.unwrap(), &LISTS[..LISTS.len() - 1]);
+    assert_answers(&agent, saved, 2).await;
+    put(local, REGISTER, &registration("a", 1, "primary")).await;
+    put(local, REGISTER, &registration("b", 2, "replica")).await;
+    assert_answers(&agent, saved, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deferred_changes_arrive_before_the_host_is_healthy_again() {
+    let returns = async |restarts: bool| {
+        let site = Site::start().await;
+        let (mut agent, server) = (site.agent("3s").await, http(&site.server));
+        put(agent.http.unwrap(), REGISTER, &registration("a", 1, "primary")).await;
+        site.is_cut.send_replace(true);
+        put(agent.http.unwrap(), REGISTER, &registration("a", 1, "replica")).await;
+        read_until(server, LISTS[1][0], |answer| answer.body == "[]").await;
+        if restarts {
+            agent.stop().await;
+            site.is_cut.send_replace(false);
+            agent = site.agent("3s").await;
+        }
+        site.is_cut.send_replace(false);
+        let back =
+            read_until(server, LISTS[1][0], |answer| instances(&answer.json()) == ["a:replica"]).await.json();
+        let [retagged, healthy] =
+            [&back[0]["Service"], &back[0]["Checks"][0]].map(|row| row["ModifyIndex"].as_u64());
+        assert!(retagged < healthy, "{back}");
+        drop(agent);
+    };
+    tokio::join!(returns(false), returns(true));
+}
