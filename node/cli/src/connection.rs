@@ -42,6 +42,11 @@ impl Connection {
         Self { token: Some(token.to_owned()), token_file: Ok(None), ..self }
     }
 
+    /// The same connection for a call that needs no credential. An empty variable for one is no error then.
+    pub(crate) fn or_anonymous(self) -> Self {
+        Self { token_file: self.token_file.or(Ok(None)), ..self }
+    }
+
     /// The same connection without `--stale`.
     pub(crate) fn consistent(self) -> Self {
         Self { stale: false, ..self }

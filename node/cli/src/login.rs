@@ -37,7 +37,7 @@ pub struct Logout {
 impl Login {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let credential = spine_client::read_token_file(&self.bearer_token_file)?;
-        let governance = self.connection.client(streams).await?.governance;
+        let governance = self.connection.or_anonymous().client(streams).await?.governance;
         let token = governance.login(&self.method, &credential).await?;
         let Some(out) = &self.out else {
             return Ok(writeln!(streams.out, "{}", token.secret)?);

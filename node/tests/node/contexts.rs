@@ -39,6 +39,9 @@ fn a_setting_comes_from_its_flag_or_its_variable_or_the_context() {
         user.succeeds(&format!("{empty}= kv put a 1 --token-file right"));
         user.succeeds(&format!("{empty}= kv get a --context none --addr {host}"));
         user.succeeds(&format!("{empty}= context list"));
+        // A login gets as far as the cluster, which has no such method.
+        let login = "login --method absent --bearer-token-file wrong";
+        assert_eq!(user.run(&format!("{empty}= {login}")).err, user.run(login).err);
     }
     user.succeeds("SPINE_TOKEN= SPINE_TOKEN_FILE=right kv put a 1");
 
