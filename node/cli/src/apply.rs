@@ -78,7 +78,16 @@ impl Apply {
         let client = self.connection.client(streams).await?;
         let set = self.set.as_ref();
         let mut problems = Vec::new();
-        let observed = cluster::observe(&client, &items, set, &mut problems).await?;
+        let mut observed = cluster::observe(&client, &items, set, &mut problems).await?;
+        // A run that writes assumes nothing: it would end with success, and leave an old key in force.
+        if self.diff {
+            for id in observed.assume_hidden_secrets(&items) {
+                let _ = writeln!(
+                    streams.err,
+                    "warning: the secret of {id} isn't compared: reading it needs the right to write mesh"
+                );
+            }
+        }
         let plan = Plan::new(&items, &observed, self.prune, &mut problems);
         if !self.diff {
             problems.extend(cluster::missing_rights(&client, &plan, set).await?);

@@ -83,6 +83,8 @@ pub mod habits {
 
 /// Error for a command that would write binary data to a terminal.
 const BINARY_OUTPUT: &str = "the output is binary: redirect it to a file or a pipe";
+/// Text in the place of a secret, in the cluster's answers and in the output of commands.
+const HIDDEN: &str = "<hidden>";
 
 /// A client command, or one about this program.
 #[derive(Debug, Subcommand)]

@@ -308,6 +308,38 @@ exit 8
 }
 
 #[test]
+fn a_diff_compares_no_secret_that_is_hidden_from_its_credential() {
+    let site = Site::start();
+    let write = |issuer: &str| {
+        let keys = json!({"Remote": {"URI": "https://me:hunter22@127.0.0.1:1/"}});
+        let entries = json!([
+            {"Kind": "inline-certificate", "Name": "shop", "Certificate": "BEGIN PRIVATE KEY\nhunter22\n"},
+            {"Kind": "jwt-provider", "Name": "shop", "Issuer": issuer, "JSONWebKeySet": keys},
+        ]);
+        site.write("entries.json", entries.to_string());
+    };
+    write("a");
+    let diff = site.spine("apply -f ./entries.json --diff");
+    assert!(diff.contains("+ Certificate = (hidden)") && !diff.contains("hunter"), "{diff}");
+    site.spine("apply -f ./entries.json");
+    let same = "0 to create, 0 to change, 0 to remove, 2 unchanged\n";
+    assert_eq!(site.spine("apply -f ./entries.json --diff"), same);
+
+    let reader = site.http("PUT /v1/acl/token", "{}");
+    let as_reader = |line| site.run(line, reader["SecretID"].as_str().unwrap(), b"", |_| {});
+    let diff = as_reader("apply -f ./entries.json --diff");
+    assert!(diff.starts_with(same) && !diff.contains("exit"), "{diff}");
+    assert_eq!(diff.matches("shop isn't compared").count(), 2, "{diff}");
+    let refused = as_reader("apply -f ./entries.json");
+    assert!(refused.contains("lacks the right") && refused.ends_with("exit 4\n"), "{refused}");
+
+    write("b");
+    let diff = as_reader("apply -f ./entries.json --diff");
+    let changed = "~ jwt-provider shop\n    - Issuer = \"a\"\n    + Issuer = \"b\"\n0 to create, 1 to change";
+    assert!(diff.starts_with(changed) && diff.ends_with("exit 8\n"), "{diff}");
+}
+
+#[test]
 fn a_maintenance_is_no_difference_and_outlasts_a_change() {
     let site = Site::start();
     site.write("db.json", DATABASE);

@@ -20,14 +20,12 @@ use super::{
     files::{SecretFile, read_text},
 };
 use crate::{
-    Connection, Format, Printing, Streams,
+    Connection, Format, HIDDEN, Printing, Streams,
     exit::Failure,
     facts::Fact,
     print::{self, Row},
 };
 
-/// Text in place of the secret of a token that isn't new.
-const HIDDEN: &str = "<hidden>";
 /// Fields that only `-o json` shows.
 const FOR_PROGRAMS: [&str; 4] = ["Hash", "CreateIndex", "ModifyIndex", "SecretID"];
 

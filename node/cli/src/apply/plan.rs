@@ -89,6 +89,20 @@ pub(super) enum Action {
     Remove,
 }
 
+impl Observed {
+    /// Assumes that the secrets of config entries which the credential may not see are as the files say.
+    /// Returns these entries.
+    pub(super) fn assume_hidden_secrets<'a>(&mut self, items: &'a [Item]) -> Vec<&'a ItemId> {
+        let assumed = items.iter().filter(|item| match (&item.content, self.stored.get_mut(&item.id)) {
+            (Content::Config(entry, _), Some(stored)) if entry.kind.may_have_secrets() => {
+                view::fill_hidden(&mut stored.view, &view::config_entry(entry))
+            }
+            _ => false,
+        });
+        assumed.map(|item| &item.id).collect()
+    }
+}
+
 impl<'a> Plan<'a> {
     /// Plans the changes. `items` are ordered by their ids. The plan is valid only if it adds no problem.
     pub(super) fn new(

@@ -8,6 +8,8 @@ use serde_json::{Map, Value, json};
 use spine_client::proto::{self as v1, check_definition::Kind as Probe};
 use spine_core::ConfigEntry;
 
+use crate::HIDDEN;
+
 pub(super) fn object(mut fields: Map<String, Value>) -> Value {
     for assigned in ["ID", "Hash", "CreateIndex", "ModifyIndex"] {
         fields.remove(assigned);
@@ -21,8 +23,26 @@ pub(super) fn object(mut fields: Map<String, Value>) -> Value {
 
 pub(super) fn config_entry(entry: &ConfigEntry) -> Value {
     let mut fields: Map<_, _> = serde_json::from_str(&entry.text).unwrap_or_default();
+    // An entry that couldn't be decoded has its kind among the fields.
+    fields.remove("Kind");
     fields.insert("Name".to_owned(), (*entry.name).into());
     fields.into()
+}
+
+/// Gives the fields that the cluster has hidden the texts of another view. True if there was one.
+pub(super) fn fill_hidden(view: &mut Value, other: &Value) -> bool {
+    if let Value::Object(fields) = view {
+        let mut found = false;
+        for (name, value) in fields {
+            found |= fill_hidden(value, &other[name]);
+        }
+        return found;
+    }
+    let is_hidden = view == HIDDEN && other.is_string();
+    if is_hidden {
+        view.clone_from(other);
+    }
+    is_hidden
 }
 
 pub(super) fn key(value: &[u8], flags: u64) -> Value {

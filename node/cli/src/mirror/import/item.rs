@@ -14,9 +14,8 @@ use spine_core::{
 use spine_mirror::{Definitions, Unread};
 
 use super::{intentions, rules, spelling};
+use crate::HIDDEN;
 
-/// Text in the place of a secret.
-const HIDDEN: &str = "<hidden>";
 /// Fields that hold secrets, as JSON pointers.
 const SECRETS: [&str; 4] = ["/SecretID", "/Token", "/PrivateKey", "/Config/OIDCClientSecret"];
 /// Fields that Consul computes.
