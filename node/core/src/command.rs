@@ -657,6 +657,8 @@ pub enum Renewal {
         /// Hash of the status and output that the agent sent.
         content: u64,
     },
+    /// Keep-alive of a lease for twice its time to live, which stays as it is. Since level 9.
+    DoubledLease(LeaseId),
 }
 
 /// Root certificate of the service mesh's CA.

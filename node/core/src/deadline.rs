@@ -1,7 +1,7 @@
 //! Deadlines of everything that expires, ordered by time. When the earliest is due, the leader proposes a
 //! `Pulse`.
 
-use std::sync::Arc;
+use std::{ops::Bound, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -57,17 +57,33 @@ impl Stamped for Deadline {
     }
 }
 
+/// Mark of a deadline that was extended after an outage, and has not been set since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Extended;
+
+impl Stamped for Extended {
+    fn index(&self) -> Index {
+        Index(0)
+    }
+}
+
 /// Table of deadlines. Renewals move deadlines ahead. This writes only the row: the position in the queue
 /// stays, and is corrected when the queue reaches it.
 #[derive(Clone, Debug, Default)]
 pub struct Deadlines {
     pub(crate) rows: Table<DeadlineKey, Deadline>,
     queue: Tree<(Time, DeadlineKey), ()>,
+    /// Deadlines that were extended since level 9.
+    pub(crate) extended: Table<DeadlineKey, Extended>,
+    /// Deadlines that were extended below level 9. Not replicated: only the leader's choice of the next
+    /// extensions depends on it.
+    extended_in_memory: Table<DeadlineKey, Extended>,
 }
 
 impl Deadlines {
     /// Sets or moves a deadline.
     pub fn set(&mut self, key: DeadlineKey, at: Time) {
+        self.forget_extension(&key);
         let queued = match self.rows.get(&key) {
             Some(row) if row.at == at => return,
             Some(row) if row.queued <= at => row.queued,
@@ -88,6 +104,7 @@ impl Deadlines {
 
     /// Removes a deadline, if it exists.
     pub fn clear(&mut self, key: &DeadlineKey) {
+        self.forget_extension(key);
         if let Some(row) = self.rows.remove(key) {
             self.queue.remove(&(row.queued, key.clone()));
         }
@@ -96,6 +113,33 @@ impl Deadlines {
     /// Time of a deadline.
     pub fn get(&self, key: &DeadlineKey) -> Option<Time> {
         self.rows.get(key).map(|row| row.at)
+    }
+
+    /// Positions of the queue in their order, from the one after `position`.
+    pub(crate) fn queued_after(
+        &self,
+        position: Option<&(Time, DeadlineKey)>,
+    ) -> impl Iterator<Item = &(Time, DeadlineKey)> {
+        let start = position.cloned().map_or(Bound::Unbounded, Bound::Excluded);
+        self.queue.range((start, Bound::Unbounded)).map(|(position, ())| position)
+    }
+
+    /// True if a deadline was extended after an outage, and has not been set since.
+    pub(crate) fn is_extended(&self, key: &DeadlineKey) -> bool {
+        self.extended.contains(key) || self.extended_in_memory.contains(key)
+    }
+
+    pub(crate) fn record_extension(&mut self, key: DeadlineKey, is_stored: bool) {
+        let table = if is_stored { &mut self.extended } else { &mut self.extended_in_memory };
+        table.put(key, Extended);
+    }
+
+    fn forget_extension(&mut self, key: &DeadlineKey) {
+        for table in [&mut self.extended, &mut self.extended_in_memory] {
+            if table.contains(key) {
+                table.remove(key);
+            }
+        }
     }
 
     /// Number of running lock delays.
@@ -125,6 +169,7 @@ impl Deadlines {
             let row = *self.rows.get(&key).expect("each position in the queue is of a row");
             if row.at == row.queued {
                 self.rows.remove(&key);
+                self.forget_extension(&key);
                 return Some((row.at, key));
             }
             // The deadline was moved ahead. Even if it is due as well, deadlines with an earlier time come

@@ -156,6 +156,10 @@ pub enum Feature {
     LostLocksAreNotHeld,
     /// The place of a lock's holder stays in its queue for the lock delay of its lease.
     QueuesHaveLockDelays,
+    /// A lease can be renewed for twice its time to live, which Consul's sessions of older releases need.
+    DoubledRenewals,
+    /// The deadlines that were extended after an outage are stored. Before, servers only remember them.
+    ExtensionsStored,
 }
 
 impl Feature {
@@ -230,6 +234,8 @@ impl Feature {
             | Self::MirrorKeepsSafeguards => 8,
             // Release 0.6.0.
             Self::RegistrationsRestartRemoval
+            | Self::DoubledRenewals
+            | Self::ExtensionsStored
             | Self::NewInstancesGetAMinute
             | Self::ShortHeartbeatsCount
             | Self::QueuesHaveLockDelays

@@ -16,7 +16,7 @@
 //! the level in force doesn't have.
 
 use crate::{
-    command::{Command, Entry},
+    command::{Command, Entry, Renewal},
     feature::Feature,
     outcome::{Outcome, Rejection},
     state::State,
@@ -42,7 +42,18 @@ impl State {
     /// # Errors
     /// [`Rejection::RulesTooLow`], which names the servers to be upgraded.
     pub fn admits(&self, command: &Command) -> Result<(), Rejection> {
-        let needed = command.rules();
+        self.require_level(command.rules())
+    }
+
+    /// Checks that the feature level in force supports a renewal.
+    ///
+    /// # Errors
+    /// As for [`admits`](Self::admits).
+    pub fn admits_renewal(&self, renewal: &Renewal) -> Result<(), Rejection> {
+        self.require_level(renewal.feature().level())
+    }
+
+    fn require_level(&self, needed: u32) -> Result<(), Rejection> {
         if needed <= self.rules() {
             return Ok(());
         }

@@ -14,6 +14,7 @@ mod deregister;
 mod etcd;
 pub mod etcd_import;
 mod expire;
+mod extension;
 mod governance;
 mod hold;
 mod identity;
@@ -50,7 +51,11 @@ use std::{borrow::Cow, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{hold::Hold, restore_plan::Restoration};
+pub use self::{
+    extension::{ExtensionBatch, ExtensionCursor},
+    hold::Hold,
+    restore_plan::Restoration,
+};
 use self::{
     lost_locks::LockHosts, one_instance::Origin, removal::RemovalDelays, session::Recalled,
     settings::ClusterSettings,

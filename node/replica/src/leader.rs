@@ -85,7 +85,7 @@ pub struct View<'a> {
     pub now: Duration,
     /// Batches of renewals that wait to be proposed or applied.
     pub renewal_batches: usize,
-    /// Set if applying lags behind the commit index.
+    /// Set if nothing may expire: applying lags behind the commit index, or there may be an outage.
     pub lags: bool,
     /// Time of the last answer of each server.
     pub heard: &'a LastContacts,

@@ -19,6 +19,7 @@ mod governed;
 mod lead;
 mod numbers;
 mod operations;
+mod outage;
 mod readiness;
 mod requester;
 mod rights;

@@ -41,6 +41,7 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         machine::open_files,
         feature_level::versions,
         feature_level::isolation,
+        feature_level::short_sessions,
         feature_level::definitions,
         agents::silent_hosts,
         agents::old_agents,

@@ -179,7 +179,7 @@ impl<'a> Needs<'a> {
     /// Needs of a renewal.
     pub fn renewal(mut self, renewal: &Renewal) -> Vec<Need> {
         match renewal {
-            Renewal::Lease(id) => self.add_lease(*id),
+            Renewal::Lease(id) | Renewal::DoubledLease(id) => self.add_lease(*id),
             Renewal::Instance { instance, .. } => self.add_instance(Access::Write, instance),
             Renewal::Check { check, .. } => self.add_check(Access::Write, check),
             Renewal::HostCheck { check, .. } => self.add_hosts_check(check),

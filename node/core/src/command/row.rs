@@ -1,6 +1,6 @@
 //! Table of commands: one row for each command, with its properties.
 
-use super::{CheckUpdate, Command, Register, Registration, Scope};
+use super::{CheckUpdate, Command, Register, Registration, Renewal, RenewalRequest, Scope};
 use crate::{etcd::EtcdUpdate, feature::Feature};
 
 /// Row of the table of commands.
@@ -53,7 +53,7 @@ impl Command {
             }
             Self::LeaseGrant(_) => ("lease_grant", Base, Always, None),
             Self::LeaseRevoke(_) => ("lease_revoke", Base, Never, None),
-            Self::Renew(_) => ("renew", Base, Never, None),
+            Self::Renew(requests) => ("renew", newest_feature(requests), Never, None),
             Self::Pulse => ("pulse", Base, Never, None),
             // Commands that are always allowed, such as deletes, must be able to get a session.
             Self::OpenSession => ("open_session", Base, Before(Feature::SessionsExemptFromQuota), None),
@@ -123,6 +123,24 @@ impl Command {
             Growth::Before(exempt) => level < exempt.level(),
         }
     }
+}
+
+impl Renewal {
+    /// Feature without which an entry with this renewal is rejected.
+    pub(crate) fn feature(&self) -> Feature {
+        match self {
+            // `State::as_renewal` makes no `HostCheck` below its level.
+            Self::Lease(_) | Self::Instance { .. } | Self::Check { .. } | Self::HostCheck { .. } => {
+                Feature::Base
+            }
+            Self::DoubledLease(_) => Feature::DoubledRenewals,
+        }
+    }
+}
+
+fn newest_feature(requests: &[RenewalRequest]) -> Feature {
+    let features = requests.iter().map(|request| request.renewal.feature());
+    features.max_by_key(|feature| feature.level()).unwrap_or(Feature::Base)
 }
 
 fn feature_of(scope: Scope) -> Feature {

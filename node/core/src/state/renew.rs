@@ -1,7 +1,7 @@
 //! Renewals: a client repeats a request to keep a lease, a registration or a report alive. A renewal writes
 //! one row. It raises no row's index and emits no event.
 
-use super::{State, report::ReportTarget};
+use super::{State, extension::is_extension, report::ReportTarget};
 use crate::{
     access::Needs,
     codec,
@@ -11,9 +11,9 @@ use crate::{
     },
     deadline::DeadlineKey,
     feature::Feature,
-    id::{CheckKey, InstanceKey, NodeName},
+    id::{CheckKey, InstanceKey, LeaseId, NodeName},
     outcome::{Outcome, Renewed},
-    time::{Time, WallTime},
+    time::{Time, Ttl, WallTime},
     writer::Writer,
 };
 
@@ -91,6 +91,7 @@ impl State {
             let needs = || Needs::at_apply(&authorization.author, self).renewal(renewal);
             let checked = self.governance.check_authorization(authorization, needs);
             renewed.push(match checked {
+                Ok(()) if is_extension(&authorization.author) => self.apply_extension(renewal),
                 Ok(()) => self.apply_renewal(renewal),
                 Err(stale) => Renewed::StaleAuthorization(stale),
             });
@@ -98,24 +99,27 @@ impl State {
         Outcome::Renewed(renewed)
     }
 
-    fn apply_renewal(&mut self, renewal: &Renewal) -> Renewed {
+    pub(super) fn apply_renewal(&mut self, renewal: &Renewal) -> Renewed {
         let w = Writer::new(self.index, self.time, WallTime::default());
         match renewal {
-            Renewal::Lease(id) => {
-                let Some(lease) = self.leases.get(*id).filter(|_| !self.leases.is_doomed(*id)) else {
-                    return Renewed::NotARenewal;
-                };
-                let ttl = lease.lives();
-                if let Some(ttl) = ttl {
-                    self.deadlines.set(DeadlineKey::Lease(*id), w.time.after(ttl));
-                }
-                Renewed::Until(ttl)
-            }
+            Renewal::Lease(id) => self.renew_lease(&w, *id, 1),
+            Renewal::DoubledLease(id) => self.renew_lease(&w, *id, 2),
             Renewal::Instance { instance, content } => self.renew_instance(&w, instance, *content),
             Renewal::Check { check, content } | Renewal::HostCheck { check, content } => {
                 self.renew_check(&w, check, *content)
             }
         }
+    }
+
+    fn renew_lease(&mut self, w: &Writer, id: LeaseId, factor: u64) -> Renewed {
+        let Some(lease) = self.leases.get(id).filter(|_| !self.leases.is_doomed(id)) else {
+            return Renewed::NotARenewal;
+        };
+        let ttl = lease.lives().map(|ttl| Ttl(ttl.0.saturating_mul(factor)));
+        if let Some(ttl) = ttl {
+            self.deadlines.set(DeadlineKey::Lease(id), w.time.after(ttl));
+        }
+        Renewed::Until(ttl)
     }
 
     fn renew_instance(&mut self, w: &Writer, instance: &InstanceKey, content: u64) -> Renewed {
@@ -145,6 +149,6 @@ impl State {
 }
 
 /// Hash of a TTL check's report.
-fn report_hash(status: Status, output: &str) -> u64 {
+pub(super) fn report_hash(status: Status, output: &str) -> u64 {
     codec::content_hash(&(status, output))
 }

@@ -190,4 +190,5 @@ tables! { state:
     LockLosses = 56, Some(42), None, state.lock_hosts.losses;
     NeverPassedChecks = 57, Some(43), None, state.removal_delays.never_passed;
     RegistrationTimes = 58, Some(44), None, state.removal_delays.registered;
+    ExtendedDeadlines = 59, Some(45), None, state.deadlines.extended;
 }

@@ -147,6 +147,7 @@ impl Script {
                 self.held.extend(held);
                 Ok(said.into())
             }
+            "extend" => self.extend(args),
             "renew_held" => {
                 let held = std::mem::take(&mut self.held);
                 Ok(self.renew(held))
@@ -180,6 +181,20 @@ impl Script {
             batch.events.iter().flat_map(|event| event.each(&[Topic::All])).map(|event| show::event(&event)),
         );
         lines.join("\n")
+    }
+
+    /// `extend [bytes=N]`: applies the extensions after an outage, in entries of at most N bytes.
+    fn extend(&mut self, args: &mut ArgumentConsumer<'_>) -> CommandOutput {
+        let bytes_max = args.take_key("bytes").map_or(Ok(u64::MAX), str::parse)?;
+        let (mut cursor, mut output) = (Some(spine_core::ExtensionCursor::default()), String::new());
+        while let Some(from) = cursor {
+            let batch = self.state.extensions(self.now, &from, bytes_max);
+            if !batch.renewals.is_empty() {
+                let _ = writeln!(output, "{}", self.renew(batch.renewals));
+            }
+            cursor = batch.next;
+        }
+        Ok(if output.is_empty() { "nothing to extend".into() } else { output })
     }
 
     /// `entry "COMMAND" …`: applies several commands in one entry.

@@ -111,8 +111,10 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "lease_revoke" => Command::LeaseRevoke(LeaseId(pos(args)?.parse()?)),
         "renew" => {
             let mut renewals = Vec::new();
+            let kind =
+                if args.take_key("times") == Some("2") { Renewal::DoubledLease } else { Renewal::Lease };
             while let Some(id) = args.next_pos() {
-                let renewal = Renewal::Lease(LeaseId(id.parse()?));
+                let renewal = kind(LeaseId(id.parse()?));
                 renewals.push(RenewalRequest { authorization: Authorization::internal(), renewal });
             }
             Command::Renew(renewals)

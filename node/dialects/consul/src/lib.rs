@@ -89,6 +89,7 @@ pub use self::{
     metrics::{Metric, MetricValue},
     reply::WholeBody,
     routes::routes,
+    session::lifetime::is_short_session,
     subset::SubsetFilter,
 };
 use self::{

@@ -1,5 +1,7 @@
 //! `/v1/session/`: sessions, which are leases that depend on a node and its checks.
 
+pub(crate) mod lifetime;
+
 use std::sync::Arc;
 
 use http::StatusCode;
@@ -58,9 +60,11 @@ pub(crate) async fn create(call: Call) -> HandlerResult {
     }
     let body: SessionBody =
         if call.body.is_empty() { SessionBody::default() } else { body::decode(&call.body)? };
-    let ttl = ttl(&body.ttl)?;
-    let is_kept = body.ttl != in_seconds(ttl) && call.registry().rules() >= Feature::SpellingsKept.level();
-    let ttl_text = is_kept.then(|| Arc::<str>::from(body.ttl.as_str()));
+    let given = ttl(&body.ttl)?;
+    // Only with its text can a session show another TTL than that of its lease.
+    let keeps_text = call.registry().rules() >= Feature::SpellingsKept.level();
+    let ttl = if keeps_text { given.map(|given| lifetime::of(&body.name, given)) } else { given };
+    let ttl_text = (keeps_text && body.ttl != in_seconds(ttl)).then(|| Arc::<str>::from(body.ttl.as_str()));
     let names_node = !body.node.is_empty();
     let mut terms = terms(&call, body)?;
     if !names_node && let Some(node) = node_of_checks(&call, &terms).await? {
@@ -196,7 +200,7 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
     let gone = || Failure::NoSession(name.clone());
     let id = parse(&name).ok_or_else(gone)?;
     let cx = call.context(Consistency::Linearizable);
-    match call.registry().renew(&cx, Renewal::Lease(id)).await? {
+    match call.registry().renew(&cx, renewal(&call, id).await).await? {
         Renewed::Until(_) => {}
         Renewed::NotARenewal => return Err(gone()),
         Renewed::StaleAuthorization(stale) => return Err(Rejection::StaleAuthorization(stale).into()),
@@ -205,6 +209,19 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
     let (found, texts) = call.query_local(&WithTtlTexts(OneLease(id))).await?;
     let session = found.and_then(|view| SessionWire::of(&view, &texts)).ok_or_else(gone)?;
     Ok(call.json(&[session]))
+}
+
+/// Renewal that lets a session last twice its TTL, if the feature level allows that.
+async fn renewal(call: &Call, id: LeaseId) -> Renewal {
+    if call.registry().rules() < Feature::DoubledRenewals.level() {
+        return Renewal::Lease(id);
+    }
+    // The renewal itself reports what is wrong. No session that this server doesn't know yet is short, because
+    // it has applied the entry that raised the level.
+    match call.query_local(&WithTtlTexts(OneLease(id))).await {
+        Ok((Some(lease), texts)) if lifetime::is_short_session(&lease, &texts) => Renewal::DoubledLease(id),
+        _ => Renewal::Lease(id),
+    }
 }
 
 /// Reads a session, as a list with at most one element.

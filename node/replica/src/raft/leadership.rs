@@ -24,6 +24,7 @@ use super::{
     pace::Pace,
     roster::{Roster, Rosters},
     state_machine::StateMachine,
+    time_progress::TimeProgress,
     timing::Timing,
     types::{Membership, Peer, StoredMembership, Types},
 };
@@ -62,6 +63,7 @@ pub(super) struct LeaderContact {
     /// Last term in which this node was leader, and its latest cluster time in that term, in milliseconds.
     own_time: Mutex<(u64, u64)>,
     last_contact: Mutex<Option<LastContact>>,
+    time_progress: Mutex<TimeProgress>,
     /// Notified by a leader's message if [`has_leader`](Self::has_leader) was false before it.
     leader_returned: Notify,
     /// Notified when a leader's stream of entries ends.
@@ -89,6 +91,7 @@ impl LeaderContact {
             heartbeats_paused: AtomicBool::new(false),
             own_time: Mutex::default(),
             last_contact: Mutex::default(),
+            time_progress: Mutex::default(),
             leader_returned: Notify::new(),
             stream_ended: Notify::new(),
             is_learner: AtomicBool::new(false),
@@ -137,9 +140,14 @@ impl LeaderContact {
             _ => time_ms,
         };
         *heard = Some(LastContact { term, time_ms, at: Instant::now() });
+        self.record_progress(time_ms);
         if !had_leader {
             self.leader_returned.notify_one();
         }
+    }
+
+    fn record_progress(&self, time_ms: u64) {
+        self.time_progress.lock().record(time_ms, Instant::now(), self.timing);
     }
 
     /// Greatest cluster time received from the newest leader, in milliseconds.
@@ -276,6 +284,13 @@ impl Consensus {
     /// from now on.
     pub fn tell_time(&self, term: u64, time: Time) {
         *self.contact.own_time.lock() = (term, time.0);
+        self.contact.record_progress(time.0);
+    }
+
+    /// Returns true if cluster time has stood still for longer than an election takes, or if this node has
+    /// not seen it run since its start.
+    pub(crate) fn follows_outage(&self) -> bool {
+        self.contact.time_progress.lock().follows_outage(Instant::now(), self.contact.timing)
     }
 
     /// Transfers leadership to the voter with the most advanced log, and waits until it leads.

@@ -33,6 +33,7 @@ mod rpc;
 mod server;
 mod snapshot;
 mod state_machine;
+mod time_progress;
 mod timing;
 mod types;
 pub(crate) mod wire;

@@ -134,7 +134,7 @@ impl Admission {
         let write = content.write();
         match write {
             Write::Command(command) => check(command, state)?,
-            Write::Renewal(_) => {}
+            Write::Renewal(renewal) => state.admits_renewal(renewal)?,
         }
         let authorization =
             self.authorizer.authorize(&client.envelope.requester, write, content.id(), state)?;

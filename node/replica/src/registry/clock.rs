@@ -2,8 +2,11 @@
 //!
 //! It continues from the greatest timestamp in the log and never goes back. Time in which the leader could
 //! not have answered a renewal is not counted, so a client that was about to renew loses nothing. That is the
-//! case during a pause of the process, when the loop that makes timestamps did not run, and while committed
-//! entries are not applied.
+//! case during a pause of the process, when the loop that makes timestamps did not run, while committed
+//! entries are not applied, and during an [outage](super::outage).
+//!
+//! A leader notices an outage some time after it began. Timestamps of that time may be in the log, so the
+//! clock can't go back. It stands still for as long afterwards instead.
 
 use std::time::Duration;
 
@@ -22,12 +25,21 @@ pub struct ClusterClock {
     time: Duration,
     /// Reading of the monotonic clock at the last update.
     updated_at: Duration,
+    /// Time that has passed since writes were last known to be possible, unless it was held.
+    unconfirmed: Duration,
+    /// Time that was counted although no write was possible. The clock stands still until it has passed.
+    overcounted: Duration,
 }
 
 impl ClusterClock {
     /// Continues from `time`, at `now` of the monotonic clock.
     pub fn start(time: Time, now: Duration) -> Self {
-        Self { time: Duration::from_millis(time.0), updated_at: now }
+        Self {
+            time: Duration::from_millis(time.0),
+            updated_at: now,
+            unconfirmed: Duration::ZERO,
+            overcounted: Duration::ZERO,
+        }
     }
 
     /// Advances the time to `now`, unless deadlines are `held`. To be called many times a second.
@@ -40,8 +52,26 @@ impl ClusterClock {
                 "this node was paused; deadlines are later by that time"
             );
         } else if !held {
-            self.time += passed;
+            self.time += passed.saturating_sub(self.overcounted);
+            self.overcounted = self.overcounted.saturating_sub(passed);
+            self.unconfirmed += passed;
         }
+    }
+
+    /// Records that writes were possible `ago`.
+    pub(super) fn confirm(&mut self, ago: Duration) {
+        self.unconfirmed = self.unconfirmed.min(ago);
+    }
+
+    /// Records that no write was possible since the last confirmation.
+    pub(super) fn discount_unconfirmed(&mut self) {
+        let unconfirmed = std::mem::take(&mut self.unconfirmed);
+        self.discount(unconfirmed);
+    }
+
+    /// Records that this much of the counted time belongs to an outage.
+    pub(super) fn discount(&mut self, time: Duration) {
+        self.overcounted += time;
     }
 
     /// Timestamp of an entry that is made now.

@@ -16,8 +16,9 @@ use super::{
     admission::{self, Admission},
     ask::{Pending, PendingRequest, TURN_EVERY, WaitingClient, outcome_unknown, put_back},
     batcher::Batcher,
-    clock::{ClusterClock, Lag},
+    clock::Lag,
     numbers::{self, CommandFate, RequestNumbering},
+    outage::{Delays, OutageClock},
     submit::{StopReason, Submitter},
 };
 use crate::{
@@ -49,6 +50,8 @@ enum EntryKind {
     /// This number of clients' commands.
     Commands(usize),
     Renewals,
+    /// Renewals by the leader after an outage.
+    Extensions,
     Duty,
     /// A timestamp alone, or the opening of a session.
     Other,
@@ -81,7 +84,7 @@ pub(super) struct LeaderWriter {
     hub: Arc<Hub>,
     clock: Arc<dyn Clock>,
     condition: Arc<PeerStatus>,
-    time: ClusterClock,
+    time: OutageClock,
     lag: Lag,
     duties: Duties,
     heard: LastContacts,
@@ -95,6 +98,8 @@ pub(super) struct LeaderWriter {
     term: u64,
     admission: Admission,
     in_flight: usize,
+    /// Time at which an entry last landed, or the first of those in flight was proposed.
+    progressed_at: Duration,
     /// Receives the session for this node's own requests while that is being opened.
     opening: Option<oneshot::Receiver<SessionId>>,
     landed_sender: mpsc::UnboundedSender<LandedEntry>,
@@ -104,7 +109,7 @@ pub(super) struct LeaderWriter {
 
 impl LeaderWriter {
     /// Begins to lead in `term`, at the cluster time `time`.
-    pub(super) fn begin(submitter: &Submitter, term: u64, time: ClusterClock) -> Self {
+    pub(super) fn begin(submitter: &Submitter, term: u64, time: OutageClock) -> Self {
         let Submitter { node, policy, .. } = *submitter;
         let (landed_sender, landed_entries) = mpsc::unbounded_channel();
         let now = submitter.clock.monotonic();
@@ -125,6 +130,7 @@ impl LeaderWriter {
             term,
             admission: submitter.admission.clone(),
             in_flight: 0,
+            progressed_at: now,
             opening: None,
             landed_sender,
             landed_entries,
@@ -156,6 +162,7 @@ impl LeaderWriter {
             self.send_commands(&mut batcher, numbering).await;
             self.send_renewals(&mut batcher).await;
             self.do_duties(&batcher).await;
+            self.send_extensions(&batcher).await;
             if batcher.queue.is_done() && self.in_flight == 0 {
                 return StopReason::Drained;
             }
@@ -176,7 +183,8 @@ impl LeaderWriter {
     fn is_idle(&self) -> bool {
         let state = self.hub.newest();
         let is_near = |deadline: Time| deadline.since(self.time.stamp()) <= (2 * IDLE_TURN_EVERY).into();
-        self.in_flight == 0 && state.kv().is_swept() && !state.next_deadline().is_some_and(is_near)
+        let has_work = self.in_flight > 0 || self.time.is_extending() || !state.kv().is_swept();
+        !has_work && !state.next_deadline().is_some_and(is_near)
     }
 
     /// Returns whether another entry may be proposed now.
@@ -273,12 +281,26 @@ impl LeaderWriter {
         .await;
     }
 
+    async fn send_extensions(&mut self, batcher: &Batcher<'_>) {
+        if !self.time.is_extending() || batcher.is_paused() {
+            return;
+        }
+        if let Some(renewals) = self.time.extensions(&self.hub.newest(), self.admission.request_bytes_max) {
+            let request = Request::internal(Command::Renew(renewals));
+            self.propose(EntryKind::Extensions, vec![request], |_, _| {}).await;
+        }
+    }
+
     /// Updates cluster time and sends it to the followers.
     fn update_time(&mut self) -> Duration {
         let now = self.clock.monotonic();
         let applied = self.consensus.applied().borrow().position.map_or(0, |position| position.index);
         let lags = self.lag.update(self.consensus.committed(), applied, now);
-        self.time.advance(now, lags);
+        if self.in_flight == 0 {
+            self.progressed_at = now;
+        }
+        let stall = now.saturating_sub(self.progressed_at);
+        self.time.update(now, Delays { silence: self.consensus.majority_heard(), stall, lags });
         self.consensus.tell_time(self.term, self.time.stamp());
         now
     }
@@ -323,7 +345,7 @@ impl LeaderWriter {
             wall: self.clock.wall(),
             now,
             renewal_batches: batcher.renewal_batches(),
-            lags: self.lag.is_over(),
+            lags: self.lag.is_over() || self.time.defers(state.next_deadline()),
             heard: &self.heard,
             members: &self.members,
             releases: &self.releases,
@@ -387,6 +409,7 @@ impl LeaderWriter {
 
     fn entry_landed(&mut self, landed: LandedEntry, batcher: &mut Batcher<'_>) {
         self.in_flight -= 1;
+        self.progressed_at = self.clock.monotonic();
         if landed.refused {
             batcher.pause(AGAIN_AFTER);
         }
@@ -397,6 +420,7 @@ impl LeaderWriter {
                 batcher.renewals_landed();
                 self.duties.renewals_applied();
             }
+            EntryKind::Extensions => self.time.extensions_landed(landed.refused),
             EntryKind::Duty => self.duties.done(),
         }
     }

@@ -13,8 +13,8 @@ use tokio::{
 };
 
 use super::{
-    admission::Admission, ask::RequestQueue, batcher::Batcher, clock::ClusterClock, follow::Forwarder,
-    gather::WaitLimits, lead::LeaderWriter,
+    admission::Admission, ask::RequestQueue, batcher::Batcher, follow::Forwarder, gather::WaitLimits,
+    lead::LeaderWriter, outage::OutageClock,
 };
 use crate::{
     condition::PeerStatus,
@@ -116,7 +116,11 @@ impl Submitter {
         // known here, so that no deadline comes earlier than they expect.
         let time = state.time().max(self.consensus.heard_time());
         tracing::info!(index = %state.index(), time_ms = time.0, "this node leads");
-        Ok(LeaderWriter::begin(self, term, ClusterClock::start(time, self.clock.monotonic())))
+        let mut clock = OutageClock::start(time, self.consensus.timing(), self.clock.monotonic());
+        if state.next_deadline().is_some() && self.consensus.follows_outage() {
+            clock.follow_outage();
+        }
+        Ok(LeaderWriter::begin(self, term, clock))
     }
 }
 

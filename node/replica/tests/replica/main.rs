@@ -13,6 +13,7 @@ mod history;
 mod members;
 mod node;
 mod node_end;
+mod outage;
 mod peer_port;
 mod peer_tls;
 mod probe;

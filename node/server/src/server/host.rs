@@ -1,5 +1,6 @@
 //! Diagnosis of this server, for `spine doctor` and `spine debug`.
 
+mod sessions;
 mod upkeep;
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
@@ -125,7 +126,10 @@ impl spine_native::Host for Host {
         let (peer_tls, plain_peers) = peer_tls(self.peer_tls.as_ref());
         let old_agents = OldHostAgents.ask(&state).value;
         let host_problems = HostProblems.ask(&state).value;
+        let (short_sessions, short_sessions_count) = sessions::short(&state);
         v1::DiagnoseResponse {
+            short_sessions,
+            short_sessions_count,
             name: status.name.to_string(),
             id: status.node_id,
             cluster_id: status.cluster_id.to_string(),

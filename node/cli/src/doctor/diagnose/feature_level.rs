@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use spine_core::Feature;
 
-use super::{ClusterFacts, Diagnosis, Finding};
+use super::{ClusterFacts, Diagnosis, Finding, some_of};
 use crate::doctor::ServerFacts;
 
 /// First feature level at which clients are isolated from each other.
@@ -79,6 +79,25 @@ pub(super) fn isolation(facts: &ClusterFacts) -> Vec<Finding> {
         } else {
             "upgrade all servers, then run `spine upgrade finalize`"
         },
+    )]
+}
+
+/// Names the sessions of Consul's API that last only their TTL. There is no finding without such a session.
+pub(super) fn short_sessions(facts: &ClusterFacts) -> Vec<Finding> {
+    // A server of release 0.5.0 reports none.
+    let answers = facts.reached().map(|(_, reached)| &reached.answer);
+    let most = answers.max_by_key(|answer| answer.short_sessions_count);
+    let Some(answer) = most.filter(|answer| answer.short_sessions_count > 0) else {
+        return Vec::new();
+    };
+    vec![Finding::warn(
+        "sessions",
+        "",
+        format!(
+            "these last half as long as in Consul, so a program such as Patroni may have two leaders: {}",
+            some_of(&answer.short_sessions, answer.short_sessions_count)
+        ),
+        "upgrade all servers, then run `spine upgrade finalize`",
     )]
 }
 

@@ -587,3 +587,15 @@ fn old_agents_are_named() {
     let measured = &agents::old_agents(&facts)[0].measured;
     assert!(measured.ends_with(": web7, web8 and 3 more"), "{measured}");
 }
+
+#[test]
+fn short_sessions_are_named_if_one_server_reports_them() {
+    let mut facts = three();
+    assert!(feature_level::short_sessions(&facts).is_empty());
+    let answer = &mut facts.servers[1].answer.as_mut().unwrap().answer;
+    answer.short_sessions = vec!["patroni".to_owned()];
+    answer.short_sessions_count = 3;
+    let findings = diagnose(&facts);
+    let finding = findings.iter().find(|finding| finding.check == "sessions").unwrap();
+    assert!(finding.result == Warn && finding.measured.ends_with("patroni and 2 more"), "{finding:?}");
+}

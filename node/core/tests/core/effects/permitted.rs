@@ -64,7 +64,7 @@ impl Effect<'_> {
             INSTANCES | 9 | 49 | 58 => self.instance(&row.read()),
             CHECKS | 57 => self.health_check(&row.read()),
             LEASES | 19 | 46 | 54 => self.lease(row.read()),
-            10 => self.deadline(&row.read()),
+            10 | 59 => self.deadline(&row.read()),
             11 | 17 | 44 | 45 => self.session(row.read()),
             // The services that a hold affects are checked by their answers.
             22 if self.old.hold() != self.new.hold() => Ok(()),

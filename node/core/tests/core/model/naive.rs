@@ -231,7 +231,8 @@ impl Model {
 
     fn renew(&mut self, renewal: &Renewal) -> Renewed {
         let until = match renewal {
-            Renewal::Lease(id) => self.keep_alive(*id),
+            Renewal::Lease(id) => self.keep_alive(*id, 1),
+            Renewal::DoubledLease(id) => self.keep_alive(*id, 2),
             Renewal::Instance { instance, content } => self.renew_instance(instance, *content),
             Renewal::Check { check, content } | Renewal::HostCheck { check, content } => {
                 self.renew_check(check, *content)

@@ -94,11 +94,11 @@ impl Model {
         Ok(draft.end_lease(id, terms.end == LeaseEnd::Delete))
     }
 
-    pub(super) fn keep_alive(&mut self, id: LeaseId) -> Result<Option<u64>, Renewed> {
+    pub(super) fn keep_alive(&mut self, id: LeaseId, factor: u64) -> Result<Option<u64>, Renewed> {
         let lease = self.leases.get_mut(&id).filter(|lease| !lease.doomed);
         let lease = lease.ok_or(Renewed::NotARenewal)?;
         if let Some(ttl) = lease.ttl {
-            lease.ends = Some(self.now + ttl);
+            lease.ends = Some(self.now + ttl * factor);
         }
         Ok(lease.ends)
     }

@@ -1,0 +1,123 @@
+//! Extensions of deadlines after an outage.
+//!
+//! Cluster time stands still while no write is possible, so each holder of a lease, a TTL check or a heartbeat
+//! keeps the time that it had left. That may be too little to reconnect. So the leader renews on behalf of
+//! those that have less than [`RECONNECT_TIME`] left. An extension is an ordinary renewal with a special
+//! author, which servers of every release can apply.
+//!
+//! *Invariant: a deadline is extended once between two renewals by its holder.* So no series of outages keeps
+//! a dead holder alive. Every server records the extensions, so that the next leader knows them.
+
+use super::{State, renew::report_hash};
+use crate::{
+    access::{Authorization, RequestAuthor},
+    codec,
+    command::{Dialect, Renewal, RenewalRequest},
+    deadline::DeadlineKey,
+    feature::Feature,
+    limits,
+    outcome::Renewed,
+    time::{Time, Ttl},
+};
+
+/// Time that a holder needs at most to find a server again and to renew.
+const RECONNECT_TIME: Ttl = Ttl::seconds(10);
+
+/// Principal of extensions. It is in the log, so it never changes.
+const PRINCIPAL: &str = "outage";
+
+/// Progress of the search for deadlines to extend. The default is its beginning.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExtensionCursor {
+    /// Last position in the queue of deadlines that was examined.
+    after: Option<(Time, DeadlineKey)>,
+}
+
+/// Extensions for one entry.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ExtensionBatch {
+    /// Renewals to propose. A batch that isn't the last one may have none.
+    pub renewals: Vec<RenewalRequest>,
+    /// Start of the next batch. `None` if this is the last one.
+    pub next: Option<ExtensionCursor>,
+}
+
+impl State {
+    /// Returns the next extensions after an outage that ended at `now`. They take at most `bytes_max`, unless
+    /// there is only one. No pulse may be applied between two batches, because it reorders the deadlines.
+    pub fn extensions(&self, now: Time, from: &ExtensionCursor, bytes_max: u64) -> ExtensionBatch {
+        let soon = now.after(RECONNECT_TIME);
+        let positions = self.deadlines.queued_after(from.after.as_ref()).take_while(|(at, _)| *at < soon);
+        let (mut renewals, mut bytes) = (Vec::new(), 0);
+        let mut last: Option<&(Time, DeadlineKey)> = None;
+        for (examined, position) in positions.enumerate() {
+            let request = self.extension(&position.1, soon);
+            bytes += request.as_ref().map_or(0, |it| codec::encoded_len(&(&it.authorization, &it.renewal)));
+            if examined == limits::ENTRY_RENEWALS_MAX || (bytes > bytes_max && !renewals.is_empty()) {
+                return ExtensionBatch { renewals, next: Some(ExtensionCursor { after: last.cloned() }) };
+            }
+            renewals.extend(request);
+            last = Some(position);
+        }
+        ExtensionBatch { renewals, next: None }
+    }
+
+    /// Extension of a deadline that is before `soon`, has a holder, and wasn't extended yet.
+    fn extension(&self, key: &DeadlineKey, soon: Time) -> Option<RenewalRequest> {
+        if self.deadlines.get(key)? >= soon || self.deadlines.is_extended(key) {
+            return None;
+        }
+        let renewal = match key {
+            DeadlineKey::Lease(id) => self.leases.holds(*id).then_some(Renewal::Lease(*id))?,
+            DeadlineKey::CheckTtl(check) => {
+                let row = self.health.check(check)?;
+                Renewal::Check { check: check.clone(), content: report_hash(row.status, &row.output) }
+            }
+            DeadlineKey::Heartbeat(instance) => {
+                let content = self.catalog.instance(instance)?.content;
+                Renewal::Instance { instance: instance.clone(), content }
+            }
+            DeadlineKey::Critical(_)
+            | DeadlineKey::Implicit(_)
+            | DeadlineKey::Session(_)
+            | DeadlineKey::LockDelay(_)
+            | DeadlineKey::Orphans(_)
+            | DeadlineKey::Output(_)
+            | DeadlineKey::Hold
+            | DeadlineKey::CaRoot(_)
+            | DeadlineKey::UserToken(_) => return None,
+        };
+        let author =
+            RequestAuthor { principal: PRINCIPAL.into(), ..RequestAuthor::new(Dialect::Internal, None) };
+        Some(RenewalRequest { authorization: Authorization::from(author), renewal })
+    }
+
+    /// Applies a renewal that the leader made after an outage, and records that.
+    pub(super) fn apply_extension(&mut self, renewal: &Renewal) -> Renewed {
+        let key = match renewal {
+            Renewal::Lease(id) | Renewal::DoubledLease(id) => DeadlineKey::Lease(*id),
+            Renewal::Instance { instance, .. } => DeadlineKey::Heartbeat(instance.clone()),
+            Renewal::Check { check, .. } | Renewal::HostCheck { check, .. } => {
+                DeadlineKey::CheckTtl(check.clone())
+            }
+        };
+        let before = self.deadlines.get(&key);
+        // The holder's own renewal may have come first, and a doubled one must not be shortened. Older
+        // releases apply the extension in any case, but they have no doubled renewals.
+        if self.has(Feature::DoubledRenewals)
+            && before.is_some_and(|at| at >= self.time.after(RECONNECT_TIME))
+        {
+            return Renewed::Until(before.map(|at| at.since(self.time)));
+        }
+        let renewed = self.apply_renewal(renewal);
+        if self.deadlines.get(&key) > before {
+            self.deadlines.record_extension(key, self.has(Feature::ExtensionsStored));
+        }
+        renewed
+    }
+}
+
+/// True for the author of extensions. No client is `is_cluster`.
+pub(super) fn is_extension(author: &RequestAuthor) -> bool {
+    author.is_cluster && &*author.principal == PRINCIPAL
+}
