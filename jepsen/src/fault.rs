@@ -1,6 +1,6 @@
 //! Record of an injected fault, as it is written to `faults.jsonl` and read by the checkers and the report.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,9 @@ pub struct Fault {
     /// Compactions that were sent meanwhile. Each may take effect at any later time, or never.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compactions: Vec<Compaction>,
+    /// Time in which a majority of the servers certainly didn't run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_quorum: Option<Range<Micros>>,
     /// Evidence that the fault took effect: `n2 ended with signal 9`, `12 packets dropped`. `None`: it had no
     /// visible effect, and the run proves nothing about this fault, whatever the checkers find.
     pub evidence: Option<String>,
@@ -95,6 +98,7 @@ mod tests {
             cut_off: Vec::new(),
             replaced: Vec::new(),
             compactions: Vec::new(),
+            no_quorum: None,
             evidence: None,
         }
     }

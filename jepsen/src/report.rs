@@ -338,6 +338,7 @@ mod tests {
             cut_off: Vec::new(),
             replaced: Vec::new(),
             compactions: Vec::new(),
+            no_quorum: None,
             evidence: evidence.map(str::to_owned),
         }
     }

@@ -274,6 +274,7 @@ fn run_workloads(
     let (context, stop) =
         Context::new(recorder.clone(), endpoints, &plan.dialects, plan.rate, plan.seed, &plan.directory);
     let context = context.with_sidecars(sidecars).with_migration(migration).with_shape(plan.shape);
+    let context = context.with_upgrade(plan.faults.contains(&FaultKind::Upgrade));
     let workloads = plan.workloads.iter().copied().chain([Workload::Cluster]);
     let running: Vec<RunningWorkload> = {
         let _inside = runtime.enter();

@@ -106,12 +106,14 @@ struct ScheduleGenerator {
     nodes: Vec<Node>,
     /// Steps of the upgrade that aren't in the schedule yet.
     upgrade: VecDeque<Action>,
+    /// Number of kills that were drawn.
+    kills: u32,
 }
 
 impl ScheduleGenerator {
     fn new(seed: u64, nodes: u8) -> Self {
         let nodes = Node::first(nodes).collect();
-        Self { rng: StdRng::seed_from_u64(seed), nodes, upgrade: VecDeque::new() }
+        Self { rng: StdRng::seed_from_u64(seed), nodes, upgrade: VecDeque::new(), kills: 0 }
     }
 
     /// Fills the time with steps. Each of `choices` comes once before any of them comes again.
@@ -161,14 +163,7 @@ impl ScheduleGenerator {
 
     fn fault(&mut self, kind: FaultKind) -> (Action, Duration) {
         match kind {
-            FaultKind::Kill => {
-                let action = match self.rng.random_range(0..10) {
-                    0..2 => Action::KillAll,
-                    2..4 => Action::CrashLoop(self.target(), self.rng.random_range(2..=4)),
-                    _ => Action::Kill(self.target()),
-                };
-                (action, self.between((100, 5_000)))
-            }
+            FaultKind::Kill => self.kill(),
             FaultKind::Pause => {
                 // Up to three election timeouts of effectively 600 ms, and now and then much longer.
                 let lasts = match self.rng.random_range(0..5) {
@@ -177,6 +172,7 @@ impl ScheduleGenerator {
                 };
                 let action = match self.rng.random_range(0..6) {
                     0 => Action::PauseAll,
+                    1 if self.nodes.len() > 1 => Action::PauseOthers(self.target()),
                     _ => Action::Pause(self.target()),
                 };
                 (action, lasts)
@@ -245,6 +241,21 @@ impl ScheduleGenerator {
                 (self.upgrade.pop_front().unwrap_or(Action::Finalize), self.between((100, 1_000)))
             }
         }
+    }
+
+    fn kill(&mut self) -> (Action, Duration) {
+        self.kills += 1;
+        if self.nodes.len() > 1 && self.kills % 6 == 2 {
+            // Not left to chance, and longer than most leases of the workloads.
+            return (Action::KillOthers(Target::Leader(self.nodes[0])), self.between((3_000, 6_000)));
+        }
+        let action = match self.rng.random_range(0..10) {
+            0..2 => Action::KillAll,
+            2..4 => Action::CrashLoop(self.target(), self.rng.random_range(2..=4)),
+            4 if self.nodes.len() > 1 => Action::KillOthers(self.target()),
+            _ => Action::Kill(self.target()),
+        };
+        (action, self.between((100, 5_000)))
     }
 
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -358,6 +369,14 @@ mod tests {
                         .all(|node| round.iter().any(|step| step.action == Action::Roll(node, release)))
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_minute_of_kills_leaves_a_leader_without_a_quorum() {
+        for seed in 0..50 {
+            let steps = Schedule::draw(seed, &[FaultKind::Kill], 3, MINUTE).steps;
+            assert!(steps.iter().any(|step| matches!(step.action, Action::KillOthers(Target::Leader(_)))));
         }
     }
 

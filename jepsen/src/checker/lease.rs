@@ -3,13 +3,15 @@
 //! request.
 //!
 //! A lease must **not end early**. Every linearizable read must show it that ended within the time to live,
-//! counted from the moment at which the last acknowledged renewal was sent.
+//! counted from the moment at which the last acknowledged renewal was sent. Time in which a majority of the
+//! servers certainly didn't run doesn't count.
 //!
 //! A lease must **not end late**. No linearizable read may show it that began after the sum of these times:
 //! the response to the last renewal, the time to live, the time in which there may have been no leader, two
-//! election timeouts, and half a second. After a restart of all servers, cluster time may also be up to 5 s
-//! behind. On an overloaded machine the end may take twice as long: a leader that gets no CPU time holds back
-//! the clock of the deadlines, so that no lease ends while its renewal waits.
+//! election timeouts, and half a second. If there may have been no leader, the time to live counts twice,
+//! however often that happened. After a restart of all servers, cluster time may also be up to 5 s behind. On
+//! an overloaded machine the end may take twice as long: a leader that gets no CPU time holds back the clock of
+//! the deadlines, so that no lease ends while its renewal waits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,6 +26,8 @@ use crate::{
 
 /// Delay that is always allowed for the end of a lease: two election timeouts and half a second.
 const GRACE: Duration = Duration::from_millis(1_700);
+/// Time that a leader may take to notice the loss of its quorum.
+const NOTICE: Duration = Duration::from_secs(1);
 /// Largest delay of cluster time after all servers ended at once.
 const RESTART: Duration = Duration::from_secs(5);
 /// Longest time that an election takes after a fault.
@@ -38,7 +42,7 @@ pub fn check(history: &History, context: CheckContext<'_>) -> Findings {
     let nodes: BTreeSet<&str> = history.operations.iter().map(|one| one.node.as_str()).collect();
     let leases = leases(history);
     for (name, lease) in &leases {
-        lease.check_not_early(name, &mut findings);
+        lease.check_not_early(name, context, &mut findings);
         lease.check_not_late(name, nodes.len(), context, &mut findings);
         lease.check_whole(name, &mut findings);
     }
@@ -139,19 +143,21 @@ fn lease_of(key: &str) -> Option<&str> {
 }
 
 impl Lease<'_> {
-    fn check_not_early(&self, name: &str, findings: &mut Findings) {
+    fn check_not_early(&self, name: &str, context: CheckContext<'_>, findings: &mut Findings) {
         let answered = self.renewals.iter().filter(|one| matches!(one.outcome, Outcome::Ok(_)));
         let Some(last) = answered.max_by_key(|one| one.start) else {
             return;
         };
-        let until = last.start.after(self.ttl);
+        let until = end_with_a_quorum(context, last.start, self.ttl);
         for gone in &self.gone {
             let revoked = self.revocations.iter().any(|one| one.start < gone.end);
             if gone.end < until && !revoked {
+                let is_within_ttl = gone.end < last.start.after(self.ttl);
+                let rule = if is_within_ttl { "ended early" } else { "ended for time without a quorum" };
                 let (last, gone) = (last.describe(), gone.describe());
                 let detail =
                     format!("{name} had to live until {until} after {last}; it had ended for {gone}");
-                findings.violation("ended early", detail);
+                findings.violation(rule, detail);
             }
         }
         for gone in &self.gone {
@@ -176,7 +182,8 @@ impl Lease<'_> {
             });
             let Some(renewed) = renewed.max() else { continue };
             let leaderless = leaderless(context, nodes, renewed, alive.start);
-            let due = renewed.after((self.ttl + GRACE) * context.time_factor + leaderless);
+            let extension = if leaderless.is_zero() { Duration::ZERO } else { self.ttl };
+            let due = renewed.after((self.ttl + GRACE) * context.time_factor + leaderless + extension);
             if alive.start > due {
                 let detail = format!(
                     "{name} was renewed by {renewed} for the last time, to live for {:?}; with {leaderless:?} perhaps \
@@ -210,6 +217,16 @@ impl Lease<'_> {
             }
         }
     }
+}
+
+/// Returns the earliest end of a lease that was renewed at `renewed`.
+fn end_with_a_quorum(context: CheckContext<'_>, renewed: Micros, ttl: Duration) -> Micros {
+    let mut outages: Vec<_> = context.faults.iter().filter_map(|fault| fault.no_quorum.clone()).collect();
+    outages.sort_by_key(|outage| outage.start);
+    outages.into_iter().fold(renewed.after(ttl), |end, outage| {
+        let from = outage.start.max(renewed).after(NOTICE);
+        if from < end.min(outage.end) { end.after(outage.end.since(from)) } else { end }
+    })
 }
 
 /// Returns the time between two moments in which there may have been no leader, plus the possible delay of

@@ -235,9 +235,13 @@ impl Consul {
     }
 
     async fn create(&self, ttl_ms: u64, lock_delay_ms: u64, deletes: bool) -> Result<Response, Failure> {
+        // A session lasts twice its TTL, which is at least 10 s. One with the name that Spine's Python client
+        // gives lasts its TTL, in every release.
+        let (name, given_ms) =
+            if ttl_ms >= 20_000 { ("", ttl_ms.div_ceil(2)) } else { ("hms_spine", ttl_ms) };
         let body = json!({
-            "Node": LEASE_NODE, "NodeChecks": [],
-            "TTL": format!("{ttl_ms}ms"), "LockDelay": format!("{lock_delay_ms}ms"),
+            "Name": name, "Node": LEASE_NODE, "NodeChecks": [],
+            "TTL": format!("{given_ms}ms"), "LockDelay": format!("{lock_delay_ms}ms"),
             "Behavior": if deletes { "delete" } else { "release" },
         });
         let request = self.request(Method::PUT, "/session/create").body(body.to_string());

@@ -41,8 +41,9 @@ pub(crate) const FAULTS: [FaultKind; 10] = [
     FaultKind::Compaction,
 ];
 
-/// Rules that are promises of Spine alone. Each new leader of etcd gives all leases their full time again.
-pub(crate) const NOT_PROMISED: &[&str] = &["ended late"];
+/// Rules that are promises of Spine alone. Each new leader of etcd gives all leases their full time again,
+/// and etcd promises nothing for a pause of all servers.
+pub(crate) const NOT_PROMISED: &[&str] = &["ended late", "ended for time without a quorum"];
 
 /// Restricts a run to etcd's dialect.
 ///

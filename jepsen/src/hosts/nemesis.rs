@@ -168,6 +168,7 @@ impl<'a> Nemesis<'a> {
             cut_off,
             replaced: Vec::new(),
             compactions: Vec::new(),
+            no_quorum: None,
             evidence,
         });
         Ok(())

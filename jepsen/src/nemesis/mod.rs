@@ -32,6 +32,7 @@ mod wall_clock;
 use std::{
     collections::BTreeSet,
     io, mem,
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -74,6 +75,8 @@ pub struct Nemesis<'a> {
     given_up: BTreeSet<Node>,
     /// Servers that have lost their data in the current fault.
     replaced: Vec<Node>,
+    /// Time in which the current fault has kept a majority of the servers from running.
+    no_quorum: Option<Range<Micros>>,
     second: Second,
     rotations: Option<seal::Rotations>,
 }
@@ -105,6 +108,7 @@ impl<'a> Nemesis<'a> {
             incidents: Vec::new(),
             given_up: BTreeSet::new(),
             replaced: Vec::new(),
+            no_quorum: None,
             second: Second::None,
             rotations: None,
         }
@@ -172,6 +176,7 @@ impl<'a> Nemesis<'a> {
             cut_off: names(&effect.cut_off),
             replaced: Vec::new(),
             compactions: Vec::new(),
+            no_quorum: self.no_quorum.take(),
             evidence: effect.evidence,
         })
     }
@@ -183,12 +188,14 @@ impl<'a> Nemesis<'a> {
                 self.kill(&[node], step.lasts)
             }
             Action::KillAll => self.kill(&self.cluster.nodes(), step.lasts),
+            Action::KillOthers(target) => self.kill(&self.others(*target), step.lasts),
             Action::CrashLoop(target, times) => self.crash_loop(self.resolve(*target), *times, step.lasts),
             Action::Pause(target) => {
                 let node = self.resolve(*target);
                 self.pause(&[node], step.lasts)
             }
             Action::PauseAll => self.pause(&self.cluster.nodes(), step.lasts),
+            Action::PauseOthers(target) => self.pause(&self.others(*target), step.lasts),
             Action::Partition(shape) => self.partition(shape, step.lasts),
             Action::PowerCut(target) => {
                 let node = self.resolve(*target);
@@ -225,6 +232,12 @@ impl<'a> Nemesis<'a> {
             nodes.retain(|node| !spared.contains(node));
         }
         target.resolve(&nodes, self.cluster.leader().filter(|leader| nodes.contains(leader)))
+    }
+
+    /// Returns all servers but that of a target.
+    fn others(&self, target: Target) -> Vec<Node> {
+        let spared = self.resolve(target);
+        self.cluster.nodes().into_iter().filter(|node| *node != spared).collect()
     }
 
     /// Starts the servers that don't run, and waits until they are ready. A server that doesn't become ready

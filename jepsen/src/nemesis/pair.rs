@@ -68,6 +68,7 @@ mod tests {
             cut_off: cut_off.iter().map(|node| Node(*node).to_string()).collect(),
             replaced: Vec::new(),
             compactions: Vec::new(),
+            no_quorum: None,
             evidence: None,
         };
         let nodes = names(&Node::first(5).collect::<Vec<_>>());

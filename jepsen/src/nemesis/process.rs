@@ -22,14 +22,20 @@ impl Nemesis<'_> {
     /// Kills these servers at once, and starts them again after a while.
     pub(super) fn kill(&mut self, nodes: &[Node], lasts: Duration) -> io::Result<FaultEffect> {
         let evidence = self.end(nodes)?;
-        self.hold(nodes, lasts)?;
+        let cut_off = self.hold_stopped(nodes, lasts)?;
         self.bring_back(nodes)?;
-        Ok(FaultEffect {
-            detail: format!("kill {}", list(nodes)),
-            nodes: nodes.to_vec(),
-            cut_off: nodes.to_vec(),
-            evidence,
-        })
+        Ok(FaultEffect { detail: format!("kill {}", list(nodes)), nodes: nodes.to_vec(), cut_off, evidence })
+    }
+
+    /// Waits while these servers don't run. Returns the servers that have no majority meanwhile.
+    fn hold_stopped(&mut self, nodes: &[Node], lasts: Duration) -> io::Result<Vec<Node>> {
+        let (from, servers) = (self.clock.now(), self.cluster.nodes());
+        self.hold(nodes, lasts)?;
+        if 2 * nodes.len() < servers.len() {
+            return Ok(nodes.to_vec());
+        }
+        self.no_quorum = Some(from..self.clock.now());
+        Ok(servers)
     }
 
     /// Kills and starts a server several times within a while. Mostly it doesn't become ready in between.
@@ -118,7 +124,7 @@ impl Nemesis<'_> {
         for node in nodes {
             self.cluster.server(*node).process().signal(Signal::STOP)?;
         }
-        self.hold(nodes, lasts)?;
+        let cut_off = self.hold_stopped(nodes, lasts)?;
         let mut evidence = Vec::new();
         for node in nodes {
             let process = self.cluster.server(*node).process();
@@ -130,7 +136,7 @@ impl Nemesis<'_> {
         Ok(FaultEffect {
             detail: format!("pause {}", list(nodes)),
             nodes: nodes.to_vec(),
-            cut_off: nodes.to_vec(),
+            cut_off,
             evidence: all(evidence),
         })
     }

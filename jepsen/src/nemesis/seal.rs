@@ -110,6 +110,7 @@ impl Nemesis<'_> {
                 cut_off,
                 replaced: Vec::new(),
                 compactions: Vec::new(),
+                no_quorum: None,
                 evidence,
             });
         };

@@ -160,12 +160,16 @@ pub enum Action {
     Kill(Target),
     /// All servers are killed at once.
     KillAll,
+    /// All other servers are killed at once, so that this one is left without a quorum.
+    KillOthers(Target),
     /// The server is killed and started again this many times.
     CrashLoop(Target, u32),
     /// The server is suspended until the end of the step.
     Pause(Target),
     /// All servers are suspended until the end of the step.
     PauseAll,
+    /// All other servers are suspended until the end of the step.
+    PauseOthers(Target),
     /// Packets are dropped until the end of the step.
     Partition(PartitionShape),
     /// The power of the server's disk is cut. The server is started again at the end of the step.
@@ -202,8 +206,8 @@ impl Action {
     /// Returns the kind of the fault.
     pub fn kind(&self) -> FaultKind {
         match self {
-            Self::Kill(_) | Self::KillAll | Self::CrashLoop(..) => FaultKind::Kill,
-            Self::Pause(_) | Self::PauseAll => FaultKind::Pause,
+            Self::Kill(_) | Self::KillAll | Self::KillOthers(_) | Self::CrashLoop(..) => FaultKind::Kill,
+            Self::Pause(_) | Self::PauseAll | Self::PauseOthers(_) => FaultKind::Pause,
             Self::Partition(PartitionShape::Unreachable(_)) => FaultKind::Route,
             Self::Partition(_) => FaultKind::Partition,
             Self::PowerCut(_) | Self::PowerCutAll => FaultKind::PowerCut,
@@ -301,9 +305,11 @@ impl fmt::Display for Action {
         match self {
             Self::Kill(target) => write!(f, "kill {target}"),
             Self::KillAll => f.write_str("kill all"),
+            Self::KillOthers(target) => write!(f, "kill all but {target}"),
             Self::CrashLoop(target, times) => write!(f, "kill {target}, {times} times"),
             Self::Pause(target) => write!(f, "pause {target}"),
             Self::PauseAll => f.write_str("pause all"),
+            Self::PauseOthers(target) => write!(f, "pause all but {target}"),
             Self::Partition(PartitionShape::Isolated(target)) => write!(f, "isolate {target}"),
             Self::Partition(PartitionShape::Mute(target)) => write!(f, "drop packets from {target}"),
             Self::Partition(PartitionShape::Deaf(target)) => write!(f, "drop packets to {target}"),

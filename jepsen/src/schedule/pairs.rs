@@ -79,7 +79,10 @@ impl Action {
 
     /// Returns whether it leaves the process of the first fault's server alone.
     fn can_be_second(&self) -> bool {
-        !matches!(self, Self::KillAll | Self::PauseAll | Self::PowerCutAll)
+        !matches!(
+            self,
+            Self::KillAll | Self::KillOthers(_) | Self::PauseAll | Self::PauseOthers(_) | Self::PowerCutAll
+        )
     }
 }
 

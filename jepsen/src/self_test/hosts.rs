@@ -44,6 +44,7 @@ pub(super) fn check(history: &History) -> Findings {
         cut_off: vec![cut_off.to_owned()],
         replaced: Vec::new(),
         compactions: Vec::new(),
+        no_quorum: None,
         ..fault(from, until)
     });
     checker::hosts::check(history, CheckContext::faults(&faults))

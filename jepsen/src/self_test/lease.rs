@@ -4,9 +4,14 @@ use std::time::Duration;
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use super::script::{HistoryBuilder, ms};
+use super::{
+    CheckerTest,
+    script::{HistoryBuilder, ms},
+};
 use crate::{
+    checker::{self, CheckContext},
     clock::Micros,
+    fault::Fault,
     history::{Call, History, KeyEvent, Observation, Operation, Outcome, Response, Row},
 };
 
@@ -234,5 +239,50 @@ pub(super) fn two_revisions(history: &mut History, rng: &mut StdRng) -> Option<(
 pub(super) fn lives_on(history: &mut History, rng: &mut StdRng) -> Option<()> {
     let at = look(history, rng, false, |_, lease| is_revoked(history, lease))?;
     show(&mut history.operations[at], true);
+    Some(())
+}
+
+/// Start and end of the times without a quorum, in seconds. A lease is granted half a second before the first.
+const OUTAGES: [(u64, u64); 2] = [(10, 30), (31, 35)];
+
+pub(super) const WITHOUT_QUORUM: CheckerTest = CheckerTest {
+    name: "lease",
+    good: outlasts_outages,
+    check: |history| {
+        let fault = |(from, until)| Fault {
+            no_quorum: Some(ms(from * 1_000)..ms(until * 1_000)),
+            ..super::fault(from, until)
+        };
+        checker::lease::check(history, CheckContext::faults(&OUTAGES.map(fault)))
+    },
+    errors: &[
+        ("time without a quorum counts", |history, rng| ends_at(history, rng.random_range(30_000..30_300))),
+        ("extended again and again", |history, rng| ends_at(history, rng.random_range(45_000..50_000))),
+    ],
+};
+
+/// A lease that is granted just before the outages, and ends soon after them.
+fn outlasts_outages(seed: u64) -> History {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut builder = HistoryBuilder::default();
+    let lease = "lease0".to_owned();
+    let call = Call::Grant { lease: lease.clone(), ttl_ms: TTL, lock_delay_ms: 0, deletes: true };
+    builder.answered(&mut rng, ms(9_500), call, Response::Granted { lease: lease.clone(), ttl_ms: TTL });
+    let end = rng.random_range(35_500..37_500);
+    for at in (30_000..31_000).chain(35_000..50_000).step_by(100) {
+        let call = Call::Alive { lease: lease.clone(), stale: false };
+        builder.answered(&mut rng, ms(at), call, Response::Lives { alive: at < end });
+    }
+    builder.end()
+}
+
+/// Lets all reads show an end at this time, in milliseconds.
+fn ends_at(history: &mut History, end: u64) -> Option<()> {
+    let mut reads = history.operations.iter_mut().filter(|one| looked_at(one).is_some()).peekable();
+    reads.peek()?;
+    reads.for_each(|read| {
+        let there = read.start < ms(end);
+        show(read, there);
+    });
     Some(())
 }

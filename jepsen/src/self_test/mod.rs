@@ -360,6 +360,7 @@ const CHECKER_TESTS: &[CheckerTest] = &[
             ("sidecar stands still", mesh::sidecar_stands_still),
         ],
     },
+    lease::WITHOUT_QUORUM,
     mirror::CHECKER_TEST,
     secrets::CHECKER_TEST,
     tenants::CHECKER_TEST,
@@ -448,6 +449,7 @@ fn fault(from: u64, until: u64) -> Fault {
         cut_off: vec!["n2".to_owned()],
         replaced: Vec::new(),
         compactions: Vec::new(),
+        no_quorum: None,
         evidence: None,
     }
 }

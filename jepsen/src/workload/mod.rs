@@ -67,6 +67,8 @@ pub struct Context {
     sidecars: Option<Arc<Sidecars>>,
     migration: Option<Arc<Migration>>,
     shape: Shape,
+    /// Set if servers of the previous release take part.
+    has_upgrade: bool,
 }
 
 /// Handle that stops all workloads.
@@ -103,6 +105,7 @@ impl Context {
             sidecars: None,
             migration: None,
             shape: Shape::default(),
+            has_upgrade: false,
         };
         (context, Stop(sender))
     }
@@ -122,6 +125,12 @@ impl Context {
     /// Sets the setup of the cluster.
     pub fn with_shape(mut self, shape: Shape) -> Self {
         self.shape = shape;
+        self
+    }
+
+    /// Says whether servers of the previous release take part.
+    pub fn with_upgrade(mut self, has_upgrade: bool) -> Self {
+        self.has_upgrade = has_upgrade;
         self
     }
 

@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep};
 use super::{Context, NATIVE_AND_CONSUL, NATIVE_AND_ETCD, Worker};
 use crate::{
     client::uuid,
-    history::{Call, Dialect, Response},
+    history::{Call, Dialect, Response, Workload},
 };
 
-/// Shortest time to live of Consul's sessions, in milliseconds.
+/// Shortest time to live of Consul's sessions, in milliseconds. Most sessions last twice as long.
 const SESSION_TTL_MS: u64 = 10_000;
 /// Time to live of other leases, in milliseconds. It is short, so that many leases end in a run.
 const TTL_MS: std::ops::Range<u64> = 2_000..4_000;
@@ -67,7 +67,7 @@ impl Worker {
                 let id = i128::from(self.rng.random_range(1..i64::MAX));
                 (uuid(&id.to_be_bytes()), ttl_ms, &Dialect::ALL[..])
             }
-            Dialect::Consul => (String::new(), SESSION_TTL_MS, NATIVE_AND_CONSUL),
+            Dialect::Consul => (String::new(), self.session_lifetime_ms(), NATIVE_AND_CONSUL),
             Dialect::Etcd => (String::new(), ttl_ms, NATIVE_AND_ETCD),
         };
         let sent = Instant::now();
@@ -81,6 +81,12 @@ impl Worker {
             }),
             _ => None,
         }
+    }
+
+    /// Chooses the time for which a session lasts. Long ones are rare, because a client waits for each end.
+    fn session_lifetime_ms(&mut self) -> u64 {
+        let may_double = self.workload == Workload::Lease && !self.context.has_upgrade;
+        if may_double && self.rng.random_bool(0.3) { 2 * SESSION_TTL_MS } else { SESSION_TTL_MS }
     }
 
     /// Renews a lease through any server and API. Returns false if the lease has ended.

@@ -2,6 +2,18 @@
 
 use std::time::Duration;
 
+/// Time that a leader may take to notice the loss of its quorum.
+const NOTICE: Duration = Duration::from_secs(1);
+
+/// Bounds of the time in which cluster time stood still.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outages {
+    /// Periods in which it may have.
+    pub(crate) leaderless: Leaderless,
+    /// Periods in which it must have, because no server reached a majority.
+    pub(crate) without_quorum: Leaderless,
+}
+
 /// Periods without a leader that could commit entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leaderless {
@@ -36,6 +48,18 @@ impl Leaderless {
         }
         (total, count)
     }
+
+    /// Earliest end of a TTL that began at `from`, if cluster time certainly stood still in these periods.
+    pub(crate) fn earliest_end(&self, from: Duration, ttl: Duration) -> Duration {
+        let mut end = from + ttl;
+        for (begins, ends) in &self.spans {
+            let noticed = from.max(*begins) + NOTICE;
+            if noticed < end {
+                end += ends.saturating_sub(noticed);
+            }
+        }
+        end
+    }
 }
 
 #[cfg(test)]
@@ -52,5 +76,15 @@ mod tests {
         assert_eq!(leaderless.between(ms(0), ms(100)), (ms(30), 2));
         assert_eq!(leaderless.between(ms(25), ms(45)), (ms(10), 2));
         assert_eq!(leaderless.between(ms(30), ms(40)), (ms(0), 0));
+    }
+
+    #[test]
+    fn only_an_outage_that_is_noticed_before_the_end_postpones_it() {
+        let seconds = Duration::from_secs;
+        let mut outages = Leaderless::default();
+        outages.step(seconds(10), true);
+        outages.step(seconds(20), false);
+        let ends = [5, 8, 9, 25].map(|from| outages.earliest_end(seconds(from), seconds(3)).as_secs());
+        assert_eq!(ends, [8, 11, 21, 28]);
     }
 }

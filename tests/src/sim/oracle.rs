@@ -14,7 +14,7 @@ mod watches;
 use crate::{
     audit::KeyHistory,
     history::{Op, WatchRecord},
-    leaderless::Leaderless,
+    leaderless::Outages,
 };
 
 /// Checks all observations of the clients.
@@ -25,11 +25,11 @@ pub(crate) fn judge(
     ops: &[Op],
     streams: &[WatchRecord],
     truth: &KeyHistory,
-    leaderless: &Leaderless,
+    outages: &Outages,
 ) -> Result<(), String> {
     keys::effects(ops, truth)?;
     keys::answers(ops, truth)?;
     keys::order(ops)?;
     watches::judge(streams, truth)?;
-    expiry::judge(ops, leaderless)
+    expiry::judge(ops, outages)
 }

@@ -14,7 +14,7 @@ use crate::{
     fleet::Fleet,
     history::{History, Op, Outcome},
     invariants::Invariants,
-    leaderless::Leaderless,
+    leaderless::Outages,
     life::{self, Life, SimContext},
     node::SimServer,
     oracle,
@@ -119,7 +119,7 @@ pub(crate) fn run(plan: Plan, trace: &Trace, steps: &Steps) -> Result<Report, St
     let truth = scenario.audit()?;
     let ops = scenario.history.ops();
     let streams = scenario.history.streams();
-    oracle::judge(&ops, &streams, &truth, &scenario.leaderless)?;
+    oracle::judge(&ops, &streams, &truth, &scenario.outages)?;
     scenario.operator.judge(&truth)?;
     let tally = Tally::of(&ops, scenario.faults.count.first);
     Ok(Report {
@@ -143,7 +143,7 @@ struct Scenario {
     faults: Faults,
     life: Option<Life>,
     invariants: Invariants,
-    leaderless: Leaderless,
+    outages: Outages,
     history: History,
     operator: Operator,
     setting: Rc<ClientSettings>,
@@ -181,7 +181,7 @@ impl Scenario {
             faults,
             life: plan.life.clone().map(|life| Life::new(life, trace.clone())),
             invariants: Invariants::new(trace.clone()),
-            leaderless: Leaderless::default(),
+            outages: Outages::default(),
             history,
             operator: Operator::new(plan.rng.next_u64(), Rc::clone(&setting.team)),
             setting,
@@ -212,7 +212,9 @@ impl Scenario {
             self.operator.step(now, &self.fleet);
         }
         let led = self.is_led();
-        self.leaderless.step(now, led);
+        self.outages.leaderless.step(now, led);
+        let may_have_quorum = led || self.may_have_quorum();
+        self.outages.without_quorum.step(now, may_have_quorum);
         Ok(())
     }
 
@@ -355,6 +357,16 @@ impl Scenario {
             };
             status.role == Role::Leader && status.ready && config.has_quorum(with)
         })
+    }
+
+    /// Returns false if no server reaches a majority. That is only certain while the members never change.
+    fn may_have_quorum(&self) -> bool {
+        let servers = self.fleet.present();
+        let running =
+            || servers.iter().map(|server| server.number).filter(|number| !self.faults.is_down(*number));
+        let are_linked = |one, other| self.faults.passes(one, other) && self.faults.passes(other, one);
+        let reached = |one| running().filter(|other| *other == one || are_linked(one, *other)).count();
+        self.life.is_some() || running().any(|one| 2 * reached(one) > servers.len())
     }
 
     /// Kind of fault that has occurred too rarely.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::{
     client::TTL,
     history::{Action, Op, Outcome},
-    leaderless::Leaderless,
+    leaderless::Outages,
 };
 
 /// Delay that is allowed beyond the TTL and the time without a leader: two election timeouts and half a
@@ -18,14 +18,14 @@ const SLOW_DISK: Duration = Duration::from_millis(800);
 const STAMP_EVERY: Duration = Duration::from_secs(5);
 
 /// Checks the instance of every client.
-pub(super) fn judge(ops: &[Op], leaderless: &Leaderless) -> Result<(), String> {
+pub(super) fn judge(ops: &[Op], outages: &Outages) -> Result<(), String> {
     let mut by_client: BTreeMap<usize, Vec<&Op>> = BTreeMap::new();
     for op in ops {
         if matches!(op.action, Action::Register | Action::Report | Action::ReadStatus) {
             by_client.entry(op.client).or_default().push(op);
         }
     }
-    by_client.values().try_for_each(|ops| judge_instance(ops, leaderless))
+    by_client.values().try_for_each(|ops| judge_instance(ops, outages))
 }
 
 /// Time after which an operation without a response can no longer take effect. It is longer than any
@@ -34,7 +34,7 @@ const UNKNOWN_MAX: Duration = Duration::from_secs(15);
 
 /// Checks the operations of one client. They follow each other, so each read is compared with the last
 /// renewal before it.
-fn judge_instance(ops: &[&Op], leaderless: &Leaderless) -> Result<(), String> {
+fn judge_instance(ops: &[&Op], outages: &Outages) -> Result<(), String> {
     let mut renewed: Option<&Op> = None;
     let mut renewed_last = Duration::ZERO;
     for op in ops {
@@ -53,7 +53,7 @@ fn judge_instance(ops: &[&Op], leaderless: &Leaderless) -> Result<(), String> {
             }
             (Action::ReadStatus, Outcome::InstanceStatus { passes, .. }) => {
                 let Some(renewed) = renewed else { continue };
-                judge_read(op, *passes == Some(true), renewed, renewed_last, leaderless)?;
+                judge_read(op, *passes == Some(true), renewed, renewed_last, outages)?;
             }
             _ => {}
         }
@@ -66,13 +66,14 @@ fn judge_read(
     alive: bool,
     renewed: &Op,
     renewed_last: Duration,
-    leaderless: &Leaderless,
+    outages: &Outages,
 ) -> Result<(), String> {
-    if !alive && op.returned < renewed.invoked + TTL {
+    if !alive && op.returned < outages.without_quorum.earliest_end(renewed.invoked, TTL) {
         return Err(format!("expired early: {op}, after {renewed}"));
     }
-    let (without, spans) = leaderless.between(renewed_last, op.invoked);
-    let grace = without + LATE_MAX + SLOW_DISK + STAMP_EVERY * spans;
+    let (without, spans) = outages.leaderless.between(renewed_last, op.invoked);
+    // One extension, however many outages there were. A broken connection may be one although there is a leader.
+    let grace = TTL + without + LATE_MAX + SLOW_DISK + STAMP_EVERY * spans;
     if alive && op.invoked > renewed_last.saturating_add(TTL + grace) {
         return Err(format!(
             "expired late: {op}, after {renewed}; {without:?} of it without a leader, {spans} times"
