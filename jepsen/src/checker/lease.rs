@@ -10,8 +10,8 @@
 //! the response to the last renewal, the time to live, the time in which there may have been no leader, two
 //! election timeouts, and half a second. If there may have been no leader, the time to live counts twice,
 //! however often that happened. After a restart of all servers, cluster time may also be up to 5 s behind. On
-//! an overloaded machine the end may take twice as long: a leader that gets no CPU time holds back the clock of
-//! the deadlines, so that no lease ends while its renewal waits.
+//! an overloaded machine the end may take twice as long: a leader that gets no CPU time holds back the clock
+//! of the deadlines, so that no lease ends while its renewal waits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -242,7 +242,7 @@ pub(super) fn lives_on(history: &mut History, rng: &mut StdRng) -> Option<()> {
     Some(())
 }
 
-/// Start and end of the times without a quorum, in seconds. A lease is granted half a second before the first.
+/// Start and end of the times without a quorum, in seconds. A lease is granted just before the first.
 const OUTAGES: [(u64, u64); 2] = [(10, 30), (31, 35)];
 
 pub(super) const WITHOUT_QUORUM: CheckerTest = CheckerTest {

@@ -1,9 +1,9 @@
 //! Extensions of deadlines after an outage.
 //!
-//! Cluster time stands still while no write is possible, so each holder of a lease, a TTL check or a heartbeat
-//! keeps the time that it had left. That may be too little to reconnect. So the leader renews on behalf of
-//! those that have less than [`RECONNECT_TIME`] left. An extension is an ordinary renewal with a special
-//! author, which servers of every release can apply.
+//! Cluster time stands still while no write is possible, so each holder of a lease, a TTL check or a
+//! heartbeat keeps the time that it had left. That may be too little to reconnect. So the leader renews on
+//! behalf of those that have less than [`RECONNECT_TIME`] left. An extension is an ordinary renewal with a
+//! special author, which servers of every release can apply.
 //!
 //! *Invariant: a deadline is extended once between two renewals by its holder.* So no series of outages keeps
 //! a dead holder alive. Every server records the extensions, so that the next leader knows them.

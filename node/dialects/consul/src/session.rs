@@ -216,8 +216,8 @@ async fn renewal(call: &Call, id: LeaseId) -> Renewal {
     if call.registry().rules() < Feature::DoubledRenewals.level() {
         return Renewal::Lease(id);
     }
-    // The renewal itself reports what is wrong. No session that this server doesn't know yet is short, because
-    // it has applied the entry that raised the level.
+    // The renewal itself reports what is wrong. No session that this server doesn't know yet is short,
+    // because it has applied the entry that raised the level.
     match call.query_local(&WithTtlTexts(OneLease(id))).await {
         Ok((Some(lease), texts)) if lifetime::is_short_session(&lease, &texts) => Renewal::DoubledLease(id),
         _ => Renewal::Lease(id),

@@ -72,7 +72,7 @@ fn judge_read(
         return Err(format!("expired early: {op}, after {renewed}"));
     }
     let (without, spans) = outages.leaderless.between(renewed_last, op.invoked);
-    // One extension, however many outages there were. A broken connection may be one although there is a leader.
+    // One extension, however many outages there were. A broken connection may be one, even with a leader.
     let grace = TTL + without + LATE_MAX + SLOW_DISK + STAMP_EVERY * spans;
     if alive && op.invoked > renewed_last.saturating_add(TTL + grace) {
         return Err(format!(
