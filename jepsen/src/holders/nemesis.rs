@@ -32,7 +32,8 @@ pub(super) fn prepare_mass_failure(contests: &[Contest]) -> io::Result<()> {
         .try_for_each(|contest| register(NEIGHBOUR, json!({"Name": contest.name(), "Tags": ["replica"]})))
 }
 
-/// Injects a fault, and heals it after `lasts`. Returns the machines that it has hit.
+/// Injects a fault, and heals it after `lasts`; a deletion is over when it is acknowledged. Returns the
+/// machines that it has hit.
 pub(super) fn inject(
     fleet: &mut Fleet,
     fault: HolderFault,
@@ -64,10 +65,7 @@ pub(super) fn inject(
             require(process.is_suspended(), "the process wasn't suspended")?;
             process.signal(Signal::CONT)?;
         }
-        HolderFault::DeleteKey => {
-            contests.iter().try_for_each(|contest| delete_key(leader, *contest))?;
-            thread::sleep(lasts);
-        }
+        HolderFault::DeleteKey => contests.iter().try_for_each(|contest| delete_key(leader, *contest))?,
     }
     Ok(hit)
 }

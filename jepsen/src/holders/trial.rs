@@ -107,7 +107,6 @@ impl Timing {
             |contest: &Contest| contest.program.is_patroni() || contest.program == Program::ConsulLock;
         let has_slow = contests.iter().any(is_slow);
         let fault = match trial.fault {
-            HolderFault::DeleteKey => 10,
             // A hold begins when the leases of the hosts end, after 30 s.
             HolderFault::CutMany => 55,
             _ if has_slow => 55,
@@ -118,7 +117,7 @@ impl Timing {
             // meets another phase of that.
             before: Duration::from_secs(3 + u64::from(trial.run.saturating_sub(1)) * 7 % 10),
             fault: Duration::from_secs(fault),
-            after: Duration::from_secs(if has_slow { 25 } else { 5 }),
+            after: Duration::from_secs(if has_slow { 25 } else { 10 }),
         }
     }
 }

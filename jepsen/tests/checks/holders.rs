@@ -72,9 +72,12 @@ fn a_demoted_primary_that_returns_is_a_second_holder() {
 #[test]
 fn a_deleted_key_excuses_only_the_time_to_stop() {
     for (program, stopped) in [(Rust, 13), (Python, 13), (SpineLock, 16), (PatroniConsul, 23)] {
-        assert_eq!(rules(&[handover(DeleteKey, program, stopped, 10)]), OK);
-        assert_eq!(rules(&[handover(DeleteKey, program, stopped + 1, 10)]), ["two holders"]);
-        assert_eq!(rules(&[handover(DeleteKey, program, 11, 9)]), ["two holders"]);
+        let deleted = |last, first| {
+            rules(&[TrialRecord { healed: at(10), ..handover(DeleteKey, program, last, first) }])
+        };
+        assert_eq!(deleted(stopped, 10), OK);
+        assert_eq!(deleted(stopped + 1, 10), ["two holders"]);
+        assert_eq!(deleted(11, 9), ["two holders"]);
     }
 }
 

@@ -9,8 +9,7 @@ use crate::{
     },
 };
 
-/// Time in which a holder must learn that its key was deleted, on a busy machine. It includes the deletions
-/// of the other contests' keys.
+/// Time in which a holder must learn that its key was deleted, on a busy machine.
 const DELETION_NOTICED_WITHIN: Duration = Duration::from_secs(3);
 /// Time between two rounds of Patroni. A primary reads its key only once in each.
 const PATRONI_ROUND: Duration = Duration::from_secs(10);
@@ -89,7 +88,7 @@ impl<'a> Observed<'a> {
                 Program::ConsulLock | Program::SpineLock => COMMAND_STOPS_IN,
                 Program::Rust | Program::Python => Duration::ZERO,
             };
-            let stopped = self.trial.began.after(DELETION_NOTICED_WITHIN + stops_in);
+            let stopped = self.trial.healed.after(DELETION_NOTICED_WITHIN + stops_in);
             overlap = overlap.saturating_sub(self.overlap_within(self.trial.began, stopped));
         }
         Some(overlap).filter(|overlap| !overlap.is_zero())
