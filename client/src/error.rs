@@ -248,6 +248,8 @@ pub(crate) enum Kind {
 pub(crate) struct Failure {
     pub(crate) error: Error,
     pub(crate) retry: Retry,
+    /// Set if the server has refused a request for a lock, and says that the place in the queue stays.
+    pub(crate) keeps_place: bool,
 }
 
 /// Condition under which a failed attempt may be repeated.
@@ -267,20 +269,20 @@ pub(crate) enum Retry {
 impl Failure {
     pub(crate) fn stop(error: Error) -> Self {
         let retry = Retry::Never;
-        Self { error, retry }
+        Self { error, retry, keeps_place: false }
     }
 
     fn again(error: Error) -> Self {
         let retry = Retry::Safe;
-        Self { error, retry }
+        Self { error, retry, keeps_place: false }
     }
 
     fn doubt(reason: Reason) -> Self {
-        Self { error: Error::Unknown(reason), retry: Retry::IfNumbered }
+        Self { error: Error::Unknown(reason), retry: Retry::IfNumbered, keeps_place: false }
     }
 
     fn session_gone(reason: Reason) -> Self {
-        Self { error: Error::Unknown(reason), retry: Retry::InNewSession }
+        Self { error: Error::Unknown(reason), retry: Retry::InNewSession, keeps_place: false }
     }
 
     /// Compares the failures of two servers: returns true if this one tells the caller more. An unknown
@@ -329,7 +331,10 @@ impl Failure {
             Some("shutting_down" | "not_ready") => Self::again(Error::Unreachable(said_by(server, status))),
             // Another server may be able to confirm the read.
             Some("deadline") => Self::again(Error::Deadline(said(status))),
-            Some(code) => Self::stop(refused(status, code)),
+            Some(code) => Self {
+                keeps_place: text(status, "spine-outcome") == Some("queued"),
+                ..Self::stop(refused(status, code))
+            },
             None => Self::without_rules(status, kind, server),
         }
     }

@@ -331,6 +331,18 @@ async fn the_client_notices_a_lost_lease_before_the_cluster_ends_it() {
     }
 }
 
+#[tokio::test]
+async fn a_refused_campaign_is_unknown_if_its_place_stays() {
+    for (code, is_not_applied) in [("too_large", true), ("queued", false)] {
+        // The server has no service for locks, so it can't release a place.
+        let server = Server::start([Act::Answer, Act::Refuse(code), Act::Answer]).await;
+        let client = client(&[&server]);
+        let lease = client.lease.grant(Duration::from_secs(100)).await.unwrap();
+        let error = client.election("leader").lease(&lease).campaign("n1").await.unwrap_err();
+        assert_eq!(error.is_not_applied(), is_not_applied, "{error:?}");
+    }
+}
+
 /// Waits until the client uses these servers.
 async fn until_servers(client: &Client, wanted: &[&str]) {
     let reached = async {

@@ -78,7 +78,8 @@ impl PlaceRequests {
             }
             Err(failure) => {
                 // Servers of 0.5 say "not applied" also of an error that follows the creation of the place.
-                let is_refused = failure.retry == Retry::Never && failure.error.is_not_applied();
+                let is_refused =
+                    failure.retry == Retry::Never && failure.error.is_not_applied() && !failure.keeps_place;
                 if failure.was_not_sent() || (is_refused && wait.is_zero()) {
                     *record = before;
                 } else if failure.error.is_not_applied() {

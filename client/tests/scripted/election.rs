@@ -1,4 +1,5 @@
-//! Election service of the scripted server. Observers follow the script; the other calls are not implemented.
+//! Election service of the scripted server. Observers and campaigns follow the script; the other calls are not
+//! implemented.
 
 use std::pin::Pin;
 
@@ -17,9 +18,9 @@ fn nobody_takes_part<T>() -> Result<Response<T>, Status> {
 impl election_server::Election for Script {
     async fn campaign(
         &self,
-        _: Request<v1::CampaignRequest>,
+        request: Request<v1::CampaignRequest>,
     ) -> Result<Response<v1::CampaignResponse>, Status> {
-        nobody_takes_part()
+        self.play(request).await
     }
 
     async fn proclaim(

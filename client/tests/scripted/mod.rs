@@ -177,7 +177,11 @@ fn refusal(code: &'static str) -> Status {
     let metadata = status.metadata_mut();
     metadata.insert("spine-code", code.parse().unwrap());
     metadata.insert("spine-remedy", "the remedy".parse().unwrap());
-    let outcome = if code == "outcome_unknown" { "unknown" } else { "not-applied" };
+    let outcome = match code {
+        "outcome_unknown" => "unknown",
+        "queued" => "queued",
+        _ => "not-applied",
+    };
     metadata.insert("spine-outcome", outcome.parse().unwrap());
     if code == "compacted" {
         metadata.insert("spine-oldest-index", "42".parse().unwrap());
