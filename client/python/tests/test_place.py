@@ -106,11 +106,26 @@ def test_one_task_can_hold_a_lock() -> None:
     assert not holder.place.remaining()
 
 
-def test_a_data_key_before_the_place_is_named() -> None:
-    with pytest.raises(SpineError, match="key 'job/last-run' is no place"):
-        entered(Place("job", 10)).send(found(row(), row(Key="job/last-run", CreateIndex=6)))
+@pytest.mark.parametrize("key", ["job/last-run", "job/2026-01-31"])
+def test_a_data_key_before_the_place_is_named(key: str) -> None:
+    with pytest.raises(SpineError, match=f"key '{key}' is no place"):
+        entered(Place("job", 10)).send(found(row(), row(Key=key, CreateIndex=6, Session=None)))
     with pytest.raises(StopIteration):
-        entered(Place("job", 10)).send(found(row(), row(Key="job/last-run", CreateIndex=8)))
+        entered(Place("job", 10)).send(found(row(), row(Key=key, CreateIndex=8, Session=None)))
+
+
+@pytest.mark.parametrize(
+    ("key", "session"),
+    [
+        ("job/.lock", "other"),
+        ("job/694d7a1c", None),
+        ("job/-4d", None),
+        ("job/0f1e2d3c-4b5a-6978-8796-a5b4c3d2e1f0", None),
+    ],
+)
+def test_a_key_with_a_holder_is_waited_for(key: str, session: str | None) -> None:
+    request = entered(Place("job", 10)).send(found(row(), row(Key=key, CreateIndex=6, Session=session)))
+    assert request.path == f"/v1/kv/{key}"
 
 
 @pytest.mark.parametrize(("name", "ttl"), [("", 15), ("job", 9), ("job", float("nan"))])

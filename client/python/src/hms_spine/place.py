@@ -47,8 +47,9 @@ _STEP_MAX = 20.0
 # Seconds between two renewals at least, also after a failure.
 _ROUND_MIN = 0.25
 
-# Last part of the key of a place: the id of a session, or that of a lease in hexadecimal.
-_PLACE_NAME = re.compile(r"[0-9a-f-]+")
+# Last part of the key of a place: the id of a session, or that of a lease in hexadecimal. The HTTP API doesn't show
+# the lease of a key, so only its name tells a place from data.
+_PLACE_NAME = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|-?[0-9a-f]{1,32}")
 
 
 class Place:
@@ -211,11 +212,12 @@ class Place:
             raise Forbidden(f"the token may not see who holds the lock: it needs to read all keys below {prefix!r}")
         # Keys with a further slash belong to other locks.
         places = [entry for key, entry in keys.entries_in(answer, prefix).items() if "/" not in key[len(prefix) :]]
+        locked = {row["Key"] for row in answer.json() if row.get("Session")} if places else set()
         ahead = None
         for place in sorted(places, key=lambda place: (place.create_index, place.key)):
             if place.key == self._key:
                 return place, ahead, answer.index
-            if not _PLACE_NAME.fullmatch(place.key[len(prefix) :]):
+            if place.key not in locked and not _PLACE_NAME.fullmatch(place.key[len(prefix) :]):
                 raise SpineError(
                     f"key {place.key!r} is no place in the queue of the lock {self.name!r}, and would hold it for ever:"
                     " delete the key, or give the lock another name"
