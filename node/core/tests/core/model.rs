@@ -42,6 +42,41 @@ proptest! {
     }
 }
 
+/// Commands on one instance. Among all steps, the sequences that move its timers are rare.
+const TIMER_COMMANDS: [&str; 12] = [
+    "register n1 node-address=10.0.0.1 service=web 'c@web:ttl:5s,deregister=2s'",
+    "register n1 service=web 'c@web:ttl:5s,deregister=2s'",
+    "register n1 service=web 'c@web:ttl:5s,status=passing,deregister=5s'",
+    "register n1 service=web existing=overwrite 'c@web:external,deregister=5s'",
+    "register n1 service=web existing=replace heartbeat=1500ms",
+    "register n1 'd@web:ttl:5s,deregister=5s'",
+    "check_update n1/c passing",
+    "check_update n1/c critical",
+    "check_update n1/d critical output=other",
+    "deregister n1 check=c",
+    "pulse",
+    "pulse",
+];
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn timers_of_an_instance_behave_like_the_model(
+        lines in prop::collection::vec(
+            (prop::sample::select(vec![0, 600, 600, 3_000, 55_000]), prop::sample::select(&TIMER_COMMANDS[..])),
+            30,
+        ),
+    ) {
+        let step = |(advance, line): (u64, &str)| {
+            let command = crate::script::requests_of(line).expect("a command").remove(0).command;
+            Step::Entry(advance, vec![PlannedRequest { session: None, command: PlannedCommand::Do(command) }])
+        };
+        let steps: Vec<_> = [(0, TIMER_COMMANDS[0])].into_iter().chain(lines).map(step).collect();
+        run(RULES_KNOWN, &steps, &KeyRange::all());
+    }
+}
+
 fn run(level: u32, steps: &[Step], range: &KeyRange) {
     let mut state = State::new();
     let mut model = Model::default();
