@@ -321,6 +321,8 @@ pub struct PlaceAttempt {
     queue: Queue,
     lease: LeaseId,
     place: QueuePlace,
+    /// This attempt created the place.
+    is_made: bool,
     /// Release the place when this value is dropped.
     leaves: bool,
 }
@@ -343,7 +345,7 @@ impl PlaceAttempt {
         let entering = tokio::spawn(async move {
             let place = queue.enter(&registry, &cx, lease, value).await?;
             let is_made = place.row.create_revision == place.row.mod_revision;
-            Ok(Self { registry, cx, queue, lease, place, leaves: is_made && !keep })
+            Ok(Self { registry, cx, queue, lease, place, is_made, leaves: is_made && !keep })
         });
         match entering.await {
             Ok(entered) => entered,
@@ -422,10 +424,12 @@ impl PlaceAttempt {
     }
 
     /// Ends an attempt whose wait has failed. Releases the place unless it must be kept.
-    pub async fn fail(self, error: Error) -> PlaceFailure {
+    pub async fn fail(mut self, error: Error) -> PlaceFailure {
         if matches!(error, Error::Refused(Rejection::UnknownLease(_))) {
             return PlaceFailure::Plain(error);
         }
+        // A client that is refused doesn't call again, and knows no fencing number to release a new place with.
+        self.leaves |= self.is_made && matches!(error, Error::Refused(_));
         if !self.leaves {
             return PlaceFailure::Kept(error);
         }

@@ -144,6 +144,28 @@ async fn the_successor_of_a_lost_holder_waits_for_the_lock_delay() {
 }
 
 #[tokio::test]
+async fn a_refused_call_keeps_only_a_place_that_it_found() {
+    let served = TestServer::start().await;
+    raise(&served, LEVEL).await;
+    let mut lock = served.lock();
+    let lease = delayed_lease(&served, 2_000, Bytes::new()).await;
+    let keeping = v1::LockAcquireRequest { keep_place: true, ..acquire(&lease, 0) };
+    assert!(lock.acquire(keeping.clone()).await.unwrap().into_inner().acquired);
+    served.registry.local.advance(Ttl::seconds(2));
+    lock.release(release(&lease)).await.unwrap();
+
+    // A lease with the same id enters the queue, and is then refused because of the delay on its key.
+    delayed_lease(&served, 600_000, lease.clone()).await;
+    let status = lock.acquire(keeping.clone()).await.unwrap_err();
+    assert_eq!((verdict(&status), places(&served).await), (["invalid", "not-applied"], 0));
+
+    let key = format!("job/{:x}", u128::from_be_bytes(lease[..].try_into().unwrap()));
+    served.kv().put(v1::PutRequest { key: key.into(), lease, ..put("", "") }).await.unwrap();
+    let status = lock.acquire(keeping).await.unwrap_err();
+    assert_eq!((verdict(&status), places(&served).await), (["invalid", "queued"], 1));
+}
+
+#[tokio::test]
 async fn neither_a_waiter_nor_a_holder_from_before_the_upgrade_causes_a_delay() {
     let served = TestServer::start().await;
     raise(&served, LEVEL - 1).await;
