@@ -16,13 +16,13 @@ use crate::{
     writer::Writer,
 };
 
-/// Flags of a delayed place. Consul's clients mark their locks with such numbers, too.
-const DELAYED_PLACE_FLAGS: u64 = u64::from_be_bytes(*b"\0delayed");
-
 impl KvRow {
+    /// Flags of a delayed place. Consul's clients mark their locks with such numbers, too.
+    pub const DELAYED_PLACE_FLAGS: u64 = u64::from_be_bytes(*b"\0delayed");
+
     /// True for the row that stays in the place of a lost holder until its lock delay ends.
     pub fn is_delayed_place(&self) -> bool {
-        self.flags == DELAYED_PLACE_FLAGS && self.lease.is_none() && self.lock.is_none()
+        self.flags == Self::DELAYED_PLACE_FLAGS && self.lease.is_none() && self.lock.is_none()
     }
 }
 
@@ -41,8 +41,12 @@ impl Kv {
         let places: Vec<_> = self.locked_by(lease).filter(is_place).cloned().collect();
         for key in &places {
             let present = self.record(key).cloned();
-            let content =
-                RowContent { value: Bytes::new(), flags: DELAYED_PLACE_FLAGS, lease: None, lock: None };
+            let content = RowContent {
+                value: Bytes::new(),
+                flags: KvRow::DELAYED_PLACE_FLAGS,
+                lease: None,
+                lock: None,
+            };
             self.store(w, open_revision, key, present.as_ref(), content, Repeat::Write);
         }
         places

@@ -8,7 +8,7 @@ use spine_client::{
     proto::{self as v1, event::Change, txn_op::Op, update_mirror_request},
 };
 use spine_core::{
-    Key, limits,
+    Key, KvRow, limits,
     mirror::{Cutover, OldPosition},
 };
 
@@ -142,10 +142,24 @@ fn update(batch: Batch) -> Update {
 }
 
 fn entry(kv: &v1::KeyValue) -> Entry {
-    Entry::new(detached(&kv.value), kv.flags, kv.lease.is_some() || kv.lock.is_some())
+    // Nothing would end the copy of a lost holder's place, so it would hold its lock for ever.
+    let is_delayed_place = kv.flags == KvRow::DELAYED_PLACE_FLAGS;
+    Entry::new(detached(&kv.value), kv.flags, kv.lease.is_some() || kv.lock.is_some() || is_delayed_place)
 }
 
 /// Copies bytes out of their message, which would otherwise stay in memory with them.
 fn detached(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_in_its_lock_delay_is_not_copied() {
+        let with_flags = |flags| entry(&v1::KeyValue { flags, ..Default::default() });
+        assert_eq!(with_flags(KvRow::DELAYED_PLACE_FLAGS), Entry::Held);
+        assert_ne!(with_flags(7), Entry::Held);
+    }
 }
