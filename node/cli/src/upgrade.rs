@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use spine_client::proto as v1;
+use spine_core::Feature;
 
 use super::{
     Connection, Printing, Streams,
@@ -50,6 +51,30 @@ impl Upgrade {
     }
 }
 
+/// Features that change what a running system does, in the operator's words.
+const CORRECTIONS: &[(Feature, &str)] = &[
+    (Feature::SessionsHaveOwners, "request sessions have owners"),
+    (Feature::LeasesHaveCreators, "leases record their creator"),
+    (Feature::ReportsReachOwnChecks, "reports are bound to the instance's own check"),
+    (Feature::HoldsHaveAScope, "one service can't start a hold of all"),
+    (Feature::WorkIsBounded, "bounds on work are replicated"),
+    (Feature::MirrorKeepsSafeguards, "the mirror's held deletions survive its restart"),
+    (Feature::AliasesCopyReadableTexts, "alias checks copy only what their author may read"),
+    (Feature::OperationsAudited, "all actions of operators are audited under their names"),
+    (Feature::DoubledRenewals, "older sessions of Consul's API last twice their TTL"),
+    (Feature::LostLocksAreNotHeld, "a hold doesn't serve a host that has lost a lock"),
+    (Feature::QueuesHaveLockDelays, "native locks and elections honour a lock delay"),
+    (Feature::NewInstancesGetAMinute, "an instance that has never passed stays for a minute"),
+    (Feature::RegistrationsRestartRemoval, "a registration restarts the removal of a critical instance"),
+    (Feature::ShortHeartbeatsCount, "instances with heartbeats of 2 s or less expire"),
+];
+
+/// Corrections that begin when the feature level rises from one number to another.
+pub(crate) fn corrections(from: u32, to: u32) -> Vec<&'static str> {
+    let begun = CORRECTIONS.iter().filter(|(feature, _)| from < feature.level() && feature.level() <= to);
+    begun.map(|(_, text)| *text).collect()
+}
+
 /// Status of an upgrade.
 #[derive(Debug, Serialize)]
 struct UpgradeReport {
@@ -60,6 +85,7 @@ struct UpgradeReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     final_in_ms: Option<u64>,
     held_by: Vec<String>,
+    corrections: Vec<&'static str>,
 }
 
 impl From<v1::UpgradeStatusResponse> for UpgradeReport {
@@ -70,6 +96,7 @@ impl From<v1::UpgradeStatusResponse> for UpgradeReport {
             next_rules: status.next_rules,
             final_in_ms: status.final_in_ms,
             held_by: status.held_by,
+            corrections: corrections(status.rules, status.next_rules),
         }
     }
 }
@@ -97,6 +124,7 @@ impl Report for UpgradeReport {
         };
         facts.push(Fact::new("upgrade", &upgrade));
         facts.extend(self.held_by.iter().map(|held| Fact::new("waits for", held)));
+        facts.extend(self.corrections.iter().map(|text| Fact::new("once final", text)));
         facts
     }
 }
@@ -136,5 +164,12 @@ mod tests {
         );
         let done = v1::UpgradeStatusResponse { rules: 3, final_in_ms: None, ..open };
         assert_eq!(lines(done), ["rules in force: 3", "upgrade: final"]);
+    }
+
+    #[test]
+    fn the_report_names_only_the_corrections_that_are_still_to_come() {
+        let printed = lines(v1::UpgradeStatusResponse { rules: 8, next_rules: 9, ..Default::default() });
+        assert_eq!(printed[3], "once final: older sessions of Consul's API last twice their TTL");
+        assert!(!printed.concat().contains("request sessions"), "{printed:?}");
     }
 }

@@ -20,7 +20,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
         }
         site.set_up("all", "");
         assert!(site.must(LAPTOP, "spine --version").contains(&release::previous().version));
-        let grant = site.grant("--write service:checkout --write key:app/ --read node:");
+        let grant = site.grant("--write service:checkout --write key:app/ --read node:web7");
         site.must(LAPTOP, "spine kv put app/color blue");
         site.must("n1", "spine snapshot save old.snapshot");
         let (host, operator) = (site.invite(LAPTOP, "host", ""), site.invite(LAPTOP, "operator", ""));

@@ -40,7 +40,7 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         state::quota,
         machine::open_files,
         feature_level::versions,
-        feature_level::isolation,
+        feature_level::corrections,
         feature_level::short_sessions,
         feature_level::definitions,
         agents::silent_hosts,

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use spine_client::proto as v1;
+use spine_core::RULES_KNOWN;
 
 use super::*;
 use crate::doctor::{
@@ -50,8 +51,8 @@ fn server(number: u64) -> ServerFacts {
         }),
         name: name.clone(),
         id: number,
-        rules: 8,
-        rules_known: 8,
+        rules: RULES_KNOWN,
+        rules_known: RULES_KNOWN,
         leader: "n1".to_owned(),
         role: role.into(),
         term: 3,
@@ -160,16 +161,16 @@ fn a_healthy_cluster_has_one_finding_per_check() {
 }
 
 #[test]
-fn rules_without_isolation_are_a_warning_with_the_next_step() {
+fn corrections_that_wait_for_an_upgrade_are_a_warning_with_the_next_step() {
     assert_eq!(problems_after(answer(|answer| answer.rules = 7)), [], "it lags behind");
-    for (known, advice) in [(8, "run `spine upgrade finalize`"), (7, "upgrade all servers")] {
+    for (known, advice) in [(RULES_KNOWN, "run `spine upgrade finalize`"), (8, "upgrade all servers")] {
         let mut facts = three();
         for server in &mut facts.servers {
             answer(|answer| answer.rules = 7)(server);
         }
         answer(|answer| answer.rules_known = known)(&mut facts.servers[1]);
         assert_eq!(problems(&facts), [all("rules", Warn)]);
-        let finding = &feature_level::isolation(&facts)[0];
+        let finding = &feature_level::corrections(&facts)[0];
         assert!(finding.measured.contains("request sessions have owners"), "{finding:?}");
         assert!(finding.remedy.starts_with(advice), "{finding:?}");
     }
@@ -458,7 +459,7 @@ fn each_fault_of_a_server_is_found() {
     assert_eq!(problems_after(files(90, 1_024)), one("open files", Warn));
     assert_eq!(problems_after(files(900_000, 1 << 20)), one("open files", Warn));
     assert_eq!(problems_after(|server| server.member.version = "0.2.0".to_owned()), [all("versions", Warn)]);
-    assert_eq!(problems_after(answer(|answer| answer.rules = 9)), one("versions", Fail));
+    assert_eq!(problems_after(answer(|answer| answer.rules = RULES_KNOWN + 1)), one("versions", Fail));
 }
 
 #[test]
