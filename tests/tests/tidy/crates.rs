@@ -44,6 +44,7 @@ const OF_TESTS: &[&str] = &["spine-fixtures", "spine-tests"];
 /// Third-party crates, each with the only crate of the product that may use it.
 const CONFINED: &[(&str, &str)] = &[
     ("openraft", "replica"),
+    ("openraft-macros", "replica"),
     ("openraft-rt", "replica"),
     ("openraft-rt-tokio", "replica"),
     ("sled", "storage"),
