@@ -6,7 +6,8 @@
 //! special author, which servers of every release can apply.
 //!
 //! *Invariant: a deadline is extended once between two renewals by its holder.* So no series of outages keeps
-//! a dead holder alive. Every server records the extensions, so that the next leader knows them.
+//! a dead holder alive. Every server records the extensions, so that the next leader knows them. Below level 9
+//! they are in no snapshot, so a leader that has loaded one since may extend a deadline again.
 
 use super::{State, renew::report_hash};
 use crate::{

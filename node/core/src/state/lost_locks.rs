@@ -64,7 +64,8 @@ impl Stamped for LockHolder {
 }
 
 impl State {
-    /// Records the sessions that hold a lock when level 9 begins. They may keep it for months.
+    /// Records the sessions that hold a lock when level 9 begins. They may keep it for months. The address
+    /// from which a lock was taken wasn't stored, so only those on a host's node are recorded.
     pub(crate) fn record_present_lock_holders(&mut self) {
         let sessions = self.leases.terms.iter().map(|(id, _)| *id);
         for id in sessions.filter(|id| self.kv.count_locked_by(*id) > 0).collect::<Vec<_>>() {
