@@ -94,6 +94,8 @@ impl Lock {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let mut signals = Signals::new()?;
         let client = self.connection.client(streams).await?;
+        // A separate lease. Revoking it releases the lock, or the position in the queue, at once.
+        let lease = client.lease.grant(self.lease_ttl()).await?;
         let mut watchdog = match Watchdog::start(self.grace) {
             Ok(watchdog) => watchdog,
             Err(error) => {
@@ -104,11 +106,10 @@ impl Lock {
                 Watchdog::absent()
             }
         };
-        // A separate lease. Revoking it releases the lock, or the position in the queue, at once.
-        let lease = client.lease.grant(self.lease_ttl()).await?;
         let guard = match self.acquire(&client, &lease, &mut signals).await {
             Ok(guard) => guard,
             Err(failure) => {
+                watchdog.dismiss();
                 let has_left = matches!(timeout(LEAVE_WITHIN, lease.revoke()).await, Ok(Ok(())));
                 return Err(match failure {
                     // The place has ended with the lease, whatever became of the requests for it.

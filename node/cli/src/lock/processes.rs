@@ -6,7 +6,10 @@
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
+use rustix::{
+    io::Errno,
+    process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group},
+};
 use tokio::time::{sleep, timeout};
 
 /// Interval at which processes that are to end are looked for.
@@ -17,6 +20,8 @@ const KILLED_WITHIN: Duration = Duration::from_secs(5);
 /// Processes of a command.
 pub(super) struct Processes {
     group: Pid,
+    /// False once the group has ended. Its number may be given to another group during the grace.
+    has_group: bool,
     /// Descendants outside of the group. They stay known when their parent ends.
     others: BTreeSet<ProcessId>,
 }
@@ -38,7 +43,7 @@ struct Process {
 impl Processes {
     /// Processes of the command that leads this group.
     pub(super) fn of_group(group: Pid) -> Self {
-        Self { group, others: BTreeSet::new() }
+        Self { group, has_group: true, others: BTreeSet::new() }
     }
 
     pub(super) fn group(&self) -> Pid {
@@ -47,12 +52,14 @@ impl Processes {
 
     /// Looks for the processes. Returns true if any of them runs.
     pub(super) fn find(&mut self) -> bool {
+        let probed = test_kill_process_group(self.group);
+        self.has_group &= probed != Err(Errno::SRCH);
         let Some(mut rest) = running_processes() else {
-            return test_kill_process_group(self.group).is_ok();
+            return self.has_group && probed.is_ok();
         };
-        let group = self.group.as_raw_nonzero().get();
+        let group = self.has_group.then_some(self.group.as_raw_nonzero().get());
         let mut found: Vec<_> = rest
-            .extract_if(.., |process| process.group == group || self.others.contains(&process.id))
+            .extract_if(.., |process| Some(process.group) == group || self.others.contains(&process.id))
             .collect();
         let mut next = 0;
         while let Some(parent) = found.get(next).map(|process| process.id.number) {
@@ -60,7 +67,7 @@ impl Processes {
             next += 1;
         }
         self.others =
-            found.iter().filter(|process| process.group != group).map(|process| process.id).collect();
+            found.iter().filter(|process| Some(process.group) != group).map(|process| process.id).collect();
         !found.is_empty()
     }
 
@@ -68,8 +75,9 @@ impl Processes {
     pub(super) fn signal_group(&mut self, signal: Signal) {
         // The signal may end the parents by which the others are found.
         self.find();
-        // This fails if the whole group has ended.
-        let _ = kill_process_group(self.group, signal);
+        if self.has_group {
+            let _ = kill_process_group(self.group, signal);
+        }
     }
 
     /// Sends a signal to the processes outside of the group.
@@ -131,4 +139,31 @@ fn read_process(number: i32) -> Option<Process> {
     }
     let id = ProcessId { number, started: field(22)?.parse().ok()? };
     Some(Process { id, parent: field(4)?.parse().ok()?, group: field(5)?.parse().ok()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::process::{Child, Command};
+
+    use super::*;
+
+    fn start_group() -> (Child, Pid) {
+        let child = Command::new("sleep").arg("600").process_group(0).kill_on_drop(true).spawn().unwrap();
+        let group = Pid::from_raw(i32::try_from(child.id().unwrap()).unwrap()).unwrap();
+        (child, group)
+    }
+
+    #[tokio::test]
+    async fn a_later_group_with_the_same_number_is_left_alone() {
+        let (mut command, group) = start_group();
+        let mut processes = Processes::of_group(group);
+        assert!(processes.find());
+        command.kill().await.unwrap();
+        assert!(!processes.find());
+
+        // No test can make the system reuse a number, so the number is changed instead.
+        let (_stranger, reused) = start_group();
+        processes.group = reused;
+        assert!(!processes.find());
+    }
 }
