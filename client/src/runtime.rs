@@ -8,6 +8,7 @@
 //! | calls, streams and their connections | the caller's runtime; each runtime has its own connections |
 //! | the same for a caller without a runtime | the background runtime |
 //! | renewals of a lease | the runtime that granted it, so that a stuck program loses its locks |
+//! | updates of a resolver | the runtime that started it |
 //! | timers of `lost()`, watches of held locks, releases after a drop, reads of members | the background runtime |
 //!
 //! The background runtime is one thread for the whole process. It starts when it is first needed.

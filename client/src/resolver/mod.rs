@@ -38,7 +38,7 @@ use std::{
 };
 
 use spine_proto::v1::ResolvedTarget;
-use tokio::{sync::watch, task::AbortHandle};
+use tokio::{runtime::Handle, sync::watch, task::AbortHandle};
 
 pub use self::{balanced::Balanced, breaker::BreakerPolicy};
 use self::{
@@ -47,7 +47,10 @@ use self::{
     follow::Follower,
     view::InstanceFilter,
 };
-use crate::{Client, error::Result};
+use crate::{
+    Client,
+    error::{Error, Result},
+};
 
 /// Source of the current time.
 type Clock = Arc<dyn Fn() -> Instant + Send + Sync>;
@@ -106,8 +109,12 @@ impl ResolverBuilder {
     /// error. Must be called within a tokio runtime, which then runs the task that follows the changes.
     ///
     /// # Errors
-    /// Those of every read. There are no instances to return before the first one succeeds.
+    /// [`Error::Config`] outside of a tokio runtime, and those of every read. There are no instances to return
+    /// before the first read succeeds.
     pub async fn start(self) -> Result<Resolver> {
+        let runtime = Handle::try_current().map_err(|_| {
+            Error::Config("a resolver needs a tokio runtime that updates it: start it within one".to_owned())
+        })?;
         let follower = Follower::new(self.client, self.wanted.clone());
         let confirmed = (self.clock)();
         let read = follower.read().await?;
@@ -122,7 +129,7 @@ impl ResolverBuilder {
             targets: watch::Sender::new(Targets::default()),
         });
         shared.publish(read.resolved(&shared.wanted));
-        let watch_task = tokio::spawn(follower.run(read, shared.clone())).abort_handle();
+        let watch_task = runtime.spawn(follower.run(read, shared.clone())).abort_handle();
         Ok(Resolver { shared, _watch_task: Arc::new(WatchTask(watch_task)) })
     }
 }

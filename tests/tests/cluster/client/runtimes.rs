@@ -31,6 +31,7 @@ fn a_client_outlives_runtimes_and_needs_none() {
 
     let refused = block_on(client.lock("job").acquire());
     assert!(matches!(&refused, Err(Error::Config(why)) if why.contains("runtime")), "{refused:?}");
+    assert!(matches!(block_on(client.resolver("web").start()), Err(Error::Config(_))));
 }
 
 #[test]
