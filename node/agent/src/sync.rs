@@ -24,7 +24,8 @@ use super::{
     lease::Presence,
     offers::{Offers, Origin, Reason, Row, Step},
     servers::{Answer, ServerRequest},
-    tokens::{Token, TokenKind},
+    statements::Inquiry,
+    tokens::{Token, TokenHash, TokenKind},
 };
 
 /// Time after which the offers are compared although nothing has changed, and a refused step is sent again.
@@ -268,14 +269,20 @@ fn is_check_of(offers: &Offers, step: &Step, services: &[Row]) -> bool {
     service.is_some_and(|id| services.contains(&Row::Service(id)))
 }
 
-/// Sends a step with each of its tokens, until one has the right.
+/// Sends a step with each of its tokens, until one has the right. A token that is denied it loses it here too.
 async fn send(host: &Host, step: &Step) -> Result<Answer, Interruption> {
     let mut first_refusal = None;
+    let asked = Vec::from_iter(host.store.get().offers.right_to_row(&step.row, &host.known_catalog()));
     for token in tokens_for(host, step) {
-        let answer = host.call_as(token.as_ref(), step.request.clone().into()).await;
+        let mut request = ServerRequest::from(step.request.clone());
+        let inquiry = Inquiry::attach(&mut request, TokenHash::of(token.as_ref()), asked.clone());
+        let answer = host.call_as(token.as_ref(), request).await;
         let answer = answer.map_err(|error| Interruption::Failed(error.to_string()))?;
         match answer.status {
-            StatusCode::FORBIDDEN => _ = first_refusal.get_or_insert(answer),
+            StatusCode::FORBIDDEN => {
+                host.learn_rights(&inquiry, &answer, Vec::new());
+                _ = first_refusal.get_or_insert(answer);
+            }
             // A full quota refuses only this step.
             status if status != StatusCode::TOO_MANY_REQUESTS && answer.is_transient_failure() => {
                 return Err(Interruption::Failed(answer.text()));
@@ -388,12 +395,34 @@ impl Pauses {
 #[cfg(test)]
 mod tests {
     use parking_lot::Mutex;
+    use spine_consul::{host::Statement, offer::HostWrite};
+    use spine_core::{ServiceName, WallTime};
 
     use super::*;
     use crate::{
         catalog::tests::{changes, check},
+        offers::{Right, Source},
         servers::tests::{MockServer, ok_with},
     };
+
+    #[tokio::test]
+    async fn the_denial_of_a_deferred_registration_removes_that_right() {
+        let server = MockServer::start("HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n").await;
+        let (host, _place) = server.host().await;
+        let token = Token::from("owner");
+        let hash = TokenHash::of(Some(&token));
+        let rights = ["pay", "web"].map(|name| Right::Service(ServiceName::parse(name).unwrap()));
+        let target: http::Uri = "/v1/agent/service/register".parse().unwrap();
+        let body = r#"{"Name": "pay"}"#;
+        let write = HostWrite::decode(&Method::PUT, &target, body.as_bytes(), None).unwrap().unwrap();
+        host.store.change(|stored| {
+            stored.rights.grant(&hash, &Statement { granted: rights.to_vec(), ..Statement::default() });
+            stored.offers.apply(&write, &Source::new(Origin::Api, Some(token), None));
+        });
+        send_differences(&host, &Catalog::default(), Removals::Always).await.unwrap();
+        let kept = rights.map(|right| host.store.get().rights.allows(&hash, &right, WallTime(0)));
+        assert_eq!(kept, [false, true]);
+    }
 
     #[tokio::test]
     async fn only_changed_rows_are_read_until_one_is_removed() {

@@ -11,7 +11,7 @@ use spine_consul::{
 };
 use spine_core::{CheckId, InstanceId, ServiceName, WallTime, access::Mode};
 
-use super::{Offers, Source};
+use super::{Offers, Row, Source};
 use crate::{catalog::Catalog, limits::AGENT_KNOWN_RIGHTS_MAX, tokens::TokenHash};
 
 /// What the agent knows about the access control of its cluster.
@@ -153,9 +153,16 @@ impl Offers {
     pub(crate) fn right_to(&self, service: Option<&InstanceId>, catalog: &Catalog) -> Option<Right> {
         let Some(id) = service else { return Some(Right::Node) };
         let offered = self.services.get(id).map(|offer| &offer.content.service);
-        let listed =
-            || catalog.instances.get(id).filter(|_| !self.is_retired(&super::Row::Service(id.clone())));
+        let listed = || catalog.instances.get(id).filter(|_| !self.is_retired(&Row::Service(id.clone())));
         Some(Right::Service(offered.or_else(|| Some(&listed()?.service))?.name.clone()))
+    }
+
+    /// Right to a row. `None` if this host doesn't have it.
+    pub(crate) fn right_to_row(&self, row: &Row, catalog: &Catalog) -> Option<Right> {
+        match row {
+            Row::Service(id) => self.right_to(Some(id), catalog),
+            Row::Check(id) => self.right_to_check(id, catalog),
+        }
     }
 
     fn right_to_check(&self, id: &CheckId, catalog: &Catalog) -> Option<Right> {
@@ -170,8 +177,6 @@ impl Offers {
     ) -> Option<&'a spine_core::CheckDefinition> {
         let offered = self.checks.get(id).map(|offer| &offer.content.definition);
         let listed = catalog.checks.get(id).filter(|row| !row.details.host_lease);
-        offered.or_else(|| {
-            Some(&listed.filter(|_| !self.is_retired(&super::Row::Check(id.clone())))?.definition)
-        })
+        offered.or_else(|| Some(&listed.filter(|_| !self.is_retired(&Row::Check(id.clone())))?.definition))
     }
 }
