@@ -37,7 +37,8 @@ use super::{
 };
 use crate::limits::AGENT_REQUEST_BYTES_MAX;
 
-/// Headers of one connection, which aren't passed on. The body's length is set anew.
+/// Headers of one connection, which aren't passed on. The body's length is set anew. `RIGHTS` is between the
+/// agent and a server: a client must not choose the question.
 const OF_CONNECTION: [HeaderName; 9] = [
     RIGHTS,
     header::CONNECTION,
