@@ -13,7 +13,7 @@
 //! - [`local_api`] serves the native API in this process, on a registry in memory.
 //! - [`mirror`] runs `spine mirror`, and moves clients from one registry to another.
 //! - [`prometheus`] runs a Prometheus server.
-//! - [`rounds`] sets how long tests of faults take.
+//! - [`rounds`] sets how long tests of faults and searches take.
 //! - [`trace`] records the events of a simulation, so that two runs can be compared.
 
 pub mod cluster;

@@ -6,11 +6,11 @@
 mod servers;
 mod spellings;
 
-use std::{collections::BTreeMap, env, net::SocketAddr, ops::Range};
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
-use spine_tests::{http, spine_process::free_address, wait::until_true};
+use spine_tests::{http, rounds::seeds, spine_process::free_address, wait::until_true};
 
 use self::{
     servers::{Server, get},
@@ -85,15 +85,16 @@ fn gateway_layouts() -> Vec<Layout> {
                 public("/"),
                 jwt("/admin"),
                 public("/admin/help"),
+                jwt("/admin/users"),
                 jwt("/v1/a:b"),
                 jwt("/caf%C3%A9")
             ]),
             is_guarded: |path| {
                 is_below(path, &["/admin", "/v1/a:b", "/café"]) && !is_below(path, &["/admin/help"])
             },
-            targets: &["/admin", "/v1/a:b", "/café"],
+            targets: &["/admin", "/admin/users", "/v1/a:b", "/café"],
             open: &["/admin/help", "/public"],
-            known: &["/v1/a%3Ab", "/caf%c3%a9", "/v1;x/a:b", "/admin;/help"],
+            known: &["/v1/a%3Ab", "/caf%c3%a9", "/v1;x/a:b", "/admin;/help", "/admin;x/users"],
             allowed: &["/v1;x/a:c", "/v1/a%3Abc"],
         },
         Layout {
@@ -193,21 +194,16 @@ fn no_spelling_of_a_path_gets_past_a_guard() {
     }
     assert!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
     assert!(mesh.proxies().iter().all(|proxy| proxy["last_rejection"] == ""));
+    let status = |host, path| get(front, host, path).status;
+    assert_eq!(status("jwt.tomcat", "/admin/users;jsessionid=1A"), 401, "/admin has the same guard");
 
     // An Envoy with another bootstrap rejects large regular expressions. It must get routes that are safe.
     http::post(&format!("http://{admin}/runtime_modify?re2.max_program_size.error_level=100"), "").unwrap();
     configure_gateway(&mesh, front, &servers[1..]);
-    until_true("the new routes", WITHIN, || get(front, "jwt.python", "/").status == 404);
+    until_true("the simpler routes", WITHIN, || status("jwt.tomcat", "/a;x") == 400);
     assert!(mesh.spine("connect status").unwrap().contains("RE2 program size"));
-    let status = |host, path| get(front, host, path).status;
     assert_eq!(["/a", "/admin", "/admin;x"].map(|path| status("jwt.tomcat", path)), [200, 401, 400]);
     assert_eq!(["/open/a;x", "/open/v1../a"].map(|path| status("exceptions.tomcat", path)), [200, 400]);
-}
-
-fn seeds() -> Range<u64> {
-    let given = env::var("SPINE_SEEDS").unwrap_or_else(|_| "1..2".into());
-    let (first, end) = given.split_once("..").expect("SPINE_SEEDS is a range such as 2..30");
-    first.parse().unwrap()..end.parse().unwrap()
 }
 
 /// Stores a gateway with a host for each layout and server.

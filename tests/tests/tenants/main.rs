@@ -35,9 +35,9 @@ mod verdict;
 mod wire;
 mod words;
 
-use std::{collections::BTreeSet, env, ops::Range};
+use std::collections::BTreeSet;
 
-use spine_tests::namespace;
+use spine_tests::{namespace, rounds::seeds};
 use tokio::runtime::Runtime;
 
 use crate::{
@@ -78,13 +78,6 @@ fn a_tenant_gains_nothing_from_an_outage() {
             assert!(!verdict.has_findings(), "the seed {seed} has findings");
         }
     });
-}
-
-fn seeds() -> Range<u64> {
-    let given = env::var("SPINE_SEEDS").unwrap_or_else(|_| "1..2".into());
-    let ends = given.split_once("..");
-    let seeds = ends.and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
-    seeds.filter(|seeds| !seeds.is_empty()).expect("SPINE_SEEDS is a range such as 1..20")
 }
 
 fn compare(mode: &'static str) {

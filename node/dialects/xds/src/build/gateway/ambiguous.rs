@@ -36,7 +36,8 @@ pub(super) struct Mounted {
 pub(super) enum Precision {
     /// They refuse only ambiguous paths.
     Exact,
-    /// They fit Envoy's default limit, and also refuse other paths with a semicolon or an escape.
+    /// They fit Envoy's default limit, and also refuse other paths with a semicolon, an escape, or a dot at
+    /// the end of a segment.
     Coarse,
 }
 
@@ -55,10 +56,11 @@ impl Mounted {
         self.routes.iter().any(|route| route.direct_response.is_some())
     }
 
-    /// True if the other route takes spellings of this one's path, and lacks one of its guards.
-    fn is_bypassed_by(&self, other: &Self) -> bool {
-        self.segments.starts_with(&other.segments)
-            && (self.is_closed() || !self.guards().is_subset(&other.guards()))
+    /// True if the nearest route above this one lacks one of its guards. That route takes the other
+    /// spellings of this one's path, or refuses them as spellings of its own.
+    fn can_be_bypassed(&self, later: &[Self]) -> bool {
+        let parent = later.iter().find(|other| self.segments.starts_with(&other.segments));
+        parent.is_some_and(|parent| self.is_closed() || !self.guards().is_subset(&parent.guards()))
     }
 
     /// True if all paths reach the service unchanged and unchecked.
@@ -83,7 +85,7 @@ pub(super) fn with_refusals(mounted: &[Mounted], precision: Precision) -> Vec<Ro
             routes.push(route.clone());
         }
         // Requests that come this far are neither for this route nor for one below it.
-        if mounted[position + 1..].iter().any(|other| mount.is_bypassed_by(other)) {
+        if mount.can_be_bypassed(&mounted[position + 1..]) {
             routes.push(match precision {
                 Precision::Exact => refusal(spellings(&mount.segments)),
                 Precision::Coarse => refusal(".*[;%].*".into()),
