@@ -160,7 +160,9 @@ impl QueuePlace {
                         Err(_) => Err(Error::Deadline("the lease could not be renewed in time".into())),
                     };
                 }
-                Ok(None) if left <= wait || wait_until <= Instant::now() => return Ok(None),
+                Ok(None) if wait_until <= Instant::now() => return Ok(None),
+                // A response without the place comes early, because somebody has deleted its key.
+                Ok(None) if left <= wait && self.record.fence.is_some() => return Ok(None),
                 Ok(None) => (pause, unreachable) = (None, 0),
                 Err(failure) if failure.retry == Retry::Never => return Err(failure.error),
                 Err(failure) => {

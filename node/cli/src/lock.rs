@@ -34,7 +34,10 @@ use tokio::{
 };
 
 pub use self::watchdog::answer_watchdog;
-use self::{processes::Processes, watchdog::Watchdog};
+use self::{
+    processes::{Processes, ignores_hangups},
+    watchdog::Watchdog,
+};
 use super::{Connection, Streams, duration, exit::Failure};
 
 /// Shortest time for renewals, as of any lease.
@@ -52,6 +55,10 @@ const LEAVE_WITHIN: Duration = Duration::from_secs(2);
 const FENCE: &str = "SPINE_FENCE";
 /// Environment variable with the name of the lock, for the command.
 const LOCK: &str = "SPINE_LOCK";
+
+/// Warning for a command that was stopped. Its process group is never the terminal's foreground group.
+const STOPPED: &str = "the command is stopped, and still holds the lock. If it reads from the terminal, end it with \
+                       Ctrl-C, and give it its input by a file or a pipe";
 
 /// Signals that are forwarded to the command.
 const FORWARDED_SIGNALS: [(SignalKind, Signal); 6] = [
@@ -199,9 +206,15 @@ impl Lock {
                 lost = guard.lost() => break Err(lost),
                 signal = signals.next() => {
                     processes.signal_group(signal);
+                    // A stopped process acts on no signal.
+                    processes.signal_group(Signal::CONT);
                     ending_signal = ENDING_SIGNALS.contains(&signal).then_some(signal).or(ending_signal);
                 }
-                () = sleep(REPORT_EVERY) => {}
+                () = sleep(REPORT_EVERY) => {
+                    if processes.command_has_stopped() {
+                        let _ = writeln!(streams.err, "warning: {STOPPED}");
+                    }
+                }
             }
         };
         let ended = match (ended, guard.is_lost()) {
@@ -258,8 +271,10 @@ struct Signals(Vec<(unix::Signal, Signal)>);
 
 impl Signals {
     fn new() -> io::Result<Self> {
-        let listening = FORWARDED_SIGNALS.map(|(kind, signal)| Ok((unix::signal(kind)?, signal)));
-        listening.into_iter().collect::<io::Result<_>>().map(Self)
+        // Under `nohup`, a handler would also keep the command from inheriting that SIGHUP is ignored.
+        let wanted = |(_, signal): &(SignalKind, Signal)| *signal != Signal::HUP || !ignores_hangups();
+        let listening = FORWARDED_SIGNALS.into_iter().filter(wanted);
+        listening.map(|(kind, signal)| Ok((unix::signal(kind)?, signal))).collect::<io::Result<_>>().map(Self)
     }
 
     async fn next(&mut self) -> Signal {

@@ -57,6 +57,11 @@ impl Scene {
         assert_eq!(exit_code(&mut next), Some(0), "two commands have run together");
     }
 
+    fn delete_keys(&self) {
+        let client = spine_tests::http::builder().build().unwrap();
+        assert!(client.delete(self.server.url("/v1/kv/job/?recurse")).send().unwrap().status().is_success());
+    }
+
     fn has_cleaned_up(&self) -> bool {
         self.place.path().join("cleaned").exists()
     }
@@ -121,10 +126,41 @@ fn when_it_is_suspended() {
 #[test]
 fn or_right_after_its_key_was_deleted() {
     let mut scene = Scene::start();
-    let (url, client) =
-        (scene.server.url("/v1/kv/job/?recurse"), spine_tests::http::builder().build().unwrap());
-    assert!(client.delete(url).send().unwrap().status().is_success());
+    scene.delete_keys();
     assert_eq!(exit_code(&mut scene.holder), Some(7));
     assert!(scene.has_cleaned_up());
     scene.succeed();
+}
+
+#[test]
+fn a_waiter_whose_key_was_deleted_takes_a_new_place() {
+    let scene = Scene::start();
+    let mut waiter = lock(&scene.place, scene.server.grpc_addr(), &["--wait", "25s"], "exit 0");
+    let keys = scene.server.url("/v1/kv/job/?keys");
+    wait::until_true("it waits", PATIENCE, || {
+        spine_tests::http::get_json(&keys).is_some_and(|keys| keys.as_array().unwrap().len() == 2)
+    });
+    scene.delete_keys();
+    assert_eq!(exit_code(&mut waiter), Some(0));
+}
+
+#[test]
+fn a_stopped_command_is_reported_and_can_be_ended() {
+    let (server, place) = (SpineProcess::dev(), tempfile::tempdir().unwrap());
+    let errors = place.path().join("errors");
+    let mut spine = Command::new(spine_process::binary());
+    spine.args(["lock", "--addr", &server.grpc_addr().to_string(), "job", "--", "sh", "-c", "kill -STOP $$"]);
+    let mut holder = spine.stderr(fs::File::create(&errors).unwrap()).spawn().unwrap();
+    wait::until_true("the warning", PATIENCE, || fs::read_to_string(&errors).unwrap().contains("is stopped"));
+    kill_process(Pid::from_child(&holder), Signal::TERM).unwrap();
+    assert_eq!(exit_code(&mut holder), Some(143));
+}
+
+#[test]
+fn a_command_under_nohup_outlives_a_hangup() {
+    let server = SpineProcess::dev();
+    let mut nohup = Command::new("nohup");
+    nohup.arg(spine_process::binary()).args(["lock", "--addr", &server.grpc_addr().to_string(), "job", "--"]);
+    let output = nohup.args(["sh", "-c", "kill -HUP $PPID $$; echo alive"]).output().unwrap();
+    assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b"alive\n"[..]));
 }

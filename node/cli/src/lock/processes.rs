@@ -8,7 +8,9 @@ use std::{collections::BTreeSet, fs, time::Duration};
 
 use rustix::{
     io::Errno,
-    process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group},
+    process::{
+        Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, test_kill_process_group, waitid,
+    },
 };
 use tokio::time::{sleep, timeout};
 
@@ -80,6 +82,12 @@ impl Processes {
         }
     }
 
+    /// Returns true once for each time that the command was stopped. Only its parent can learn that.
+    pub(super) fn command_has_stopped(&self) -> bool {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
+        matches!(waitid(WaitId::Pid(self.group), options), Ok(Some(_)))
+    }
+
     /// Sends a signal to the processes outside of the group.
     pub(super) fn signal_others(&mut self, signal: Signal) {
         self.find();
@@ -139,6 +147,14 @@ fn read_process(number: i32) -> Option<Process> {
     }
     let id = ProcessId { number, started: field(22)?.parse().ok()? };
     Some(Process { id, parent: field(4)?.parse().ok()?, group: field(5)?.parse().ok()? })
+}
+
+/// True if this process ignores SIGHUP, as under `nohup`. False on a system without `/proc`.
+pub(super) fn ignores_hangups() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // The lowest bit of the mask is signal 1.
+    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
 }
 
 #[cfg(test)]
