@@ -125,7 +125,14 @@ impl Proxy {
         if acts_on_node(&parts) {
             self.host.await_presence().await;
         }
-        response(self.host.send(&request).await)
+        let outcome = self.host.send(&request).await;
+        if outcome.as_ref().is_ok_and(|answer| answer.status.is_success())
+            && let Some(key) = Read::of(&parts.uri, &parts.headers).question.acquired_key()
+        {
+            // An earlier response would tell the holder that its lock is free.
+            self.host.memory.forget(|kept| kept.shows_key(&key));
+        }
+        response(outcome)
     }
 
     async fn get(self: Arc<Self>, parts: &Parts) -> Response<Body> {

@@ -64,6 +64,23 @@ impl Question {
         paths.iter().any(|start| self.content.starts_with(start))
     }
 
+    /// Key that a write with this target locks.
+    pub(super) fn acquired_key(&self) -> Option<Vec<u8>> {
+        self.values("acquire").next().and_then(|_| self.key())
+    }
+
+    /// True if the response has this key, once that exists.
+    pub(super) fn shows_key(&self, key: &[u8]) -> bool {
+        let is_list = self.values("recurse").chain(self.values("keys")).next().is_some();
+        self.key().is_some_and(|own| if is_list { key.starts_with(&own) } else { key == own })
+    }
+
+    /// Decoded key or prefix in the path.
+    fn key(&self) -> Option<Vec<u8>> {
+        let path = self.content.split('?').next()?.strip_prefix("/v1/kv/")?;
+        Some(percent_decode_str(path).collect())
+    }
+
     /// Decoded values of a parameter.
     pub(super) fn values<'a>(&'a self, wanted: &'a str) -> impl Iterator<Item = String> {
         let parameters = self.content.split_once('?').map_or("", |(_, query)| query).split('&');
