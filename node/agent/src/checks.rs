@@ -46,6 +46,16 @@ struct Job {
     script: Option<Script>,
 }
 
+/// Time of a check's first run.
+#[derive(Clone, Copy)]
+enum FirstRun {
+    /// For the checks with which the agent starts. The catalog has their results from before its absence, and
+    /// serves these again as soon as the lease is renewed: a demoted primary would be listed as the primary.
+    AtOnce,
+    /// After the delay that spreads the checks.
+    Delayed,
+}
+
 impl HostChecks {
     /// Runs the checks, until it is dropped.
     pub(super) async fn run(self) {
@@ -56,6 +66,7 @@ impl HostChecks {
         let runner = Arc::new(Runner::new(self.prober.clone()));
         let mut tasks = JoinSet::new();
         let mut running = BTreeMap::<CheckId, (Job, AbortHandle)>::new();
+        let mut first_run = FirstRun::AtOnce;
         loop {
             while tasks.try_join_next().is_some() {}
             let jobs = jobs(host);
@@ -73,9 +84,10 @@ impl HostChecks {
                     // Checks that were registered together don't run together.
                     let spread = u64::try_from(job.interval().min(FIRST_RUN_WITHIN).as_millis()).unwrap_or(0);
                     let delay = Duration::from_millis(self.rng.bits() % spread.max(1));
-                    (job.clone(), tasks.spawn(job.repeat(host.clone(), runner.clone(), delay)))
+                    (job.clone(), tasks.spawn(job.repeat(host.clone(), runner.clone(), first_run, delay)))
                 });
             }
+            first_run = FirstRun::Delayed;
             tokio::select! {
                 _ = store.changed() => {}
                 _ = catalog.changed() => {}
@@ -137,11 +149,16 @@ impl Job {
         self.script.as_ref().map_or_else(of_probe, |script| script.interval).max(Duration::from_secs(1))
     }
 
-    async fn repeat(self, host: Arc<Host>, runner: Arc<Runner>, delay: Duration) {
+    async fn repeat(self, host: Arc<Host>, runner: Arc<Runner>, first_run: FirstRun, delay: Duration) {
         let CheckDefinition { id, kind, thresholds, .. } = &self.row.definition;
         let mut counter = Counter::default();
         let mut last = None;
-        sleep(delay).await;
+        let mut interval = self.interval();
+        match first_run {
+            // A shorter first interval spreads the later runs.
+            FirstRun::AtOnce => interval = interval.saturating_sub(delay),
+            FirstRun::Delayed => sleep(delay).await,
+        }
         loop {
             let (began, run) = runner.run(&self).await;
             let (before, output) = last.unwrap_or_else(|| {
@@ -164,7 +181,8 @@ impl Job {
                 CheckKind::Ttl(_) => host.results.set(id.clone(), result, false),
                 probe => host.results.set(id.clone(), result.of_probe(probe.clone()), true),
             }
-            sleep_until(began + self.interval()).await;
+            sleep_until(began + interval).await;
+            interval = self.interval();
         }
     }
 }
