@@ -110,7 +110,7 @@ impl Timing {
             // A hold begins when the leases of the hosts end, after 30 s.
             HolderFault::CutMany => 55,
             _ if has_slow => 55,
-            _ => 25,
+            _ => 30,
         };
         Self {
             // The waiting programs take their places. Patroni and the agents renew every 10 s, and each run

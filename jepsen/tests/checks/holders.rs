@@ -145,6 +145,9 @@ fn a_lock_that_nobody_gets_fails() {
     assert_eq!(rules(&[handover(Cut, Rust, 20, 61)]), ["no successor"]);
     assert_eq!(rules(&[trial(KillAgent, Rust, Agent, &[(Incumbent, 1, 91)])]), ["no successor"]);
     assert_eq!(rules(&[trial(DeleteKey, Rust, Agent, &[(Incumbent, 1, 11)])]), ["no holder at the end"]);
+    let returns = [(Incumbent, 1, 30), (Incumbent, 61, 91)];
+    assert_eq!(rules(&[trial(Cut, PatroniConsul, Agent, &returns)]), ["no successor"]);
+    assert_eq!(rules(&[trial(KillAgent, PatroniConsul, Agent, &returns)]), OK);
     let incidents = vec!["n1 ended by itself".to_owned()];
     assert_eq!(rules(&[TrialRecord { incidents, ..handover(Cut, Rust, 20, 21) }]), ["process failed"]);
     assert!(!HoldersReport::of(&[]).is_ok());

@@ -97,7 +97,11 @@ impl<'a> Observed<'a> {
     /// Returns whether the successor should have taken over during the fault, and hasn't.
     pub(super) fn lacks_successor(&self) -> bool {
         let during_fault = self.trial.began..self.trial.healed;
+        // Patroni's replica leaves the lock to a demoted primary that it still reaches, if that has more log.
+        let may_defer = self.record.contest.program.is_patroni()
+            && matches!(self.trial.trial.fault, HolderFault::KillAgent | HolderFault::PauseAgent);
         self.expected() == Expected::HandOver
+            && !may_defer
             && !self.terms(Side::Successor).any(|term| during_fault.contains(&term.first))
     }
 
