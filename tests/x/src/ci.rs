@@ -72,6 +72,7 @@ fn faults(workspace: &Workspace) -> Plan {
             vec![jepsen::on_keys(workspace), jepsen::on_services(workspace)].into(),
             vec![jepsen::on_mesh(workspace), jepsen::on_hosts(workspace, 4)].into(),
         ]),
+        jepsen::on_holders(workspace).into(),
     ])
 }
 

@@ -48,6 +48,7 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
         run(workspace, "plain", "power_cut", KEYS, "32s"),
         on_services(workspace),
         on_mesh(workspace),
+        on_holders(workspace),
     ];
     stages.extend((1..=5).map(|seed| on_hosts(workspace, seed)));
     stages
@@ -68,6 +69,18 @@ pub(crate) fn on_services(workspace: &Workspace) -> Stage {
 pub(crate) fn on_hosts(workspace: &Workspace, seed: u64) -> Stage {
     let hosts = command(workspace, "debug", &["hosts", "--seed", &seed.to_string()]);
     Stage::tool(format!("jepsen, hosts, seed {seed}"), hosts)
+}
+
+/// Spine's own locks, whose holder is cut off or loses its key. It needs neither Postgres nor a peer.
+pub(crate) fn on_holders(workspace: &Workspace) -> Stage {
+    let arguments = [
+        "holders",
+        "--target=spine",
+        "--program=spine_lock,rust,python",
+        "--fault=cut,delete_key",
+        "--runs=1",
+    ];
+    Stage::tool("jepsen, holders", command(workspace, "debug", &arguments))
 }
 
 /// Traffic through real sidecars, while servers are killed, paused and cut off.
