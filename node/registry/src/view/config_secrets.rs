@@ -23,11 +23,7 @@ const FIELDS: [SecretField; 4] = [
         is_secret: |key| !key.is_empty(),
     },
     // Some tools keep certificate and key in one file.
-    SecretField {
-        kind: ConfigKind::InlineCertificate,
-        path: "/Certificate",
-        is_secret: |pem| pem.contains("PRIVATE KEY"),
-    },
+    SecretField { kind: ConfigKind::InlineCertificate, path: "/Certificate", is_secret: has_private_key },
     SecretField {
         kind: ConfigKind::JwtProvider,
         path: "/JSONWebKeySet/Local/JWKS",
@@ -43,7 +39,7 @@ const FIELDS: [SecretField; 4] = [
 /// Text of an entry with its secrets hidden. `None` if it has none.
 pub(super) fn hidden(entry: &ConfigEntry) -> Option<String> {
     let mut fields: Value = serde_json::from_str(&entry.text).ok()?;
-    let mut has_secret = false;
+    let mut has_secret = hide_private_keys(&mut fields);
     for field in FIELDS.iter().filter(|field| field.kind == entry.kind) {
         // Entries of these kinds are stored with few checks, so a value may have any type.
         let is_secret = |value: &Value| value.as_str().map_or(!value.is_null(), field.is_secret);
@@ -53,6 +49,24 @@ pub(super) fn hidden(entry: &ConfigEntry) -> Option<String> {
         }
     }
     has_secret.then(|| fields.to_string())
+}
+
+/// Hides private keys in any field, because a misspelt one is stored too. Returns true if there was a key.
+fn hide_private_keys(value: &mut Value) -> bool {
+    let either = |found: bool, inner: &mut Value| hide_private_keys(inner) || found;
+    match value {
+        Value::String(text) if has_private_key(text) => {
+            HIDDEN.clone_into(text);
+            true
+        }
+        Value::Array(elements) => elements.iter_mut().fold(false, either),
+        Value::Object(fields) => fields.values_mut().fold(false, either),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
+    }
+}
+
+fn has_private_key(pem: &str) -> bool {
+    pem.contains("PRIVATE KEY")
 }
 
 /// Checks that an entry to be written wasn't read with its secrets hidden. It would replace them.
@@ -81,4 +95,23 @@ fn has_only_public_keys(encoded: &str) -> bool {
     let document: Value = serde_json::from_slice(&document).unwrap_or_default();
     let is_public = |key: &Value| ["k", "d", "priv"].iter().all(|name| key.get(name).is_none());
     document["keys"].as_array().is_some_and(|keys| keys.iter().all(is_public))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::hide_private_keys;
+
+    #[test]
+    fn a_key_in_a_misspelt_field_is_hidden() {
+        let key = "-----BEGIN EC PRIVATE KEY-----";
+        let mut fields = json!({"Name": "web", "PrivatKey": key, "Meta": {"old": [key, key]}});
+        assert!(hide_private_keys(&mut fields));
+        assert_eq!(
+            fields,
+            json!({"Name": "web", "PrivatKey": "<hidden>", "Meta": {"old": ["<hidden>", "<hidden>"]}})
+        );
+        assert!(!hide_private_keys(&mut fields));
+    }
 }
