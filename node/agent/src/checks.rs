@@ -212,15 +212,20 @@ impl Runner {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::{
+        ops::Range,
+        sync::atomic::{AtomicUsize, Ordering},
+    };
 
     use async_trait::async_trait;
+    use clap::{Args, Command, FromArgMatches};
     use futures::future::join_all;
-    use spine_replica::probe::ProbeOptions;
+    use spine_consul::offer::HostWrite;
+    use spine_replica::{World, probe::ProbeOptions};
     use tokio::task::yield_now;
 
     use super::*;
-    use crate::{catalog::Catalog, limits::AGENT_PROBE_RUNS_MAX};
+    use crate::{Options, catalog::Catalog, limits::AGENT_PROBE_RUNS_MAX, offers::Source};
 
     /// Prober that remembers how many of its probes ran at the same time.
     #[derive(Default)]
@@ -261,6 +266,39 @@ mod tests {
         assert!(
             check.details.on_host && check.definition_index == Index(7) && check.status == Status::Critical
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_checks_of_a_starting_agent_run_at_once_and_later_ones_are_spread() {
+        let (data, world) = (tempfile::tempdir().unwrap(), World::real());
+        let arguments =
+            ["agent", "--name=h", "--join=127.0.0.1:1", "--advertise-addr=10.0.0.7", "--data-dir"];
+        let matches = Options::augment_args(Command::new("agent"))
+            .get_matches_from(arguments.into_iter().chain(data.path().to_str()));
+        let settings = Options::from_arg_matches(&matches).unwrap().resolve().unwrap();
+        let host = Arc::new(crate::open_host(&settings, &world).await.unwrap());
+        let offer = |numbers: Range<u8>| {
+            for number in numbers {
+                let check = format!(r#"{{"Name": "c{number}", "TCP": "localhost:80", "Interval": "1m"}}"#);
+                let mut check = CheckOffer::decode(check.as_bytes()).unwrap();
+                check.details.on_host = true;
+                let source = Source::new(Origin::File, None, None);
+                host.store.change(|stored| stored.offers.apply(&HostWrite::Check(check.into()), &source));
+            }
+        };
+        let has_run =
+            |number: u8| host.results.get(&CheckId::parse(&format!("c{number}")).unwrap()).is_some();
+
+        offer(0..20);
+        let checks = HostChecks { host: host.clone(), prober: Arc::new(Counting::default()), rng: world.rng };
+        tokio::spawn(checks.run());
+        sleep(Duration::from_millis(1)).await;
+        assert!((0..20).all(has_run));
+        offer(20..40);
+        sleep(Duration::from_millis(1)).await;
+        assert!(!(20..40).all(has_run));
+        sleep(FIRST_RUN_WITHIN).await;
+        assert!((20..40).all(has_run));
     }
 
     #[tokio::test]
