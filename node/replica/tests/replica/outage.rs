@@ -1,5 +1,7 @@
 //! Leases outlast the loss of the quorum, with and without the leader.
 
+#![expect(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
+
 use std::time::Duration;
 
 use spine_core::{Command, LeaseGrant, LeaseId, Time, Ttl};
