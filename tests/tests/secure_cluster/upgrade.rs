@@ -37,7 +37,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
         for server in SERVERS {
             site.stop(server);
             upgrade(&mut site, server);
-            site.start(server, &format!("spine serve {PATIENT}"));
+            site.start(server, &format!("spine serve --data-dir /var/lib/spine {PATIENT}"));
             site.until_logged(server, "· ready");
             must_serve(&mut site);
         }
