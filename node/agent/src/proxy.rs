@@ -126,9 +126,10 @@ impl Proxy {
             self.host.await_presence().await;
         }
         let outcome = self.host.send(&request).await;
-        if outcome.as_ref().is_ok_and(|answer| answer.status.is_success())
-            && let Some(key) = Read::of(&parts.uri, &parts.headers).question.acquired_key()
-        {
+        let is_done = |answer: &Answer| answer.status.is_success() && !answer.body.starts_with(b"false");
+        let question = Read::of(&parts.uri, &parts.headers).question;
+        let acquired = outcome.as_ref().is_ok_and(is_done).then(|| question.acquired_keys(&request.body));
+        for key in acquired.into_iter().flatten() {
             // An earlier response would tell the holder that its lock is free.
             self.host.memory.forget(|kept| kept.shows_key(&key));
         }

@@ -64,9 +64,14 @@ impl Question {
         paths.iter().any(|start| self.content.starts_with(start))
     }
 
-    /// Key that a write with this target locks.
-    pub(super) fn acquired_key(&self) -> Option<Vec<u8>> {
-        self.values("acquire").next().and_then(|_| self.key())
+    /// Keys that a write with this target and body locks.
+    pub(super) fn acquired_keys(&self, body: &[u8]) -> Vec<Vec<u8>> {
+        if !self.is_below(&["/v1/txn"]) {
+            return Vec::from_iter(self.values("acquire").next().and_then(|_| self.key()));
+        }
+        let operations: Vec<serde_json::Value> = serde_json::from_slice(body).unwrap_or_default();
+        let locks = operations.iter().map(|operation| &operation["KV"]).filter(|kv| kv["Verb"] == "lock");
+        locks.filter_map(|kv| Some(kv["Key"].as_str()?.into())).collect()
     }
 
     /// True if the response has this key, once that exists.

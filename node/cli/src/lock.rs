@@ -235,6 +235,7 @@ impl Lock {
             Ok(_) if ending_signal == Some(Signal::TERM) => processes.signal_others(Signal::TERM),
             Ok(_) | Err(_) => processes.signal(Signal::TERM),
         }
+        processes.signal_group(Signal::CONT);
         let grace = self.grace.min(self.time_to_kill(guard));
         watchdog.allow(&processes, self.time_to_kill(guard));
         let (all_ended, _) = tokio::join!(processes.end_within(grace), child.wait());

@@ -313,7 +313,8 @@ fn a_diff_compares_no_secret_that_is_hidden_from_its_credential() {
     let write = |issuer: &str| {
         let keys = json!({"Remote": {"URI": "https://me:hunter22@127.0.0.1:1/"}});
         let entries = json!([
-            {"Kind": "inline-certificate", "Name": "shop", "Certificate": "BEGIN PRIVATE KEY\nhunter22\n"},
+            {"Kind": "inline-certificate", "Name": "shop", "Certificate": "BEGIN PRIVATE KEY\nhunter22\n",
+             "PrivatKey": "BEGIN PRIVATE KEY\nhunter23\n"},
             {"Kind": "jwt-provider", "Name": "shop", "Issuer": issuer, "JSONWebKeySet": keys},
         ]);
         site.write("entries.json", entries.to_string());

@@ -223,7 +223,14 @@ fn a_command_under_a_lock_gets_signals_and_is_ended_when_the_lock_is_lost() {
         log = log.display()
     );
     let lock = |script: &str| -> Child {
-        spine(&["lock", "--addr", &address, "--ttl", "2s", "--grace", "2s", "jobs", "--", "sh", "-c", script])
+        // The tests may run under `nohup`, and `spine lock` passes on no signal that it is told to ignore.
+        Command::new("env")
+            .arg("--default-signal=HUP")
+            .arg(spine_process::binary())
+            .args([
+                "lock", "--addr", &address, "--ttl", "2s", "--grace", "2s", "jobs", "--", "sh", "-c", script,
+            ])
+            .stdin(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
             .unwrap()

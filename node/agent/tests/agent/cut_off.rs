@@ -139,15 +139,17 @@ async fn a_lock_that_the_host_has_acquired_is_not_shown_as_free() {
     let agent = site.agent("30s").await;
     let local = agent.http.unwrap();
     let session = ask(local, "PUT /v1/session/create", "{}").await.json();
-    let reads = ["/v1/kv/pg/leader", "/v1/kv/pg/?recurse", "/v1/kv/pg"];
+    let reads = ["/v1/kv/pg/leader", "/v1/kv/pg/?recurse", "/v1/kv/job", "/v1/kv/pg"];
     for read in reads {
         assert_eq!(get(local, read).await.status, 404);
     }
     put(local, &format!("/v1/kv/pg/leader?acquire={}", session["ID"].as_str().unwrap()), "db1").await;
+    let lock = json!([{"KV": {"Verb": "lock", "Key": "job", "Value": "MQ==", "Session": session["ID"]}}]);
+    put(local, "/v1/txn", &lock.to_string()).await;
 
     site.is_cut.send_replace(true);
     let statuses = futures::future::join_all(reads.map(async |read| get(local, read).await.status)).await;
-    assert_eq!(statuses, [500, 500, 404]);
+    assert_eq!(statuses, [500, 500, 500, 404]);
 }
 
 /// Reads, each with its instances before and after `a` has become a replica and `b` was removed.

@@ -63,9 +63,9 @@ fn leaves(view: &Value) -> BTreeMap<String, Leaf<'_>> {
     while let Some((path, value, is_secret)) = open.pop() {
         match value {
             Value::Object(fields) if !is_secret => open.extend(fields.iter().map(|(name, inner)| {
-                // Some tools keep certificate and key in one file.
+                // A key may be in a certificate's file, or in a misspelt field. `Value` is that of a plain key.
                 let name_is_secret = SECRET.contains(&name.to_ascii_lowercase().as_str())
-                    || name == "Certificate" && inner.as_str().is_some_and(|pem| pem.contains("PRIVATE KEY"));
+                    || name != "Value" && inner.as_str().is_some_and(|pem| pem.contains("PRIVATE KEY"));
                 // The conditions of a route on headers are objects, and no secret.
                 let is_secret = name_is_secret && !inner[0].is_object();
                 (if path.is_empty() { name.clone() } else { format!("{path}.{name}") }, inner, is_secret)
