@@ -17,8 +17,8 @@ use spine_node::{
     raft::Peer,
     spine_api::{Context, Read, Registry},
     spine_core::{
-        Command, Dialect, ExistingChecks, Guard, InstanceId, NodeName, Put, Register, Repeat, Service,
-        ServiceHealth, ServiceName, Topic, Weights,
+        Command, Dialect, ExistingChecks, Guard, Index, InstanceId, NodeDefinition, NodeName, Put, Register,
+        Repeat, Service, ServiceHealth, ServiceName, Topic, Weights,
     },
 };
 
@@ -33,7 +33,7 @@ async fn main() -> Result<(), Failure> {
     // Every node accepts every request. After a response from one node, linearizable reads at all nodes
     // include its result.
     let registry = nodes[0].registry();
-    let index = registry.propose(&request(), registration("photo", 8080)?).await?.index;
+    let index = write(&*registry, registration("photo", 8080)?).await?;
     for node in &nodes {
         let passing = resolve(&*node.registry(), "photo").await?;
         println!("{}: photo is at {}", node.registry().status().name, passing.join(", "));
@@ -42,7 +42,7 @@ async fn main() -> Result<(), Failure> {
     // A watch is a position in the change log, so no change is lost.
     let watched = nodes[1].registry();
     let mut changes = watched.watch(vec![Topic::Service(ServiceName::parse("photo")?)], index);
-    registry.propose(&request(), registration("photo", 8081)?).await?;
+    write(&*registry, registration("photo", 8081)?).await?;
     let batch = changes.next(None).await?;
     println!("{} change of photo was told", batch.events.len());
     drop(changes);
@@ -53,7 +53,7 @@ async fn main() -> Result<(), Failure> {
     let name = lost.registry().status().name;
     lost.stop().await?;
     let began = Instant::now();
-    nodes[0].registry().propose(&request(), put("after", "the leader")).await?;
+    write(&*nodes[0].registry(), put("after", "the leader")).await?;
     println!("{name}, the leader, has gone; the next write took {:?}", began.elapsed());
     let passing = resolve(&*nodes[1].registry(), "photo").await?;
     println!("photo is at {}", passing.join(", "));
@@ -104,8 +104,14 @@ fn request() -> Context {
     Context::new(Dialect::Internal)
 }
 
-/// Registration of an instance on the first node. It has no checks, so it is passing until it is
-/// deregistered.
+/// Applies a command, and returns its index. A command that reaches the log may still be rejected there.
+async fn write(registry: &dyn Registry, command: Command) -> Result<Index, Failure> {
+    let applied = registry.propose(&request(), command).await?;
+    applied.result?;
+    Ok(applied.index)
+}
+
+/// Registration of an instance and its host. It has no checks, so it is passing until it is deregistered.
 fn registration(service: &str, port: u16) -> Result<Command, Failure> {
     let instance = Service {
         id: InstanceId::parse(&format!("{service}-{port}"))?,
@@ -121,8 +127,8 @@ fn registration(service: &str, port: u16) -> Result<Command, Failure> {
         enable_tag_override: false,
     };
     Ok(Command::Register(Box::new(Register {
-        node: NodeName::parse("n0")?,
-        node_update: None,
+        node: NodeName::parse("web7")?,
+        node_update: Some(NodeDefinition { address: "10.0.0.7".into(), ..NodeDefinition::default() }),
         service: Some(instance),
         checks: Vec::new(),
         existing: ExistingChecks::Replace,
