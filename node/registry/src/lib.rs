@@ -24,9 +24,6 @@ pub mod compiling;
 pub mod draw;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
-pub mod duration;
-#[cfg(feature = "dialects")]
-#[doc(hidden)]
 pub mod excess;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
@@ -85,3 +82,6 @@ pub use self::{
 
 /// Name of the request header that every HTTP probe sends. Servers and agents recognize probes by it.
 pub const PROBE_HEADER: &str = "x-spine-probe";
+
+#[doc(hidden)]
+pub use spine_model::duration;

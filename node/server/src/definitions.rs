@@ -25,8 +25,6 @@ pub(crate) mod registrar;
 mod release_0_4;
 mod settings;
 mod strict;
-#[doc(hidden)]
-pub mod syntax;
 mod validation;
 
 use std::{
@@ -38,6 +36,8 @@ use std::{
 
 use spine_consul::offer::{CheckOffer, ServiceOffer};
 use spine_core::{CheckId, InstanceId};
+#[doc(hidden)]
+pub use spine_model::syntax;
 
 use self::{
     memory::Memory,

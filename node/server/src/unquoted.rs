@@ -1,10 +1,7 @@
 //! Errors about files that may hold tokens. They reach the log and clients, so they name the place and quote
 //! no value.
 
-use crate::definitions::keys::nearest;
-
-/// Length of a short token: 16 bytes in hexadecimal.
-pub(crate) const TOKEN_BYTES_MIN: usize = 32;
+use spine_model::names::{TOKEN_BYTES_MIN, nearest};
 
 /// Message of a parser with `...` in the place of the values that it quotes. Names of fields and expected
 /// words stay.

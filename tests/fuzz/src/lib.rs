@@ -27,7 +27,6 @@ files_of_other_crates! {
     etcd_jwt = "../../../node/dialects/etcd/src/auth/jwt.rs";
     hcl_of_0_4 = "../../../node/server/src/definitions/release_0_4/hcl.rs";
     size = "../../../node/server/src/config/size.rs";
-    syntax = "../../../node/server/src/definitions/syntax.rs";
     bolt_writer = "../../../node/dialects/etcd/tests/etcd/snapshot_files/writer.rs";
     consul = "../../fixtures/src/consul.rs";
     disk = "../../fixtures/src/disk.rs";

@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, fmt::Write};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use serde_path_to_error::{Path, Segment};
+pub(crate) use spine_model::says_nothing;
 
 use super::{duration::GoDuration, error::Failure, field_names::is_same, shape};
 
@@ -89,19 +90,6 @@ fn field_path(mut value: &Value, path: &Path) -> String {
         }
     }
     field_path
-}
-
-/// Returns true for an empty value. Clients send back what they have read, and there a missing proxy is a
-/// structure of empty fields.
-pub(crate) fn says_nothing(value: &Value) -> bool {
-    match value {
-        Value::Null | Value::Bool(false) => true,
-        Value::Bool(true) => false,
-        Value::Number(number) => number.as_f64() == Some(0.0),
-        Value::String(text) => text.is_empty(),
-        Value::Array(list) => list.iter().all(says_nothing),
-        Value::Object(fields) => fields.values().all(says_nothing),
-    }
 }
 
 /// Fields that contain a map whose keys are chosen by the client and whose values have no field names.

@@ -341,6 +341,12 @@ impl From<Rejection> for Failure {
     }
 }
 
+impl From<spine_model::Error> for Failure {
+    fn from(error: spine_model::Error) -> Self {
+        Self::Decode(error.to_string())
+    }
+}
+
 impl From<NameError> for Failure {
     fn from(error: NameError) -> Self {
         Self::Refused(error.into())

@@ -27,8 +27,6 @@ mod event;
 mod field_names;
 mod filter;
 mod forbidden;
-#[doc(hidden)]
-pub mod hcl;
 mod health;
 #[doc(hidden)]
 pub mod host;
@@ -70,9 +68,8 @@ use axum::{Router, extract::Request, response::Response};
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::RwLock;
 use spine_core::{LeaseId, NodeName, Ttl, WallTime};
-use spine_registry::{
-    draw::LeaseIdGenerator, duration, mesh::ca::Leaves, objects::ObjectStore, registry::Registry,
-};
+use spine_model::{duration, hcl};
+use spine_registry::{draw::LeaseIdGenerator, mesh::ca::Leaves, objects::ObjectStore, registry::Registry};
 use tokio::sync::Semaphore;
 
 pub use self::{

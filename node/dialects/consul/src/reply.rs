@@ -14,12 +14,25 @@ use futures::{Stream, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use parking_lot::Mutex;
 use serde::Serialize;
+use spine_model::Ignored;
 use tokio::sync::Semaphore;
 
 use crate::limits;
 
 /// Size of the pieces in which a long body is sent. Each takes about 20 µs.
 const PIECE_BYTES: usize = 64 << 10;
+
+/// Response header: fields of the request that are unknown or have no effect.
+const IGNORED_FIELDS: HeaderName = HeaderName::from_static("x-spine-ignored-fields");
+
+/// Adds the header `X-Spine-Ignored-Fields`, unless no field was ignored.
+pub fn name_ignored_fields(headers: &mut HeaderMap, ignored: &Ignored) {
+    if !ignored.is_empty()
+        && let Ok(names) = HeaderValue::try_from(ignored.to_string())
+    {
+        headers.insert(IGNORED_FIELDS, names);
+    }
+}
 
 /// Extension of a response whose body is sent in pieces: the buffer that they all keep in memory. Other
 /// responses may have the same one.
@@ -83,6 +96,12 @@ impl Reply {
     /// Adds a header.
     pub(crate) fn with(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.insert(name, value);
+        self
+    }
+
+    /// Names the fields of the request that were ignored, if there are any.
+    pub(crate) fn with_ignored(mut self, ignored: &Ignored) -> Self {
+        name_ignored_fields(&mut self.headers, ignored);
         self
     }
 

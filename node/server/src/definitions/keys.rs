@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
+pub use spine_model::names::{distance, folded, nearest, shown};
 
 use self::Shape::{Block, Blocks, Labelled, Open, Plain, Refused, Tenancy, Text};
 use super::syntax::{Member, Object, add};
-use crate::unquoted::TOKEN_BYTES_MIN;
 
 /// Form of the value of a key.
 #[derive(Clone, Copy)]
@@ -194,48 +194,7 @@ fn with_one_list_of_checks(mut block: Value) -> Value {
     block
 }
 
-/// Key without case and underscores.
-pub fn folded(key: &str) -> String {
-    key.replace('_', "").to_ascii_lowercase()
-}
-
 pub(super) fn unknown_key(member: &Member, nearest: Option<&str>) -> String {
     let hint = nearest.map(|nearest| format!("; the nearest known key is `{nearest}`")).unwrap_or_default();
     format!("line {}: unknown key `{}`{hint}", member.line, shown(&member.key))
-}
-
-/// Key for a message. A misplaced quote can turn a value into a key, so anything unlike a key is hidden.
-pub fn shown(key: &str) -> &str {
-    let is_word = |word: &str| {
-        word.len() < TOKEN_BYTES_MIN
-            && word.chars().all(|c| c.is_ascii_alphanumeric())
-            && word.chars().filter(char::is_ascii_digit).count() <= 1
-    };
-    if key.split(['_', '-']).all(is_word) { key } else { "..." }
-}
-
-/// Known key with the fewest differences. `None` if the key is too long to be a misspelling.
-pub fn nearest<'a>(key: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    if key.len() > 2 * TOKEN_BYTES_MIN {
-        return None;
-    }
-    known.into_iter().min_by_key(|name| distance(key, name))
-}
-
-/// Number of letters to insert, delete, replace or swap with a neighbour to turn one key into the other.
-pub(super) fn distance(a: &str, b: &str) -> usize {
-    let (a, b) = (folded(a).into_bytes(), folded(b).into_bytes());
-    let mut rows: Vec<Vec<usize>> = vec![(0..=b.len()).collect()];
-    for i in 0..a.len() {
-        let mut row = vec![i + 1];
-        for j in 0..b.len() {
-            let mut best = (rows[i][j] + usize::from(a[i] != b[j])).min(rows[i][j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && a[i] == b[j - 1] && a[i - 1] == b[j] {
-                best = best.min(rows[i - 1][j - 1] + 1);
-            }
-            row.push(best);
-        }
-        rows.push(row);
-    }
-    rows[a.len()][b.len()]
 }

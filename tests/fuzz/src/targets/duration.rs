@@ -1,7 +1,7 @@
 //! Durations in the format of Go, and sizes. The input is read as both.
 
 use serde_json::Value;
-use spine_registry::duration::GoDuration;
+use spine_model::duration::GoDuration;
 
 use crate::size;
 

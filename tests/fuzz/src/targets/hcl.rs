@@ -1,11 +1,9 @@
 //! Definition files in HCL and JSON. The input is a file.
 
 use serde_json::Value;
+use spine_model::syntax::{self, Node};
 
-use crate::{
-    hcl_of_0_4, seeds,
-    syntax::{self, Node},
-};
+use crate::{hcl_of_0_4, seeds};
 
 pub(crate) fn run(input: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(input) else { return false };

@@ -2,11 +2,9 @@
 
 use bytes::Bytes;
 use spine_core::access::{Access, NamePattern, Need, Resource, Rule, RuleSet};
+use spine_model::syntax::{self, Member, Node};
 
-use crate::{
-    seeds,
-    syntax::{self, Member, Node},
-};
+use crate::seeds;
 
 pub(crate) fn run(input: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(input) else { return false };

@@ -43,7 +43,8 @@ impl fmt::Display for Token {
 pub struct SyntaxError {
     /// Number of the line, from 1.
     pub line: usize,
-    pub(crate) text: &'static str,
+    /// Description of the error.
+    pub text: &'static str,
 }
 
 /// Splits a text into tokens and counts its lines.

@@ -1,16 +1,20 @@
-//! Syntax of definition files: HCL 1, the language of Consul's configuration, and JSON.
+//! Syntax of files and bodies: HCL 1, the language of Consul's configuration, and JSON.
 //!
 //! The result keeps repeated keys and the line of each key. After an error it holds what came before, so that
 //! a damaged file still names its services.
 
+mod json;
+
 use serde_json::{Map, Number, Value};
-use spine_consul::hcl::{Lexer, SyntaxError, Token};
+
+pub use self::json::from_json;
+use crate::hcl::{Lexer, SyntaxError, Token};
 
 /// Nesting of values. A service with a check and its headers has five levels.
 const DEPTH_MAX: usize = 32;
 
-/// Value in a file.
-#[derive(Debug)]
+/// Value in a file or a body.
+#[derive(Clone, Debug)]
 pub enum Node {
     /// Text, number, boolean or `null`.
     Scalar(Value),
@@ -21,16 +25,16 @@ pub enum Node {
 }
 
 /// Object or block, with the line on which it begins.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Object {
-    /// Number of the line, from 1.
+    /// Number of the line, from 1. It is 0 in a body.
     pub line: usize,
     /// Members, in the order of the file.
     pub members: Vec<Member>,
 }
 
 /// Key with its value.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Member {
     /// Key, as it is written.
     pub key: String,
@@ -42,13 +46,15 @@ pub struct Member {
 
 /// File up to its first syntax error.
 #[derive(Debug, Default)]
-pub(super) struct Document {
-    pub(super) root: Object,
-    pub(super) error: Option<String>,
+pub struct Document {
+    /// Everything before the error.
+    pub root: Object,
+    /// The error, with its line.
+    pub error: Option<String>,
 }
 
 /// Parses a file. An empty one defines nothing.
-pub(super) fn parse(text: &str, is_json: bool) -> Document {
+pub fn parse(text: &str, is_json: bool) -> Document {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if is_json && !text.trim().is_empty() { json(text) } else { hcl(text) }
 }
@@ -234,6 +240,15 @@ impl Node {
                 }
                 Value::Object(fields)
             }
+        }
+    }
+
+    /// True for an empty value, like [`says_nothing`](crate::says_nothing).
+    pub fn says_nothing(&self) -> bool {
+        match self {
+            Self::Scalar(value) => crate::says_nothing(value),
+            Self::List(list) => list.iter().all(Self::says_nothing),
+            Self::Object(object) => object.members.iter().all(|member| member.value.says_nothing()),
         }
     }
 
