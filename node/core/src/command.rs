@@ -8,8 +8,10 @@ mod autopilot;
 mod catalog_txn;
 mod details;
 mod governance;
+mod instance_update;
 mod keys_restore;
 mod operation;
+mod partial;
 mod row;
 mod secret;
 
@@ -24,8 +26,10 @@ pub use self::{
     catalog_txn::{CatalogKey, CatalogOp, CatalogRow, CatalogTxn},
     details::{CheckDetails, Locality, NodeDetails, Registration, ServiceDetails, ServicePort},
     governance::{AccessBootstrap, GovernanceChange, GovernanceRowId, GovernanceUpdate, GrantRevocation},
+    instance_update::{InstanceUpdate, ServiceChange},
     keys_restore::{KeysRestore, RestoredKey},
     operation::Operation,
+    partial::{PartialRegistration, UnstatedFields},
     secret::{EncryptedValue, NewDataKey, ResealedKey, SecretDelete, SecretPut, SecretUpdate},
 };
 use crate::{
@@ -222,6 +226,10 @@ pub enum Command {
     Identity(Box<IdentityChange>),
     /// Create a lease with terms, and keep the text of its time to live.
     SpelledLeaseOpen(Box<SpelledLeaseOpen>),
+    /// Register or replace a node, an instance and checks, and keep the fields that the client didn't state.
+    PartialRegistration(Box<PartialRegistration>),
+    /// Change the weights, tags or metadata of an instance.
+    InstanceUpdate(Box<InstanceUpdate>),
 }
 
 /// Store a value under a key.
@@ -340,7 +348,7 @@ pub struct Service {
     pub meta: BTreeMap<Arc<str>, Arc<str>>,
     /// Weights for load balancing.
     pub weights: Weights,
-    /// Flag `EnableTagOverride` of Consul. It is stored and returned, and has no effect.
+    /// True if the agent that owns the instance takes over tags that others change in the catalog.
     pub enable_tag_override: bool,
 }
 

@@ -160,6 +160,8 @@ pub enum Feature {
     DoubledRenewals,
     /// The deadlines that were extended after an outage are stored. Before, servers only remember them.
     ExtensionsStored,
+    /// Registrations that keep the fields that they don't state, and updates of single fields of an instance.
+    PartialWrites,
 }
 
 impl Feature {
@@ -236,6 +238,7 @@ impl Feature {
             Self::RegistrationsRestartRemoval
             | Self::DoubledRenewals
             | Self::ExtensionsStored
+            | Self::PartialWrites
             | Self::NewInstancesGetAMinute
             | Self::ShortHeartbeatsCount
             | Self::QueuesHaveLockDelays

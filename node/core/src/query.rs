@@ -29,6 +29,7 @@ mod prepared_queries;
 mod protected;
 mod proxies;
 mod queue;
+mod replaced;
 mod secrets;
 mod servers;
 mod shuffled;
@@ -78,6 +79,7 @@ pub use self::{
         FirstInQueue, HolderOfQueue, KeyQueue, NoDataKeyAhead, PlaceInQueue, QueueFront, QueuePlace,
         QueuePosition, RoomInQueue,
     },
+    replaced::ReplacedBy,
     secrets::{ListSecrets, OneSecret, SealedKeys, SealedKeysView, SecretWithKeys},
     servers::{NodeOfInstanceCheck, RegisteredThrough, ServiceThrough},
     shuffled::{ShuffledInstances, ShuffledPage},

@@ -5,6 +5,7 @@
 //! no I/O. So the same entries give the same state on every node, and [`State::digest`] proves it. A command
 //! is either rejected before anything is written, or executed completely.
 
+mod amend;
 mod audit;
 mod ca;
 mod catalog_txn;
@@ -49,6 +50,7 @@ mod work;
 
 use std::{borrow::Cow, sync::Arc};
 
+pub use self::amend::ReplacedRows;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
@@ -305,6 +307,8 @@ impl State {
             Command::Registration(registration) => {
                 self.register_for_client(w, Registration::clone(registration))
             }
+            Command::PartialRegistration(partial) => self.register_partially(w, partial),
+            Command::InstanceUpdate(update) => self.update_instance(w, update),
             Command::Deregister(deregister) => self.deregister(w, deregister),
             Command::CheckUpdate(update) => self.report(w, update),
             Command::LeaseGrant(grant) => self.grant_lease(w, *grant),

@@ -11,9 +11,9 @@ use crate::{
     codec,
     command::{
         Autopilot, CatalogKey, CatalogOp, CatalogTxn, CheckDefinition, CheckKind, CheckUpdate, Command,
-        Delete, Deregister, GovernanceChange, GovernanceUpdate, GrantRevocation, Guard, KeysRestore,
-        LeaseGrant, LeaseOpen, LeaseTerms, Locking, Put, Register, Registration, SecretDelete, SecretPut,
-        SecretUpdate, Service, Target, Txn, TxnOp, UpdateSource,
+        Delete, Deregister, GovernanceChange, GovernanceUpdate, GrantRevocation, Guard, InstanceUpdate,
+        KeysRestore, LeaseGrant, LeaseOpen, LeaseTerms, Locking, Put, Register, Registration, SecretDelete,
+        SecretPut, SecretUpdate, Service, Target, Txn, TxnOp, UpdateSource,
     },
     id::{CheckId, CheckKey, InstanceKey, Key, check_name},
     kv::KeyRange,
@@ -32,10 +32,7 @@ impl Command {
     /// # Errors
     /// The first limit that the command exceeds.
     pub fn check_sent(&self) -> Result<(), Rejection> {
-        self.check().map_err(|rejection| match rejection {
-            Rejection::TooMany { .. } => Rejection::Invalid(rejection.to_string().into()),
-            rejection => rejection,
-        })
+        self.check().map_err(Rejection::of_sender)
     }
 
     /// Validates the command, regardless of the state.
@@ -48,6 +45,11 @@ impl Command {
             Self::Delete(delete) => check_delete(delete),
             Self::Register(register) => check_register(register),
             Self::Registration(registration) => check_registration(registration),
+            Self::PartialRegistration(partial) => {
+                check_size("registration", codec::encoded_len(partial), 2 * limits::REGISTRATION_BYTES_MAX)?;
+                check_registration(&partial.registration)
+            }
+            Self::InstanceUpdate(update) => check_instance_update(update),
             Self::Deregister(Deregister { node, target, .. }) => {
                 node.check()?;
                 match target {
@@ -109,6 +111,13 @@ impl Command {
             | Self::Operation(_)
             | Self::HoldRelease => Ok(()),
         }
+    }
+}
+
+impl Rejection {
+    /// Makes too many parts of one request an invalid request.
+    pub(crate) fn of_sender(self) -> Self {
+        if matches!(self, Self::TooMany { .. }) { Self::Invalid(self.to_string().into()) } else { self }
     }
 }
 
@@ -378,7 +387,7 @@ fn check_lease(open: &LeaseOpen) -> Result<(), Rejection> {
     node_checks.iter().chain(service_checks).try_for_each(|check| Ok(check.check()?))
 }
 
-fn check_registration(registration: &Registration) -> Result<(), Rejection> {
+pub(crate) fn check_registration(registration: &Registration) -> Result<(), Rejection> {
     check_size("registration", codec::encoded_len(registration), limits::REGISTRATION_BYTES_MAX)?;
     let names_a_check = |id: &CheckId| registration.register.checks.iter().any(|check| check.id == *id);
     if let Some(id) = registration.checks.keys().find(|id| !names_a_check(id)) {
@@ -405,6 +414,18 @@ fn check_register(register: &Register) -> Result<(), Rejection> {
     }
     check_count("checks in one registration", register.checks.len(), limits::CHECKS_PER_REGISTRATION_MAX)?;
     register.checks.iter().try_for_each(check_definition)
+}
+
+fn check_instance_update(update: &InstanceUpdate) -> Result<(), Rejection> {
+    check_size("update", codec::encoded_len(update), limits::REGISTRATION_BYTES_MAX)?;
+    update.node.check()?;
+    update.id.check()?;
+    let change = &update.change;
+    for tags in change.tags.iter().chain([&change.add_tags, &change.remove_tags]) {
+        check_count("tags", tags.len(), limits::TAGS_MAX)?;
+    }
+    check_count("metadata keys", change.remove_meta.len(), limits::META_PAIRS_MAX)?;
+    check_meta(&change.set_meta)
 }
 
 fn check_service(service: &Service) -> Result<(), Rejection> {

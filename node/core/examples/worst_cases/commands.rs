@@ -77,6 +77,12 @@ cases! { f:
         Command::Register(register(CROWDED, f.instances + n, limits::CHECKS_PER_REGISTRATION_MAX).into())
     })],
     Registration => [f.many("64 alias checks", |n| aliases(f.instances + n, 1))],
+    PartialRegistration => [f.many("64 checks", |n| {
+        let registration = register(CROWDED, f.instances + n, limits::CHECKS_PER_REGISTRATION_MAX).into();
+        let partial = spine_core::PartialRegistration::new(registration, spine_core::UnstatedFields::default());
+        Command::PartialRegistration(partial.into())
+    })],
+    InstanceUpdate => [f.many("most tags", most_tags)],
     Deregister => [f.once("node with a tenth of the instances", Command::Deregister(Deregister {
         node: node(CROWDED),
         target: Target::Node,
@@ -251,6 +257,16 @@ fn deletions(f: &Fixture) -> [Case; 4] {
         f.many("256 keys", |n| slice(n, limits::DELETE_ARCHIVED_AT_ONCE_MAX)),
         f.many("large values", |n| Command::Delete(delete(KeyRange::one(large_key(n))))),
     ]
+}
+
+/// Update that compares as many tags as there can be.
+fn most_tags(number: usize) -> Command {
+    let tags = |prefix| (0..limits::TAGS_MAX).map(|n| format!("{prefix}{n:03}").into()).collect::<Vec<_>>();
+    let mut change = spine_core::ServiceChange::default();
+    (change.tags, change.add_tags, change.remove_tags) = (Some(tags("a")), tags("a"), tags("b"));
+    let (node, id) = (node(&node_of(number)), instance_id(number));
+    let update = spine_core::InstanceUpdate { node, id, scope: Scope::Node, change, ignores_agent: true };
+    Command::InstanceUpdate(update.into())
 }
 
 /// Registration of an instance whose checks are aliases of another instance.

@@ -14,6 +14,10 @@ pub fn registered_addresses(command: &Command, state: &State) -> Vec<Arc<str>> {
     match command {
         Command::Register(register) => of_registration(register, state),
         Command::Registration(registration) => of_registration(&registration.register, state),
+        Command::PartialRegistration(partial) => of_registration(&partial.registration.register, state),
+        Command::InstanceUpdate(update) => state.instance_to_update(update).map_or(Vec::new(), |row| {
+            of_registration(&row.registration_as(row.service.clone()).register, state)
+        }),
         Command::CatalogTxn(txn) => {
             let rows = txn.ops.iter().filter_map(|op| match op {
                 CatalogOp::Set(row, _) => Some(row.registration()),

@@ -129,6 +129,16 @@ impl<'a> Needs<'a> {
                 self.add_detailed_registration(registration);
                 self.add_redirected(&registration.register, Some(registration));
             }
+            Command::PartialRegistration(partial) => {
+                let whole = self.state.completed(partial);
+                self.add_detailed_registration(&whole);
+                self.add_redirected(&whole.register, Some(&whole));
+            }
+            Command::InstanceUpdate(update) => {
+                if let Ok(row) = self.state.instance_to_update(update) {
+                    self.add_detailed_registration(&row.registration_as(row.service.clone()));
+                }
+            }
             Command::Deregister(deregister) => self.add_deregistration(deregister),
             Command::CheckUpdate(update) => self.add_report(update),
             Command::LeaseOpen(open) => self.add_new_lease(open),

@@ -72,6 +72,8 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         | Command::KeysRestore(_)
         | Command::Register(_)
         | Command::Registration(_)
+        | Command::PartialRegistration(_)
+        | Command::InstanceUpdate(_)
         | Command::Deregister(_)
         | Command::CatalogTxn(_)
         | Command::CheckUpdate(_)

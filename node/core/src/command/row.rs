@@ -1,6 +1,8 @@
 //! Table of commands: one row for each command, with its properties.
 
-use super::{CheckUpdate, Command, Register, Registration, Renewal, RenewalRequest, Scope};
+use super::{
+    CheckUpdate, Command, PartialRegistration, Register, Registration, Renewal, RenewalRequest, Scope,
+};
 use crate::{etcd::EtcdUpdate, feature::Feature};
 
 /// Row of the table of commands.
@@ -32,6 +34,8 @@ pub(crate) enum Repeatable<'a> {
     Register(&'a Register),
     /// Registration with details.
     Registration(&'a Registration),
+    /// Registration that is completed from the stored rows.
+    Partial(&'a PartialRegistration),
     /// Report of a check's status.
     Report(&'a CheckUpdate),
 }
@@ -70,6 +74,13 @@ impl Command {
             Self::QuotaSet(_) => ("quota_set", Feature::Quota, Never, None),
             Self::Registration(registration) => {
                 ("registration", registration.feature(), Always, Some(Repeatable::Registration(registration)))
+            }
+            Self::PartialRegistration(partial) => {
+                ("register", Feature::PartialWrites, Always, Some(Repeatable::Partial(partial)))
+            }
+            // An instance must be drainable in a full cluster, too.
+            Self::InstanceUpdate(update) => {
+                ("instance_update", Feature::PartialWrites, Growth::of(update.change.grows()), None)
             }
             Self::HoldLimitSet(_) => ("hold_limit_set", Feature::MassFailuresAreHeld, Never, None),
             Self::HoldRelease => ("hold_release", Feature::MassFailuresAreHeld, Never, None),

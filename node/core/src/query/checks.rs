@@ -37,7 +37,7 @@ impl CheckView {
         reader.sees(reader.may_read_check(&self.check, service))
     }
 
-    fn of(state: &State, check: &Arc<Check>) -> Self {
+    pub(crate) fn of(state: &State, check: &Arc<Check>) -> Self {
         let instance = check.instance_key().and_then(|key| state.catalog().instance(&key).cloned());
         let node = state.catalog().node(&check.node).expect("a check's node has a row").clone();
         Self { check: check.clone(), instance, node }

@@ -54,7 +54,10 @@ impl State {
             if *existing == ExistingChecks::Replace {
                 changed |= self.drop_checks_not_in(w, &key, checks);
             }
-            changed |= self.catalog.put_instance(w, node, service, &registration.service, content);
+            // Like a renewal, a repeat leaves the row alone: it may have been updated since.
+            if !(repeated && self.has(Feature::PartialWrites)) {
+                changed |= self.catalog.put_instance(w, node, service, &registration.service, content);
+            }
             // A registration that replaces checks takes over only those that it names.
             let is_wanted = |check: &Check| {
                 *existing == ExistingChecks::Keep
@@ -284,6 +287,11 @@ impl State {
     fn heartbeat_gap_min(&self, ttl: Ttl) -> Ttl {
         let is_short = self.has(Feature::ShortHeartbeatsCount) && ttl.0 < 2 * HEARTBEAT_GAP_MIN.0;
         if is_short { Ttl(ttl.0.div_ceil(4)) } else { HEARTBEAT_GAP_MIN }
+    }
+
+    /// True if the repeats of an instance's registration have become a lease.
+    pub(super) fn lives_by_heartbeats(&self, key: &InstanceKey) -> bool {
+        self.heartbeats.get(key).is_some_and(|heartbeat| heartbeat.repeats >= HEARTBEATS_MIN)
     }
 
     pub(super) fn forget_heartbeat(&mut self, key: &InstanceKey) {

@@ -27,14 +27,18 @@ impl State {
                 Some(moved) => self.repeated_elsewhere(&register.node, &moved),
                 None => self.repeated_registration(register, codec::content_hash(register)),
             },
-            Repeatable::Registration(registration) => {
-                let register = &registration.register;
-                match self.redirected(register, Some(registration)) {
-                    Some(moved) => self.repeated_elsewhere(&register.node, &moved),
-                    None => self.repeated_registration(register, registration.content()),
-                }
-            }
+            Repeatable::Registration(registration) => self.repeated_with_details(registration),
+            // The hash covers the completed fields, so the renewal fails if they have changed meanwhile.
+            Repeatable::Partial(partial) => self.repeated_with_details(&self.completed(partial)),
             Repeatable::Report(update) => self.repeated_report(update),
+        }
+    }
+
+    fn repeated_with_details(&self, registration: &Registration) -> Option<Renewal> {
+        let register = &registration.register;
+        match self.redirected(register, Some(registration)) {
+            Some(moved) => self.repeated_elsewhere(&register.node, &moved),
+            None => self.repeated_registration(register, registration.content()),
         }
     }
 

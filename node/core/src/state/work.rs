@@ -61,6 +61,7 @@ impl State {
                 node
             }
             Command::Registration(detailed) => &detailed.register.node,
+            Command::PartialRegistration(partial) => &partial.registration.register.node,
             _ => return Work(0),
         };
         let sessions = self.leases.count_on_node(&self.resolve_node(node));
@@ -126,13 +127,17 @@ impl<'a> WorkCounter<'a> {
                 writes.sum::<u64>() + keys::deletion(state, &restore.range)
             }
             Command::Register(register) => clients_registration(state, register, None) + encoding(register),
-            Command::Registration(detailed) => {
-                let renaming = state.former_node(detailed).map_or(0, |former| {
-                    2 * removal(state, &former.name, None) + removal(state, &detailed.register.node, None)
+            Command::Registration(detailed) => detailed_registration(state, detailed),
+            Command::PartialRegistration(partial) => {
+                let lookups = LOOKUP * (1 + partial.registration.register.checks.len() as u64);
+                lookups + detailed_registration(state, &state.completed(partial))
+            }
+            Command::InstanceUpdate(update) => {
+                let rows = state.instance_to_update(update).map_or(0, |row| {
+                    2 * encoding(row) + for_each(state.catalog.sidecars_of(row), CATALOG_WRITE)
                 });
-                clients_registration(state, &detailed.register, Some(detailed))
-                    + encoding(detailed)
-                    + renaming
+                // Each tag of the change is compared with each of the instance.
+                CATALOG_WRITE + rows + ROW_READ * limits::TAGS_MAX as u64 + 4 * encoding(update)
             }
             Command::Deregister(Deregister { node, target, .. }) => match target {
                 Target::Node => removal(state, node, None),
@@ -217,6 +222,14 @@ fn for_each(rows: impl Iterator, steps: u64) -> u64 {
 /// Steps to update the alias checks that follow an instance, or all on a node.
 fn aliases(state: &State, node: &NodeName, instance: Option<&InstanceId>) -> u64 {
     for_each(state.health.aliases_of(node, instance), CATALOG_WRITE)
+}
+
+/// Steps of a registration with details, which may rename a host.
+fn detailed_registration(state: &State, detailed: &Registration) -> u64 {
+    let renaming = state.former_node(detailed).map_or(0, |former| {
+        2 * removal(state, &former.name, None) + removal(state, &detailed.register.node, None)
+    });
+    clients_registration(state, &detailed.register, Some(detailed)) + encoding(detailed) + renaming
 }
 
 /// Steps of a registration that may be applied on the node of another server.

@@ -6,6 +6,7 @@
 )]
 
 pub(crate) mod access;
+mod amend;
 mod audit;
 mod catalog_txn;
 mod config_entry;

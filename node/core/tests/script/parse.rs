@@ -76,6 +76,8 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "compact" => Command::Compact(Revision(pos(args)?.parse()?)),
         "register" => Command::Register(Box::new(register(args)?)),
         "registration" => Command::Registration(Box::new(registration(args)?)),
+        "partial_registration" => Command::PartialRegistration(Box::new(super::amend::partial(args)?)),
+        "instance_update" => Command::InstanceUpdate(Box::new(super::amend::update(args)?)),
         "hold_limit_set" => Command::HoldLimitSet(ttl(pos(args)?)?),
         "hold_release" => Command::HoldRelease,
         "member_addresses" => Command::MemberAddresses(MemberAddresses {

@@ -254,6 +254,7 @@ fn steps(state: &State, entry: &Entry) -> Option<u64> {
                 | Command::LeaseRevoke(_)
                 | Command::Register(_)
                 | Command::Registration(_)
+                | Command::PartialRegistration(_)
                 | Command::Deregister(_)
                 | Command::CheckUpdate(_)
         );

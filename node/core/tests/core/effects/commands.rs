@@ -111,6 +111,10 @@ generators! {
         "|(s1|s2) service=(a|b) id='<id>' 'service:(a|b)@(a|b):ttl:60s,status=passing'",
         "|n1 'lease:ttl:5s,status=passing' host-lease=yes",
         "|<node> service=a 'c@a:ttl:5s,deregister=5s' (host-lease|on-host)=yes)");
+    PartialRegistration: 5, Client, concat!(
+        "partial_registration (<register>( <check>){0,2}",
+        "|<node> service=<service> id='<id>'( kind=connect-proxy port=1| 'alias@(a|b)'))");
+    InstanceUpdate: 3, Client, "instance_update '<node>/<id>' (passing=[23]|add-tags=t)<scope>( force=yes)?";
     HoldLimitSet: 1, Client, "hold_limit_set (60s|600s)";
     HoldRelease: 1, Client, "hold_release";
     MemberAddresses: 1, Cluster, "member_addresses <server> https=h";

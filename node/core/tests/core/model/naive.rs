@@ -219,6 +219,8 @@ impl Model {
             | Command::Etcd(_)
             | Command::Operation(_)
             | Command::Identity(_)
+            | Command::PartialRegistration(_)
+            | Command::InstanceUpdate(_)
             | Command::KeysRestore(_) => {
                 unreachable!("the steps have no such command")
             }
