@@ -5,6 +5,7 @@ use spine_proto::v1::{self, deregister_request::Target};
 use crate::{
     error::{Kind, Result},
     pool::Caller,
+    registration::strict,
 };
 
 /// Registers, lists and resolves nodes and services.
@@ -18,7 +19,18 @@ impl Catalog {
 
     /// Registers a node, an instance or checks: pass a [`Registration`](crate::Registration), or the complete
     /// request message. Repeating the same registration is a heartbeat.
+    ///
+    /// A server before 0.6 refuses a request with fields that it would ignore, such as a proxy.
     pub async fn register(&self, request: impl Into<v1::RegisterRequest>) -> Result<v1::RegisterResponse> {
+        self.0.pool.call_numbered(strict::guard(request.into())).await.map_err(strict::explain)
+    }
+
+    /// Changes the weights, tags or metadata of an instance in one step, and keeps the rest: pass an
+    /// [`InstanceUpdate`](crate::InstanceUpdate), or the complete request message. Needs servers of 0.6.
+    pub async fn update(
+        &self,
+        request: impl Into<v1::UpdateInstanceRequest>,
+    ) -> Result<v1::UpdateInstanceResponse> {
         self.0.pool.call_numbered(request.into()).await
     }
 

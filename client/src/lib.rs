@@ -68,7 +68,7 @@ pub use self::{
     mesh::Mesh,
     objects::Objects,
     proxies::Proxies,
-    registration::Registration,
+    registration::{InstanceUpdate, Proxy, Registration},
     resolver::{Resolver, ResolverBuilder},
     secrets::{SecretValue, Secrets},
     txn::{Compare, Op, Txn},

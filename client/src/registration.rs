@@ -1,20 +1,39 @@
 //! Short form of common registrations.
 
+mod proxy;
+pub(crate) mod strict;
+mod update;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use spine_proto::v1::{self, check_definition::Kind};
 
+pub use self::{proxy::Proxy, update::InstanceUpdate};
+
 /// Registration of a service instance, with the most common options.
 /// [`proto::RegisterRequest`](crate::proto::RegisterRequest) has all of them.
 ///
-/// It replaces the instance with the same id as a whole: tags, ports and a locality that it doesn't set are
-/// cleared.
+/// It replaces the instance with the same id as a whole: what it doesn't set is cleared.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use spine_client::{Proxy, Registration};
+///
+/// let photo = Registration::new("photo", "10.0.0.7", 8080)
+///     .version("v2")
+///     .http_check("http://10.0.0.7:8080/health", Duration::from_secs(5))
+///     .sidecar(Proxy::new().upstream("db", 9001));
+/// ```
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Registration {
     node: String,
     service: v1::Service,
     checks: Vec<v1::CheckDefinition>,
+    sidecar: Option<v1::Sidecar>,
+    existing_checks: v1::ExistingChecks,
+    heartbeat_ms: Option<u64>,
 }
 
 impl Registration {
@@ -36,8 +55,18 @@ impl Registration {
             kind: String::new(),
             ports: Vec::new(),
             locality: None,
+            proxy: None,
+            is_mesh_native: Some(false),
+            enable_tag_override: Some(false),
         };
-        Self { node: String::new(), service, checks: Vec::new() }
+        Self {
+            node: String::new(),
+            service,
+            checks: Vec::new(),
+            sidecar: None,
+            existing_checks: v1::ExistingChecks::Unspecified,
+            heartbeat_ms: None,
+        }
     }
 
     /// Sets the id of the instance, which must be unique on its node.
@@ -64,9 +93,21 @@ impl Registration {
         self
     }
 
+    /// Sets the shares of the traffic while the instance is passing, and while a check is warning.
+    pub fn weights(mut self, passing: u16, warning: u16) -> Self {
+        self.service.weights = Some(v1::Weights { passing: passing.into(), warning: warning.into() });
+        self
+    }
+
     /// Adds a tag.
     pub fn tag(mut self, tag: &str) -> Self {
         self.service.tags.push(tag.to_owned());
+        self
+    }
+
+    /// Lets others change the tags in the catalog: the agent that owns the instance takes them over.
+    pub fn tag_override(mut self) -> Self {
+        self.service.enable_tag_override = Some(true);
         self
     }
 
@@ -107,18 +148,73 @@ impl Registration {
         self
     }
 
+    /// Adds a further address under a name, such as `wan`.
+    pub fn tagged_address(mut self, name: &str, address: &str, port: u16) -> Self {
+        let address = v1::ServiceAddress { address: address.to_owned(), port: port.into() };
+        self.service.tagged_addresses.insert(name.to_owned(), address);
+        self
+    }
+
+    /// Sets the path of the instance's Unix socket.
+    pub fn socket_path(mut self, path: &str) -> Self {
+        path.clone_into(&mut self.service.socket_path);
+        self
+    }
+
+    /// Puts the instance into the service mesh without a proxy: it speaks the mesh's mutual TLS itself.
+    pub fn mesh_native(mut self) -> Self {
+        self.service.is_mesh_native = Some(true);
+        self
+    }
+
+    /// Registers a sidecar with the instance. The server picks its port, which the response tells.
+    pub fn sidecar(self, proxy: Proxy) -> Self {
+        self.sidecar_at(0, proxy)
+    }
+
+    /// Registers a sidecar at this port with the instance.
+    pub fn sidecar_at(self, port: u16, proxy: Proxy) -> Self {
+        let service = v1::Service { port: port.into(), proxy: Some(proxy.into()), ..v1::Service::default() };
+        self.sidecar_with(v1::Sidecar { service: Some(service), checks: Vec::new() })
+    }
+
+    /// Registers a sidecar with all of its options with the instance.
+    pub fn sidecar_with(mut self, sidecar: v1::Sidecar) -> Self {
+        self.sidecar = Some(sidecar);
+        self
+    }
+
+    /// Makes the instance itself a proxy that stands for the service `destination`.
+    pub fn proxy_for(mut self, destination: &str, proxy: impl Into<v1::Proxy>) -> Self {
+        "connect-proxy".clone_into(&mut self.service.kind);
+        self.service.proxy = Some(v1::Proxy { destination: destination.to_owned(), ..proxy.into() });
+        self
+    }
+
+    /// Gives an instance without checks a lease of this length, once its registration is repeated regularly.
+    /// Zero means none. Default: the server's `--default-service-ttl`.
+    pub fn heartbeat(mut self, ttl: Duration) -> Self {
+        self.heartbeat_ms = Some(millis(ttl));
+        self
+    }
+
+    /// Keeps the checks of the instance that this registration doesn't have, such as its maintenance.
+    pub fn keep_other_checks(mut self) -> Self {
+        self.existing_checks = v1::ExistingChecks::Keep;
+        self
+    }
+
     /// Adds a TTL check. The service reports its status with [`Health::report`](crate::Health::report) and
     /// the id of the check, `service:ID`. The check turns critical if no report arrives for this long.
     pub fn ttl_check(self, ttl: Duration) -> Self {
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        self.check(v1::CheckDefinition { kind: Some(Kind::TtlMs(ttl_ms)), ..v1::CheckDefinition::default() })
+        self.check_of(Kind::TtlMs(millis(ttl)))
     }
 
     /// Adds a check that sends an HTTP request every `interval`.
     pub fn http_check(self, url: &str, interval: Duration) -> Self {
         let probe =
             v1::HttpProbe { url: url.to_owned(), pace: Some(every(interval)), ..v1::HttpProbe::default() };
-        self.check(v1::CheckDefinition { kind: Some(Kind::Http(probe)), ..v1::CheckDefinition::default() })
+        self.check_of(Kind::Http(probe))
     }
 
     /// Adds a check that opens a TCP connection to `HOST:PORT` every `interval`.
@@ -129,7 +225,7 @@ impl Registration {
             pace: Some(every(interval)),
             ..v1::TcpProbe::default()
         };
-        self.check(v1::CheckDefinition { kind: Some(Kind::Tcp(probe)), ..v1::CheckDefinition::default() })
+        self.check_of(Kind::Tcp(probe))
     }
 
     /// Adds a check that calls gRPC's standard health service at `HOST:PORT` every `interval`.
@@ -139,7 +235,17 @@ impl Registration {
             pace: Some(every(interval)),
             ..v1::GrpcProbe::default()
         };
-        self.check(v1::CheckDefinition { kind: Some(Kind::Grpc(probe)), ..v1::CheckDefinition::default() })
+        self.check_of(Kind::Grpc(probe))
+    }
+
+    /// Adds a check that copies the health of another instance on the same node.
+    pub fn alias_check(self, instance: &str) -> Self {
+        self.check_of(Kind::Alias(v1::AliasCheck { instance: instance.to_owned(), node: String::new() }))
+    }
+
+    /// Adds a check that copies the health of a node.
+    pub fn node_alias_check(self, node: &str) -> Self {
+        self.check_of(Kind::Alias(v1::AliasCheck { instance: String::new(), node: node.to_owned() }))
     }
 
     /// Adds a check with all options of its definition.
@@ -147,22 +253,36 @@ impl Registration {
         self.checks.push(check);
         self
     }
+
+    fn check_of(self, kind: Kind) -> Self {
+        let replaces_secrets = matches!(kind, Kind::Http(_));
+        self.check(v1::CheckDefinition {
+            kind: Some(kind),
+            replaces_secrets,
+            ..v1::CheckDefinition::default()
+        })
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn every(interval: Duration) -> v1::Pace {
-    v1::Pace { interval_ms: u64::try_from(interval.as_millis()).unwrap_or(u64::MAX), timeout_ms: 0 }
+    v1::Pace { interval_ms: millis(interval), timeout_ms: 0 }
 }
 
 impl From<Registration> for v1::RegisterRequest {
     fn from(registration: Registration) -> Self {
-        let Registration { node, service, checks } = registration;
+        let Registration { node, service, checks, sidecar, existing_checks, heartbeat_ms } = registration;
         Self {
             node,
             node_definition: None,
             service: Some(service),
             checks,
-            existing_checks: v1::ExistingChecks::Unspecified.into(),
-            heartbeat_ms: None,
+            existing_checks: existing_checks.into(),
+            heartbeat_ms,
+            sidecar,
         }
     }
 }
@@ -205,7 +325,24 @@ mod tests {
                 ..Default::default()
             }),
         ];
-        let expected = expected.map(|kind| v1::CheckDefinition { kind: Some(kind), ..Default::default() });
-        assert_eq!(v1::RegisterRequest::from(registration).checks, expected);
+        let checks = v1::RegisterRequest::from(registration).checks;
+        assert_eq!(checks.into_iter().filter_map(|check| check.kind).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn only_requests_with_fields_that_old_servers_ignore_are_strict() {
+        let web = || Registration::new("web", "10.0.0.1", 80).ttl_check(Duration::from_secs(1));
+        let sent = |registration: Registration| strict::guard(registration.into()).existing_checks();
+        assert_eq!(sent(web()), v1::ExistingChecks::Unspecified);
+        for new in [
+            web().mesh_native(),
+            web().tag_override(),
+            web().sidecar(Proxy::new()),
+            web().proxy_for("db", Proxy::new()),
+            web().alias_check("db"),
+        ] {
+            assert_eq!(sent(new.clone()), v1::ExistingChecks::ReplaceStrict);
+            assert_eq!(sent(new.keep_other_checks()), v1::ExistingChecks::KeepStrict);
+        }
     }
 }

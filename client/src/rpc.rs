@@ -56,6 +56,7 @@ methods! {
         register(v1::RegisterRequest) -> v1::RegisterResponse;
         resolve(v1::ResolveRequest) -> v1::ResolveResponse;
         service_instances(v1::ServiceInstancesRequest) -> v1::ServiceInstancesResponse;
+        update_instance(v1::UpdateInstanceRequest) -> v1::UpdateInstanceResponse;
     }
     election_client::ElectionClient {
         campaign(v1::CampaignRequest) -> v1::CampaignResponse;

@@ -1,5 +1,7 @@
 //! `spine service` and `spine nodes`: register, find and remove services.
 
+mod update;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -32,6 +34,8 @@ pub struct Service {
 enum ServiceCommand {
     /// Register an instance of a service
     Register(Box<Register>),
+    /// Change the weights, tags or metadata of an instance, and keep the rest
+    Update(Box<update::Update>),
     /// Remove an instance
     Deregister {
         /// Id of the instance
@@ -170,6 +174,7 @@ impl Service {
         let format = self.printing.output;
         match self.command {
             ServiceCommand::Register(arguments) => register(&client, streams, format, *arguments).await,
+            ServiceCommand::Update(arguments) => arguments.run(&client, streams, format).await,
             ServiceCommand::Deregister { id, node } => {
                 deregister(&client, streams, format, &id, node.as_deref()).await
             }
@@ -225,7 +230,7 @@ async fn register(
     } else {
         Vec::new()
     };
-    let v1::RegisterResponse { index, node, changed } = client.catalog.register(request).await?;
+    let v1::RegisterResponse { index, node, changed, .. } = client.catalog.register(request).await?;
     let mut before = before.into_iter().filter_map(|endpoint| endpoint.instance);
     let replaced = before.find_map(|instance| {
         let service = instance.service.filter(|service| service.id == id)?;
@@ -286,6 +291,7 @@ fn check_definition(check: Check) -> Option<v1::CheckDefinition> {
     Some(v1::CheckDefinition {
         kind: Some(ttl.or(http).or(tcp).or(grpc)?),
         deregister_after_ms: deregister_after.map_or(0, millis),
+        replaces_secrets: true,
         ..v1::CheckDefinition::default()
     })
 }

@@ -30,7 +30,7 @@ const OURS: &[(&str, &str)] = &[
     ),
     ("agent", "core model registry identity replica server consul dns"),
     ("mirror", "core model client"),
-    ("cli", "core model registry storage grant identity client replica server consul xds mirror"),
+    ("cli", "core model registry storage grant identity client replica server consul native xds mirror"),
     ("api", "core registry consul dns native ui"),
     ("node", "core api client storage replica server agent cli"),
     // The harness sees only what a user sees, so that its models don't depend on the code that they check.

@@ -138,6 +138,7 @@ fn requests() -> BTreeMap<&'static str, Vec<Vec<u8>>> {
         "Watch/Watch": WatchRequest { topics: watch(topic::Topic::Keys(all().unwrap())), from_index: Some(0) };
         "Catalog/Register": RegisterRequest { node: "db".into(),
             service: Some(v1::Service { name: "web".into(), ..v1::Service::default() }) };
+        "Catalog/UpdateInstance": UpdateInstanceRequest { instance: "web".into(), passing_weight: Some(7) };
         "Catalog/Deregister": DeregisterRequest { node: "n1".into(), target: Some(Target::Instance("web".into())) };
         "Catalog/ServiceInstances": ServiceInstancesRequest { service: "web".into() };
         "Catalog/Resolve": ResolveRequest { service: "web".into(), include_warning: true };

@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use serde_json::{Map, Value};
-use spine_client::proto::{self as v1, check_definition::Kind as Probe};
+use spine_client::proto as v1;
 use spine_consul::offer::{CheckOffer, ServiceOffer};
-use spine_core::{CheckKind, Command, ExistingChecks, NodeDefinition, NodeName, Pace, Register, Status};
+use spine_core::{Command, ExistingChecks, Locality, NodeDefinition, NodeDetails, NodeName, Register};
+use spine_native::internal::encode;
 use spine_server::unquoted::response_without_values;
 
 use super::item::{Content, ItemId, Kind, required};
@@ -43,10 +44,11 @@ pub(super) fn define(mut fields: Fields) -> Result<Vec<(ItemId, Content)>, Strin
     let request = v1::RegisterRequest {
         node: node.to_string(),
         node_definition: None,
-        service: Some(service(&offer)),
+        service: Some(encode::service(&offer.service, &offer.details)),
         checks: checks.iter().map(check).collect(),
         existing_checks: v1::ExistingChecks::Replace.into(),
         heartbeat_ms: Some(0),
+        sidecar: None,
     };
     let id = instance_id(node.as_str(), offer.service.id.as_str());
     items.push((id, Content::Registration(Box::new(request))));
@@ -76,14 +78,10 @@ fn node_definition(node: &NodeName, fields: &Fields) -> Result<Option<v1::NodeDe
         meta: map("NodeMeta")?,
     };
     let place = map("Locality")?;
-    let part = |name: &str| place.get(name).map_or("", |text| &**text);
-    let wire = v1::NodeDefinition {
-        id: definition.id.to_string(),
-        address: definition.address.to_string(),
-        tagged_addresses: pairs(&definition.tagged_addresses),
-        meta: pairs(&definition.meta),
-        locality: locality(part("Region"), part("Zone")),
-    };
+    let part = |name: &str| place.get(name).cloned().unwrap_or_default();
+    let mut details = NodeDetails::default();
+    details.locality = Locality { region: part("Region"), zone: part("Zone") };
+    let wire = encode::node_definition(&definition, &details);
     let register = Register {
         node: node.clone(),
         node_update: Some(definition),
@@ -113,102 +111,7 @@ fn check_body(check: &Fields, node: &NodeName, instance: &Value) -> Result<Value
     Ok(body.into())
 }
 
-fn service(offer: &ServiceOffer) -> v1::Service {
-    let (service, details) = (&offer.service, &offer.details);
-    let tagged = service.tagged_addresses.iter().map(|(tag, at)| {
-        (tag.to_string(), v1::ServiceAddress { address: at.address.to_string(), port: at.port.into() })
-    });
-    let ports = details.ports.iter().map(|port| v1::ServicePort {
-        name: port.name.to_string(),
-        port: port.port.into(),
-        is_default: port.is_default,
-    });
-    v1::Service {
-        id: service.id.to_string(),
-        name: service.name.to_string(),
-        tags: service.tags.iter().map(ToString::to_string).collect(),
-        address: service.address.to_string(),
-        port: service.port.into(),
-        tagged_addresses: tagged.collect(),
-        meta: pairs(&service.meta),
-        weights: Some(v1::Weights {
-            passing: service.weights.passing.into(),
-            warning: service.weights.warning.into(),
-        }),
-        socket_path: service.socket_path.to_string(),
-        kind: String::new(),
-        ports: ports.collect(),
-        locality: locality(&details.locality.region, &details.locality.zone),
-    }
-}
-
+/// Encodes a check. A file states its headers and its body also by having none.
 fn check(offer: &CheckOffer) -> v1::CheckDefinition {
-    let definition = &offer.definition;
-    let status = match definition.status {
-        None => v1::Status::Unspecified,
-        Some(Status::Passing) => v1::Status::Passing,
-        Some(Status::Warning) => v1::Status::Warning,
-        Some(Status::Critical) => v1::Status::Critical,
-    };
-    v1::CheckDefinition {
-        id: definition.id.to_string(),
-        name: definition.name.to_string(),
-        notes: definition.notes.to_string(),
-        status: status.into(),
-        kind: probe(offer),
-        deregister_after_ms: definition.deregister_after.map_or(0, |after| after.0),
-        thresholds: Some(v1::Thresholds {
-            success_before_passing: definition.thresholds.success_before_passing,
-            failures_before_warning: definition.thresholds.failures_before_warning,
-            failures_before_critical: definition.thresholds.failures_before_critical,
-        }),
-        ..v1::CheckDefinition::default()
-    }
-}
-
-fn probe(CheckOffer { definition, details, .. }: &CheckOffer) -> Option<Probe> {
-    let pace = |pace: Pace| v1::Pace { interval_ms: pace.interval.0, timeout_ms: pace.timeout.0 };
-    Some(match &definition.kind {
-        CheckKind::External => return None,
-        CheckKind::Ttl(ttl) => Probe::TtlMs(ttl.0),
-        CheckKind::Http(probe) => {
-            let headers = probe.header.iter().flat_map(|(name, values)| {
-                values.iter().map(|value| v1::HeaderLine { name: name.to_string(), value: value.to_string() })
-            });
-            Probe::Http(v1::HttpProbe {
-                url: probe.url.to_string(),
-                method: probe.method.to_string(),
-                headers: headers.collect(),
-                body: probe.body.to_string(),
-                tls_skip_verify: probe.tls_skip_verify,
-                tls_server_name: probe.tls_server_name.to_string(),
-                pace: Some(pace(probe.pace)),
-                follow_redirects: details.follow_redirects,
-            })
-        }
-        CheckKind::Tcp(probe) => Probe::Tcp(v1::TcpProbe {
-            address: probe.address.to_string(),
-            tls: probe.tls,
-            pace: Some(pace(probe.pace)),
-            tls_skip_verify: details.tls_skip_verify,
-            tls_server_name: details.tls_server_name.to_string(),
-        }),
-        CheckKind::Grpc(probe) => Probe::Grpc(v1::GrpcProbe {
-            address: probe.address.to_string(),
-            service: probe.service.to_string(),
-            tls: probe.tls,
-            pace: Some(pace(probe.pace)),
-            tls_skip_verify: details.tls_skip_verify,
-            tls_server_name: details.tls_server_name.to_string(),
-        }),
-    })
-}
-
-fn pairs(pairs: &BTreeMap<Arc<str>, Arc<str>>) -> BTreeMap<String, String> {
-    pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
-}
-
-fn locality(region: &str, zone: &str) -> Option<v1::Locality> {
-    let is_set = !region.is_empty() || !zone.is_empty();
-    is_set.then(|| v1::Locality { region: region.to_owned(), zone: zone.to_owned() })
+    v1::CheckDefinition { replaces_secrets: true, ..encode::check(&offer.definition, &offer.details) }
 }

@@ -83,7 +83,8 @@ pub(super) fn instance<'a>(
 
 fn check(check: &v1::CheckDefinition) -> Value {
     let (mut view, pace) = match &check.kind {
-        None => (json!({}), None),
+        None | Some(Probe::External(_)) => (json!({}), None),
+        Some(Probe::Alias(alias)) => (json!({"AliasService": alias.instance, "AliasNode": alias.node}), None),
         Some(Probe::TtlMs(ttl)) => (json!({"TTL": duration(*ttl)}), None),
         Some(Probe::Http(probe)) => {
             let headers: Value = probe.headers.iter().map(|line| json!([line.name, line.value])).collect();

@@ -1,14 +1,14 @@
 //! The catalog: registration, lists and resolution.
 
 use spine_core::{
-    Command, Endpoint, FindInstance, InstanceKey, Nodes, Outcome, ServiceHealth, ServiceSummariesAfter,
-    ServiceSummary, ServicesAfter, Status as Health,
+    Command, Endpoint, Nodes, Outcome, ServiceHealth, ServiceSummariesAfter, ServiceSummary, ServicesAfter,
+    Status as Health,
 };
 use spine_proto::{
     v1::{self, catalog_server::Catalog},
     version::will_do,
 };
-use spine_registry::{Error, read::Read};
+use spine_registry::Error;
 use tonic::{Request, Response, Status};
 
 use super::{Api, consistency, decode, encode, page};
@@ -21,29 +21,15 @@ impl Catalog for Api {
         request: Request<v1::RegisterRequest>,
     ) -> Result<Response<v1::RegisterResponse>, Status> {
         let (cx, request) = self.open_numbered(request);
-        let registration = decode::registration(request, self.name(), self.settings.default_service_ttl)?;
-        let asked = registration.register.node.clone();
-        let id = registration.register.service.as_ref().map(|service| service.id.clone());
-        let command = if registration.node.is_empty() && registration.service.is_empty() {
-            registration.into_command(self.registry.rules())
-        } else {
-            // Below feature level 3, `into_command` would drop ports and localities. This command is refused
-            // there.
-            Command::Registration(Box::new(registration))
-        };
-        let (index, outcome) = self.propose(&cx, command).await?;
-        let changed = match outcome {
-            Outcome::Registered { changed } => changed,
-            Outcome::Renewed(_) => false,
-            other => return Err(Error::unexpected(&other).into()),
-        };
-        // An instance that was registered through another server before stays on that one's node.
-        let found = id.and_then(|id| {
-            let query = FindInstance(InstanceKey { node: asked.clone(), id });
-            self.registry.newest_view(&cx).ask(&query).ok()?.value.ok()?
-        });
-        let node = found.map_or(asked, |key| key.node).to_string();
-        Ok(Response::new(v1::RegisterResponse { index: index.0, node, changed }))
+        Ok(Response::new(self.register_rows(&cx, request).await?))
+    }
+
+    async fn update_instance(
+        &self,
+        request: Request<v1::UpdateInstanceRequest>,
+    ) -> Result<Response<v1::UpdateInstanceResponse>, Status> {
+        let (cx, request) = self.open_numbered(request);
+        Ok(Response::new(self.update_row(&cx, request).await?))
     }
 
     async fn deregister(

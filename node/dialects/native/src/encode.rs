@@ -1,17 +1,16 @@
 //! Conversion of rows and events to response messages.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use spine_core::{
-    Change, Check, CheckDefinition, CheckDetails, CheckKind, Delta, Endpoint, Event, Instance, Key, KvRow,
-    LeaseId, Liveness, Locality, Member, MemberStatus, Node, NodeDefinition, NodeName, Pace, QueuePlace,
-    RULES_KNOWN, Service, ServiceDetails, ServicePort, Status,
+    Change, Check, Delta, Endpoint, Event, Instance, Key, KvRow, LeaseId, Liveness, Member, MemberStatus,
+    Node, NodeName, QueuePlace, RULES_KNOWN, Status,
 };
-use spine_proto::v1::{self, check_definition::Kind, event::Change as WireChange};
+use spine_proto::v1::{self, event::Change as WireChange};
 use spine_registry::registry::{NodeStatus, Role};
 
-use super::page;
+use super::{page, registration::encode as registered};
 
 pub(super) fn lease_id(id: LeaseId) -> Bytes {
     Bytes::copy_from_slice(&id.0.to_be_bytes())
@@ -50,80 +49,20 @@ pub(super) fn status(status: Status) -> v1::Status {
     }
 }
 
-fn pairs(pairs: &BTreeMap<Arc<str>, Arc<str>>) -> BTreeMap<String, String> {
-    pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
-}
-
 pub(super) fn node(node: &Node) -> v1::Node {
     let Node { name, definition, details, create_index, modify_index } = node;
-    let NodeDefinition { id, address, tagged_addresses, meta } = definition;
-    let (locality,) = details.fields();
     v1::Node {
         name: name.to_string(),
-        definition: Some(v1::NodeDefinition {
-            id: id.to_string(),
-            address: address.to_string(),
-            tagged_addresses: pairs(tagged_addresses),
-            meta: pairs(meta),
-            locality: self::locality(locality),
-        }),
+        definition: Some(registered::node_definition(definition, details)),
         create_index: create_index.0,
         modify_index: modify_index.0,
     }
 }
 
-fn service(service: &Service, details: &ServiceDetails) -> v1::Service {
-    // Fields that are bound to `_` exist only in Consul's API.
-    let Service {
-        id,
-        name,
-        kind,
-        tags,
-        address,
-        tagged_addresses,
-        port,
-        socket_path,
-        meta,
-        weights,
-        enable_tag_override: _,
-    } = service;
-    let (ports, locality, _proxy, _is_mesh_native) = details.fields();
-    let tagged = tagged_addresses.iter().map(|(tag, at)| {
-        let address = v1::ServiceAddress { address: at.address.to_string(), port: at.port.into() };
-        (tag.to_string(), address)
-    });
-    v1::Service {
-        id: id.to_string(),
-        name: name.to_string(),
-        tags: tags.iter().map(ToString::to_string).collect(),
-        address: address.to_string(),
-        port: (*port).into(),
-        tagged_addresses: tagged.collect(),
-        meta: pairs(meta),
-        weights: Some(v1::Weights { passing: weights.passing.into(), warning: weights.warning.into() }),
-        socket_path: socket_path.to_string(),
-        kind: kind.to_string(),
-        ports: ports.iter().map(service_port).collect(),
-        locality: self::locality(locality),
-    }
-}
-
-fn service_port(port: &ServicePort) -> v1::ServicePort {
-    let ServicePort { name, port, is_default } = port;
-    v1::ServicePort { name: name.to_string(), port: (*port).into(), is_default: *is_default }
-}
-
-/// Encodes a locality; `None` if it is empty.
-fn locality(locality: &Locality) -> Option<v1::Locality> {
-    let Locality { region, zone } = locality;
-    let is_set = !region.is_empty() || !zone.is_empty();
-    is_set.then(|| v1::Locality { region: region.to_string(), zone: zone.to_string() })
-}
-
 fn instance(instance: &Instance) -> v1::Instance {
     v1::Instance {
         node: instance.node.to_string(),
-        service: Some(service(&instance.service, &instance.details)),
+        service: Some(registered::service(&instance.service, &instance.details)),
         create_index: instance.create_index.0,
         modify_index: instance.modify_index.0,
     }
@@ -156,73 +95,14 @@ pub(super) fn target(endpoint: &Endpoint) -> v1::ResolvedTarget {
 pub(super) fn check(check: &Check) -> v1::Check {
     v1::Check {
         node: check.node.to_string(),
-        definition: Some(check_definition(&check.definition, &check.details)),
+        definition: Some(registered::check(&check.definition, &check.details)),
         status: status(check.status).into(),
         output: check.output.to_string(),
         create_index: check.create_index.0,
         modify_index: check.modify_index.0,
+        runs_on_host: check.details.on_host,
+        is_host_lease: check.details.host_lease,
     }
-}
-
-fn check_definition(definition: &CheckDefinition, details: &CheckDetails) -> v1::CheckDefinition {
-    let thresholds = &definition.thresholds;
-    v1::CheckDefinition {
-        id: definition.id.to_string(),
-        name: definition.name.to_string(),
-        notes: definition.notes.to_string(),
-        instance: definition.service.as_ref().map(ToString::to_string).unwrap_or_default(),
-        judges_node: definition.service.is_none(),
-        status: definition.status.map_or(v1::Status::Unspecified, status).into(),
-        kind: check_kind(&definition.kind, details),
-        deregister_after_ms: definition.deregister_after.map_or(0, |after| after.0),
-        thresholds: Some(v1::Thresholds {
-            success_before_passing: thresholds.success_before_passing,
-            failures_before_warning: thresholds.failures_before_warning,
-            failures_before_critical: thresholds.failures_before_critical,
-        }),
-        output: definition.output.to_string(),
-    }
-}
-
-fn check_kind(kind: &CheckKind, details: &CheckDetails) -> Option<Kind> {
-    match kind {
-        CheckKind::External => None,
-        CheckKind::Ttl(ttl) => Some(Kind::TtlMs(ttl.0)),
-        CheckKind::Http(probe) => {
-            let lines = probe.header.iter().flat_map(|(name, values)| {
-                values.iter().map(|value| v1::HeaderLine { name: name.to_string(), value: value.to_string() })
-            });
-            Some(Kind::Http(v1::HttpProbe {
-                url: probe.url.to_string(),
-                method: probe.method.to_string(),
-                headers: lines.collect(),
-                body: probe.body.to_string(),
-                tls_skip_verify: probe.tls_skip_verify,
-                tls_server_name: probe.tls_server_name.to_string(),
-                pace: Some(pace(probe.pace)),
-                follow_redirects: details.follow_redirects,
-            }))
-        }
-        CheckKind::Tcp(probe) => Some(Kind::Tcp(v1::TcpProbe {
-            address: probe.address.to_string(),
-            tls: probe.tls,
-            pace: Some(pace(probe.pace)),
-            tls_skip_verify: details.tls_skip_verify,
-            tls_server_name: details.tls_server_name.to_string(),
-        })),
-        CheckKind::Grpc(probe) => Some(Kind::Grpc(v1::GrpcProbe {
-            address: probe.address.to_string(),
-            service: probe.service.to_string(),
-            tls: probe.tls,
-            pace: Some(pace(probe.pace)),
-            tls_skip_verify: details.tls_skip_verify,
-            tls_server_name: details.tls_server_name.to_string(),
-        })),
-    }
-}
-
-fn pace(pace: Pace) -> v1::Pace {
-    v1::Pace { interval_ms: pace.interval.0, timeout_ms: pace.timeout.0 }
 }
 
 /// Encodes a server from its row, which doesn't say whether it is a voter.

@@ -29,12 +29,19 @@ mod on_demand;
 mod overview;
 mod page;
 mod readiness;
+mod registration;
 mod scan;
 mod secrets;
 mod session;
 mod txn;
 mod unread;
 mod watch;
+
+/// Items that the agent and the command line share with this crate. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::registration::{decode, encode};
+}
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 

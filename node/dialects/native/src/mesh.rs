@@ -5,7 +5,7 @@ use spine_core::{
     Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, ConfigUpdate, Guard, Index, InstanceId,
     InstanceKey, MeshCa, NodeName, OneConfigEntry, Outcome, PlanSidecar, SidecarChanges, SidecarSource,
     StoredDone, StoredRow, Ttl,
-    mesh::{CaUpdate, Upstream},
+    mesh::CaUpdate,
     stored::{ConfigChange, ConfigKey},
 };
 use spine_proto::v1::{self, mesh_server::Mesh};
@@ -21,6 +21,10 @@ use super::{
     Api, consistency,
     decode::{self, Decoded, invalid},
     page,
+    registration::{
+        decode::{short, upstream},
+        encode,
+    },
 };
 
 #[tonic::async_trait]
@@ -40,6 +44,7 @@ impl Mesh for Api {
             address: service.address.to_string(),
             port: service.port.into(),
             metrics_port: proxy.metrics_port.into(),
+            upstreams: proxy.upstreams.iter().map(encode::upstream).collect(),
         }))
     }
 
@@ -195,24 +200,11 @@ fn plan(wire: v1::RegisterSidecarRequest, own: NodeName) -> Decoded<PlanSidecar>
     let (node, scope) = decode::node_and_scope(&wire.node, own)?;
     let id = InstanceId::parse(&wire.instance_id)?;
     let changes = SidecarChanges {
-        port: port(wire.port)?,
-        metrics_port: port(wire.metrics_port)?,
+        port: short("port", wire.port)?,
+        metrics_port: short("port", wire.metrics_port)?,
         upstreams: wire.upstreams.into_iter().map(upstream).collect::<Decoded<_>>()?,
     };
     Ok(PlanSidecar { instance: InstanceKey { node, id }, scope, source: SidecarSource::Itself(changes) })
-}
-
-fn upstream(wire: v1::Upstream) -> Decoded<Upstream> {
-    let mut upstream = Upstream::default();
-    upstream.service = wire.service.into();
-    upstream.port_name = wire.port_name.into();
-    upstream.bind_address = wire.bind_address.into();
-    upstream.bind_port = port(wire.bind_port)?;
-    Ok(upstream)
-}
-
-fn port(wire: u32) -> Decoded<u16> {
-    u16::try_from(wire).or_else(|_| invalid(format!("port {wire} must be at most 65535")))
 }
 
 fn kind(wire: &str) -> Decoded<ConfigKind> {

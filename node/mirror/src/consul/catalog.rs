@@ -324,6 +324,9 @@ impl ServiceWire {
                 .map(|PortWire { name, port, default }| v1::ServicePort { name, port, is_default: default })
                 .collect(),
             locality: self.locality.and_then(LocalityWire::decode),
+            proxy: None,
+            is_mesh_native: None,
+            enable_tag_override: None,
         }
     }
 
@@ -341,6 +344,9 @@ impl ServiceWire {
             kind,
             ports,
             locality,
+            proxy: _,
+            is_mesh_native: _,
+            enable_tag_override: _,
         } = service;
         let addresses = tagged_addresses.into_iter();
         let addresses =

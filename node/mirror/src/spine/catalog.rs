@@ -78,6 +78,7 @@ impl Catalog for Spine {
             checks: vec![check],
             existing_checks: v1::ExistingChecks::Overwrite.into(),
             heartbeat_ms: Some(0),
+            sidecar: None,
         };
         self.client.catalog.register(request).await?;
         Ok(())
@@ -94,7 +95,14 @@ impl Catalog for Spine {
 fn instance(endpoint: v1::Endpoint) -> Option<Instance> {
     let status = endpoint.status();
     let node = endpoint.node?;
-    Some(Instance { node: node.name, host: node.definition?, service: endpoint.instance?.service?, status })
+    // These fields aren't copied, so they must not count as a difference.
+    let service = v1::Service {
+        proxy: None,
+        is_mesh_native: None,
+        enable_tag_override: None,
+        ..endpoint.instance?.service?
+    };
+    Some(Instance { node: node.name, host: node.definition?, service, status })
 }
 
 fn hints(batch: Batch) -> Vec<Hint> {

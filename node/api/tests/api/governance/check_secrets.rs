@@ -109,10 +109,8 @@ async fn only_who_may_write_a_check_or_runs_it_reads_its_secrets() {
             for token in ["other", "owner", "agent", "other"] {
                 let may_see = mode == Mode::Open || token == "owner" || token == "agent" && !is_external;
                 for (read, answer) in answers(&governed, token).await {
-                    // The native API shows no definition of an external monitor.
-                    let is_shown = may_see && !(is_external && read == "native");
                     let shown = SECRETS.map(|secret| answer.contains(secret));
-                    assert_eq!(shown, [is_shown; 3], "{read} as {token} in {mode:?}: {answer}");
+                    assert_eq!(shown, [may_see; 3], "{read} as {token} in {mode:?}: {answer}");
                 }
             }
             for token in [None, Some("unknown")].into_iter().filter(|_| mode == Mode::Writes) {

@@ -124,6 +124,8 @@ fn detailed_photo() -> v1::RegisterRequest {
     let service = v1::Service {
         ports: vec![port("web", 80, true), port("metrics", 9090, false)],
         locality: locality("eu-a"),
+        is_mesh_native: Some(false),
+        enable_tag_override: Some(false),
         ..photo("p1", "1", 1).service.unwrap()
     };
     v1::RegisterRequest {
@@ -162,7 +164,9 @@ async fn ports_and_localities_are_read_back_and_replaced_with_their_row() {
     // The instance is replaced as a whole. The node stays as it is, because the request doesn't define it.
     let plain = v1::RegisterRequest { node: "m".into(), ..photo("p1", "1", 1) };
     assert!(catalog.register(plain.clone()).await.unwrap().into_inner().changed);
-    let expected = v1::RegisterRequest { service: plain.service, ..detailed_photo() };
+    let (is_mesh_native, enable_tag_override) = (Some(false), Some(false));
+    let service = v1::Service { is_mesh_native, enable_tag_override, ..plain.service.unwrap() };
+    let expected = v1::RegisterRequest { service: Some(service), ..detailed_photo() };
     assert_eq!(registered_photo(&served).await, expected);
 
     let mut too_high = detailed_photo();

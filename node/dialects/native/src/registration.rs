@@ -1,0 +1,196 @@
+//! Registrations, and changes of registered instances.
+
+pub mod decode;
+pub mod encode;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use spine_core::{
+    Check, CheckDetails, CheckId, Command, Feature, FindInstance, Index, InstanceKey, Outcome,
+    PartialRegistration, PlanSidecar, Registration, Rejection, ReplacedBy, Scope, SidecarSource,
+    access::{Access, Need, Resource},
+    state::ReplacedRows,
+};
+use spine_proto::v1;
+use spine_registry::{
+    Error, mesh,
+    read::Read,
+    registry::Context,
+    view::{View, remove_secrets},
+};
+
+use self::decode::DecodedRegistration;
+use crate::{Api, decode::invalid};
+
+impl Api {
+    /// Registers a node, an instance and checks, and then the sidecar of the instance.
+    pub(crate) async fn register_rows(
+        &self,
+        cx: &Context,
+        request: v1::RegisterRequest,
+    ) -> Result<v1::RegisterResponse, Error> {
+        let whole_monitors = request.checks.iter().filter(|check| check.replaces_secrets);
+        let whole_monitors = whole_monitors.filter_map(|check| CheckId::parse(&check.id).ok()).collect();
+        let DecodedRegistration { main, sidecar } =
+            decode::registration(request, self.name(), self.settings.default_service_ttl)?;
+        if let Some(sidecar) = &sidecar {
+            self.check_sidecar(cx, sidecar, &main.registration).await?;
+        }
+        let register = &main.registration.register;
+        let node = register.node.clone();
+        let id = register.service.as_ref().map(|service| service.id.clone());
+        let command = self.registration_command(cx, main, &whole_monitors).await?;
+        let (index, changed) = self.propose_registration(cx, command).await?;
+        let mut response =
+            v1::RegisterResponse { index: index.0, node: node.to_string(), changed, sidecar: None };
+        if let Some(id) = id {
+            let instance = self.located(cx, InstanceKey { node, id });
+            response.node = instance.node.to_string();
+            if let Some(sidecar) = sidecar {
+                // Boxed, so that other registrations needn't have room for its large state.
+                Box::pin(self.register_sidecar_of(cx, instance, sidecar, &mut response)).await?;
+            }
+        }
+        Ok(response)
+    }
+
+    /// Changes the weights, tags or metadata of an instance.
+    pub(crate) async fn update_row(
+        &self,
+        cx: &Context,
+        request: v1::UpdateInstanceRequest,
+    ) -> Result<v1::UpdateInstanceResponse, Error> {
+        let update = decode::instance_update(request, self.name())?;
+        let asked = InstanceKey { node: update.node.clone(), id: update.id.clone() };
+        let is_named = update.scope == Scope::Node;
+        let (index, changed) = self.propose_registration(cx, Command::InstanceUpdate(update.into())).await?;
+        let node = if is_named { asked.node } else { self.located(cx, asked).node };
+        Ok(v1::UpdateInstanceResponse { index: index.0, node: node.to_string(), changed })
+    }
+
+    /// Command for a registration. The common one is made without a read.
+    async fn registration_command(
+        &self,
+        cx: &Context,
+        mut partial: PartialRegistration,
+        whole_monitors: &BTreeSet<CheckId>,
+    ) -> Result<Command, Error> {
+        let level = self.registry.rules();
+        let completes_at_apply = level >= Feature::PartialWrites.level();
+        let has_monitors = partial.registration.checks.values().any(|details| !details.monitor.is_empty());
+        if completes_at_apply && !has_monitors {
+            return Ok(Command::PartialRegistration(partial.into()));
+        }
+        let stored = self.replaced_by(cx, &partial.registration).await?;
+        restore_monitors(&mut partial.registration, &stored, whole_monitors);
+        if completes_at_apply {
+            return Ok(Command::PartialRegistration(partial.into()));
+        }
+        // Until all servers know that command, a write between the read and this one may be lost.
+        let whole = stored.complete(&partial);
+        let has_alias = whole.checks.values().any(CheckDetails::is_alias);
+        // Below feature level 3, `into_command` would drop these details. `Registration` is refused there.
+        Ok(if whole.node.is_empty() && whole.service.is_empty() && !has_alias && !has_monitors {
+            whole.into_command(level)
+        } else {
+            Command::Registration(whole.into())
+        })
+    }
+
+    /// Reads the rows that a registration replaces.
+    async fn replaced_by(&self, cx: &Context, registration: &Registration) -> Result<ReplacedRows, Error> {
+        // Bounds the work of the read.
+        Command::Registration(registration.clone().into()).check_sent()?;
+        Ok(self.ask(cx, &ReplacedBy(registration)).await?.0)
+    }
+
+    /// Refuses a sidecar before its instance is written, as far as the reason is known by then.
+    async fn check_sidecar(
+        &self,
+        cx: &Context,
+        sidecar: &Registration,
+        main: &Registration,
+    ) -> Result<(), Error> {
+        let mut draft = sidecar.clone();
+        let (Some(own), Some(instance)) = (&mut draft.register.service, &main.register.service) else {
+            return Ok(());
+        };
+        own.port = own.port.max(1);
+        let need = Need::named(Access::Write, Resource::Service, own.name.as_str());
+        let proxy = Arc::make_mut(draft.service.proxy.get_or_insert_default());
+        (proxy.destination, proxy.destination_id) =
+            (instance.name.as_str().into(), instance.id.as_str().into());
+        let draft = Command::Registration(draft.into());
+        draft.check_sent()?;
+        let is_on_host = self.replaced_by(cx, main).await?.is_on_host;
+        self.registry.newest_view(cx).require(need)?;
+        let (needed, current) = (draft.rules(), self.registry.rules());
+        if current < needed {
+            return Err(Rejection::RulesTooLow { needed, current, older: Vec::new() }.into());
+        }
+        if is_on_host {
+            // The agent would probe the sidecar, at an address that the sender has chosen.
+            return invalid(format!(
+                "only the agent of the host {} registers a sidecar with its instance there; send the request to it",
+                main.register.node
+            ));
+        }
+        Ok(())
+    }
+
+    /// Proposes a command that registers something. The flag is true if anything changed.
+    async fn propose_registration(&self, cx: &Context, command: Command) -> Result<(Index, bool), Error> {
+        match self.propose(cx, command).await? {
+            (index, Outcome::Registered { changed }) => Ok((index, changed)),
+            (index, Outcome::Renewed(_)) => Ok((index, false)),
+            (_, other) => Err(Error::unexpected(&other)),
+        }
+    }
+
+    /// Key of an instance that was just written. One that was registered through another server before stays
+    /// on that one's node.
+    fn located(&self, cx: &Context, asked: InstanceKey) -> InstanceKey {
+        let query = FindInstance(asked);
+        let found = self.registry.newest_view(cx).ask(&query).ok().and_then(|answer| answer.value.ok()?);
+        found.unwrap_or(query.0)
+    }
+
+    /// Registers the sidecar of an instance that was just registered, and adds it to the response.
+    async fn register_sidecar_of(
+        &self,
+        cx: &Context,
+        instance: InstanceKey,
+        sidecar: Registration,
+        response: &mut v1::RegisterResponse,
+    ) -> Result<(), Error> {
+        // The request's number belongs to its first command. This one may be repeated.
+        let cx = Context { request: None, ..cx.clone() };
+        let plan =
+            PlanSidecar { instance, scope: Scope::Node, source: SidecarSource::Instance(sidecar.into()) };
+        let before = self.registry.newest_view(&cx);
+        let done = mesh::register_sidecar(&*self.registry, &cx, &plan).await;
+        let done = done
+            .map_err(|error| error.after_write("the instance was registered, maybe without its sidecar"))?;
+        let after = self.registry.newest_view(&cx);
+        let rows = |view: &View| view.ask(&ReplacedBy(&done)).ok().map(|answer| answer.value);
+        response.changed |= rows(&before) != rows(&after);
+        response.index = after.index().0;
+        response.sidecar =
+            done.register.service.as_ref().map(|service| encode::service(service, &done.service));
+        Ok(())
+    }
+}
+
+/// Restores the definitions of external monitors that the client has read without their secrets. The core
+/// can't, because they are JSON.
+fn restore_monitors(registration: &mut Registration, stored: &ReplacedRows, whole: &BTreeSet<CheckId>) {
+    for row in stored.checks.iter().map(|view| &view.check).filter(|row| !whole.contains(&row.definition.id))
+    {
+        let Some(details) = registration.checks.get_mut(&row.definition.id) else { continue };
+        let mut shown = Check::clone(row);
+        remove_secrets(&mut shown);
+        if !details.monitor.is_empty() && details.monitor == shown.details.monitor {
+            details.monitor = Arc::clone(&row.details.monitor);
+        }
+    }
+}
