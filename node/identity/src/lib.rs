@@ -9,10 +9,11 @@
 //! A newcomer makes its private key and the secret of its token itself, and sends neither. The rules that say
 //! who may join are in `spine-core`, and the answering side is in `spine-server`.
 //!
-//! The crate depends on `spine-proto` and `spine-grant`. Servers, agents and the command line use it.
+//! The crate depends on `spine-core`, `spine-proto` and `spine-grant`. Servers, agents and the command line use it.
 
 mod authority;
 mod connection;
+mod development;
 mod directory;
 mod enrollment;
 mod founding;
@@ -28,6 +29,12 @@ pub use self::{
     invitation::{Fingerprint, Invitation, InvitationSecret, Role},
     key::{IdentityKey, key_hash, verify_proof},
 };
+
+/// Items that only Spine's own crates use. They may change with any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::development::{Authority, IssuedCertificate};
+}
 
 /// Error of a step towards an identity.
 #[derive(Debug, thiserror::Error)]

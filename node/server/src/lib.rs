@@ -20,7 +20,12 @@ pub mod seal;
 pub mod server;
 pub mod setup;
 pub mod telemetry;
-pub mod tls_authority;
 pub mod unquoted;
 
 pub use self::exit::Exit;
+
+/// Certificate authority for development: signs the certificates of servers and of clients.
+pub mod tls_authority {
+    #[doc(inline)]
+    pub use spine_identity::internal::{Authority, IssuedCertificate};
+}

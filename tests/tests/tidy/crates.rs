@@ -15,7 +15,7 @@ const OURS: &[(&str, &str)] = &[
     ("grant", "core"),
     ("model", "core"),
     ("client", "proto"),
-    ("identity", "grant proto"),
+    ("identity", "core grant proto"),
     ("registry", "core model grant"),
     ("consul", "core model registry"),
     ("dns", "core registry"),
