@@ -12,7 +12,11 @@ use clap::{
     error::{ContextKind, ContextValue},
 };
 use indicatif::ProgressDrawTarget;
-use spine_cli::{ClientCommand, Streams, aliases, help};
+use spine_cli::{
+    ClientCommand, Streams,
+    aliases::{self, internal::server_line},
+    help,
+};
 use spine_server::{
     Exit,
     config::{Config, Mode, Options},
@@ -64,8 +68,9 @@ struct ServerArgs {
 }
 
 impl ServerArgs {
-    fn serve(self, mode: Mode) -> Exit {
-        server::serve(|| Config::resolve(mode, self.options.clone(), self.config.as_deref()), async |_| {})
+    fn serve(self, mode: Mode, when_ready: impl FnOnce()) -> Exit {
+        let resolve = || Config::resolve(mode, self.options.clone(), self.config.as_deref());
+        server::serve(resolve, async |_| when_ready())
     }
 }
 
@@ -73,8 +78,16 @@ fn main() -> ExitCode {
     spine_cli::answer_watchdog();
     spine_cli::completion::answer_shell(|| without_empty_variables(Program::command()));
     let command = without_empty_variables(help::arrange(Program::command()));
-    let line = aliases::rewrite(&command, std::env::args_os());
-    let program = command.try_get_matches_from(line);
+    let local_config = std::env::var_os("CONSUL_LOCAL_CONFIG");
+    let line = match server_line(&command, std::env::args_os().collect(), local_config.as_deref()) {
+        Ok(line) => line,
+        Err(error) => return fail(Exit::Usage, &error).into(),
+    };
+    for warning in line.warnings {
+        eprintln!("warning: {warning}");
+    }
+    let words = aliases::rewrite(&command, line.words);
+    let program = command.try_get_matches_from(words);
     let program = match program.and_then(|matches| Program::from_arg_matches(&matches)) {
         Ok(program) => program,
         Err(error) => {
@@ -90,8 +103,12 @@ fn main() -> ExitCode {
         }
     };
     let exit = match program.command {
-        Command::Dev(serving) => serving.serve(Mode::Dev),
-        Command::Serve(serving) => serving.serve(Mode::Serve),
+        // The modules of Testcontainers for Go and Rust wait for these words of Consul.
+        Command::Dev(serving) if line.is_consul_dev => {
+            serving.serve(Mode::Dev, || println!("  for test tools   agent: Consul agent running!"))
+        }
+        Command::Dev(serving) => serving.serve(Mode::Dev, || {}),
+        Command::Serve(serving) => serving.serve(Mode::Serve, || {}),
         Command::Init(arguments) => setup::init(arguments),
         Command::Join(arguments) => setup::join(arguments),
         Command::Agent(options) => agent::run(options),

@@ -1,9 +1,17 @@
 //! Command lines in the style of `consul` and `etcdctl`, converted to Spine's own: other names of commands,
 //! options with a single dash, and options before the command.
 
+mod servers;
+
 use std::{collections::BTreeSet, ffi::OsString};
 
 use crate::administration;
+
+/// Items that only Spine's own crates use. They may change with any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use super::servers::{ServerLine, server_line};
+}
 
 /// Commands of `consul` and `etcdctl`, with the equivalent command of Spine.
 const COMMANDS: &[(&[&str], &[&str])] = &[

@@ -78,6 +78,11 @@ pub(super) fn print(config: &Config, server: &Server) {
     if !plain.is_empty() {
         println!("  without TLS      {plain}: the network in between can read and change the traffic");
     }
+    if env!("BUILD_OPT_LEVEL") == "0" {
+        println!(
+            "  build            not optimized, and so slow; for speed: cargo install --locked --path node"
+        );
+    }
 }
 
 /// Describes the requests that need a credential in the cluster.

@@ -5,6 +5,7 @@ mod apply;
 mod cli;
 mod contexts;
 mod doctor;
+mod foreign_flags;
 mod founding;
 mod help;
 mod operate;

@@ -85,6 +85,20 @@ fn an_empty_server_keeps_little_memory() {
 }
 
 #[test]
+fn consuls_command_line_starts_a_server_that_fills_no_files_in_advance() {
+    let directory = tempfile::tempdir().unwrap();
+    let words = ["agent", "-dev", "-ui", "-dns-port", "-1", "--etcd-addr=off"];
+    let mut server = Server::start(directory.path(), &words, &[]);
+    server.out_line("temporary");
+    server.out_line("agent: Consul agent running!");
+    let advice = "cargo install --locked --path node";
+    assert_eq!(server.process.output().contains(advice), env!("BUILD_OPT_LEVEL") == "0");
+    let io = fs::read_to_string(format!("/proc/{}/io", server.process.id().unwrap())).unwrap();
+    let written: u64 = io.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap();
+    assert!(written < 1 << 20, "{written} bytes");
+}
+
+#[test]
 fn a_hangup_reads_the_settings_again_and_ends_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("spine.toml");

@@ -37,7 +37,7 @@ pub(crate) struct EnvoyOptions {
     #[arg(long, value_name = "PORT")]
     pub(super) metrics_port: Option<u16>,
     /// Address of Envoy's admin interface, which asks for no credential [default: none]
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "IP:PORT", value_parser = admin_address)]
     admin_bind: Option<SocketAddr>,
     /// Variant of xDS
     #[arg(long, value_enum, default_value_t)]
@@ -130,5 +130,24 @@ impl EnvoyOptions {
             .permissions(fs::Permissions::from_mode(0o700))
             .tempdir()?;
         Ok(Some(AdminAddress::Socket(folder.keep().join("admin"))))
+    }
+}
+
+/// Parses `IP:PORT` or `localhost:PORT`. Other names aren't looked up, so that no name server decides who
+/// reaches the admin interface.
+fn admin_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let local = text.strip_prefix("localhost:").map(|port| format!("127.0.0.1:{port}"));
+    local.as_deref().unwrap_or(text).parse().map_err(|_| "give IP:PORT or localhost:PORT")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::admin_address;
+
+    #[test]
+    fn the_only_name_for_the_admin_interface_is_localhost() {
+        assert_eq!(admin_address("localhost:19005").unwrap().to_string(), "127.0.0.1:19005");
+        assert_eq!(admin_address("[::1]:19005").unwrap().to_string(), "[::1]:19005");
+        assert!(admin_address("web7:19005").is_err() && admin_address("localhost").is_err());
     }
 }

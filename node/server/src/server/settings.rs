@@ -112,9 +112,16 @@ pub(super) fn of_node(
         quota: config.quota,
         governance,
         timing: config.timing,
-        log: LogOptions { engine: config.log_engine, ..LogOptions::default() },
+        log: log_options(config),
         ..NodeSettings::new(config.name.clone(), locations.data_dir.clone())
     }
+}
+
+fn log_options(config: &Config) -> LogOptions {
+    let options = LogOptions { engine: config.log_engine, ..LogOptions::default() };
+    // Files that are filled in advance make flushes faster, and cost 128 MiB of writes at the start. A
+    // temporary server may live for one test, so its segments are sparse files.
+    if config.data_dir.is_none() { LogOptions { spares: 0, ..options } } else { options }
 }
 
 /// Host that other machines can use to reach the address `bound`, which may be unspecified, such as 0.0.0.0.

@@ -1,0 +1,6 @@
+//! Tells the program its level of optimization, for which Rust has no `cfg`.
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rustc-env=BUILD_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
+}
