@@ -3,7 +3,7 @@
 use std::{
     ffi::OsString,
     fs::{self, DirBuilder},
-    io,
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
@@ -94,7 +94,11 @@ impl Store {
             self.read(name)?;
         }
         let file = self.current_file();
-        let written = self.replace(&file, |draft| fs::write(draft, format!("{name}\n")));
+        let written = self.replace(&file, |draft| {
+            let mut draft = fs::File::create_new(draft)?;
+            writeln!(draft, "{name}")?;
+            draft.sync_all()
+        });
         written.map_err(|error| unusable(&file, &error))
     }
 
@@ -127,7 +131,12 @@ impl Store {
         std::os::unix::fs::DirBuilderExt::mode(&mut directories, 0o700);
         directories.recursive(true).create(self.contexts())?;
         let draft = path.with_file_name(format!(".{:x}", rand::random::<u64>()));
-        make(&draft).and_then(|()| fs::rename(&draft, path)).inspect_err(|_| drop(fs::remove_file(&draft)))
+        make(&draft)
+            .and_then(|()| fs::rename(&draft, path))
+            .inspect_err(|_| drop(fs::remove_file(&draft)))?;
+        // Not every system can flush a directory, and the file is in place.
+        let _ = path.parent().map(|directory| fs::File::open(directory)?.sync_all());
+        Ok(())
     }
 
     /// Returns true if the context exists. One that can't be looked at counts, so that its error is shown.

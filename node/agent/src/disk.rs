@@ -2,13 +2,13 @@
 //! whole, so a crash leaves either the old or the new content.
 
 use std::{
-    fs,
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    fs, io,
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
 use serde::de::DeserializeOwned;
+use spine_identity::internal::PrivateDraft;
 
 /// Creates the directory, and keeps other agents out of it until the result is dropped.
 #[expect(clippy::disallowed_methods, reason = "agents aren't simulated")]
@@ -38,15 +38,8 @@ pub(super) async fn replace(path: PathBuf, content: Vec<u8>) -> io::Result<()> {
 }
 
 /// The same on this thread.
-#[expect(clippy::disallowed_methods, reason = "agents aren't simulated, and World's files have no modes")]
 pub(super) fn replace_now(path: &Path, content: &[u8]) -> io::Result<()> {
-    let partial = path.with_extension("partial");
-    let mut options = fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(partial, path)?;
-    fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
+    PrivateDraft::open(path)?.commit(content)
 }
 
 /// Reads a file. `None` if there is none. The error quotes nothing, because the file may hold tokens.

@@ -1,15 +1,10 @@
 //! `spine login` and `spine logout`: a token for the credential of another system.
 
-use std::{
-    fs::{self, OpenOptions},
-    io::{self, Write},
-    os::unix::fs::{OpenOptionsExt, PermissionsExt},
-    path::{Path, PathBuf},
-};
+use std::path::PathBuf;
 
 use clap::Args;
 
-use super::{Connection, Streams, exit::Failure};
+use super::{Connection, Streams, administration::SecretFile, exit::Failure};
 
 /// Get a token for a JWT or for a service account of Kubernetes
 #[derive(Args, Debug)]
@@ -37,13 +32,13 @@ pub struct Logout {
 impl Login {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let credential = spine_client::read_token_file(&self.bearer_token_file)?;
+        let file = self.out.as_deref().map(SecretFile::replacing).transpose()?;
         let governance = self.connection.or_anonymous().client(streams).await?.governance;
         let token = governance.login(&self.method, &credential).await?;
-        let Some(out) = &self.out else {
+        let Some((file, out)) = file.zip(self.out) else {
             return Ok(writeln!(streams.out, "{}", token.secret)?);
         };
-        write_secret(out, &token.secret)
-            .map_err(|error| Failure::Usage(format!("can't write {}: {error}", out.display())))?;
+        file.write(&token.secret)?;
         Ok(writeln!(streams.out, "logged in: the token is in {}", out.display())?)
     }
 }
@@ -53,17 +48,4 @@ impl Logout {
         self.connection.client(streams).await?.governance.logout().await?;
         Ok(writeln!(streams.out, "logged out")?)
     }
-}
-
-/// Writes a secret to a file that only its owner can read. An existing file is replaced as a whole, so that a
-/// program that reads it again never sees a part.
-#[expect(clippy::disallowed_methods, reason = "a file of the user, not of the server")]
-fn write_secret(path: &Path, secret: &str) -> io::Result<()> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let new = path.with_file_name(name);
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-    file.set_permissions(fs::Permissions::from_mode(0o600))?;
-    writeln!(file, "{secret}")?;
-    fs::rename(&new, path)
 }

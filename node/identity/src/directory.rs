@@ -3,15 +3,14 @@
 #![expect(clippy::disallowed_methods, reason = "these files exist before the node does")]
 
 use std::{
-    fs::{self, DirBuilder, File},
-    io::{self, Read, Write},
-    os::unix::fs::DirBuilderExt,
+    fs::File,
+    io::{self, Read},
     path::{Path, PathBuf},
 };
 
 use spine_grant::SigningKey;
 
-use crate::{Enrolled, Error, IdentityKey, random, trimmed};
+use crate::{Enrolled, Error, IdentityKey, random, trimmed, write_private};
 
 /// Size limit of a file. A wrong path may lead to a huge one.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -140,34 +139,6 @@ impl IdentityDirectory {
     fn cluster_file(&self) -> PathBuf {
         self.0.join("cluster.json")
     }
-}
-
-/// Replaces a file as a whole, with the mode 0600, and creates its directory if necessary. Durable on return.
-///
-/// # Errors
-/// The file can't be written. The old one stays.
-pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Error> {
-    let write = || {
-        let directory = path.parent().filter(|parent| parent != &Path::new("")).unwrap_or(Path::new("."));
-        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        let mut draft = tempfile::NamedTempFile::new_in(directory)?;
-        draft.write_all(content)?;
-        draft.as_file().sync_all()?;
-        draft.persist(path)?;
-        File::open(directory)?.sync_all()
-    };
-    write().map_err(|source| Error::File { path: path.to_owned(), source })
-}
-
-/// Replaces a file like [`write_private`], unless it has this content already. Returns true if it did.
-///
-/// # Errors
-/// As there.
-pub fn update_private(path: &Path, content: &str) -> Result<bool, Error> {
-    if fs::read(path).is_ok_and(|old| old == content.as_bytes()) {
-        return Ok(false);
-    }
-    write_private(path, content.as_bytes()).map(|()| true)
 }
 
 pub(crate) fn read_text(path: &Path) -> Result<String, Error> {

@@ -11,8 +11,8 @@ use tonic::{Code, Response, Status, transport::Channel};
 use crate::{
     Error, Fingerprint, IdentityDirectory, Invitation, Role,
     connection::{Trust, connect},
-    directory::{read_text, update_private},
-    sha256,
+    directory::read_text,
+    sha256, update_private,
 };
 
 /// Default port of the native API.

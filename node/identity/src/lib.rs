@@ -19,21 +19,26 @@ mod enrollment;
 mod founding;
 mod invitation;
 mod key;
+mod private_file;
 pub mod x509;
 
 pub use self::{
     authority::{ClusterAuthority, HostCertificate, renewal_time},
-    directory::{IdentityDirectory, update_private, write_private},
+    directory::IdentityDirectory,
     enrollment::{Enrolled, describe, enroll, enroll_server, grpc_addresses, renew},
     founding::FoundingSecret,
     invitation::{Fingerprint, Invitation, InvitationSecret, Role},
     key::{IdentityKey, key_hash, verify_proof},
+    private_file::{update_private, write_private},
 };
 
 /// Items that only Spine's own crates use. They may change with any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::development::{Authority, IssuedCertificate};
+    pub use crate::{
+        development::{Authority, IssuedCertificate},
+        private_file::PrivateDraft,
+    };
 }
 
 /// Error of a step towards an identity.

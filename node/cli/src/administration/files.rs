@@ -2,13 +2,13 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read, Write},
+    io::{self, Read},
     path::{Path, PathBuf},
 };
 
+use spine_identity::internal::PrivateDraft;
 use spine_registry::limits::BODY_BYTES_MAX;
 use spine_server::definitions::encoding;
-use tempfile::NamedTempFile;
 
 use crate::{Streams, exit::Failure};
 
@@ -43,7 +43,7 @@ fn text(source: &mut dyn Read) -> io::Result<String> {
 /// lose one. An existing file is replaced as a whole, so that a program that reads it again never sees a part.
 pub(crate) struct SecretFile {
     path: PathBuf,
-    new: NamedTempFile,
+    draft: PrivateDraft,
 }
 
 impl SecretFile {
@@ -51,20 +51,22 @@ impl SecretFile {
         if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(unwritable(path, &io::Error::other("it exists, and is no ordinary file")));
         }
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        // It has the mode 0600. The library's error would name the temporary file.
-        let new = NamedTempFile::new_in(directory.unwrap_or(Path::new(".")));
+        Self::replacing(path)
+    }
+
+    /// Like [`open`](Self::open), but it also replaces a link.
+    pub(crate) fn replacing(path: &Path) -> Result<Self, Failure> {
+        // The library's error would name the temporary file.
         let reason = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => io::Error::other("its directory doesn't exist"),
             kind => kind.into(),
         };
-        Ok(Self { path: path.to_owned(), new: new.map_err(|error| unwritable(path, &reason(error)))? })
+        let draft = PrivateDraft::open(path).map_err(|error| unwritable(path, &reason(error)))?;
+        Ok(Self { path: path.to_owned(), draft })
     }
 
     pub(crate) fn write(self, secret: &str) -> Result<(), Failure> {
-        let Self { path, mut new } = self;
-        let written = writeln!(new, "{secret}").and_then(|()| Ok(new.persist(&path)?));
-        written.map(drop).map_err(|error| unwritable(&path, &error))
+        self.draft.commit(format!("{secret}\n").as_bytes()).map_err(|error| unwritable(&self.path, &error))
     }
 }
 

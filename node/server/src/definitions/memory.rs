@@ -2,12 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, fs,
-    io::{self, Write},
+    fmt, fs, io,
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
+use spine_identity::write_private;
 
 const FILE_NAME: &str = "definition-files.json";
 
@@ -58,21 +58,6 @@ impl Memory {
         if Self::load(data_dir).is_ok_and(|stored| stored.as_ref() == Some(self)) {
             return Ok(());
         }
-        write_private(data_dir, FILE_NAME, &serde_json::to_vec(self)?)
+        write_private(&data_dir.join(FILE_NAME), &serde_json::to_vec(self)?).map_err(io::Error::other)
     }
-}
-
-/// Replaces a file in one step and flushes it. Only its owner may read it.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "definition files are on the real disk, and so is their memory"
-)]
-pub(super) fn write_private(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    fs::create_dir_all(directory)?;
-    // A temporary file has the mode 0600.
-    let mut file = tempfile::NamedTempFile::with_prefix_in(name, directory)?;
-    file.write_all(bytes)?;
-    file.as_file().sync_all()?;
-    file.persist(directory.join(name))?;
-    fs::File::open(directory)?.sync_all()
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use spine_consul::offer::Put;
 use spine_core::{CheckId, InstanceId, Service};
 
-use super::{Defined, Definitions, memory::write_private};
+use super::{Defined, Definitions};
 use crate::unquoted::response_without_values;
 
 /// File in the data directory that lists the owned rows.
@@ -358,7 +358,7 @@ impl<N: OwnNode> Registrar<N> {
 
     fn store(&self) {
         let bytes = serde_json::to_vec(&Vec::from_iter(&self.owned)).expect("ids and tokens are texts");
-        if let Err(error) = write_private(&self.data_dir, FILE_NAME, &bytes) {
+        if let Err(error) = spine_identity::write_private(&self.data_dir.join(FILE_NAME), &bytes) {
             tracing::warn!(%error, "can't record the registered definitions; one that is deleted during a stop will stay");
         }
     }
