@@ -29,7 +29,7 @@ use super::{
 const PART_BYTES_MAX: usize = 4 << 20;
 /// Limit of servers in a bundle. No cluster has more.
 const SERVERS_MAX: usize = 64;
-/// Start of the only line that a server sends in place of its log, if the caller may not read that.
+/// Beginning of the only sign that servers before release 0.6.0 give of a log that is left out.
 const LOG_LEFT_OUT: &str = "The log is left out.";
 
 /// Collect data for a bug report in a file: the members, the findings of `spine doctor`, and for each server
@@ -93,7 +93,7 @@ impl Debug {
 }
 
 fn lacks_log(response: &v1::DebugResponse) -> bool {
-    matches!(&response.log[..], [line] if line.starts_with(LOG_LEFT_OUT))
+    response.log_left_out || matches!(&response.log[..], [line] if line.starts_with(LOG_LEFT_OUT))
 }
 
 /// A file in the bundle.
@@ -154,7 +154,7 @@ fn server_files(
     response: &v1::DebugResponse,
     parts: &mut Vec<BundleFile>,
 ) -> Result<(), Failure> {
-    let v1::DebugResponse { name: _, metrics, config, log, rows, threads, build } = response;
+    let v1::DebugResponse { name: _, metrics, config, log, rows, threads, build, log_left_out: _ } = response;
     let mut lines = String::new();
     for line in log {
         let _ = writeln!(lines, "{line}");

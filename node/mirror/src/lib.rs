@@ -25,6 +25,7 @@ mod http;
 mod identity;
 mod inspector;
 mod keys;
+mod note;
 mod numbers;
 mod operate;
 mod pair;

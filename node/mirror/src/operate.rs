@@ -23,13 +23,14 @@ use crate::{
     Error, OldRegistry, Result, consul,
     keys::{
         KeyStore, SpineKeyStore, check_prefix,
-        copier::{FORCE_HINT, LATE_WRITES, REFUSED, restore},
+        copier::restore,
         plan::{KnownKeys, Verdict},
         quoted,
     },
+    note::Note,
     pair::{self, Pair, SIDES},
     record::RecordStore,
-    run::{NO_LONGER_MIRRORED, POLL_INTERVAL},
+    run::POLL_INTERVAL,
     services::{Catalog, Catalogs, plan},
     spine::{self, Spine},
 };
@@ -99,11 +100,11 @@ fn change_owner(
                     ownership.owners.iter().filter(|(prefix, _)| prefix.starts_with(&cutover.prefix));
                 let owner = within.all(|(_, owner)| *owner == cutover.to).then_some(cutover.to);
                 // A repeated cutover ends with the wanted owner even if the mirror gives it up.
-                let reworded = |note: String| match note.strip_prefix(REFUSED).filter(|_| owner.is_some()) {
-                    Some(problem) => {
-                        format!("the owner was right already, but: {}", problem.trim_end_matches(FORCE_HINT))
+                let reworded = |note: String| match Note::decode(&note) {
+                    Note::CutoverRefused(why) if owner.is_some() => {
+                        format!("the owner was right already, but: {why}")
                     }
-                    None => note,
+                    _ => note,
                 };
                 let notes = status.cutover_notes.into_iter().map(reworded).collect();
                 return Ok(CutoverOutcome { owner, notes });
@@ -300,7 +301,8 @@ async fn check_nothing_is_missing(
         let more = differences.len().saturating_sub(EXAMPLES);
         obstacles.extend((more > 0).then(|| format!("{more} more keys differ")));
         // The comparison covers only the prefixes that the record has.
-        obstacles.extend(status.notes.iter().filter(|note| note.starts_with(NO_LONGER_MIRRORED)).cloned());
+        let is_lost = |note: &&String| matches!(Note::decode(note), Note::NoLongerMirrored(_));
+        obstacles.extend(status.notes.iter().filter(is_lost).cloned());
     } else {
         obstacles.extend(reported_problems(status));
     }
@@ -328,10 +330,12 @@ fn unfinished_work(status: &v1::MirrorStatus) -> Vec<String> {
 /// Problems in the last report. A late write is none: it was undone, or is held. A refused cutover may have
 /// found more, because the mirror may have stopped before its next report.
 fn reported_problems(status: &v1::MirrorStatus) -> Vec<String> {
-    let notes = status.notes.iter().filter(|note| !note.contains(&format!(": {LATE_WRITES}: ")));
+    let notes = status.notes.iter().filter(|note| !matches!(Note::decode(note), Note::LateWrites(_)));
     let incomplete = status.age_ms.is_none().then(|| "the first copy isn't complete".to_owned());
-    let refused = status.cutover_notes.iter().filter(|note| note.starts_with(REFUSED));
-    let refused = refused.map(|note| format!("the last cutover was {}", note.trim_end_matches(FORCE_HINT)));
+    let refused = status.cutover_notes.iter().filter_map(|note| match Note::decode(note) {
+        Note::CutoverRefused(why) => Some(format!("the last cutover was refused: {why}")),
+        _ => None,
+    });
     notes.cloned().chain(incomplete).chain(refused).collect()
 }
 

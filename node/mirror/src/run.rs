@@ -28,6 +28,7 @@ use crate::{
         export::ExportDirectory,
         quoted,
     },
+    note::Note,
     numbers::Skipper,
     record::{Record, RecordStore},
     services::{self, Catalogs},
@@ -41,8 +42,6 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Least interval between two reports that say the same.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Beginning of the note about prefixes that the record has lost.
-pub(crate) const NO_LONGER_MIRRORED: &str = "no longer mirrored";
 
 /// Settings of a mirror.
 #[derive(Clone, Debug, Default)]
@@ -221,12 +220,13 @@ fn missing_prefixes(settings: &Settings, record: &Record) -> Option<String> {
         settings.prefixes.iter().flatten().filter(|prefix| record.ownership.owner(prefix).is_none());
     let names: Vec<_> = missing.map(|prefix| quoted(prefix)).collect();
     (!names.is_empty()).then(|| {
-        format!(
-            "{NO_LONGER_MIRRORED}: {}. Spine was restored, or another migration has begun. To keep Spine's \
+        let text = format!(
+            "{}. Spine was restored, or another migration has begun. To keep Spine's \
              keys there, restart the mirror without such a prefix. To replace them, export them and restart \
              it once with --overwrite",
             names.join(", ")
-        )
+        );
+        Note::NoLongerMirrored(&text).to_string()
     })
 }
 

@@ -86,8 +86,8 @@ impl Start {
     /// Completes the refusal of a request that was sent at `sent`, while `roots` were mirrored. Spine advises
     /// `--overwrite`, but names only one prefix, and doesn't know that the option was ignored.
     pub(crate) fn explain(&self, refusal: &mut Refusal, sent: Instant, roots: &[Key]) {
-        // All conflicts have the same code, and the option resolves only some of them.
-        if refusal.message.contains("add --overwrite")
+        // While the lock is free, the option resolves every conflict of a start.
+        if refusal.code == "mirror_conflict"
             && let Some(advice) = self.advice(sent, roots)
         {
             refusal.message = format!("{}. {advice}", refusal.message);

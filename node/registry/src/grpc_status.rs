@@ -22,6 +22,9 @@ const RETRY: &str = "spine-retry";
 const OUTCOME: &str = "spine-outcome";
 const OLDEST_INDEX: &str = "spine-oldest-index";
 const RETRY_AFTER: &str = "spine-retry-after-ms";
+/// Metadata of `not_ready` from a starting server: `true` if it waits for the other voters, else `false`.
+#[doc(hidden)]
+pub const LACKS_QUORUM: &str = "spine-lacks-quorum";
 
 /// Outcome of a call that wrote nothing and never will.
 pub const NOT_APPLIED: &str = "not-applied";

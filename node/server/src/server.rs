@@ -607,6 +607,7 @@ async fn wait_until_ready(
             );
         }
         if status.leader.is_none() {
+            wait_status.set_lacks_quorum();
             wait_status.set_missing(missing);
         } else {
             wait_status.set(missing);

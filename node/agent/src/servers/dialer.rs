@@ -3,6 +3,7 @@
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use rustls::{AlertDescription, CertificateError, InvalidMessage};
 use spine_consul::host::MULTIPLEXED;
 use spine_replica::{
     connector::{self, DialError},
@@ -106,7 +107,7 @@ async fn within<T>(
 }
 
 fn tls_reason(error: io::Error) -> String {
-    if error.to_string().contains("CertificateRequired") {
+    if matches!(of_tls(&error), Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired))) {
         return NEEDS_CERTIFICATE.to_owned();
     }
     reason(DialError::Tls(error))
@@ -117,19 +118,26 @@ fn reason(error: DialError) -> String {
     match error {
         DialError::Unresolved(_, error) | DialError::Connect(_, error) => error.to_string(),
         DialError::NoAddress(_) => "the name has no address".to_owned(),
-        DialError::Tls(ref cause) if cause.to_string().contains("UnknownIssuer") => {
-            format!("{error}; join with an invitation of its cluster, or name its CA with --tls-ca")
-        }
-        DialError::Tls(ref cause) if cause.to_string().contains("InvalidContentType") => {
-            format!("{error}; this port has no TLS: name the server's HTTPS port, or leave out https://")
-        }
-        DialError::Denied(_) | DialError::Tls(_) => error.to_string(),
+        DialError::Tls(ref cause) => match of_tls(cause) {
+            Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                format!("{error}; join with an invitation of its cluster, or name its CA with --tls-ca")
+            }
+            Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
+                format!("{error}; this port has no TLS: name the server's HTTPS port, or leave out https://")
+            }
+            _ => error.to_string(),
+        },
+        DialError::Denied(_) => error.to_string(),
     }
+}
+
+fn of_tls(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
 }
 
 #[cfg(test)]
 mod tests {
-    use rustls::{Error, InvalidMessage};
+    use rustls::Error;
 
     use super::*;
 

@@ -3,6 +3,7 @@
 use std::{error::Error as StdError, fmt, io, iter::successors};
 
 use spine_client::{Error, Reason};
+use spine_registry::grpc_status::LACKS_QUORUM;
 
 /// Reason why a call or a connection to a server has failed.
 #[derive(Clone, Debug)]
@@ -42,9 +43,14 @@ impl Obstacle {
     /// Returns true if a starting server says that it lacks the other voters. One that waits for the founding
     /// of its cluster, or catches up with a leader, has lost no quorum.
     pub(super) fn reports_no_quorum(&self) -> bool {
-        let text = self.to_string();
-        self.cause == Cause::Starting
-            && ["waiting to be recognized", "no leader is known"].iter().any(|reason| text.contains(reason))
+        let (Cause::Starting, Error::Unreachable(reason)) = (self.cause, &self.error) else { return false };
+        match reason.status().and_then(|status| status.metadata().get(LACKS_QUORUM)) {
+            Some(lacks_quorum) => lacks_quorum == "true",
+            // Servers before release 0.6.0 say it only in words.
+            None => ["waiting to be recognized", "no leader is known"]
+                .iter()
+                .any(|words| reason.to_string().contains(words)),
+        }
     }
 }
 

@@ -116,6 +116,7 @@ impl Admin for Administration {
         view.require(need)?;
         let mut report = self.host()?.debug().await;
         if !shows_log {
+            report.log_left_out = true;
             report.log = vec!["The log is left out. It needs a credential that may read `operator`.".into()];
         }
         Ok(Response::new(report))

@@ -35,6 +35,7 @@ use crate::{
     Error, Result,
     condition::Condition,
     inspector::{Age, CHECK_INTERVAL, Inspector},
+    note::Note,
     pair::{self, Pair, SIDES},
     record::{Record, Slot},
 };
@@ -43,12 +44,6 @@ use crate::{
 const REQUESTS_AT_ONCE: usize = 8;
 /// Revisions by which the guard's revision may lag. Spine keeps a hundred times as many by default.
 const REVISION_LAG: u64 = 1_000;
-/// Beginning of the note about late writes.
-pub(crate) const LATE_WRITES: &str = "late writes in the old registry";
-/// Beginning of the note about a cutover that was given up.
-pub(crate) const REFUSED: &str = "refused: ";
-/// End of that note.
-pub(crate) const FORCE_HINT: &str = ". --force changes the owner anyway";
 
 /// Everything that the copiers of keys share.
 #[derive(Clone, Copy)]
@@ -449,7 +444,8 @@ impl<'a> KeyCopier<'a> {
     /// Problems that an operator should know.
     fn notes(&self) -> Vec<String> {
         let (count, last) = &self.late_writes;
-        let late = (*count > 0).then(|| format!("{LATE_WRITES}: {count}, the last one to {}", quoted(last)));
+        let late = (*count > 0)
+            .then(|| Note::LateWrites(&format!("{count}, the last one to {}", quoted(last))).to_string());
         let unfit = self.unfit.first_key_value().map(|(key, reason)| {
             format!("{} can't be copied, such as {}: {reason}", self.unfit.len(), quoted(key))
         });

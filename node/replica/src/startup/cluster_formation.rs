@@ -217,7 +217,10 @@ impl ClusterFormation {
         while has_other_voters() {
             match reporter.report_to_all(report).await? {
                 Ok(()) => break,
-                Err(missing) => self.wait_for_servers(&missing, "to be recognized by one other voter"),
+                Err(missing) => {
+                    self.wait_status.set_lacks_quorum();
+                    self.wait_for_servers(&missing, "to be recognized by one other voter");
+                }
             }
             sleep(ASK_AGAIN).await;
         }

@@ -22,6 +22,7 @@ pub struct WaitStatus {
 struct CurrentWait {
     reason: Option<Arc<str>>,
     missing_since: Option<Instant>,
+    lacks_quorum: bool,
 }
 
 impl WaitStatus {
@@ -37,7 +38,7 @@ impl WaitStatus {
 
     /// Records that the node waits, although the other servers answer.
     pub fn set(&self, reason: impl Into<Arc<str>>) {
-        *self.wait.lock() = CurrentWait { reason: Some(reason.into()), missing_since: None };
+        *self.wait.lock() = CurrentWait { reason: Some(reason.into()), ..CurrentWait::default() };
     }
 
     /// Records that the node waits for other servers that don't answer.
@@ -45,6 +46,19 @@ impl WaitStatus {
         let mut wait = self.wait.lock();
         wait.reason = Some(reason.into());
         wait.missing_since.get_or_insert_with(Instant::now);
+    }
+
+    /// Returns true if the node waits for the other voters of its cluster. One that waits for the founding of
+    /// its cluster, or catches up with a leader, has lost no quorum.
+    #[doc(hidden)]
+    pub fn lacks_quorum(&self) -> bool {
+        self.wait.lock().lacks_quorum
+    }
+
+    /// Records that the missing servers are voters. That lasts until the next [`set`](Self::set).
+    #[doc(hidden)]
+    pub fn set_lacks_quorum(&self) {
+        self.wait.lock().lacks_quorum = true;
     }
 
     /// TLS with the peers, as soon as the node has read its certificates. A wrong or expired one may be the

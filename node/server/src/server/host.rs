@@ -197,6 +197,7 @@ impl spine_native::Host for Host {
                 .collect(),
             threads: machine::threads(),
             build: build(),
+            log_left_out: false,
         }
     }
 }

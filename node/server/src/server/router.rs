@@ -11,8 +11,10 @@ use axum::{
 };
 use spine_consul::{ConsulService, StartingServer};
 use spine_etcd::EtcdService;
+use spine_registry::grpc_status::LACKS_QUORUM;
 use spine_replica::startup::WaitStatus;
 use tokio::sync::SetOnce;
+use tonic::metadata::MetadataValue;
 use tower::util::Either;
 
 use super::port::Protocol;
@@ -143,7 +145,10 @@ impl NotReady {
     fn grpc(self) -> Router {
         Router::new()
             .fallback(async |State(this): State<Self>| -> Response {
-                spine_native::not_ready(&this.text()).into_http()
+                let mut status = spine_native::not_ready(&this.text());
+                let lacks_quorum = if this.0.lacks_quorum() { "true" } else { "false" };
+                status.metadata_mut().insert(LACKS_QUORUM, MetadataValue::from_static(lacks_quorum));
+                status.into_http()
             })
             .with_state(self)
     }

@@ -5,11 +5,12 @@ use spine_core::{
     mirror::{Cutover, Side},
 };
 
-use super::{FORCE_HINT, KeyCopier, REFUSED};
+use super::KeyCopier;
 use crate::{
     Error, Result,
     inspector::Age,
     keys::{counted, quoted, rule_name},
+    note::Note,
     numbers::{self, Skip},
 };
 
@@ -29,7 +30,7 @@ impl KeyCopier<'_> {
             notes.push(if is_forced {
                 format!("forced, although: {error}")
             } else {
-                format!("{REFUSED}{error}{FORCE_HINT}")
+                Note::CutoverRefused(&error.to_string()).to_string()
             });
         }
         let completes = prepared.is_ok() || is_forced;
