@@ -4,6 +4,7 @@
 use axum::body::Body;
 use http::{Method, Response, StatusCode, request::Parts};
 use serde_json::json;
+use spine_consul::host::path;
 use spine_server::{
     config::Secret,
     definitions::{DefinitionError, Definitions},
@@ -21,8 +22,6 @@ use super::{
     tokens::{Token, TokenHash, TokenKind},
 };
 
-/// Call by which a server decides whether a client may control this agent.
-const CONTROL: &str = "/v1/spine/host/control";
 /// Calls of `/v1/agent/` that servers answer for their own machine, and everything below them.
 const OF_MACHINE: &[&str] =
     &["/v1/agent/join", "/v1/agent/force-leave", "/v1/agent/host", "/v1/agent/monitor", "/v1/agent/metrics"];
@@ -139,7 +138,7 @@ impl Host {
         if was_allowed && self.servers.are_lost() {
             return None;
         }
-        let mut request = ServerRequest::own(Method::PUT, CONTROL, "");
+        let mut request = ServerRequest::own(Method::PUT, path::CONTROL, "");
         let inquiry = Inquiry::attach(&mut request, hash, vec![Right::Agent]);
         let outcome = self.call_as(token, request).await;
         if let Ok(answer) = &outcome {
@@ -157,8 +156,7 @@ impl Host {
     /// Removes the host's node with everything on it. After that the agent registers nothing.
     pub(super) async fn remove_node(&self, token: Option<&Token>) -> Result<Answer, NoAnswer> {
         // This read needs the same right. A stranger must not get the locks, for which everything else waits.
-        let allowed =
-            self.call_as(token, ServerRequest::own(Method::GET, "/v1/spine/host/checks", "")).await?;
+        let allowed = self.call_as(token, ServerRequest::own(Method::GET, path::CHECKS, "")).await?;
         if !allowed.status.is_success() {
             return Ok(allowed);
         }

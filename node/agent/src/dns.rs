@@ -10,6 +10,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use http::Method;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use spine_consul::host::path;
 use spine_replica::world::net::{Listener, Net, Stream};
 use spine_server::{config::HostPort, server::datagram::DatagramSocket};
 use tokio::{
@@ -201,8 +202,8 @@ impl DnsRelay {
             return self.ports.ask(transport, question).await;
         }
         let target = match transport {
-            Transport::Udp => "/v1/spine/host/dns?transport=udp",
-            Transport::Tcp => "/v1/spine/host/dns?transport=tcp",
+            Transport::Udp => format!("{}?transport=udp", path::DNS),
+            Transport::Tcp => format!("{}?transport=tcp", path::DNS),
         };
         let request = ServerRequest::own(Method::POST, target, question.to_vec());
         let token = self.host.tokens.get(TokenKind::Default);

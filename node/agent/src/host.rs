@@ -135,6 +135,11 @@ impl ServerRequest {
             is_repeatable: true,
         }
     }
+
+    /// The same with one of the bodies of [`spine_consul::host`].
+    pub(super) fn put_json(path: &str, body: &impl serde::Serialize) -> Self {
+        Self::own(Method::PUT, path, serde_json::to_vec(body).expect("the bodies are plain data"))
+    }
 }
 
 impl From<Put> for ServerRequest {

@@ -8,8 +8,9 @@ use std::{
     time::Duration,
 };
 
-use http::{Method, StatusCode};
-use serde_json::json;
+use http::StatusCode;
+use spine_consul::host::{HostRegistration, LeaseRenewal, path};
+use spine_registry::duration::GoDuration;
 use spine_replica::world::rng::Rng;
 use tokio::time::{Instant, sleep_until};
 
@@ -176,11 +177,15 @@ impl Lease<'_> {
     async fn renew(&mut self) -> Renewal {
         if !self.is_described {
             let node = &self.host.node;
-            let lease = format!("{}ms", self.duration.as_millis());
-            let mut body =
-                json!({ "ID": node.id, "Address": node.address, "NodeMeta": node.meta, "Lease": lease });
-            body["Rebooted"] = self.boot.is_news().into();
-            let answer = self.put("/v1/spine/host", body).await;
+            let registration = HostRegistration {
+                id: node.id.clone(),
+                address: node.address.clone(),
+                node_meta: node.meta.clone(),
+                lease: GoDuration(self.duration.as_nanos().try_into().unwrap_or(i64::MAX)),
+                rebooted: self.boot.is_news(),
+                problems: self.host.problems(),
+            };
+            let answer = self.call(ServerRequest::put_json(path::REGISTER, &registration)).await;
             // Below feature level 8, a full quota refuses even the registration that the catalog has.
             if !answer.as_ref().is_ok_and(|answer| answer.status == StatusCode::TOO_MANY_REQUESTS) {
                 let outcome = match (renewal_outcome(&answer), answer) {
@@ -194,19 +199,22 @@ impl Lease<'_> {
                 }
                 return outcome;
             }
-            return match renewal_outcome(&self.put("/v1/spine/host/lease", json!({})).await) {
+            return match self.renew_only().await {
                 Renewal::Missing => renewal_outcome(&answer),
                 outcome => outcome,
             };
         }
-        let outcome = renewal_outcome(&self.put("/v1/spine/host/lease", json!({})).await);
+        let outcome = self.renew_only().await;
         self.is_described = outcome != Renewal::Missing;
         outcome
     }
 
-    async fn put(&self, path: &str, mut body: serde_json::Value) -> Result<Answer, NoAnswer> {
-        body["Problems"] = self.host.problems().into();
-        let request = ServerRequest::own(Method::PUT, path, body.to_string());
+    async fn renew_only(&self) -> Renewal {
+        let renewal = LeaseRenewal { problems: self.host.problems() };
+        renewal_outcome(&self.call(ServerRequest::put_json(path::LEASE, &renewal)).await)
+    }
+
+    async fn call(&self, request: ServerRequest) -> Result<Answer, NoAnswer> {
         self.host.call(ServerRequest { within: self.answer_time(), ..request }).await
     }
 

@@ -7,8 +7,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
-use serde_json::json;
-use spine_consul::offer::Put;
+use spine_consul::{
+    host::{ProbeReport, path},
+    offer::Put,
+};
 use spine_core::{Check, CheckId, CheckKind, Index, Status};
 use spine_replica::probe::OUTPUT_REPORT_INTERVAL;
 use tokio::{
@@ -20,7 +22,7 @@ use super::{
     catalog::Catalog,
     checks::row_of,
     host::{ANSWER_TIME, Host, RETRY_DELAY, Waiting},
-    servers::{Answer, NoAnswer},
+    servers::{Answer, NoAnswer, ServerRequest},
     tokens::TokenKind,
 };
 
@@ -258,15 +260,13 @@ fn reported_rows(host: &Host) -> Arc<Catalog> {
 pub(super) async fn send(host: &Host, row: &Check, result: &CheckResult) -> Result<Answer, NoAnswer> {
     let id = &row.definition.id;
     if result.probe.is_some() {
-        let body = json!({
-            "Check": id.as_str(),
-            "Since": row.definition_index.0,
-            "Status": result.status.as_str(),
-            "Output": &*result.output,
-        });
-        return host
-            .call(Put { target: "/v1/spine/host/report".to_owned(), body: body.to_string() }.into())
-            .await;
+        let report = ProbeReport {
+            check: id.to_string(),
+            since: row.definition_index.0,
+            status: result.status.as_str().to_owned(),
+            output: result.output.to_string(),
+        };
+        return host.call(ServerRequest::put_json(path::REPORT, &report)).await;
     }
     let report = Put::report(id, result.status, &result.output);
     let answer = host.call(report.clone().into()).await?;

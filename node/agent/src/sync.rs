@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures::{StreamExt, stream};
 use http::{Method, StatusCode};
 use serde_json::Value;
-use spine_consul::host::HostState;
+use spine_consul::host::{HostState, path};
 use spine_core::Status;
 use spine_server::unquoted::response_without_values;
 use tokio::{
@@ -101,16 +101,16 @@ async fn fetch_if_listed(host: &Host, seen: u64) -> Result<Option<(Arc<Catalog>,
     let known = host.known_catalog();
     let changes = if seen > 0 && known.is_complete { "&changes" } else { "" };
     let get = async |route: &str| {
-        let target = format!("/v1/spine/host/{route}?index={seen}&wait={}s{changes}", INTERVAL.as_secs());
+        let target = format!("{route}?index={seen}&wait={}s{changes}", INTERVAL.as_secs());
         // The server adds up to a sixteenth to the time that it waits.
         let wait = if seen == 0 { Duration::ZERO } else { INTERVAL * 17 / 16 };
         let request =
             ServerRequest { within: wait + ANSWER_TIME, ..ServerRequest::own(Method::GET, target, "") };
         host.call(request).await.map_err(|error| Interruption::Failed(error.to_string()))
     };
-    let mut answer = get("state").await?;
+    let mut answer = get(path::STATE).await?;
     let catalog = if answer.is_unknown_route() {
-        answer = get("checks").await?;
+        answer = get(path::CHECKS).await?;
         Catalog::of_checks(decoded(&answer)?)
     } else {
         let state: Option<HostState<Value, Value>> = decoded(&answer)?;

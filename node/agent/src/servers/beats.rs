@@ -6,7 +6,7 @@ use axum::body::Body;
 use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
 use hyper::{body::Incoming, client::conn::http2::SendRequest};
-use spine_consul::host::{BEAT_INTERVAL, FOLLOW, ServerList};
+use spine_consul::host::{BEAT_INTERVAL, FOLLOW, ServerList, path};
 use tokio::time::Instant;
 
 use super::{
@@ -14,8 +14,6 @@ use super::{
     patience::{BEAT_DELAY_MAX, fair_timeout},
 };
 use crate::limits;
-
-pub(super) const PATH: &str = "/v1/spine/host/servers";
 
 /// Open stream of a server's beats.
 pub(super) struct Beats(Incoming);
@@ -34,7 +32,7 @@ impl Beats {
         server: &Server,
         connection: SendRequest<Body>,
     ) -> Result<Self, End> {
-        let mut request = ServerRequest::own(Method::GET, PATH, "");
+        let mut request = ServerRequest::own(Method::GET, path::SERVERS, "");
         request.headers.insert(FOLLOW, HeaderValue::from_static("true"));
         let sent = pin!(server.send_over(connection, &request));
         match fair_timeout(dialer.allowed(BEAT_INTERVAL), sent).await {

@@ -15,7 +15,7 @@ use axum::body::Body;
 use futures::future::join_all;
 use http::Method;
 use hyper::client::conn::http2::SendRequest;
-use spine_consul::host::{ServerEntry, ServerList};
+use spine_consul::host::{ServerEntry, ServerList, path};
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep_until},
@@ -23,7 +23,7 @@ use tokio::{
 
 use super::{
     Health, QUICK_FAILURE, Remembered, Server, ServerRequest, Servers,
-    beats::{self, Beats, End},
+    beats::{Beats, End},
     patience::BEAT_DELAY_MAX,
 };
 use crate::disk;
@@ -193,7 +193,7 @@ impl Servers {
                 error.into_reason()
             })
         };
-        let mut answer = get(beats::PATH).await?;
+        let mut answer = get(path::SERVERS).await?;
         if answer.is_unknown_route() {
             answer = get("/readyz").await?;
         }

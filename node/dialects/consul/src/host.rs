@@ -1,13 +1,39 @@
-//! Headers and bodies that servers send and host agents read, most of them below `/v1/spine/host`. Agents of
-//! every later release read them, so fields are only added.
+//! Paths, headers and bodies of the calls between host agents and servers. Both may be of different releases,
+//! so fields are only added.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use http::HeaderName;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use spine_core::{
     Check, CheckId, Index, Instance, InstanceId, ServiceName, WallTime, access::Mode, codec::content_hash,
 };
+
+use crate::duration::GoDuration;
+
+/// Paths of the calls that only agents make.
+pub mod path {
+    /// Takes a [`HostRegistration`](super::HostRegistration).
+    pub const REGISTER: &str = "/v1/spine/host";
+    /// Takes a [`LeaseRenewal`](super::LeaseRenewal).
+    pub const LEASE: &str = "/v1/spine/host/lease";
+    /// Takes a [`ProbeReport`](super::ProbeReport).
+    pub const REPORT: &str = "/v1/spine/host/report";
+    /// Returns the [`HostState`](super::HostState).
+    pub const STATE: &str = "/v1/spine/host/state";
+    /// Returns the checks to run. Release 0.4.0 has it instead of [`STATE`].
+    pub const CHECKS: &str = "/v1/spine/host/checks";
+    /// Returns the [`ServerList`](super::ServerList).
+    pub const SERVERS: &str = "/v1/spine/host/servers";
+    /// Succeeds if the sender may control the agent.
+    pub const CONTROL: &str = "/v1/spine/host/control";
+    /// Answers a DNS question.
+    pub const DNS: &str = "/v1/spine/host/dns";
+}
 
 /// Name in TLS's negotiation of protocols for HTTP/2 between an agent and a server. It isn't `h2`, so other
 /// clients and proxies that end TLS stay with HTTP/1.1.
@@ -22,6 +48,54 @@ pub const LOCKED: HeaderName = HeaderName::from_static("x-spine-locked");
 /// Header in JSON. In a request it lists the [`Right`]s about which an agent asks, and in the response it is
 /// the server's [`Statement`]. Servers before release 0.6.0 send none.
 pub const RIGHTS: HeaderName = HeaderName::from_static("x-spine-rights");
+
+/// Registration of a host, which begins its lease.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all(serialize = "PascalCase"))]
+pub struct HostRegistration {
+    /// Id of its node.
+    #[serde(rename(serialize = "ID"))]
+    pub id: Arc<str>,
+    /// Its address.
+    pub address: Arc<str>,
+    /// Metadata of its node.
+    #[serde(rename(deserialize = "nodemeta"))]
+    pub node_meta: BTreeMap<Arc<str>, Arc<str>>,
+    /// Time to live of the lease.
+    #[serde(serialize_with = "in_milliseconds")]
+    pub lease: GoDuration,
+    /// True if the machine has rebooted since its last registration.
+    pub rebooted: bool,
+    /// Problems for `spine doctor`.
+    pub problems: Vec<String>,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn in_milliseconds<S: Serializer>(duration: &GoDuration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&format_args!("{}ms", duration.0 / 1_000_000))
+}
+
+/// Renewal of a host's lease. Agents of release 0.4.0 send no body.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all(serialize = "PascalCase"))]
+pub struct LeaseRenewal {
+    /// Problems for `spine doctor`.
+    pub problems: Vec<String>,
+}
+
+/// Result of a probe that an agent has run.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all(serialize = "PascalCase"))]
+pub struct ProbeReport {
+    /// Id of the check.
+    pub check: String,
+    /// Index of the check's definition.
+    pub since: u64,
+    /// `passing`, `warning` or `critical`.
+    pub status: String,
+    /// Output of the probe.
+    pub output: String,
+}
 
 /// Right to write something on a host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -17,7 +17,7 @@ use crate::{
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {
-    "/v1/spine/host/dns" POST answer;
+    (crate::host::path::DNS) POST answer;
 };
 
 /// DNS question from the proven agent of a host.

@@ -42,7 +42,7 @@ pub(super) type Handler = fn(Call) -> Pin<Box<dyn Future<Output = HandlerResult>
 
 /// Table of routes: each line has a path, and its methods with their handlers.
 macro_rules! route_table {
-    ($($path:literal $($method:ident $handler:path),+;)*) => {
+    ($($path:tt $($method:ident $handler:path),+;)*) => {
         &[$($crate::routes::Route {
             path: $path,
             methods: &[$((stringify!($method), |call| Box::pin($handler(call)))),+],

@@ -1,10 +1,9 @@
 //! `/v1/spine/host`: calls of a host agent. It registers its node, keeps the lease of that node, learns what
 //! the catalog has on it and which servers there are, and reports the results of checks.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc};
 
 use http::StatusCode;
-use serde::Deserialize;
 use spine_core::{
     AgentProof, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey, CheckKind, CheckUpdate,
     Command, ExistingChecks, Feature, HostRows, HostView, Index, Instance, NodeDefinition, NodeName,
@@ -19,59 +18,27 @@ use super::{sender::agents_need, server_list};
 use crate::{
     body,
     call::{Call, HandlerResult},
-    definition,
-    duration::GoDuration,
     error::Failure,
-    host::{HostState, Removed},
+    host::{HostRegistration, HostState, LeaseRenewal, ProbeReport, Removed, path},
     reply::Reply,
     routes::{Route, route_table},
 };
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {
-    "/v1/spine/host" PUT register;
-    "/v1/spine/host/lease" PUT renew;
-    "/v1/spine/host/state" GET state;
-    "/v1/spine/host/servers" GET server_list::answer;
-    "/v1/spine/host/checks" GET checks;
-    "/v1/spine/host/report" PUT report;
-    "/v1/spine/host/control" PUT control;
+    (path::REGISTER) PUT register;
+    (path::LEASE) PUT renew;
+    (path::STATE) GET state;
+    (path::SERVERS) GET server_list::answer;
+    (path::CHECKS) GET checks;
+    (path::REPORT) PUT report;
+    (path::CONTROL) PUT control;
 };
 
 /// Check that is the lease of a host, as Consul calls it.
 const LEASE: &str = "serfHealth";
 /// Time for which the node of a host stays registered after its lease has ended.
 const KEPT: Ttl = Ttl::seconds(72 * 60 * 60);
-
-/// Body of the registration of a host.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct HostBody {
-    id: String,
-    address: String,
-    nodemeta: BTreeMap<String, String>,
-    lease: GoDuration,
-    /// True if the machine has rebooted since its last registration.
-    rebooted: bool,
-    problems: Vec<String>,
-}
-
-/// Body of a renewal. Agents of release 0.4.0 send none.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct RenewalBody {
-    problems: Vec<String>,
-}
-
-/// Result of a probe that a host agent has run.
-#[derive(Debug, Deserialize)]
-struct ReportBody {
-    check: String,
-    /// Index of the check's definition.
-    since: u64,
-    status: String,
-    output: String,
-}
 
 /// Node whose agent sends the request. Each call here authorizes the request's own credential for that node,
 /// so the header needs no other proof.
@@ -83,7 +50,7 @@ fn agents_node(call: &Call) -> Result<NodeName, Failure> {
 /// Registers a host, and begins its lease.
 pub(crate) async fn register(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
-    let body: HostBody = body::decode(&call.body)?;
+    let body: HostRegistration = body::decode(&call.body)?;
     let lease = body.lease.ttl();
     let lease =
         lease.ok_or_else(|| Failure::bad_request("Missing Lease: the time to live of the host's lease"))?;
@@ -152,8 +119,8 @@ fn lease_of(call: &Call, node: &NodeName) -> Option<Arc<Check>> {
     found.check.details.host_lease.then_some(found.check)
 }
 
-fn definition(body: HostBody) -> NodeDefinition {
-    let address: Arc<str> = body.address.into();
+fn definition(body: HostRegistration) -> NodeDefinition {
+    let address = body.address;
     let by_version: &[&str] = match address.parse() {
         Ok(IpAddr::V4(_)) => &["lan_ipv4", "wan_ipv4"],
         Ok(IpAddr::V6(_)) => &["lan_ipv6", "wan_ipv6"],
@@ -161,10 +128,10 @@ fn definition(body: HostBody) -> NodeDefinition {
     };
     let tags = ["lan", "wan"].iter().chain(by_version);
     NodeDefinition {
-        id: body.id.into(),
+        id: body.id,
         tagged_addresses: tags.map(|tag| (Arc::from(*tag), address.clone())).collect(),
         address,
-        meta: definition::text_map(body.nodemeta),
+        meta: body.node_meta,
     }
 }
 
@@ -187,8 +154,8 @@ fn lease_check(lease: Ttl, proof: AgentProof, problems: &[String]) -> Result<Che
 /// another proof, and to replace a restored node with the present one.
 pub(crate) async fn renew(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
-    let body: RenewalBody =
-        if call.body.is_empty() { RenewalBody::default() } else { body::decode(&call.body)? };
+    let body: LeaseRenewal =
+        if call.body.is_empty() { LeaseRenewal::default() } else { body::decode(&call.body)? };
     let update = CheckUpdate {
         node: node.clone(),
         check: CheckId::parse(LEASE)?,
@@ -256,7 +223,7 @@ pub(crate) async fn checks(call: Call) -> HandlerResult {
 /// Stores the result of a probe that a host agent has run.
 pub(crate) async fn report(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
-    let body: ReportBody = body::decode(&call.body)?;
+    let body: ProbeReport = body::decode(&call.body)?;
     let status = Status::parse(&body.status).ok_or(Failure::InvalidStatus(body.status))?;
     let update = CheckUpdate {
         node: node.clone(),

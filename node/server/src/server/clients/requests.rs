@@ -10,7 +10,7 @@ use axum::{
     response::Response,
 };
 use parking_lot::Mutex;
-use spine_consul::host::FOLLOW;
+use spine_consul::host::{FOLLOW, path};
 use spine_core::Dialect;
 use spine_registry::{Registry, access::Sender, excess::Excess};
 
@@ -25,13 +25,9 @@ use crate::{
 };
 
 /// Paths of the calls that a host agent makes on its own behalf, and that wait for nothing.
-pub(super) const HOST_CALLS: [&str; 4] =
-    ["/v1/spine/host", "/v1/spine/host/lease", HOST_SERVERS, "/v1/spine/host/report"];
-const HOST_SERVERS: &str = "/v1/spine/host/servers";
+pub(super) const HOST_CALLS: [&str; 4] = [path::REGISTER, path::LEASE, path::SERVERS, path::REPORT];
 /// Paths of its blocking queries. Anybody may ask them, so an address has only a few exempt ones.
-pub(super) const HOST_QUERIES: [&str; 2] = ["/v1/spine/host/state", "/v1/spine/host/checks"];
-/// Path of the DNS questions that an agent passes on. They have no limit, like those at the DNS port.
-const HOST_DNS: &str = "/v1/spine/host/dns";
+pub(super) const HOST_QUERIES: [&str; 2] = [path::STATE, path::CHECKS];
 
 /// Beginnings of the paths that are never refused: heartbeats, registrations, which services repeat as
 /// heartbeats, renewals of leases and sessions, and what monitoring asks.
@@ -62,7 +58,7 @@ pub(super) fn is_exempt(path: &str) -> bool {
 /// True for the blocking queries of a host agent, and for its stream of the servers.
 fn is_host_query(request: &Request) -> bool {
     let path = request.uri().path();
-    HOST_QUERIES.contains(&path) || (path == HOST_SERVERS && request.headers().contains_key(FOLLOW))
+    HOST_QUERIES.contains(&path) || (path == path::SERVERS && request.headers().contains_key(FOLLOW))
 }
 
 /// Limits for the requests of each client, in all dialects together.
@@ -131,7 +127,8 @@ impl LimitedDialect {
     /// Counts a request. `None` if it is exempt.
     fn begin(&self, request: &Request) -> Result<Option<OpenRequest>, Excess> {
         let path = request.uri().path();
-        if (is_exempt(path) && !is_host_query(request)) || path == HOST_DNS {
+        // DNS questions that an agent passes on have no limit, like those at the DNS port.
+        if (is_exempt(path) && !is_host_query(request)) || path == path::DNS {
             return Ok(None);
         }
         let ClientRequests { usage, handles, .. } = &self.requests;
