@@ -63,12 +63,14 @@
 pub mod duration;
 pub mod encoding;
 mod error;
+pub mod filter;
 pub mod hcl;
 mod ignored;
 pub mod limits;
 pub mod names;
 mod reader;
 pub mod syntax;
+pub mod wire;
 
 pub use self::{
     error::{Error, ErrorKind, FieldPath, Segment},

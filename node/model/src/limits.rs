@@ -1,4 +1,4 @@
-//! Limits on what the author of an object can make a reader keep or repeat. A test reaches each of them.
+//! Limits on what the author of an object or a filter can make this crate do. A test reaches each of them.
 
 /// Ignored fields that are named. Further ones are counted.
 pub const IGNORED_FIELDS_MAX: usize = 16;
@@ -6,3 +6,15 @@ pub const IGNORED_FIELDS_MAX: usize = 16;
 pub const SHOWN_PATH_CHARS_MAX: usize = 96;
 /// Wrong values of one object after which a reader looks for no further ones.
 pub const WRONG_VALUES_MAX: usize = 64;
+
+/// Length of a filter expression in bytes.
+pub const FILTER_BYTES_MAX: usize = 8 << 10;
+/// Nesting depth of parentheses and `not` in a filter expression.
+pub const FILTER_DEPTH_MAX: usize = 64;
+/// Regular expressions in one filter.
+pub const FILTER_REGEXES_MAX: usize = 16;
+/// Large Unicode classes (`\w`, `\p`) in all regular expressions of a filter, with repetitions written out.
+/// Each takes about 50 KiB.
+pub const FILTER_CLASSES_MAX: usize = 128;
+/// Steps for evaluating the filter of one request on all elements. A step takes up to 25 nanoseconds.
+pub const FILTER_STEPS_MAX: usize = 1 << 28;

@@ -37,6 +37,9 @@ pub mod history;
 pub mod hub;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
+pub mod internal;
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod jwt;
 pub mod limits;
 pub mod local;

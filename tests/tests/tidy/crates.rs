@@ -22,7 +22,7 @@ const OURS: &[(&str, &str)] = &[
     ("etcd", "core registry etcd-proto"),
     ("native", "core model registry grant proto"),
     ("ui", "core registry"),
-    ("xds", "core model registry proto consul"),
+    ("xds", "core model registry proto"),
     ("replica", "core registry proto storage"),
     (
         "server",

@@ -25,7 +25,6 @@ mod definition;
 mod error;
 mod event;
 mod field_names;
-mod filter;
 mod forbidden;
 mod health;
 #[doc(hidden)]
@@ -50,7 +49,6 @@ mod shape;
 mod shared;
 mod snapshot;
 mod status;
-mod subset;
 mod txn;
 mod unsupported;
 mod wire;
@@ -68,7 +66,8 @@ use axum::{Router, extract::Request, response::Response};
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::RwLock;
 use spine_core::{LeaseId, NodeName, Ttl, WallTime};
-use spine_model::{duration, hcl};
+pub use spine_model::filter::SubsetFilter;
+use spine_model::{duration, filter, hcl};
 use spine_registry::{draw::LeaseIdGenerator, mesh::ca::Leaves, objects::ObjectStore, registry::Registry};
 use tokio::sync::Semaphore;
 
@@ -87,7 +86,6 @@ pub use self::{
     reply::WholeBody,
     routes::routes,
     session::lifetime::is_short_session,
-    subset::SubsetFilter,
 };
 use self::{
     cache::Cache, error::Failure, shared::SharedResponses, snapshot::SnapshotPermits, wire::Encoding,

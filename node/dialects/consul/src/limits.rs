@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use spine_core::limits::VALUE_BYTES_MAX;
+pub use spine_model::limits::{
+    FILTER_BYTES_MAX, FILTER_CLASSES_MAX, FILTER_DEPTH_MAX, FILTER_REGEXES_MAX, FILTER_STEPS_MAX,
+};
 pub(crate) use spine_registry::limits::{
-    BODY_BYTES_MAX, BODY_TIME_MAX, PAGE_ROWS_MAX, SNAPSHOT_PAUSE_MAX, SNAPSHOTS_SENT_MAX,
-    UNCHECKED_BYTES_MAX, WAITERS_MAX,
+    BODY_BYTES_MAX, BODY_TIME_MAX, PAGE_ROWS_MAX, SNAPSHOT_PAUSE_MAX, SNAPSHOTS_SENT_MAX, UNCHECKED_BYTES_MAX,
 };
 
 /// Size limit of a body on the mount `/hex`, in bytes: the largest value in hexadecimal, with the JSON around
@@ -39,17 +41,6 @@ pub const CACHED_READS_MAX: usize = 4_096;
 pub const ROUTE_REGEXES_MAX: usize = 1_000;
 /// Regular expressions in the filters of all subsets of one config entry.
 pub const SUBSET_REGEXES_MAX: usize = 32;
-/// Length of a filter expression in bytes.
-pub const FILTER_BYTES_MAX: usize = 8 << 10;
-/// Nesting depth of parentheses and `not` in a filter expression.
-pub const FILTER_DEPTH_MAX: usize = 64;
-/// Regular expressions in one filter.
-pub const FILTER_REGEXES_MAX: usize = 16;
-/// Large Unicode classes (`\w`, `\p`) in all regular expressions of a filter, with repetitions written out.
-/// Each takes about 50 KiB.
-pub const FILTER_CLASSES_MAX: usize = 128;
-/// Steps for evaluating the filter of one request on all elements. A step takes up to 25 nanoseconds.
-pub const FILTER_STEPS_MAX: usize = 1 << 28;
 /// Bytes of the names in the rules of a policy, each counted once for each rule with it.
 pub const POLICY_NAMES_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
 /// Length of the name in a binding rule, in bytes, before its variables are replaced.

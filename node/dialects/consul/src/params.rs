@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
-use super::{duration::GoDuration, error::Failure, filter::RequestFilter};
+use super::{
+    duration::GoDuration,
+    error::Failure,
+    filter::{RequestFilter, parse_bool},
+};
 
 /// Parameters of a request, in their order.
 #[derive(Clone, Debug, Default)]
@@ -97,15 +101,6 @@ impl Params {
 
 fn unescape(text: &str) -> String {
     percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
-}
-
-/// Parses exactly what Go's `strconv.ParseBool` accepts.
-pub(crate) fn parse_bool(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

@@ -264,18 +264,18 @@ async fn handle_costly(
     let Some(text) = call.params.text("filter").filter(|_| has_filters) else {
         return handler(call).await;
     };
-    let filter = Arc::new(RequestFilter::prepare(&call, text).await?);
+    let filter = Arc::new(call.compile_filter(text).await?);
     call.params.filter = Some(filter.clone());
     let _cancellation = Cancellation(filter.clone());
-    let reply = if filter.is_costly() && UNSHARED_LISTS.contains(&route.path) {
-        let dialect = call.dialect.clone();
+    let dialect = call.dialect.clone();
+    let queues = dialect.answers.filters.queues(&filter, true);
+    let reply = if let Some(queues) = queues.filter(|_| UNSHARED_LISTS.contains(&route.path)) {
         let runtime = tokio::runtime::Handle::current();
-        let list = move || runtime.block_on(handler(call));
-        dialect.answers.filter(Box::new(list)).await??
+        queues.asked.run(move || runtime.block_on(handler(call))).await??
     } else {
         handler(call).await?
     };
-    filter.check_completed()?;
+    filter.check_completed().map_err(|error| Failure::bad_request(error.to_string()))?;
     Ok(reply)
 }
 
@@ -284,6 +284,12 @@ impl Call {
     pub(super) async fn precheck(&self, demand: &Demand) -> Result<(), Failure> {
         let cx = self.context(Consistency::Linearizable);
         Ok(precheck(self.registry(), &cx, demand).await?)
+    }
+
+    /// Compiles the regular expressions of a filter, if the sender may read something.
+    pub(super) async fn compile_filter(&self, text: &str) -> Result<RequestFilter, Failure> {
+        let cx = self.context(Consistency::Linearizable);
+        Ok(self.dialect.answers.filters.compile(self.registry(), &cx, text).await?)
     }
 }
 

@@ -22,7 +22,8 @@ use parking_lot::Mutex;
 use spine_core::{Answer, Index, Interest, Query};
 use spine_registry::{
     access::RightsId,
-    compiling::{self, WorkQueue},
+    compiling,
+    internal::filter::FilterThreads,
     read::Read,
     registry::{Consistency, Error},
     view::View,
@@ -36,6 +37,7 @@ use tokio::{
 use super::{
     call::{Call, HandlerResult},
     coordinate::near::Origin,
+    error::Failure,
     filter::RequestFilter,
     reply::{Reply, accepts_gzip},
     wire::Encoding,
@@ -133,19 +135,8 @@ pub(super) struct SharedResponses {
     recent: Mutex<RecentResponses>,
     /// Limits how many long responses are created at the same time.
     making: Arc<Semaphore>,
-    /// The same for costly filters. Anybody may send them, so they don't wait in the same queue.
-    filtering: FilterQueues,
-    /// The same for compiling filters, and for simple ones on short lists. These usually take milliseconds,
-    /// and must not wait for a filter that takes seconds.
-    quick_filtering: FilterQueues,
-}
-
-/// Two queues for the same threads.
-#[derive(Debug)]
-struct FilterQueues {
-    asked: WorkQueue,
-    /// Blocking queries that a change has woken. It may wake all of them at once.
-    woken: WorkQueue,
+    /// The same for costly filters.
+    pub(super) filters: FilterThreads,
 }
 
 /// Responses in two generations. When the young generation is full or has reached its age, it replaces the
@@ -162,15 +153,10 @@ struct RecentResponses {
 
 impl Default for SharedResponses {
     fn default() -> Self {
-        let queues = || {
-            let asked = WorkQueue::new("requests with costly filters", half_of_the_processors());
-            FilterQueues { woken: asked.beside(limits::WAITERS_MAX), asked }
-        };
         Self {
             recent: Mutex::default(),
             making: Arc::new(Semaphore::new(half_of_the_processors())),
-            filtering: queues(),
-            quick_filtering: queues(),
+            filters: FilterThreads::default(),
         }
     }
 }
@@ -211,22 +197,6 @@ impl SharedResponses {
     /// available.
     pub(super) async fn make<T: Send + 'static>(&self, response: Box<dyn FnOnce() -> T + Send>) -> T {
         compiling::run_in_turn(self.making.clone().acquire_owned().await, response).await
-    }
-
-    /// Evaluates a costly filter in the same way, unless too many others wait for that.
-    pub(super) async fn filter<T: Send + 'static>(
-        &self,
-        work: Box<dyn FnOnce() -> T + Send>,
-    ) -> Result<T, Error> {
-        self.filtering.asked.run(work).await
-    }
-
-    /// The same for compiling a filter.
-    pub(super) async fn compile_filter<T: Send + 'static>(
-        &self,
-        work: Box<dyn FnOnce() -> T + Send>,
-    ) -> Result<T, Error> {
-        self.quick_filtering.asked.run(work).await
     }
 }
 
@@ -320,20 +290,18 @@ impl Call {
         let made = shared.reply.get_or_try_init(async || {
             let view = requested.view;
             let is_large = view.is_large(&query);
-            let has_costly_filter = self.params.has_costly_filter();
-            let is_quick = !is_large && self.params.filter.as_deref().is_some_and(RequestFilter::is_simple);
+            let filter = self.params.filter.as_deref();
+            let queues = filter.and_then(|filter| answers.filters.queues(filter, is_large));
             let make = move || -> Result<Reply, Error> {
                 let answer = view.ask(&query)?;
                 let restriction = self.restriction(answer.is_restricted);
                 let reply = encode(&self, answer.value);
-                if let Some(Err(failure)) = self.params.filter.as_deref().map(RequestFilter::check_completed)
-                {
-                    return Ok(failure.reply());
+                if let Some(Err(error)) = self.params.filter.as_deref().map(RequestFilter::check_completed) {
+                    return Ok(Failure::bad_request(error.to_string()).reply());
                 }
                 Ok(reply.packed(accepts_gzip(&self.headers)).with_all(restriction))
             };
-            let reply = if has_costly_filter {
-                let queues = if is_quick { &answers.quick_filtering } else { &answers.filtering };
+            let reply = if let Some(queues) = queues {
                 let queue = if was_woken { &queues.woken } else { &queues.asked };
                 queue.run(make).await??
             } else if is_large {

@@ -16,7 +16,7 @@
 //!   again.
 //! - A stream has no queue. A slow proxy skips snapshots.
 //!
-//! The crate depends on `spine-registry` and `spine-core`, on `spine-proto`, on `spine-consul` for the
+//! The crate depends on `spine-registry` and `spine-core`, on `spine-proto`, on `spine-model` for the
 //! filters of subsets, and on nothing that implements the registry.
 
 pub mod bootstrap;

@@ -13,7 +13,6 @@ use super::{
     super::{
         call::{Call, HandlerResult},
         error::Failure,
-        filter::RequestFilter,
     },
     body::BindingRuleBody,
     change, check_enabled, check_writer, decode, id_to_set, identities, new_id, only_found, read_tables,
@@ -148,7 +147,7 @@ pub(super) async fn check_limits(call: &Call, body: &BindingRuleBody) -> Result<
             ));
         }
     }
-    match RequestFilter::prepare(call, &body.selector).await?.error() {
+    match call.compile_filter(&body.selector).await?.error() {
         Some(error) => invalid(format!("invalid Binding Rule: Selector is invalid: {error}")),
         None => Ok(()),
     }

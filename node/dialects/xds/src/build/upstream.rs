@@ -7,7 +7,6 @@ use std::{
     sync::Arc,
 };
 
-use spine_consul::SubsetFilter;
 use spine_core::{
     Endpoint, Interest, Status,
     stored::{
@@ -15,6 +14,7 @@ use spine_core::{
         DiscoveryChain, StoredRow,
     },
 };
+use spine_model::filter::SubsetFilter;
 use spine_registry::mesh::settings::{self, HeaderChanges, LoadBalancer, Split, UpstreamSettings};
 
 use super::{

@@ -5,8 +5,6 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use spine_registry::access::Demand;
-
 use super::{
     Fields, Filter, FilterError,
     lex::Token,
@@ -14,7 +12,7 @@ use super::{
     patterns::{self, Patterns},
     tokens_of,
 };
-use crate::{call::Call, error::Failure, limits};
+use crate::limits;
 
 /// Number of tokens up to which a filter without regular expressions costs about as much as encoding an
 /// element.
@@ -22,16 +20,57 @@ const CHEAP_TOKENS: usize = 64;
 /// Steps for each byte, of all regular expressions together, up to which a filter is simple.
 const SIMPLE_STEPS_PER_BYTE: usize = 64;
 
-/// `?filter` with its regular expressions compiled, before the fields of the listed elements are known.
+/// Filter of a request whose regular expressions aren't compiled yet.
 #[derive(Debug)]
-pub(crate) struct RequestFilter {
+pub struct ScannedFilter(Result<(Vec<Token>, Vec<String>), FilterError>);
+
+impl ScannedFilter {
+    /// Splits an expression into tokens, which costs little.
+    pub fn new(text: &str) -> Self {
+        Self(tokens_of(text))
+    }
+
+    /// True if it has regular expressions.
+    pub fn has_patterns(&self) -> bool {
+        self.0.as_ref().is_ok_and(|(_, texts)| !texts.is_empty())
+    }
+
+    /// Result of [`compile`](Self::compile), if that needs no work. Otherwise the filter is returned.
+    pub fn cached(self) -> Result<RequestFilter, Self> {
+        match self.0 {
+            Ok((tokens, texts)) => match patterns::cached(&texts) {
+                Some(patterns) => Ok(RequestFilter::new(Ok((tokens, patterns)))),
+                None => Err(Self(Ok((tokens, texts)))),
+            },
+            Err(error) => Ok(RequestFilter::new(Err(error))),
+        }
+    }
+
+    /// Compiles the regular expressions. Each may take some tens of milliseconds.
+    pub fn compile(self) -> RequestFilter {
+        RequestFilter::new(self.0.and_then(|(tokens, texts)| Ok((tokens, patterns::compile(&texts)?))))
+    }
+}
+
+/// A filter used up its steps before the end of a list.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "the filter takes more than {} steps on this list; use fewer comparisons, shorter regular expressions, or a shorter list",
+    limits::FILTER_STEPS_MAX
+)]
+pub struct TooManySteps;
+
+/// Filter of a request with its regular expressions compiled, before the fields of the listed elements are known.
+#[derive(Debug)]
+pub struct RequestFilter {
     /// An error counts only for the endpoints that have filters.
     compiled: Result<(Vec<Token>, Patterns), FilterError>,
     steps_left: Arc<AtomicUsize>,
 }
 
 /// Ends the evaluation of a filter when it is dropped. Its thread would go on after the client has left.
-pub(crate) struct Cancellation(pub(crate) Arc<RequestFilter>);
+#[derive(Debug)]
+pub struct Cancellation(pub Arc<RequestFilter>);
 
 impl Drop for Cancellation {
     fn drop(&mut self) {
@@ -40,39 +79,17 @@ impl Drop for Cancellation {
 }
 
 impl RequestFilter {
-    /// Compiles the regular expressions of a filter on another thread.
-    ///
-    /// # Errors
-    /// There are some, and the sender may read nothing, or too many filters wait.
-    pub(crate) async fn prepare(call: &Call, text: &str) -> Result<Self, Failure> {
-        let compiled = match tokens_of(text) {
-            Ok((tokens, texts)) => {
-                if !texts.is_empty() {
-                    call.precheck(&Demand::AnyAccess).await?;
-                }
-                let patterns = match patterns::cached(&texts) {
-                    Some(patterns) => Ok(patterns),
-                    None => {
-                        call.dialect
-                            .answers
-                            .compile_filter(Box::new(move || patterns::compile(&texts)))
-                            .await?
-                    }
-                };
-                patterns.map(|patterns| (tokens, patterns))
-            }
-            Err(error) => Err(error),
-        };
-        Ok(Self { compiled, steps_left: Arc::new(limits::FILTER_STEPS_MAX.into()) })
+    fn new(compiled: Result<(Vec<Token>, Patterns), FilterError>) -> Self {
+        Self { compiled, steps_left: Arc::new(limits::FILTER_STEPS_MAX.into()) }
     }
 
     /// Reason why the filter is invalid for all elements.
-    pub(crate) fn error(&self) -> Option<&FilterError> {
+    pub fn error(&self) -> Option<&FilterError> {
         self.compiled.as_ref().err()
     }
 
     /// Filter for elements with these fields. It holds for none once its steps are used up.
-    pub(crate) fn for_fields(&self, fields: &'static Fields) -> Result<Filter, FilterError> {
+    pub fn for_fields(&self, fields: &'static Fields) -> Result<Filter, FilterError> {
         let (tokens, patterns) = self.compiled.as_ref().map_err(Clone::clone)?;
         Ok(Filter {
             expr: parse::parse(tokens, patterns, fields)?,
@@ -81,13 +98,13 @@ impl RequestFilter {
     }
 
     /// True if the filter may take long even for a few elements.
-    pub(crate) fn is_costly(&self) -> bool {
+    pub fn is_costly(&self) -> bool {
         let compiled = self.compiled.as_ref();
         compiled.is_ok_and(|(tokens, patterns)| tokens.len() > CHEAP_TOKENS || !patterns.is_empty())
     }
 
     /// True if the filter is short, and its regular expressions are small.
-    pub(crate) fn is_simple(&self) -> bool {
+    pub fn is_simple(&self) -> bool {
         self.compiled.as_ref().is_ok_and(|(tokens, patterns)| {
             // An expression counts as often as it is used.
             let used = patterns::texts(tokens).unwrap_or_default();
@@ -99,13 +116,7 @@ impl RequestFilter {
 
     /// Checks that the steps were enough for all elements. Otherwise the response is incomplete, and must not
     /// be sent.
-    pub(crate) fn check_completed(&self) -> Result<(), Failure> {
-        if self.steps_left.load(Ordering::Relaxed) > 0 {
-            return Ok(());
-        }
-        Err(Failure::bad_request(format!(
-            "the filter takes more than {} steps on this list; use fewer comparisons, shorter regular expressions, or a shorter list",
-            limits::FILTER_STEPS_MAX
-        )))
+    pub fn check_completed(&self) -> Result<(), TooManySteps> {
+        if self.steps_left.load(Ordering::Relaxed) > 0 { Ok(()) } else { Err(TooManySteps) }
     }
 }

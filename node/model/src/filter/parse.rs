@@ -296,11 +296,20 @@ fn dotted(word: &str) -> Result<Vec<String>, FilterError> {
     Ok(path)
 }
 
+/// Parses exactly what Go's `strconv.ParseBool` accepts.
+pub fn parse_bool(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
+        _ => None,
+    }
+}
+
 fn equal(field: Field, path: &[String], value: String) -> Result<Test, FilterError> {
     let scalar = match field {
         Field::Text => Some(Scalar::Text(value)),
         Field::Number => value.parse().ok().map(Scalar::Number),
-        Field::Bool => crate::params::parse_bool(&value).map(Scalar::Bool),
+        Field::Bool => parse_bool(&value).map(Scalar::Bool),
         Field::TextList
         | Field::TextMap
         | Field::TextListMap

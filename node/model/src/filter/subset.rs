@@ -2,10 +2,8 @@
 
 use spine_core::Endpoint;
 
-use super::{
-    filter::{ENDPOINT, Filter},
-    wire::EndpointWire,
-};
+use super::{ENDPOINT, Filter};
+use crate::wire::EndpointWire;
 
 /// Filter of a subset. It sees an instance as `/v1/health/service` lists it.
 #[derive(Debug)]

@@ -1,11 +1,11 @@
 //! Schema for filters: the fields of each kind of element, with their types.
 
 /// Fields of a structure.
-pub(crate) type Fields = [(&'static str, Field)];
+pub type Fields = [(&'static str, Field)];
 
 /// Type of a field.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Field {
+pub enum Field {
     /// Text.
     Text,
     /// Integer.
@@ -39,7 +39,7 @@ const PROXY: [(&str, Field); 4] = [
 type Fields2 = [(&'static str, Field); 2];
 
 /// Element of `catalog/nodes`.
-pub(crate) static NODE: [(&str, Field); 6] = [
+pub static NODE: [(&str, Field); 6] = [
     ("ID", Field::Text),
     ("Node", Field::Text),
     ("Address", Field::Text),
@@ -49,7 +49,7 @@ pub(crate) static NODE: [(&str, Field); 6] = [
 ];
 
 /// Service without its node: `catalog/node`, `agent/services`.
-pub(crate) static SERVICE: [(&str, Field); 14] = [
+pub static SERVICE: [(&str, Field); 14] = [
     ("Kind", Field::Text),
     ("ID", Field::Text),
     ("Service", Field::Text),
@@ -67,7 +67,7 @@ pub(crate) static SERVICE: [(&str, Field); 14] = [
 ];
 
 /// Service with the fields of its node: `catalog/service`, `catalog/services`.
-pub(crate) static CATALOG_SERVICE: [(&str, Field); 19] = [
+pub static CATALOG_SERVICE: [(&str, Field); 19] = [
     ("ID", Field::Text),
     ("Node", Field::Text),
     ("Address", Field::Text),
@@ -90,7 +90,7 @@ pub(crate) static CATALOG_SERVICE: [(&str, Field); 19] = [
 ];
 
 /// Check.
-pub(crate) static CHECK: [(&str, Field); 10] = [
+pub static CHECK: [(&str, Field); 10] = [
     ("Node", Field::Text),
     ("CheckID", Field::Text),
     ("Name", Field::Text),
@@ -104,7 +104,7 @@ pub(crate) static CHECK: [(&str, Field); 10] = [
 ];
 
 /// Element of `health/service`.
-pub(crate) static ENDPOINT: [(&str, Field); 3] = [
+pub static ENDPOINT: [(&str, Field); 3] = [
     ("Node", Field::Struct(&NODE)),
     ("Service", Field::Struct(&SERVICE)),
     ("Checks", Field::StructList(&CHECK)),
@@ -112,12 +112,10 @@ pub(crate) static ENDPOINT: [(&str, Field); 3] = [
 
 /// Holder of a JWT, for the selectors of binding rules. The names are those of the auth method's claim
 /// mappings.
-pub(crate) static JWT_IDENTITY: [(&str, Field); 2] =
-    [("value", Field::TextMap), ("list", Field::TextListMap)];
+pub static JWT_IDENTITY: [(&str, Field); 2] = [("value", Field::TextMap), ("list", Field::TextListMap)];
 
 /// Service account of Kubernetes, for the selectors of binding rules.
-pub(crate) static KUBERNETES_IDENTITY: [(&str, Field); 1] =
-    [("serviceaccount", Field::Struct(&SERVICE_ACCOUNT))];
+pub static KUBERNETES_IDENTITY: [(&str, Field); 1] = [("serviceaccount", Field::Struct(&SERVICE_ACCOUNT))];
 
 static SERVICE_ACCOUNT: [(&str, Field); 3] =
     [("namespace", Field::Text), ("name", Field::Text), ("uid", Field::Text)];

@@ -5,7 +5,7 @@ use super::{Expr, Filter, Match, Scalar, Test};
 impl Filter {
     /// Compares a missing entry of a map as an empty text, while `in` still tells whether the map has it.
     /// Otherwise `value.team != ""` would select a JWT without that claim.
-    pub(crate) fn with_missing_as_empty(self) -> Self {
+    pub fn with_missing_as_empty(self) -> Self {
         Self { expr: with_missing_as_empty(self.expr), ..self }
     }
 }

@@ -1,13 +1,13 @@
-//! `?filter=`: boolean expressions on the elements of a list, with Consul's syntax.
+//! Filters: boolean expressions on the elements of a list, with Consul's syntax.
 //!
 //! An expression is parsed once into a tree, with limits on its length, its depth and the size of its regular
 //! expressions. It is checked against the [`Fields`] of the listed elements, so that a misspelt selector is
-//! an error even if the list is empty. The tree is then evaluated on the JSON form of each element. This is
-//! the form that the client receives, so the two can't differ.
+//! an error even if the list is empty. The tree is then evaluated on the JSON form of each element
+//! ([`wire`](crate::wire)). This is the form that a client of Consul's API receives, so the two can't differ.
 //!
-//! Regular expressions are the costly part. They are compiled before the tree is made (`patterns`), for a
-//! request after a check of its credential and on another thread (`request`). The evaluation counts its
-//! steps.
+//! Regular expressions are the costly part. They are compiled before the tree is made (`patterns`). For a
+//! request that is a step of its own ([`ScannedFilter`]), which a server does after a check of the credential
+//! and on another thread. The evaluation counts its steps.
 
 mod claims;
 mod eval;
@@ -16,6 +16,7 @@ mod lex;
 mod parse;
 mod patterns;
 mod request;
+mod subset;
 
 use std::sync::{
     Arc,
@@ -25,15 +26,19 @@ use std::sync::{
 use serde::Serialize;
 
 use self::{eval::Evaluation, lex::Token, patterns::Pattern};
-pub(crate) use self::{
-    fields::{CATALOG_SERVICE, CHECK, ENDPOINT, Fields, JWT_IDENTITY, KUBERNETES_IDENTITY, NODE, SERVICE},
-    request::{Cancellation, RequestFilter},
+pub use self::{
+    fields::{
+        CATALOG_SERVICE, CHECK, ENDPOINT, Field, Fields, JWT_IDENTITY, KUBERNETES_IDENTITY, NODE, SERVICE,
+    },
+    parse::parse_bool,
+    request::{Cancellation, RequestFilter, ScannedFilter, TooManySteps},
+    subset::SubsetFilter,
 };
 use crate::limits;
 
 /// Compiled filter.
 #[derive(Debug)]
-pub(crate) struct Filter {
+pub struct Filter {
     expr: Expr,
     /// Steps for all further elements of a request. `None` for a stored filter, whose result is never an
     /// error.
@@ -43,19 +48,19 @@ pub(crate) struct Filter {
 /// Error in a filter expression, as a text for its author.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct FilterError(pub String);
+pub struct FilterError(pub String);
 
 impl Filter {
     /// Compiles a client's expression for elements with these fields. It may take some tenths of a second, so
     /// the caller checks the client's rights first, and uses another thread.
-    pub(crate) fn compile(text: &str, fields: &'static Fields) -> Result<Self, FilterError> {
+    pub fn compile(text: &str, fields: &'static Fields) -> Result<Self, FilterError> {
         let (tokens, texts) = tokens_of(text)?;
         Ok(Self { expr: parse::parse(&tokens, &patterns::compile(&texts)?, fields)?, steps_left: None })
     }
 
     /// Compiles an expression that is stored in the state. Its regular expressions are kept for the next
     /// call.
-    pub(crate) fn compile_stored(text: &str, fields: &'static Fields) -> Result<Self, FilterError> {
+    pub fn compile_stored(text: &str, fields: &'static Fields) -> Result<Self, FilterError> {
         let (tokens, texts) = tokens_of(text)?;
         Ok(Self {
             expr: parse::parse(&tokens, &patterns::compile_stored(&texts)?, fields)?,
@@ -64,7 +69,7 @@ impl Filter {
     }
 
     /// Returns true if the expression is true for an element.
-    pub(crate) fn holds(&self, element: &impl Serialize) -> bool {
+    pub fn holds(&self, element: &impl Serialize) -> bool {
         let shared = self.steps_left.as_deref();
         let steps_left = shared.map_or(usize::MAX, |steps| steps.load(Ordering::Relaxed));
         let mut evaluation = Evaluation { steps_left };
