@@ -9,20 +9,25 @@ const NATIVE: &[&str] = &[
     "spine/v1/audit.proto",
     "spine/v1/catalog.proto",
     "spine/v1/common.proto",
+    "spine/v1/event.proto",
     "spine/v1/governance.proto",
     "spine/v1/health.proto",
     "spine/v1/identity.proto",
     "spine/v1/kv.proto",
     "spine/v1/lease.proto",
     "spine/v1/lock.proto",
+    "spine/v1/maintenance.proto",
     "spine/v1/members.proto",
     "spine/v1/mesh.proto",
     "spine/v1/objects.proto",
     "spine/v1/overview.proto",
     "spine/v1/proxies.proto",
     "spine/v1/mirror.proto",
+    "spine/v1/query.proto",
+    "spine/v1/restore.proto",
     "spine/v1/secret.proto",
     "spine/v1/session.proto",
+    "spine/v1/transaction.proto",
     "spine/v1/watch.proto",
 ];
 
@@ -47,6 +52,7 @@ const SECRET: &[&str] = &[
     ".spine.v1.Object",
     ".spine.v1.PutObjectRequest",
     ".spine.v1.PutSecretRequest",
+    ".spine.v1.RestoreSnapshotRequest",
 ];
 
 /// Statement with which tonic's code begins each call, in clients and in servers.

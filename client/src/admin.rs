@@ -18,7 +18,7 @@ const SILENCE_MAX: Duration = Duration::from_mins(1);
 
 /// Administration of the cluster: diagnosis, upgrades, snapshots.
 #[derive(Clone, Debug)]
-pub struct Admin(Caller);
+pub struct Admin(pub(crate) Caller);
 
 impl Admin {
     pub(crate) fn new(caller: Caller) -> Self {

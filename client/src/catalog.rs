@@ -3,14 +3,17 @@
 use spine_proto::v1::{self, deregister_request::Target};
 
 use crate::{
-    error::{Kind, Result},
+    error::{Error, Kind, Result},
     pool::Caller,
     registration::strict,
 };
 
 /// Registers, lists and resolves nodes and services.
+///
+/// The methods that end in `_where` take a filter, with the syntax and the selectors of `?filter` in Consul's
+/// API. The servers evaluate it. With a server before 0.6, a call that has a filter fails as `unsupported`.
 #[derive(Clone, Debug)]
-pub struct Catalog(Caller);
+pub struct Catalog(pub(crate) Caller);
 
 impl Catalog {
     pub(crate) fn new(caller: Caller) -> Self {
@@ -49,11 +52,18 @@ impl Catalog {
 
     /// Lists all nodes, by name.
     pub async fn nodes(&self) -> Result<Vec<v1::Node>> {
+        self.nodes_where("").await
+    }
+
+    /// Lists the nodes that match a filter, such as `Meta.rack == "a"`.
+    pub async fn nodes_where(&self, filter: &str) -> Result<Vec<v1::Node>> {
         let mut all: Vec<v1::Node> = Vec::new();
         loop {
             let after = all.last().map(|node| node.name.clone()).unwrap_or_default();
-            let request = v1::ListNodesRequest { limit: 0, after, consistency: self.0.consistency() };
+            let consistency = self.0.consistency();
+            let request = v1::ListNodesRequest { limit: 0, after, consistency, filter: filter.to_owned() };
             let page: v1::ListNodesResponse = self.0.pool.call(Kind::Read, request).await?;
+            check_filtered(filter, page.filtered)?;
             all.extend(page.nodes);
             if !page.more {
                 return Ok(all);
@@ -63,11 +73,19 @@ impl Catalog {
 
     /// Lists all services, by name.
     pub async fn services(&self) -> Result<Vec<v1::ServiceSummary>> {
+        self.services_where("").await
+    }
+
+    /// Lists the services that have instances which match a filter, such as `"canary" in ServiceTags`. The
+    /// summaries count only these instances.
+    pub async fn services_where(&self, filter: &str) -> Result<Vec<v1::ServiceSummary>> {
         let mut all: Vec<v1::ServiceSummary> = Vec::new();
         loop {
             let after = all.last().map(|service| service.name.clone()).unwrap_or_default();
-            let request = v1::ListServicesRequest { limit: 0, after, consistency: self.0.consistency() };
+            let consistency = self.0.consistency();
+            let request = v1::ListServicesRequest { limit: 0, after, consistency, filter: filter.to_owned() };
             let page: v1::ListServicesResponse = self.0.pool.call(Kind::Read, request).await?;
+            check_filtered(filter, page.filtered)?;
             all.extend(page.services);
             if !page.more {
                 return Ok(all);
@@ -77,18 +95,66 @@ impl Catalog {
 
     /// Reads all instances of a service with their nodes and checks, healthy or not.
     pub async fn instances(&self, service: &str) -> Result<Vec<v1::Endpoint>> {
-        let mut request = v1::ServiceInstancesRequest {
-            service: service.to_owned(),
-            ..v1::ServiceInstancesRequest::default()
-        };
+        self.instances_where(service, "").await
+    }
+
+    /// Reads the instances of a service that match a filter, such as `Node.Meta.rack == "a"`.
+    pub async fn instances_where(&self, service: &str, filter: &str) -> Result<Vec<v1::Endpoint>> {
         let mut all: Vec<v1::Endpoint> = Vec::new();
         loop {
-            let page = self.instances_page(request.clone()).await?;
+            let page = self.instances_page(self.next_page(service, filter, &all)).await?;
             all.extend(page.endpoints);
             if !page.more {
                 return Ok(all);
             }
-            request.after = all.last().and_then(key);
+        }
+    }
+
+    /// Reads the instances that take the service mesh's connections for a service: its proxies, and its
+    /// instances that need none. `filter` is that of [`instances_where`](Self::instances_where), or empty.
+    pub async fn mesh_instances(&self, service: &str, filter: &str) -> Result<Vec<v1::Endpoint>> {
+        let mut all: Vec<v1::Endpoint> = Vec::new();
+        loop {
+            let request = v1::MeshInstancesRequest { instances: Some(self.next_page(service, filter, &all)) };
+            let page = self.0.pool.call(Kind::Read, request).await;
+            let page = page.map_err(|error| error.lacking("lists of the mesh's instances"))?;
+            all.extend(page.endpoints);
+            if !page.more {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// Request for the instances of a service after those that were read.
+    fn next_page(&self, service: &str, filter: &str, read: &[v1::Endpoint]) -> v1::ServiceInstancesRequest {
+        v1::ServiceInstancesRequest {
+            service: service.to_owned(),
+            filter: filter.to_owned(),
+            after: read.last().and_then(key),
+            consistency: self.0.consistency(),
+            ..v1::ServiceInstancesRequest::default()
+        }
+    }
+
+    /// Reads the instances on a node, by id. `filter` selects some, such as `"canary" in Tags`, or is empty.
+    /// `None` if there is no such node.
+    pub async fn node_instances(&self, node: &str, filter: &str) -> Result<Option<Vec<v1::Instance>>> {
+        let mut all: Vec<v1::Instance> = Vec::new();
+        loop {
+            let last = all.last().and_then(|instance| instance.service.as_ref());
+            let request = v1::NodeInstancesRequest {
+                node: node.to_owned(),
+                filter: filter.to_owned(),
+                limit: 0,
+                after: last.map(|service| service.id.clone()).unwrap_or_default(),
+                consistency: self.0.consistency(),
+            };
+            let page = self.0.pool.call(Kind::Read, request).await;
+            let page = page.map_err(|error| error.lacking("lists of a node's instances"))?;
+            all.extend(page.instances);
+            if !page.more {
+                return Ok(page.node.map(|_| all));
+            }
         }
     }
 
@@ -100,7 +166,9 @@ impl Catalog {
         if request.consistency == 0 {
             request.consistency = self.0.consistency();
         }
-        self.0.pool.call(Kind::Read, request).await
+        let page = self.0.pool.call(Kind::Read, request.clone()).await?;
+        check_filtered(&request.filter, page.filtered)?;
+        Ok(page)
     }
 
     /// Reads the instances that may receive requests for a service: the passing ones, with their weights.
@@ -109,14 +177,21 @@ impl Catalog {
             .await
     }
 
-    /// Resolves a service like [`resolve`](Self::resolve), filtered by version, tags and health. Uses the
+    /// Resolves a service like [`resolve`](Self::resolve), selected by version, tags, health and a filter. Uses the
     /// client's consistency unless the request sets one.
     pub async fn resolve_with(&self, mut request: v1::ResolveRequest) -> Result<v1::ResolveResponse> {
         if request.consistency == 0 {
             request.consistency = self.0.consistency();
         }
-        self.0.pool.call(Kind::Read, request).await
+        let resolved = self.0.pool.call(Kind::Read, request.clone()).await?;
+        check_filtered(&request.filter, resolved.filtered)?;
+        Ok(resolved)
     }
+}
+
+/// Refuses the response of a server that has ignored the request's filter.
+pub(crate) fn check_filtered(filter: &str, is_filtered: bool) -> Result<()> {
+    if filter.is_empty() || is_filtered { Ok(()) } else { Err(Error::too_old("unsupported", "filters")) }
 }
 
 pub(crate) fn key(endpoint: &v1::Endpoint) -> Option<v1::InstanceKey> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use spine_proto::v1::{self, list_checks_request::Of};
 
 use crate::{
+    catalog::check_filtered,
     error::{Kind, Result},
     pool::Caller,
 };
@@ -72,6 +73,12 @@ impl Health {
 
     /// Reads checks, ordered by node and id.
     pub async fn checks(&self, scope: CheckScope) -> Result<Vec<v1::Check>> {
+        self.checks_where(scope, "").await
+    }
+
+    /// Reads the checks that match a filter, such as `Output contains "timeout"`. See
+    /// [`Catalog`](crate::Catalog) for filters.
+    pub async fn checks_where(&self, scope: CheckScope, filter: &str) -> Result<Vec<v1::Check>> {
         let of = match scope {
             CheckScope::All => None,
             CheckScope::Node(node) => Some(Of::Node(node)),
@@ -79,12 +86,14 @@ impl Health {
         };
         let mut request = v1::ListChecksRequest {
             of,
+            filter: filter.to_owned(),
             consistency: self.0.consistency(),
             ..v1::ListChecksRequest::default()
         };
         let mut all: Vec<v1::Check> = Vec::new();
         loop {
             let page: v1::ListChecksResponse = self.0.pool.call(Kind::Read, request.clone()).await?;
+            check_filtered(filter, page.filtered)?;
             all.extend(page.checks);
             if !page.more {
                 return Ok(all);

@@ -21,6 +21,7 @@ mod context;
 mod credential;
 mod environment;
 mod error;
+mod events;
 mod governance;
 mod health;
 mod identities;
@@ -28,20 +29,24 @@ mod kv;
 mod lease;
 mod limits;
 mod lock;
+mod maintenance;
 mod members;
 mod mesh;
 mod objects;
 mod pool;
 mod proxies;
+mod queries;
 mod queue;
 mod registration;
 pub mod resolver;
+mod restore;
 mod rpc;
 mod runtime;
 mod secrets;
 mod session;
 mod text_file;
 mod tls;
+mod transaction;
 mod txn;
 mod watch;
 
@@ -58,19 +63,23 @@ pub use self::{
     credential::read_token_file,
     environment::TlsFiles,
     error::{Error, Reason, Refusal, Result},
+    events::{EventStream, Events},
     governance::Governance,
     health::{CheckScope, Health},
     identities::Identities,
     kv::{Guard, KeyRange, Kv, Scan},
     lease::{Lease, LeaseId, LeaseLost, Leases},
     lock::{Election, Leadership, Lock, LockGuard, Observer},
+    maintenance::Maintenance,
     members::Members,
     mesh::Mesh,
     objects::Objects,
     proxies::Proxies,
+    queries::Queries,
     registration::{InstanceUpdate, Proxy, Registration},
     resolver::{Resolver, ResolverBuilder},
     secrets::{SecretValue, Secrets},
+    transaction::{CatalogKey, CatalogOp, Transaction, TransactionOutcome},
     txn::{Compare, Op, Txn},
     watch::{Batch, Topic, Watch, WatchRequest, WatchStream},
 };
@@ -304,9 +313,10 @@ impl Builder {
     /// server answers before the deadline, or if one server rejects a write that another one may have
     /// applied.
     ///
-    /// These writes are numbered: puts, deletes and transactions of [`Kv`], writes of [`Secrets`] and config
-    /// entries, registrations and deregistrations of [`Catalog`], and reports of [`Health`]. Writes of
-    /// leases, locks, elections, members and administration are not numbered and behave as without a session.
+    /// These writes are numbered: puts and deletes of [`Kv`], all transactions, writes of [`Secrets`] and config
+    /// entries, registrations, deregistrations and maintenances of [`Catalog`], reports of [`Health`], and
+    /// [`Events`]. Writes of leases, locks, elections, members and administration are not numbered and behave as
+    /// without a session.
     ///
     /// A session costs one write when it is first needed. The cluster keeps 10,000 sessions, and ends one
     /// that was not used for an hour. At most 1,024 writes are numbered at the same time; further ones behave

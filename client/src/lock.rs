@@ -161,6 +161,12 @@ impl LockGuard {
     }
 }
 
+impl From<&LockGuard> for v1::HeldLock {
+    fn from(guard: &LockGuard) -> Self {
+        guard.0.held()
+    }
+}
+
 /// Election; see [`crate::Client::election`].
 #[derive(Clone, Debug)]
 #[must_use]
@@ -281,6 +287,12 @@ impl Leadership {
     /// Those of [`LockGuard::release`].
     pub async fn resign(self) -> Result<()> {
         anywhere(self.0.place.leave()).await
+    }
+}
+
+impl From<&Leadership> for v1::HeldLock {
+    fn from(leadership: &Leadership) -> Self {
+        leadership.0.held()
     }
 }
 

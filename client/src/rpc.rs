@@ -53,6 +53,8 @@ methods! {
         deregister(v1::DeregisterRequest) -> v1::DeregisterResponse;
         list_nodes(v1::ListNodesRequest) -> v1::ListNodesResponse;
         list_services(v1::ListServicesRequest) -> v1::ListServicesResponse;
+        mesh_instances(v1::MeshInstancesRequest) -> v1::ServiceInstancesResponse;
+        node_instances(v1::NodeInstancesRequest) -> v1::NodeInstancesResponse;
         register(v1::RegisterRequest) -> v1::RegisterResponse;
         resolve(v1::ResolveRequest) -> v1::ResolveResponse;
         service_instances(v1::ServiceInstancesRequest) -> v1::ServiceInstancesResponse;
@@ -62,6 +64,10 @@ methods! {
         campaign(v1::CampaignRequest) -> v1::CampaignResponse;
         leader(v1::LeaderRequest) -> v1::LeaderResponse;
         proclaim(v1::ProclaimRequest) -> v1::ProclaimResponse;
+    }
+    events_client::EventsClient {
+        fire_event(v1::FireEventRequest) -> v1::FireEventResponse;
+        list_events(v1::ListEventsRequest) -> v1::ListEventsResponse;
     }
     governance_client::GovernanceClient {
         explain(v1::ExplainRequest) -> v1::ExplainResponse;
@@ -107,6 +113,9 @@ methods! {
         holder(v1::LockHolderRequest) -> v1::LockHolderResponse;
         release(v1::LockReleaseRequest) -> v1::LockReleaseResponse;
     }
+    maintenance_client::MaintenanceClient {
+        set_maintenance(v1::SetMaintenanceRequest) -> v1::SetMaintenanceResponse;
+    }
     members_client::MembersClient {
         leave(v1::LeaveRequest) -> v1::LeaveResponse;
         list_members(v1::ListMembersRequest) -> v1::ListMembersResponse;
@@ -132,6 +141,13 @@ methods! {
     }
     proxies_client::ProxiesClient {
         list_proxies(v1::ListProxiesRequest) -> v1::ListProxiesResponse;
+    }
+    queries_client::QueriesClient {
+        execute_query(v1::ExecuteQueryRequest) -> v1::ExecuteQueryResponse;
+        explain_query(v1::ExplainQueryRequest) -> v1::ExplainQueryResponse;
+    }
+    transactions_client::TransactionsClient {
+        transact(v1::TransactRequest) -> v1::TransactResponse;
     }
     mirror_client::MirrorClient {
         get_mirror(v1::GetMirrorRequest) -> v1::GetMirrorResponse;

@@ -134,7 +134,7 @@ impl Compare {
 /// An operation of a transaction.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use]
-pub struct Op(v1::TxnOp);
+pub struct Op(pub(crate) v1::TxnOp);
 
 impl Op {
     /// Reads all keys of a range.

@@ -43,6 +43,8 @@ pub enum Topic {
     Servers,
     /// Everything.
     Everything,
+    /// User events. [`Events::follow`](crate::Events::follow) returns their content.
+    UserEvents,
 }
 
 impl Topic {
@@ -314,6 +316,7 @@ impl From<Topic> for v1::Topic {
             Topic::Checks => WireTopic::Checks(v1::Checks {}),
             Topic::Servers => WireTopic::Servers(v1::Servers {}),
             Topic::Everything => WireTopic::Everything(v1::Everything {}),
+            Topic::UserEvents => WireTopic::UserEvents(v1::UserEvents {}),
         };
         Self { topic: Some(topic) }
     }

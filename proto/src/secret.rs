@@ -37,3 +37,4 @@ macro_rules! opaque {
 }
 
 opaque!(EnrollRequest, EnrollResponse, InviteResponse, Object, PutObjectRequest);
+opaque!(RestoreSnapshotRequest);

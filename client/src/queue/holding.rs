@@ -73,6 +73,14 @@ impl Holding {
         if is_deleted { Duration::ZERO } else { self.place.lease.remaining() }
     }
 
+    /// The lock, as the guard of a transaction.
+    pub(crate) fn held(&self) -> v1::HeldLock {
+        let (name, lease) = (self.place.name().clone(), self.place.lease().id().into());
+        v1::HeldLock {
+            lock: Some(v1::held_lock::Lock::Place(v1::HeldPlace { name, lease, fence: self.fence })),
+        }
+    }
+
     /// Records a loss, unless there is one. Returns the recorded one.
     fn record(&self, lost: LeaseLost) -> LeaseLost {
         self.loss.send_if_modified(|loss| {

@@ -1,3 +1,8 @@
 //! Code that only Spine's own crates use. It is no part of the promise to programs.
 
+pub mod execution;
 pub mod filter;
+pub mod maintenance;
+pub mod snapshot_upload;
+pub mod transaction;
+pub mod user_events;

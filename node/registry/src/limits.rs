@@ -46,6 +46,9 @@ pub const SECRET_BYTES_MAX: usize = 64 << 10;
 /// Snapshots that a server sends at the same time. Each keeps a state in memory, with data that was
 /// overwritten since.
 pub const SNAPSHOTS_SENT_MAX: usize = 4;
+/// Length of a snapshot file that a client sends for a restore, in quotas of the state: it also has the events and
+/// the audit trail.
+pub const RESTORED_FILE_QUOTAS: u64 = 2;
 /// Longest time for which a command of a restore is repeated while there is no leader.
 pub const RESTORE_RETRIES_TIME_MAX: Duration = Duration::from_secs(30);
 /// Longest time for which a client may read nothing of a snapshot before it is disconnected.

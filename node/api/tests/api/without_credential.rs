@@ -142,6 +142,14 @@ fn requests() -> BTreeMap<&'static str, Vec<Vec<u8>>> {
         "Catalog/Deregister": DeregisterRequest { node: "n1".into(), target: Some(Target::Instance("web".into())) };
         "Catalog/ServiceInstances": ServiceInstancesRequest { service: "web".into() };
         "Catalog/Resolve": ResolveRequest { service: "web".into(), include_warning: true };
+        "Catalog/ListServices": ListServicesRequest { filter: "Node is not empty".into() };
+        "Catalog/NodeInstances": NodeInstancesRequest { node: "db".into() };
+        "Catalog/NodeInstances": NodeInstancesRequest { node: "n1".into() };
+        "Maintenance/SetMaintenance": SetMaintenanceRequest { enable: true,
+            target: Some(v1::set_maintenance_request::Target::Instance("web".into())) };
+        "Transactions/Transact": TransactRequest { ops: vec![v1::TransactOp {
+            op: Some(v1::transact_op::Op::RevokeLease(lease())) }] };
+        "Events/FireEvent": FireEventRequest { name: "a".into() };
         "Health/UpdateCheck": UpdateCheckRequest { node: "n1".into(), check: "up".into(),
             status: v1::Status::Critical.into() };
         "Mesh/RegisterSidecar": RegisterSidecarRequest { instance_id: "web".into() };

@@ -5,14 +5,9 @@ use std::sync::Arc;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderName, HeaderValue};
 use serde::Serialize;
-use spine_core::{
-    Answer, Command, Interest, NewestUserEvents, StoredRow,
-    access::{Access, Need, Resource},
-    regex_bounds,
-    stored::UserEvent,
-};
+use spine_core::{Answer, Interest, NewestUserEvents, StoredRow, stored::UserEvent};
 use spine_registry::{
-    access::Demand,
+    internal::user_events,
     read::Read,
     registry::{Consistency, Error},
     view::View,
@@ -67,34 +62,18 @@ impl<'a> UserEventWire<'a> {
 /// Sends an event. The body is its content.
 async fn fire(call: Call) -> HandlerResult {
     let name = call.name_or(Failure::bad_request("Missing name"))?;
-    let need = Need::named(Access::Write, Resource::Event, &name);
-    call.precheck(&Demand::Right(need)).await?;
     let mut event = UserEvent::default();
     event.name = name.into();
     event.payload = call.body.clone();
-    event.node_filter = filter(&call, "node").await?;
-    event.service_filter = filter(&call, "service").await?;
-    event.tag_filter = filter(&call, "tag").await?;
-    if event.service_filter.is_empty() && !event.tag_filter.is_empty() {
-        return Err(Failure::bad_request("Cannot provide tag filter without service filter"));
-    }
+    let filter = |name| call.params.text(name).unwrap_or_default().into();
+    event.node_filter = filter("node");
+    event.service_filter = filter("service");
+    event.tag_filter = filter("tag");
     let bits = call.settings().host.random_bits();
     event.id = uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string().into();
-    let command = Command::EventFire(Box::new(event.clone()));
-    let applied = call.registry().propose(&call.context(Consistency::Linearizable), command).await?;
-    applied.result?;
-    Ok(call.json(&UserEventWire::of(&event, applied.index.0)))
-}
-
-/// Regular expression in a parameter, after it was compiled on another thread to check it.
-async fn filter(call: &Call, name: &str) -> Result<Arc<str>, Failure> {
-    let text: Arc<str> = call.params.text(name).unwrap_or_default().into();
-    if text.is_empty() {
-        return Ok(text);
-    }
-    let check = move || regex_bounds::compile(&text).map(|_| text);
-    let checked = spine_registry::compiling::run(check).await?;
-    checked.map_err(|error| Failure::bad_request(format!("Invalid {name} filter: {error}")))
+    let cx = call.context(Consistency::Linearizable);
+    let index = user_events::fire(call.registry(), &cx, event.clone()).await?;
+    Ok(call.json(&UserEventWire::of(&event, index.0)))
 }
 
 /// Lists the newest events, with `?name` those of one name. With `?index`, waits until the newest one isn't

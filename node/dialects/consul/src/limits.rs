@@ -7,6 +7,7 @@ use spine_core::limits::VALUE_BYTES_MAX;
 pub use spine_model::limits::{
     FILTER_BYTES_MAX, FILTER_CLASSES_MAX, FILTER_DEPTH_MAX, FILTER_REGEXES_MAX, FILTER_STEPS_MAX,
 };
+pub use spine_registry::limits::RESTORED_FILE_QUOTAS;
 pub(crate) use spine_registry::limits::{
     BODY_BYTES_MAX, BODY_TIME_MAX, PAGE_ROWS_MAX, SNAPSHOT_PAUSE_MAX, SNAPSHOTS_SENT_MAX, UNCHECKED_BYTES_MAX,
 };
@@ -26,9 +27,6 @@ pub const GZIP_BYTES_MIN: usize = 1 << 10;
 pub const WAIT_DEFAULT: Duration = Duration::from_mins(5);
 /// Longest wait of a blocking query; a longer one is reduced to it.
 pub const WAIT_MAX: Duration = Duration::from_mins(10);
-/// Length of a snapshot file that is restored over HTTP, in quotas of the state: it also has the events and
-/// the audit trail.
-pub const RESTORED_FILE_QUOTAS: u64 = 2;
 /// Responses that the Consul API keeps for equal requests. They are kept in two generations, and the older
 /// one is dropped as a whole. So half of this must cover the services that a large fleet watches.
 pub const SHARED_ANSWERS_MAX: usize = 16_384;

@@ -8,17 +8,15 @@ use std::sync::Arc;
 use http::{HeaderMap, StatusCode};
 use serde::Serialize;
 use spine_core::{
-    AllPreparedQueries, Command, Dialect, ExecutePreparedQuery, GovernanceStatus, OnePreparedQuery, Outcome,
+    AllPreparedQueries, Command, ExecutePreparedQuery, GovernanceStatus, OnePreparedQuery, Outcome,
     PreparedQuery, PreparedQueryUpdate, Query, Rejection, ResolvePreparedQuery, StoredDone, TokenBySecret,
-    UncompiledTemplate,
     access::{Access, Mode, Need, Resource},
-    limits::QUERY_NAME_BYTES_MAX,
 };
 use spine_registry::{
     access::{Demand, hash_secret},
     compiling,
-    read::Read,
-    registry::Context,
+    internal::execution,
+    registry::Consistency,
 };
 use uuid::Uuid;
 
@@ -79,14 +77,12 @@ async fn read(call: &Call, id: &str) -> HandlerResult {
 /// them.
 async fn execute(call: &Call, name: &str) -> HandlerResult {
     let limit = call.params.number("limit")?.unwrap_or_default();
-    let peer = call.peer.as_deref().unwrap_or_default();
-    let client = peer.parse().map(|address: std::net::SocketAddr| address.ip().to_canonical().to_string());
     let query = ExecutePreparedQuery {
         name: name.into(),
         near: call.params.text("near").unwrap_or_default().into(),
         only_passing: call.params.switch("passing")?.unwrap_or(false),
         agent: crate::coordinate::near::asking_node(call),
-        client: client.unwrap_or_default().into(),
+        client: execution::client_ip(&call.context(Consistency::Stale)),
         seed: call.dialect.draw(),
         datacenter: call.settings().datacenter.clone(),
         wall: call.settings().host.wall(),
@@ -114,13 +110,7 @@ async fn explain(call: &Call, name: &str) -> HandlerResult {
     struct ExplanationWire {
         query: PreparedQueryWire,
     }
-    // The query itself checks the right only after it has compiled the template.
-    let own = Context::new(Dialect::Internal);
-    let uncompiled = call.registry().newest_view(&own).ask(&UncompiledTemplate(name.into()))?;
-    if let Some(template) = uncompiled.value {
-        let need = Need::named(Access::Read, Resource::Query, &template);
-        call.precheck(&Demand::Right(need)).await?;
-    }
+    execution::precheck_explanation(call.registry(), &call.context(Consistency::Linearizable), name).await?;
     let found = call.query_apart(ResolvePreparedQuery(name.into())).await?;
     let Some(row) = found.value else {
         return check_name(name).map(|()| not_found(found.headers));
@@ -130,12 +120,7 @@ async fn explain(call: &Call, name: &str) -> HandlerResult {
 }
 
 fn check_name(name: &str) -> Result<(), Failure> {
-    if name.len() > QUERY_NAME_BYTES_MAX {
-        return Err(Failure::bad_request(format!(
-            "The name of a prepared query may have at most {QUERY_NAME_BYTES_MAX} bytes"
-        )));
-    }
-    Ok(())
+    Ok(execution::check_name(name)?)
 }
 
 /// Response to a read of an unknown prepared query. Some clients need the index in it.
@@ -240,12 +225,7 @@ impl Call {
     /// Runs a query with the options of the request, on another thread if it has to compile something.
     async fn query_apart<Q: Query + 'static>(&self, query: Q) -> Result<QueryResult<Q::Value>, Failure> {
         let requested = self.requested_view(&|view| view.head(&query)).await?;
-        let view = requested.view.clone();
-        let answer = if view.is_large(&query) {
-            compiling::run(move || view.ask(&query)).await??
-        } else {
-            view.ask(&query)?
-        };
+        let answer = execution::ask(requested.view.clone(), query).await?;
         let mut headers = requested.headers(answer.index, &self.registry().status());
         headers.extend(self.restriction(answer.is_restricted));
         Ok(QueryResult { value: answer.value, headers })

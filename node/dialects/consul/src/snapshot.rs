@@ -3,22 +3,17 @@
 //! The file is the same that `spine snapshot save` makes, within the archive that Consul's command verifies.
 //! It has everything that the cluster stores, so both directions need management rights.
 
-mod upload;
-
 use std::{io, sync::Arc};
 
 use axum::body::Body;
 use bytes::Bytes;
 use futures::{SinkExt, channel::mpsc};
 use http::StatusCode;
-use spine_core::{
-    Answer, Feature, Index, StateSnapshot, WholeState,
-    access::{Access, Need, Resource},
-};
+use spine_core::{Answer, Feature, Index, StateSnapshot, WholeState};
 use spine_registry::{
+    internal::snapshot_upload::{SnapshotUploads, UploadError},
     read::Read,
     registry::{Consistency, Error},
-    restore,
     snapshot_file::{ArchiveMeta, ArchiveWriter, Head, Writer},
     view::View,
 };
@@ -30,6 +25,7 @@ use tokio::{
 
 use super::{
     call::{Call, HandlerResult},
+    error::Failure,
     reply::Reply,
     routes::{Route, route_table},
 };
@@ -46,14 +42,14 @@ pub(crate) static ROUTES: &[Route] = route_table! {
 /// Limits for snapshots in progress.
 pub(super) struct SnapshotPermits {
     sending: Arc<Semaphore>,
-    restoring: Arc<Semaphore>,
+    restoring: SnapshotUploads,
 }
 
 impl Default for SnapshotPermits {
     fn default() -> Self {
         Self {
             sending: Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT_MAX)),
-            restoring: Arc::new(Semaphore::new(1)),
+            restoring: SnapshotUploads::default(),
         }
     }
 }
@@ -186,13 +182,13 @@ async fn send_part(parts: &mut Parts, part: Vec<u8>) -> io::Result<()> {
 /// Restores a snapshot file. Nothing is changed unless the whole file is valid.
 pub(super) async fn restore(call: Call, body: Body) -> HandlerResult {
     let cx = call.context(Consistency::Linearizable);
-    let view = call.registry().consistent_view(&cx).await?;
-    view.require(Need::unnamed(Access::Write, Resource::Governance))?;
-    drop(view);
-    let _permit = permit(&call.dialect.snapshots.restoring, "restores in progress", 1)?;
-    let bytes_max = limits::RESTORED_FILE_QUOTAS * call.registry().status().state_quota;
-    let saved = upload::read(body, bytes_max).await?;
-    restore::restore(call.registry(), &cx, Arc::new(saved.state)).await?;
+    let restored = call.dialect.snapshots.restoring.restore(call.registry(), &cx, body.into_data_stream());
+    restored.await.map_err(|error| match error {
+        UploadError::Broken(why) => Failure::BodyBroken(why),
+        UploadError::TooLarge { size, limit } => Failure::BodyTooLarge { size, limit },
+        UploadError::Invalid(error) => Failure::bad_request(error.to_string()),
+        UploadError::Registry(error) => error.into(),
+    })?;
     Ok(Reply::empty(StatusCode::OK))
 }
 

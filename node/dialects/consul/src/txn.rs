@@ -13,10 +13,10 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use spine_core::{
-    CatalogDone, CatalogOp, CatalogOpUnmet, CatalogTxn, CatalogUnmet, Check, Command, HoldsChecks, Instance,
-    Key, KvRow, Node, OpUnmet, Outcome, ReadCatalogTxn, ReadTxn, Rejection, Txn, TxnOp, Unmet, limits,
+    CatalogDone, CatalogOp, CatalogOpUnmet, CatalogTxn, CatalogUnmet, Check, Command, Instance, Key, KvRow,
+    Node, OpUnmet, Outcome, ReadCatalogTxn, ReadTxn, Rejection, Txn, TxnOp, Unmet, limits,
 };
-use spine_registry::{read::Read, registry::Consistency};
+use spine_registry::{internal::transaction, read::Read, registry::Consistency};
 
 use self::{
     catalog::{CheckOpBody, NodeBody, RequestedRow, ServiceOpBody, TxnSession},
@@ -113,10 +113,8 @@ async fn apply_to_catalog(call: &Call, asked: &[RequestedOp], ops: Vec<CatalogOp
         let reply = answer(call, asked, found.value.map_err(Failure::from))?;
         return Ok(reply.with_all(found.headers));
     }
-    let mut outcome = call.propose(Command::CatalogTxn(txn)).await;
-    let view = call.registry().newest_view(&call.context(Consistency::Stale));
-    view.conceal(&mut outcome, HoldsChecks::visit_checks);
-    answer(call, asked, outcome)
+    let written = transaction::write(call.registry(), &call.context(Consistency::Linearizable), txn).await;
+    answer(call, asked, written.map(|(_, outcome)| outcome).map_err(Failure::from))
 }
 
 fn answer(call: &Call, asked: &[RequestedOp], outcome: Result<Outcome, Failure>) -> HandlerResult {

@@ -1,17 +1,21 @@
 //! The catalog: registration, lists and resolution.
 
 use spine_core::{
-    Command, Endpoint, Nodes, Outcome, ServiceHealth, ServiceSummariesAfter, ServiceSummary, ServicesAfter,
-    Status as Health,
+    AllEndpoints, Command, Endpoint, MeshEndpoints, NodeServices, Nodes, Outcome, Query, ServiceHealth,
+    ServiceName, ServiceSummariesAfter, ServiceSummary, ServicesAfter, Status as Health,
 };
 use spine_proto::{
     v1::{self, catalog_server::Catalog},
     version::will_do,
 };
-use spine_registry::Error;
+use spine_registry::{Context, Error};
 use tonic::{Request, Response, Status};
 
-use super::{Api, consistency, decode, encode, page};
+use super::{
+    Api, consistency, decode, encode,
+    filter::{ENDPOINTS, INSTANCES, NODES, SERVICES},
+    page,
+};
 use crate::limits;
 
 #[tonic::async_trait]
@@ -52,13 +56,14 @@ impl Catalog for Api {
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let response = self.answer(&cx, Nodes, move |nodes, header| {
-            let start = nodes.partition_point(|node| node.name.as_str() <= request.after.as_str());
-            let (nodes, more) =
-                page::cut(nodes[start..].iter().map(|node| encode::node(node)), page::limit(request.limit));
-            Response::new(v1::ListNodesResponse { header: Some(header), nodes, more })
+        let v1::ListNodesRequest { limit, after, filter, .. } = request;
+        let response = self.answer_filtered(&cx, Nodes, &filter, NODES, move |nodes, filter, header| {
+            let start = nodes.partition_point(|node| node.name.as_str() <= after.as_str());
+            let wanted = nodes[start..].iter().filter(|node| filter.keeps(node));
+            let (nodes, more) = page::cut(wanted.map(|node| encode::node(node)), page::limit(limit));
+            v1::ListNodesResponse { header: Some(header), nodes, more, filtered: filter.is_set() }
         });
-        Ok(response.await?)
+        Ok(Response::new(response.await?))
     }
 
     async fn list_services(
@@ -72,11 +77,14 @@ impl Catalog for Api {
             "" => None,
             after => Some(decode::service_name(after)?),
         };
+        if !request.filter.is_empty() {
+            return Ok(Response::new(self.filtered_services(&cx, &request.filter, after, limit).await?));
+        }
         // One row more than requested shows whether more follow.
         let query = ServiceSummariesAfter(ServicesAfter { after, limit: limit + 1 });
         let response = self.answer(&cx, query, move |services, header| {
             let (services, more) = page::cut(services.iter().map(summary), limit);
-            Response::new(v1::ListServicesResponse { header: Some(header), services, more })
+            Response::new(v1::ListServicesResponse { header: Some(header), services, more, filtered: false })
         });
         Ok(response.await?)
     }
@@ -85,26 +93,34 @@ impl Catalog for Api {
         &self,
         request: Request<v1::ServiceInstancesRequest>,
     ) -> Result<Response<v1::ServiceInstancesResponse>, Status> {
+        let (cx, request) = self.open(request);
+        Ok(Response::new(self.endpoints(cx, ServiceHealth, request).await?))
+    }
+
+    async fn mesh_instances(
+        &self,
+        request: Request<v1::MeshInstancesRequest>,
+    ) -> Result<Response<v1::ServiceInstancesResponse>, Status> {
+        let (cx, request) = self.open(request);
+        Ok(Response::new(self.endpoints(cx, MeshEndpoints, request.instances.unwrap_or_default()).await?))
+    }
+
+    async fn node_instances(
+        &self,
+        request: Request<v1::NodeInstancesRequest>,
+    ) -> Result<Response<v1::NodeInstancesResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let query = ServiceHealth(decode::service_name(&request.service)?);
-        let response = self.answer(&cx, query, move |endpoints, header| {
-            let after = request.after.map(|after| (after.node, after.id));
-            let is_after = |endpoint: &Endpoint| {
-                let service = &endpoint.instance.service;
-                after.as_ref().is_none_or(|(node, id)| {
-                    (endpoint.node.name.as_str(), service.id.as_str()) > (node.as_str(), id.as_str())
-                })
-            };
-            let wanted = endpoints.iter().filter(|endpoint| {
-                is_after(endpoint)
-                    && matches(endpoint, &request.version, &request.tags)
-                    && (!request.passing_only || endpoint.status() == Health::Passing)
-            });
-            let (endpoints, more) = page::cut(wanted.map(encode::endpoint), page::limit(request.limit));
-            Response::new(v1::ServiceInstancesResponse { header: Some(header), endpoints, more })
+        let v1::NodeInstancesRequest { node, filter, limit, after, .. } = request;
+        let query = NodeServices { node: decode::node_name(&node)?.as_str().into() };
+        let response = self.answer_filtered(&cx, query, &filter, INSTANCES, move |found, filter, header| {
+            let wanted = found.iter().flat_map(|found| &found.instances);
+            let wanted = wanted.filter(|row| row.service.id.as_str() > after.as_str() && filter.keeps(row));
+            let (instances, more) = page::cut(wanted.map(|row| encode::instance(row)), page::limit(limit));
+            let node = found.map(|found| encode::node(&found.node));
+            v1::NodeInstancesResponse { header: Some(header), node, instances, more }
         });
-        Ok(response.await?)
+        Ok(Response::new(response.await?))
     }
 
     async fn resolve(
@@ -114,17 +130,87 @@ impl Catalog for Api {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let query = ServiceHealth(decode::service_name(&request.service)?);
-        let response = self.answer(&cx, query, move |mut endpoints, header| {
-            endpoints.retain(|endpoint| matches(endpoint, &request.version, &request.tags));
-            let registered = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
-            let worst = if request.include_warning { Health::Warning } else { Health::Passing };
-            let targets = endpoints.iter().filter(|endpoint| endpoint.status() <= worst);
-            let (targets, more) =
-                page::cut_at(targets.map(encode::target), limits::TARGETS_MAX, limits::TARGETS_BYTES_MAX);
-            Response::new(v1::ResolveResponse { header: Some(header), targets, registered, more })
-        });
-        Ok(response.await?)
+        let v1::ResolveRequest { version, tags, include_warning, filter, .. } = request;
+        let response =
+            self.answer_filtered(&cx, query, &filter, ENDPOINTS, move |mut found, filter, header| {
+                found.retain(|endpoint| matches(endpoint, &version, &tags) && filter.keeps(endpoint));
+                let registered = u32::try_from(found.len()).unwrap_or(u32::MAX);
+                let worst = if include_warning { Health::Warning } else { Health::Passing };
+                let targets = found.iter().filter(|endpoint| endpoint.status() <= worst);
+                let (targets, more) =
+                    page::cut_at(targets.map(encode::target), limits::TARGETS_MAX, limits::TARGETS_BYTES_MAX);
+                v1::ResolveResponse {
+                    header: Some(header),
+                    targets,
+                    registered,
+                    more,
+                    filtered: filter.is_set(),
+                }
+            });
+        Ok(Response::new(response.await?))
     }
+}
+
+impl Api {
+    /// Page of the services that have an instance which a filter keeps. Only those instances count.
+    async fn filtered_services(
+        &self,
+        cx: &Context,
+        filter: &str,
+        after: Option<ServiceName>,
+        limit: usize,
+    ) -> Result<v1::ListServicesResponse, Error> {
+        let after = after.map(|name| name.folded());
+        let response =
+            self.answer_filtered(cx, AllEndpoints, filter, SERVICES, move |all, filter, header| {
+                let name = |endpoint: &Endpoint| endpoint.instance.service.name.folded();
+                let start = all.partition_point(|endpoint| Some(name(endpoint)) <= after);
+                let services =
+                    all[start..].chunk_by(|one, next| name(one) == name(next)).filter_map(|service| {
+                        let kept: Vec<_> =
+                            service.iter().filter(|endpoint| filter.keeps(endpoint)).cloned().collect();
+                        ServiceSummary::of(&kept)
+                    });
+                let (services, more) = page::cut(services.map(|service| summary(&service)), limit);
+                v1::ListServicesResponse { header: Some(header), services, more, filtered: true }
+            });
+        response.await
+    }
+
+    /// Page of the instances that a query finds for a service.
+    async fn endpoints<Q: Query<Value = Vec<Endpoint>> + 'static>(
+        &self,
+        mut cx: Context,
+        query: fn(ServiceName) -> Q,
+        request: v1::ServiceInstancesRequest,
+    ) -> Result<v1::ServiceInstancesResponse, Error> {
+        cx.consistency = consistency(request.consistency);
+        let query = query(decode::service_name(&request.service)?);
+        let v1::ServiceInstancesRequest { version, tags, passing_only, limit, after, filter, .. } = request;
+        let response =
+            self.answer_filtered(&cx, query, &filter, ENDPOINTS, move |mut found, filter, header| {
+                found.sort_by(|one, other| position(one).cmp(&position(other)));
+                let wanted = found.iter().filter(|endpoint| {
+                    after.as_ref().is_none_or(|after| position(endpoint) > (&after.node, &after.id))
+                        && matches(endpoint, &version, &tags)
+                        && (!passing_only || endpoint.status() == Health::Passing)
+                        && filter.keeps(endpoint)
+                });
+                let (endpoints, more) = page::cut(wanted.map(encode::endpoint), page::limit(limit));
+                v1::ServiceInstancesResponse {
+                    header: Some(header),
+                    endpoints,
+                    more,
+                    filtered: filter.is_set(),
+                }
+            });
+        response.await
+    }
+}
+
+/// Node and id, by which the pages of instances are ordered.
+fn position(endpoint: &Endpoint) -> (&str, &str) {
+    (endpoint.node.name.as_str(), endpoint.instance.service.id.as_str())
 }
 
 fn summary(service: &ServiceSummary) -> v1::ServiceSummary {

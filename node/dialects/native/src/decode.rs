@@ -88,6 +88,7 @@ pub(super) fn topic(wire: v1::Topic) -> Decoded<Topic> {
         Some(WireTopic::Checks(v1::Checks {})) => Topic::Checks,
         Some(WireTopic::Servers(v1::Servers {})) => Topic::Members,
         Some(WireTopic::Everything(v1::Everything {})) => Topic::All,
+        Some(WireTopic::UserEvents(v1::UserEvents {})) => Topic::UserEvents,
         None => return invalid("a topic must have a kind"),
     })
 }

@@ -59,7 +59,7 @@ pub(super) fn node(node: &Node) -> v1::Node {
     }
 }
 
-fn instance(instance: &Instance) -> v1::Instance {
+pub(super) fn instance(instance: &Instance) -> v1::Instance {
     v1::Instance {
         node: instance.node.to_string(),
         service: Some(registered::service(&instance.service, &instance.details)),

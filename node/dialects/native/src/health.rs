@@ -5,7 +5,11 @@ use spine_proto::v1::{self, health_server::Health, list_checks_request::Of};
 use spine_registry::Error;
 use tonic::{Request, Response, Status};
 
-use super::{Api, consistency, decode, encode, page};
+use super::{
+    Api, consistency, decode, encode,
+    filter::{CHECKS, RowFilter},
+    page,
+};
 
 #[tonic::async_trait]
 impl Health for Api {
@@ -32,7 +36,7 @@ impl Health for Api {
         let status = decode::status(request.status)?;
         let after = request.after.map(|after| (after.node, after.id));
         let limit = page::limit(request.limit);
-        let respond = move |mut views: Vec<CheckView>, header| {
+        let respond = move |mut views: Vec<CheckView>, filter: &RowFilter<CheckView>, header| {
             views.sort_by_key(|view| view.check.key());
             let wanted = |view: &&CheckView| {
                 let check = &view.check;
@@ -40,16 +44,27 @@ impl Health for Api {
                     && after.as_ref().is_none_or(|(node, id)| {
                         (check.node.as_str(), check.definition.id.as_str()) > (node.as_str(), id.as_str())
                     })
+                    && filter.keeps(view)
             };
             let rows = views.iter().filter(wanted).map(|view| encode::check(&view.check));
             let (checks, more) = page::cut(rows, limit);
-            Response::new(v1::ListChecksResponse { header: Some(header), checks, more })
+            Response::new(v1::ListChecksResponse {
+                header: Some(header),
+                checks,
+                more,
+                filtered: filter.is_set(),
+            })
         };
+        let filter = &request.filter;
         Ok(match &request.of {
-            None => self.answer(&cx, AllChecks { status }, respond).await?,
-            Some(Of::Node(node)) => self.answer(&cx, NodeChecks(decode::node_name(node)?), respond).await?,
+            None => self.answer_filtered(&cx, AllChecks { status }, filter, CHECKS, respond).await?,
+            Some(Of::Node(node)) => {
+                self.answer_filtered(&cx, NodeChecks(decode::node_name(node)?), filter, CHECKS, respond)
+                    .await?
+            }
             Some(Of::Service(service)) => {
-                self.answer(&cx, ServiceChecks(decode::service_name(service)?), respond).await?
+                let query = ServiceChecks(decode::service_name(service)?);
+                self.answer_filtered(&cx, query, filter, CHECKS, respond).await?
             }
         })
     }

@@ -13,6 +13,8 @@ mod audit;
 mod catalog;
 mod decode;
 mod encode;
+mod events;
+mod filter;
 mod governance;
 mod health;
 mod kv;
@@ -21,6 +23,7 @@ mod lease;
 pub mod limits;
 mod lock;
 mod login;
+mod maintenance;
 mod members;
 mod mesh;
 mod mirror;
@@ -28,11 +31,14 @@ mod objects;
 mod on_demand;
 mod overview;
 mod page;
+mod queries;
 mod readiness;
 mod registration;
+mod restore;
 mod scan;
 mod secrets;
 mod session;
+mod transaction;
 mod txn;
 mod unread;
 mod watch;
@@ -52,6 +58,7 @@ pub use spine_registry::bearer::credential_of;
 use spine_registry::{
     draw::LeaseIdGenerator,
     grpc_status as status,
+    internal::{filter::FilterThreads, snapshot_upload::SnapshotUploads},
     mesh::{ConfigDecoder, ca::Leaves},
     objects::ObjectStore,
     overview::Upkeep,
@@ -133,6 +140,8 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
         draw: Arc::default(),
         leaves: Arc::default(),
         workers: Arc::default(),
+        filters: Arc::default(),
+        uploads: Arc::default(),
     };
     let administration = v1::admin_server::AdminServer::new(admin::Administration::new(api.clone()));
     macro_rules! bounded {
@@ -144,6 +153,10 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
         .add_service(bounded!(v1::kv_server::KvServer<Api>))
         .add_service(bounded!(v1::catalog_server::CatalogServer<Api>))
         .add_service(bounded!(v1::health_server::HealthServer<Api>))
+        .add_service(bounded!(v1::maintenance_server::MaintenanceServer<Api>))
+        .add_service(bounded!(v1::transactions_server::TransactionsServer<Api>))
+        .add_service(bounded!(v1::queries_server::QueriesServer<Api>))
+        .add_service(bounded!(v1::events_server::EventsServer<Api>))
         .add_service(bounded!(v1::lease_server::LeaseServer<Api>))
         .add_service(bounded!(v1::lock_server::LockServer<Api>))
         .add_service(bounded!(v1::election_server::ElectionServer<Api>))
@@ -161,7 +174,9 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
         .add_service(
             readiness::service(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
         );
-    // Reflection is the only service whose requests are a stream. Many tools only support its older version.
+    // The requests of the other services are streams. A restore checks the sender's right before it reads one.
+    let restore = bounded!(v1::restore_server::RestoreServer<Api>);
+    // Many tools only support the older version of reflection.
     // Its decoded definitions take 1 MiB, and most servers are never asked for them.
     let newer = on_demand::OnDemand::new(|| {
         reflection().build_v1().expect(COMPILED).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
@@ -172,7 +187,8 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
             .expect(COMPILED)
             .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
     });
-    let routes = unread::guarded(single, api.clone()).add_service(newer).add_service(older);
+    let routes =
+        unread::guarded(single, api.clone()).add_service(restore).add_service(newer).add_service(older);
     leader::name_leader(routes, api)
 }
 
@@ -210,6 +226,8 @@ struct Api {
     draw: Arc<LeaseIdGenerator>,
     leaves: Arc<Leaves>,
     workers: Arc<Workers>,
+    filters: Arc<FilterThreads>,
+    uploads: Arc<SnapshotUploads>,
 }
 
 impl Api {
@@ -270,12 +288,12 @@ impl Api {
     /// Runs a query on a view. The header contains the index after which a watch can continue.
     fn ask_view<Q: Query>(&self, view: &View, query: &Q) -> Result<(Q::Value, v1::ReadHeader), Error> {
         let answer = view.ask(query)?;
-        let header = v1::ReadHeader {
-            index: answer.index.0,
-            applied_index: view.index().0,
-            server: self.name().to_string(),
-        };
-        Ok((answer.value, header))
+        Ok((answer.value, self.header(answer.index, view.index())))
+    }
+
+    /// Header of an answer with this index, from the state at `applied`.
+    fn header(&self, index: Index, applied: Index) -> v1::ReadHeader {
+        v1::ReadHeader { index: index.0, applied_index: applied.0, server: self.name().to_string() }
     }
 
     /// Name of this server, which is also the name of its node.

@@ -26,3 +26,5 @@ pub const PAGE_BYTES_MAX: usize = 1 << 20;
 pub const TARGETS_MAX: usize = 10_000;
 /// Size limit of these targets, in bytes. It is below 4 MiB, the largest message that most clients accept.
 pub const TARGETS_BYTES_MAX: usize = 3 << 20;
+/// Locks that guard one transaction. The queue of each is read before the transaction is proposed.
+pub const TRANSACTION_LOCKS_MAX: usize = 8;

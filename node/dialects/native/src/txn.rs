@@ -63,7 +63,7 @@ pub(super) fn put(wire: v1::PutRequest) -> Decoded<Put> {
     })
 }
 
-fn op(wire: v1::TxnOp) -> Decoded<TxnOp> {
+pub(super) fn op(wire: v1::TxnOp) -> Decoded<TxnOp> {
     Ok(match wire.op {
         Some(WireOp::Read(read)) => TxnOp::Read(ReadKeys {
             range: decode::key_range(read.range)?,
@@ -113,7 +113,7 @@ fn compare(wire: v1::Compare) -> Decoded<Compare> {
     Ok(Compare { range: decode::key_range(wire.range)?, relation, operand })
 }
 
-fn result(done: OpDone) -> v1::TxnResult {
+pub(super) fn result(done: OpDone) -> v1::TxnResult {
     let row = |(key, row): (Key, std::sync::Arc<KvRow>)| encode::key_value(key, &row);
     let result = match done {
         OpDone::Read { rows, count, more } => {
@@ -131,7 +131,7 @@ fn result(done: OpDone) -> v1::TxnResult {
     v1::TxnResult { result: Some(result) }
 }
 
-fn unmet(OpUnmet { op, why }: OpUnmet) -> v1::TxnUnmet {
+pub(super) fn unmet(OpUnmet { op, why }: OpUnmet) -> v1::TxnUnmet {
     let found = match why {
         Unmet::Absent => WireFound::Absent(v1::Absent {}),
         Unmet::Changed { modify_index, mod_revision } => {

@@ -149,7 +149,7 @@ fn demand(path: &str) -> Demand {
         | ("Mirror", "UpdateMirror")
         | ("Secrets", "RotateSeal") => right(Access::Write, Resource::Operator),
         // Their large messages may be reads.
-        ("KV" | "Watch", _) => Demand::AnyAccess,
+        ("KV" | "Transactions" | "Watch", _) => Demand::AnyAccess,
         _ => Demand::AnyWrite,
     }
 }

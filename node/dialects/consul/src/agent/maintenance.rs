@@ -1,13 +1,10 @@
 //! Maintenance mode: a critical check that removes an instance or a node from the traffic.
 
 use http::StatusCode;
-use spine_core::{
-    CheckDefinition, CheckId, CheckKind, Command, Deregister, ExistingChecks, FindInstance, InstanceHealth,
-    InstanceId, InstanceKey, NodeName, Outcome, Register, Scope, Status, Target, Thresholds,
-    access::{Access, Need, Resource},
-};
+use spine_core::{FindInstance, InstanceId, InstanceKey, NodeName, Scope};
+pub(crate) use spine_registry::internal::maintenance::check;
+use spine_registry::{Consistency, internal::maintenance::Maintenance};
 
-use super::sender::agents_need;
 use crate::{
     call::{Call, HandlerResult},
     error::Failure,
@@ -42,60 +39,13 @@ pub(crate) fn enable(params: &Params) -> Result<bool, Failure> {
     Ok(params.switch("enable")?.unwrap_or_default())
 }
 
-async fn set(call: &Call, node: NodeName, service: Option<InstanceId>, enable: bool) -> HandlerResult {
-    let check = check(service.clone(), call.params.text("reason"))?;
-    let command = if enable {
-        Command::Register(Box::new(Register {
-            node: node.clone(),
-            node_update: None,
-            service: None,
-            checks: vec![check],
-            existing: ExistingChecks::Keep,
-            heartbeat: None,
-        }))
+async fn set(call: &Call, node: NodeName, instance: Option<InstanceId>, enable: bool) -> HandlerResult {
+    let maintenance = Maintenance { node, instance };
+    let cx = call.context(Consistency::Linearizable);
+    if enable {
+        maintenance.begin(call.registry(), &cx, call.params.text("reason")).await?;
     } else {
-        let target = Target::Check(check.id);
-        Command::Deregister(Deregister { node: node.clone(), target, scope: call.node_scope() })
-    };
-    if let Outcome::Deregistered { found: false } = call.propose(command).await? {
-        // The removal of a missing check needs no right. This server has applied it, so it knows the newest
-        // rights.
-        call.require(need_to_end(call, node, service)?)?;
+        maintenance.end(call.registry(), &cx, call.node_scope()).await?;
     }
     Ok(Reply::empty(StatusCode::OK))
-}
-
-/// Right that the end of a maintenance would need if there were one.
-fn need_to_end(call: &Call, node: NodeName, service: Option<InstanceId>) -> Result<Need, Failure> {
-    let Some(id) = service.filter(|_| call.node_scope() != Scope::HostAgent) else {
-        return Ok(agents_need(&node));
-    };
-    let found = call.unrestricted_view().ask(&InstanceHealth(InstanceKey { node, id: id.clone() }))?.value;
-    let found = found.ok_or_else(|| Failure::UnknownServiceId(id.to_string()))?;
-    Ok(Need::named(Access::Write, Resource::Service, found.instance.service.name.as_str()))
-}
-
-/// Check that is the maintenance of an instance, or of a node.
-pub(crate) fn check(service: Option<InstanceId>, reason: Option<&str>) -> Result<CheckDefinition, Failure> {
-    let (id, name, subject) = match &service {
-        Some(id) => (format!("{}{id}", CheckId::MAINTENANCE_PREFIX), "Service Maintenance Mode", "service"),
-        None => (CheckId::NODE_MAINTENANCE.to_owned(), "Node Maintenance Mode", "node"),
-    };
-    let default_reason = || {
-        format!(
-            "Maintenance mode is enabled for this {subject}, but no reason was provided. This is a default \
-             message."
-        )
-    };
-    Ok(CheckDefinition {
-        id: CheckId::parse(&id)?,
-        name: name.into(),
-        notes: reason.map_or_else(|| default_reason().into(), Into::into),
-        service,
-        status: Some(Status::Critical),
-        output: "".into(),
-        kind: CheckKind::External,
-        deregister_after: None,
-        thresholds: Thresholds::default(),
-    })
 }

@@ -177,6 +177,6 @@ fn pace(pace: Pace) -> v1::Pace {
     v1::Pace { interval_ms: pace.interval.0, timeout_ms: pace.timeout.0 }
 }
 
-fn pairs(pairs: &BTreeMap<Arc<str>, Arc<str>>) -> BTreeMap<String, String> {
+pub(crate) fn pairs(pairs: &BTreeMap<Arc<str>, Arc<str>>) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
 }

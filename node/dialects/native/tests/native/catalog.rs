@@ -72,13 +72,13 @@ async fn catalog_lists_are_split_into_pages() {
         };
         catalog.register(request).await.unwrap();
     }
-    let nodes = |after: &str| v1::ListNodesRequest { limit: 2, after: after.into(), consistency: 0 };
+    let nodes = |after: &str| v1::ListNodesRequest { limit: 2, after: after.into(), ..Default::default() };
     let page = catalog.list_nodes(nodes("")).await.unwrap().into_inner();
     assert_eq!((page.nodes[1].name.as_str(), page.more), ("m-p2", true));
     let page = catalog.list_nodes(nodes("m-p2")).await.unwrap().into_inner();
     assert_eq!((page.nodes[1].name.as_str(), page.more), ("n1", false));
 
-    let services = v1::ListServicesRequest { limit: 1, after: "consul".into(), consistency: 0 };
+    let services = v1::ListServicesRequest { limit: 1, after: "consul".into(), ..Default::default() };
     let page = catalog.list_services(services).await.unwrap().into_inner();
     assert_eq!((page.services[0].name.as_str(), page.services[0].critical, page.more), ("photo", 3, false));
 

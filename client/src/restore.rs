@@ -1,0 +1,53 @@
+//! Restoring a snapshot into a running cluster.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream;
+use spine_proto::v1::{self, restore_client::RestoreClient};
+use tonic::{Request, transport::Channel};
+
+use crate::{
+    Admin,
+    error::{Kind, Result},
+    rpc::{ResponseFuture, Rpc},
+};
+
+/// Size of the pieces in which a file is sent.
+const PIECE_BYTES: usize = 256 << 10;
+/// Shortest deadline of a restore. It takes a step for each part of the data that differs.
+const DEADLINE_MIN: Duration = Duration::from_mins(10);
+
+impl Admin {
+    /// Gives the running cluster the keys, the catalog, the prepared queries and the config entries of a snapshot
+    /// file, as `spine snapshot save` writes it. Data of these kinds that the file doesn't have is removed. The
+    /// call may take 10 minutes, or the client's deadline if that is longer.
+    ///
+    /// # Errors
+    /// Those of every write. After [`Error::Unknown`](crate::Error::Unknown) the file may be partly restored:
+    /// restore it again.
+    pub async fn restore_snapshot(&self, file: impl Into<Bytes>) -> Result<()> {
+        let pool = self.0.pool.within(self.0.pool.deadline().max(DEADLINE_MIN));
+        // It isn't repeated by itself: the first attempt may still run, and undo writes after the second.
+        let restored = pool.call(Kind::Write, SnapshotFile(file.into())).await;
+        restored.map(drop).map_err(|error| error.lacking("the call for restoring a snapshot"))
+    }
+}
+
+/// Request of a restore, which is sent as a stream.
+#[derive(Clone)]
+struct SnapshotFile(Bytes);
+
+impl Rpc for SnapshotFile {
+    type Response = v1::RestoreSnapshotResponse;
+
+    fn send(channel: Channel, request: Request<Self>) -> ResponseFuture<Self::Response> {
+        let request = request.map(|Self(file)| {
+            let pieces = file
+                .chunks(PIECE_BYTES)
+                .map(|piece| v1::RestoreSnapshotRequest { data: file.slice_ref(piece) });
+            stream::iter(pieces.collect::<Vec<_>>())
+        });
+        Box::pin(async move { RestoreClient::new(channel).restore_snapshot(request).await })
+    }
+}

@@ -1,0 +1,87 @@
+//! Execution of prepared queries.
+
+use spine_core::{ExecutePreparedQuery, Execution, PreparedQuery, Query, ResolvePreparedQuery};
+use spine_proto::v1::{self, queries_server::Queries};
+use spine_registry::{Context, Error, Read, internal::execution};
+use tonic::{Request, Response, Status};
+
+use super::{Api, consistency, encode, page, registration::encode::pairs};
+
+#[tonic::async_trait]
+impl Queries for Api {
+    async fn execute_query(
+        &self,
+        request: Request<v1::ExecuteQueryRequest>,
+    ) -> Result<Response<v1::ExecuteQueryResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        execution::check_name(&request.name).map_err(Error::from)?;
+        let status = self.registry.status();
+        let query = ExecutePreparedQuery {
+            name: request.name.into(),
+            near: request.near.into(),
+            only_passing: request.passing_only,
+            client: execution::client_ip(&cx),
+            seed: self.draw.number(&status),
+            agent: status.name,
+            datacenter: status.datacenter,
+            wall: self.registry.newest_view(&cx).wall(),
+        };
+        let (found, header) = self.ask_compiling(&cx, query).await?;
+        let execution = found.map(|found| encode_execution(&found, page::limit(request.limit)));
+        Ok(Response::new(v1::ExecuteQueryResponse { header: Some(header), execution }))
+    }
+
+    async fn explain_query(
+        &self,
+        request: Request<v1::ExplainQueryRequest>,
+    ) -> Result<Response<v1::ExplainQueryResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        execution::check_name(&request.name).map_err(Error::from)?;
+        execution::precheck_explanation(&*self.registry, &cx, &request.name).await?;
+        let (found, header) = self.ask_compiling(&cx, ResolvePreparedQuery(request.name.into())).await?;
+        let query = found.map(|row| encode_query(&row.content));
+        Ok(Response::new(v1::ExplainQueryResponse { header: Some(header), query }))
+    }
+}
+
+impl Api {
+    /// Like [`Api::ask`], for a query that may compile the regular expression of a template.
+    async fn ask_compiling<Q: Query + 'static>(
+        &self,
+        cx: &Context,
+        query: Q,
+    ) -> Result<(Q::Value, v1::ReadHeader), Error> {
+        let view = self.registry.consistent_view(cx).await?;
+        let applied = view.index();
+        let answer = execution::ask(view, query).await?;
+        Ok((answer.value, self.header(answer.index, applied)))
+    }
+}
+
+fn encode_execution(found: &Execution, limit: usize) -> v1::QueryExecution {
+    let (endpoints, more) = page::cut(found.endpoints.iter().map(encode::endpoint), limit);
+    v1::QueryExecution {
+        service: found.query.target.service.to_string(),
+        endpoints,
+        more,
+        dns_ttl_ms: found.query.dns_ttl.map(|ttl| ttl.0),
+    }
+}
+
+fn encode_query(query: &PreparedQuery) -> v1::ExplainedQuery {
+    let target = &query.target;
+    v1::ExplainedQuery {
+        id: query.id.to_string(),
+        name: query.name.to_string(),
+        service: target.service.to_string(),
+        tags: target.tags.iter().map(ToString::to_string).collect(),
+        node_meta: pairs(&target.node_meta),
+        service_meta: pairs(&target.service_meta),
+        passing_only: target.only_passing,
+        ignored_checks: target.ignored_checks.iter().map(ToString::to_string).collect(),
+        near: target.near.to_string(),
+        has_token: query.token.is_some(),
+    }
+}
