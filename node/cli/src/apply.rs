@@ -75,6 +75,8 @@ impl Apply {
             )));
         }
 
+        crate::config::warn_of_entries(streams, &items);
+
         let client = self.connection.client(streams).await?;
         let set = self.set.as_ref();
         let mut problems = Vec::new();

@@ -1,12 +1,13 @@
 //! `spine config`: reads and writes config entries.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{collections::BTreeSet, fmt::Display, path::PathBuf};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
-use spine_client::{Client, proto as v1};
-use spine_core::{ConfigKind, stored::ConfigChange};
+use spine_client::{Client, Mesh, proto as v1};
+use spine_core::{ConfigEntry, ConfigKind, stored::ConfigChange};
+use spine_model::config_entry::{self, edit::Editable};
 
 use super::{
     Connection, Format, Printing, Streams,
@@ -117,6 +118,7 @@ async fn write(
         problems.extend(found.empty.iter().map(|path| format!("{path} has no config entry")));
     }
     refuse(streams, problems)?;
+    warn_of_entries(streams, &items);
     if let [((_, json), _)] = changes[..] {
         let index = client.mesh.put_config(json).await?;
         return print_index(streams, format, "stored", index);
@@ -146,6 +148,30 @@ async fn write(
     Ok(())
 }
 
+/// Names the fields without effect in the config entries among the items of files.
+pub(super) fn warn_of_entries(streams: &mut Streams<'_>, items: &[Item]) {
+    for Item { id, content, place } in items {
+        if let Content::Config(entry, _) = content {
+            warn_of_ignored_fields(streams, &format_args!("{place}: {id}"), entry);
+        }
+    }
+}
+
+/// Names the fields of an entry that have no effect. No server is asked, so its release doesn't matter.
+pub(super) fn warn_of_ignored_fields(streams: &mut Streams<'_>, subject: &dyn Display, entry: &ConfigEntry) {
+    let ignored = config_entry::ignored_fields(entry);
+    let consequence = match entry.kind {
+        ConfigKind::IngressGateway | ConfigKind::JwtProvider => {
+            "are not supported, and may close a port or a route"
+        }
+        _ => "have no effect in Spine",
+    };
+    if !ignored.is_empty() {
+        // A closed pipe must not stop the writes.
+        let _ = writeln!(streams.err, "warning: {subject}: these fields {consequence}: {ignored}");
+    }
+}
+
 fn print_index(streams: &mut Streams<'_>, format: Format, done: &str, index: u64) -> Result<(), Failure> {
     match format {
         Format::Table => writeln!(streams.out, "{done} at index {index}")?,
@@ -154,8 +180,39 @@ fn print_index(streams: &mut Streams<'_>, format: Format, done: &str, index: u64
     Ok(())
 }
 
+/// Config entry that is read, changed and stored again. It goes as JSON, which servers of all releases take.
+pub(super) struct EditedEntry<T> {
+    name: String,
+    pub(super) content: T,
+    /// Index of its last change. 0 if it is new.
+    pub(super) modify_index: u64,
+}
+
+impl<T: Editable> EditedEntry<T> {
+    pub(super) async fn read(mesh: &Mesh, name: &str) -> Result<Self, Failure> {
+        Ok(match mesh.get_config(T::KIND.as_str(), name).await? {
+            Some(found) => {
+                Self { content: T::parse(&found.json), name: found.name, modify_index: found.modify_index }
+            }
+            None => Self { content: T::default(), name: name.to_owned(), modify_index: 0 },
+        })
+    }
+
+    /// Returns the index of the request. `None` if somebody else has changed the entry since it was read.
+    pub(super) async fn try_store(self, mesh: &Mesh) -> Result<Option<u64>, Failure> {
+        Ok(mesh.put_config_if(self.content.encode(&self.name), self.modify_index).await?)
+    }
+
+    pub(super) async fn store(self, mesh: &Mesh) -> Result<u64, Failure> {
+        let kind = T::KIND.as_str();
+        let changed =
+            || Failure::GuardFailed(format!("somebody else has just changed the {kind}; try again"));
+        self.try_store(mesh).await?.ok_or_else(changed)
+    }
+}
+
 /// Fields of an entry, as a JSON object.
-pub(super) fn content(entry: &v1::ConfigEntry) -> Value {
+fn content(entry: &v1::ConfigEntry) -> Value {
     Value::Object(serde_json::from_str(&entry.json).unwrap_or_default())
 }
 

@@ -8,19 +8,20 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Number;
 use spine_client::{Client, Error, Mesh, proto as v1};
+use spine_model::config_entry::edit::{
+    self, Editable, ProxyDefaults, Resolver, ServiceDefaults, Splitter, Subset,
+};
 
 use super::{
     Connection, Printing, Streams,
-    config::content,
+    config::EditedEntry,
     connect::status::await_acknowledged,
     exit::Failure,
     print::{self, Row},
 };
 
-const SPLITTER: &str = "service-splitter";
-const RESOLVER: &str = "service-resolver";
 /// Differences up to which the name of another service is suggested.
 const MISSPELLING_DISTANCE_MAX: usize = 2;
 
@@ -61,7 +62,7 @@ impl Split {
         let client = self.connection.client(streams).await?;
         let mesh = &client.mesh;
         let changed_at = if self.clear {
-            mesh.delete_config(SPLITTER, &self.service).await?
+            mesh.delete_config(Splitter::KIND.as_str(), &self.service).await?
         } else if self.shares.is_empty() {
             None
         } else {
@@ -75,8 +76,8 @@ impl Split {
         if changed_at.is_some() {
             self.remove_unused_subsets(mesh).await?;
         }
-        let splitter = EditedEntry::read(mesh, SPLITTER, &self.service).await?;
-        let shares: Vec<_> = splitter.splits().map(Share::of).collect();
+        let splitter = EditedEntry::<Splitter>::read(mesh, &self.service).await?;
+        let shares: Vec<_> = splitter.content.splits.iter().map(Share::of).collect();
         print::rows(streams, self.printing.output, &shares)?;
         if let Some(within) = self.wait {
             let index = changed_at.filter(|_| self.clear).unwrap_or(splitter.modify_index);
@@ -113,37 +114,35 @@ impl Split {
     /// Writes the entries, and returns the index at which the shares changed.
     async fn write(&self, mesh: &Mesh) -> Result<u64, Failure> {
         self.ensure_protocol(mesh).await?;
-        let mut resolver = EditedEntry::read(mesh, RESOLVER, &self.service).await?;
+        let mut resolver = EditedEntry::<Resolver>::read(mesh, &self.service).await?;
         for Share { version, .. } in &self.shares {
-            let defined = &mut resolver.content["Subsets"][version];
-            if defined.is_null() {
-                *defined = subset(version);
-            }
+            resolver.content.subsets.entry(version.clone()).or_insert_with(|| subset(version));
         }
         resolver.store(mesh).await?;
-        let mut splitter = EditedEntry::read(mesh, SPLITTER, &self.service).await?;
+        let mut splitter = EditedEntry::<Splitter>::read(mesh, &self.service).await?;
         let splits = self.shares.iter().map(|share| {
             // A share keeps its other fields, such as changes of headers.
-            let before = splitter.splits().find(|split| Share::of(split).version == share.version);
-            let mut split = before.cloned().unwrap_or_else(|| json!({"ServiceSubset": share.version}));
-            split["Weight"] = share.percent.into();
-            split
+            let before =
+                splitter.content.splits.iter().find(|split| Share::of(split).version == share.version);
+            let new = || edit::Split { subset: share.version.clone(), ..edit::Split::default() };
+            edit::Split { weight: Number::from_f64(share.percent), ..before.cloned().unwrap_or_else(new) }
         });
-        splitter.content["Splits"] = splits.collect();
+        splitter.content.splits = splits.collect();
         splitter.store(mesh).await
     }
 
     /// Sets or checks the protocol. It is never guessed: proxies that take a database for HTTP would cut off
     /// its clients.
     async fn ensure_protocol(&self, mesh: &Mesh) -> Result<(), Failure> {
-        let mut own = EditedEntry::read(mesh, "service-defaults", &self.service).await?;
+        let mut own = EditedEntry::<ServiceDefaults>::read(mesh, &self.service).await?;
         if let Some(protocol) = &self.protocol {
-            own.content["Protocol"] = protocol.as_str().into();
+            own.content.protocol.clone_from(protocol);
             return own.store(mesh).await.map(drop);
         }
-        let global = EditedEntry::read(mesh, "proxy-defaults", "global").await?;
-        let protocol = own.content["Protocol"].as_str().or(global.content["Config"]["protocol"].as_str());
-        if matches!(protocol, None | Some("" | "tcp")) {
+        let global = EditedEntry::<ProxyDefaults>::read(mesh, "global").await?;
+        let protocol =
+            if own.content.protocol.is_empty() { global.content.protocol() } else { &own.content.protocol };
+        if matches!(protocol, "" | "tcp") {
             return Err(Failure::GuardFailed(format!(
                 "the protocol of {:?} is tcp, which has no requests to split; add --protocol with http, http2 or grpc",
                 self.service
@@ -154,12 +153,13 @@ impl Split {
 
     /// Removes the subsets that earlier splits have added, so that they don't pile up with each release.
     async fn remove_unused_subsets(&self, mesh: &Mesh) -> Result<(), Failure> {
-        let mut resolver = EditedEntry::read(mesh, RESOLVER, &self.service).await?;
-        let Some(subsets) = resolver.content["Subsets"].as_object_mut() else {
+        let mut resolver = EditedEntry::<Resolver>::read(mesh, &self.service).await?;
+        if resolver.content.subsets.is_empty() {
             return Ok(());
-        };
-        subsets.retain(|name, defined| {
-            *defined != subset(name) || self.shares.iter().any(|share| share.version == *name)
+        }
+        resolver.content.subsets.retain(|name, defined| {
+            let is_generated = defined.filter == subset(name).filter && defined.other.is_empty();
+            !is_generated || self.shares.iter().any(|share| share.version == *name)
         });
         match resolver.store(mesh).await {
             // They stay if a route still needs one of them.
@@ -169,41 +169,12 @@ impl Split {
     }
 }
 
-/// Config entry that is read, changed and stored again.
-struct EditedEntry {
-    content: Value,
-    /// Index of its last change. 0 if it is new.
-    modify_index: u64,
-}
-
-impl EditedEntry {
-    async fn read(mesh: &Mesh, kind: &str, name: &str) -> Result<Self, Failure> {
-        let found = mesh.get_config(kind, name).await?;
-        Ok(Self {
-            content: found.as_ref().map_or_else(|| json!({"Kind": kind, "Name": name}), content),
-            modify_index: found.map_or(0, |entry| entry.modify_index),
-        })
-    }
-
-    fn splits(&self) -> impl Iterator<Item = &Value> {
-        self.content["Splits"].as_array().into_iter().flatten()
-    }
-
-    async fn store(self, mesh: &Mesh) -> Result<u64, Failure> {
-        let index = mesh.put_config_if(self.content.to_string(), self.modify_index).await?;
-        let kind = &self.content["Kind"];
-        index.ok_or_else(|| {
-            Failure::GuardFailed(format!("somebody else has just changed the {kind}; try again"))
-        })
-    }
-}
-
 /// Subset of the instances that have a version as metadata or as a tag. As in lookups, a leading `v` doesn't
 /// matter.
-fn subset(version: &str) -> Value {
+fn subset(version: &str) -> Subset {
     let bare = version.strip_prefix('v').unwrap_or(version);
     let test = |text: &str| format!(r#"Service.Meta.version == "{text}" or "{text}" in Service.Tags"#);
-    json!({"Filter": format!("{} or {}", test(&format!("v{bare}")), test(bare))})
+    Subset { filter: format!("{} or {}", test(&format!("v{bare}")), test(bare)), ..Subset::default() }
 }
 
 fn share(text: &str) -> Result<Share, &'static str> {
@@ -219,14 +190,13 @@ fn share(text: &str) -> Result<Share, &'static str> {
 
 impl Share {
     /// Share in a splitter. One that names a service is shown as `SERVICE/SUBSET`.
-    fn of(split: &Value) -> Self {
-        let text = |name| split[name].as_str().unwrap_or_default();
+    fn of(split: &edit::Split) -> Self {
         Self {
-            version: match (text("Service"), text("ServiceSubset")) {
+            version: match (&*split.service, &*split.subset) {
                 ("", subset) => subset.into(),
                 (service, subset) => format!("{service}/{subset}"),
             },
-            percent: split["Weight"].as_f64().unwrap_or_default(),
+            percent: split.percent(),
         }
     }
 }

@@ -18,3 +18,9 @@ pub const FILTER_REGEXES_MAX: usize = 16;
 pub const FILTER_CLASSES_MAX: usize = 128;
 /// Steps for evaluating the filter of one request on all elements. A step takes up to 25 nanoseconds.
 pub const FILTER_STEPS_MAX: usize = 1 << 28;
+/// Regular expressions in the routes or the permissions of one config entry.
+pub const ROUTE_REGEXES_MAX: usize = 1_000;
+/// Regular expressions in the filters of all subsets of one config entry.
+pub const SUBSET_REGEXES_MAX: usize = 32;
+/// Pairs of host and path in one `ingress-gateway`, and its listeners.
+pub const GATEWAY_ROUTES_MAX: usize = 512;

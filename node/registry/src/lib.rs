@@ -27,7 +27,7 @@ pub mod draw;
 pub mod excess;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
-pub mod gateway;
+pub use spine_model::config_entry::gateway;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod grpc_status;

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use spine_core::{Ttl, limits::VALUE_BYTES_MAX};
+pub use spine_model::limits::GATEWAY_ROUTES_MAX;
 
 /// Size limit of an HTTP request's body, in bytes: the largest value.
 pub const BODY_BYTES_MAX: usize = VALUE_BYTES_MAX;
@@ -83,6 +84,3 @@ pub const LEAVES_KEPT_MAX: usize = 4_096;
 pub const LEAF_SILENCE_MAX: Duration = Duration::from_mins(1);
 /// Lifetime of these certificates.
 pub const CUT_OFF_LEAF_TTL_MAX: Ttl = Ttl::seconds(3_600);
-
-/// Pairs of host and path in one `ingress-gateway`, and its listeners.
-pub const GATEWAY_ROUTES_MAX: usize = 512;

@@ -1,8 +1,6 @@
 //! View of the registry's state for one request.
 
 mod check_secrets;
-#[cfg(feature = "dialects")]
-mod config_secrets;
 mod protected;
 
 use std::sync::Arc;
@@ -13,12 +11,13 @@ use spine_core::{
 };
 
 pub use self::check_secrets::remove_secrets;
-#[cfg(feature = "dialects")]
-pub use self::config_secrets::check_nothing_hidden;
 use crate::{
     access::{AccessControl, ReadRights, RightsId},
     registry::{Context, Error},
 };
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
+pub use spine_model::config_entry::secrets::check_nothing_hidden;
 
 /// State at one index, as the sender of a request may read it.
 ///

@@ -3,17 +3,19 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use spine_client::{Client, proto as v1};
+use spine_model::config_entry::edit::{Editable, Intentions, Source};
 
 use super::verdict;
 use crate::{
     Connection, Format, Printing, Streams,
+    config::EditedEntry,
     exit::Failure,
     print::{self, Row},
 };
 
-const KIND: &str = "service-intentions";
+const KIND: &str = Intentions::KIND.as_str();
 /// Attempts to change an entry that others change at the same time.
 const ATTEMPTS: usize = 10;
 
@@ -103,7 +105,8 @@ impl Intention {
             }
             Command::Write(Write { call, allow, description, new, .. }) => {
                 let (action, done) = if allow { ("allow", "allowed") } else { ("deny", "denied") };
-                let source = json!({ "Name": call.source, "Action": action, "Description": description });
+                let (name, description) = (call.source.clone(), description.unwrap_or_default());
+                let source = Source { name, action: action.into(), description, ..Source::default() };
                 call.replace(&client, Some(&source), new).await?;
                 (call, done)
             }
@@ -129,16 +132,13 @@ impl Call {
     async fn replace(
         &self,
         client: &Client,
-        replacement: Option<&Value>,
+        replacement: Option<&Source>,
         is_new: bool,
     ) -> Result<(), Failure> {
         for _ in 0..ATTEMPTS {
-            let stored = client.mesh.get_config(KIND, &self.destination).await?;
-            let index = stored.as_ref().map_or(0, |entry| entry.modify_index);
-            let mut entry =
-                stored.as_ref().map_or_else(|| json!({ "Kind": KIND, "Name": self.destination }), content);
-            let is_this = |source: &Value| text(&source["Name"]).eq_ignore_ascii_case(&self.source);
-            let mut sources = entry["Sources"].as_array().cloned().unwrap_or_default();
+            let mut entry = EditedEntry::<Intentions>::read(&client.mesh, &self.destination).await?;
+            let sources = &mut entry.content.sources;
+            let is_this = |source: &Source| source.name.eq_ignore_ascii_case(&self.source);
             match (sources.iter().position(is_this), replacement) {
                 (Some(_), Some(_)) if is_new => {
                     let text = "the intention exists already; spine intention write replaces it";
@@ -150,10 +150,9 @@ impl Call {
                 (None, None) => return Err(self.missing()),
             }
             let written = if sources.is_empty() {
-                client.mesh.delete_config_if(KIND, &self.destination, index).await?
+                client.mesh.delete_config_if(KIND, &self.destination, entry.modify_index).await?
             } else {
-                entry["Sources"] = sources.into();
-                client.mesh.put_config_if(entry.to_string(), index).await?
+                entry.try_store(&client.mesh).await?
             };
             if written.is_some() {
                 return Ok(());
@@ -177,7 +176,7 @@ struct IntentionRow {
     source: String,
     destination: String,
     action: String,
-    precedence: u64,
+    precedence: u32,
     description: String,
 }
 
@@ -190,20 +189,12 @@ impl Row for IntentionRow {
 }
 
 fn rows(entry: &v1::ConfigEntry) -> Vec<IntentionRow> {
-    let row = |source: &Value| IntentionRow {
-        source: text(&source["Name"]),
+    let row = |source: Source| IntentionRow {
+        source: source.name,
         destination: entry.name.clone(),
-        action: source["Action"].as_str().unwrap_or("by permissions").to_owned(),
-        precedence: source["Precedence"].as_u64().unwrap_or_default(),
-        description: text(&source["Description"]),
+        action: if source.action.is_empty() { "by permissions".to_owned() } else { source.action },
+        precedence: source.precedence.unwrap_or_default(),
+        description: source.description,
     };
-    content(entry)["Sources"].as_array().into_iter().flatten().map(row).collect()
-}
-
-fn content(entry: &v1::ConfigEntry) -> Value {
-    Value::Object(serde_json::from_str(&entry.json).unwrap_or_default())
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
+    Intentions::parse(&entry.json).sources.into_iter().map(row).collect()
 }

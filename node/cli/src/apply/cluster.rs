@@ -176,7 +176,7 @@ pub(crate) async fn chain_entries(client: &Client) -> Result<Vec<ConfigEntry>, E
 async fn config_entries(client: &Client, kind: ConfigKind) -> Result<Vec<(ConfigEntry, StoredItem)>, Error> {
     let stored = client.mesh.list_config(kind.as_str()).await?.into_iter().map(|row| {
         // An earlier release may have stored what this one refuses. It can still be replaced.
-        let entry = spine_consul::decode_config_entry(row.json.as_bytes()).unwrap_or_else(|_| {
+        let entry = spine_model::config_entry::decode(row.json.as_bytes()).unwrap_or_else(|_| {
             let mut entry = ConfigEntry::default();
             (entry.kind, entry.name, entry.text) = (kind, row.name.as_str().into(), row.json.as_str().into());
             entry

@@ -1,13 +1,13 @@
 //! Fields of each kind of item, and their conversion from blocks to the JSON of Consul's API.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use spine_server::definitions::{
     keys::{
         Body, Keys,
         Shape::{Block, Blocks, Labelled, Open, Plain, Tenancy, Text},
         folded,
     },
-    syntax::{Member, Node, Object, add},
+    syntax::{Member, Node, Object},
 };
 
 use super::item::Kind;
@@ -123,17 +123,10 @@ const PROBE: &str = "HTTP Method Body DisableRedirects TLSServerName TLSSkipVeri
     TTL Interval Timeout DeregisterCriticalServiceAfter SuccessBeforePassing FailuresBeforeWarning \
     FailuresBeforeCritical";
 
-/// Fields of config entries that are lists of objects. In HCL, each block adds an element.
-const LISTS: &str = "certificates consumers envoyextensions hashpolicies header headers listeners locations matches \
-    members overrides parents paths permissions providers query queryparam routes rules services sources splits \
-    targets verifyclaims";
-/// Fields of config entries whose content belongs to the author.
-const OPAQUE: &str = "add arguments config legacymeta meta set";
-
 /// Reads the fields of an item. Each wrong one adds an error with its line.
 pub(super) fn read(kind: Kind, mut object: Object, errors: &mut Vec<String>) -> Map<String, Value> {
     let keys = match kind {
-        Kind::Config(_) => return entry_fields(&object, ""),
+        Kind::Config(_) => return spine_model::config_entry::fields_of_block(&object),
         Kind::Policy => &POLICY,
         Kind::Role => {
             object.members.iter_mut().filter(|member| folded(&member.key) == "policies").for_each(to_links);
@@ -159,27 +152,6 @@ fn to_links(member: &mut Member) {
         let name = Member { key: "Name".to_owned(), line: member.line, value: Node::Scalar(link.to_value()) };
         *link = Node::Object(Object { line: member.line, members: vec![name] });
     }
-}
-
-/// Fields of a config entry, or of a block with the key `parent` in one. Their decoder knows the names.
-fn entry_fields(object: &Object, parent: &str) -> Map<String, Value> {
-    // The keys of these maps are names of subsets. A location of a JWT has one header or parameter.
-    let has_lists = !matches!(parent, "subsets" | "failover" | "locations");
-    let mut fields = Map::new();
-    for member in &object.members {
-        let key = if has_lists { folded(&member.key) } else { String::new() };
-        let value = match (&member.value, member.value.objects()) {
-            (Node::Scalar(_), _) | (_, None) => member.value.to_value(),
-            _ if is_listed(OPAQUE, &key) => member.value.to_value(),
-            (Node::Object(object), _) if !is_listed(LISTS, &key) => entry_fields(object, &key).into(),
-            (_, Some(list)) => list.into_iter().map(|object| json!(entry_fields(object, &key))).collect(),
-        };
-        // `Routes` and `routes` are one field.
-        let spelt =
-            fields.keys().find(|name| has_lists && folded(name) == key).unwrap_or(&member.key).clone();
-        add(&mut fields, &spelt, value);
-    }
-    fields
 }
 
 fn is_listed(words: &str, word: &str) -> bool {

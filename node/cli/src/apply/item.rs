@@ -13,6 +13,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use spine_client::proto::{self as v1, ObjectKind};
 use spine_core::{Command, ConfigEntry, ConfigKind, ConfigUpdate, Guard, limits, stored::ConfigChange};
+use spine_model::config_entry;
 use spine_server::definitions::{encoding, keys::folded, syntax::Object};
 
 use super::{document::Document, external, fields, record};
@@ -136,7 +137,9 @@ fn define(
 fn config_entry(kind: ConfigKind, mut fields: Fields) -> Result<(ItemId, Content), String> {
     fields.insert("Kind".to_owned(), kind.as_str().into());
     let json = Value::Object(fields).to_string();
-    let entry = spine_consul::decode_config_entry(json.as_bytes()).map_err(|error| error.to_string())?;
+    let entry = config_entry::decode(json.as_bytes()).map_err(|error| error.to_string())?;
+    // A server before 0.6.0 converts no values.
+    let json = config_entry::encode(&entry);
     let update = ConfigUpdate { change: ConfigChange::Set(entry.clone()), guard: Guard::Always };
     Command::ConfigEntry(Box::new(update)).check().map_err(|rejection| rejection.to_string())?;
     Ok((ItemId::new(Kind::Config(kind), &entry.name), Content::Config(Box::new(entry), json)))

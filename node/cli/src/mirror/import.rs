@@ -92,6 +92,11 @@ impl Import {
         if !self.dry_run {
             progress::during(streams, "importing", cluster::write(&client, &mut plan)).await?;
         }
+        for (item, verdict) in plan.all().filter(|(item, _)| matches!(item.id.kind, item::Kind::Config(_))) {
+            if let (Verdict::New(_) | Verdict::Replaces(_), Ok(entry)) = (verdict, cluster::decode(item)) {
+                crate::config::warn_of_ignored_fields(streams, &item.id, &entry);
+            }
+        }
         ImportReport { dry_run: self.dry_run, items: rows(&plan), notes }.print(format, streams)
     }
 }

@@ -1,8 +1,6 @@
 //! `/v1/config` and `/v1/discovery-chain/`: config entries, and the ways of requests that they define.
 
-pub(super) mod body;
 mod chain;
-mod names;
 mod shown;
 
 use std::sync::Arc;
@@ -14,6 +12,7 @@ use spine_core::{
     Command, ConfigEntriesOfKind, Guard, Index, OneConfigEntry, Outcome, Rejection, StoredDone, StoredRow,
     stored::{ConfigChange, ConfigEntry, ConfigKey, ConfigKind, ConfigUpdate},
 };
+use spine_model::config_entry::{self, parse_kind};
 use spine_registry::{
     compiling,
     registry::{Consistency, Error},
@@ -56,17 +55,19 @@ impl<'a> ConfigEntryWire<'a> {
     }
 }
 
-/// Fields of an entry without kind, name and indexes.
-pub(super) fn fields(entry: &ConfigEntry) -> Map<String, Value> {
-    serde_json::from_str(&entry.text).unwrap_or_default()
+/// Decodes and validates a config entry in JSON.
+pub fn decode_config_entry(json: &[u8]) -> Result<ConfigEntry, Error> {
+    Ok(config_entry::decode(json)?)
 }
 
-/// Decodes and validates a config entry in JSON, for other APIs.
-pub fn decode_config_entry(json: &[u8]) -> Result<ConfigEntry, Error> {
-    body::entry(json).map_err(|failure| match failure {
-        Failure::Unsupported(what) => Error::Unsupported(what.into()),
-        other => Rejection::Invalid(other.to_string().into()).into(),
-    })
+impl From<config_entry::Error> for Failure {
+    fn from(error: config_entry::Error) -> Self {
+        match error {
+            config_entry::Error::Malformed(problem) => Self::Decode(problem),
+            config_entry::Error::Invalid(problem) => Self::BadRequest(problem),
+            config_entry::Error::Unsupported(feature) => Self::Unsupported(feature),
+        }
+    }
 }
 
 /// Kind and name in the path. The name is missing in requests for a list.
@@ -74,10 +75,6 @@ fn path(call: &Call) -> Result<(ConfigKind, String), Failure> {
     let path = call.name_or(Failure::bad_request("Must provide either a kind or both kind and name"))?;
     let (kind, name) = path.split_once('/').unwrap_or((&path, ""));
     Ok((parse_kind(kind)?, name.to_owned()))
-}
-
-fn parse_kind(kind: &str) -> Result<ConfigKind, Failure> {
-    ConfigKind::parse(kind).ok_or_else(|| Failure::bad_request(format!("invalid config entry kind: {kind}")))
 }
 
 /// Reads one entry, or lists those of a kind.
@@ -110,10 +107,10 @@ async fn put(call: Call) -> HandlerResult {
         return Err(Failure::bad_request("Kind and name of a config entry are in the body"));
     }
     let cx = call.context(Consistency::Linearizable);
-    let entry = compiling::config_entry(call.registry(), &cx, call.body.clone(), body::entry).await?;
-    let change = ConfigChange::Set(entry?);
-    let done = change_entry(&call, change).await?;
-    Ok(call.json(&(done == StoredDone::Stored)))
+    let entry =
+        compiling::config_entry(call.registry(), &cx, call.body.clone(), config_entry::decode).await??;
+    let done = change_entry(&call, ConfigChange::Set(entry.clone())).await?;
+    Ok(call.json(&(done == StoredDone::Stored)).with_ignored(&config_entry::ignored_fields(&entry)))
 }
 
 /// Removes an entry. With `?cas`, only if it was last changed at that index.

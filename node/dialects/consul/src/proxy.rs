@@ -8,14 +8,13 @@ use spine_core::{
     ServiceDetails,
     mesh::{PROXY_KIND, Proxy, SIDECAR_SUFFIX, Upstream},
 };
-use spine_registry::mesh::settings::UpstreamSettings;
+use spine_model::config_entry::{Check, settings::UpstreamSettings};
 
 use super::{
     body::{ServiceBody, says_nothing},
     error::Failure,
     unsupported,
 };
-use crate::config_entry::body::Check;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]

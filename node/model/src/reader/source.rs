@@ -197,6 +197,21 @@ impl<'a> Source<'a> {
         }
     }
 
+    fn whole_number<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let converted = match self.weak() {
+            Some(Value::String(text)) => parse_with_base(text),
+            // The text of a float has no fraction if it is whole.
+            Some(Value::Number(number)) if number.is_f64() => {
+                number.as_f64().and_then(|it| it.to_string().parse().ok())
+            }
+            _ => None,
+        };
+        match converted {
+            Some(number) => visitor.visit_u64(number),
+            None => self.number(visitor),
+        }
+    }
+
     fn number<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.weak() {
             Some(Value::Bool(flag)) => visitor.visit_u64((*flag).into()),
@@ -208,6 +223,12 @@ impl<'a> Source<'a> {
             _ => self.deserialize_any(visitor),
         }
     }
+}
+
+/// Parses a whole number as Go does: `0x` begins a hexadecimal one, `0b` a binary one, `0o` or `0` an octal one.
+fn parse_with_base(text: &str) -> Option<u64> {
+    let bases = [("0x", 16), ("0X", 16), ("0b", 2), ("0o", 8), ("0", 8), ("+", 10)];
+    bases.iter().find_map(|(prefix, base)| u64::from_str_radix(text.strip_prefix(prefix)?, *base).ok())
 }
 
 fn unexpected(value: &Value) -> Unexpected<'_> {
@@ -369,8 +390,9 @@ impl<'de> Deserializer<'de> for Source<'_> {
     }
 
     forward!(deserialize_str: deserialize_string);
-    forward!(number: deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_f32);
-    forward!(number: deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_f64);
+    forward!(whole_number: deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64);
+    forward!(whole_number: deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64);
+    forward!(number: deserialize_f32 deserialize_f64);
     serde::forward_to_deserialize_any!(char bytes byte_buf unit tuple tuple_struct identifier);
 }
 

@@ -2,19 +2,28 @@
 //! registration of sidecars.
 
 pub mod ca;
-pub mod permissions;
-pub mod settings;
 
 use spine_core::{ConfigEntry, PlanSidecar, Registration, Rejection};
+use spine_model::config_entry;
+pub use spine_model::config_entry::{permissions, settings};
 
 use crate::{
     read::Read,
     registry::{Context, Error, Registry},
 };
 
-/// Decoder of config entries. Every API takes them in Consul's JSON form, so the server passes that dialect's
-/// decoder to the others.
+/// Decoder of config entries in JSON.
 pub type ConfigDecoder = fn(&[u8]) -> Result<ConfigEntry, Error>;
+
+impl From<config_entry::Error> for Error {
+    fn from(error: config_entry::Error) -> Self {
+        use config_entry::Error::{Invalid, Malformed, Unsupported};
+        match error {
+            Malformed(problem) | Invalid(problem) => Rejection::Invalid(problem.into()).into(),
+            Unsupported(feature) => Self::Unsupported(feature.into()),
+        }
+    }
+}
 
 /// Registers the sidecar of an instance, and returns its complete registration.
 pub async fn register_sidecar(

@@ -23,7 +23,7 @@ impl View {
             ProtectedRows::ConfigEntries(rows) => {
                 for row in rows.iter_mut().filter(|row| !allows(row.content.key().write_need())) {
                     #[cfg(feature = "dialects")]
-                    let hidden = super::config_secrets::hidden(&row.content);
+                    let hidden = spine_model::config_entry::secrets::hidden(&row.content);
                     // Without the dialects there is no parser, so all fields are left out.
                     #[cfg(not(feature = "dialects"))]
                     let hidden = Some("{}");

@@ -8,8 +8,8 @@ use spine_client::{
     Client, Error,
     proto::{self as v1, ObjectKind},
 };
-use spine_consul::decode_config_entry;
 use spine_core::{ConfigEntry, access::ANONYMOUS, stored::ConfigChange};
+use spine_model::config_entry;
 
 use super::{
     item::{self, Item, Kind},
@@ -86,12 +86,12 @@ async fn compare_entry(client: &Client, entry: &ConfigEntry) -> Result<Counterpa
     let Some(stored) = client.mesh.get_config(entry.kind.as_str(), &entry.name).await? else {
         return Ok(Counterpart::Missing);
     };
-    let is_equal = decode_config_entry(stored.json.as_bytes()).is_ok_and(|stored| stored == *entry);
+    let is_equal = config_entry::decode(stored.json.as_bytes()).is_ok_and(|stored| stored == *entry);
     Ok(if is_equal { Counterpart::Equal } else { Counterpart::Different(stored.modify_index) })
 }
 
-fn decode(item: &Item) -> Result<ConfigEntry, String> {
-    decode_config_entry(item.body.to_string().as_bytes()).map_err(|error| error.to_string())
+pub(super) fn decode(item: &Item) -> Result<ConfigEntry, String> {
+    config_entry::decode(item.body.to_string().as_bytes()).map_err(|error| error.to_string())
 }
 
 /// Positions of the config entries to write, in an order that the cluster accepts. Leaves out those for which

@@ -12,20 +12,13 @@ use spine_core::{
         ServiceSubset, ServiceTarget,
     },
 };
+use spine_model::{Reader, config_entry::fields};
 use spine_registry::compiling;
 
-use super::fields;
 use crate::{
     call::{Call, HandlerResult},
     duration::GoDuration,
     error::Failure,
-    field_names::FieldNames,
-};
-
-const OPTION_NAMES: FieldNames = FieldNames {
-    names: "OverrideMeshGateway Mode OverrideProtocol OverrideConnectTimeout",
-    opaque: &[],
-    keyed: &[],
 };
 
 /// Body of a request that replaces values of config entries.
@@ -91,11 +84,8 @@ struct TargetWire<'a> {
 /// Reads the chain of a service. `?compile-dc` names the data centre from which the requests come.
 pub(super) async fn get(call: Call) -> HandlerResult {
     let service = call.name_or(Failure::MissingServiceName)?;
-    let body: OptionsBody = if call.body.is_empty() {
-        OptionsBody::default()
-    } else {
-        FieldNames::read(OPTION_NAMES.parse(&call.body)?)?
-    };
+    let body: OptionsBody =
+        if call.body.is_empty() { OptionsBody::default() } else { Reader::LENIENT.read_json(&call.body)?.0 };
     let protocol = Some(&body.protocol).filter(|protocol| !protocol.is_empty());
     let options = ChainOptions {
         service: service.into(),

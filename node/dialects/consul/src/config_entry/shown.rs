@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 use spine_core::{ConfigEntry, ConfigKind};
+use spine_model::config_entry;
 
-use super::names::NAMES;
 use crate::duration::GoDuration;
 
 /// Durations that Go's client reads only as nanoseconds in a `jwt-provider` and an `http-route`.
@@ -15,7 +15,7 @@ const GATEWAY_LIMITS: [&str; 3] = ["MaxConcurrentRequests", "MaxConnections", "M
 
 /// Fields of an entry without kind, name and indexes.
 pub(super) fn fields(entry: &ConfigEntry) -> Map<String, Value> {
-    let mut fields = super::fields(entry);
+    let mut fields = config_entry::fields(entry);
     if matches!(entry.kind, ConfigKind::JwtProvider | ConfigKind::HttpRoute) {
         fields.iter_mut().for_each(|(name, value)| write_nanoseconds(name, value));
     }
@@ -37,7 +37,7 @@ fn write_nanoseconds(name: &str, value: &mut Value) {
             }
         }
         Value::Array(elements) => elements.iter_mut().for_each(|element| write_nanoseconds(name, element)),
-        Value::Object(fields) if !NAMES.opaque.contains(&name) => {
+        Value::Object(fields) if !config_entry::is_opaque(name) => {
             fields.iter_mut().for_each(|(name, value)| write_nanoseconds(name, value));
         }
         _ => {}

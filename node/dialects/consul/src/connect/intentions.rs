@@ -14,12 +14,12 @@ use spine_core::{
     mesh::{ANY_SERVICE, spiffe_id},
     stored::{ConfigChange, ConfigKey},
 };
+use spine_model::config_entry;
 use spine_registry::{read::Read, registry::Consistency};
 
 use crate::{
     body,
     call::{Call, HandlerResult},
-    config_entry,
     error::Failure,
     unsupported,
 };
@@ -233,7 +233,7 @@ where
             text["Kind"] = KIND.as_str().into();
             text["Name"] = destination.into();
             text["Sources"] = sources.into();
-            ConfigChange::Set(config_entry::body::entry(text.to_string().as_bytes())?)
+            ConfigChange::Set(config_entry::decode(text.to_string().as_bytes())?)
         };
         let command = Command::ConfigEntry(Box::new(ConfigUpdate { change, guard }));
         if registry.propose(&cx, command).await?.result? != Outcome::Stored(StoredDone::GuardFailed) {

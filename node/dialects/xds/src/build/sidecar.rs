@@ -14,7 +14,7 @@ use spine_core::{
     Endpoint,
     mesh::{self, Proxy},
 };
-use spine_registry::mesh::settings::ServiceDefaults;
+use spine_registry::mesh::settings::{IDLE_TIMEOUT, ServiceDefaults};
 
 use super::{
     cluster,
@@ -47,7 +47,6 @@ const INTENTIONS: &str = "intentions";
 /// either change the paths of all services, or close connections when a service gets its first permissions.
 const NORMALIZATION: &str = "normalization";
 /// Key in the `Config` of a proxy or of `proxy-defaults`, as in Consul.
-const IDLE_TIMEOUT: &str = "local_idle_timeout_ms";
 /// Envoy's flag for a connection that couldn't be made.
 const CONNECTION_FAILED: &str = "UF";
 

@@ -8,6 +8,7 @@
 mod bounds;
 mod callers;
 mod client;
+mod effects;
 mod json;
 mod permissions;
 mod random;

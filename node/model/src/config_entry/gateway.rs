@@ -11,12 +11,13 @@ use std::{
     num::NonZeroU32,
 };
 
-use serde::{Deserialize, Deserializer, de::IgnoredAny};
+use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
 use serde_json::Value;
 use spine_core::ServiceName;
 
 pub use self::jwt::{JwtKeys, JwtProvider};
-use crate::{limits, mesh::settings::PassiveHealthCheck};
+use super::settings::PassiveHealthCheck;
+use crate::limits;
 
 /// Entry `ingress-gateway`.
 #[derive(Debug, Default, Deserialize)]
@@ -148,12 +149,17 @@ pub struct ExternalAuthorization {
 }
 
 /// Fields of an object that Spine doesn't know.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct OtherFields(BTreeMap<String, Value>);
 
 impl OtherFields {
-    /// Fails if one of the fields is set. Consul's clients also send fields without content.
+    /// Fails if one of the fields is set.
     pub fn check_unset(&self) -> Result<(), String> {
+        self.set_names().next().map_or(Ok(()), |name| Err(format!("the field {name:.64} is not supported")))
+    }
+
+    /// Names of the fields that are set. Consul's clients also send fields without content.
+    pub(super) fn set_names(&self) -> impl Iterator<Item = &str> {
         fn is_set(value: &Value) -> bool {
             match value {
                 Value::Null => false,
@@ -164,8 +170,7 @@ impl OtherFields {
                 Value::Object(fields) => fields.values().any(is_set),
             }
         }
-        let set = self.0.iter().find(|(_, value)| is_set(value));
-        set.map_or(Ok(()), |(name, _)| Err(format!("the field {name:.64} is not supported")))
+        self.0.iter().filter(|(_, value)| is_set(value)).map(|(name, _)| name.as_str())
     }
 }
 

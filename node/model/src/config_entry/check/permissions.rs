@@ -4,19 +4,25 @@
 use http::HeaderName;
 use serde_json::Value;
 use spine_core::mesh::ANY_SERVICE;
-use spine_registry::mesh::permissions::{HeaderCondition, Permission, RequestCondition};
 
 use super::{
     Check, re2,
     route::{check_methods, check_paths, check_regex},
 };
-use crate::{body::says_nothing, error::Failure, field_names::FieldNames, limits, unsupported};
+use crate::{
+    config_entry::{
+        Error,
+        permissions::{HeaderCondition, Permission, RequestCondition},
+        read,
+    },
+    limits, says_nothing,
+};
 
 /// Checks the permissions of all sources.
-pub(super) fn check(destination: &str, sources: &[Value]) -> Result<(), Failure> {
+pub(super) fn check(destination: &str, sources: &[Value]) -> Result<(), Error> {
     let mut regexes = 0;
     for (position, source) in sources.iter().enumerate().filter(|(_, source)| has_permissions(source)) {
-        let wrong = |problem: &str| Failure::bad_request(format!("Sources[{position}].{problem}"));
+        let wrong = |problem: &str| Error::invalid(format!("Sources[{position}].{problem}"));
         if !says_nothing(&source["Action"]) {
             return Err(wrong("Action must be omitted if Permissions are specified"));
         }
@@ -28,13 +34,13 @@ pub(super) fn check(destination: &str, sources: &[Value]) -> Result<(), Failure>
             let wrong = |problem: &str| wrong(&format!("Permissions[{number}]{problem}"));
             let fields = fields.as_object().ok_or_else(|| wrong(" must be an object"))?;
             if fields.get("JWT").is_some_and(|jwt| !says_nothing(jwt)) {
-                return Err(unsupported::error("intentions with JWT"));
+                return Err(Error::unsupported("intentions with JWT"));
             }
-            let permission: Permission = FieldNames::read(fields.clone())?;
+            let permission: Permission = read(fields)?;
             regexes += permission.http.regexes().count();
             if regexes > limits::ROUTE_REGEXES_MAX {
                 let limit = limits::ROUTE_REGEXES_MAX;
-                return Err(Failure::bad_request(format!(
+                return Err(Error::invalid(format!(
                     "Permissions have more than {limit} regular expressions"
                 )));
             }

@@ -37,7 +37,7 @@ const FIELDS: [SecretField; 4] = [
 ];
 
 /// Text of an entry with its secrets hidden. `None` if it has none.
-pub(super) fn hidden(entry: &ConfigEntry) -> Option<String> {
+pub fn hidden(entry: &ConfigEntry) -> Option<String> {
     let mut fields: Value = serde_json::from_str(&entry.text).ok()?;
     let mut has_secret = hide_private_keys(&mut fields);
     for field in FIELDS.iter().filter(|field| field.kind == entry.kind) {
@@ -73,7 +73,6 @@ fn has_private_key(pem: &str) -> bool {
 ///
 /// # Errors
 /// The field and a remedy.
-#[doc(hidden)]
 pub fn check_nothing_hidden(kind: ConfigKind, fields: &serde_json::Map<String, Value>) -> Result<(), String> {
     for field in FIELDS.iter().filter(|field| field.kind == kind) {
         let mut names = field.path.split('/').skip(1);

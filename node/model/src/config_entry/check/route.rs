@@ -6,10 +6,15 @@ use spine_core::{
     regex_bounds::{self, RegexError},
     stored::{ChainPart, ServiceSubset},
 };
-use spine_registry::mesh::settings::{Destination, Route, Router, ValueMatch};
 
 use super::Check;
-use crate::{error::Failure, limits};
+use crate::{
+    config_entry::{
+        Error,
+        settings::{Destination, Route, Router, ValueMatch},
+    },
+    limits,
+};
 
 const METHODS: &str = "GET HEAD POST PUT PATCH DELETE CONNECT OPTIONS TRACE";
 /// Reasons for a retry that Consul accepts.
@@ -17,16 +22,16 @@ const RETRY_REASONS: &str = "5xx gateway-error reset connect-failure envoy-ratel
                              deadline-exceeded internal resource-exhausted unavailable";
 
 /// Checks the routes and returns their destinations.
-pub(super) fn router(body: Router) -> Result<ChainPart, Failure> {
+pub(crate) fn router(body: Router) -> Result<ChainPart, Error> {
     if body.routes.iter().flat_map(regexes).count() > limits::ROUTE_REGEXES_MAX {
-        return Err(Failure::bad_request(format!(
+        return Err(Error::invalid(format!(
             "Routes have more than {} regular expressions",
             limits::ROUTE_REGEXES_MAX
         )));
     }
     let mut destinations = Vec::new();
     for (position, route) in body.routes.into_iter().enumerate() {
-        route.check().map_err(|problem| Failure::bad_request(format!("Route[{position}] {problem}")))?;
+        route.check().map_err(|problem| Error::invalid(format!("Route[{position}] {problem}")))?;
         destinations.push(ServiceSubset {
             service: route.destination.service.into(),
             subset: route.destination.service_subset.into(),

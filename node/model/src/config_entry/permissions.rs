@@ -2,18 +2,20 @@
 //! text of a `service-intentions` entry. The same types validate them when they are written, and read them
 //! for the proxies.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Not};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use spine_core::ConfigEntry;
 
-use crate::gateway::OtherFields;
+use super::gateway::OtherFields;
+use crate::Unread;
 
 /// Decision about the requests that meet a condition. The first permission that matches decides.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Permission {
     /// `allow` or `deny`.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub action: String,
     /// Condition.
     #[serde(rename = "HTTP")]
@@ -24,18 +26,23 @@ pub struct Permission {
 }
 
 /// Conditions for a request, all of which must hold. Empty ones are left out.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RequestCondition {
     /// Whole path, without the query.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub path_exact: String,
     /// Beginning of the path.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub path_prefix: String,
     /// Regular expression for the whole path.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub path_regex: String,
     /// Methods in any case, one of which the request must have.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub methods: Vec<String>,
     /// Conditions for headers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub header: Vec<HeaderCondition>,
     /// Fields that aren't supported.
     #[serde(flatten)]
@@ -43,26 +50,35 @@ pub struct RequestCondition {
 }
 
 /// Condition for a header. It has exactly one test.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct HeaderCondition {
     /// Name of the header.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     /// True if any value matches.
+    #[serde(skip_serializing_if = "Not::not")]
     pub present: bool,
     /// Whole value.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub exact: String,
     /// Beginning of the value.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub prefix: String,
     /// End of the value.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub suffix: String,
     /// Part of the value.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub contains: String,
     /// Regular expression for the whole value.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub regex: String,
     /// True if the case of the value doesn't matter.
+    #[serde(skip_serializing_if = "Not::not")]
     pub ignore_case: bool,
     /// True if the test must fail.
+    #[serde(skip_serializing_if = "Not::not")]
     pub invert: bool,
     /// Fields that aren't supported.
     #[serde(flatten)]
@@ -71,7 +87,7 @@ pub struct HeaderCondition {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Intentions {
+pub(super) struct Intentions {
     sources: Vec<Source>,
 }
 
@@ -82,6 +98,19 @@ struct Source {
     action: String,
     permissions: serde_json::Value,
     description: serde_json::Value,
+    // The cluster computes these two, and Consul's API for intentions by ID has the others.
+    #[serde(rename = "Precedence")]
+    _precedence: Unread,
+    #[serde(rename = "Type")]
+    _type: Unread,
+    #[serde(rename = "LegacyID")]
+    _id: Unread,
+    #[serde(rename = "LegacyMeta")]
+    _meta: Unread,
+    #[serde(rename = "LegacyCreateTime")]
+    _created: Unread,
+    #[serde(rename = "LegacyUpdateTime")]
+    _updated: Unread,
 }
 
 /// Permissions in an entry `service-intentions`, by the names of their sources in lower case. Sources with an

@@ -2,47 +2,16 @@
 //! rejects it.
 
 use http::{HeaderName, HeaderValue};
-use serde_json::{Map, Value};
-use spine_core::ConfigKind;
-use spine_registry::mesh::settings::{
-    HeaderChanges, LoadBalancer, Resolver, ServiceDefaults, Splitter, UpstreamSettings,
-};
 
-use super::{Check, NAMES};
-use crate::{error::Failure, field_names::FieldNames};
+use super::Check;
+use crate::config_entry::settings::{HeaderChanges, LoadBalancer, ServiceDefaults, UpstreamSettings};
 
 /// Policies by which a load balancer chooses instances.
 const LOAD_BALANCER_POLICIES: [&str; 6] =
     ["", "random", "round_robin", "least_request", "ring_hash", "maglev"];
 
-/// Checks an entry of a kind that configures sidecars.
-pub(super) fn check(kind: ConfigKind, fields: &Map<String, Value>) -> Result<(), Failure> {
-    let checked = match kind {
-        ConfigKind::ServiceDefaults => {
-            let defaults: ServiceDefaults = FieldNames::read(fields.clone())?;
-            check_protocol(fields.get("Protocol").and_then(Value::as_str)).and_then(|()| defaults.check())
-        }
-        ConfigKind::ProxyDefaults => {
-            check_protocol(fields.get("Config").and_then(|config| config["protocol"].as_str()))
-        }
-        ConfigKind::ServiceResolver => FieldNames::read::<Resolver>(fields.clone())?.load_balancer.check(),
-        ConfigKind::ServiceSplitter => {
-            let Splitter { splits } = FieldNames::read(fields.clone())?;
-            let mut changes =
-                splits.iter().flat_map(|split| [&split.request_headers, &split.response_headers]);
-            changes.try_for_each(HeaderChanges::check)
-        }
-        ConfigKind::ServiceRouter | ConfigKind::ServiceIntentions => Ok(()),
-        _ => return Ok(()),
-    };
-    if let Some(name) = NAMES.unknown(fields) {
-        return Err(Failure::Decode(format!("invalid config key {name:?}")));
-    }
-    checked.map_err(Failure::bad_request)
-}
-
-fn check_protocol(protocol: Option<&str>) -> Result<(), String> {
-    match &*protocol.unwrap_or_default().to_ascii_lowercase() {
+pub(crate) fn check_protocol(protocol: &str) -> Result<(), String> {
+    match &*protocol.to_ascii_lowercase() {
         "" | "tcp" | "http" | "http2" | "grpc" => Ok(()),
         other => Err(format!("Protocol must be tcp, http, http2 or grpc, not {other:?}")),
     }
@@ -65,7 +34,7 @@ impl Check for UpstreamSettings {
     /// Checks the ranges of the values.
     fn check(&self) -> Result<(), String> {
         self.passive_health_check.check()?;
-        check_protocol(Some(&self.protocol))
+        check_protocol(&self.protocol)
     }
 }
 

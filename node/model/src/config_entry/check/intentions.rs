@@ -4,17 +4,17 @@ use serde_json::{Map, Value};
 use spine_core::mesh::Intention;
 
 use super::permissions;
-use crate::{body::says_nothing, error::Failure, unsupported};
+use crate::{config_entry::Error, says_nothing};
 
 /// Decodes the sources, and adds to each the fields that Consul computes. Conditions that proxies don't
 /// enforce are refused, because an intention without them would allow more than its author wants.
-pub(super) fn decode(destination: &str, fields: &mut Map<String, Value>) -> Result<Vec<Intention>, Failure> {
+pub(crate) fn decode(destination: &str, fields: &mut Map<String, Value>) -> Result<Vec<Intention>, Error> {
     if fields.get("JWT").is_some_and(|jwt| !says_nothing(jwt)) {
-        return Err(unsupported::error("intentions with JWT"));
+        return Err(Error::unsupported("intentions with JWT"));
     }
     let sources = fields.get_mut("Sources").and_then(Value::as_array_mut);
     let sources = sources.filter(|sources| !sources.is_empty());
-    let sources = sources.ok_or_else(|| Failure::bad_request("At least one source is required"))?;
+    let sources = sources.ok_or_else(|| Error::invalid("At least one source is required"))?;
     permissions::check(destination, sources)?;
     let mut intentions = Vec::new();
     for (position, source) in sources.iter_mut().enumerate() {
@@ -22,7 +22,7 @@ pub(super) fn decode(destination: &str, fields: &mut Map<String, Value>) -> Resu
             let is_default = matches!(name, "Namespace" | "Partition")
                 && source.get(name).is_some_and(|value| value == "default");
             if !is_default && !says_nothing(&source[name]) {
-                return Err(unsupported::error(format!("intentions with {name}")));
+                return Err(Error::unsupported(format!("intentions with {name}")));
             }
         }
         let mut intention = Intention::default();
@@ -32,7 +32,7 @@ pub(super) fn decode(destination: &str, fields: &mut Map<String, Value>) -> Resu
             Some("allow") => true,
             Some("deny") => false,
             _ => {
-                return Err(Failure::bad_request(format!(
+                return Err(Error::invalid(format!(
                     "Sources[{position}].Action must be set to 'allow' or 'deny'"
                 )));
             }

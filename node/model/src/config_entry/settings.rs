@@ -11,6 +11,11 @@ use spine_core::{ConfigEntry, mesh::Upstream};
 
 use crate::duration::GoDuration;
 
+/// Key of the protocol of all services in the `Config` of `proxy-defaults`.
+pub(super) const PROTOCOL: &str = "protocol";
+/// Key of the time limit for silence, in the `Config` of `proxy-defaults` or of a sidecar.
+pub const IDLE_TIMEOUT: &str = "local_idle_timeout_ms";
+
 /// Settings in `service-defaults`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

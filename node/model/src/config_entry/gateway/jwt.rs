@@ -18,12 +18,56 @@ pub struct JwtProvider {
     /// Tolerance for the times in a token. 0 for Envoy's default, which is 60.
     pub clock_skew_seconds: u32,
     #[serde(rename = "JSONWebKeySet")]
-    key_set: Value,
+    key_set: KeySet,
     #[serde(rename = "Meta")]
     _meta: IgnoredAny,
     /// Fields that aren't supported.
     #[serde(flatten)]
     pub other: OtherFields,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct KeySet {
+    local: LocalKeys,
+    remote: RemoteKeys,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct LocalKeys {
+    #[serde(rename = "JWKS")]
+    jwks: String,
+    filename: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct RemoteKeys {
+    #[serde(rename = "URI")]
+    uri: String,
+    #[serde(rename = "JWKSCluster")]
+    cluster: KeyServer,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct KeyServer {
+    #[serde(rename = "TLSCertificates")]
+    certificates: Certificates,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Certificates {
+    #[serde(rename = "TrustedCA")]
+    trusted_ca: TrustedCa,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct TrustedCa {
+    filename: String,
 }
 
 /// Source of a provider's public keys, which are a JWKS document.
@@ -45,8 +89,11 @@ pub enum JwtKeys {
 impl JwtProvider {
     /// Source of the keys, or the reason why there is none.
     pub fn keys(&self) -> Result<JwtKeys, String> {
-        let text = |path| self.key_set.pointer(path)?.as_str().filter(|text| !text.is_empty());
-        match (text("/Local/JWKS"), text("/Local/Filename"), text("/Remote/URI")) {
+        fn given(text: &str) -> Option<&str> {
+            Some(text).filter(|text| !text.is_empty())
+        }
+        let KeySet { local, remote } = &self.key_set;
+        match (given(&local.jwks), given(&local.filename), given(&remote.uri)) {
             (Some(encoded), None, None) => {
                 let document = BASE64_STANDARD.decode(encoded).ok();
                 let document = document.and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
@@ -60,8 +107,7 @@ impl JwtProvider {
                 let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
                 Ok(JwtKeys::Remote {
                     url: url.ok_or("JSONWebKeySet.Remote.URI must be a URL with http or https")?,
-                    ca_file: text("/Remote/JWKSCluster/TLSCertificates/TrustedCA/Filename")
-                        .map(str::to_owned),
+                    ca_file: given(&remote.cluster.certificates.trusted_ca.filename).map(str::to_owned),
                 })
             }
             _ => Err("JSONWebKeySet needs exactly one of Local.JWKS, Local.Filename and Remote.URI".into()),

@@ -1,0 +1,158 @@
+//! Config entries: their reader, the checks of their content, and the types through which proxies read them.
+//! The core checks what discovery chains depend on.
+//!
+//! ```text
+//! JSON, or a file's blocks ──► names ──► check, chain_part ──► ConfigEntry
+//!                                                                  │ its text
+//!                                  settings, permissions, gateway ◄┴► edit, ignored_fields
+//! ```
+//!
+//! Unlike other objects, an entry is stored as JSON, with the fields that Spine doesn't use.
+
+mod chain_part;
+mod check;
+pub mod edit;
+pub mod gateway;
+mod ignored;
+mod names;
+pub mod permissions;
+pub mod secrets;
+pub mod settings;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::Display;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+use spine_core::stored::{ChainPart, ConfigEntry, ConfigKind};
+
+pub use self::{
+    check::Check,
+    ignored::ignored_fields,
+    names::{fields_of_block, is_opaque},
+};
+use self::{
+    gateway::{Gateway, JwtProvider},
+    settings::ServiceDefaults,
+};
+
+/// Fields of a JSON object.
+pub type Fields = Map<String, Value>;
+
+/// Reason why an entry is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// It is no JSON object, or a field has an unknown name or a wrong type.
+    #[error("{0}")]
+    Malformed(String),
+    /// A value is wrong, or doesn't fit the others.
+    #[error("{0}")]
+    Invalid(String),
+    /// It needs a feature that Spine lacks.
+    #[error("not supported by this Spine release: {0}")]
+    Unsupported(String),
+}
+
+impl Error {
+    fn malformed(field: impl Display, problem: impl Display) -> Self {
+        Self::Malformed(format!("{field}: {problem}"))
+    }
+
+    fn invalid(problem: impl Into<String>) -> Self {
+        Self::Invalid(problem.into())
+    }
+
+    fn unsupported(feature: impl Into<String>) -> Self {
+        Self::Unsupported(feature.into())
+    }
+}
+
+/// Decodes and checks an entry. That compiles the filters of a resolver and the regular expressions of a
+/// router.
+pub fn decode(json: &[u8]) -> Result<ConfigEntry, Error> {
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    let fields = serde_json::from_slice(json).map_err(|error| Error::Malformed(error.to_string()))?;
+    let mut fields = names::normalize("", fields)?;
+    let missing = "Payload does not contain a kind/Kind key at the top level";
+    let kind = take_text(&mut fields, "Kind")?.ok_or_else(|| Error::invalid(missing))?;
+    let mut entry = ConfigEntry::default();
+    entry.kind = parse_kind(&kind)?;
+    let only_name = || entry.kind.only_name().map(str::to_owned);
+    let name = take_text(&mut fields, "Name")?.filter(|name| !name.is_empty());
+    entry.name = name.or_else(only_name).unwrap_or_default().into();
+    for unset in ["CreateIndex", "ModifyIndex", "Hash"] {
+        fields.remove(unset);
+    }
+    secrets::check_nothing_hidden(entry.kind, &fields).map_err(Error::Invalid)?;
+    read_content(&mut entry, &mut fields)?;
+    entry.text = Value::Object(fields).to_string().into();
+    Ok(entry)
+}
+
+/// Parses the name of a kind.
+pub fn parse_kind(kind: &str) -> Result<ConfigKind, Error> {
+    ConfigKind::parse(kind).ok_or_else(|| Error::invalid(format!("invalid config entry kind: {kind}")))
+}
+
+/// Fields of an entry without kind, name and indexes.
+pub fn fields(entry: &ConfigEntry) -> Fields {
+    serde_json::from_str(&entry.text).unwrap_or_default()
+}
+
+/// Whole entry in JSON, with the names and types that every release reads.
+pub fn encode(entry: &ConfigEntry) -> String {
+    let mut fields = fields(entry);
+    fields.extend([("Kind".into(), entry.kind.as_str().into()), ("Name".into(), (*entry.name).into())]);
+    Value::Object(fields).to_string()
+}
+
+/// Checks the fields of an entry's kind, and gives the entry those that the core needs.
+fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Error> {
+    // In the other kinds, unknown names are stored.
+    let is_for_sidecars = entry.kind.is_in_chains() || entry.kind == ConfigKind::ServiceIntentions;
+    if is_for_sidecars && let Some(name) = names::unknown(fields) {
+        return Err(Error::Malformed(format!("invalid config key {name:?}")));
+    }
+    match entry.kind {
+        ConfigKind::ServiceDefaults => {
+            let protocol = take_text(fields, "Protocol")?.unwrap_or_default().to_ascii_lowercase();
+            entry.part = protocol_part(&protocol)?;
+            if !protocol.is_empty() {
+                fields.insert("Protocol".into(), protocol.into());
+            }
+            read::<ServiceDefaults>(fields)?.check().map_err(Error::Invalid)?;
+        }
+        ConfigKind::ProxyDefaults => {
+            let protocol = fields.get("Config").and_then(|config| config[settings::PROTOCOL].as_str());
+            entry.part = protocol_part(&protocol.unwrap_or_default().to_ascii_lowercase())?;
+        }
+        ConfigKind::ServiceResolver => entry.part = chain_part::resolver(read(fields)?)?,
+        ConfigKind::ServiceSplitter => entry.part = chain_part::splitter(read(fields)?)?,
+        ConfigKind::ServiceRouter => entry.part = check::route::router(read(fields)?)?,
+        ConfigKind::ServiceIntentions => entry.intentions = check::intentions::decode(&entry.name, fields)?,
+        ConfigKind::IngressGateway => read::<Gateway>(fields)?.check().map_err(Error::Invalid)?,
+        ConfigKind::JwtProvider => drop(read::<JwtProvider>(fields)?.keys().map_err(Error::Invalid)?),
+        _ => {}
+    }
+    Ok(())
+}
+
+fn protocol_part(protocol: &str) -> Result<ChainPart, Error> {
+    check::settings::check_protocol(protocol).map_err(Error::Invalid)?;
+    Ok(ChainPart::Protocol(protocol.into()))
+}
+
+/// Reads normalized fields as strictly as a proxy reads them later, so that it never gets an entry that it
+/// can't read.
+fn read<T: DeserializeOwned>(fields: &Fields) -> Result<T, Error> {
+    serde_path_to_error::deserialize(fields).map_err(|error| Error::malformed(error.path(), error.inner()))
+}
+
+fn take_text(fields: &mut Fields, name: &str) -> Result<Option<String>, Error> {
+    match fields.remove(name) {
+        None => Ok(None),
+        Some(Value::String(text)) => Ok(Some(text)),
+        Some(_) => Err(Error::malformed(name, "it must be a string")),
+    }
+}
