@@ -10,6 +10,9 @@ use crate::{
 };
 
 /// Sidecars, config entries and certificates. Config entries have the JSON form of Consul's `/v1/config`.
+///
+/// Intentions, splits and discovery chains have typed methods. A server before 0.6.0 refuses them with the code
+/// `unimplemented`.
 #[derive(Clone, Debug)]
 pub struct Mesh(Caller);
 
@@ -79,17 +82,85 @@ impl Mesh {
 
     /// Removes a config entry. Returns the index of the request, or `None` if there is no such entry.
     pub async fn delete_config(&self, kind: &str, name: &str) -> Result<Option<u64>> {
-        let request =
-            v1::DeleteConfigEntryRequest { kind: kind.into(), name: name.into(), expected_index: None };
-        let done = self.0.pool.call_numbered(request).await?;
-        Ok(done.deleted.then_some(done.index))
+        self.delete(kind, name, None).await
     }
 
     /// Removes a config entry if it was last changed at `expected`. Returns the index of the request, or
     /// `None` if nothing was removed.
     pub async fn delete_config_if(&self, kind: &str, name: &str, expected: u64) -> Result<Option<u64>> {
-        let (kind, name) = (kind.into(), name.into());
-        let request = v1::DeleteConfigEntryRequest { kind, name, expected_index: Some(expected) };
+        self.delete(kind, name, Some(expected)).await
+    }
+
+    /// Replaces all intentions for a destination. With `expected`, only if they were last changed at that
+    /// index; 0 stands for none.
+    pub async fn put_intentions(
+        &self,
+        intentions: v1::ServiceIntentions,
+        expected: Option<u64>,
+    ) -> Result<v1::PutTypedEntryResponse> {
+        let request = v1::PutIntentionsRequest { intentions: Some(intentions), expected_index: expected };
+        self.0.pool.call_numbered(request).await
+    }
+
+    /// Reads the intentions for a destination. `None` if there are none.
+    pub async fn get_intentions(&self, destination: &str) -> Result<Option<v1::ServiceIntentions>> {
+        let request =
+            v1::GetIntentionsRequest { destination: destination.into(), consistency: self.0.consistency() };
+        Ok(self.0.pool.call(Kind::Read, request).await?.intentions)
+    }
+
+    /// Lists the intentions by destination, as far as this client may read them.
+    pub async fn list_intentions(&self) -> Result<Vec<v1::ServiceIntentions>> {
+        let mut request =
+            v1::ListIntentionsRequest { consistency: self.0.consistency(), ..Default::default() };
+        let mut all = Vec::new();
+        loop {
+            let page = self.0.pool.call(Kind::Read, request.clone()).await?;
+            all.extend(page.intentions);
+            match all.last() {
+                Some(last) if page.more => request.after.clone_from(&last.destination),
+                _ => return Ok(all),
+            }
+        }
+    }
+
+    /// Removes all intentions for a destination. With `expected`, only if they were last changed at that index.
+    /// Returns the index of the request, or `None` if nothing was removed.
+    pub async fn delete_intentions(&self, destination: &str, expected: Option<u64>) -> Result<Option<u64>> {
+        self.delete("service-intentions", destination, expected).await
+    }
+
+    /// Creates or replaces the split of a service. With `expected`, only if it was last changed at that index;
+    /// 0 stands for a new one.
+    pub async fn put_split(
+        &self,
+        split: v1::ServiceSplit,
+        expected: Option<u64>,
+    ) -> Result<v1::PutTypedEntryResponse> {
+        self.0.pool.call_numbered(v1::PutSplitRequest { split: Some(split), expected_index: expected }).await
+    }
+
+    /// Reads the split of a service. `None` if it has none.
+    pub async fn get_split(&self, service: &str) -> Result<Option<v1::ServiceSplit>> {
+        let request = v1::GetSplitRequest { service: service.into(), consistency: self.0.consistency() };
+        Ok(self.0.pool.call(Kind::Read, request).await?.split)
+    }
+
+    /// Ends the split of a service. With `expected`, only if it was last changed at that index. Returns the
+    /// index of the request, or `None` if nothing was removed.
+    pub async fn delete_split(&self, service: &str, expected: Option<u64>) -> Result<Option<u64>> {
+        self.delete("service-splitter", service, expected).await
+    }
+
+    /// Reads the way of a service's requests, as its config entries define it.
+    pub async fn discovery_chain(&self, service: &str) -> Result<v1::GetDiscoveryChainResponse> {
+        let request =
+            v1::GetDiscoveryChainRequest { service: service.into(), consistency: self.0.consistency() };
+        self.0.pool.call(Kind::Read, request).await
+    }
+
+    async fn delete(&self, kind: &str, name: &str, expected_index: Option<u64>) -> Result<Option<u64>> {
+        let request = v1::DeleteConfigEntryRequest { kind: kind.into(), name: name.into(), expected_index };
         let done = self.0.pool.call_numbered(request).await?;
         Ok(done.deleted.then_some(done.index))
     }

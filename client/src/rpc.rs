@@ -128,9 +128,15 @@ methods! {
         delete_config_entry(v1::DeleteConfigEntryRequest) -> v1::DeleteConfigEntryResponse;
         get_ca(v1::GetCaRequest) -> v1::GetCaResponse;
         get_config_entry(v1::GetConfigEntryRequest) -> v1::GetConfigEntryResponse;
+        get_discovery_chain(v1::GetDiscoveryChainRequest) -> v1::GetDiscoveryChainResponse;
+        get_intentions(v1::GetIntentionsRequest) -> v1::GetIntentionsResponse;
         get_leaf(v1::GetLeafRequest) -> v1::GetLeafResponse;
+        get_split(v1::GetSplitRequest) -> v1::GetSplitResponse;
         list_config_entries(v1::ListConfigEntriesRequest) -> v1::ListConfigEntriesResponse;
+        list_intentions(v1::ListIntentionsRequest) -> v1::ListIntentionsResponse;
         put_config_entry(v1::PutConfigEntryRequest) -> v1::PutConfigEntryResponse;
+        put_intentions(v1::PutIntentionsRequest) -> v1::PutTypedEntryResponse;
+        put_split(v1::PutSplitRequest) -> v1::PutTypedEntryResponse;
         register_sidecar(v1::RegisterSidecarRequest) -> v1::RegisterSidecarResponse;
         retire_ca_roots(v1::RetireCaRootsRequest) -> v1::RetireCaRootsResponse;
         rotate_ca(v1::RotateCaRequest) -> v1::RotateCaResponse;

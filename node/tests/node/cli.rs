@@ -27,7 +27,7 @@ use hyper_util::rt::TokioIo;
 use indicatif::ProgressDrawTarget;
 use spine_api::{
     Context as Call, Registry,
-    consul::{self, ConsulService},
+    consul::ConsulService,
     local::Local,
     native::{Settings, services},
     seal::SealKeys,
@@ -331,7 +331,6 @@ pub(crate) async fn listen(registry: &Arc<Local>) -> (String, AbortHandle) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
     let settings = Settings {
-        config_decoder: Some(consul::decode_config_entry),
         objects: Some(ConsulService::new(registry.clone(), spine_fixtures::consul::settings()).objects()),
         ..Settings::default()
     };

@@ -106,7 +106,7 @@ pub struct Settings {
     pub version: Arc<str>,
     /// Server process that contains the registry; `None` if the registry is embedded in another program.
     pub host: Option<Arc<dyn Host>>,
-    /// Decoder of config entries. `None`: they can be read and removed, but not stored.
+    /// Decoder of config entries in the place of the usual one.
     pub config_decoder: Option<ConfigDecoder>,
     /// Store of policies, roles, tokens, auth methods, binding rules and prepared queries. `None`: the calls
     /// of `Objects` are refused.

@@ -1,21 +1,31 @@
 //! The service mesh: sidecars, config entries and certificates.
 
-use serde_json::{Map, Value};
+mod chain;
+mod typed;
+
+use std::sync::Arc;
+
 use spine_core::{
-    Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, ConfigUpdate, Guard, Index, InstanceId,
-    InstanceKey, MeshCa, NodeName, OneConfigEntry, Outcome, PlanSidecar, SidecarChanges, SidecarSource,
-    StoredDone, StoredRow, Ttl,
+    ChainOf, Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, ConfigUpdate, Guard, Index, InstanceId,
+    InstanceKey, MeshCa, NodeName, OneConfigEntry, Outcome, PlanSidecar, ServiceName, SidecarChanges,
+    SidecarSource, StoredDone, StoredRow, Ttl,
+    access::{Access, Need, Resource},
     mesh::CaUpdate,
-    stored::{ConfigChange, ConfigKey},
+    stored::{ChainOptions, ConfigChange, ConfigKey},
+};
+use spine_model::config_entry::{
+    self,
+    edit::{Editable, Intentions, Splitter},
 };
 use spine_proto::v1::{self, mesh_server::Mesh};
 use spine_registry::{
+    access::{Demand, precheck},
     compiling,
     mesh::{self, ca},
     read::Read,
     registry::{Consistency, Context, Error},
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, metadata::AsciiMetadataValue};
 
 use super::{
     Api, consistency,
@@ -53,12 +63,15 @@ impl Mesh for Api {
         request: Request<v1::PutConfigEntryRequest>,
     ) -> Result<Response<v1::PutConfigEntryResponse>, Status> {
         let (cx, request) = self.open_numbered(request);
-        let unsupported = || Error::Unsupported("this program stores no config entries".into());
-        let decode = self.settings.config_decoder.ok_or_else(unsupported)?;
-        let entry = compiling::config_entry(&*self.registry, &cx, request.json.into(), decode).await?;
-        let change = ConfigChange::Set(entry?);
-        let (index, stored) = self.change_config(&cx, change, request.expected_index).await?;
-        Ok(Response::new(v1::PutConfigEntryResponse { index, stored }))
+        let (index, stored, ignored) = self.put_json(&cx, request.json, request.expected_index).await?;
+        // Programs rely on this message being `Copy`, so it can't get a list.
+        let mut response = Response::new(v1::PutConfigEntryResponse { index, stored });
+        if !ignored.is_empty()
+            && let Ok(names) = ignored.to_string().parse::<AsciiMetadataValue>()
+        {
+            response.metadata_mut().insert("x-spine-ignored-fields", names);
+        }
+        Ok(response)
     }
 
     async fn get_config_entry(
@@ -83,8 +96,7 @@ impl Mesh for Api {
         cx.consistency = consistency(request.consistency);
         let after = ConfigKey::new(kind(&request.kind)?, &request.after);
         let response = self.answer(&cx, ConfigEntriesOfKind(after.kind), move |rows, header| {
-            let rest = &rows[rows.partition_point(|row| row.content.key() <= after)..];
-            let (entries, more) = page::cut(rest.iter().map(|row| entry(row)), page::limit(request.limit));
+            let (entries, more) = page::cut(rows_after(&rows, &after).map(entry), page::limit(request.limit));
             Response::new(v1::ListConfigEntriesResponse { header: Some(header), entries, more })
         });
         Ok(response.await?)
@@ -98,6 +110,90 @@ impl Mesh for Api {
         let change = ConfigChange::Remove(ConfigKey::new(kind(&request.kind)?, &request.name));
         let (index, deleted) = self.change_config(&cx, change, request.expected_index).await?;
         Ok(Response::new(v1::DeleteConfigEntryResponse { index, deleted }))
+    }
+
+    async fn put_intentions(
+        &self,
+        request: Request<v1::PutIntentionsRequest>,
+    ) -> Result<Response<v1::PutTypedEntryResponse>, Status> {
+        let (cx, request) = self.open_numbered(request);
+        let wire = request.intentions.unwrap_or_default();
+        let name = wire.destination.clone();
+        let done = self.put_typed(&cx, name, || typed::decode_intentions(wire), request.expected_index);
+        Ok(Response::new(done.await?))
+    }
+
+    async fn get_intentions(
+        &self,
+        request: Request<v1::GetIntentionsRequest>,
+    ) -> Result<Response<v1::GetIntentionsResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let key = ConfigKey::new(Intentions::KIND, &request.destination);
+        let (row, header) = self.ask(&cx, &OneConfigEntry(key)).await?;
+        let intentions = row.as_deref().map(typed::encode_intentions);
+        Ok(Response::new(v1::GetIntentionsResponse { header: Some(header), intentions }))
+    }
+
+    async fn list_intentions(
+        &self,
+        request: Request<v1::ListIntentionsRequest>,
+    ) -> Result<Response<v1::ListIntentionsResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let after = ConfigKey::new(Intentions::KIND, &request.after);
+        let response = self.answer(&cx, ConfigEntriesOfKind(after.kind), move |rows, header| {
+            let rest = rows_after(&rows, &after).map(typed::encode_intentions);
+            let (intentions, more) = page::cut(rest, page::limit(request.limit));
+            Response::new(v1::ListIntentionsResponse { header: Some(header), intentions, more })
+        });
+        Ok(response.await?)
+    }
+
+    async fn put_split(
+        &self,
+        request: Request<v1::PutSplitRequest>,
+    ) -> Result<Response<v1::PutTypedEntryResponse>, Status> {
+        let (cx, request) = self.open_numbered(request);
+        let wire = request.split.unwrap_or_default();
+        let name = wire.service.clone();
+        let done = self.put_typed(&cx, name, || typed::decode_split(wire), request.expected_index);
+        Ok(Response::new(done.await?))
+    }
+
+    async fn get_split(
+        &self,
+        request: Request<v1::GetSplitRequest>,
+    ) -> Result<Response<v1::GetSplitResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let key = ConfigKey::new(Splitter::KIND, &request.service);
+        let (row, header) = self.ask(&cx, &OneConfigEntry(key)).await?;
+        let split = row.as_deref().map(typed::encode_split);
+        Ok(Response::new(v1::GetSplitResponse { header: Some(header), split }))
+    }
+
+    async fn get_discovery_chain(
+        &self,
+        request: Request<v1::GetDiscoveryChainRequest>,
+    ) -> Result<Response<v1::GetDiscoveryChainResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let service = ServiceName::parse(&request.service).map_err(Error::from)?.as_str().into();
+        let query = ChainOf(ChainOptions {
+            service,
+            datacenter: self.registry.status().datacenter,
+            ..ChainOptions::default()
+        });
+        let view = self.registry.consistent_view(&cx).await?;
+        // The query itself checks the right only after it has compiled the chain.
+        view.require(Need::named(Access::Read, Resource::Service, &request.service))?;
+        let (api, is_large) = (self.clone(), view.is_large(&query));
+        let respond = move || {
+            let (found, header) = api.ask_view(&view, &query)?;
+            found.chain.map_or_else(invalid, |chain| Ok(chain::encode(&chain, header)))
+        };
+        Ok(Response::new(if is_large { compiling::run(respond).await? } else { respond() }?))
     }
 
     async fn get_ca(
@@ -171,6 +267,36 @@ impl Mesh for Api {
 }
 
 impl Api {
+    /// Decodes and stores a config entry. Returns the index of the request, whether the entry was stored, and
+    /// its fields without effect.
+    async fn put_json(
+        &self,
+        cx: &Context,
+        json: String,
+        expected: Option<u64>,
+    ) -> Result<(u64, bool, spine_model::Ignored), Error> {
+        let decode = self.settings.config_decoder.unwrap_or(|json| Ok(config_entry::decode(json)?));
+        let entry = compiling::config_entry(&*self.registry, cx, json.into(), decode).await??;
+        let (index, stored) = self.change_config(cx, ConfigChange::Set(entry.clone()), expected).await?;
+        Ok((index, stored, config_entry::ignored_fields(&entry)))
+    }
+
+    /// Stores the entry that `decode` makes of a message. It gets the same checks as one in JSON.
+    async fn put_typed<T: Editable + 'static>(
+        &self,
+        cx: &Context,
+        name: String,
+        decode: impl FnOnce() -> Decoded<T> + Send + 'static,
+        expected: Option<u64>,
+    ) -> Result<v1::PutTypedEntryResponse, Error> {
+        // A message can hold much JSON, which isn't parsed for strangers.
+        precheck(&*self.registry, cx, &Demand::Right(ConfigKey::new(T::KIND, &name).write_need())).await?;
+        let json = compiling::run(move || decode().map(|content| content.encode(&name))).await??;
+        let (index, stored, ignored) = self.put_json(cx, json, expected).await?;
+        let ignored_fields = ignored.fields().iter().map(|field| field.path.shown()).collect();
+        Ok(v1::PutTypedEntryResponse { index, stored, ignored_fields })
+    }
+
     /// Changes a config entry. Returns the index of the request, and whether the change was made.
     async fn change_config(
         &self,
@@ -212,15 +338,18 @@ fn kind(wire: &str) -> Decoded<ConfigKind> {
     ConfigKind::parse(wire).map_or_else(unknown, Ok)
 }
 
+fn rows_after<'a>(
+    rows: &'a [Arc<StoredRow<ConfigEntry>>],
+    after: &ConfigKey,
+) -> impl Iterator<Item = &'a StoredRow<ConfigEntry>> + use<'a> {
+    rows[rows.partition_point(|row| row.content.key() <= *after)..].iter().map(AsRef::as_ref)
+}
+
 fn entry(row: &StoredRow<ConfigEntry>) -> v1::ConfigEntry {
-    let kind = row.content.kind.as_str();
-    let name = &*row.content.name;
-    let mut fields: Map<_, _> = serde_json::from_str(&row.content.text).unwrap_or_default();
-    fields.extend([("Kind".into(), kind.into()), ("Name".into(), name.into())]);
     v1::ConfigEntry {
-        kind: kind.into(),
-        name: name.into(),
-        json: Value::Object(fields).to_string(),
+        kind: row.content.kind.as_str().into(),
+        name: row.content.name.to_string(),
+        json: config_entry::encode(&row.content),
         create_index: row.create_index.0,
         modify_index: row.modify_index.0,
     }

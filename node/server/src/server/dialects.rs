@@ -103,7 +103,6 @@ fn grpc_router(
     let settings = spine_native::Settings {
         default_service_ttl: config.default_service_ttl,
         host: Some(Arc::new(host)),
-        config_decoder: Some(spine_consul::decode_config_entry),
         objects: Some(consul_service(config, handles).objects()),
         ..spine_native::Settings::default()
     };

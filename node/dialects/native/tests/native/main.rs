@@ -12,6 +12,7 @@ mod lease;
 mod lock;
 mod lock_failures;
 mod lock_repeats;
+mod mesh;
 mod numbered;
 mod overview;
 mod secrets;
