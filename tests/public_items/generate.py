@@ -18,6 +18,8 @@ from syntax import Private, Syntax, Unnameable
 
 # Crates of which all signatures and fields stay.
 STABLE_CRATES = ["spine_client", "spine_grant", "spine_proto"]
+# Crates that are published only because others need them. Like hidden modules, they promise nothing.
+INTERNAL_CRATES = {"spine_model"}
 # Embedding interface. Signatures and fields stay in these items, in all queries, and in all that they reach.
 EMBEDDING = [
     "spine_node::Node",
@@ -216,7 +218,7 @@ class Program:
 def main():
     metadata = workspace_of("Cargo.toml")
     packages = {package["name"].replace("-", "_"): package for package in metadata["packages"]}
-    published = sorted(name for name, package in packages.items() if package["publish"] != [])
+    published = sorted({name for name, package in packages.items() if package["publish"] != []} - INTERNAL_CRATES)
     directory = Path(sys.argv[1]) if len(sys.argv) > 1 else write_json(metadata)
     release = Release({name: json.loads((directory / f"{name}.json").read_text()) for name in published})
 

@@ -66,6 +66,7 @@ impl Release {
         // Two releases may have the same version in their manifests.
         let version = format!("{}+{}", self.version, &self.commit[..9]);
         version::stamp(&tree, &version).expect("a release has a manifest with a version");
+        share_dev_profile(&tree);
         let mut cargo = cargo_into(&folder);
         cargo
             // Up to 0.3.0, the binary alone is built with fewer features of other crates. With an example,
@@ -111,6 +112,18 @@ impl Release {
             self.commit
         );
     }
+}
+
+/// Gives the release in `tree` the dev profile of this checkout. With its own, cargo would compile every
+/// third-party crate again.
+fn share_dev_profile(tree: &Path) {
+    let manifest = |root: &Path| -> toml::Table {
+        let text = fs::read_to_string(root.join("Cargo.toml")).expect("a workspace has a manifest");
+        text.parse().expect("a manifest is TOML")
+    };
+    let (ours, mut theirs) = (manifest(root()), manifest(tree));
+    theirs["profile"]["dev"] = ours["profile"]["dev"].clone();
+    fs::write(tree.join("Cargo.toml"), theirs.to_string()).expect("a place in the target directory");
 }
 
 fn git<const N: usize>(arguments: [&str; N]) -> Command {

@@ -82,7 +82,7 @@ fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
     let mut has_server = false;
     for Step { command, shown, .. } in &steps {
         // The README begins with this.
-        let command = command.replace("cargo run --release --bin spine --", "spine");
+        let command = command.replace("cargo run --", "spine");
         if is_any(&command, INSTALLATION) {
             continue;
         }
