@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use spine_x::cargo::cargo_into;
+use spine_x::cargo::target;
 
 type BuildResult<T> = Result<T, Box<dyn Error>>;
 
@@ -21,7 +21,10 @@ fn root() -> PathBuf {
 fn cargo(arguments: &[&str]) -> BuildResult<Command> {
     let lock = root().join("examples/embedded/Cargo.lock");
     fs::copy(root().join("Cargo.lock"), lock)?;
-    let mut cargo = cargo_into("embedded");
+    let mut cargo = spine_x::cargo::cargo();
+    // Its third-party crates have other features than the workspace's, so there is little to share. In a
+    // directory of its own, its build doesn't make other calls of cargo wait.
+    cargo.env("CARGO_TARGET_DIR", target().ok_or("cargo hasn't built this program")?.join("embedded"));
     cargo.args(arguments).args(["--offline", "--manifest-path"]);
     cargo.arg(root().join("examples/embedded/Cargo.toml"));
     Ok(cargo)

@@ -1,12 +1,15 @@
 //! Stages of `cargo x ci`, and their order.
 //!
 //! Most tests with real servers spend much of their time waiting. So several run at once. All programs are
-//! built before they begin, because a build would disturb them.
+//! built before they begin, because a build would disturb them. The lints run beside them at idle priority.
 
 use crate::{
     jepsen,
     programs::{self, Lane, Program},
-    run::Plan::{self, Parallel, Sequence},
+    run::{
+        Plan::{self, Parallel, Sequence},
+        Stage,
+    },
     stages::{self, part_of, staged},
     workspace::Workspace,
 };
@@ -29,24 +32,35 @@ pub(crate) fn plan(workspace: &Workspace) -> Plan {
 
 /// All of them but `cargo test --workspace`.
 pub(crate) fn after_tests(workspace: &Workspace) -> Plan {
-    Sequence(vec![preparation(workspace), clients(workspace), faults(workspace), simulation(workspace)])
+    let tests = Sequence(vec![preparation(workspace), clients(workspace), faults(workspace)]);
+    // The proof that a seed repeats runs alone: a seed that gets next to no processor time doesn't always
+    // repeat.
+    Sequence(vec![Parallel(vec![tests, background(workspace)]), lane(workspace, Lane::Simulation)])
 }
 
-/// All lints and builds, beside what needs no compiler.
+/// All builds, beside what needs no compiler.
 fn preparation(workspace: &Workspace) -> Plan {
-    let builds = Sequence(vec![
-        stages::check(workspace).into(),
-        stages::build_all(workspace).into(),
-        stages::build_previous_release(workspace).into(),
-        lane(workspace, Lane::Build),
-    ]);
+    let builds = vec![stages::build_all(workspace), stages::build_previous_release(workspace)];
     // The Python client's tests wait for a registry that they simulate themselves.
     let others = Sequence(vec![
         stages::system().into(),
         stages::python(workspace).into(),
         stages::dependencies(workspace).into(),
     ]);
-    Parallel(vec![builds, others])
+    Parallel(vec![builds.into(), others])
+}
+
+/// Stages that only compute. They get the processor time that the waiting tests leave.
+fn background(workspace: &Workspace) -> Plan {
+    // Cargo locks a target directory while it compiles, and each test program is started by cargo.
+    let elsewhere = |lint: Stage| lint.with_variable("CARGO_TARGET_DIR", workspace.target.join("x/lints"));
+    let mut stages: Vec<Stage> = stages::check(workspace).into_iter().map(elsewhere).collect();
+    stages.extend([
+        part_of(workspace, "embedding", &["a_program_compiles"]),
+        stages::simulate(workspace, &["--seeds", "1..5"]),
+        stages::simulate(workspace, &["--life", "--seeds", "1..3"]),
+    ]);
+    stages.into_iter().map(Stage::when_idle).collect::<Vec<_>>().into()
 }
 
 /// Third-party clients, tutorials and upgrades, in three lists of about the same time.
@@ -71,16 +85,7 @@ fn faults(workspace: &Workspace) -> Plan {
         Parallel(vec![
             vec![jepsen::on_keys(workspace), jepsen::on_services(workspace)].into(),
             vec![jepsen::on_mesh(workspace), jepsen::on_hosts(workspace, 4)].into(),
+            jepsen::on_holders(workspace).into(),
         ]),
-        jepsen::on_holders(workspace).into(),
-    ])
-}
-
-/// It runs alone: a seed that gets next to no processor time doesn't always repeat.
-fn simulation(workspace: &Workspace) -> Plan {
-    Sequence(vec![
-        lane(workspace, Lane::Simulation),
-        stages::simulate(workspace, &["--seeds", "1..5"]).into(),
-        stages::simulate(workspace, &["--life", "--seeds", "1..3"]).into(),
     ])
 }

@@ -1,7 +1,7 @@
 //! Test programs that `cargo test` leaves out: the command of `cargo x` that runs each of them, and its place
 //! in CI.
 
-use Lane::{Alone, Build, Clients1, Clients2, Clients3, Faults1, Faults2, Simulation};
+use Lane::{Alone, Clients1, Clients2, Clients3, Faults1, Faults2, Simulation};
 use Suite::{Compat, Faults, Outside, Sim, Test, Upgrade};
 
 /// A test program.
@@ -36,8 +36,6 @@ pub(crate) enum Suite {
 /// long.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
-    /// Programs that mostly compile. They run before all that a build would disturb.
-    Build,
     Clients1,
     Clients2,
     Clients3,
@@ -50,7 +48,8 @@ pub(crate) enum Lane {
 
 /// All programs, in the order in which they run.
 const PROGRAMS: &[Program] = &[
-    Program { part_in_ci: &["--skip", "runs_three_nodes"], ..program("embedding", Test, Some(Build)) },
+    // `ci.rs` has the test that compiles the example.
+    Program { part_in_ci: &["--skip", "node_alone::"], ..program("embedding", Test, Some(Clients1)) },
     program("outside", Outside, None),
     program("host_agent", Compat, Some(Clients1)),
     program("tenants", Compat, Some(Alone)),

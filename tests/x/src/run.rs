@@ -1,6 +1,7 @@
 //! Runs stages, prints their output and counts their tests.
 
 use std::{
+    ffi::OsString,
     io::{self, BufRead, BufReader, Read},
     process::{Command, Stdio},
     thread,
@@ -46,6 +47,38 @@ impl Stage {
         prepare: impl FnOnce() -> Result<Command, String> + Send + 'static,
     ) -> Self {
         Self { counts_tests: true, ..Self::prepared(name, prepare) }
+    }
+
+    /// The same stage with a further environment variable.
+    pub(crate) fn with_variable(self, name: &'static str, value: impl Into<OsString>) -> Self {
+        let value = value.into();
+        self.map(move |mut program| {
+            program.env(name, value);
+            program
+        })
+    }
+
+    /// The same stage, which gets a processor only while no other program wants it.
+    pub(crate) fn when_idle(self) -> Self {
+        self.map(|program| {
+            let mut idle = Command::new("chrt");
+            idle.args(["--idle", "0"]).arg(program.get_program()).args(program.get_args());
+            for (name, value) in program.get_envs() {
+                match value {
+                    Some(value) => idle.env(name, value),
+                    None => idle.env_remove(name),
+                };
+            }
+            if let Some(directory) = program.get_current_dir() {
+                idle.current_dir(directory);
+            }
+            idle
+        })
+    }
+
+    fn map(self, change: impl FnOnce(Command) -> Command + Send + 'static) -> Self {
+        let prepare = self.prepare;
+        Self { prepare: Box::new(move || prepare().map(change)), ..self }
     }
 }
 
@@ -212,6 +245,13 @@ mod tests {
             vec![Stage::tool("writes", shell(&writes)), Stage::tool("fails", shell("exit 3"))].into(),
         ]);
         assert_eq!(super::all(plan), Tally { passed: 2, failed: 1 });
+    }
+
+    #[test]
+    fn an_idle_stage_keeps_its_arguments_variables_and_directory() {
+        let mut program = shell(r#"chrt -p $$ | grep -q IDLE && [ "$PWD $A $B $HOME" = "/usr 1 2 " ]"#);
+        program.current_dir("/usr").env("A", "1").env_remove("HOME");
+        assert!(all(vec![Stage::tool("idle", program).with_variable("B", "2").when_idle()]).is_green());
     }
 
     #[test]

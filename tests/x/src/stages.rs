@@ -177,12 +177,11 @@ pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
 }
 
 /// Builds every test program, and the programs and examples that tests run.
-pub(crate) fn build_all(workspace: &Workspace) -> Vec<Stage> {
-    let mut tests = in_root(workspace, ["test", "--workspace", "--no-run", "--lib", "--bins"]);
+pub(crate) fn build_all(workspace: &Workspace) -> Stage {
+    let mut build = in_root(workspace, ["build", "--workspace", "--bins"]);
     // `--tests` omits targets with `test = false`.
-    tests.args(["--test", "*", "--example", "sim", "--example", "bench", "--example", "x"]);
-    let examples = in_root(workspace, ["build", "--workspace", "--examples"]);
-    vec![Stage::tool("build tests", tests), Stage::tool("build examples", examples), programs(workspace)]
+    build.args(["--test", "*", "--example", "sim", "--example", "secure_node"]);
+    Stage::tool("build", build)
 }
 
 /// Builds the newest earlier release, unless it was built before.
