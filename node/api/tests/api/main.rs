@@ -4,4 +4,5 @@ mod config_costs;
 mod governance;
 mod grants;
 mod logins;
+mod registrations;
 mod without_credential;
