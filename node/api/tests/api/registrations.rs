@@ -44,7 +44,9 @@ impl Site {
         let governed = Governed { local, router };
         governed.apply(Command::RulesRaise(level)).await;
         let services = [SERVICE, SIDECAR, "db"].map(|name| (Access::Write, Resource::Service, name));
-        governed.catalog_token("owner", &[&services[..], &[(Access::Write, Resource::Node, NODE)]].concat()).await;
+        governed
+            .catalog_token("owner", &[&services[..], &[(Access::Write, Resource::Node, NODE)]].concat())
+            .await;
         governed.catalog_token("reader", &[]).await;
         Self { governed, native }
     }
@@ -60,7 +62,11 @@ impl Site {
         assert_eq!(status, StatusCode::OK, "{path} {body}: {answer}");
     }
 
-    async fn register(&self, request: v1::RegisterRequest, token: &str) -> Result<v1::RegisterResponse, Status> {
+    async fn register(
+        &self,
+        request: v1::RegisterRequest,
+        token: &str,
+    ) -> Result<v1::RegisterResponse, Status> {
         Ok(self.native.clone().register(signed(request, token)).await?.into_inner())
     }
 
@@ -72,7 +78,12 @@ impl Site {
     /// All that Consul's API says about a sample and its sidecar, without indexes.
     async fn consuls_view(&self) -> Value {
         let mut answers = Vec::new();
-        for path in ["health/service/web", "health/service/web-sidecar-proxy", "health/connect/web", "health/connect/db"] {
+        for path in [
+            "health/service/web",
+            "health/service/web-sidecar-proxy",
+            "health/connect/web",
+            "health/connect/db",
+        ] {
             let (status, _, body, _) = self.governed.get(&format!("/v1/{path}"), None).await;
             assert_eq!(status, StatusCode::OK, "{body}");
             answers.push(serde_json::from_str(&body).unwrap());
@@ -95,7 +106,11 @@ fn signed<T>(message: T, token: &str) -> Request<T> {
 }
 
 /// Registers a sample through each API that can say all of it, each time in a new registry.
-async fn through_each_api(level: u32, node: &v1::NodeDefinition, sample: &Sample) -> Vec<(&'static str, Site)> {
+async fn through_each_api(
+    level: u32,
+    node: &v1::NodeDefinition,
+    sample: &Sample,
+) -> Vec<(&'static str, Site)> {
     let native = Site::at_level(level).await;
     let request = v1::RegisterRequest { node_definition: Some(node.clone()), ..sample.native() };
     native.register(request, "owner").await.unwrap();
@@ -105,7 +120,10 @@ async fn through_each_api(level: u32, node: &v1::NodeDefinition, sample: &Sample
         requests.push(("/v1/agent/service/register", sample.agent_body()));
     }
     if sample.fits_catalog() {
-        requests.extend([("/v1/catalog/register", sample.catalog_body(NODE)), ("/v1/txn", sample.txn_body(NODE))]);
+        requests.extend([
+            ("/v1/catalog/register", sample.catalog_body(NODE)),
+            ("/v1/txn", sample.txn_body(NODE)),
+        ]);
     }
     for (path, body) in requests {
         let site = Site::at_level(level).await;

@@ -24,8 +24,11 @@ impl Site {
 
     /// Registers the instance as the agent of the host `h` does.
     async fn put_on_host(&self, service: serde_json::Value) {
-        for (path, body) in [("/v1/spine/host", json!({"Address": "192.0.2.9", "Lease": "30s"})), (REGISTER, service)] {
-            let request = http::Request::put(path).header("x-spine-host", "h").header("x-spine-agent-token", "a");
+        for (path, body) in
+            [("/v1/spine/host", json!({"Address": "192.0.2.9", "Lease": "30s"})), (REGISTER, service)]
+        {
+            let request =
+                http::Request::put(path).header("x-spine-host", "h").header("x-spine-agent-token", "a");
             let request = request.body(Body::from(body.to_string())).unwrap();
             assert!(self.governed.router.clone().oneshot(request).await.unwrap().status().is_success());
         }
@@ -61,7 +64,8 @@ async fn a_new_client_clears_each_field_on_purpose() {
         {"HTTP": "http://web.example/", "Interval": "1s", "Header": {"A": ["b"]}, "Body": "c"},
         {"AliasService": "db"},
     ]);
-    let body = json!({"Name": SERVICE, "Connect": {"Native": true}, "EnableTagOverride": true, "Checks": checks});
+    let body =
+        json!({"Name": SERVICE, "Connect": {"Native": true}, "EnableTagOverride": true, "Checks": checks});
     site.put(REGISTER, &body).await;
     let mut request = site.web().await;
     let service = request.service.as_mut().unwrap();
@@ -70,7 +74,10 @@ async fn a_new_client_clears_each_field_on_purpose() {
     (probe.headers, probe.body) = Default::default();
     request.checks[1].kind = Some(Kind::External(v1::ExternalCheck::default()));
     site.register(request.clone(), "owner").await.unwrap();
-    assert_eq!(site.web().await, v1::RegisterRequest { service: request.service.clone(), ..of_release_0_5(request) });
+    assert_eq!(
+        site.web().await,
+        v1::RegisterRequest { service: request.service.clone(), ..of_release_0_5(request) }
+    );
 }
 
 #[tokio::test]
@@ -122,8 +129,10 @@ async fn a_refused_sidecar_leaves_its_instance_unwritten() {
     site.require_rights().await;
     let request = |node: &str, bind_port, config_json: &str| {
         let config_json = config_json.into();
-        let upstreams = vec![v1::Upstream { service: "db".into(), bind_port, config_json, ..Default::default() }];
-        let sidecar = v1::Service { proxy: Some(v1::Proxy { upstreams, ..Default::default() }), ..Default::default() };
+        let upstreams =
+            vec![v1::Upstream { service: "db".into(), bind_port, config_json, ..Default::default() }];
+        let sidecar =
+            v1::Service { proxy: Some(v1::Proxy { upstreams, ..Default::default() }), ..Default::default() };
         v1::RegisterRequest {
             node: node.into(),
             service: Some(v1::Service { name: SERVICE.into(), ..Default::default() }),
@@ -151,7 +160,8 @@ async fn a_refused_sidecar_leaves_its_instance_unwritten() {
 #[tokio::test]
 async fn a_write_back_leaves_a_hosts_probe_and_lease_with_its_agent() {
     let site = Site::start().await;
-    site.put_on_host(json!({"Name": SERVICE, "Check": {"HTTP": "http://web.example/", "Interval": "1s"}})).await;
+    site.put_on_host(json!({"Name": SERVICE, "Check": {"HTTP": "http://web.example/", "Interval": "1s"}}))
+        .await;
     let marks = async || {
         let checks = site.instances(SERVICE, "owner").await.remove(0).checks;
         checks.iter().map(|check| (check.runs_on_host, check.is_host_lease)).collect::<Vec<_>>()
@@ -172,7 +182,8 @@ async fn a_server_refuses_an_update_that_an_agent_would_undo() {
     let on_host = v1::UpdateInstanceRequest { node: "h".into(), ..weight(5) };
     let refusal = site.update(on_host.clone(), "owner").await.unwrap_err();
     assert!(refusal.message().contains("the agent of the host h would undo"), "{refusal}");
-    let tags = v1::UpdateInstanceRequest { passing_weight: None, add_tags: vec!["t".into()], ..on_host.clone() };
+    let tags =
+        v1::UpdateInstanceRequest { passing_weight: None, add_tags: vec!["t".into()], ..on_host.clone() };
     assert!(site.update(tags, "owner").await.unwrap());
     assert!(site.update(v1::UpdateInstanceRequest { force: true, ..on_host }, "owner").await.unwrap());
 }
