@@ -13,8 +13,8 @@ use spine_core::{
     Thresholds, Ttl, UnstatedFields, Weights,
     mesh::{PROXY_KIND, Proxy, SIDECAR_SUFFIX, Upstream},
 };
+use spine_model::config_entry::{Check, settings::UpstreamSettings};
 use spine_proto::v1::{self, check_definition::Kind};
-use spine_registry::mesh::settings::UpstreamSettings;
 
 use crate::decode::{Decoded, invalid, node_and_scope, status};
 
@@ -266,7 +266,8 @@ fn proxy(wire: v1::Proxy) -> Decoded<Proxy> {
 pub fn upstream(wire: v1::Upstream) -> Decoded<Upstream> {
     let v1::Upstream { service, port_name, bind_address, bind_port, datacenter, config_json } = wire;
     let config = json_object("config_json of an upstream", &config_json)?;
-    if let Err(problem) = UpstreamSettings::parse(config.clone()) {
+    let settings = UpstreamSettings::parse(config.clone()).map_err(|error| error.to_string());
+    if let Err(problem) = settings.and_then(|settings| settings.check()) {
         return invalid(format!("config_json of upstream {service:?}: {problem}"));
     }
     let mut upstream = Upstream::default();
