@@ -1,0 +1,74 @@
+//! Maintenance mode: the same as in Consul's API.
+
+use spine_core::access::{Access, Resource};
+use spine_proto::v1::{self, maintenance_client::MaintenanceClient};
+
+use super::both_apis::{BothApis, assert_refused};
+
+#[tokio::test]
+async fn an_instance_is_found_at_any_server_and_leaves_the_traffic() {
+    let apis = BothApis::start().await;
+    apis.register("n1", "web", "web-1", &[]).await;
+    apis.register("n2", "web", "web-2", &[]).await;
+    let maintenance = apis.client.catalog.maintenance(None, "web-2");
+    for changed in [true, false] {
+        let begun = maintenance.begin("new disk").await.unwrap();
+        assert_eq!((&*begun.node, begun.changed), ("n2", changed));
+    }
+    assert_eq!(apis.resolved("web").await, ["web-1"]);
+    let critical = apis.consul_get("/v1/health/state/critical").await;
+    assert_eq!([&critical[0]["CheckID"], &critical[0]["Notes"]], ["_service_maintenance:web-2", "new disk"]);
+
+    apis.consul("PUT", "/v1/agent/service/maintenance/web-2?enable=false", "").await;
+    assert!(!maintenance.end().await.unwrap().changed);
+    apis.consul("PUT", "/v1/agent/service/maintenance/web-2?enable=true", "").await;
+    assert!(maintenance.end().await.unwrap().changed);
+    assert_eq!(apis.resolved("web").await, ["web-1", "web-2"]);
+}
+
+#[tokio::test]
+async fn a_node_takes_its_instances_with_it() {
+    let apis = BothApis::start().await;
+    apis.register("a", "web", "web-1", &[]).await;
+    apis.register("n1", "web", "web-2", &[]).await;
+    for (node, left) in [(Some("a"), "web-2"), (None, "web-1")] {
+        let maintenance = apis.client.catalog.node_maintenance(node);
+        maintenance.begin("").await.unwrap();
+        assert_eq!(apis.resolved("web").await, [left]);
+        assert!(maintenance.end().await.unwrap().changed);
+    }
+}
+
+#[tokio::test]
+async fn a_missing_or_misspelt_target_is_refused() {
+    let apis = BothApis::start().await;
+    let catalog = &apis.client.catalog;
+    for (maintenance, code) in [
+        (catalog.maintenance(None, "web"), "unknown_instance"),
+        (catalog.maintenance(Some("n2"), "web"), "unknown_instance"),
+        (catalog.maintenance(None, ""), "invalid_name"),
+        (catalog.node_maintenance(Some("nowhere")), "unknown_node"),
+    ] {
+        assert_refused(maintenance.begin("").await, code);
+        assert_refused(maintenance.end().await, code);
+    }
+    let request = v1::SetMaintenanceRequest { enable: true, ..Default::default() };
+    let status = MaintenanceClient::new(apis.channel()).set_maintenance(request).await.unwrap_err();
+    assert_eq!(status.message(), "target must be an instance or the whole node");
+}
+
+#[tokio::test]
+async fn it_needs_the_right_to_write_the_service_or_the_node() {
+    let apis = BothApis::start().await;
+    apis.register("a", "web", "web-1", &[]).await;
+    apis.registry.catalog_token("web", &[(Access::Write, Resource::Service, "web")]).await;
+    apis.registry.catalog_token("reader", &[]).await;
+    apis.enforce().await;
+    let (web, reader) = (apis.client_with("web").catalog, apis.client_with("reader").catalog);
+    for refused in [reader.maintenance(Some("a"), "web-1"), web.node_maintenance(Some("a"))] {
+        assert_refused(refused.begin("").await, "denied");
+        assert_refused(refused.end().await, "denied");
+    }
+    assert!(web.maintenance(Some("a"), "web-1").begin("").await.unwrap().changed);
+    assert!(web.maintenance(Some("a"), "web-1").end().await.unwrap().changed);
+}
