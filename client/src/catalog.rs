@@ -25,7 +25,8 @@ impl Catalog {
     ///
     /// A server before 0.6 refuses a request with fields that it would ignore, such as a proxy.
     pub async fn register(&self, request: impl Into<v1::RegisterRequest>) -> Result<v1::RegisterResponse> {
-        self.0.pool.call_numbered(strict::guard(request.into())).await.map_err(strict::explain)
+        let request = strict::guard(request.into());
+        self.0.pool.for_node(&request.node).call_numbered(request).await.map_err(strict::explain)
     }
 
     /// Changes the weights, tags or metadata of an instance in one step, and keeps the rest: pass an
@@ -34,11 +35,12 @@ impl Catalog {
         &self,
         request: impl Into<v1::UpdateInstanceRequest>,
     ) -> Result<v1::UpdateInstanceResponse> {
-        self.0.pool.call_numbered(request.into()).await
+        let request = request.into();
+        self.0.pool.for_node(&request.node).call_numbered(request).await
     }
 
-    /// Removes an instance with its checks. Without `node`, the instance is looked up on the nodes of all
-    /// servers. Returns whether the instance existed.
+    /// Removes an instance with its checks. Without `node`, the instance is looked up on the agent's host, and
+    /// on the nodes of all servers. Returns whether the instance existed.
     pub async fn deregister(&self, node: Option<&str>, instance: &str) -> Result<bool> {
         let node = node.unwrap_or_default().to_owned();
         let target = Some(Target::Instance(instance.to_owned()));
@@ -47,7 +49,7 @@ impl Catalog {
 
     /// Removes a node, an instance or a check.
     pub async fn deregister_with(&self, request: v1::DeregisterRequest) -> Result<v1::DeregisterResponse> {
-        self.0.pool.call_numbered(request).await
+        self.0.pool.for_node(&request.node).call_numbered(request).await
     }
 
     /// Lists all nodes, by name.

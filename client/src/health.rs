@@ -30,8 +30,8 @@ impl Health {
         Self(caller)
     }
 
-    /// Reports the status of a TTL check, which is looked up on the nodes of all servers. Repeating the same
-    /// status is a heartbeat.
+    /// Reports the status of a TTL check, which is looked up on the agent's host and on the nodes of all
+    /// servers. Repeating the same status is a heartbeat.
     pub async fn report(
         &self,
         check: &str,
@@ -49,7 +49,7 @@ impl Health {
 
     /// Reports the status of a TTL check, with a request that can name its node.
     pub async fn report_with(&self, request: v1::UpdateCheckRequest) -> Result<v1::UpdateCheckResponse> {
-        self.0.pool.call_numbered(request).await
+        self.0.pool.for_node(&request.node).call_numbered(request).await
     }
 
     /// Reads the state of the mass-failure hold: whether it is active, and the longest time that it lasts.

@@ -157,6 +157,13 @@ impl Client {
         self.kv.caller().pool.addresses()
     }
 
+    /// Node of the host, if the client's only address is that of a host's agent of 0.6 or later. It is known after
+    /// the first call. Writes to that node, and those that name no node, go to the agent alone, also with
+    /// [`Builder::follow_members`].
+    pub fn host(&self) -> Option<&str> {
+        self.kv.caller().pool.host()
+    }
+
     /// Returns the same client with another deadline, which covers all attempts of a call. It is at most a
     /// year; servers respect deadlines of up to 60 s.
     pub fn within(&self, deadline: Duration) -> Self {

@@ -29,7 +29,8 @@ impl Mesh {
         let is_new =
             |upstream: &v1::Upstream| !upstream.config_json.is_empty() || !upstream.datacenter.is_empty();
         let has_new_fields = request.upstreams.iter().any(is_new);
-        let response: v1::RegisterSidecarResponse = self.0.pool.call(Kind::Write, request).await?;
+        let response: v1::RegisterSidecarResponse =
+            self.0.pool.for_node(&request.node).call(Kind::Write, request).await?;
         if has_new_fields && response.upstreams.is_empty() {
             let what =
                 "the server is older than 0.6.0, and has registered the upstreams without their settings";

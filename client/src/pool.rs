@@ -107,6 +107,8 @@ pub(crate) struct Settings {
 pub(crate) struct Pool {
     shared: Arc<Shared>,
     deadline: Duration,
+    /// True if its calls go to nobody but the host's agent, if the client was pointed at one.
+    is_for_host: bool,
 }
 
 struct Shared {
@@ -139,12 +141,23 @@ impl Pool {
         if settings.follow_members && settings.in_process.is_none() {
             runtime::background()?.spawn(follow::follow(Arc::downgrade(&shared)));
         }
-        Ok(Self { shared, deadline: settings.deadline.min(DURATION_MAX) })
+        Ok(Self { shared, deadline: settings.deadline.min(DURATION_MAX), is_for_host: false })
     }
 
     /// Returns the same pool with another deadline for calls.
     pub(crate) fn within(&self, deadline: Duration) -> Self {
-        Self { shared: self.shared.clone(), deadline: deadline.min(DURATION_MAX) }
+        Self { deadline: deadline.min(DURATION_MAX), ..self.clone() }
+    }
+
+    /// Returns the same pool for a write to a node. An empty name means the recipient's own.
+    pub(crate) fn for_node(&self, node: &str) -> Self {
+        let is_for_host = node.is_empty() || self.host().is_some_and(|host| host.eq_ignore_ascii_case(node));
+        Self { is_for_host, ..self.clone() }
+    }
+
+    /// Node of the host whose agent the client was pointed at, once that has answered.
+    pub(crate) fn host(&self) -> Option<&str> {
+        self.shared.servers.host()
     }
 
     /// Makes a call, retrying it at other servers where that is safe, until the deadline.
@@ -200,7 +213,9 @@ impl Pool {
         let until = attempt.until;
         let mut pause = PAUSE_MIN;
         loop {
-            let failure = match self.shared.round(&mut attempt, call).await {
+            let servers = &self.shared.servers;
+            let servers = if self.is_for_host { servers.list_for_host() } else { servers.list() };
+            let failure = match self.shared.round(&servers, &mut attempt, call).await {
                 Ok(()) => return Ok(()),
                 Err(failure) => failure,
             };
@@ -358,15 +373,19 @@ fn end_of_attempt(until: Instant, others: usize, least: Duration) -> Instant {
 impl Shared {
     /// Tries each server once. A write without a number stops at the first attempt that may have taken
     /// effect.
-    async fn round(&self, attempt: &mut Attempt, call: &mut dyn Exchange) -> Result<(), Failure> {
-        let servers = self.servers.list();
-        let first = self.first(&servers, attempt.kind);
+    async fn round(
+        &self,
+        servers: &List,
+        attempt: &mut Attempt,
+        call: &mut dyn Exchange,
+    ) -> Result<(), Failure> {
+        let first = self.first(servers, attempt.kind);
         let count = servers.all().len();
         let mut reported: Option<Failure> = None;
         for step in 0..count {
             let at = (first + step) % count;
             let end = attempt.end(count - step - 1);
-            let Err(failure) = self.send(&servers, at, attempt, end, call).await else {
+            let Err(failure) = self.send(servers, at, attempt, end, call).await else {
                 return Ok(());
             };
             let goes_on = match failure.retry {
@@ -409,10 +428,14 @@ impl Shared {
         drop(connection);
         let failure = match answer {
             Ok(Ok(metadata)) => {
+                self.servers.recognize_agent(&metadata);
                 servers.answered(at, attempt.kind, self.prefer_leader, &metadata);
                 return Ok(());
             }
-            Ok(Err(status)) => server.failure(&status, attempt.kind).await,
+            Ok(Err(status)) => {
+                self.servers.recognize_agent(status.metadata());
+                server.failure(&status, attempt.kind).await
+            }
             Err(_) => Failure::silence(attempt.kind, &server.address),
         };
         // Also if this call ends here: otherwise a client that only writes would stay with a hung server.

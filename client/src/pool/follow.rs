@@ -20,7 +20,7 @@ pub(super) async fn follow(pool: Weak<Shared>) {
     loop {
         let Some(shared) = pool.upgrade() else { return };
         let lost = shared.lost.clone();
-        let pool_of_now = Pool { shared, deadline: READ_WITHIN };
+        let pool_of_now = Pool { shared, deadline: READ_WITHIN, is_for_host: false };
         // A failed read leaves the servers unchanged.
         if let Ok(mut members) = members(&pool_of_now).await {
             // Failed members are tried last, but they stay in the list: they may be back before the next

@@ -3,7 +3,7 @@
 use std::{
     fmt,
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc, Mutex, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
@@ -27,6 +27,10 @@ use crate::{
 const NO_LEADER: usize = usize::MAX;
 /// Metadata key of a response: address of the leader's native API.
 const LEADER: &str = "spine-leader";
+/// Metadata key of a response: node of the host whose agent has answered.
+const HOST: &str = "spine-host";
+/// Name of this library in its requests. An agent hides the servers from releases that send none.
+const USER_AGENT: &str = concat!("spine-client/", env!("CARGO_PKG_VERSION"));
 /// Name in place of the address of a server in this process.
 pub(crate) const IN_PROCESS: &str = "in-process";
 
@@ -39,6 +43,16 @@ pub(super) struct Servers {
     list: RwLock<Arc<List>>,
     /// TLS with all servers; `None`: plain text.
     tls: Option<ClientTlsConfig>,
+    /// Set once the only configured address has turned out to be that of a host's agent.
+    agent: OnceLock<HostAgent>,
+}
+
+/// Agent of the client's host.
+#[derive(Debug)]
+struct HostAgent {
+    node: String,
+    /// List with nothing but the agent.
+    alone: Arc<List>,
 }
 
 /// Servers at one time, with the state of each. There is at least one.
@@ -135,12 +149,26 @@ impl Servers {
     fn of(named: Vec<Server>, tls: Option<ClientTlsConfig>) -> Self {
         // Clients that start together begin with different servers.
         let first = usize::try_from(random() % named.len() as u64).unwrap_or_default();
-        let list = List {
-            servers: named.clone(),
-            preferred: AtomicUsize::new(first),
-            leader: AtomicUsize::new(NO_LEADER),
-        };
-        Self { named, list: RwLock::new(Arc::new(list)), tls }
+        Self { list: RwLock::new(List::of(&named, first)), named, tls, agent: OnceLock::new() }
+    }
+
+    /// Learns from a response whether the client was pointed at an agent.
+    pub(super) fn recognize_agent(&self, metadata: &MetadataMap) {
+        if self.named.len() == 1
+            && let Some(node) = metadata.get(HOST).and_then(|node| node.to_str().ok())
+        {
+            self.agent.get_or_init(|| HostAgent { node: node.to_owned(), alone: List::of(&self.named, 0) });
+        }
+    }
+
+    /// Node of that agent's host.
+    pub(super) fn host(&self) -> Option<&str> {
+        self.agent.get().map(|agent| &*agent.node)
+    }
+
+    /// List for a call that may concern the client's host. A server would take it for one about its own node.
+    pub(super) fn list_for_host(&self) -> Arc<List> {
+        self.agent.get().map_or_else(|| self.list(), |agent| agent.alone.clone())
     }
 
     /// Current list.
@@ -159,6 +187,10 @@ impl Servers {
 }
 
 impl List {
+    fn of(servers: &[Server], preferred: usize) -> Arc<Self> {
+        Arc::new(Self { servers: servers.to_vec(), preferred: preferred.into(), leader: NO_LEADER.into() })
+    }
+
     /// All servers, in the order in which they are tried.
     pub(super) fn all(&self) -> &[Server] {
         &self.servers
@@ -263,6 +295,8 @@ impl Server {
                 })?,
         };
         let endpoint = endpoint
+            .user_agent(USER_AGENT)
+            .expect("it is a valid header")
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
