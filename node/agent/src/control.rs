@@ -14,8 +14,7 @@ use super::{
     host::Host,
     lease::Presence,
     offers::{FileOffers, Offers, Right, Row},
-    programs::deferred,
-    proxy::{refusal, response},
+    proxy::{deferred, own_refusal, refusal, response},
     servers::{Answer, NoAnswer, ServerRequest},
     statements::Inquiry,
     sync::{self, Removals},
@@ -88,7 +87,7 @@ impl Host {
         if call == LocalCall::Reload
             && let Some(refusal) = self.refusal_of_host()
         {
-            return refusal;
+            return own_refusal(&refusal);
         }
         let done = || refusal(StatusCode::OK, "");
         match call {

@@ -1,30 +1,68 @@
-//! Passes the native API and xDS through to a server, so that the host's programs need no address.
+//! Port for the native API and xDS, so that the host's programs need no address.
 //!
-//! The agent reads nothing of a connection. If its server falls silent, the connection is closed, and the
-//! client opens a new one, which leads to another server.
+//! ```text
+//!  client ──► Connection ──► call for this host ──► native ──► programs
+//!                 │
+//!                 └────────► any other call ──────► Relay ───► gRPC port of a server
+//! ```
+//!
+//! Each connection of a client has one to a server, so the servers' limits hold for it as without an agent. A
+//! client that begins with TLS speaks to the server itself: the agent copies its bytes, and reads none.
+
+mod message;
+mod relay;
 
 use std::{
+    convert::Infallible,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
-use spine_replica::world::net::{Listener, Stream};
-use spine_server::config::{HostPort, defaults};
-use tokio::{io::copy_bidirectional, sync::Mutex, task::JoinSet};
+use axum::body::Body;
+use http::{HeaderMap, HeaderName, Request, Response, header::USER_AGENT};
+use hyper::{body::Incoming, server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use prost::Message;
+use spine_proto::v1::{self, members_client::MembersClient};
+use spine_registry::Error;
+use spine_replica::{
+    limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
+    preface::Prefaced,
+    world::net::{Listener, Stream},
+};
+use spine_server::{
+    config::{HostPort, defaults},
+    limits::PING_ANSWER_TIME_MAX,
+    server::unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
+};
+use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
+use tonic::Status;
 
+pub(super) use self::relay::Relay;
 use super::{
-    host::Host,
     listen::{accept, bind},
-    servers::{Dialer, Servers},
+    native::{Call, Handled, HostCalls},
+    tokens::Token,
 };
-use crate::limits::AGENT_GRPC_CONNECTIONS_MAX;
+use crate::limits::{AGENT_GRPC_CONNECTIONS_MAX, AGENT_GRPC_READ_BYTES_MAX, AGENT_UNSENT_BYTES_MAX};
+
+/// Metadata of every response: the node of this host. By it a client knows that it speaks to an agent.
+const HOST: HeaderName = HeaderName::from_static(spine_native::internal::HOST);
+/// Metadata of a server's response: the address of the leader.
+const LEADER: HeaderName = HeaderName::from_static("spine-leader");
+/// Bytes of a stream that wait for the client's window.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 /// Address for gRPC if the options name none.
 pub(super) const DEFAULT_ADDRESS: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), defaults::GRPC_PORT);
 
 /// Takes the default port once it is known that no server on this machine wants it, and serves it.
-pub(super) async fn serve_default(host: Arc<Host>, dialer: Dialer) {
+pub(super) async fn serve_default(calls: Arc<HostCalls>) {
+    let host = calls.host.clone();
     let (servers, own_address) = (host.servers.clone(), host.node.address.clone());
     let at = HostPort::new(DEFAULT_ADDRESS.ip().to_string(), DEFAULT_ADDRESS.port());
     let mut members = servers.members.subscribe();
@@ -35,7 +73,7 @@ pub(super) async fn serve_default(host: Arc<Host>, dialer: Dialer) {
     let advertised = members.iter().filter_map(|member| member.grpc.parse::<HostPort>().ok());
     let mut on_this_machine = false;
     for server in advertised.filter(|server| server.port == at.port) {
-        let found = dialer.net.resolve(&server.host, server.port).await.unwrap_or_default();
+        let found = servers.dialer.net.resolve(&server.host, server.port).await.unwrap_or_default();
         // The route to an address of this machine begins at that address.
         let is_own =
             |ip: IpAddr| super::lease::own_address(&[(ip, server.port).into()]) == Some(ip.to_string());
@@ -46,8 +84,8 @@ pub(super) async fn serve_default(host: Arc<Host>, dialer: Dialer) {
     if on_this_machine {
         return tracing::info!(%at, "a server on this machine has the port for gRPC");
     }
-    match bind(&*dialer.net, &at).await {
-        Ok(listener) => serve(listener, servers, dialer).await,
+    match bind(&*servers.dialer.net, &at).await {
+        Ok(listener) => serve(listener, calls).await,
         Err(error) => {
             host.listeners.lock().grpc = None;
             tracing::warn!(%at, %error, "gRPC doesn't pass through this agent; see --grpc-addr");
@@ -55,29 +93,146 @@ pub(super) async fn serve_default(host: Arc<Host>, dialer: Dialer) {
     }
 }
 
-/// Passes connections through, until it is dropped.
-pub(super) async fn serve(listener: Arc<dyn Listener>, servers: Arc<Servers>, dialer: Dialer) {
+/// Serves connections, until it is dropped.
+pub(super) async fn serve(listener: Arc<dyn Listener>, calls: Arc<HostCalls>) {
+    let unsent = Arc::new(UnsentResponses::new(AGENT_UNSENT_BYTES_MAX));
+    let room = Arc::new(Semaphore::new(AGENT_GRPC_READ_BYTES_MAX));
     let mut connections = JoinSet::new();
     loop {
-        let (stream, _) = accept(&*listener, &mut connections, AGENT_GRPC_CONNECTIONS_MAX).await;
-        connections.spawn(pass_through(stream, servers.clone(), dialer.clone()));
+        let (stream, peer) = accept(&*listener, &mut connections, AGENT_GRPC_CONNECTIONS_MAX).await;
+        let connection = Arc::new(Connection {
+            relay: Relay::new(calls.host.servers.clone()),
+            calls: calls.clone(),
+            room: room.clone(),
+            has_called_host: AtomicBool::new(false),
+        });
+        let unsent = unsent.clone();
+        connections.spawn(async move {
+            let serve = move |backlog| connection.serve(stream, backlog);
+            if let Err(reason) = Backlog::watch(unsent, Some(peer.ip()), serve).await {
+                tracing::info!(%peer, "closed a connection: {reason}");
+            }
+        });
     }
 }
 
-async fn pass_through(client: Box<dyn Stream>, servers: Arc<Servers>, dialer: Dialer) {
-    let (client, dialer) = (&Mutex::new(client), &dialer);
-    let talk = |address| async move {
-        match dialer.dial(&address).await {
-            Ok(mut server) => {
-                // Either side may end the connection at any time.
-                let _ = copy_bidirectional(&mut *client.lock().await, &mut server).await;
-                true
+/// Connection of one client.
+struct Connection {
+    calls: Arc<HostCalls>,
+    relay: Relay,
+    /// Permits for the bytes of the messages that the agent reads. All connections share them.
+    room: Arc<Semaphore>,
+    /// True once the agent has answered a call itself.
+    has_called_host: AtomicBool,
+}
+
+impl Connection {
+    async fn serve(self: Arc<Self>, stream: Box<dyn Stream>, backlog: Arc<Backlog>) {
+        let Ok(Ok(stream)) = timeout(PREFACE_TIME_MAX, Prefaced::begun(stream)).await else { return };
+        if stream.begins_tls() || stream.begins_get() {
+            if let Ok(link) = self.calls.host.servers.open_grpc().await {
+                link.carry(stream).await;
             }
-            Err(reason) => {
-                tracing::warn!(reason, "can't pass gRPC through to a server");
-                false
-            }
+            return;
         }
-    };
-    servers.with_grpc(talk).await;
+        let socket = WatchedSocket::new(Box::new(stream), backlog.clone());
+        let service = service_fn(move |request| {
+            let (connection, backlog) = (self.clone(), backlog.clone());
+            async move { Ok::<_, Infallible>(CountedBody::around(connection.answer(request).await, backlog)) }
+        });
+        let served = http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(STREAMS_MAX)
+            .max_header_list_size(HEAD_BYTES_MAX)
+            .max_send_buf_size(SEND_BUFFER_BYTES)
+            .auto_date_header(false)
+            .keep_alive_interval(PING_EVERY)
+            .keep_alive_timeout(PING_ANSWER_TIME_MAX)
+            .serve_connection(TokioIo::new(Prefaced::new(Box::new(socket), PREFACE_TIME_MAX)), service);
+        if let Err(error) = served.await {
+            // Clients often disconnect during a call.
+            tracing::debug!(%error, "a connection ended");
+        }
+    }
+
+    async fn answer(&self, mut request: Request<Incoming>) -> Response<Body> {
+        let would_stray = would_stray(request.headers());
+        let mut response = match request.uri().path() {
+            "/spine.v1.Catalog/Register" => self.handle(request, Call::register).await,
+            "/spine.v1.Catalog/Deregister" => self.handle(request, Call::deregister).await,
+            "/spine.v1.Catalog/UpdateInstance" => self.handle(request, Call::update_instance).await,
+            "/spine.v1.Maintenance/SetMaintenance" => self.handle(request, Call::set_maintenance).await,
+            "/spine.v1.Health/UpdateCheck" => self.handle(request, Call::update_check).await,
+            "/spine.v1.Mesh/RegisterSidecar" => self.handle(request, Call::register_sidecar).await,
+            "/spine.v1.Members/ListMembers"
+                if would_stray && self.has_called_host.load(Ordering::Relaxed) =>
+            {
+                let agent = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+                self.handle(request, |call, message| members_behind(agent, call, message)).await
+            }
+            "/spine.v1.Queries/ExecuteQuery" => {
+                request.headers_mut().insert(HOST, self.calls.host.name_header());
+                self.relay.pass(request.map(Body::new)).await
+            }
+            _ => self.relay.pass(request.map(Body::new)).await,
+        };
+        if would_stray {
+            response.headers_mut().remove(LEADER);
+        }
+        response.headers_mut().insert(HOST, self.calls.host.name_header());
+        response
+    }
+
+    /// Offers a call to a handler. A server gets it unchanged if the handler declines, or if its message can't
+    /// be read: then the client gets the server's own error.
+    async fn handle<Q, A, F>(
+        &self,
+        request: Request<Incoming>,
+        handler: impl FnOnce(Call, Q) -> F,
+    ) -> Response<Body>
+    where
+        Q: Message + Default,
+        A: Message + 'static,
+        F: Future<Output = Handled<A>> + Send + 'static,
+    {
+        let (head, body) = request.into_parts();
+        let (received, room) = message::receive(body, self.room.clone()).await;
+        if let Some(message) = received.decode() {
+            let token = Token::of_call(&head.headers);
+            let handling = handler(Call::new(self.calls.clone(), self.relay.clone(), token), message);
+            // The task goes on if the client leaves, so the agent learns what a server did.
+            let handled = tokio::spawn(async move {
+                let _room = room;
+                handling.await
+            });
+            let stopping = |_| Err(Error::Unknown("the agent is stopping".into()).into());
+            if let Some(result) = handled.await.unwrap_or_else(stopping).transpose() {
+                self.has_called_host.store(true, Ordering::Relaxed);
+                return result.map_or_else(Status::into_http, message::response);
+            }
+        } else {
+            drop(room);
+        }
+        self.relay.pass(Request::from_parts(head, received.into_body())).await
+    }
+}
+
+/// True for the Rust client before release 0.6.0, which doesn't name itself. It knows no agents: if it follows
+/// the members, it goes to one of them for its writes or after any failure, and stays there. That server would
+/// look for the host's checks on its own node.
+fn would_stray(headers: &HeaderMap) -> bool {
+    headers.get(USER_AGENT).is_some_and(|name| name.as_bytes().starts_with(b"tonic/"))
+}
+
+/// Lists the members with the agent's address as that of their native API.
+async fn members_behind(
+    agent: String,
+    call: Call,
+    message: v1::ListMembersRequest,
+) -> Handled<v1::ListMembersResponse> {
+    let mut listed = MembersClient::new(call.relay()).list_members(call.request(message)).await?.into_inner();
+    for member in &mut listed.members {
+        member.grpc_address.clone_from(&agent);
+    }
+    Ok(Some(listed.into()))
 }

@@ -7,6 +7,9 @@
 //!                         memory      store ──────► sync ◄── catalog: the host's rows
 //!                            ▲          │
 //!  programs ──► dns ─────────┘          └──► checks ──► reports
+//!
+//!  programs ──► grpc ──► native ──► programs
+//!                 └────► gRPC port of a server
 //! ```
 //!
 //! The agent owns what its host offers: `offers`, kept on disk by `store`. The catalog is a copy, which
@@ -20,7 +23,7 @@
 //! except for writes to the disk.
 //!
 //! The crate depends on `spine-server` for options, definition files and ports, on `spine-replica` for probes
-//! and connections, and on `spine-identity`. It starts no replica.
+//! and connections, on both dialects for their conversions, and on `spine-identity`. It starts no replica.
 
 mod boot;
 mod cache;
@@ -38,6 +41,7 @@ mod lease;
 pub mod limits;
 mod listen;
 mod memory;
+mod native;
 mod offers;
 mod offline;
 mod options;
@@ -85,6 +89,7 @@ use self::{
     host::{ANSWER_TIME, Host},
     lease::Presence,
     memory::Memory,
+    native::HostCalls,
     proxy::Proxy,
     renewal::{RenewalState, Renewer},
     servers::{ClientTls, Dialer, ServerAddress, Servers},
@@ -254,11 +259,11 @@ impl Agent {
         if let Some(ports) = dns {
             tasks.spawn(Arc::new(DnsRelay::new(host.clone(), settings.dns)).serve(ports));
         }
-        let dialer = host.servers.dialer.for_grpc();
+        let calls = Arc::new(HostCalls::new(host.clone()));
         if let Some(listener) = grpc {
-            tasks.spawn(grpc::serve(listener, host.servers.clone(), dialer));
+            tasks.spawn(grpc::serve(listener, calls));
         } else if settings.grpc.is_none() {
-            tasks.spawn(grpc::serve_default(host.clone(), dialer));
+            tasks.spawn(grpc::serve_default(calls));
         }
         Ok(Self {
             name: settings.name,

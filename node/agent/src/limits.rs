@@ -34,8 +34,10 @@ pub const AGENT_DNS_QUESTIONS_MAX: usize = 128;
 pub const AGENT_DNS_KEPT_BYTES_MAX: usize = 1 << 20;
 /// Members of the cluster that a host agent uses.
 pub const AGENT_SERVERS_MAX: usize = 64;
-/// Connections that a host agent passes through to the gRPC ports of the servers.
+/// Connections to the gRPC port of a host agent. Each has one to a server.
 pub const AGENT_GRPC_CONNECTIONS_MAX: usize = 1_024;
+/// Bytes of the gRPC messages that a host agent reads and answers at the same time. Further ones wait.
+pub const AGENT_GRPC_READ_BYTES_MAX: usize = 32 << 20;
 /// Bytes of a host agent's store above which it takes no further registration.
 pub const AGENT_STORE_BYTES_MAX: usize = 32 << 20;
 /// Removed services and checks that a host agent remembers, so that a restore doesn't bring them back.

@@ -10,6 +10,7 @@
 
 mod plan;
 mod rights;
+mod sidecars;
 #[cfg(test)]
 mod tests;
 
@@ -24,8 +25,9 @@ use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
 use spine_core::{CheckId, Index, InstanceId, Service, mesh::SIDECAR_SUFFIX};
 
 pub(super) use self::{
-    plan::{Reason, Step},
+    plan::{Reason, Step, StepRequest},
     rights::{KnownRights, Right, proven_by},
+    sidecars::SidecarOffer,
 };
 use super::tokens::Token;
 use crate::limits::AGENT_RETIRED_MAX;
@@ -35,6 +37,12 @@ use crate::limits::AGENT_RETIRED_MAX;
 pub(super) struct Offers {
     pub(super) services: BTreeMap<InstanceId, Offer<ServiceOffer>>,
     pub(super) checks: BTreeMap<CheckId, Offer<CheckOffer>>,
+    /// Sidecars that have registered themselves, by their ids.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    sidecars: BTreeMap<InstanceId, Offer<SidecarOffer>>,
+    /// Ports that servers have chosen for the sidecars that services define, by the ids of the sidecars.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    sidecar_ports: BTreeMap<InstanceId, u16>,
     /// Rows that are no longer offered, the oldest first.
     retired: VecDeque<Retired>,
     /// False until the rows that the catalog had for this node were taken over.
@@ -59,11 +67,23 @@ pub(super) struct Source {
     pub(super) accepted_on: Option<Index>,
     /// True if it is pending again, and a server has accepted the same content with the same token before.
     was_accepted: bool,
+    /// True if it came as a native call without a node. An earlier agent left those on a server's node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_native: bool,
 }
 
 impl Source {
     pub(super) fn new(origin: Origin, token: Option<Token>, accepted_on: Option<Index>) -> Self {
-        Self { origin, token, accepted_on, was_accepted: false }
+        Self { origin, token, accepted_on, was_accepted: false, is_native: false }
+    }
+
+    pub(super) fn native(self, is_native: bool) -> Self {
+        Self { is_native, ..self }
+    }
+
+    pub(super) fn accepted(mut self, node_created: Index) -> Self {
+        self.accept(node_created);
+        self
     }
 
     /// True if a server has found that its token may register it.
@@ -144,7 +164,7 @@ impl Offers {
                         self.retire(&Row::Check(id), source);
                     }
                 }
-                self.put_service(ServiceOffer::clone(service), source.clone());
+                self.put_service(self.with_present_sidecar(service), source.clone());
                 for check in checks {
                     self.put_check(check.clone(), source.clone());
                 }
@@ -155,6 +175,56 @@ impl Offers {
                 self.retire(&Row::Check(check.clone()), source);
             }
             HostWrite::Report { .. } => {}
+        }
+    }
+
+    /// A registration without a sidecar leaves the earlier one in the catalog, so it stays offered, too.
+    fn with_present_sidecar(&self, new: &ServiceOffer) -> ServiceOffer {
+        let keeps = |before: &&Offer<ServiceOffer>| {
+            new.sidecar.is_none()
+                && new.details.proxy.is_none()
+                && before.content.service.name == new.service.name
+        };
+        match self.services.get(&new.service.id).filter(keeps) {
+            Some(before) => new.clone().with_sidecar_of(&before.content),
+            None => new.clone(),
+        }
+    }
+
+    /// Source of an offered service after a server has accepted a change of it.
+    pub(super) fn amending(&self, id: &InstanceId, mut source: Source) -> Source {
+        if let Some(before) = self.services.get(id).map(|offer| &offer.source) {
+            source.is_native = before.is_native;
+            if before.origin == Origin::File {
+                source.origin = Origin::File;
+            }
+        }
+        source
+    }
+
+    /// True if a change would alter what the host offers. A report alters nothing of that.
+    pub(super) fn is_changed_by(&self, write: &HostWrite) -> bool {
+        let is_new = |new: &CheckOffer| {
+            let before = self.checks.get(&new.definition.id).map(|offer| &offer.content);
+            before.is_none_or(|before| before.definition != new.definition || before.details != new.details)
+        };
+        match write {
+            HostWrite::Service { service: new, checks, replaces_checks } => {
+                let is_same = |before: &Offer<ServiceOffer>| {
+                    before.content.service == new.service
+                        && before.content.details == new.details
+                        && (new.sidecar.is_none() || before.content.has_same_sidecar(new))
+                };
+                let present = self.checks_of(&new.service.id).filter(|check| !check.content.is_maintenance());
+                !self.services.get(&new.service.id).is_some_and(is_same)
+                    || checks.iter().any(is_new)
+                    || *replaces_checks && present.count() != checks.len()
+            }
+            HostWrite::Check(check) => is_new(check),
+            HostWrite::RemoveService(_) | HostWrite::RemoveCheck(_) | HostWrite::EndMaintenance { .. } => {
+                true
+            }
+            HostWrite::Report { .. } => false,
         }
     }
 
@@ -231,7 +301,15 @@ impl Offers {
         let id = service.service.id.clone();
         let sidecar = service.sidecar.as_ref().map(|sidecar| Row::Service(sidecar.id.clone()));
         let sidecar_before = self.sidecar_of(&id).map(Row::Service);
-        // A registration without a sidecar leaves the earlier one. Only a file says everything.
+        // A new definition takes the place of what its sidecar has registered itself.
+        if let Some(defined) = &service.sidecar
+            && !self.services.get(&id).is_some_and(|before| before.content.has_same_sidecar(&service))
+            && let Some(own) = self.sidecars.remove(&defined.id)
+        {
+            self.sidecar_ports.insert(defined.id.clone(), own.content.port);
+        }
+        self.sidecars.remove(&id);
+        // Only a file says that a service has no sidecar.
         if source.origin == Origin::File
             && let Some(gone) = sidecar_before.filter(|before| Some(before) != sidecar.as_ref())
         {
@@ -270,6 +348,9 @@ impl Offers {
     }
 
     fn mark_retired(&mut self, row: Row, source: &Source) {
+        if let Row::Service(id) = &row {
+            self.sidecars.remove(id);
+        }
         self.retired.retain(|retired| retired.row != row);
         self.retired
             .push_back(Retired { row, pending: source.accepted_on.is_none().then(|| source.clone()) });
@@ -290,6 +371,7 @@ impl Offers {
         let mut gone = Vec::new();
         let sidecar = self.sidecar_of(id);
         gone.extend(self.services.remove(id).map(|_| row.clone()));
+        gone.extend(self.sidecars.remove(id).map(|_| row.clone()));
         for offer in self.services.values_mut().filter(|offer| offer.content.has_sidecar(id)) {
             offer.content = ServiceOffer::clone(&offer.content).without_sidecar().into();
             gone.push(row.clone());
@@ -336,6 +418,25 @@ impl Offers {
     pub(super) fn has_pending(&self) -> bool {
         self.sources().any(|(_, source)| source.accepted_on.is_none())
             || self.retired.iter().any(|retired| retired.pending.is_some())
+    }
+
+    /// True if the row is offered, also as the sidecar of a service.
+    pub(super) fn owns(&self, row: &Row) -> bool {
+        match row {
+            Row::Service(id) => self.offers_service(id),
+            Row::Check(id) => self.checks.contains_key(id),
+        }
+    }
+
+    fn offers_service(&self, id: &InstanceId) -> bool {
+        self.services.contains_key(id)
+            || self.sidecars.contains_key(id)
+            || self.services.values().any(|offer| offer.content.has_sidecar(id))
+    }
+
+    /// Gives up the id of a row that is known to be removed.
+    pub(super) fn release(&mut self, row: &Row) {
+        self.retired.retain(|retired| retired.row != *row || retired.pending.is_some());
     }
 
     /// True if the row was offered once, and isn't now.

@@ -1,12 +1,12 @@
 //! Changes that programs make to their host's services and checks.
 //!
-//! A change goes to a server, and is stored once that has accepted it. If no server decides, a change that
-//! its token is known to have the rights for is stored as pending, and [`sync`](crate::sync) sends it later.
+//! Both ports use [`Host::write`]. A change goes to a server, and is stored once that has accepted it. If no
+//! server decides, a change that its token is known to have the rights for is stored as pending, and
+//! [`sync`](crate::sync) sends it later.
 
 use std::time::Duration;
 
-use axum::body::Body;
-use http::{HeaderName, HeaderValue, Response, StatusCode};
+use http::StatusCode;
 use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
 use spine_core::{CheckId, CheckKind, Status};
 use tokio::time::{Instant, timeout};
@@ -15,16 +15,13 @@ use super::{
     host::Host,
     lease::Presence,
     offers::{Origin, Row, Source, proven_by},
-    proxy::{refusal, response},
     reports::CheckResult,
-    servers::{NoAnswer, ServerRequest},
+    servers::{Answer, NoAnswer, ServerRequest},
     statements::Inquiry,
     tokens::{Token, TokenHash},
 };
 use crate::limits::AGENT_STORE_BYTES_MAX;
 
-/// Response header: the agent has kept the change, and no server has it yet.
-pub(super) const DEFERRED: HeaderName = HeaderName::from_static("x-spine-deferred");
 /// Longest wait of a program's request for the registration of its host.
 const PRESENCE_TIME: Duration = Duration::from_secs(3);
 
@@ -33,6 +30,67 @@ pub(super) struct ProgramWrite {
     pub(super) write: HostWrite,
     pub(super) token: Option<Token>,
     pub(super) request: ServerRequest,
+    pub(super) form: WriteForm,
+}
+
+/// Form in which a program has asked for a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WriteForm {
+    /// Request of Consul's API.
+    Http,
+    /// Native call without a node.
+    Native,
+    /// Native call that changes an offered service. A definition file that has the service stays its owner.
+    Amendment,
+}
+
+/// Change that was made.
+pub(super) enum Written {
+    /// A server has accepted it with this response.
+    Accepted(Answer),
+    /// The agent has kept it, and no server has it yet.
+    Deferred,
+}
+
+/// Reason why a change wasn't made, or isn't known to be.
+#[derive(Debug)]
+pub(super) enum WriteError {
+    /// The agent refuses it.
+    Own(OwnRefusal),
+    /// A server has answered with a failure.
+    Refused(Answer),
+    NoAnswer(NoAnswer),
+}
+
+/// Refusal that needs no server, with its text for Consul's API.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OwnRefusal {
+    #[error("this host has left its cluster")]
+    HostHasLeft,
+    /// The cluster refuses the agent's credential, as after a revocation.
+    #[error("Permission denied: the cluster refuses this host: {0}")]
+    HostForbidden(String),
+    /// The cluster refuses the host for another reason.
+    #[error("the cluster refuses this host: {0}")]
+    HostRefused(String),
+    #[error("CheckID {:?} does not have associated TTL", .0.as_str())]
+    NotTtl(CheckId),
+    #[error("CheckID {:?} does not have associated TTL: its definition file decides its status", .0.as_str())]
+    TakesNoReports(CheckId),
+    #[error("this host's registrations take more than {AGENT_STORE_BYTES_MAX} bytes; remove some")]
+    StoreFull,
+}
+
+impl From<OwnRefusal> for WriteError {
+    fn from(refusal: OwnRefusal) -> Self {
+        Self::Own(refusal)
+    }
+}
+
+impl WriteError {
+    fn unknown(text: String) -> Self {
+        Self::NoAnswer(NoAnswer::Unknown(text))
+    }
 }
 
 impl Host {
@@ -48,11 +106,11 @@ impl Host {
     /// Makes a change.
     pub(super) async fn write(
         &self,
-        ProgramWrite { write, token, mut request }: ProgramWrite,
-    ) -> Response<Body> {
+        ProgramWrite { write, token, mut request, form }: ProgramWrite,
+    ) -> Result<Written, WriteError> {
         let began = Instant::now();
         if let Some(refusal) = self.own_refusal(&write) {
-            return refusal;
+            return Err(refusal.into());
         }
         self.await_presence().await;
         // A heartbeat changes no offer, and must not wait for a round.
@@ -66,14 +124,14 @@ impl Host {
         let host_refusal = self.refusal_of_host();
         let may_defer = host_refusal.is_none()
             && rights.as_ref().is_some_and(|all| all.iter().all(|it| stored.rights.allows(&hash, it, now)));
-        let source = Source::new(Origin::Api, token, None);
+        let source = Source::new(Origin::Api, token, None).native(form == WriteForm::Native);
         let presence = self.presence.borrow().clone();
         if presence == Presence::Left {
-            return refusal(StatusCode::INTERNAL_SERVER_ERROR, "this host has left its cluster");
+            return Err(OwnRefusal::HostHasLeft.into());
         }
         // Otherwise a server decides: the client's own token may write the node.
         if let Some(refusal) = host_refusal.filter(|_| !self.servers.may_have_leader()) {
-            return refusal;
+            return Err(refusal.into());
         }
         // A host that is refused for another reason may only wait for the end of its lease at an earlier address.
         if may_defer && (!presence.is_registered() || !self.servers.may_have_leader()) {
@@ -83,10 +141,7 @@ impl Host {
             && status != StatusCode::FORBIDDEN
         {
             // The node may be another host's, whose services this change would replace.
-            return refusal(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                &format!("the cluster refuses this host: {reason}"),
-            );
+            return Err(OwnRefusal::HostRefused(reason).into());
         }
         if let HostWrite::Service { service, .. } = &write
             && let Some(held) =
@@ -103,18 +158,18 @@ impl Host {
         }
         match &outcome {
             Ok(answer) if answer.status.is_success() => {
-                self.record(
-                    &write,
-                    &Source::new(Origin::Api, source.token, Some(catalog.node_created)),
-                    began,
-                );
+                let mut source = source.accepted(catalog.node_created);
+                if let (WriteForm::Amendment, HostWrite::Service { service, .. }) = (form, &write) {
+                    source = stored.offers.amending(&service.service.id, source);
+                }
+                self.record(&write, &source, began);
                 // A registration holds without the store. A removal would be undone at the next start.
                 if let Err(error) = self.store.flush().await
                     && is_removal(&write)
                 {
                     let text =
                         format!("the agent can't write its store, so its next start undoes this: {error}");
-                    return response(Err(NoAnswer::Unknown(text)));
+                    return Err(WriteError::unknown(text));
                 }
             }
             // The host has the row, so the catalog has lost it, or doesn't have it yet.
@@ -126,27 +181,29 @@ impl Host {
             }
             Ok(answer)
                 if !answer.is_transient_failure() || answer.status == StatusCode::TOO_MANY_REQUESTS => {}
-            Err(NoAnswer::Unreachable(_)) if let Some(refusal) = self.refusal_of_host() => return refusal,
+            Err(NoAnswer::Unreachable(_)) if let Some(refusal) = self.refusal_of_host() => {
+                return Err(refusal.into());
+            }
             Ok(_) | Err(_) if may_defer => return self.defer(&write, &source).await,
             Ok(_) | Err(_) => {}
         }
-        response(outcome)
+        match outcome {
+            Ok(answer) if answer.status.is_success() => Ok(Written::Accepted(answer)),
+            Ok(answer) => Err(WriteError::Refused(answer)),
+            Err(error) => Err(WriteError::NoAnswer(error)),
+        }
     }
 
     /// Refusal while the cluster refuses the agent's credential, as after a revocation. A change that is kept
     /// then might never arrive.
-    pub(super) fn refusal_of_host(&self) -> Option<Response<Body>> {
+    pub(super) fn refusal_of_host(&self) -> Option<OwnRefusal> {
         let Presence::Refused { status: StatusCode::FORBIDDEN, reason } = &*self.presence.borrow() else {
             return None;
         };
-        Some(refusal(
-            StatusCode::FORBIDDEN,
-            &format!("Permission denied: the cluster refuses this host: {reason}"),
-        ))
+        Some(OwnRefusal::HostForbidden(reason.clone()))
     }
 
-    /// Refusal that needs no server.
-    fn own_refusal(&self, write: &HostWrite) -> Option<Response<Body>> {
+    fn own_refusal(&self, write: &HostWrite) -> Option<OwnRefusal> {
         let offers = &self.store.get().offers;
         let is_new_service = |new: &ServiceOffer| {
             offers.services.get(&new.service.id).is_none_or(|offer| *offer.content != *new)
@@ -161,24 +218,18 @@ impl Host {
             HostWrite::Check(check) => !check.is_maintenance() && is_new_check(check),
             HostWrite::Report { check, .. } => {
                 let id = self.reported_check(check);
-                let text = format!(
-                    "CheckID {:?} does not have associated TTL: its definition file decides its status",
-                    id.as_str()
-                );
                 let is_closed = self.definitions.borrow().takes_no_reports(&id);
-                return is_closed.then(|| refusal(StatusCode::BAD_REQUEST, &text));
+                return is_closed.then_some(OwnRefusal::TakesNoReports(id));
             }
             HostWrite::RemoveService(_) | HostWrite::RemoveCheck(_) | HostWrite::EndMaintenance { .. } => {
                 false
             }
         };
-        let text =
-            || format!("this host's registrations take more than {AGENT_STORE_BYTES_MAX} bytes; remove some");
-        (grows && self.store.is_full()).then(|| refusal(StatusCode::TOO_MANY_REQUESTS, &text()))
+        (grows && self.store.is_full()).then_some(OwnRefusal::StoreFull)
     }
 
     /// Check that a report means: that with its id, or the only check of the service with that id.
-    fn reported_check(&self, id: &CheckId) -> CheckId {
+    pub(super) fn reported_check(&self, id: &CheckId) -> CheckId {
         let is_check = self.store.get().offers.check(id, &self.known_catalog()).is_some();
         let of_service = CheckId::parse(&format!("service:{id}")).ok().filter(|_| !is_check);
         of_service.unwrap_or_else(|| id.clone())
@@ -219,21 +270,20 @@ impl Host {
         })
     }
 
-    async fn defer(&self, write: &HostWrite, source: &Source) -> Response<Body> {
+    async fn defer(&self, write: &HostWrite, source: &Source) -> Result<Written, WriteError> {
         if let HostWrite::Report { check, .. } = write
             && let Some(check) =
                 self.store.get().offers.check(&self.reported_check(check), &self.known_catalog())
             && !matches!(check.kind, CheckKind::Ttl(_))
         {
-            let text = format!("CheckID {:?} does not have associated TTL", check.id.as_str());
-            return refusal(StatusCode::BAD_REQUEST, &text);
+            return Err(OwnRefusal::NotTtl(check.id.clone()).into());
         }
         self.record(write, source, Instant::now());
         match self.store.flush().await {
-            Ok(()) => deferred(),
-            Err(error) => response(Err(NoAnswer::Unknown(format!(
+            Ok(()) => Ok(Written::Deferred),
+            Err(error) => Err(WriteError::unknown(format!(
                 "no server answers, and the agent can't write its store: {error}"
-            )))),
+            ))),
         }
     }
 
@@ -272,11 +322,4 @@ fn is_removal(write: &HostWrite) -> bool {
         write,
         HostWrite::RemoveService(_) | HostWrite::RemoveCheck(_) | HostWrite::EndMaintenance { .. }
     )
-}
-
-/// Response to a change that waits for a server.
-pub(super) fn deferred() -> Response<Body> {
-    let mut response = Response::new(Body::empty());
-    response.headers_mut().insert(DEFERRED, HeaderValue::from_static("true"));
-    response
 }

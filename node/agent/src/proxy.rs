@@ -29,7 +29,7 @@ use super::{
     corrections::corrected,
     host::{ANSWER_TIME, Host, RETRY_DELAY},
     kept::{INDEX, index_of},
-    programs::ProgramWrite,
+    programs::{OwnRefusal, ProgramWrite, WriteError, WriteForm, Written},
     read::{Question, Read},
     servers::{Answer, Lane, NoAnswer, ServerRequest, X_CONSUL_TOKEN, X_SPINE_OUTCOME, collected},
     statements::NO_RIGHTS,
@@ -50,6 +50,9 @@ const OF_CONNECTION: [HeaderName; 9] = [
     header::PROXY_AUTHORIZATION,
     header::EXPECT,
 ];
+
+/// Response header: the agent has kept the change, and no server has it yet.
+const DEFERRED: HeaderName = HeaderName::from_static("x-spine-deferred");
 
 type Outcome = Result<Answer, NoAnswer>;
 type Answering = Pin<Box<dyn Future<Output = Outcome> + Send>>;
@@ -113,10 +116,8 @@ impl Proxy {
         let request = self.request(&parts, body);
         match write {
             Ok(Some(write)) => {
-                return uncancelled(
-                    async move { self.host.write(ProgramWrite { write, token, request }).await },
-                )
-                .await;
+                let write = ProgramWrite { write, token, request, form: WriteForm::Http };
+                return uncancelled(async move { write_response(self.host.write(write).await) }).await;
             }
             Err(invalid) if self.host.servers.are_lost() => return refusal(invalid.status, &invalid.text),
             // A newer server may accept what this agent doesn't understand.
@@ -358,6 +359,32 @@ pub(super) fn response(outcome: Outcome) -> Response<Body> {
     if let NoAnswer::Unknown(_) = error {
         response.headers_mut().insert(X_SPINE_OUTCOME, HeaderValue::from_static("unknown"));
     }
+    response
+}
+
+fn write_response(result: Result<Written, WriteError>) -> Response<Body> {
+    match result {
+        Ok(Written::Accepted(answer)) | Err(WriteError::Refused(answer)) => response(Ok(answer)),
+        Ok(Written::Deferred) => deferred(),
+        Err(WriteError::Own(own)) => own_refusal(&own),
+        Err(WriteError::NoAnswer(error)) => response(Err(error)),
+    }
+}
+
+pub(super) fn own_refusal(own: &OwnRefusal) -> Response<Body> {
+    let status = match own {
+        OwnRefusal::HostHasLeft | OwnRefusal::HostRefused(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        OwnRefusal::HostForbidden(_) => StatusCode::FORBIDDEN,
+        OwnRefusal::NotTtl(_) | OwnRefusal::TakesNoReports(_) => StatusCode::BAD_REQUEST,
+        OwnRefusal::StoreFull => StatusCode::TOO_MANY_REQUESTS,
+    };
+    refusal(status, &own.to_string())
+}
+
+/// Response to a change that waits for a server.
+pub(super) fn deferred() -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    response.headers_mut().insert(DEFERRED, HeaderValue::from_static("true"));
     response
 }
 

@@ -8,6 +8,7 @@ mod address;
 mod beats;
 mod connection;
 mod dialer;
+mod grpc_link;
 mod multiplexed;
 mod patience;
 mod search;
@@ -409,23 +410,5 @@ impl Servers {
         let server = self.in_order().into_iter().next();
         let server = server.ok_or_else(|| NoAnswer::Unreachable("no server is known".to_owned()))?;
         Ok(server.attempt(&self.dialer, request, body).await?.0)
-    }
-
-    /// Runs `talk` with the gRPC address of each member in turn, until it returns true. It is ended when that
-    /// member falls silent.
-    pub(super) async fn with_grpc<F: Future<Output = bool>>(&self, mut talk: impl FnMut(ServerAddress) -> F) {
-        let joined = self.joined();
-        for server in self.in_order() {
-            let is_its =
-                |member: &&ServerEntry| address::of_member(&joined, member).as_ref() == Some(&server.address);
-            let grpc =
-                self.members.borrow().iter().find(is_its).and_then(|it| address::usable(&joined, &it.grpc));
-            let Some(grpc) = grpc else { continue };
-            let _open = server.begin_request();
-            tokio::select! {
-                is_done = talk(grpc) => if is_done { return },
-                () = server.went_silent.notified() => return,
-            }
-        }
     }
 }

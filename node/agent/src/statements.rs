@@ -79,7 +79,7 @@ mod tests {
     use crate::{
         lease::Presence,
         offers::{Origin, Source},
-        programs::ProgramWrite,
+        programs::{ProgramWrite, WriteForm, Written},
         servers::tests::{MockServer, OK},
         store::Store,
     };
@@ -106,8 +106,10 @@ mod tests {
         ] {
             let target = format!("/v1/agent/{call}");
             let (write, request) = (decode(&target, body), ServerRequest::own(Method::PUT, target, ""));
-            let response = host.write(ProgramWrite { write, token: Some(token.into()), request }).await;
-            assert_eq!(response.status(), StatusCode::OK);
+            let response = host
+                .write(ProgramWrite { write, token: Some(token.into()), request, form: WriteForm::Http })
+                .await;
+            assert!(matches!(response, Ok(Written::Accepted(_))), "{call}");
         }
         let (rights, hash) = (&host.store.get().rights, |token: &str| TokenHash::of(Some(&token.into())));
         assert!(rights.allows(&hash("owner"), &service("pay"), WallTime(0)));

@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use http::{Method, StatusCode};
 use serde_json::Value;
 use spine_consul::host::{HostState, path};
-use spine_core::Status;
+use spine_core::{Service, Status};
 use spine_server::unquoted::response_without_values;
 use tokio::{
     sync::RwLockWriteGuard,
@@ -22,7 +22,8 @@ use super::{
     host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
     kept::index_of,
     lease::Presence,
-    offers::{Offers, Origin, Reason, Row, Step},
+    native::{remove_predecessors, send_sidecar},
+    offers::{Offers, Origin, Reason, Row, Step, StepRequest},
     servers::{Answer, ServerRequest},
     statements::Inquiry,
     tokens::{Token, TokenHash, TokenKind},
@@ -274,15 +275,26 @@ async fn send(host: &Host, step: &Step) -> Result<Answer, Interruption> {
     let mut first_refusal = None;
     let asked = Vec::from_iter(host.store.get().offers.right_to_row(&step.row, &host.known_catalog()));
     for token in tokens_for(host, step) {
-        let mut request = ServerRequest::from(step.request.clone());
-        let inquiry = Inquiry::attach(&mut request, TokenHash::of(token.as_ref()), asked.clone());
-        let answer = host.call_as(token.as_ref(), request).await;
-        let answer = answer.map_err(|error| Interruption::Failed(error.to_string()))?;
-        match answer.status {
-            StatusCode::FORBIDDEN => {
-                host.learn_rights(&inquiry, &answer, Vec::new());
-                _ = first_refusal.get_or_insert(answer);
+        let answer = match &step.request {
+            StepRequest::Put(put) => {
+                let mut request = ServerRequest::from(put.clone());
+                let inquiry = Inquiry::attach(&mut request, TokenHash::of(token.as_ref()), asked.clone());
+                let answer = host.call_as(token.as_ref(), request).await;
+                let answer = answer.map_err(|error| Interruption::Failed(error.to_string()))?;
+                if answer.status == StatusCode::FORBIDDEN {
+                    host.learn_rights(&inquiry, &answer, Vec::new());
+                }
+                answer
             }
+            StepRequest::Sidecar(sidecar) => send_sidecar(host, token.as_ref(), sidecar).await,
+        };
+        if answer.status.is_success()
+            && let Some(service) = newly_listed_native(host, step)
+        {
+            remove_predecessors(host, token.as_ref(), &service).await;
+        }
+        match answer.status {
+            StatusCode::FORBIDDEN => _ = first_refusal.get_or_insert(answer),
             // A full quota refuses only this step.
             status if status != StatusCode::TOO_MANY_REQUESTS && answer.is_transient_failure() => {
                 return Err(Interruption::Failed(answer.text()));
@@ -291,6 +303,13 @@ async fn send(host: &Host, step: &Step) -> Result<Answer, Interruption> {
         }
     }
     Ok(first_refusal.expect("every step has a token"))
+}
+
+/// Service that a step brings to the catalog, if a native call has registered it.
+fn newly_listed_native(host: &Host, step: &Step) -> Option<Service> {
+    let (Row::Service(id), Reason::Missing) = (&step.row, step.reason) else { return None };
+    let stored = host.store.get();
+    Some(stored.offers.services.get(id).filter(|offer| offer.source.is_native)?.content.service.clone())
 }
 
 /// Tokens with which a step may be sent. `None` sends it without one.

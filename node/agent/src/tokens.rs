@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, fmt, io, sync::Arc};
 use http::HeaderValue;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use spine_core::Dialect;
+use spine_grant::Contents;
 use tokio::sync::watch;
+use tonic::metadata::AsciiMetadataValue;
 
 use super::options::{AgentCredential, Settings};
 
@@ -28,6 +31,24 @@ impl Token {
     /// Token of a client's request.
     pub(super) fn of(uri: &http::Uri, headers: &http::HeaderMap) -> Option<Self> {
         spine_consul::credential_of(uri, headers).map(|credential| Self(credential.0))
+    }
+
+    /// Token of a client's gRPC call.
+    pub(super) fn of_call(headers: &http::HeaderMap) -> Option<Self> {
+        spine_registry::bearer::credential_of(headers).map(|credential| Self(credential.0))
+    }
+
+    /// Value of `authorization` in a gRPC call.
+    pub(super) fn bearer(&self) -> Option<AsciiMetadataValue> {
+        let mut value: AsciiMetadataValue = format!("Bearer {}", self.0).parse().ok()?;
+        value.set_sensitive(true);
+        Some(value)
+    }
+
+    /// True for a grant that is restricted to other APIs than Consul's, which the agent speaks to the servers.
+    pub(super) fn excludes_consuls_api(&self) -> bool {
+        let Ok(grant) = Contents::read(&self.0) else { return false };
+        grant.blocks.iter().any(|block| !block.restrictions.caveats.allow_dialect(Dialect::Consul))
     }
 }
 

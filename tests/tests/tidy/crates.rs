@@ -28,7 +28,7 @@ const OURS: &[(&str, &str)] = &[
         "server",
         "core model registry proto storage grant identity client replica consul dns etcd native ui xds",
     ),
-    ("agent", "core model registry identity replica server consul dns"),
+    ("agent", "core model registry proto grant identity replica server consul dns native"),
     ("mirror", "core model client"),
     ("cli", "core model registry storage grant identity client replica server consul native xds mirror"),
     ("api", "core registry consul dns native ui"),

@@ -3,12 +3,12 @@
 //! Both functions need a catalog that is at least as new as every write that the offers record. With an older
 //! one, a service that was just registered again would still have its tombstone, and be forgotten.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use spine_consul::offer::{CheckOffer, Put, ServiceOffer};
-use spine_core::{Index, InstanceId};
+use spine_core::Index;
 
-use super::{Offer, Offers, Origin, Row, Source};
+use super::{Offer, Offers, Origin, Row, SidecarOffer, Source};
 use crate::catalog::Catalog;
 
 /// Request that brings the catalog closer to the offers.
@@ -18,9 +18,17 @@ pub(crate) struct Step {
     /// Checks that the same request registers.
     pub(crate) with: Vec<Row>,
     pub(crate) reason: Reason,
-    pub(crate) request: Put,
+    pub(crate) request: StepRequest,
     /// Source of the offer, from which the token follows. `None` for the removal of a row that came back.
     pub(crate) source: Option<Source>,
+}
+
+/// Request of a step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum StepRequest {
+    Put(Put),
+    /// Only the native API lets a sidecar register itself.
+    Sidecar(Arc<SidecarOffer>),
 }
 
 /// Reason for a step.
@@ -73,6 +81,7 @@ impl Offers {
                 offer.content = ServiceOffer::clone(&offer.content).with_tags(&row.service.tags).into();
             }
         }
+        self.learn_sidecars(catalog);
         self.accept_listed(catalog);
         for retired in self.retired.iter_mut().filter(|retired| !catalog.has(&retired.row)) {
             retired.pending = None;
@@ -82,7 +91,12 @@ impl Offers {
     /// An offer that the catalog has already needs no request, and so no token. Only a program's registration
     /// is still sent, if no server has authorized it, or if it has to restart the removal of its service.
     fn accept_listed(&mut self, catalog: &Catalog) {
-        let services = self.services.values_mut().filter(|it| !restarts_removal(it, catalog));
+        // The row of a sidecar doesn't show from which definition a server has made it.
+        let may_be_listed = |offer: &&mut Offer<ServiceOffer>| {
+            !restarts_removal(offer, catalog)
+                && (offer.content.sidecar.is_none() || offer.source.is_authorized())
+        };
+        let services = self.services.values_mut().filter(may_be_listed);
         let services = services.map(|it| (service_is_listed(&it.content, catalog), &mut it.source));
         let checks =
             self.checks.values_mut().map(|it| (check_is_listed(&it.content, catalog), &mut it.source));
@@ -121,15 +135,12 @@ impl Offers {
         self.has_adopted = true;
     }
 
-    fn offers_service(&self, id: &InstanceId) -> bool {
-        self.services.contains_key(id) || self.services.values().any(|offer| offer.content.has_sidecar(id))
-    }
-
     /// Requests that make the catalog equal to the offers, in groups that must follow each other: checks of
-    /// the host, so that its maintenance holds from the start; services; their other checks; removals of
-    /// services, so that one under a new id is never absent; removals of checks, so that a dead service is
-    /// never listed without its own.
-    pub(crate) fn plan(&self, catalog: &Catalog) -> [Vec<Step>; 5] {
+    /// the host, so that its maintenance holds from the start; services; sidecars that have registered
+    /// themselves; services with new sidecars, so that these take no port of the others; other checks of
+    /// services; removals of services, so that one under a new id is never absent; removals of checks, so that a
+    /// dead service is never listed without its own.
+    pub(crate) fn plan(&self, catalog: &Catalog) -> [Vec<Step>; 7] {
         let services: Vec<_> =
             self.services.values().filter_map(|it| self.service_step(it, catalog)).collect();
         let (mut of_host, mut of_services) = (Vec::new(), Vec::new());
@@ -163,20 +174,28 @@ impl Offers {
             row: retired.row.clone(),
             with: Vec::new(),
             reason: Reason::Retired,
-            request: match &retired.row {
+            request: StepRequest::Put(match &retired.row {
                 Row::Service(id) => Put::service_removal(id),
                 Row::Check(id) => Put::check_removal(id),
-            },
+            }),
             source: retired.pending.clone(),
         });
         let (service_removals, check_removals) =
             removals.partition(|step| matches!(step.row, Row::Service(_)));
-        [of_host, services, of_services, service_removals, check_removals]
+        let (with_new_sidecars, services) = services.into_iter().partition(|step| self.needs_port(&step.row));
+        let sidecars = self.sidecar_steps(catalog);
+        [of_host, services, sidecars, with_new_sidecars, of_services, service_removals, check_removals]
     }
 
     fn service_step(&self, offer: &Offer<ServiceOffer>, catalog: &Catalog) -> Option<Step> {
         let service = &offer.content.service;
-        let reason = reason(&offer.source, catalog, service_is_listed(&offer.content, catalog))?;
+        let port = self.kept_port(&offer.content);
+        let sidecar = offer.content.sidecar.as_ref().and_then(|sidecar| catalog.instances.get(&sidecar.id));
+        let has_port = port.zip(sidecar).is_none_or(|(port, row)| row.service.port == port);
+        let is_listed = service_is_listed(&offer.content, catalog).map(|is_listed| is_listed && has_port);
+        let reason = reason(&offer.source, catalog, is_listed)?;
+        let content =
+            port.into_iter().fold(ServiceOffer::clone(&offer.content), ServiceOffer::with_sidecar_port);
         // A check that no server has authorized must not be sent with the token of another client.
         let Source { origin, token, .. } = &offer.source;
         let may_share_request = |check: &&Offer<CheckOffer>| {
@@ -190,7 +209,7 @@ impl Offers {
             row: Row::Service(service.id.clone()),
             with: sent.map(|check| Row::Check(check.definition.id.clone())).collect(),
             reason,
-            request: offer.content.registration(checks),
+            request: StepRequest::Put(content.registration(checks)),
             source: Some(offer.source.clone()),
         })
     }
@@ -199,6 +218,9 @@ impl Offers {
     pub(crate) fn confirm(&mut self, step: &Step, node_created: Index) {
         for row in step.with.iter().chain([&step.row]) {
             let source = match row {
+                Row::Service(id) if matches!(step.request, StepRequest::Sidecar(_)) => {
+                    self.sidecars.get_mut(id).map(|offer| &mut offer.source)
+                }
                 Row::Service(id) => self.services.get_mut(id).map(|offer| &mut offer.source),
                 Row::Check(id) => self.checks.get_mut(id).map(|offer| &mut offer.source),
             };
@@ -216,7 +238,7 @@ fn check_step(offer: &Offer<CheckOffer>, catalog: &Catalog) -> Option<Step> {
         row: Row::Check(offer.content.definition.id.clone()),
         with: Vec::new(),
         reason: reason(&offer.source, catalog, check_is_listed(&offer.content, catalog))?,
-        request: offer.content.registration(),
+        request: StepRequest::Put(offer.content.registration()),
         source: Some(offer.source.clone()),
     })
 }
@@ -245,7 +267,7 @@ fn check_is_listed(offer: &CheckOffer, catalog: &Catalog) -> Option<bool> {
 }
 
 /// Reason to send an offer.
-fn reason(source: &Source, catalog: &Catalog, is_listed: Option<bool>) -> Option<Reason> {
+pub(super) fn reason(source: &Source, catalog: &Catalog, is_listed: Option<bool>) -> Option<Reason> {
     match is_listed {
         _ if source.accepted_on.is_none() => Some(Reason::Missing),
         None if catalog.is_complete => Some(Reason::Missing),
@@ -256,7 +278,7 @@ fn reason(source: &Source, catalog: &Catalog, is_listed: Option<bool>) -> Option
 }
 
 /// True if a row that the catalog lacks was removed on purpose, and not lost with its node or its cluster.
-fn was_removed(row: &Row, source: &Source, catalog: &Catalog) -> bool {
+pub(super) fn was_removed(row: &Row, source: &Source, catalog: &Catalog) -> bool {
     let Some(accepted_on) = source.accepted_on else { return false };
     match (&catalog.removed, row) {
         (Some(removed), Row::Service(id)) => removed.instances.contains(id),

@@ -64,7 +64,7 @@ impl Cluster {
         let steps: Vec<_> =
             offers.plan(&catalog).into_iter().flat_map(|group| group.into_iter().rev()).collect();
         for step in &steps {
-            let (status, text) = self.send("PUT", &step.request.target, &step.request.body).await;
+            let (status, text) = self.send("PUT", &put_of(step).target, &put_of(step).body).await;
             assert!(status == 200 || (status == 404 && step.reason == Reason::Retired), "{step:?}: {text:?}");
             offers.confirm(step, catalog.node_created);
             // No service is ever listed without its maintenance.
@@ -281,7 +281,7 @@ fn a_pending_check_does_not_travel_under_the_token_of_its_service() {
         .apply(&decode("/v1/agent/service/register", r#"{"Name":"a","Check":{"TTL":"1s"}}"#), &source("own"));
     let check = r#"{"Name":"c","ServiceID":"a","TTL":"1s"}"#;
     offers.apply(&decode("/v1/agent/check/register", check), &source("revoked"));
-    let [_, services, checks, ..] = offers.plan(&Catalog::default());
+    let [_, services, _, _, checks, ..] = offers.plan(&Catalog::default());
     assert_eq!(services[0].with, [Row::Check(CheckId::parse("service:a").unwrap())]);
     assert_eq!(checks[0].source, Some(source("revoked")));
 }
@@ -360,7 +360,7 @@ async fn a_listed_service_is_sent_only_for_a_program_that_no_server_has_authoriz
             call(&mut offers, "service/register", &store(tag), &source);
             offers.learn(&catalog);
             let sent: Vec<_> =
-                steps(&offers, &catalog).iter().map(|it| it.request.body.contains(tag)).collect();
+                steps(&offers, &catalog).iter().map(|it| put_of(it).body.contains(tag)).collect();
             assert_eq!(sent, Vec::from_iter(is_sent.then_some(true)), "{source:?} {tag}");
         }
     }
@@ -457,4 +457,9 @@ fn without_tombstones_a_programs_service_counts_as_removed_if_its_node_is_still_
         offers.learn(&catalog);
         assert_eq!(steps(&offers, &catalog).len(), sent, "{source:?}");
     }
+}
+
+fn put_of(step: &Step) -> &spine_consul::offer::Put {
+    let StepRequest::Put(put) = &step.request else { panic!("{step:?}") };
+    put
 }

@@ -42,7 +42,7 @@ impl Dialer {
         Self { net, tls, is_grpc: false, patience: Arc::new(Patience::new(lease, Instant::now()).into()) }
     }
 
-    pub(crate) fn for_grpc(&self) -> Self {
+    pub(super) fn for_grpc(&self) -> Self {
         Self { is_grpc: true, ..self.clone() }
     }
 

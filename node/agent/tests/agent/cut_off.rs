@@ -259,3 +259,32 @@ async fn deferred_changes_arrive_before_the_host_is_healthy_again() {
     };
     tokio::join!(returns(false), returns(true));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_calls_at_a_silent_server_end_and_the_connection_serves_again() {
+    use spine_proto::v1::{self, topic::Topic, watch_client::WatchClient};
+
+    let site = Site::start().await;
+    let agent = agent(site.data.path(), "db1", site.link, &["--grpc-addr", "127.0.0.1:0"]).await;
+    let address = agent.grpc.unwrap();
+    crate::site::client(address).kv.put("a", "b").await.unwrap();
+    let channel = tonic::transport::Channel::from_shared(format!("http://{address}")).unwrap();
+    let mut client = WatchClient::new(channel.connect().await.unwrap());
+    let topics = vec![v1::Topic { topic: Some(Topic::Services(v1::Services {})) }];
+    let request = v1::WatchRequest { topics, ..v1::WatchRequest::default() };
+    let mut watch = client.watch(request.clone()).await.unwrap().into_inner();
+
+    site.is_cut.send_replace(true);
+    let end = async {
+        loop {
+            if let Err(status) = watch.message().await.map(Option::unwrap) {
+                return status;
+            }
+        }
+    };
+    let status = timeout(PATIENCE, end).await.unwrap();
+    assert_eq!(status.code(), tonic::Code::Unavailable);
+    assert!(!status.metadata().contains_key("spine-outcome"), "a write might have arrived");
+    site.is_cut.send_replace(false);
+    client.watch(request).await.unwrap();
+}

@@ -3,9 +3,14 @@
 mod changes;
 mod cut_off;
 mod host_agent;
+mod moving;
 mod multiplexed;
+mod native;
 mod ownership;
+mod relay;
 mod restarts;
 mod rights;
+mod sidecars;
+mod site;
 mod support;
 mod unsent;

@@ -43,7 +43,7 @@ async fn await_status(server: SocketAddr, token: &str, check: &str, status: &str
 }
 
 /// Writes the only definition file, and returns its directory.
-fn define(data: &Path, text: &str) -> String {
+pub(crate) fn define(data: &Path, text: &str) -> String {
     let directory = data.join("definitions");
     fs::create_dir_all(&directory).unwrap();
     fs::write(directory.join("a.hcl"), text).unwrap();
@@ -51,14 +51,14 @@ fn define(data: &Path, text: &str) -> String {
 }
 
 /// Starts an empty cluster at the address of an earlier one.
-async fn replace(old: Server, data: &Path) -> Server {
+pub(crate) async fn replace(old: Server, data: &Path) -> Server {
     let port = http(&old).port();
     old.stop().await.unwrap();
     server(&data.join("new"), port).await
 }
 
 /// Creates a token that may write the node `web7` and nothing else.
-async fn node_token(server: &Server, root: &str) -> String {
+pub(crate) async fn node_token(server: &Server, root: &str) -> String {
     let policy = json!({"Name": "node", "Rules": r#"node "web7" { policy = "write" }"#}).to_string();
     put(http(server), &format!("/v1/acl/policy?token={root}"), &policy).await;
     let line = format!("PUT /v1/acl/token?token={root}");
@@ -325,14 +325,4 @@ async fn an_agent_without_a_readable_store_takes_over_and_removes_nothing() {
     wait::until_true("the service is adopted", PATIENCE, has_adopted).await;
     let second = replace(first, data.path()).await;
     await_services(http(&second), "", &["web"]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_native_api_passes_through() {
-    let data = tempfile::tempdir().unwrap();
-    let server = server(data.path(), 0).await;
-    let agent = agent(data.path(), "web7", http(&server), &["--grpc-addr", "127.0.0.1:0"]).await;
-    let client = spine_client::Client::connect(&agent.grpc.unwrap().to_string()).unwrap();
-    client.kv.put("color", "blue").await.unwrap();
-    assert_eq!(ask(http(&server), "GET /v1/kv/color?raw", "").await.body, "blue");
 }

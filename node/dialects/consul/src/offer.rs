@@ -6,6 +6,7 @@
 
 mod adopt;
 mod answer;
+mod compose;
 mod write;
 
 use std::sync::Arc;

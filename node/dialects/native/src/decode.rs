@@ -99,7 +99,8 @@ pub(super) fn node_and_scope(node: &str, own: NodeName) -> Decoded<(NodeName, Sc
     if node.is_empty() { Ok((own, Scope::Servers)) } else { Ok((NodeName::parse(node)?, Scope::Node)) }
 }
 
-pub(super) fn deregister(wire: v1::DeregisterRequest, own: NodeName) -> Decoded<Deregister> {
+/// Decodes a removal. `own` is the node of a request that names none.
+pub fn deregister(wire: v1::DeregisterRequest, own: NodeName) -> Decoded<Deregister> {
     let (node, scope) = node_and_scope(&wire.node, own)?;
     let target = match wire.target {
         Some(WireTarget::Instance(id)) => Target::Instance(InstanceId::parse(&id)?),
@@ -114,7 +115,8 @@ pub(super) fn deregister(wire: v1::DeregisterRequest, own: NodeName) -> Decoded<
     Ok(Deregister { node, target, scope })
 }
 
-pub(super) fn check_update(wire: v1::UpdateCheckRequest, own: NodeName) -> Decoded<CheckUpdate> {
+/// Decodes a report. `own` is the node of a request that names none.
+pub fn check_update(wire: v1::UpdateCheckRequest, own: NodeName) -> Decoded<CheckUpdate> {
     let (node, scope) = node_and_scope(&wire.node, own)?;
     let Some(status) = status(wire.status)? else {
         return invalid("status must be passing, warning or critical");

@@ -46,7 +46,14 @@ mod watch;
 /// Items that the agent and the command line share with this crate. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::registration::{decode, encode};
+    pub use crate::{
+        decode::{check_update, deregister},
+        registration::{decode, encode},
+    };
+
+    /// Metadata key with the node of a host. Its agent adds it to every response, and to the calls in which
+    /// `_agent` may stand for that node.
+    pub const HOST: &str = "spine-host";
 }
 
 use std::{fmt::Debug, sync::Arc, time::Duration};

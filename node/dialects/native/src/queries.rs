@@ -1,11 +1,11 @@
 //! Execution of prepared queries.
 
-use spine_core::{ExecutePreparedQuery, Execution, PreparedQuery, Query, ResolvePreparedQuery};
+use spine_core::{ExecutePreparedQuery, Execution, NodeName, PreparedQuery, Query, ResolvePreparedQuery};
 use spine_proto::v1::{self, queries_server::Queries};
 use spine_registry::{Context, Error, Read, internal::execution};
 use tonic::{Request, Response, Status};
 
-use super::{Api, consistency, encode, page, registration::encode::pairs};
+use super::{Api, consistency, encode, internal::HOST, page, registration::encode::pairs};
 
 #[tonic::async_trait]
 impl Queries for Api {
@@ -13,6 +13,8 @@ impl Queries for Api {
         &self,
         request: Request<v1::ExecuteQueryRequest>,
     ) -> Result<Response<v1::ExecuteQueryResponse>, Status> {
+        // It only orders the instances, so it needs no proof.
+        let host = request.metadata().get(HOST).and_then(|host| NodeName::parse(host.to_str().ok()?).ok());
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         execution::check_name(&request.name).map_err(Error::from)?;
@@ -23,7 +25,7 @@ impl Queries for Api {
             only_passing: request.passing_only,
             client: execution::client_ip(&cx),
             seed: self.draw.number(&status),
-            agent: status.name,
+            agent: host.unwrap_or(status.name),
             datacenter: status.datacenter,
             wall: self.registry.newest_view(&cx).wall(),
         };

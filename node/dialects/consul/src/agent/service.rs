@@ -116,12 +116,16 @@ fn decode_registration(call: &Call, body: ServiceBody) -> Result<Registration, F
         checks: Vec::new(),
         service: Some(service),
         existing: if replace { ExistingChecks::Replace } else { ExistingChecks::Keep },
-        heartbeat: call.settings().default_service_ttl,
+        heartbeat: call.settings().default_service_ttl.filter(|_| !call.params.has(NO_HEARTBEATS)),
     };
     let mut registration = Registration::from(register).with_checks(checks);
     registration.service = details;
     Ok(registration)
 }
+
+/// Parameter of a registration: repeating it gives the service no lease. A host agent sends it for a native call
+/// that says so.
+pub(crate) const NO_HEARTBEATS: &str = "no-heartbeats";
 
 /// Response header: part of a registration that was left out.
 const LEFT_OUT: HeaderName = HeaderName::from_static("x-spine-not-supported");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{Method, Uri};
 use percent_encoding::percent_decode_str;
-use spine_core::{CheckId, InstanceId, Status, limits::OUTPUT_BYTES_MAX};
+use spine_core::{CheckId, InstanceId, Status};
 
 use super::{CheckOffer, InvalidOffer, ServiceOffer};
 use crate::{
@@ -107,7 +107,6 @@ impl HostWrite {
     }
 
     fn report(check: &str, status: Status, output: &str) -> Result<Self, Failure> {
-        let output = output[..output.floor_char_boundary(OUTPUT_BYTES_MAX)].into();
-        Ok(Self::Report { check: CheckId::parse(check)?, status, output })
+        Ok(Self::report_to(CheckId::parse(check)?, status, output))
     }
 }

@@ -320,7 +320,7 @@ fn weights(wire: v1::Weights) -> Decoded<Weights> {
 }
 
 /// Decodes a port or a weight.
-pub(crate) fn short(what: &str, wire: u32) -> Decoded<u16> {
+pub fn short(what: &str, wire: u32) -> Decoded<u16> {
     u16::try_from(wire).or_else(|_| invalid(format!("{what} {wire} must be at most {}", u16::MAX)))
 }
 

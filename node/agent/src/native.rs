@@ -1,0 +1,365 @@
+//! Native calls that concern this host. Each becomes the change that Consul's API would make, and goes through
+//! [`Host::write`].
+//!
+//! A call concerns the host if it names no node or the host's, and an instance or a check that the host has.
+//! `registration` decides that for a registration, and `moving` removes the instance that an earlier agent has
+//! left on a server's node. `status` converts failures. A server gets every other call as it is.
+
+mod moving;
+mod registration;
+mod sidecar;
+mod status;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use spine_consul::{
+    AGENT_TOKEN, HOST,
+    offer::{HostWrite, ServiceOffer},
+};
+use spine_core::{CheckUpdate, Deregister, InstanceId, InstanceUpdate, NodeName, Target};
+use spine_native::internal::{decode, encode};
+use spine_proto::v1::{
+    self, catalog_client::CatalogClient, set_maintenance_request::Target as MaintenanceTarget,
+};
+use spine_registry::Error;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status, metadata::MetadataValue};
+
+use self::{
+    moving::Predecessors,
+    registration::{HostRows, Plan},
+};
+pub(super) use self::{moving::remove_predecessors, sidecar::send_sidecar};
+use super::{
+    catalog::Catalog,
+    grpc::Relay,
+    host::{ANSWER_TIME, Host},
+    offers::Row,
+    programs::{ProgramWrite, WriteForm, Written},
+    servers::{Lane, ServerRequest, X_CONSUL_TOKEN},
+    sync,
+    tokens::Token,
+};
+
+/// Metadata of a response: the agent has kept the change, and no server has it yet.
+const DEFERRED: &str = "spine-deferred";
+/// Time for a read that only completes a response.
+const READ_TIME: Duration = Duration::from_secs(1);
+
+/// Result of a call. `None` if it doesn't concern the host.
+pub(super) type Handled<T> = Result<Option<Response<T>>, Status>;
+
+/// State that the native calls of all clients share.
+pub(super) struct HostCalls {
+    pub(super) host: Arc<Host>,
+    /// Held from the read of an offer to the write of its changed form, so that no update undoes another.
+    amending: tokio::sync::Mutex<()>,
+    /// Offered instances of which no predecessor is left to remove.
+    moved: Mutex<BTreeSet<InstanceId>>,
+}
+
+impl HostCalls {
+    pub(super) fn new(host: Arc<Host>) -> Self {
+        Self { host, amending: tokio::sync::Mutex::default(), moved: Mutex::default() }
+    }
+}
+
+/// Call of a client.
+pub(super) struct Call {
+    calls: Arc<HostCalls>,
+    host: Arc<Host>,
+    relay: Relay,
+    /// The client's own. A native call gets no default token.
+    token: Option<Token>,
+}
+
+/// Result of the changes of a call.
+#[derive(Clone, Copy, Default)]
+struct Done {
+    is_deferred: bool,
+    /// True if a row to remove didn't exist.
+    was_missing: bool,
+}
+
+impl Call {
+    pub(super) fn new(calls: Arc<HostCalls>, relay: Relay, token: Option<Token>) -> Self {
+        Self { host: calls.host.clone(), calls, relay, token }
+    }
+
+    /// Transport to a server.
+    pub(super) fn relay(&self) -> Relay {
+        self.relay.clone()
+    }
+
+    /// Request to a server with the client's credential.
+    pub(super) fn request<T>(&self, message: T) -> Request<T> {
+        request_as(self.token.as_ref(), message)
+    }
+
+    /// `Catalog.Register`.
+    pub(super) async fn register(self, request: v1::RegisterRequest) -> Handled<v1::RegisterResponse> {
+        if !self.may_mean_host(&request.node) {
+            return Ok(None);
+        }
+        let form = if request.node.is_empty() { WriteForm::Native } else { WriteForm::Amendment };
+        let never_expires = request.heartbeat_ms == Some(0);
+        let decoded = decode::registration(request, self.host.name.clone(), None)?;
+        let id = decoded.main.registration.register.service.as_ref().map(|service| service.id.clone());
+        let _amending =
+            if form == WriteForm::Amendment { Some(self.calls.amending.lock().await) } else { None };
+        let (stored, catalog) = (self.host.store.get(), self.host.known_catalog());
+        let rows = HostRows {
+            name: &self.host.name,
+            node: &self.host.node,
+            offers: &stored.offers,
+            catalog: &catalog,
+        };
+        let writes = match rows.plan(&decoded, form)? {
+            Plan::Offer(writes) => writes,
+            Plan::Sidecar(sidecar) => return self.amend_sidecar(sidecar).await.map(Some),
+            Plan::PassOn => return Ok(self.pass_on_registration(id.filter(|_| form == WriteForm::Native))),
+        };
+        let changed = writes.iter().any(|write| stored.offers.is_changed_by(write));
+        let service = writes.iter().find_map(|write| match write {
+            HostWrite::Service { service, .. } => Some(ServiceOffer::clone(service)),
+            _ => None,
+        });
+        let moves =
+            |offer: &&ServiceOffer| form == WriteForm::Native && !self.has_moved(&offer.service.id, &catalog);
+        let predecessors = match service.as_ref().filter(moves) {
+            Some(offer) => {
+                Predecessors::find(&self.host, &self.relay, self.token.as_ref(), &offer.service).await
+            }
+            None => None,
+        };
+        let is_offered = id.as_ref().is_some_and(|id| stored.offers.services.contains_key(id));
+        if !is_offered && predecessors.as_ref().is_some_and(Predecessors::must_stay) {
+            return Ok(self.pass_on_registration(id));
+        }
+
+        let requests = writes.into_iter().map(|write| {
+            let sent =
+                predecessors.as_ref().map_or_else(|| write.clone(), |found| found.continued_by(&write));
+            let put = if never_expires { sent.request().without_heartbeats() } else { sent.request() };
+            self.program_write(write, put.into(), form)
+        });
+        let done = self.write_all(requests.collect()).await?;
+        if let (Some(predecessors), Some(id), false) = (predecessors, id, done.is_deferred)
+            && predecessors.remove(&self.relay, self.token.as_ref()).await
+        {
+            let mut moved = self.calls.moved.lock();
+            moved.retain(|id| stored.offers.services.contains_key(id));
+            moved.insert(id);
+        }
+        let (catalog, index) = self.catalog_after(done).await;
+        let sidecar = service.and_then(|offer| catalog.instances.get(&offer.sidecar?.id).cloned());
+        let sidecar = sidecar.map(|row| encode::service(&row.service, &row.details));
+        Ok(Some(done.response(v1::RegisterResponse { index, node: self.node(), changed, sidecar })))
+    }
+
+    fn has_moved(&self, id: &InstanceId, catalog: &Catalog) -> bool {
+        catalog.instances.contains_key(id) && self.calls.moved.lock().contains(id)
+    }
+
+    /// Leaves a registration to a server. From now on its id means that instance, and not one that the host
+    /// has removed.
+    fn pass_on_registration<T>(&self, id: Option<InstanceId>) -> Option<T> {
+        if let Some(row) = id.map(Row::Service).filter(|row| self.host.store.get().offers.is_retired(row)) {
+            self.host.store.change(|stored| stored.offers.release(&row));
+        }
+        None
+    }
+
+    /// `Catalog.UpdateInstance`.
+    pub(super) async fn update_instance(
+        self,
+        request: v1::UpdateInstanceRequest,
+    ) -> Handled<v1::UpdateInstanceResponse> {
+        if !self.may_mean_host(&request.node) {
+            return Ok(None);
+        }
+        let InstanceUpdate { id, change, .. } =
+            decode::instance_update(request.clone(), self.host.name.clone())?;
+        let _amending = self.calls.amending.lock().await;
+        let (stored, catalog) = (self.host.store.get(), self.host.known_catalog());
+        if let Some(instance) = stored.offers.instance_of_sidecar(&id, &catalog) {
+            return Err(registration::sidecar_refusal(&id, &instance).into());
+        }
+        let Some(offer) = stored.offers.services.get(&id).map(|offer| &offer.content) else {
+            if !catalog.instances.contains_key(&id) {
+                return Ok(None);
+            }
+            // Somebody else has registered it on the host's node, so the agent won't undo the change.
+            let request =
+                self.request(v1::UpdateInstanceRequest { node: self.node(), force: true, ..request });
+            return Ok(Some(
+                CatalogClient::new(self.relay()).update_instance(request).await?.into_inner().into(),
+            ));
+        };
+        let service = change.apply(&offer.service);
+        let changed = service != offer.service;
+        let service = ServiceOffer::of_service(&service, &offer.details).map_err(status::of_invalid)?.into();
+        let write = HostWrite::Service { service, checks: Vec::new(), replaces_checks: false };
+        let done = self.write(write, WriteForm::Amendment).await?;
+        let (_, index) = self.catalog_after(done).await;
+        Ok(Some(done.response(v1::UpdateInstanceResponse { index, node: self.node(), changed })))
+    }
+
+    /// `Catalog.Deregister`.
+    pub(super) async fn deregister(self, request: v1::DeregisterRequest) -> Handled<v1::DeregisterResponse> {
+        if !self.may_mean_host(&request.node) {
+            return Ok(None);
+        }
+        let is_named = !request.node.is_empty();
+        let Deregister { target, .. } = spine_native::internal::deregister(request, self.host.name.clone())?;
+        let (row, write) = match target {
+            Target::Instance(id) => (Row::Service(id.clone()), HostWrite::RemoveService(id)),
+            Target::Check(id) => (Row::Check(id.clone()), HostWrite::RemoveCheck(id)),
+            Target::Node => return Ok(None),
+        };
+        let offers = &self.host.store.get().offers;
+        // A repeated call must not go on to an instance of the same id on a server's node.
+        let is_removed = matches!(row, Row::Service(_)) && offers.is_retired(&row);
+        if !offers.owns(&row) && (is_named || !is_removed && !self.host.known_catalog().has(&row)) {
+            return Ok(None);
+        }
+        let done = self.write(write, WriteForm::Native).await?;
+        let (_, index) = self.catalog_after(done).await;
+        Ok(Some(done.response(v1::DeregisterResponse { index, found: !done.was_missing })))
+    }
+
+    /// `Health.UpdateCheck`.
+    pub(super) async fn update_check(
+        self,
+        request: v1::UpdateCheckRequest,
+    ) -> Handled<v1::UpdateCheckResponse> {
+        if !self.may_mean_host(&request.node) {
+            return Ok(None);
+        }
+        let CheckUpdate { check, status, output, .. } =
+            spine_native::internal::check_update(request, self.host.name.clone())?;
+        let (meant, catalog) = (self.host.reported_check(&check), self.host.known_catalog());
+        if self.host.store.get().offers.check(&meant, &catalog).is_none() {
+            return Ok(None);
+        }
+        // Most reports are heartbeats, and those cost no read.
+        let is_heartbeat = self.host.results.get(&meant).is_some_and(|last| last.status == status);
+        let unchanged = catalog.checks.get(&meant).filter(|row| is_heartbeat && row.status == status);
+        let done = self.write(HostWrite::report_to(check, status, &output), WriteForm::Native).await?;
+        let index = match unchanged {
+            Some(row) if !done.is_deferred => row.modify_index.0,
+            _ => self.catalog_after(done).await.1,
+        };
+        Ok(Some(done.response(v1::UpdateCheckResponse { index })))
+    }
+
+    /// `Maintenance.SetMaintenance`.
+    pub(super) async fn set_maintenance(
+        self,
+        request: v1::SetMaintenanceRequest,
+    ) -> Handled<v1::SetMaintenanceResponse> {
+        let v1::SetMaintenanceRequest { node, target, enable, reason } = request;
+        let instance = match target {
+            Some(MaintenanceTarget::Instance(id)) => Some(InstanceId::parse(&id).map_err(Error::from)?),
+            Some(MaintenanceTarget::WholeNode(_)) => None,
+            None => return Ok(None),
+        };
+        if !self.may_mean_host(&node) || instance.as_ref().is_some_and(|id| !self.has_instance(id)) {
+            return Ok(None);
+        }
+        let reason = Some(&*reason).filter(|reason| !reason.is_empty());
+        let write = HostWrite::set_maintenance(instance, enable, reason).map_err(status::of_invalid)?;
+        let offers = &self.host.store.get().offers;
+        let changed = match &write {
+            HostWrite::EndMaintenance { check, .. } => {
+                offers.check(check, &self.host.known_catalog()).is_some()
+            }
+            begin => offers.is_changed_by(begin),
+        };
+        let done = self.write(write, WriteForm::Native).await?;
+        let (_, index) = self.catalog_after(done).await;
+        Ok(Some(done.response(v1::SetMaintenanceResponse { index, node: self.node(), changed })))
+    }
+
+    /// True if a call with this node may be one for the host. A grant for the native API alone can't be: the
+    /// agent sends the host's changes through Consul's.
+    fn may_mean_host(&self, node: &str) -> bool {
+        let is_own = NodeName::parse(node).is_ok_and(|node| node.folded() == self.host.name.folded());
+        (node.is_empty() || is_own) && !self.token.as_ref().is_some_and(Token::excludes_consuls_api)
+    }
+
+    /// True if the host offers an instance, or the catalog has it on the host's node.
+    fn has_instance(&self, id: &InstanceId) -> bool {
+        let row = Row::Service(id.clone());
+        self.host.store.get().offers.owns(&row) || self.host.known_catalog().has(&row)
+    }
+
+    fn node(&self) -> String {
+        self.host.name.to_string()
+    }
+
+    async fn write(&self, write: HostWrite, form: WriteForm) -> Result<Done, Status> {
+        let request = write.request().into();
+        self.write_all(vec![self.program_write(write, request, form)]).await
+    }
+
+    fn program_write(&self, write: HostWrite, request: ServerRequest, form: WriteForm) -> ProgramWrite {
+        let mut request = ServerRequest { lane: Lane::Programs, ..request };
+        request.headers.insert(HOST, self.host.name_header());
+        request.headers.insert(AGENT_TOKEN, self.host.tokens.proof());
+        request
+            .headers
+            .extend(self.token.as_ref().and_then(Token::header).map(|token| (X_CONSUL_TOKEN, token)));
+        ProgramWrite { write, token: self.token.clone(), request, form }
+    }
+
+    /// Makes changes in their order, until one fails.
+    async fn write_all(&self, writes: Vec<ProgramWrite>) -> Result<Done, Status> {
+        let mut done = Done::default();
+        for (made, write) in writes.into_iter().enumerate() {
+            let change = write.write.clone();
+            match self.host.write(write).await {
+                Ok(Written::Accepted(_)) => {}
+                Ok(Written::Deferred) => done.is_deferred = true,
+                Err(error) if status::is_removal_of_nothing(&change, &error) => done.was_missing = true,
+                Err(error) => {
+                    let status = status::of_write(&change, error, self.token.as_ref());
+                    let partly = || format!("only a part of the request took effect: {}", status.message());
+                    return Err(if made == 0 { status } else { Error::Unknown(partly().into()).into() });
+                }
+            }
+        }
+        Ok(done)
+    }
+
+    /// The host's rows after a change, with an index at which it is in effect. That is 0 if no server tells.
+    async fn catalog_after(&self, done: Done) -> (Arc<Catalog>, u64) {
+        if !done.is_deferred
+            && let Ok(Ok(fetched)) = timeout(READ_TIME, sync::fetch(&self.host, 0)).await
+        {
+            return fetched;
+        }
+        (self.host.known_catalog(), 0)
+    }
+}
+
+impl Done {
+    fn response<T>(self, message: T) -> Response<T> {
+        let mut response = Response::new(message);
+        if self.is_deferred {
+            response.metadata_mut().insert(DEFERRED, MetadataValue::from_static("true"));
+        }
+        response
+    }
+}
+
+/// Request to a server with a credential.
+fn request_as<T>(token: Option<&Token>, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(ANSWER_TIME);
+    if let Some(bearer) = token.and_then(Token::bearer) {
+        request.metadata_mut().insert("authorization", bearer);
+    }
+    request
+}

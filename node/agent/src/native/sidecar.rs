@@ -1,0 +1,99 @@
+//! Sidecars that register themselves, as `spine connect envoy --sidecar-for` does. A server completes such a
+//! sidecar from its instance, and the agent keeps the port and the settings that came of it.
+
+use http::{HeaderMap, StatusCode};
+use spine_core::InstanceId;
+use spine_native::internal::{decode, encode};
+use spine_proto::v1::{self, mesh_client::MeshClient};
+use spine_registry::Error;
+use tonic::{Code, Response, Status};
+
+use super::{Call, Done, Handled, request_as, status};
+use crate::{
+    grpc::Relay,
+    host::Host,
+    offers::{Origin, SidecarOffer, Source},
+    programs::OwnRefusal,
+    servers::Answer,
+    tokens::Token,
+};
+
+impl Call {
+    /// `Mesh.RegisterSidecar`.
+    pub(crate) async fn register_sidecar(
+        self,
+        request: v1::RegisterSidecarRequest,
+    ) -> Handled<v1::RegisterSidecarResponse> {
+        let instance = InstanceId::parse(&request.instance_id).map_err(Error::from)?;
+        if !self.may_mean_host(&request.node) || !self.has_instance(&instance) {
+            return Ok(None);
+        }
+        let upstreams = request.upstreams.into_iter().map(decode::upstream).collect::<Result<_, _>>()?;
+        let sidecar = SidecarOffer {
+            instance,
+            port: decode::short("port", request.port)?,
+            metrics_port: decode::short("port", request.metrics_port)?,
+            upstreams,
+        };
+        Ok(Some(self.offer_sidecar(sidecar).await?.into()))
+    }
+
+    /// Answers the registration of a sidecar that was read, with these changes.
+    pub(super) async fn amend_sidecar(
+        &self,
+        sidecar: SidecarOffer,
+    ) -> Result<Response<v1::RegisterResponse>, Status> {
+        let before = self.host.known_catalog();
+        let changed = !before.instances.values().any(|row| sidecar.is_row(row));
+        self.offer_sidecar(sidecar).await?;
+        let (_, index) = self.catalog_after(Done::default()).await;
+        Ok(v1::RegisterResponse { index, node: self.node(), changed, sidecar: None }.into())
+    }
+
+    /// Registers a sidecar at a server, and stores it. Empty fields keep the values that the host has.
+    async fn offer_sidecar(&self, asked: SidecarOffer) -> Result<v1::RegisterSidecarResponse, Status> {
+        let host = &*self.host;
+        host.await_presence().await;
+        let _lock = host.sync_lock.read().await;
+        let catalog = host.known_catalog();
+        let mut sidecar = host.store.get().offers.completed_sidecar(asked, &catalog);
+        if host.store.is_full() && !catalog.instances.values().any(|row| sidecar.is_row(row)) {
+            return Err(status::of_own(&OwnRefusal::StoreFull));
+        }
+        let request = self.request(message(host, &sidecar));
+        let registered = MeshClient::new(self.relay()).register_sidecar(request).await?.into_inner();
+        if let (Ok(id), Ok(port)) = (InstanceId::parse(&registered.id), u16::try_from(registered.port)) {
+            sidecar.port = port;
+            let source = Source::new(Origin::Api, self.token.clone(), Some(catalog.node_created));
+            host.store.change(|stored| stored.offers.put_sidecar(id, sidecar, source));
+            // A registration holds without the store, and a failure is logged.
+            let _ = host.store.flush().await;
+        }
+        Ok(registered)
+    }
+}
+
+/// Registers a stored sidecar again. The result has the form of the answers to the other steps of a round.
+pub(crate) async fn send_sidecar(host: &Host, token: Option<&Token>, sidecar: &SidecarOffer) -> Answer {
+    let request = request_as(token, message(host, sidecar));
+    let outcome = MeshClient::new(Relay::new(host.servers.clone())).register_sidecar(request).await;
+    let status = match outcome.as_ref().map_err(Status::code) {
+        Ok(_) => StatusCode::OK,
+        Err(Code::PermissionDenied | Code::Unauthenticated) => StatusCode::FORBIDDEN,
+        Err(Code::InvalidArgument | Code::FailedPrecondition) => StatusCode::BAD_REQUEST,
+        // This step is sent again soon, and holds up no other: the ports for gRPC alone may be out of reach.
+        Err(_) => StatusCode::TOO_MANY_REQUESTS,
+    };
+    let body = outcome.err().map(|status| status.message().to_owned()).unwrap_or_default();
+    Answer { status, headers: HeaderMap::new(), body: body.into() }
+}
+
+fn message(host: &Host, sidecar: &SidecarOffer) -> v1::RegisterSidecarRequest {
+    v1::RegisterSidecarRequest {
+        node: host.name.to_string(),
+        instance_id: sidecar.instance.to_string(),
+        port: sidecar.port.into(),
+        upstreams: sidecar.upstreams.iter().map(encode::upstream).collect(),
+        metrics_port: sidecar.metrics_port.into(),
+    }
+}

@@ -1,0 +1,89 @@
+//! Failures of the host's changes as statuses of the native API.
+
+use http::StatusCode;
+use spine_consul::offer::{HostWrite, InvalidOffer};
+use spine_core::{Rejection, access::Reason};
+use spine_registry::{
+    Error,
+    grpc_status::{not_ready, of_refusal},
+};
+use tonic::Status;
+
+use crate::{
+    limits::AGENT_STORE_BYTES_MAX,
+    programs::{OwnRefusal, WriteError},
+    servers::{Answer, NoAnswer, X_SPINE_OUTCOME},
+    tokens::Token,
+};
+
+/// Status of a change that a client has asked for with this token.
+pub(super) fn of_write(write: &HostWrite, error: WriteError, token: Option<&Token>) -> Status {
+    match error {
+        WriteError::Own(refusal) => of_own(&refusal),
+        WriteError::Refused(answer) => of_answer(write, &answer, token),
+        WriteError::NoAnswer(NoAnswer::Unknown(reason)) => Error::Unknown(reason.into()).into(),
+        WriteError::NoAnswer(NoAnswer::Unreachable(reason)) => {
+            not_ready(&format!("the agent reaches no server: {reason}"))
+        }
+    }
+}
+
+/// True if a server has found no row to remove. In the native API that is no error.
+pub(super) fn is_removal_of_nothing(write: &HostWrite, error: &WriteError) -> bool {
+    matches!(write, HostWrite::RemoveService(_) | HostWrite::RemoveCheck(_))
+        && matches!(error, WriteError::Refused(answer) if answer.status == StatusCode::NOT_FOUND)
+}
+
+/// Error for an offer that every server would refuse.
+pub(super) fn of_invalid(invalid: InvalidOffer) -> Error {
+    Rejection::Invalid(invalid.text.into()).into()
+}
+
+pub(super) fn of_own(refusal: &OwnRefusal) -> Status {
+    let rejection = match refusal {
+        OwnRefusal::HostHasLeft | OwnRefusal::HostRefused(_) => return not_ready(&refusal.to_string()),
+        OwnRefusal::HostForbidden(_) => return of_refusal(Reason::NoRule, refusal.to_string()),
+        OwnRefusal::NotTtl(check) | OwnRefusal::TakesNoReports(check) => Rejection::NotTtl(check.clone()),
+        OwnRefusal::StoreFull => Rejection::TooMany {
+            what: "bytes of this host's registrations".into(),
+            limit: AGENT_STORE_BYTES_MAX as u64,
+        },
+    };
+    Error::from(rejection).into()
+}
+
+/// Servers answer the agent in Consul's API. The status and the kind of the change decide, and the text is kept.
+fn of_answer(write: &HostWrite, answer: &Answer, token: Option<&Token>) -> Status {
+    let text = answer.text();
+    if answer.headers.contains_key(X_SPINE_OUTCOME) {
+        return Error::Unknown(text.trim_start_matches("outcome unknown: ").into()).into();
+    }
+    let instance = match write {
+        HostWrite::Check(check) => check.definition.service.as_ref(),
+        HostWrite::EndMaintenance { service, .. } => service.as_ref(),
+        _ => None,
+    };
+    let error: Error = match (answer.status, write, instance) {
+        (StatusCode::FORBIDDEN, ..) if token.is_none() => return of_refusal(Reason::NoCredential, text),
+        (StatusCode::FORBIDDEN, ..) if answer.says_credential_ended("") => {
+            return of_refusal(Reason::UnknownCredential, text);
+        }
+        (StatusCode::FORBIDDEN, ..) => return of_refusal(Reason::NoRule, text),
+        (StatusCode::NOT_FOUND, HostWrite::Report { check, .. }, _) => {
+            Rejection::UnknownCheck(check.clone()).into()
+        }
+        (StatusCode::NOT_FOUND, _, Some(id)) => Rejection::UnknownInstance(id.clone()).into(),
+        (StatusCode::BAD_REQUEST, HostWrite::Report { check, .. }, _) => {
+            Rejection::NotTtl(check.clone()).into()
+        }
+        (StatusCode::TOO_MANY_REQUESTS, ..) => {
+            let like = Status::from(Error::Overloaded { what: "".into(), limit: 0 });
+            return Status::with_metadata(like.code(), text, like.metadata().clone());
+        }
+        (StatusCode::NOT_IMPLEMENTED, ..) => Error::Unsupported(text.into()),
+        _ if answer.has_no_leader() => Error::NoLeader,
+        _ if answer.is_transient_failure() => return not_ready(&text),
+        _ => Rejection::Invalid(text.into()).into(),
+    };
+    error.into()
+}

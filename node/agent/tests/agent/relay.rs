@@ -1,0 +1,176 @@
+//! Calls that don't concern the host reach a server as they are, and clients stay with their agent.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "clients are part of the world outside; a test that can't go on fails"
+)]
+
+use std::{convert::Infallible, net::SocketAddr, time::Duration};
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::{HeaderMap, Request};
+use http_body_util::BodyExt;
+use hyper::client::conn::http2::{self, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+use spine_agent::limits::AGENT_GRPC_READ_BYTES_MAX;
+use spine_client::{Client, Registration, proto as v1};
+use spine_fixtures::{certificates::Certificates, wait};
+use spine_native::limits::GRPC_MESSAGE_BYTES_MAX;
+use spine_server::config::Options;
+use tokio::{net::TcpStream, time::timeout};
+use tonic::transport::Channel;
+
+use crate::{
+    site::Site,
+    support::{PATIENCE, dev_server},
+};
+
+async fn connect(address: SocketAddr) -> SendRequest<Body> {
+    let stream = TokioIo::new(TcpStream::connect(address).await.unwrap());
+    let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    sender
+}
+
+fn call(path: &str, headers: &[(&str, &str)], body: Body) -> Request<Body> {
+    let request = Request::post(format!("http://spine/{path}")).header("content-type", "application/grpc");
+    headers.iter().fold(request, |request, (name, value)| request.header(*name, *value)).body(body).unwrap()
+}
+
+fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
+    [&[flag][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat()
+}
+
+/// Headers, messages and trailers of a response.
+async fn exchange(address: SocketAddr, request: Request<Body>) -> (HeaderMap, Bytes, Option<HeaderMap>) {
+    let (mut head, body) = connect(address).await.send_request(request).await.unwrap().into_parts();
+    for varying in ["date", "spine-host"] {
+        head.headers.remove(varying);
+    }
+    let body = body.collect().await.unwrap();
+    let trailers = body.trailers().cloned();
+    (head.headers, body.to_bytes(), trailers)
+}
+
+#[tokio::test]
+async fn a_response_is_the_same_as_at_the_server() {
+    let site = Site::start().await;
+    site.local.kv.put("large", vec![7; 400_000]).await.unwrap();
+    let get = framed(0, &v1::GetRequest { key: "large".into(), ..Default::default() }.encode_to_vec());
+    let too_large = [&[0][..], &u32::MAX.to_be_bytes()].concat();
+    let register = "spine.v1.Catalog/Register";
+    for (path, headers, body) in [
+        ("spine.v1.KV/Get", &[][..], get.clone()),
+        ("spine.v1.KV/Get", &[("grpc-accept-encoding", "gzip")], get.clone()),
+        ("spine.v1.KV/Get", &[("authorization", "Bearer unknown")], get.clone()),
+        ("spine.v1.KV/Later", &[], get),
+        ("grpc.health.v1.Health/Check", &[], framed(0, b"")),
+        (register, &[("grpc-encoding", "gzip")], framed(1, b"packed")),
+        (register, &[], framed(0, b"\xff")),
+        (register, &[], too_large),
+        (register, &[], Vec::new()),
+    ] {
+        let at = async |address| exchange(address, call(path, headers, body.clone().into())).await;
+        let (passed, direct) =
+            (at(site.agent.grpc.unwrap()).await, at(site.server.locations().grpc.unwrap()).await);
+        assert_eq!((&passed.0, &passed.2), (&direct.0, &direct.2), "{path} {headers:?}");
+        assert_eq!(passed.1.len(), direct.1.len(), "{path} {headers:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_stream_passes_in_both_directions_while_it_is_open() {
+    let site = Site::start().await;
+    let (questions, asked) = futures::channel::mpsc::unbounded::<Result<Vec<u8>, Infallible>>();
+    let request =
+        call("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", &[], Body::from_stream(asked));
+    let mut answers =
+        connect(site.agent.grpc.unwrap()).await.send_request(request).await.unwrap().into_body();
+    for _ in 0..3 {
+        // Field 7, `list_services`.
+        questions.unbounded_send(Ok(framed(0, b"\x3a\x00"))).unwrap();
+        let answer = timeout(PATIENCE, answers.frame()).await.unwrap().unwrap().unwrap().into_data().unwrap();
+        assert!(String::from_utf8_lossy(&answer).contains("spine.v1.Catalog"));
+    }
+    drop(questions);
+    assert_eq!(answers.collect().await.unwrap().trailers().unwrap()["grpc-status"], "0");
+}
+
+#[tokio::test]
+async fn a_client_with_tls_reaches_the_server_itself() {
+    let data = tempfile::tempdir().unwrap();
+    let certificates = Certificates::new();
+    let files = certificates.server();
+    let (tls_cert, tls_key, grpc_tls) =
+        (Some(files.certificate), Some(files.key), Some("prefer".parse().unwrap()));
+    let server = dev_server(Options { tls_cert, tls_key, grpc_tls, ..Options::default() }).await;
+    let site = Site::around(server, data, &[]).await;
+    let secure = Client::builder(&format!("https://{}", site.agent.grpc.unwrap()))
+        .ca_certificates(std::fs::read(certificates.ca()).unwrap())
+        .build()
+        .unwrap();
+    secure.kv.put("color", "blue").await.unwrap();
+    assert_eq!(secure.host(), None);
+}
+
+#[tokio::test]
+async fn messages_beyond_the_room_wait_and_other_calls_pass() {
+    let site = Site::start().await;
+    let prefix = [&[0][..], &u32::try_from(GRPC_MESSAGE_BYTES_MAX).unwrap().to_be_bytes()].concat();
+    let mut connection = connect(site.agent.grpc.unwrap()).await;
+    let mut begin = |_| {
+        let body = stream::iter([Ok::<_, Infallible>(prefix.clone())]).chain(stream::pending());
+        connection.send_request(call("spine.v1.Catalog/Register", &[], Body::from_stream(body)))
+    };
+    let stalled: Vec<_> = (0..AGENT_GRPC_READ_BYTES_MAX / GRPC_MESSAGE_BYTES_MAX).map(&mut begin).collect();
+    let register =
+        async |time| site.local.within(time).catalog.register(Registration::new("web", "", 80)).await;
+    assert!(wait::until(PATIENCE, async || register(Duration::from_secs(1)).await.err()).await.is_some());
+    site.local.kv.put("color", "blue").await.unwrap();
+    drop(stalled);
+    register(PATIENCE).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_client_that_follows_the_members_sends_the_hosts_calls_to_its_agent() {
+    let site = Site::start().await;
+    let builder = Client::builder(&site.agent.grpc.unwrap().to_string());
+    let client = builder.follow_members(true).prefer_leader(true).exactly_once(true).build().unwrap();
+    wait::until_true("it has learned the server", PATIENCE, async || client.servers().len() == 2).await;
+    client.kv.put("names", "the leader").await.unwrap();
+    assert_eq!(client.host(), Some("web7"));
+    let web = Registration::new("web", "", 80).id("web").ttl_check(Duration::from_hours(1));
+    assert_eq!(client.catalog.register(web.clone()).await.unwrap().node, "web7");
+    client.health.report("service:web", v1::Status::Passing, "").await.unwrap();
+
+    site.agent.stop().await;
+    client.kv.put("still", "served").await.unwrap();
+    assert!(client.within(Duration::from_millis(300)).catalog.register(web).await.is_err());
+    assert_eq!(site.direct.catalog.instances("web").await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn an_older_client_learns_no_server_once_it_has_called_for_its_host() {
+    let site = Site::start().await;
+    let (agent, server) =
+        (site.agent.grpc.unwrap().to_string(), site.server.locations().grpc.unwrap().to_string());
+    // Like the library of 0.5.0, this channel has only tonic's name.
+    let channel = Channel::from_shared(format!("http://{agent}")).unwrap().connect().await.unwrap();
+    let address = async || {
+        let mut members = v1::members_client::MembersClient::new(channel.clone());
+        let listed = members.list_members(v1::ListMembersRequest::default()).await.unwrap();
+        assert!(!listed.metadata().contains_key("spine-leader"));
+        listed.into_inner().members.remove(0).grpc_address
+    };
+    assert_eq!(address().await, server);
+    let web = v1::RegisterRequest::from(Registration::new("web", "", 80));
+    v1::catalog_client::CatalogClient::new(channel.clone()).register(web.clone()).await.unwrap();
+    assert_eq!(address().await, agent);
+
+    site.local.catalog.register(web).await.unwrap();
+    assert_eq!(site.local.members.list().await.unwrap()[0].grpc_address, server);
+}
