@@ -51,8 +51,8 @@ struct Sidecar {
     /// server]
     #[arg(long)]
     node: Option<String>,
-    /// HTTP address of this host's agent, which is asked for the node [default: 127.0.0.1:8500, unless --addr
-    /// names other servers]
+    /// HTTP address of this host's agent, which is asked for the node if --addr names servers or an agent
+    /// before 0.6 [default: 127.0.0.1:8500, unless --addr is given]
     #[arg(long, env = "SPINE_AGENT_ADDR", value_name = "HOST:PORT")]
     agent_addr: Option<HostPort>,
     /// Port for other proxies [default: the registered one, or the first free one from 21000]
@@ -69,13 +69,16 @@ struct Sidecar {
 impl Connect {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let Self { command, connection } = self;
-        let client = connection.client(streams).await?;
+        let node = match &command {
+            ConnectCommand::Envoy(sidecar) => Some(sidecar.node.as_deref().unwrap_or_default()),
+            ConnectCommand::Grpc { .. } | ConnectCommand::Status(_) => None,
+        };
+        let client = connection.client_for_node(node, streams).await?;
         match command {
             ConnectCommand::Envoy(mut sidecar) => {
                 sidecar.envoy.find_binary()?;
                 if sidecar.node.is_none() {
-                    let id = sidecar.instance.as_deref().or(sidecar.proxy_id.as_deref()).unwrap_or_default();
-                    sidecar.node = agent::node_with(id, sidecar.agent_addr.as_ref(), &connection).await?;
+                    sidecar.node = sidecar.node_on_host(&client, &connection).await?;
                 }
                 let (identity, address) = sidecar.register(&client).await?;
                 sidecar.envoy.run(identity, address, &connection, &client, streams).await
@@ -92,6 +95,22 @@ impl Connect {
 }
 
 impl Sidecar {
+    /// Node that the command has to name so that it means this host's instance.
+    async fn node_on_host(
+        &self,
+        client: &Client,
+        connection: &Connection,
+    ) -> Result<Option<String>, Failure> {
+        // Any answer shows an agent, also an error.
+        let _ = client.members.server_status().await;
+        if let Some(host) = client.host().filter(|_| self.agent_addr.is_none()) {
+            // The agent finds an instance itself. For a proxy, xDS looks on this node and then on the servers'.
+            return Ok(self.proxy_id.is_some().then(|| host.to_owned()));
+        }
+        let id = self.instance.as_deref().or(self.proxy_id.as_deref()).unwrap_or_default();
+        agent::node_with(id, self.agent_addr.as_ref(), connection).await
+    }
+
     /// Registers the sidecar, unless it is named by its own id. Returns its identity and the address for its
     /// metrics.
     async fn register(&mut self, client: &Client) -> Result<(Identity, IpAddr), Failure> {
@@ -110,18 +129,22 @@ impl Sidecar {
             upstreams: self.upstreams.clone(),
             metrics_port: self.envoy.metrics_port.unwrap_or_default().into(),
         };
-        let sidecar = client.mesh.register_sidecar(request).await.map_err(|error| self.explained(error))?;
+        let sidecar =
+            client.mesh.register_sidecar(request).await.map_err(|error| self.explained(error, client))?;
         self.envoy.metrics_port = u16::try_from(sidecar.metrics_port).ok().filter(|port| *port != 0);
         Ok((identity(&sidecar.node, &sidecar.id)?, sidecar.address.parse().unwrap_or(any)))
     }
 
     /// Says where an unknown instance was looked for. It may be registered on another node.
-    fn explained(&self, mut error: Error) -> Error {
+    fn explained(&self, mut error: Error, client: &Client) -> Error {
         if let Error::Refused(refusal) = &mut error
             && refusal.code == "unknown_instance"
         {
-            let place =
-                self.node.as_ref().map_or("the node of a server".to_owned(), |node| format!("node {node}"));
+            let place = match (&self.node, client.host()) {
+                (Some(node), _) => format!("node {node}"),
+                (None, Some(host)) => format!("node {host} or on the node of a server"),
+                (None, None) => "the node of a server".to_owned(),
+            };
             refusal.message = format!("{} on {place}", refusal.message);
             refusal.remedy =
                 format!("if it is on another node, name that with --node; otherwise {}", refusal.remedy);

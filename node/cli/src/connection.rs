@@ -66,13 +66,25 @@ impl Connection {
     /// Creates a client for the given servers. If none of them can be reached, it uses other known servers of
     /// their cluster.
     pub(crate) async fn client(&self, streams: &mut Streams<'_>) -> Result<Client, Failure> {
+        self.client_for_node(None, streams).await
+    }
+
+    /// The same for a command that may write to a node. An empty name means the recipient's own, so no server
+    /// can stand in for an agent then.
+    pub(crate) async fn client_for_node(
+        &self,
+        node: Option<&str>,
+        streams: &mut Streams<'_>,
+    ) -> Result<Client, Failure> {
         let addresses = self.native_addresses(streams).await?;
         let mut client = self.client_for(&addresses)?;
         if let Some(directory) = streams.known {
             let known = KnownServers::new(directory, &addresses);
             if known_servers::can_connect(&client).await {
                 known.learn(&client).await;
-            } else if let Some(others) = known.others() {
+            } else if let Some(others) =
+                known.others().filter(|_| !node.is_some_and(|it| known.needs_agent(it)))
+            {
                 let line = format!("can't reach {addresses}; using other servers of the cluster: {others}");
                 writeln!(streams.err, "note: {line}")?;
                 client = self.client_for(&others)?;

@@ -45,6 +45,17 @@ impl KnownServers {
         fs::read_to_string(&self.file).ok().filter(|others| !others.is_empty())
     }
 
+    /// True if the addresses were those of a host's agent, and a write to this node is one for that agent.
+    pub(super) fn needs_agent(&self, node: &str) -> bool {
+        let host = fs::read_to_string(self.host_file());
+        host.is_ok_and(|host| node.is_empty() || node.eq_ignore_ascii_case(&host))
+    }
+
+    /// File with the node of that agent.
+    fn host_file(&self) -> PathBuf {
+        self.file.with_extension("host")
+    }
+
     /// Refreshes the cache if it is old. Errors are ignored, because no command depends on it.
     pub(super) async fn learn(&self, client: &Client) {
         let fresh_for = if self.others().is_some() { REFRESH_AFTER } else { REFRESH_EMPTY_AFTER };
@@ -61,6 +72,10 @@ impl KnownServers {
             .filter(|address| !address.is_empty() && !named.contains(address))
             .collect();
         let _ = self.write(&others.join(","));
+        let _ = match client.host() {
+            Some(host) => fs::write(self.host_file(), host),
+            None => fs::remove_file(self.host_file()),
+        };
     }
 
     fn write(&self, others: &str) -> io::Result<()> {

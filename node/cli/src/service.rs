@@ -1,5 +1,6 @@
 //! `spine service` and `spine nodes`: register, find and remove services.
 
+mod placement;
 mod update;
 
 use std::time::Duration;
@@ -11,6 +12,7 @@ use spine_client::{
     proto::{self as v1, check_definition::Kind},
 };
 
+use self::placement::Placement;
 use super::{
     Connection, Format, Printing, Streams, duration,
     exit::Failure,
@@ -40,7 +42,7 @@ enum ServiceCommand {
     Deregister {
         /// Id of the instance
         id: String,
-        /// Name of its node [default: any server's node that has the instance]
+        /// Name of its node [default: the agent's host, or any server's node that has the instance]
         #[arg(long)]
         node: Option<String>,
     },
@@ -99,7 +101,8 @@ struct Register {
     /// Id, unique on its node [default: SERVICE@ADDRESS:PORT, or the service's name without --address]
     #[arg(long)]
     id: Option<String>,
-    /// Name of its node [default: the node of the server that gets the request]
+    /// Name of its node [default: the agent's host, unless --address is another machine's; else the node of
+    /// the server that gets the request]
     #[arg(long, default_value = "")]
     node: String,
     /// Version, which `resolve` can select
@@ -122,7 +125,7 @@ struct Register {
 struct Heartbeat {
     /// Id of the instance, or of its check
     id: String,
-    /// Name of its node [default: any server's node that has the instance]
+    /// Name of its node [default: the agent's host, or any server's node that has the instance]
     #[arg(long)]
     node: Option<String>,
     /// Status to report
@@ -168,9 +171,22 @@ fn pair(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
+impl ServiceCommand {
+    /// Node to which it writes. An empty name means the recipient's own.
+    fn written_node(&self) -> Option<&str> {
+        let node = match self {
+            Self::Register(arguments) => return Some(&arguments.node),
+            Self::Update(arguments) => &arguments.node,
+            Self::Deregister { node, .. } | Self::Heartbeat(Heartbeat { node, .. }) => node,
+            Self::List { .. } | Self::History(_) | Self::Resolve { .. } => return None,
+        };
+        Some(node.as_deref().unwrap_or_default())
+    }
+}
+
 impl Service {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let client = self.connection.client(streams).await?;
+        let client = self.connection.client_for_node(self.command.written_node(), streams).await?;
         let format = self.printing.output;
         match self.command {
             ServiceCommand::Register(arguments) => register(&client, streams, format, *arguments).await,
@@ -222,6 +238,7 @@ async fn register(
     arguments: Register,
 ) -> Result<(), Failure> {
     let is_named_for_service = arguments.id.is_none() && arguments.address.is_empty();
+    let has_nodes_address = arguments.node.is_empty() && arguments.address.is_empty();
     let request = v1::RegisterRequest::from(registration(arguments));
     let v1::Service { name, id, port, .. } = request.service.clone().unwrap_or_default();
     let before = if is_named_for_service {
@@ -239,6 +256,16 @@ async fn register(
     if let Some(port) = replaced {
         let line = format!("it replaces the instance on port {port}, which had the same ID; --id keeps both");
         writeln!(streams.err, "note: {line}")?;
+    }
+    if index == 0 {
+        writeln!(
+            streams.err,
+            "note: no server has confirmed it yet; the agent keeps it, and sends it later"
+        )?;
+    } else if has_nodes_address {
+        for line in (Placement { service: &name, id: &id, node: &node }).warnings(client).await {
+            writeln!(streams.err, "warning: {line}")?;
+        }
     }
     match format {
         Format::Json | Format::Yaml => {
@@ -337,7 +364,7 @@ async fn heartbeat(
     // The only check of an instance is called `service:ID`, unless it was given another id.
     if !report(format!("service:{id}")).await? && !report(id.clone()).await? {
         return Err(Failure::NotFound(format!(
-            "there is no check {id:?} or \"service:{id}\"; give the ID of the check, and --node unless it is on a server"
+            "there is no check {id:?} or \"service:{id}\"; give the ID of the check, and --node unless it is on this host or on a server"
         )));
     }
     match format {

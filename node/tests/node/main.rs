@@ -8,6 +8,7 @@ mod doctor;
 mod foreign_flags;
 mod founding;
 mod help;
+mod host;
 mod operate;
 mod plain_text;
 mod process;

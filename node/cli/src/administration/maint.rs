@@ -54,7 +54,7 @@ struct Subject {
     // The option of `consul maint`.
     #[arg(long, hide = true, conflicts_with = "instance")]
     service: Option<String>,
-    /// Name of the node [default: the only one that has the instance]
+    /// Name of the node [default: the agent's host if it has the instance, or else the only node that has it]
     #[arg(long)]
     node: Option<String>,
 }
@@ -141,6 +141,9 @@ async fn only_node(client: &Client, id: &str) -> Result<String, Failure> {
         if !nodes.is_empty() {
             break;
         }
+    }
+    if let Some(host) = client.host().filter(|host| nodes.contains(*host)) {
+        return Ok(host.to_owned());
     }
     match &Vec::from_iter(nodes)[..] {
         [] => Err(Failure::NotFound(format!(

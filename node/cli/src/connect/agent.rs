@@ -1,5 +1,5 @@
-//! Node of this host. The agent passes gRPC on without reading it, so a server can't tell from which host a
-//! call comes.
+//! Node of this host, from the agent's HTTP port. That is needed only if the command's calls don't reach an agent
+//! that knows it: the agent is of release 0.5.0 or earlier, or `--addr` names servers.
 
 use reqwest::{Response, StatusCode, Url};
 use serde_json::Value;

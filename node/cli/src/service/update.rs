@@ -14,7 +14,7 @@ pub(super) struct Update {
     id: String,
     /// Name of its node [default: the agent's host, or any server's node that has the instance]
     #[arg(long)]
-    node: Option<String>,
+    pub(super) node: Option<String>,
     /// Weight while it is passing, 0 to 65535
     #[arg(long, group = "change")]
     weight: Option<u16>,

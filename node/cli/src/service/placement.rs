@@ -1,0 +1,77 @@
+//! Warnings about the node on which an instance without an address was registered. It has that node's address.
+
+use std::net::{SocketAddr, UdpSocket};
+
+use spine_client::{Client, proto as v1};
+use tokio::net::lookup_host;
+
+/// Instance that was just registered without an address and without a node.
+pub(super) struct Placement<'a> {
+    pub(super) service: &'a str,
+    pub(super) id: &'a str,
+    /// Node that it has got.
+    pub(super) node: &'a str,
+}
+
+impl Placement<'_> {
+    /// Returns what the user should know. A failed read leaves a warning out.
+    pub(super) async fn warnings(&self, client: &Client) -> Vec<String> {
+        let endpoints = client.stale().catalog.instances(self.service).await.unwrap_or_default();
+        let namesakes = endpoints.into_iter().filter_map(|endpoint| {
+            let service = endpoint.instance?.service?;
+            endpoint.node.filter(|_| service.id == self.id && service.address.is_empty())
+        });
+        let (own, others): (Vec<_>, Vec<_>) = namesakes.partition(|node| node.name == self.node);
+        if client.host() == Some(self.node) {
+            self.left_on_servers(client, &others).await
+        } else {
+            let address = own.into_iter().find_map(|node| Some(node.definition?.address));
+            Vec::from_iter(self.foreign_address(client, address).await)
+        }
+    }
+
+    /// The agent removes such an instance only if it can't be another machine's.
+    async fn left_on_servers(&self, client: &Client, others: &[v1::Node]) -> Vec<String> {
+        if others.is_empty() {
+            return Vec::new();
+        }
+        let members = client.stale().members.list().await.unwrap_or_default();
+        let servers = others.iter().filter(|node| members.iter().any(|member| member.name == node.name));
+        let warning = |v1::Node { name, .. }: &v1::Node| {
+            format!(
+                "the server {name} has an instance {id} too, with the server's address; if it was registered from \
+                 this host, remove it: spine service deregister {id} --node {name}",
+                id = self.id
+            )
+        };
+        servers.map(warning).collect()
+    }
+
+    /// An agent before 0.6 is on this machine, and its server may not be. A server on another machine may have
+    /// the loopback address. So both addresses count.
+    async fn foreign_address(&self, client: &Client, published: Option<String>) -> Option<String> {
+        let mut is_near = false;
+        for server in client.servers() {
+            is_near |= lookup_host(&server).await.map_or(true, |mut found| found.any(is_own));
+        }
+        if let Some(address) = &published {
+            is_near &= lookup_host((&**address, 0)).await.is_ok_and(|mut found| found.any(is_own));
+        }
+        let address = published.map(|address| format!(" ({address})")).unwrap_or_default();
+        (!is_near).then(|| {
+            format!(
+                "{} has the address of the server {}{address}, not that of this machine; give --address, or send \
+                 the command to an agent of 0.6 or later on this host",
+                self.id, self.node
+            )
+        })
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only an address of this machine can be bound; nothing is sent"
+)]
+fn is_own(address: SocketAddr) -> bool {
+    UdpSocket::bind((address.ip(), 0)).is_ok()
+}

@@ -1,0 +1,40 @@
+//! The commands on a host with an agent.
+
+use spine_fixtures::cluster::own_host;
+use spine_testbed::{process::Process, wait};
+
+use crate::support::user::{PATIENCE, SPINE, TOKEN, User};
+
+#[test]
+fn the_commands_act_on_the_host_and_no_server_stands_in_for_its_agent() {
+    let user = User::new();
+    let (server, host) = (user.serves(), own_host());
+    let line = format!(
+        "agent --name web7 --join {} --data-dir web7 --token {TOKEN} --advertise-addr {host} --http-addr off \
+         --dns-addr off --grpc-addr {host}:8502",
+        server.host
+    );
+    let mut agent = Process::new("agent", user.file("agent.log"));
+    agent.start(user.command(SPINE).args(line.split(' '))).unwrap();
+    let at_agent = |line: &str| format!("SPINE_ADDR={host} SPINE_TOKEN={TOKEN} {line}");
+    assert!(wait::until_true(PATIENCE, || user.run(&at_agent("nodes")).out.contains("web7")));
+
+    let said = user.succeeds(&at_agent("service register checkout --port 8001 --ttl 1h"));
+    assert_eq!((&*said.out, &*said.err), ("checkout registered on web7\n", ""));
+    user.succeeds(&at_agent("service heartbeat checkout"));
+    user.succeeds(&at_agent("service update checkout --weight 5"));
+    assert!(user.succeeds(&at_agent("service resolve checkout")).out.contains(&host.to_string()));
+    // The agent has no port for HTTP that the command could ask.
+    for sidecar in ["--sidecar-for checkout --upstream db=9001", "--proxy-id checkout-sidecar-proxy"] {
+        let bootstrap = user.succeeds(&at_agent(&format!("connect envoy --bootstrap {sidecar}"))).out;
+        assert!(bootstrap.contains("web7"), "{bootstrap}");
+    }
+    user.succeeds(&at_agent("maint write checkout --reason patching"));
+    let store = std::fs::read_to_string(user.file("web7/offers.json")).unwrap();
+    assert!(store.contains("9001") && store.contains("patching"), "{store}");
+
+    agent.kill().unwrap();
+    assert!(user.succeeds(&at_agent("service list")).err.contains("using other servers"));
+    assert_ne!(user.run(&at_agent("service register checkout --port 8001")).code, 0);
+    assert!(!user.succeeds(&at_agent("service list checkout")).out.contains("n1"));
+}
