@@ -3,37 +3,32 @@
 //! Consul has accepted the text, and it ignores what it doesn't know. So this reader checks nothing, unlike
 //! the one for Spine's own policies, and skips all other settings.
 
-use std::{iter::Peekable, str::Chars};
-
 use spine_core::access::{Access, NamePattern, Resource, Rule};
+use spine_model::hcl::{Lexer, Token};
 
 /// Reads the rules. `None` if the text can't be understood.
 pub(super) fn rules(text: &str) -> Option<Vec<Rule>> {
-    let mut chars = text.chars().peekable();
+    let mut lexer = Lexer::without_interpolations(text);
     let mut rules = Vec::new();
     // Words from the outermost block to here, and their number at each open bracket.
     let mut path = Vec::<String>::new();
     let mut open = Vec::new();
     let mut is_value = false;
-    while let Some(first) = chars.next() {
-        match first {
-            '#' => skip_line(&mut chars),
-            '/' if chars.next_if_eq(&'/').is_some() => skip_line(&mut chars),
-            '/' if chars.next_if_eq(&'*').is_some() => {
-                while chars.next()? != '*' || chars.next_if_eq(&'/').is_none() {}
-            }
-            '=' | ':' => is_value = true,
-            '{' | '[' => {
+    loop {
+        match lexer.read().ok()? {
+            Token::End => return open.is_empty().then_some(rules),
+            Token::Sign('=' | ':') => is_value = true,
+            Token::Sign('{' | '[') => {
                 open.push(path.len());
                 is_value = false;
             }
-            '}' | ']' => {
+            Token::Sign('}' | ']') => {
                 open.pop()?;
                 path.truncate(open.last().copied().unwrap_or_default());
             }
-            _ if first == ',' || first.is_whitespace() => {}
-            _ => {
-                let word = word(first, &mut chars)?;
+            Token::Sign(',') => {}
+            Token::Sign(_) => return None,
+            Token::Word(word) | Token::Number(word) | Token::Text(word) => {
                 if std::mem::take(&mut is_value) {
                     rules.extend(rule(&path, &word));
                     path.truncate(open.last().copied().unwrap_or_default());
@@ -41,30 +36,6 @@ pub(super) fn rules(text: &str) -> Option<Vec<Rule>> {
                     path.push(word);
                 }
             }
-        }
-    }
-    open.is_empty().then_some(rules)
-}
-
-fn skip_line(chars: &mut Peekable<Chars<'_>>) {
-    while chars.next_if(|next| *next != '\n').is_some() {}
-}
-
-/// Reads the rest of a word, or of a text in quotes.
-fn word(first: char, chars: &mut Peekable<Chars<'_>>) -> Option<String> {
-    let is_letter = |next: &char| next.is_alphanumeric() || matches!(next, '_' | '-' | '.');
-    let mut word = String::from(first);
-    if first != '"' {
-        word.extend(std::iter::from_fn(|| chars.next_if(is_letter)));
-        return is_letter(&first).then_some(word);
-    }
-    loop {
-        let next = chars.next()?;
-        word.push(next);
-        match next {
-            '"' => return serde_json::from_str(&word).ok(),
-            '\\' => word.push(chars.next()?),
-            _ => {}
         }
     }
 }
@@ -95,7 +66,7 @@ fn rule(path: &[String], value: &str) -> Option<Rule> {
         "service" => Resource::Service,
         _ => return None,
     };
-    let access = Access::parse(&value.to_ascii_lowercase())?;
+    let access = Access::parse(&value.trim().to_ascii_lowercase())?;
     (setting.eq_ignore_ascii_case("policy") && scopes.chunks(2).all(is_default)).then_some(Rule {
         resource,
         names,
@@ -119,6 +90,7 @@ mod tests {
                /* key "c" { policy = "deny" } **/ future "x" { policy = "write" list = ["a", "b"] }
                service policy { intentions = "write", policy = "DENY" } // end"#,
             r#"{"key_prefix": {"a\"}#/": {"policy": "read"}}, "service": [{"policy": [{"policy": "deny"}]}]}"#,
+            "key_prefix \"\\x61\\\"}#/\" { policy = \"read\" } service policy { policy = <<E\ndeny\nE\n}",
             r#"namespace "other" { key "b" { policy = "deny" } }
                namespace_prefix "" { key_prefix = { "a\"}#/" = { policy = "read" } } service "policy" { policy = "deny" } }"#,
         ] {
@@ -128,7 +100,8 @@ mod tests {
 
     #[test]
     fn a_text_that_isnt_understood_has_no_rules() {
-        for text in ["key \"a", "key \"a\" {", "}", "/* key", "key \"a\" { policy = <<E\ndeny\nE\n}"] {
+        for text in ["key \"a", "key \"a\" {", "}", "/* key", "key \"a\" { policy = <<E\ndeny\n}", "key (a)"]
+        {
             assert_eq!(rules(text), None, "{text}");
         }
     }
