@@ -10,7 +10,8 @@ use std::{
 
 use http::StatusCode;
 use spine_consul::host::{HostRegistration, LeaseRenewal, path};
-use spine_registry::duration::GoDuration;
+use spine_core::Ttl;
+use spine_model::duration::GoDuration;
 use spine_replica::world::rng::Rng;
 use tokio::time::{Instant, sleep_until};
 
@@ -181,7 +182,7 @@ impl Lease<'_> {
                 id: node.id.clone(),
                 address: node.address.clone(),
                 node_meta: node.meta.clone(),
-                lease: GoDuration(self.duration.as_nanos().try_into().unwrap_or(i64::MAX)),
+                lease: GoDuration::from(Ttl::from(self.duration)),
                 rebooted: self.boot.is_news(),
                 problems: self.host.problems(),
             };

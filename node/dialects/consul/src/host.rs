@@ -8,7 +8,7 @@ use std::{
 };
 
 use http::HeaderName;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use spine_core::{
     Check, CheckId, Index, Instance, InstanceId, ServiceName, WallTime, access::Mode, codec::content_hash,
 };
@@ -62,17 +62,11 @@ pub struct HostRegistration {
     #[serde(rename(deserialize = "nodemeta"))]
     pub node_meta: BTreeMap<Arc<str>, Arc<str>>,
     /// Time to live of the lease.
-    #[serde(serialize_with = "in_milliseconds")]
     pub lease: GoDuration,
     /// True if the machine has rebooted since its last registration.
     pub rebooted: bool,
     /// Problems for `spine doctor`.
     pub problems: Vec<String>,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn in_milliseconds<S: Serializer>(duration: &GoDuration, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(&format_args!("{}ms", duration.0 / 1_000_000))
 }
 
 /// Renewal of a host's lease. Agents of release 0.4.0 send no body.
