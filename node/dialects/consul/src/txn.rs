@@ -166,7 +166,7 @@ impl ResultRow {
             Self::Node(node) => ResultWire::Node(NodeWire::of(node, call.datacenter())),
             Self::Instance(instance) => ResultWire::Service(ServiceWire::of(instance).into()),
             Self::Check(check, instance) => {
-                ResultWire::Check(CheckWire::of(check, instance.as_deref()).into())
+                ResultWire::Check(CheckWire::of(check, instance.as_deref()).in_transaction().into())
             }
         }
     }

@@ -21,7 +21,7 @@ pub struct CheckWire<'a> {
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
     service_name: &'a str,
-    service_tags: &'a [Arc<str>],
+    service_tags: Option<&'a [Arc<str>]>,
     #[serde(rename = "Type")]
     kind: &'a str,
     interval: String,
@@ -37,6 +37,7 @@ impl<'a> CheckWire<'a> {
     pub fn of(check: &'a Check, instance: Option<&'a Instance>) -> Self {
         let definition = &check.definition;
         let pace = definition_pace(&definition.kind);
+        let shown = ShownDefinition::of(check);
         Self {
             node: check.node.as_str(),
             check_id: definition.id.as_str(),
@@ -46,15 +47,21 @@ impl<'a> CheckWire<'a> {
             output: &check.output,
             service_id: definition.service.as_ref().map_or("", |id| id.as_str()),
             service_name: instance.map_or("", |instance| instance.service.name.as_str()),
-            service_tags: instance.map_or(&[], |instance| &instance.service.tags),
-            kind: kind_word(check),
+            service_tags: Some(instance.map_or(&[], |instance| &instance.service.tags)),
+            kind: kind_word(check, &shown),
             interval: pace.map_or_else(String::new, |pace| go(pace.interval)),
             timeout: pace.map_or_else(String::new, |pace| go(pace.timeout)),
             exposed_port: 0,
-            definition: ShownDefinition::of(check),
+            definition: shown,
             create_index: check.create_index.0,
             modify_index: check.modify_index.0,
         }
+    }
+
+    /// Form in the result of a transaction, where Consul has `null` for no tags.
+    #[must_use]
+    pub fn in_transaction(self) -> Self {
+        Self { service_tags: self.service_tags.filter(|tags| !tags.is_empty()), ..self }
     }
 
     /// Form of a check that a query found.
@@ -63,14 +70,35 @@ impl<'a> CheckWire<'a> {
     }
 }
 
-/// Type of a check that clients read. For a check of an external monitor, the type that was registered.
-fn kind_word(check: &Check) -> &str {
+/// Type of a check that clients read. For a check of an external monitor, the type that was registered,
+/// or else that of its definition.
+fn kind_word<'a>(check: &'a Check, shown: &ShownDefinition<'_>) -> &'a str {
     match check.definition.kind {
+        CheckKind::External if check.details.monitor_kind.is_empty() => match shown {
+            ShownDefinition::Monitor(definition) => monitor_kind(definition),
+            ShownDefinition::Own(_) => "",
+        },
         CheckKind::External => &check.details.monitor_kind,
         CheckKind::Ttl(_) | CheckKind::Http(_) | CheckKind::Tcp(_) | CheckKind::Grpc(_) => {
             check.definition.kind.as_str()
         }
     }
+}
+
+/// Type that Consul derives from a monitor's definition: the first that fits. A probe needs an interval.
+fn monitor_kind(definition: &serde_json::Value) -> &'static str {
+    const KINDS: [(&str, &str); 6] = [
+        ("GRPC", "grpc"),
+        ("HTTP", "http"),
+        ("TTL", "ttl"),
+        ("TCP", "tcp"),
+        ("UDP", "udp"),
+        ("OSService", "os_service"),
+    ];
+    // Fields without a value aren't stored.
+    let has = |field: &str| definition.get(field).is_some();
+    let fits = |field: &str| has(field) && (field == "TTL" || has("Interval"));
+    KINDS.into_iter().find(|(field, _)| fits(field)).map_or("", |(_, kind)| kind)
 }
 
 /// Definition of a check: that of this cluster, or that of an external monitor.
