@@ -43,7 +43,8 @@ enum Form {
 }
 
 /// Fields of Consul's client library, and Spine's own for gateways and circuit breakers. A name has one type
-/// wherever it stands, except as [`field`] says. Some texts and flags are objects in other places.
+/// wherever it stands, except as [`field`] says. A few names are objects in one place and plain values in
+/// another.
 #[rustfmt::skip]
 const FIELDS: [(Form, &str); 14] = [
     (Form::Text, "Action BalanceInboundConnections BalanceOutboundConnections CAFile CertFile CertResource \
@@ -51,9 +52,9 @@ const FIELDS: [(Form, &str); 14] = [
         DiscoveryType EnvironmentVariable EnvoyClusterJSON EnvoyListenerJSON EnvoyVersion Exact ExternalSNI \
         Field FieldValue Filename Filter Hash HeaderName HeadersWithUnderscoresAction Hostname InlineBytes \
         InlineString InstanceName Issuer JSONFormat JWKS KeyFile Kind LastTransitionTime LegacyCreateTime \
-        LegacyID LegacyUpdateTime Match MaxVersion Message Method MinVersion Mode MutualTLSMode Name \
-        Namespace Partition Path PathExact PathPrefix PathRegex PathWithEscapedSlashesAction Peer Policy \
-        PortName Prefix PrefixRewrite PrivateKey Protocol Reason Regex SNI SamenessGroup SectionName Service \
+        LegacyID LegacyUpdateTime MaxVersion Message Method MinVersion Mode MutualTLSMode Name Namespace \
+        Partition Path PathExact PathPrefix PathRegex PathWithEscapedSlashesAction Peer Policy PortName \
+        Prefix PrefixRewrite PrivateKey Protocol Reason Regex SNI SamenessGroup SectionName Service \
         ServiceSubset Status Suffix TLSMaxVersion TLSMinVersion TextFormat Type URI Value ValuePrefix"),
     (Form::Flag, "AllowEnablingPermissiveMutualTLS CaseInsensitive Checks DefaultForFailover DialedDirectly \
         DisableAutoHostRewrite DisableListenerLogs Enabled FetchAsynchronously Forward IgnoreCase \
@@ -77,7 +78,7 @@ const FIELDS: [(Form, &str); 14] = [
         ConnectCA Cookie CookieConfig Coordinate DNS DataPlane Default Defaults Destination DiscoveryChain \
         Expose ExtAuthz FailoverPolicy FederationState Filters Forwarding HTTP Health Incoming InstanceLevel \
         Intention Internal JSONWebKeySet JWKSCluster JWT KV LeastRequestConfig Limits LoadBalancer Local \
-        MeshGateway Outgoing Override PassiveHealthCheck PeerStream Peering PreparedQuery \
+        Match MeshGateway Outgoing Override PassiveHealthCheck PeerStream Peering PreparedQuery \
         PrioritizeByLocality RateLimit RateLimits Redirect Remote RequestHeaders RequestNormalization \
         Resource ResponseFilters ResponseHeaders RetryFilter RetryPolicy RetryPolicyBackOff RingHashConfig \
         SDS ServerDiscovery Subscribe TLS TLSCertificates Tenancy TimeoutFilter TransparentProxy TrustedCA \

@@ -4,11 +4,10 @@
 
 use std::{collections::BTreeMap, ops::Not};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 use spine_core::ConfigEntry;
 
 use super::gateway::OtherFields;
-use crate::Unread;
 
 /// Decision about the requests that meet a condition. The first permission that matches decides.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -100,17 +99,17 @@ struct Source {
     description: serde_json::Value,
     // The cluster computes these two, and Consul's API for intentions by ID has the others.
     #[serde(rename = "Precedence")]
-    _precedence: Unread,
+    _precedence: IgnoredAny,
     #[serde(rename = "Type")]
-    _type: Unread,
+    _type: IgnoredAny,
     #[serde(rename = "LegacyID")]
-    _id: Unread,
+    _id: IgnoredAny,
     #[serde(rename = "LegacyMeta")]
-    _meta: Unread,
+    _meta: IgnoredAny,
     #[serde(rename = "LegacyCreateTime")]
-    _created: Unread,
+    _created: IgnoredAny,
     #[serde(rename = "LegacyUpdateTime")]
-    _updated: Unread,
+    _updated: IgnoredAny,
 }
 
 /// Permissions in an entry `service-intentions`, by the names of their sources in lower case. Sources with an

@@ -77,10 +77,9 @@ async fn intentions_are_written_back_without_a_loss_and_only_at_the_expected_ind
 
     let request =
         v1::PutIntentionsRequest { expected_index: Some(read.modify_index), intentions: Some(read) };
-    assert!(mesh.put_intentions(request.clone()).await.unwrap().into_inner().stored);
+    assert!(mesh.put_intentions(request).await.unwrap().into_inner().stored);
     assert_eq!(json_of(&mut mesh, "service-intentions").await, before);
-    let stale =
-        v1::PutIntentionsRequest { expected_index: request.expected_index, ..intentions("api", deny()) };
+    let stale = v1::PutIntentionsRequest { expected_index: Some(1), ..intentions("api", deny()) };
     assert!(!mesh.put_intentions(stale).await.unwrap().into_inner().stored);
 }
 

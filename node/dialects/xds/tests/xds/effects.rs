@@ -37,7 +37,7 @@ fn entries() -> Vec<Value> {
         }),
         json!({
             "Kind": "service-resolver", "Name": "api", "DefaultSubset": "v1", "ConnectTimeout": "7s", "RequestTimeout": "8s",
-            "Subsets": {"v1": {"Filter": "v1 in Service.Tags"}, "v2": {"Filter": "v9 in Service.Tags"}},
+            "Subsets": {"v1": {"Filter": "v1 in Service.Tags"}, "v2": {}},
             "PrioritizeByLocality": {"Mode": "failover"},
             "LoadBalancer": {
                 "Policy": "ring_hash", "RingHashConfig": {"MinimumRingSize": 7},
