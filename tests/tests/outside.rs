@@ -42,11 +42,6 @@ fn the_server_of_the_manual_registers_a_service() {
     for _ in ["founds the cluster", "starts again"] {
         assert_eq!(shop.run(&mut Command::new(&program)), "1 instance\n");
     }
-
-    shop.add_to_manifest(section.block("toml", 1));
-    shop.cargo(&["update", "-p", "base2histogram"]);
-    let patched = shop.cargo(&["pkgid", "base2histogram"]);
-    assert!(patched.contains(&url()), "{patched}");
 }
 
 #[tokio::test]
@@ -126,20 +121,14 @@ impl NewCrate {
         let new = Self { name, directory: tempfile::tempdir().unwrap() };
         new.cargo(&["init", "--vcs", "none", "--name", name]);
         let manifest = new.path("Cargo.toml");
-        fs::write(&manifest, replaced(&fs::read_to_string(&manifest).unwrap(), "[dependencies]\n", ""))
-            .unwrap();
-        new.add_to_manifest(dependencies);
+        let dependencies = replaced(dependencies, "URL", &url());
+        let text = replaced(&fs::read_to_string(&manifest).unwrap(), "[dependencies]\n", &dependencies);
+        fs::write(manifest, text).unwrap();
         new
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
-    }
-
-    fn add_to_manifest(&self, table: &str) {
-        let manifest = self.path("Cargo.toml");
-        let text = fs::read_to_string(&manifest).unwrap() + &replaced(table, "URL", &url());
-        fs::write(manifest, text).unwrap();
     }
 
     /// Builds this source as its `main.rs`, and returns the path of the program.

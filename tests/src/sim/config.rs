@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
-use spine_node::storage::log::{LogEntry, LogStore};
+use spine_node::storage::log::{LogEntry, LogStore, Position};
 use spine_proto::internal::v1 as proto;
 
 /// First bytes of an entry that holds a membership.
@@ -15,6 +15,8 @@ const READ_BYTES: usize = 8 << 20;
 /// Membership in one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MembershipConfig {
+    /// Position of the entry.
+    pub(crate) position: Position,
     /// Sets of voters: one, or two during a change of the voters (joint consensus).
     pub(crate) sets: Vec<BTreeSet<u64>>,
     /// All members by node id, with their names and addresses.
@@ -31,6 +33,7 @@ impl MembershipConfig {
             .map_err(|error| format!("members that can't be read at {}: {error}", entry.position.index))?;
         let set = |set: proto::NodeIdSet| set.node_ids.into_iter().collect();
         Ok(Some(Self {
+            position: entry.position,
             sets: message.configs.into_iter().map(set).collect(),
             servers: message.servers.into_iter().collect(),
         }))
@@ -70,11 +73,11 @@ impl MembershipConfig {
         self.sets.len() == 1
     }
 
-    /// Checks that this membership may follow `before`. The voters must be the same, or change by way of a
-    /// joint configuration of both sets, with at most one voter removed and one added.
+    /// Checks that this membership may follow `before`. At most one voter is removed and one added. A
+    /// change that does both must go by way of a joint configuration of both sets.
     pub(crate) fn may_follow(&self, before: &Self) -> Result<(), String> {
         let right = match (&before.sets[..], &self.sets[..]) {
-            ([old], [new]) => old == new,
+            ([old], [new]) => old.symmetric_difference(new).count() <= 1,
             ([old], [first, second]) => {
                 old == first && first.difference(second).count() <= 1 && second.difference(first).count() <= 1
             }
@@ -98,17 +101,20 @@ mod tests {
     fn config(sets: &[&[u64]]) -> MembershipConfig {
         let sets: Vec<BTreeSet<u64>> = sets.iter().map(|set| set.iter().copied().collect()).collect();
         let ids: BTreeSet<u64> = sets.iter().flatten().copied().collect();
-        MembershipConfig { servers: ids.into_iter().map(|id| (id, proto::Server::default())).collect(), sets }
+        let servers = ids.into_iter().map(|id| (id, proto::Server::default())).collect();
+        MembershipConfig { position: Position { term: 1, leader: 0, index: 1 }, sets, servers }
     }
 
     #[test]
-    fn voters_change_by_way_of_both_sets_and_one_at_a_time() {
+    fn voters_change_one_at_a_time_and_are_replaced_by_way_of_both_sets() {
         let may = |from: &[&[u64]], to: &[&[u64]]| config(to).may_follow(&config(from)).is_ok();
         assert!(may(&[&[1, 2]], &[&[1, 2]]));
         assert!(may(&[&[1, 2]], &[&[1, 2], &[1, 2, 3]]));
         assert!(may(&[&[1, 2, 3]], &[&[1, 2, 3], &[1, 2, 4]]));
         assert!(may(&[&[1, 2], &[1, 2, 3]], &[&[1, 2, 3]]));
-        assert!(!may(&[&[1, 2]], &[&[1, 2, 3]]));
+        assert!(may(&[&[1, 2]], &[&[1, 2, 3]]));
+        assert!(!may(&[&[1, 2, 3]], &[&[1, 2, 4]]));
+        assert!(!may(&[&[1]], &[&[1, 2, 3]]));
         assert!(!may(&[&[1, 2, 3]], &[&[1, 2, 3], &[1]]));
         assert!(!may(&[&[1, 2], &[1, 2, 3]], &[&[1, 2]]));
         assert!(!may(&[&[1]], &[&[]]));

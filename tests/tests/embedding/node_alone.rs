@@ -5,7 +5,7 @@ use std::{process::Command, sync::Mutex};
 
 use spine_tests::embedded;
 
-/// Crates that only the server's features need. (clap isn't one of them, because openraft needs it.)
+/// Crates that only the server's features need.
 const NEVER: [&str; 6] = ["clap_complete", "toml", "askama", "rcgen", "tracing-subscriber", "spine-client"];
 
 /// Each call of cargo first writes the program's lock file, so only one test runs at a time.

@@ -46,14 +46,8 @@ const OURS: &[(&str, &str)] = &[
 const OF_TESTS: &[&str] = &["spine-fixtures", "spine-tests"];
 
 /// Third-party crates, each with the only crate of the product that may use it.
-const CONFINED: &[(&str, &str)] = &[
-    ("openraft", "replica"),
-    ("openraft-macros", "replica"),
-    ("openraft-rt", "replica"),
-    ("openraft-rt-tokio", "replica"),
-    ("sled", "storage"),
-    ("turmoil", ""),
-];
+const CONFINED: &[(&str, &str)] =
+    &[("openraft", "replica"), ("openraft-rt-tokio", "replica"), ("sled", "storage"), ("turmoil", "")];
 
 /// Crates that would give the core a clock, a thread, a socket or random numbers.
 const IMPURE: &[&str] = &[

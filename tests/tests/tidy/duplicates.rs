@@ -11,15 +11,15 @@ pub(crate) const KNOWN: &[&str] = &[
     // sled 0.34 is pinned.
     "parking_lot",
     "parking_lot_core",
-    // openraft still uses sha2 0.10. The encryption of the CA's key and the backups to S3 use newer
-    // RustCrypto crates.
+    // p256 still uses sha2 0.10. The encryption of the CA's key and the backups to S3 use newer RustCrypto
+    // crates.
     "block-buffer",
     "cpufeatures",
     "crypto-common",
     "digest",
     // ring, proptest and rand.
     "getrandom",
-    // openraft, turmoil, proptest and phf's generator use three generations of rand.
+    // openraft, turmoil, proptest and biscuit-auth use three generations of rand.
     "rand",
     "rand_core",
     // Procedural macros, some with syn 2 and some with syn 3.

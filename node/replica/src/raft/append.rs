@@ -3,15 +3,14 @@
 //! openraft provides a stream of requests, which it creates on demand, and consumes the responses. Four
 //! points need care:
 //!
-//! - The pause that openraft makes after an error is part of the stream of requests. So the first request is
-//!   awaited before a connection is opened. Otherwise a peer that is down would be called again as fast as it
-//!   refuses.
-//! - Only one task may poll the requests, because all streams to a follower share one source behind one lock.
-//!   If hyper polled them, a dead connection would keep the lock, and its successor would get no requests. So
+//! - The stream of requests may be empty. So the first request is awaited before a connection is opened.
+//! - A request that is being read from the log holds a lock, which all streams to the follower share. If hyper
+//!   polled the requests, a dead connection would keep the lock, and its successor would get no requests. So
 //!   the stream of responses polls them and forwards them through a channel. When openraft drops the
 //!   responses, the polling ends.
-//! - A silent follower must be noticed. So each request has a deadline for its response. A stream without
-//!   pending requests has none.
+//! - A silent follower must be noticed, and openraft waits for the end of a stream even when it no longer
+//!   leads. So each request has a deadline for its response, and so has the end of the requests. A stream
+//!   without pending requests has none.
 //! - After a failure, the connection is discarded together with the stream.
 
 use std::{
@@ -31,7 +30,7 @@ use openraft::{
     OptionalSend,
     base::BoxStream as RaftStream,
     errors::RPCError,
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use prost::Message;
 use spine_proto::internal::v1 as proto;
@@ -53,7 +52,7 @@ use crate::{
 /// is for a peer that responds to the pings of the connection, but to nothing else.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-type AppendResults<'s> = RaftStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type AppendResults<'s> = RaftStream<'s, Result<AppendResult<Types>, RPCError<Types>>>;
 
 /// Sends `requests` to a peer and returns its responses. Opens no connection before the first request.
 pub(super) async fn stream<S>(
@@ -92,7 +91,8 @@ struct AppendSession<'a> {
     to_peer: mpsc::Sender<proto::AppendRequest>,
     held: CommitHold<AppendEntriesRequest<Types>>,
     answers: BoxStream<'static, Result<proto::AppendResponse, Status>>,
-    /// Send time of each request without a response. The windows of the connection limit their number.
+    /// Send time of each request without a response, and of the end of the requests. The windows of the
+    /// connection limit their number.
     unanswered: VecDeque<Instant>,
     /// Timer for `held`, and for the oldest of `unanswered`.
     timer: Pin<Box<Sleep>>,
@@ -121,7 +121,7 @@ impl<'a> AppendSession<'a> {
     fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<StreamAppendResult<Types>, PeerCallError>>> {
+    ) -> Poll<Option<Result<AppendResult<Types>, PeerCallError>>> {
         loop {
             let has_room = self.forward_requests(cx);
             if let Poll::Ready(answer) = self.answers.poll_next_unpin(cx) {
@@ -159,7 +159,10 @@ impl<'a> AppendSession<'a> {
                     self.requests = None;
                     match self.held.take() {
                         Some(request) => self.send(request),
-                        None => self.to_peer.close_channel(),
+                        None => {
+                            self.to_peer.close_channel();
+                            self.unanswered.push_back(Instant::now());
+                        }
                     }
                 }
                 Poll::Pending => match self.held.take_due(Instant::now()) {
@@ -182,7 +185,7 @@ impl<'a> AppendSession<'a> {
     fn take(
         &mut self,
         answer: Result<proto::AppendResponse, Status>,
-    ) -> Result<StreamAppendResult<Types>, PeerCallError> {
+    ) -> Result<AppendResult<Types>, PeerCallError> {
         let answer = answer?;
         self.unanswered.pop_front();
         self.link.heard();

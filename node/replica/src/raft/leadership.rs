@@ -11,7 +11,12 @@ use std::{
     time::Duration,
 };
 
-use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics};
+use openraft::{
+    Instant as _, ServerState,
+    async_runtime::watch::{RecvError, WatchReceiver},
+    metrics::RaftServerMetrics,
+    type_config::alias::WatchReceiverOf,
+};
 use parking_lot::Mutex;
 use spine_core::Time;
 use tokio::{
@@ -414,13 +419,16 @@ async fn publish(publisher: LeadershipPublisher) {
             // A follower that has left its leader, for example by a vote, may have to campaign sooner.
             _ => pace.follow(seen.current_leader.and(contact.since_last_contact()), Instant::now()),
         };
-        raft.runtime_config().tick(decision.may_campaign);
+        // Each call wakes Raft.
+        if raft.runtime_config().is_elect_enabled() != decision.may_campaign {
+            raft.runtime_config().elect(decision.may_campaign);
+        }
         if decision.sends_heartbeat && raft.trigger().heartbeat().await.is_err() {
             return;
         }
         tokio::select! {
             biased;
-            changed = timeout_at(decision.next, metrics.changed()) => {
+            changed = timeout_at(decision.next, leadership_change(&mut metrics, &seen)) => {
                 if let Ok(Err(_)) = changed {
                     return;
                 }
@@ -429,6 +437,22 @@ async fn publish(publisher: LeadershipPublisher) {
             () = contact.leader_returned.notified() => {}
         }
     }
+}
+
+/// Waits until the role, the vote, the leader or the members differ from `seen`. A follower's metrics also
+/// change with each message of its leader.
+async fn leadership_change(
+    metrics: &mut WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    seen: &RaftServerMetrics<Types>,
+) -> Result<(), RecvError> {
+    let leadership = |of: &RaftServerMetrics<Types>| {
+        let members = [*of.membership_config.log_id(), *of.committed_membership_config.log_id()];
+        (of.state, of.vote, of.current_leader, members)
+    };
+    while leadership(&metrics.borrow_watched()) == leadership(seen) {
+        metrics.changed().await?;
+    }
+    Ok(())
 }
 
 /// Time since a majority last responded to this leader. Zero if this node isn't the leader, or is the only

@@ -1,9 +1,9 @@
 //! Members of the cluster as its leader sees them, and changes of the membership. Changes go through the log,
 //! one at a time.
 //!
-//! [`crate::members`] decides on the changes. openraft changes the set of voters with two log entries (joint
-//! consensus). If the leader fails between them, both sets of voters stay in force until the next leader
-//! applies [`Change::Finish`].
+//! [`crate::members`] decides on the changes. openraft adds or removes one voter with one log entry, and
+//! makes other changes of the voters with two (joint consensus). If the leader fails between them, both sets
+//! of voters stay in force until the next leader applies [`Change::Finish`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -114,7 +114,8 @@ pub enum ChangeError {
     /// next leader completes it.
     #[error("this node does not lead")]
     NotLeader,
-    /// Another change is in progress, or was a moment ago. Nothing was proposed.
+    /// Another change is in progress or was a moment ago, or this leader's first entry isn't committed yet.
+    /// Nothing was proposed.
     #[error("another change of the members is under way")]
     Busy,
     /// The change was proposed, and may or may not take effect.
@@ -236,9 +237,9 @@ fn change_error(error: &RaftError<Types, ClientWriteError<Types>>) -> ChangeErro
             ClientWriteError::ForwardToLeader(_) => ChangeError::NotLeader,
             ClientWriteError::LogEntryDiscarded(_) => ChangeError::Unknown,
             ClientWriteError::PreconditionFailed(_)
-            | ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
-                ChangeError::Busy
-            }
+            | ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+            ) => ChangeError::Busy,
             ClientWriteError::ChangeMembershipError(error) => ChangeError::Impossible(error.to_string()),
         },
     }

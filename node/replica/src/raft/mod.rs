@@ -540,6 +540,7 @@ fn config(timing: Timing) -> Config {
         max_payload_entries: MESSAGE_ENTRIES_MAX,
         // See `pace`.
         enable_heartbeat: false,
+        enable_elect: false,
         enable_pre_vote: Some(true),
         // A restarted leader must be elected again, because reads in its old term may be stale.
         enable_leader_restore: Some(false),

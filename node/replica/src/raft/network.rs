@@ -13,8 +13,8 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
     type_config::alias::SnapshotOf,
 };
@@ -45,8 +45,8 @@ use crate::{
 /// Interval between two attempts to reach a peer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// openraft drops a heartbeat at its deadline. The call ends this much earlier, so that a missing response is
-/// still recorded for the connection.
+/// openraft sends a peer no heartbeat while the previous one is unanswered. So a call ends this long before
+/// the next heartbeat is due.
 const HEARTBEAT_MARGIN: Duration = Duration::from_millis(5);
 
 /// State that the clients of all peers share.
@@ -165,7 +165,7 @@ impl PeerClient {
         &self,
         request: AppendEntriesRequest<Types>,
         within: Duration,
-    ) -> Result<StreamAppendResult<Types>, PeerCallError> {
+    ) -> Result<AppendResult<Types>, PeerCallError> {
         let message = self.network.append_message(request, Some(self.header()));
         let answer = self.call(within, |mut client| async move { client.heartbeat(message).await }).await?;
         Ok(rpc::message_appended(answer)?)
@@ -192,10 +192,7 @@ impl NetStreamAppend<Types> for PeerClient {
         &'s mut self,
         mut requests: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {

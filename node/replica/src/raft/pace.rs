@@ -1,9 +1,14 @@
-//! Timing of heartbeats and of checks for an election, with one timer.
+//! Timing of heartbeats, and of the permission to campaign, with one timer.
 //!
-//! openraft's own timer fires five times per heartbeat interval on each server, which would be most of what
-//! an idle cluster does. So the leader triggers its heartbeats itself, and that timer runs only while an
-//! election may be near. Elections begin at the same time as with a timer that always runs. Only a
-//! follower that is still flushing when its leader dies campaigns later, by the rest of that flush.
+//! A leader must wake once per heartbeat interval anyway, to see whether a majority responds. It triggers its
+//! heartbeats then, so that an idle leader doesn't also wake for openraft's timer.
+//!
+//! openraft may campaign only once a leader has been silent for its lease. That is before the usual election
+//! timeout, and delays only two kinds of campaigns:
+//!
+//! - In a leadership transfer all leases end at once. The old leader and the other followers would compete
+//!   with a successor whose disk is a little slow.
+//! - After a pause of the process, the leader's heartbeats may still wait to be read.
 
 use std::time::Duration;
 
@@ -17,6 +22,8 @@ pub(super) struct Pace {
     timing: Timing,
     /// Time of the next heartbeat. `None` unless this node leads.
     heartbeat_at: Option<Instant>,
+    /// Time from which this node may campaign. `None` until it has noticed that no leader is heard.
+    campaign_from: Option<Instant>,
 }
 
 /// Decision of [`Pace`].
@@ -24,7 +31,7 @@ pub(super) struct Pace {
 pub(super) struct PaceDecision {
     /// Set if a heartbeat must be sent now.
     pub(super) sends_heartbeat: bool,
-    /// Set if openraft's timer must run, so that it begins an election in time.
+    /// Set if openraft may begin an election when its timeout is over.
     pub(super) may_campaign: bool,
     /// Latest time for the next decision.
     pub(super) next: Instant,
@@ -32,11 +39,12 @@ pub(super) struct PaceDecision {
 
 impl Pace {
     pub(super) fn new(timing: Timing) -> Self {
-        Self { timing, heartbeat_at: None }
+        Self { timing, heartbeat_at: None, campaign_from: None }
     }
 
     /// Decides for a node that leads.
     pub(super) fn lead(&mut self, now: Instant) -> PaceDecision {
+        self.campaign_from = None;
         let pending = self.heartbeat_at.filter(|at| now < *at);
         let next = *self.heartbeat_at.insert(pending.unwrap_or(now + self.timing.heartbeat()));
         PaceDecision { sends_heartbeat: pending.is_none(), may_campaign: false, next }
@@ -48,8 +56,14 @@ impl Pace {
         // Nobody campaigns within the leader's lease.
         let (_, lease) = self.timing.campaign_after();
         let left = silence.map(|silence| lease.saturating_sub(silence)).filter(|left| !left.is_zero());
-        let next = now + left.unwrap_or(self.timing.heartbeat());
-        PaceDecision { sends_heartbeat: false, may_campaign: left.is_none(), next }
+        if let Some(left) = left {
+            self.campaign_from = None;
+            return PaceDecision { sends_heartbeat: false, may_campaign: false, next: now + left };
+        }
+        let from = *self.campaign_from.get_or_insert(now + self.timing.heartbeat() / 5);
+        let may_campaign = from <= now;
+        let next = if may_campaign { now + self.timing.heartbeat() } else { from };
+        PaceDecision { sends_heartbeat: false, may_campaign, next }
     }
 }
 
@@ -77,7 +91,17 @@ mod tests {
         let decision =
             |may_campaign, wait| PaceDecision { sends_heartbeat: false, may_campaign, next: now + ms(wait) };
         assert_eq!(pace.follow(Some(ms(40)), now), decision(false, 260));
-        assert_eq!(pace.follow(Some(ms(300)), now), decision(true, 100));
-        assert_eq!(pace.follow(None, now), decision(true, 100));
+        assert_eq!(pace.follow(Some(ms(300)), now + ms(260)), decision(false, 280));
+        assert_eq!(pace.follow(Some(ms(320)), now + ms(280)), decision(true, 380));
+    }
+
+    #[test]
+    fn a_follower_that_was_paused_reads_its_messages_before_it_campaigns() {
+        let (mut pace, now) = (Pace::new(Timing::default()), Instant::now());
+        let mut may_campaign = |silence, at| pace.follow(Some(ms(silence)), now + ms(at)).may_campaign;
+        assert!(!may_campaign(5_000, 0));
+        assert!(!may_campaign(19, 20), "a heartbeat was waiting");
+        assert!(!may_campaign(5_000, 5_001));
+        assert!(may_campaign(5_020, 5_021));
     }
 }

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use openraft::{
     EntryPayload,
     raft::{
-        AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use spine_proto::internal::v1 as proto;
@@ -71,25 +71,24 @@ fn message_entry(message: proto::Entry) -> Result<RaftEntry, Malformed> {
 }
 
 /// Creates the message of the response to an append request.
-pub(super) fn appended_message(result: &StreamAppendResult<Types>) -> proto::AppendResponse {
+pub(super) fn appended_message(result: &AppendResult<Types>) -> proto::AppendResponse {
     use proto::append_response::Result as R;
     let result = match result {
         Ok(log_id) => R::Matching(proto::Matching { log_id: log_id.as_ref().map(position_message) }),
-        Err(StreamAppendError::Conflict(log_id)) => R::Conflict(position_message(log_id)),
-        Err(StreamAppendError::HigherVote(vote)) => R::HigherVote(vote_message(vote)),
+        // Without the hint, the leader finds the last common entry by a binary search.
+        Err(AppendError::Conflict { log_id, hint: _ }) => R::Conflict(position_message(log_id)),
+        Err(AppendError::HigherVote(vote)) => R::HigherVote(vote_message(vote)),
     };
     proto::AppendResponse { result: Some(result), commit_may_wait: false }
 }
 
 /// Reads the response to an append request.
-pub(super) fn message_appended(
-    message: proto::AppendResponse,
-) -> Result<StreamAppendResult<Types>, Malformed> {
+pub(super) fn message_appended(message: proto::AppendResponse) -> Result<AppendResult<Types>, Malformed> {
     use proto::append_response::Result as R;
     Ok(match message.result.ok_or(Malformed("answer to entries"))? {
         R::Matching(proto::Matching { log_id }) => Ok(position(log_id)?),
-        R::Conflict(log_id) => Err(StreamAppendError::Conflict(message_position(log_id)?)),
-        R::HigherVote(vote) => Err(StreamAppendError::HigherVote(message_vote(&vote)?)),
+        R::Conflict(log_id) => Err(AppendError::Conflict { log_id: message_position(log_id)?, hint: None }),
+        R::HigherVote(vote) => Err(AppendError::HigherVote(message_vote(&vote)?)),
     })
 }
 
@@ -102,16 +101,25 @@ pub(super) fn vote_request_message(
         header: Some(header),
         vote: Some(vote_message(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(position_message),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-/// Reads a vote request.
-pub(super) fn message_vote_request(message: &proto::VoteRequest) -> Result<VoteRequest<Types>, Malformed> {
+/// Reads a vote request for a node whose own vote is `own_vote`.
+///
+/// A leadership transfer overrides the lease only of the leader that asked for it. The message needn't name
+/// that leader: its candidate campaigns in the next term, and a term has only one leader.
+pub(super) fn message_vote_request(
+    message: &proto::VoteRequest,
+    own_vote: RaftVote,
+) -> Result<VoteRequest<Types>, Malformed> {
+    let vote = required_vote(message.vote)?;
+    let follows_asking_leader =
+        own_vote.committed && vote.leader_id.term.checked_sub(1) == Some(own_vote.leader_id.term);
     Ok(VoteRequest {
-        vote: required_vote(message.vote)?,
+        vote,
         last_log_id: position(message.last_log_id)?,
-        leadership_transfer: message.leadership_transfer,
+        leadership_transfer_from: (message.leadership_transfer && follows_asking_leader).then_some(own_vote),
     })
 }
 
@@ -235,12 +243,27 @@ mod tests {
     }
 
     #[test]
+    fn a_transfer_overrides_only_the_lease_of_the_leader_that_asked_for_it() {
+        let leader = RaftVote::new_committed(4, 1);
+        let ordinary = VoteRequest::<Types>::new(RaftVote::new(5, 2), Some(log_id(4, 9)));
+        let transfer = VoteRequest { leadership_transfer_from: Some(leader), ..ordinary.clone() };
+        let received = |request, own_vote| {
+            message_vote_request(&vote_request_message(request, proto::Header::default()), own_vote).unwrap()
+        };
+        assert_eq!(received(&transfer, leader), transfer);
+        assert_eq!(received(&ordinary, leader), ordinary);
+        for other in [RaftVote::new_committed(3, 1), RaftVote::new(4, 3), RaftVote::new_committed(5, 3)] {
+            assert_eq!(received(&transfer, other), ordinary);
+        }
+    }
+
+    #[test]
     fn responses_survive_encoding() {
-        let answers: [StreamAppendResult<Types>; 4] = [
+        let answers: [AppendResult<Types>; 4] = [
             Ok(None),
             Ok(Some(log_id(3, 10))),
-            Err(StreamAppendError::Conflict(log_id(2, 8))),
-            Err(StreamAppendError::HigherVote(RaftVote::new(4, 9))),
+            Err(AppendError::Conflict { log_id: log_id(2, 8), hint: None }),
+            Err(AppendError::HigherVote(RaftVote::new(4, 9))),
         ];
         for answer in answers {
             assert_eq!(message_appended(appended_message(&answer)), Ok(answer));

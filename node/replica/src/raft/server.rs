@@ -12,7 +12,8 @@ use futures::{
 };
 use openraft::{
     Raft,
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    async_runtime::watch::WatchReceiver,
+    raft::{AppendEntriesRequest, AppendResult},
     rt::deterministic_rng::DeterministicRng,
 };
 use openraft_rt_tokio::TokioRuntime;
@@ -35,7 +36,7 @@ use super::{
     rpc,
     snapshot::SnapshotReceiver,
     state_machine::StateMachine,
-    types::Types,
+    types::{RaftVote, Types},
     wire::Malformed,
 };
 use crate::{
@@ -94,13 +95,18 @@ impl RaftHandler {
         gate::admit(self.0.identity, &*self.0.gate, header)
     }
 
-    /// Handles a heartbeat. openraft responds once everything before it is flushed. A leader that only asks
-    /// whether it is still the leader needn't wait for that. So it gets its response as soon as openraft has
-    /// accepted it, unless openraft has another response by then.
+    /// Last vote of this node that is durable.
+    fn own_vote(&self) -> RaftVote {
+        self.0.raft.server_metrics().borrow_watched().vote
+    }
+
+    /// Handles a heartbeat. openraft's response may wait for a flush, for example behind the first entries of
+    /// a term. A leader that only asks whether it is still the leader needn't wait for that. So it gets its
+    /// response as soon as openraft has accepted it, unless openraft has another response by then.
     async fn append_heartbeat(
         &self,
         request: AppendEntriesRequest<Types>,
-    ) -> Result<StreamAppendResult<Types>, Status> {
+    ) -> Result<AppendResult<Types>, Status> {
         let vote = request.vote;
         let matching = request.prev_log_id;
         let raft = &self.0.raft;
@@ -120,7 +126,7 @@ impl RaftHandler {
             future::Either::Right((_, appended)) => appended.await,
             future::Either::Left((answer, _)) => answer,
         };
-        Ok(answer.map_err(ended)?.into_stream_result(matching, matching))
+        answer.map_err(ended)
     }
 
     /// Passes append requests to openraft and returns its responses.
@@ -243,7 +249,7 @@ impl raft_server::Raft for RaftHandler {
     ) -> Result<Response<proto::VoteResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.header.as_ref())?;
-        let request = rpc::message_vote_request(&message).map_err(malformed)?;
+        let request = rpc::message_vote_request(&message, self.own_vote()).map_err(malformed)?;
         let answer = self.scoped(self.0.raft.vote(request)).await.map_err(ended)?;
         Ok(Response::new(rpc::vote_response_message(&answer)))
     }
@@ -254,7 +260,7 @@ impl raft_server::Raft for RaftHandler {
     ) -> Result<Response<proto::VoteResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.header.as_ref())?;
-        let request = rpc::message_vote_request(&message).map_err(malformed)?;
+        let request = rpc::message_vote_request(&message, self.own_vote()).map_err(malformed)?;
         let answer = self.scoped(self.0.raft.pre_vote(request)).await.map_err(ended)?;
         Ok(Response::new(rpc::vote_response_message(&answer)))
     }

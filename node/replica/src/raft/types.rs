@@ -7,7 +7,7 @@ use std::fmt::{self, Debug, Display};
 
 use bytes::Bytes;
 use openraft::{
-    EntryPayload, OptionalSend, RaftTypeConfig,
+    ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig,
     impls::{BoxedErrorSource, InlineBatch, Vote, leader_id_std},
     raft::responder::Responder,
     rt::deterministic_rng::DeterministicRng,
@@ -30,7 +30,9 @@ impl RaftTypeConfig for Types {
     /// Allows one leader per term, so that an API can show the term alone.
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Payload, u64, Peer>;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<u64, Peer>;
+    type Payload = EntryPayload<Payload, Membership>;
     type Entry = alias::DefaultEntryOf<Self>;
     type Responder<T>
         = ResponseCallback<T>

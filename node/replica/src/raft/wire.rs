@@ -38,7 +38,7 @@ pub(super) fn log_id(position: Position) -> LogId {
 }
 
 /// Encodes the payload of an entry for the log.
-pub(super) fn encode_payload(payload: &EntryPayload<Payload, u64, Peer>) -> Bytes {
+pub(super) fn encode_payload(payload: &EntryPayload<Payload, Membership>) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::new(),
         EntryPayload::Normal(Payload(bytes)) => {
@@ -236,7 +236,7 @@ mod tests {
         }
     }
 
-    fn wire_of(entry: &RaftEntry) -> (Position, EntryPayload<Payload, u64, Peer>) {
+    fn wire_of(entry: &RaftEntry) -> (Position, EntryPayload<Payload, Membership>) {
         (position(&entry.log_id), entry.payload.clone())
     }
 

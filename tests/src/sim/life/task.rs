@@ -180,12 +180,14 @@ impl Removal {
         if self.begun || self.method == RemovalMethod::Forced {
             return Ok(());
         }
-        let mut configs = fleet.all().iter().filter_map(|subject| invariants.config(subject));
-        let begins = |config: &&MembershipConfig| match &config.sets[..] {
-            [old, new] => old.contains(&self.id) && !new.contains(&self.id),
-            _ => false,
+        let Some(committed) = invariants.committed_config().filter(|config| config.votes(self.id)) else {
+            return Ok(());
         };
-        let Some(config) = configs.find(begins) else {
+        // A leader that was cut off may have a membership from before the server joined.
+        let configs = fleet.all().iter().filter_map(|subject| invariants.config(subject));
+        let newer = configs.filter(|config| config.position >= committed.position);
+        let Some(stay) = newer.filter_map(|config| config.sets.last()).find(|set| !set.contains(&self.id))
+        else {
             return Ok(());
         };
         self.begun = true;
@@ -196,7 +198,6 @@ impl Removal {
                 subject.node_id() == Some(id) && subject.starts() == *life && faults.is_down(*number)
             })
         };
-        let stay = &config.sets[1];
         let there = stay.iter().filter(|id| !gone(**id)).count();
         if there > stay.len() / 2 || down.next().is_none() {
             return Ok(());

@@ -3,7 +3,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use spine_core::{State, snapshot};
 use spine_proto::internal::v1::{self as proto, snapshot_answer::Answer, snapshot_part::Part};
 use tokio::{
@@ -186,7 +186,6 @@ impl Announced {
 /// crash after the checkpoint is written leaves no contradiction. Returns a vote if the snapshot isn't
 /// needed, because the sender isn't the leader any more, or because the log already reaches that position.
 async fn prepare(server: &RaftHandler, announced: &Announced) -> Result<Option<proto::Vote>, Status> {
-    use openraft::raft::AppendEntriesResponse as R;
     let request = AppendEntriesRequest::<Types> {
         vote: announced.vote,
         prev_log_id: announced.meta.last_log_id,
@@ -195,9 +194,9 @@ async fn prepare(server: &RaftHandler, announced: &Announced) -> Result<Option<p
     };
     let answer = server.scoped(server.raft().append_entries(request)).await.map_err(ended)?;
     Ok(match answer {
-        R::Conflict | R::PartialSuccess(_) => None,
-        R::Success => Some(crate::raft::wire::vote_message(&announced.vote)),
-        R::HigherVote(vote) => Some(crate::raft::wire::vote_message(&vote)),
+        Err(AppendError::Conflict { .. }) => None,
+        Ok(_) => Some(crate::raft::wire::vote_message(&announced.vote)),
+        Err(AppendError::HigherVote(vote)) => Some(crate::raft::wire::vote_message(&vote)),
     })
 }
 
