@@ -12,7 +12,6 @@ use std::{
     ops::Deref,
     panic::{self, AssertUnwindSafe},
     path::Path,
-    sync::Once,
     time::Duration,
 };
 
@@ -60,19 +59,24 @@ pub(crate) fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, St
     without_panic(call)?.map_err(|error| error.to_string())
 }
 
-/// Returns the message of a panic as an error. It isn't printed, because the disk has failed, not the program.
+thread_local! {
+    /// True while this thread is in [`without_panic`].
+    static IS_CAUGHT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Wraps the panic hook of the process, so that it isn't called for the panics of sled that become errors. They
+/// mean that the disk has failed, not the program. For the program `spine`: a library leaves the hook alone.
+pub fn hide_caught_panics() {
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        if !IS_CAUGHT.get() {
+            print(info);
+        }
+    }));
+}
+
+/// Returns the message of a panic as an error.
 fn without_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
-    thread_local!(static IS_CAUGHT: Cell<bool> = const { Cell::new(false) });
-    static HOOK: Once = Once::new();
-    // A thread that unwinds can't set the hook. It has opened the database before, and so the hook is set.
-    HOOK.call_once(|| {
-        let print = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            if !IS_CAUGHT.get() {
-                print(info);
-            }
-        }));
-    });
     let was_caught = IS_CAUGHT.replace(true);
     let outcome = panic::catch_unwind(AssertUnwindSafe(call));
     IS_CAUGHT.set(was_caught);
