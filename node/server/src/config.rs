@@ -31,12 +31,14 @@ use std::{
 use spine_core::{Command, NodeName, Ttl};
 pub use spine_replica::Malformed;
 use spine_replica::{
+    World,
     leader::{HistoryCeiling, HistoryKept, Quota, RulesHold},
+    log_directory::LogDirectory,
     peer::PeerTlsSettings,
     raft::{Peer, Timing},
     startup::founders::Founders,
 };
-use spine_storage::log::LogEngine;
+use spine_storage::log::{LogEngine, LogHooks, LogOptions};
 
 use self::addresses::{advertised, endpoint};
 pub use self::{
@@ -277,6 +279,7 @@ impl Config {
         identity: Option<ServerIdentity>,
     ) -> Result<Self, ConfigError> {
         let options = options.with_address_lists();
+        let given_engine = options.log_engine;
         let options = match &identity {
             Some(identity) => {
                 identity.complete(options).map_err(|error| invalid("--data-dir", error.to_string()))?
@@ -304,7 +307,8 @@ impl Config {
             node_meta: node_meta::resolve(options.node_meta.as_deref())?,
             etcd: EtcdConfig::resolve(mode, &options, client_ports.etcd)?,
             data_dir: data_dir(mode, &options)?,
-            log_engine: options.log_engine.unwrap_or_default(),
+            log_engine: given_engine
+                .unwrap_or_else(|| kept_log_engine(options.data_dir.as_deref(), options.log_engine)),
             http: http(&options)?,
             grpc: grpc(&options)?,
             metrics: endpoint("--metrics-addr", options.metrics_addr.as_deref(), None)?,
@@ -462,6 +466,16 @@ fn data_dir(mode: Mode, options: &Options) -> Result<Option<PathBuf>, ConfigErro
         (Mode::Serve, None) => Err(invalid("--data-dir", "spine serve needs a directory for its data")),
         (Mode::Dev | Mode::Serve, given) => Ok(given.clone()),
     }
+}
+
+/// Engine of a server that is given none: that of its log, or else the one that it was set up with.
+pub(crate) fn kept_log_engine(data_dir: Option<&Path>, set_up: Option<LogEngine>) -> LogEngine {
+    let engine = set_up.unwrap_or_default();
+    let options = LogOptions { engine, ..LogOptions::default() };
+    // A directory that can't be read is reported when the node starts.
+    let log = data_dir
+        .and_then(|dir| LogDirectory::of_either(&World::real(), dir, options, LogHooks::fatal(|_| {})).ok());
+    log.map_or(engine, |log| log.engine())
 }
 
 fn http(options: &Options) -> Result<Option<Endpoint>, ConfigError> {

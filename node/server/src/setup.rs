@@ -63,6 +63,7 @@ impl SetupError {
         match self {
             Self::Config(_) | Self::Identity(Malformed(_)) => Exit::Usage,
             Self::Identity(Refused(_) | OtherCluster(_)) => Exit::Refused,
+            Self::Data(error) if error.is_refusal() => Exit::Refused,
             Self::Identity(_) | Self::Data(_) => Exit::Error,
         }
     }
@@ -134,8 +135,8 @@ impl Draft {
         let given = config::combined(flags.clone(), file.as_deref())?;
         let data_dir = given.data_dir.clone().map_or_else(default_data_dir, Ok)?;
         check_unused(&data_dir)?;
-        let log = LogOptions { engine: given.log_engine.unwrap_or_default(), ..LogOptions::default() };
-        let has_cluster = has_cluster(world, &data_dir, log)?;
+        let engine = given.log_engine.unwrap_or_else(|| config::kept_log_engine(Some(&data_dir), None));
+        let has_cluster = has_cluster(world, &data_dir, LogOptions { engine, ..LogOptions::default() })?;
         let found = ServerIdentity::read(&data_dir)?;
         let stored_name = found.as_ref().and_then(|found| found.settings.options.name.as_ref());
         if let Some((stored, name)) =
@@ -154,8 +155,8 @@ impl Draft {
         let settings = &mut identity.settings;
         let others = settings.options.take(Options { data_dir: None, ..flags.clone() });
         if setup_only && others != Options::default() {
-            let problem = "it stores only the name, the datacenter, the mode and the addresses to listen on; write \
-                           the other options into the configuration file";
+            let problem = "it stores only the name, the datacenter, the mode, the log's engine and the addresses to \
+                           listen on; write the other options into the configuration file";
             return Err(invalid("--setup-only", problem).into());
         }
         if let Some(host) = advertise {

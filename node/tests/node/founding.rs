@@ -81,6 +81,40 @@ fn setting_up_stores_all_addresses_of_a_port() {
 }
 
 #[test]
+fn servers_that_were_set_up_with_the_log_in_sled_keep_it() {
+    let (founder, joiner) = (User::new(), User::new());
+    let (first, second) = (own_host(), own_host());
+    let set_up = "--setup-only --config /dev/null --data-dir data --log-engine";
+    founder.succeeds(&format!("init {set_up} sled --name n1 --advertise {first}"));
+    let leader = founder.start(first, "serve --data-dir data");
+    let invitation = founder.succeeds("invite server --context data/identity/context.env").out;
+    let join = format!("join {invitation} --data-dir data --name n2 --advertise {second} --log-engine sled");
+    stop(joiner.start(second, &join));
+    joiner.fails(&format!("join {set_up} segment"), 4, "was made with --log-engine sled");
+
+    let follower = joiner.start(second, "serve --data-dir data");
+    joiner.succeeds("kv put a 1 --context data/identity/context.env");
+    for (user, server) in [(joiner, follower), (founder, leader)] {
+        stop(server);
+        assert!(user.file("data/log-sled").exists() && !user.file("data/log").exists());
+    }
+}
+
+#[test]
+fn a_server_without_an_identity_keeps_the_engine_of_its_log() {
+    let (user, host) = (User::new(), own_host());
+    let serve =
+        format!("serve --data-dir data --governance open --http-addr {host}:8500 --grpc-addr {host}:8502");
+    let server = user.start(host, &format!("{serve} --log-engine sled"));
+    user.succeeds(&format!("kv put a 1 --addr {host}"));
+    stop(server);
+    let server = user.start(host, &serve);
+    assert_eq!(user.succeeds(&format!("kv get a --addr {host}")).out.trim(), "1");
+    stop(server);
+    user.fails(&format!("{serve} --log-engine segment"), 4, "was made with --log-engine sled");
+}
+
+#[test]
 fn a_server_keeps_no_signing_key_logs_no_invitation_and_starts_again_as_it_was() {
     let user = User::new();
     let server = user.founds();

@@ -108,13 +108,16 @@ impl DirectoryContent {
 pub const RESTORING: &str = "restoring";
 
 /// Returns true if a directory belongs to a cluster. It changes nothing, and needs no lock.
+///
+/// # Errors
+/// The directory can't be read, or its log has another engine than `options`.
 pub fn has_cluster(world: &World, directory: &Path, options: LogOptions) -> Result<bool, StartError> {
     let record = match ClusterRecord::read(&world.files, directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         read => read.map_err(StartError::io("reading the record of the founding"))?,
     };
-    Ok(record.is_some_and(|record| record.identity().is_some())
-        || LogDirectory::new(world, directory, options, LogHooks::fatal(|_| {})).exists()?)
+    let has_log = LogDirectory::new(world, directory, options, LogHooks::fatal(|_| {})).exists()?;
+    Ok(has_log || record.is_some_and(|record| record.identity().is_some()))
 }
 
 /// Refuses a directory that a running node has locked, for those who write there before they start one.

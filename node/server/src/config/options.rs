@@ -450,8 +450,8 @@ options! {
     #[arg(long, env = "SPINE_ETCD_AUTH_TOKEN", value_name = "KIND", help_heading = ETCD)]
     pub etcd_auth_token: Option<String>,
 
-    /// Storage engine of the log: segment files or sled. A data directory keeps the engine that it was
-    /// created with [default: segment]
+    /// Storage engine of the log: segment files or sled. Needed only at the first start, because a data
+    /// directory keeps its engine [default: segment]
     #[arg(long, env = "SPINE_LOG_ENGINE", value_name = "segment|sled", help_heading = STORAGE)]
     #[serde(default, deserialize_with = "parse_string")]
     pub log_engine: Option<LogEngine>,

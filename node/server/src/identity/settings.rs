@@ -7,7 +7,7 @@ use spine_identity::checksum;
 use spine_replica::tls::TlsMode;
 
 use super::ServerIdentity;
-use crate::config::{HostPort, Listen, Options, OrOff, defaults};
+use crate::config::{HostPort, Listen, Malformed, Options, OrOff, defaults};
 
 /// Lifetime of certificates. A server that can't write its new one is noticed two weeks before it matters.
 const LIFETIME: Duration = Duration::from_hours(30 * 24);
@@ -44,6 +44,7 @@ pub(crate) struct StoredOptions {
     pub(crate) datacenter: Option<String>,
     pub(crate) governance: Option<String>,
     pub(crate) join: Vec<String>,
+    log_engine: Option<String>,
     http_addr: Option<String>,
     https_addr: Option<String>,
     grpc_addr: Option<String>,
@@ -61,6 +62,7 @@ impl StoredOptions {
             (&mut self.name, given.name.take()),
             (&mut self.datacenter, given.datacenter.take()),
             (&mut self.governance, given.governance.take()),
+            (&mut self.log_engine, given.log_engine.take().map(|engine| engine.to_string())),
         ];
         for (stored, given) in texts {
             *stored = given.or(stored.take());
@@ -123,8 +125,8 @@ impl ServerIdentity {
     /// Completes the given options, whose addresses are in their lists, with those of this identity.
     ///
     /// # Errors
-    /// A stored address is malformed.
-    pub(crate) fn complete(&self, given: Options) -> Result<Options, crate::config::Malformed> {
+    /// A stored address or engine is malformed.
+    pub(crate) fn complete(&self, given: Options) -> Result<Options, Malformed> {
         let stored = &self.settings.options;
         let (plain, secure) = self.settings.bind_hosts();
         let list = |stored: &Option<String>| -> Result<Option<Vec<Listen>>, _> {
@@ -136,11 +138,13 @@ impl ServerIdentity {
         // A list of founders has this server's address already.
         let peer_addr =
             given.initial_cluster.is_none().then(|| OrOff::On(HostPort::new(secure, defaults::PEER_PORT)));
+        let engine = |text: &str| text.parse().map_err(|_| Malformed::new(text, "a log engine"));
         let has_seal_key = given.ca_seal_key.is_some();
         let options = given.or(Options {
             name: stored.name.clone(),
             datacenter: stored.datacenter.clone(),
             governance: stored.governance.clone(),
+            log_engine: stored.log_engine.as_deref().map(engine).transpose()?,
             join: Some(join).filter(|join| !join.is_empty()),
             http_addrs: list(&stored.http_addr)?.or(on(plain, defaults::HTTP_PORT)),
             https_addrs: list(&stored.https_addr)?.or(on(secure, defaults::HTTPS_PORT)),
