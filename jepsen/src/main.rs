@@ -14,7 +14,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use spine_jepsen::{
     access::Access,
     checker::holders::HoldersReport,
-    db::{self, Shape},
+    db::{self, LogEngine, Shape},
     doctor,
     endpoint::{Endpoint, Endpoints},
     history::{Dialect, Workload},
@@ -94,6 +94,9 @@ struct Run {
     /// Setup of the cluster
     #[arg(long, default_value = "plain", conflicts_with = "attach")]
     shape: Shape,
+    /// Engine of the servers' logs
+    #[arg(long, default_value = "segment", conflicts_with = "attach")]
+    log_engine: LogEngine,
     #[command(flatten)]
     options: RunOptions,
     /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
@@ -189,6 +192,9 @@ struct Matrix {
     /// Setup of the clusters
     #[arg(long, default_value = "production")]
     shape: Shape,
+    /// Engine of the servers' logs. Default: segment under every fault, and also sled under those that test a log
+    #[arg(long)]
+    log_engine: Option<LogEngine>,
     /// Run the workloads at the same time, so that there are two runs for each fault
     #[arg(long)]
     together: bool,
@@ -281,6 +287,7 @@ impl Run {
             faults,
             pairs: self.pairs,
             shape: self.shape,
+            log_engine: self.log_engine,
             nodes: nodes.unwrap_or(self.options.nodes),
             time: self.options.time,
             rate: self.options.rate,
@@ -384,6 +391,7 @@ impl Matrix {
             workloads: self.workload,
             faults: kinds(&self.fault)?,
             shape: self.shape,
+            log_engine: self.log_engine,
             together: self.together,
             seed: self.options.seed,
             options: vec![

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 pub use self::{
     grid::Grid,
-    plan::{MatrixPlan, MatrixRun},
+    plan::{MatrixPlan, MatrixRow, MatrixRun},
 };
 use crate::{
     report::ReportRow,
@@ -50,7 +50,7 @@ pub fn run(
                 while let Some(run) = next() {
                     let result = run.result(&binary, &directory.join(&run.name));
                     tell(&result);
-                    rows.lock().extend(result.unwrap_or_default());
+                    rows.lock().extend(result.into_iter().flatten().map(|result| (run.row, result)));
                 }
             });
         }

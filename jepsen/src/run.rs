@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     checker::{self, CheckContext},
     clock::Clock,
-    db::{self, AGENTS, Cluster, ClusterSpec, Shape, etcd},
+    db::{self, AGENTS, Cluster, ClusterSpec, LogEngine, Shape, etcd},
     endpoint::Endpoints,
     fault::Fault,
     history::{Dialect, History, Observation, ReadError, Recorder, Workload},
@@ -49,6 +49,8 @@ pub struct RunPlan {
     pub pairs: bool,
     /// Setup of the cluster.
     pub shape: Shape,
+    /// Engine of the servers' logs.
+    pub log_engine: LogEngine,
     /// Number of servers.
     pub nodes: u8,
     /// Time in which faults are injected.
@@ -89,6 +91,9 @@ pub struct RunRecord {
     /// Setup of the cluster.
     #[serde(default)]
     pub shape: Shape,
+    /// Engine of the servers' logs.
+    #[serde(default)]
+    pub log_engine: LogEngine,
     /// Number of servers.
     pub nodes: u8,
     /// Time in which faults were injected, in seconds.
@@ -144,6 +149,7 @@ pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
         workloads: plan.workloads.iter().copied().collect(),
         dialects: plan.dialects.clone(),
         shape: plan.shape,
+        log_engine: plan.log_engine,
         nodes: plan.nodes,
         time_s: plan.time.as_secs_f64(),
         rate: plan.rate,
@@ -244,7 +250,7 @@ fn spec(plan: &RunPlan) -> io::Result<ClusterSpec> {
             || plan.workloads.contains(&Workload::Mirror),
         sealed: plan.workloads.contains(&Workload::Mesh),
         without_flushes: plan.without_flushes,
-        settings: &[],
+        settings: plan.log_engine.settings(),
         directory: plan.directory.clone(),
         seed: plan.seed,
     })

@@ -14,7 +14,10 @@ use spine_testbed::{
     server::{ServerSettings, founders},
 };
 
-use super::server::{PEER, address};
+use super::{
+    LogEngine,
+    server::{PEER, address},
+};
 use crate::{
     endpoint::Endpoint,
     history::{Dialect, Workload},
@@ -57,6 +60,9 @@ pub fn restrict(plan: &mut RunPlan) -> Result<(), String> {
     if let Some(fault) = plan.faults.iter().find(|fault| !FAULTS.contains(fault)) {
         let known = FAULTS.map(FaultKind::name).join(", ");
         return Err(format!("the fault {fault} needs Spine: with --shape etcd use {known}"));
+    }
+    if plan.log_engine != LogEngine::default() {
+        return Err("--log-engine needs Spine: with --shape etcd leave it out".to_owned());
     }
     plan.dialects = vec![Dialect::Etcd];
     Ok(())

@@ -13,6 +13,7 @@
 pub mod agent;
 pub mod etcd;
 pub mod fake_clock;
+mod log_engine;
 pub mod production;
 pub mod server;
 mod shape;
@@ -25,6 +26,7 @@ use std::{
 };
 
 use agent::Agent;
+pub use log_engine::LogEngine;
 use server::Server;
 pub use shape::Shape;
 use spine_testbed::namespace;

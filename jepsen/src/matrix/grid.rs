@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::MatrixPlan;
+use super::{MatrixPlan, MatrixRow};
 use crate::{
     history::Workload,
     report::{ReportRow, Verdict},
@@ -13,14 +13,15 @@ use crate::{
 #[derive(Debug)]
 pub struct Grid {
     plan: MatrixPlan,
-    rows: Vec<ReportRow>,
+    /// Results of the runs, each with its row of the matrix.
+    results: Vec<(MatrixRow, ReportRow)>,
 }
 
 impl Grid {
-    pub(super) fn new(mut plan: MatrixPlan, rows: Vec<ReportRow>) -> Self {
+    pub(super) fn new(mut plan: MatrixPlan, results: Vec<(MatrixRow, ReportRow)>) -> Self {
         plan.workloads.retain(|workload| *workload != Workload::Cluster);
         plan.workloads.push(Workload::Cluster);
-        Self { plan, rows }
+        Self { plan, results }
     }
 
     /// Returns whether every cell that makes sense is ok.
@@ -30,9 +31,9 @@ impl Grid {
 
     /// Returns the verdict of each cell that makes sense.
     fn cells(&self) -> impl Iterator<Item = Option<Verdict>> {
-        self.plan.faults.iter().flat_map(move |fault| {
-            let workloads = self.plan.workloads.iter().filter(move |it| self.makes_sense(**it, *fault));
-            workloads.map(move |workload| self.verdict(*workload, *fault))
+        self.plan.rows().flat_map(move |row| {
+            let workloads = self.plan.workloads.iter().filter(move |it| self.makes_sense(**it, row.fault));
+            workloads.map(move |workload| self.verdict(*workload, row))
         })
     }
 
@@ -46,11 +47,19 @@ impl Grid {
         }
     }
 
-    /// Returns the worst verdict of a cell's rows, or `None` if it has none.
-    fn verdict(&self, workload: Workload, fault: FaultKind) -> Option<Verdict> {
-        let rows = self.rows.iter().filter(|row| row.workload == workload && row.fault == fault.name());
+    /// Returns the results of a cell.
+    fn results(&self, workload: Workload, row: MatrixRow) -> impl Iterator<Item = &ReportRow> {
+        let of_cell =
+            self.results.iter().filter(move |(of, result)| *of == row && result.workload == workload);
+        of_cell.map(|(_, result)| result)
+    }
+
+    /// Returns the worst verdict of a cell's results, or `None` if it has none.
+    fn verdict(&self, workload: Workload, row: MatrixRow) -> Option<Verdict> {
         let worst_first = [Verdict::Fail, Verdict::Undecided, Verdict::Void, Verdict::Ok];
-        worst_first.into_iter().find(|verdict| rows.clone().any(|row| row.verdict == *verdict))
+        worst_first
+            .into_iter()
+            .find(|verdict| self.results(workload, row).any(|result| result.verdict == *verdict))
     }
 }
 
@@ -59,14 +68,14 @@ impl fmt::Display for Grid {
         let workloads = &self.plan.workloads;
         let names: Vec<_> = workloads.iter().map(|workload| workload.name()).collect();
         writeln!(f, "| fault | times | {} |\n|---|---|{}", names.join(" | "), "---|".repeat(names.len()))?;
-        let runs = || self.rows.iter().filter(|row| row.workload == Workload::Cluster);
-        for fault in &self.plan.faults {
-            let times: usize = runs().filter(|row| row.fault == fault.name()).map(|row| row.bitten).sum();
-            write!(f, "| {fault} | {times} |")?;
+        let runs = || self.plan.rows().flat_map(|row| self.results(Workload::Cluster, row));
+        for row in self.plan.rows() {
+            let times: usize = self.results(Workload::Cluster, row).map(|result| result.bitten).sum();
+            write!(f, "| {row} | {times} |")?;
             for workload in workloads {
-                match self.verdict(*workload, *fault) {
+                match self.verdict(*workload, row) {
                     Some(verdict) => write!(f, " {verdict} |")?,
-                    None if self.makes_sense(*workload, *fault) => f.write_str(" no result |")?,
+                    None if self.makes_sense(*workload, row.fault) => f.write_str(" no result |")?,
                     None => f.write_str(" - |")?,
                 }
             }
@@ -82,9 +91,9 @@ impl fmt::Display for Grid {
             count(Some(Verdict::Undecided)),
             count(Some(Verdict::Void)),
             count(None),
-            self.rows.iter().map(|row| row.operations).sum::<usize>(),
+            self.results.iter().map(|(_, result)| result.operations).sum::<usize>(),
             runs().count(),
-            runs().filter(|row| row.noisy).count(),
+            runs().filter(|result| result.noisy).count(),
         )
     }
 }
@@ -94,13 +103,17 @@ mod tests {
     use serde_json::json;
 
     use super::{super::plan::tests::plan, *};
+    use crate::db::LogEngine;
 
-    fn row(workload: &str, fault: &str, verdict: &str) -> ReportRow {
+    fn row(workload: &str, fault: &str, verdict: &str) -> (MatrixRow, ReportRow) {
         let row = json!({
             "workload": workload, "fault": fault, "verdict": verdict, "why": "", "seed": 1, "operations": 10,
             "ok": 10, "failed": 0, "unknown": 0, "faults": 3, "bitten": 2, "p99_ms": 1.0,
         });
-        serde_json::from_value(row).unwrap()
+        (
+            MatrixRow { fault: fault.parse().unwrap(), log_engine: LogEngine::Segment },
+            serde_json::from_value(row).unwrap(),
+        )
     }
 
     #[test]

@@ -130,6 +130,22 @@ impl FaultKind {
             Self::PowerCut | Self::FullDisk | Self::SlowDisk | Self::StuckDisk | Self::ReadOnlyDisk
         )
     }
+
+    /// Returns whether it tests the engine of the log: by failing its disk, or by making a server reopen or
+    /// purge it.
+    pub const fn tests_log(self) -> bool {
+        self.needs_disks()
+            || matches!(
+                self,
+                Self::Kill
+                    | Self::Restart
+                    | Self::FailedFlush
+                    | Self::FlippedBit
+                    | Self::CutFile
+                    | Self::OldCopy
+                    | Self::Snapshot
+            )
+    }
 }
 
 impl fmt::Display for FaultKind {
