@@ -1,9 +1,9 @@
 //! `cargo x bench --consul` and `--etcd`: Spine and a peer side by side, under one load generator.
 //! `tests/BENCHMARKS.md` has the method and the options.
 //!
-//! A *turn* measures one side. A *pair* is a turn of Spine and a turn of its *peer*: Consul, etcd, rnacos, or
-//! a do-nothing server. A *step* is a [part] in one column, or a single pair of a part that needs new
-//! clusters for each. The figures are saved after each step, so that a run can be resumed.
+//! A *turn* measures one side. A *pair* is a turn of Spine and a turn of its *peer*: Consul, etcd, rnacos, a
+//! do-nothing server, or another Spine. A *step* is a [part] in one column, or a single pair of a part that
+//! needs new clusters for each. The figures are saved after each step, so that a run can be resumed.
 
 mod consul;
 pub(crate) mod do_nothing;
@@ -102,9 +102,12 @@ fn conditions(options: &Options) -> BenchResult<String> {
     let processors = fs::read_to_string("/proc/cpuinfo")?;
     let mut models = processors.lines().filter(|line| line.starts_with("model name"));
     let model = models.find_map(|line| line.split_once(": "));
-    let rnacos = options.rnacos.as_ref().map(|rnacos| format!("\n- rnacos: {rnacos}")).unwrap_or_default();
+    let others = [("rnacos", &options.rnacos), ("previous release", &options.previous_release)];
+    let others = others
+        .map(|(name, program)| program.as_ref().map(|it| format!("\n- {name}: {it}")).unwrap_or_default())
+        .concat();
     Ok(format!(
-        "- Spine: {}\n- peer: {}{rnacos}\n- size: {}{}\n- machine: {} cores ({}), Linux {}, data in {}",
+        "- Spine: {}\n- peer: {}{others}\n- size: {}{}\n- machine: {} cores ({}), Linux {}, data in {}",
         options.spine,
         options.peer_program,
         options.plan.name,

@@ -18,6 +18,7 @@ pub(crate) struct Options {
     pub(crate) peer: Peer,
     pub(crate) peer_program: Program,
     pub(crate) rnacos: Option<Program>,
+    pub(crate) previous_release: Option<Program>,
     pub(crate) plan: Plan,
     pub(crate) parts: Vec<&'static Part>,
     column: Option<Column>,
@@ -34,7 +35,8 @@ impl Options {
             spine: Program::new(crate::binary()?)?,
             peer,
             peer_program: peer.program()?,
-            rnacos: env::var_os("RNACOS_BIN").map(|path| Program::new(path.into())).transpose()?,
+            rnacos: Program::named_in("RNACOS_BIN")?,
+            previous_release: Program::named_in("SPINE_OLD_BIN")?,
             plan: Plan::WHOLE,
             parts: peer.parts().iter().collect(),
             column: None,
@@ -150,17 +152,31 @@ pub(crate) struct Program {
     path: PathBuf,
     /// First line of its `--version`.
     version: String,
+    /// Environment variables for each of its processes.
+    settings: &'static [(&'static str, &'static str)],
 }
 
 impl Program {
     fn new(path: PathBuf) -> BenchResult<Self> {
         let output = output_of(Command::new(&path).arg("--version"))?;
         let version = output.lines().next().unwrap_or_default().to_owned();
-        Ok(Self { path, version })
+        Ok(Self { path, version, settings: &[] })
+    }
+
+    /// Program that an environment variable names, if that is set.
+    fn named_in(variable: &str) -> BenchResult<Option<Self>> {
+        env::var_os(variable).map(|path| Self::new(path.into())).transpose()
+    }
+
+    /// The same Spine, with its log in sled.
+    pub(crate) fn with_sled_log(&self) -> Self {
+        Self { settings: &[("SPINE_LOG_ENGINE", "sled")], ..self.clone() }
     }
 
     pub(crate) fn command(&self) -> Command {
-        Command::new(&self.path)
+        let mut command = Command::new(&self.path);
+        command.envs(self.settings.iter().copied());
+        command
     }
 
     /// Returns whether it is etcd. With etcd on both sides, the ratios show the noise of the machine.

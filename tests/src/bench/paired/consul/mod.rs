@@ -14,7 +14,9 @@ pub(crate) const NAME: &str = "Consul";
 pub(crate) const PARTS: &[Part] = &[
     Part::new("idle", |step| Box::pin(reads::idle(step))),
     Part::new("queries", |step| Box::pin(reads::queries(step))),
-    Part::new("writes", |step| Box::pin(writes::measure(step))),
+    Part::new("writes", |step| Box::pin(writes::beside_consul(step))),
+    Part::new("sled-log", |step| Box::pin(writes::beside_sled_log(step))),
+    Part::new("previous-release", |step| Box::pin(writes::beside_previous_release(step))),
     Part::new("large-catalog", |step| Box::pin(reads::large_catalog(step))),
     Part::new("do-nothing", |step| Box::pin(others::beside_do_nothing(step))),
     Part::new("rnacos", |step| Box::pin(others::beside_rnacos(step))),

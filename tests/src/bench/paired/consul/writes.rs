@@ -3,6 +3,8 @@
 //! Instances are registered in the catalog. Consul's `/v1/agent/service/register` would measure how its agent
 //! compares all its services with the catalog.
 
+use spine_tests::cluster::SERVERS;
+
 use super::{
     NAME,
     calls::{Instance, connect, get_items, put},
@@ -15,6 +17,7 @@ use crate::{
     paired::{
         ensure,
         loads::{VALUE_BYTES, load_name},
+        options::Program,
         step::{Step, both},
         turn::{Clients, Targets},
     },
@@ -25,8 +28,26 @@ const KEYS: usize = 100_000;
 /// Instances of each new service.
 const INSTANCES: usize = 10;
 
-pub(crate) async fn measure(step: &mut Step<'_>) -> BenchResult {
-    let clusters = &Cluster::pair(step).await?;
+pub(crate) async fn beside_consul(step: &mut Step<'_>) -> BenchResult {
+    measure(step, NAME, &step.options.peer_program).await
+}
+
+pub(crate) async fn beside_sled_log(step: &mut Step<'_>) -> BenchResult {
+    measure(step, "the log in sled", &step.options.spine.with_sled_log()).await
+}
+
+pub(crate) async fn beside_previous_release(step: &mut Step<'_>) -> BenchResult {
+    let Some(program) = &step.options.previous_release else {
+        println!("  not measured; name its binary in SPINE_OLD_BIN");
+        return Ok(());
+    };
+    measure(step, "the previous release", program).await
+}
+
+/// Measures Spine beside `program`, which the rows call `peer`.
+async fn measure(step: &mut Step<'_>, peer: &str, program: &Program) -> BenchResult {
+    let start = async |program| Cluster::start(step.plan, program, SERVERS).await;
+    let clusters = &both([&step.options.spine, program], start).await?;
     let value = &"v".repeat(VALUE_BYTES);
     let put = async |connection: &mut Connection, number: usize| {
         put(connection, &format!("/v1/kv/bench/{:010}", number % KEYS), value).await
@@ -35,7 +56,7 @@ pub(crate) async fn measure(step: &mut Step<'_>) -> BenchResult {
         let found = connection.text("GET", "/v1/kv/bench/0000000000?raw", "").await?;
         ensure(found == *value, || format!("the first key was read as {found}"))
     };
-    run(step, clusters, "put", put, is_stored).await?;
+    run(step, peer, clusters, "put", put, is_stored).await?;
 
     let register = async |connection: &mut Connection, number: usize| {
         Instance { service: number / INSTANCES, node: number % 1_000, version: 0 }.register(connection).await
@@ -45,12 +66,13 @@ pub(crate) async fn measure(step: &mut Step<'_>) -> BenchResult {
             .await
             .map(drop)
     };
-    run(step, clusters, "registration", register, is_listed).await
+    run(step, peer, clusters, "registration", register, is_listed).await
 }
 
 /// Lets clients on all servers repeat `call`. After each turn, `check` reads what the first call wrote.
 async fn run(
     step: &mut Step<'_>,
+    peer: &str,
     clusters: &[Cluster; 2],
     operation: &str,
     call: impl AsyncFn(&mut Connection, usize) -> BenchResult,
@@ -62,7 +84,7 @@ async fn run(
         Ok((cluster, Clients::new(&cluster.processes, connections)))
     })
     .await?;
-    step.alternate(&load_name(operation, CLIENTS), NAME, sides, async |(cluster, clients)| {
+    step.alternate(&load_name(operation, CLIENTS), peer, sides, async |(cluster, clients)| {
         let figures = clients.turn(plan.turn, Targets::NONE, &call).await?;
         check(&mut cluster.connection(0).await?).await?;
         Ok(figures)
