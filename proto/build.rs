@@ -44,15 +44,32 @@ const INTERNAL: &[&str] = &[
 /// Messages with secrets. `src/lib.rs` implements `Debug` for them.
 const SECRET: &[&str] = &[
     ".spine.internal.v1.Requester",
+    ".spine.v1.AccessToken",
     ".spine.v1.EnrollRequest",
     ".spine.v1.EnrollResponse",
     ".spine.v1.GetLeafResponse",
     ".spine.v1.GetSecretResponse",
     ".spine.v1.InviteResponse",
     ".spine.v1.Object",
+    ".spine.v1.PreparedQueryDefinition",
     ".spine.v1.PutObjectRequest",
     ".spine.v1.PutSecretRequest",
     ".spine.v1.RestoreSnapshotRequest",
+];
+
+/// Types that released programs may compare and hash, and their parts. prost derives that for no message that
+/// contains a map or a list of messages. Without a leading dot, a name doesn't stand for the types within.
+const HASHABLE: &[&str] = &[
+    "v1.AccessRole",
+    "v1.AccessToken",
+    "v1.GetObjectResponse",
+    "v1.Object",
+    "v1.ObjectContent",
+    "v1.ObjectContent.kind",
+    "v1.PreparedQueryDefinition",
+    "v1.PreparedQueryFailover",
+    "v1.PutObjectRequest",
+    "v1.PutObjectResponse",
 ];
 
 /// Statement with which tonic's code begins each call, in clients and in servers.
@@ -79,7 +96,10 @@ fn main() -> BuildResult {
 }
 
 fn generate(definitions: prost_types::FileDescriptorSet, file: &str) -> BuildResult {
-    tonic_prost_build::configure().bytes(".").btree_map(".").skip_debug(SECRET).compile_fds(definitions)?;
+    let builder = tonic_prost_build::configure().bytes(".").btree_map(".").skip_debug(SECRET);
+    let builder =
+        HASHABLE.iter().fold(builder, |builder, name| builder.type_attribute(name, "#[derive(Eq, Hash)]"));
+    builder.compile_fds(definitions)?;
     let path = PathBuf::from(env::var("OUT_DIR")?).join(file);
     Ok(fs::write(&path, with_shared_unary_calls(&fs::read_to_string(&path)?))?)
 }

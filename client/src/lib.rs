@@ -73,7 +73,7 @@ pub use self::{
     maintenance::Maintenance,
     members::Members,
     mesh::Mesh,
-    objects::Objects,
+    objects::{Objects, TypedObject, WrittenObject},
     proxies::Proxies,
     queries::Queries,
     registration::{InstanceUpdate, Proxy, Registration},

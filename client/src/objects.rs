@@ -1,21 +1,84 @@
 //! Objects that operators administer: policies, roles, tokens, auth methods, binding rules and prepared
 //! queries.
 
-use spine_proto::v1::{self, ObjectKind};
+use spine_proto::v1::{self, ObjectKind, object_content::Kind as Content};
 
 use crate::{
-    error::{Kind, Result},
+    error::{Error, Kind, Refusal, Result},
     pool::Caller,
 };
 
-/// Policies, roles, tokens, auth methods, binding rules and prepared queries, in the JSON form of Consul's
-/// API.
+/// Refusal of a typed write by a server of 0.5.0, which sees a request without a kind.
+const NO_KIND_IN_0_5: &str = "kind: there is no such kind of objects";
+
+/// Policies, roles, tokens, auth methods, binding rules and prepared queries.
+///
+/// [`read`](Self::read), [`write`](Self::write) and their kin take a [`TypedObject`], and need servers of 0.6.0
+/// or later. The other methods take every kind, in the JSON form of Consul's API.
+///
+/// ```no_run
+/// # async fn example(client: spine_client::Client) -> spine_client::Result<()> {
+/// use spine_client::proto::{AccessPolicy, AccessToken};
+///
+/// let rules = r#"key_prefix "app/" { policy = "write" }"#.into();
+/// client.objects().write(AccessPolicy { name: "app".into(), rules, ..Default::default() }).await?;
+/// let token = AccessToken { policies: vec!["app".into()], ..Default::default() };
+/// let secret = client.objects().write(token).await?.object.secret;
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Objects(Caller);
 
 impl Objects {
     pub(crate) fn new(caller: Caller) -> Self {
         Self(caller)
+    }
+
+    /// Reads an object by its name or id. `None` if there is none.
+    pub async fn read<T: TypedObject>(&self, name: impl Into<String>) -> Result<Option<T>> {
+        self.get(T::KIND, name).await?.map(typed).transpose()
+    }
+
+    /// Reads all objects of a type, by name and id.
+    pub async fn read_all<T: TypedObject>(&self) -> Result<Vec<T>> {
+        self.list(T::KIND).await?.into_iter().map(typed).collect()
+    }
+
+    /// Creates an object, or replaces the one with its id or, if it has none, with its name.
+    pub async fn write<T: TypedObject>(&self, object: T) -> Result<WrittenObject<T>> {
+        let written = self.write_at(object, None).await?;
+        written.ok_or_else(|| Error::Unknown("the server's response has no object".into()))
+    }
+
+    /// The same if `expected_index` is the `modify_index` of the stored object, or 0 and there is none.
+    /// Otherwise nothing is written, and the result is `None`.
+    pub async fn write_if<T: TypedObject>(
+        &self,
+        object: T,
+        expected_index: u64,
+    ) -> Result<Option<WrittenObject<T>>> {
+        self.write_at(object, Some(expected_index)).await
+    }
+
+    /// Deletes an object by its name or id. Returns false if there is none.
+    pub async fn remove<T: TypedObject>(&self, name: impl Into<String>) -> Result<bool> {
+        let request =
+            v1::DeleteObjectRequest { kind: T::KIND.into(), name: name.into(), expected_index: None };
+        Ok(self.delete(request).await?.deleted)
+    }
+
+    async fn write_at<T: TypedObject>(
+        &self,
+        object: T,
+        expected_index: Option<u64>,
+    ) -> Result<Option<WrittenObject<T>>> {
+        let content = Some(v1::ObjectContent { kind: Some(object.into_content()) });
+        let done = self.put(v1::PutObjectRequest { content, expected_index, ..Default::default() }).await;
+        let v1::PutObjectResponse { object, changed, warnings, .. } = done.map_err(|error| match error {
+            Error::Refused(refusal) if refusal.message.contains(NO_KIND_IN_0_5) => untyped_server(),
+            other => other,
+        })?;
+        object.map(|object| Ok(WrittenObject { object: typed(object)?, changed, warnings })).transpose()
     }
 
     /// Lists the objects of a kind, by name and id.
@@ -49,4 +112,66 @@ impl Objects {
     pub async fn delete(&self, request: v1::DeleteObjectRequest) -> Result<v1::DeleteObjectResponse> {
         self.0.pool.call(Kind::Write, request).await
     }
+}
+
+/// Result of writing an object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WrittenObject<T> {
+    /// Object as it is stored now. A new token has its secret.
+    pub object: T,
+    /// False if the stored object was equal already.
+    pub changed: bool,
+    /// Fields that are accepted and have no effect, each as a sentence for people.
+    pub warnings: Vec<String>,
+}
+
+/// Object with a typed form: [`AccessPolicy`](v1::AccessPolicy), [`AccessRole`](v1::AccessRole),
+/// [`AccessToken`](v1::AccessToken) or [`PreparedQueryDefinition`](v1::PreparedQueryDefinition).
+pub trait TypedObject: sealed::Conversion {}
+
+mod sealed {
+    use super::{Content, ObjectKind};
+
+    pub trait Conversion: Sized {
+        const KIND: ObjectKind;
+
+        fn into_content(self) -> Content;
+
+        fn from_content(content: Content) -> Option<Self>;
+    }
+}
+
+macro_rules! typed_objects {
+    ($($kind:ident: $message:ident),+) => {$(
+        impl TypedObject for v1::$message {}
+
+        impl sealed::Conversion for v1::$message {
+            const KIND: ObjectKind = ObjectKind::$kind;
+
+            fn into_content(self) -> Content {
+                Content::$kind(self)
+            }
+
+            fn from_content(content: Content) -> Option<Self> {
+                if let Content::$kind(object) = content { Some(object) } else { None }
+            }
+        }
+    )+};
+}
+
+typed_objects!(Policy: AccessPolicy, Role: AccessRole, Token: AccessToken, PreparedQuery: PreparedQueryDefinition);
+
+fn typed<T: TypedObject>(object: v1::Object) -> Result<T> {
+    object.content.and_then(|content| content.kind).and_then(T::from_content).ok_or_else(untyped_server)
+}
+
+fn untyped_server() -> Error {
+    Error::Refused(Refusal {
+        code: "unsupported".to_owned(),
+        message: "the server is older than 0.6.0, and has objects only as JSON".to_owned(),
+        remedy: "upgrade the servers, or use `get`, `list` and `put`".to_owned(),
+        retry: false,
+        not_found: false,
+    })
 }

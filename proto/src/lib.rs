@@ -16,6 +16,13 @@ pub mod v1 {
     pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/spine_v1.bin"));
 }
 
+/// Link to the policy or role with a name.
+impl From<&str> for v1::ObjectLink {
+    fn from(name: &str) -> Self {
+        Self { id: String::new(), name: name.to_owned() }
+    }
+}
+
 /// Protocols between the servers of one cluster.
 pub mod internal {
     use std::fmt;

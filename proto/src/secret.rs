@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::v1::{GetLeafResponse, GetSecretResponse, PutSecretRequest};
+use crate::v1::{AccessToken, GetLeafResponse, GetSecretResponse, PreparedQueryDefinition, PutSecretRequest};
 
 impl fmt::Debug for PutSecretRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -22,6 +22,18 @@ impl fmt::Debug for GetSecretResponse {
 impl fmt::Debug for GetLeafResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GetLeafResponse").field("uri", &self.uri).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for AccessToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AccessToken").field("accessor_id", &self.accessor_id).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for PreparedQueryDefinition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PreparedQueryDefinition").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

@@ -97,6 +97,9 @@ impl Apply {
         refuse(streams, problems)?;
 
         // A closed pipe must neither stop the writes nor hide the exit code.
+        for warning in &observed.warnings {
+            let _ = writeln!(streams.err, "warning: {warning}");
+        }
         if plan.unpruned > 0 {
             let count = plan.unpruned;
             let _ = writeln!(

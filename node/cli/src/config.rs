@@ -17,6 +17,7 @@ use super::{
         refuse,
     },
     exit::Failure,
+    items::config_kinds,
     print::{self, Row},
 };
 
@@ -84,7 +85,7 @@ impl Config {
             }
             ConfigCommand::List { kind: None } => {
                 let mut rows = Vec::new();
-                for kind in item::config_kinds().map(ConfigKind::as_str).collect::<BTreeSet<_>>() {
+                for kind in config_kinds().map(ConfigKind::as_str).collect::<BTreeSet<_>>() {
                     let entries = mesh.list_config(kind).await?.into_iter();
                     rows.extend(entries.map(|entry| KindRow { kind, row: entry.into() }));
                 }

@@ -32,6 +32,7 @@ pub mod help;
 mod history;
 mod identity;
 mod invite;
+mod items;
 mod known_servers;
 mod kv;
 mod lease;
@@ -73,6 +74,8 @@ use spine_server::config::{Malformed, Span};
 #[doc(hidden)]
 pub use self::exit::{ADVICE, DIFFERS};
 pub use self::{connection::Connection, exit::Exit, lock::answer_watchdog};
+use spine_model::objects::HIDDEN;
+
 use self::{exit::Failure, print::escape::Escaper};
 
 /// Former name of [`aliases`].
@@ -83,8 +86,6 @@ pub mod habits {
 
 /// Error for a command that would write binary data to a terminal.
 const BINARY_OUTPUT: &str = "the output is binary: redirect it to a file or a pipe";
-/// Text in the place of a secret, in the cluster's answers and in the output of commands.
-const HIDDEN: &str = "<hidden>";
 
 /// A client command, or one about this program.
 #[derive(Debug, Subcommand)]

@@ -38,6 +38,11 @@ impl GoDuration {
         parse_nanos(text).map(Self).ok_or_else(|| InvalidDuration(text.to_owned()))
     }
 
+    /// True for no time at all.
+    pub fn is_zero(&self) -> bool {
+        self.0 == 0
+    }
+
     /// Converts the duration to milliseconds, rounded up; `None` if it is zero or negative.
     pub fn ttl(self) -> Option<Ttl> {
         u64::try_from(self.0).ok().filter(|&nanos| nanos > 0).map(|nanos| Ttl(nanos.div_ceil(1_000_000)))

@@ -68,8 +68,11 @@ pub mod filter;
 pub mod hcl;
 mod ignored;
 pub mod limits;
+pub mod moment;
 pub mod names;
+pub mod objects;
 mod reader;
+pub mod rules;
 pub mod syntax;
 pub mod wire;
 

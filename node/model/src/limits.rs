@@ -24,3 +24,8 @@ pub const ROUTE_REGEXES_MAX: usize = 1_000;
 pub const SUBSET_REGEXES_MAX: usize = 32;
 /// Pairs of host and path in one `ingress-gateway`, and its listeners.
 pub const GATEWAY_ROUTES_MAX: usize = 512;
+
+/// Bytes of the names in the rules of a policy, each counted once for each rule with it.
+pub const POLICY_NAMES_BYTES_MAX: usize = 2 * spine_core::limits::VALUE_BYTES_MAX;
+/// Length of the name in a binding rule, in bytes, before its variables are replaced.
+pub const BIND_NAME_BYTES_MAX: usize = 1 << 10;

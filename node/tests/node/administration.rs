@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
+mod typed;
+
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -51,12 +53,16 @@ async fn apply(registry: &Local, command: Command) {
     registry.propose(&Context::new(Dialect::Internal), command).await.unwrap().result.unwrap();
 }
 
-/// Address of a governed registry, and a client with the management token.
-async fn start() -> (String, Client) {
+async fn governed() -> Arc<Local> {
     let registry = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
     apply(&registry, Command::RulesRaise(RULES_KNOWN)).await;
     govern(&registry).await;
-    let (address, _) = listen(&registry).await;
+    registry
+}
+
+/// Address of a governed registry, and a client with the management token.
+async fn start() -> (String, Client) {
+    let (address, _) = listen(&governed().await).await;
     let client = client_of(&address, MANAGER);
     (address, client)
 }

@@ -2,6 +2,7 @@
 //! aliases are those of `consul acl`.
 
 use std::{
+    convert::Infallible,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -9,11 +10,17 @@ use std::{
 use clap::Args;
 use serde_json::{Map, Value, json};
 use spine_client::proto::ObjectKind;
+use spine_core::Ttl;
 use spine_grant::GrantToken;
+use spine_model::{
+    duration::GoDuration,
+    moment,
+    objects::{self as model, Link, MethodConfig, NodeIdentity, ServiceIdentity},
+};
 
 use super::{
     files::{read_text, text_or_file},
-    objects::{Definition, given, overlay},
+    objects::{Definition, overlay},
 };
 use crate::{Streams, exit::Failure, grant::lifetime};
 
@@ -33,14 +40,20 @@ pub(super) struct Policy {
 }
 
 impl Definition for Policy {
+    type Object = model::Policy;
     const KIND: ObjectKind = ObjectKind::Policy;
     const COMMAND: &'static str = "policy";
-    const NAME: &'static str = "Name";
     const HEADER: &'static [&'static str] = &["NAME", "DESCRIPTION"];
-    const COLUMNS: &'static [&'static str] = &["/Name", "/Description"];
-    const CONTENT: &'static [&'static str] = &["Rules"];
 
-    fn fields(self, streams: &mut Streams<'_>) -> Result<Value, Failure> {
+    fn cells(policy: model::Policy) -> Vec<String> {
+        vec![policy.name, policy.description]
+    }
+
+    fn has_content(&self) -> bool {
+        self.file.is_some() || self.rules.is_some()
+    }
+
+    fn apply(self, policy: &mut model::Policy, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let rules = match self.file {
             Some(file) => Some(read_text(&file, streams)?),
             None => self.rules.map(|rules| text_or_file(rules, streams)).transpose()?,
@@ -51,7 +64,10 @@ impl Definition for Policy {
                 "the rules are empty; for a policy without rules, give a comment such as '# none'".to_owned(),
             ));
         }
-        Ok(json!({ "Rules": rules, "Description": self.description, "Datacenters": self.valid_datacenter }))
+        set(&mut policy.rules, rules.map(Some));
+        set(&mut policy.description, self.description);
+        set_list(&mut policy.datacenters, self.valid_datacenter);
+        Ok(())
     }
 }
 
@@ -61,46 +77,54 @@ pub(super) struct Role {
     #[arg(long = "policy", aliases = ["policy-name", "policy-id"], value_name = "POLICY")]
     policies: Vec<String>,
     /// Allow registering this service and its sidecar, and finding all others; may be repeated
-    #[arg(long = "service-identity", value_name = "SERVICE[:DC,…]")]
-    services: Vec<String>,
+    #[arg(long = "service-identity", value_name = "SERVICE[:DC,…]", value_parser = service_identity)]
+    services: Vec<ServiceIdentity>,
     /// Allow registering this node, and finding all services; may be repeated
     #[arg(long = "node-identity", value_name = "NODE:DC", value_parser = node_identity)]
-    nodes: Vec<Value>,
+    nodes: Vec<NodeIdentity>,
     /// Description, for people
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
 }
 
 impl Definition for Role {
+    type Object = model::Role;
     const KIND: ObjectKind = ObjectKind::Role;
     const COMMAND: &'static str = "role";
-    const NAME: &'static str = "Name";
     const HEADER: &'static [&'static str] = &["NAME", "POLICIES", "SERVICES", "DESCRIPTION"];
     const OPTIONAL: &'static [&'static str] = &["DESCRIPTION"];
-    const COLUMNS: &'static [&'static str] = &["/Name", "/Policies", "/ServiceIdentities", "/Description"];
-    const CONTENT: &'static [&'static str] =
-        &["Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
 
-    fn fields(self, _: &mut Streams<'_>) -> Result<Value, Failure> {
-        let services = self.services.iter().map(|text| match text.split_once(':') {
-            Some((name, places)) => {
-                json!({ "ServiceName": name, "Datacenters": places.split(',').collect::<Vec<_>>() })
-            }
-            None => json!({ "ServiceName": text }),
-        });
-        Ok(json!({
-            "Policies": self.policies,
-            "ServiceIdentities": services.collect::<Vec<_>>(),
-            "NodeIdentities": self.nodes,
-            "Description": self.description,
-        }))
+    fn cells(role: model::Role) -> Vec<String> {
+        let services: Vec<_> = role.service_identities.into_iter().map(|link| link.service_name).collect();
+        vec![role.name, names(role.policies), services.join(", "), role.description]
+    }
+
+    fn has_content(&self) -> bool {
+        !(self.policies.is_empty() && self.services.is_empty() && self.nodes.is_empty())
+    }
+
+    fn apply(self, role: &mut model::Role, _: &mut Streams<'_>) -> Result<(), Failure> {
+        set_list(&mut role.policies, links(&self.policies));
+        set_list(&mut role.service_identities, self.services);
+        set_list(&mut role.node_identities, self.nodes);
+        set(&mut role.description, self.description);
+        Ok(())
     }
 }
 
-fn node_identity(text: &str) -> Result<Value, &'static str> {
+#[expect(clippy::unnecessary_wraps, reason = "clap takes a parser")]
+fn service_identity(text: &str) -> Result<ServiceIdentity, Infallible> {
+    let (name, datacenters) = match text.split_once(':') {
+        Some((name, places)) => (name, places.split(',').map(str::to_owned).collect()),
+        None => (text, Vec::new()),
+    };
+    Ok(ServiceIdentity { service_name: name.to_owned(), datacenters })
+}
+
+fn node_identity(text: &str) -> Result<NodeIdentity, &'static str> {
     let (node, datacenter) =
         text.split_once(':').ok_or("expected a node and its datacenter, as in web7:dc1")?;
-    Ok(json!({ "NodeName": node, "Datacenter": datacenter }))
+    Ok(NodeIdentity { node_name: node.to_owned(), datacenter: datacenter.to_owned() })
 }
 
 #[derive(Args, Debug)]
@@ -123,23 +147,32 @@ pub(super) struct Token {
 }
 
 impl Definition for Token {
+    type Object = model::Token;
     const KIND: ObjectKind = ObjectKind::Token;
     const COMMAND: &'static str = "token";
-    const NAME: &'static str = "AccessorID";
     const HEADER: &'static [&'static str] = &["ACCESSOR", "POLICIES", "ROLES", "EXPIRES", "DESCRIPTION"];
     const OPTIONAL: &'static [&'static str] = &["ROLES", "POLICIES"];
-    const COLUMNS: &'static [&'static str] =
-        &["/AccessorID", "/Policies", "/Roles", "/ExpirationTime", "/Description"];
-    const CONTENT: &'static [&'static str] =
-        &["Policies", "Roles", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
 
-    fn fields(self, streams: &mut Streams<'_>) -> Result<Value, Failure> {
-        let mut fields = self.links.fields(streams)?;
-        fields["Roles"] = self.roles.into();
-        fields["ExpirationTTL"] = self.ttl.map(go_duration).into();
-        fields["Local"] = self.local.then_some(true).into();
-        fields["SecretID"] = self.secret.as_ref().map(GrantToken::as_str).into();
-        Ok(fields)
+    fn cells(token: model::Token) -> Vec<String> {
+        let expires = token.expiration_time.map(moment::rfc3339).unwrap_or_default();
+        vec![token.accessor_id, names(token.policies), names(token.roles), expires, token.description]
+    }
+
+    fn has_content(&self) -> bool {
+        self.links.has_content() || !self.roles.is_empty()
+    }
+
+    fn apply(self, token: &mut model::Token, _: &mut Streams<'_>) -> Result<(), Failure> {
+        let Role { policies, services, nodes, description } = self.links;
+        set_list(&mut token.policies, links(&policies));
+        set_list(&mut token.service_identities, services);
+        set_list(&mut token.node_identities, nodes);
+        set_list(&mut token.roles, links(&self.roles));
+        set(&mut token.description, description);
+        set(&mut token.expiration_ttl, self.ttl.map(go_duration));
+        set(&mut token.secret_id, self.secret.map(|secret| secret.as_str().to_owned()));
+        token.local |= self.local;
+        Ok(())
     }
 
     fn out(&self) -> Option<&Path> {
@@ -190,41 +223,69 @@ pub(super) struct AuthMethod {
 }
 
 impl Definition for AuthMethod {
+    type Object = model::AuthMethod;
     const KIND: ObjectKind = ObjectKind::AuthMethod;
     const COMMAND: &'static str = "auth-method";
-    const NAME: &'static str = "Name";
     const HEADER: &'static [&'static str] = &["NAME", "TYPE", "TOKEN TTL", "DESCRIPTION"];
-    const COLUMNS: &'static [&'static str] = &["/Name", "/Type", "/MaxTokenTTL", "/Description"];
-    const CONTENT: &'static [&'static str] = &["Config"];
 
-    fn fields(self, streams: &mut Streams<'_>) -> Result<Value, Failure> {
-        let mut config = Map::new();
+    fn cells(method: model::AuthMethod) -> Vec<String> {
+        let ttl =
+            if method.max_token_ttl.is_zero() { String::new() } else { method.max_token_ttl.to_string() };
+        vec![method.name, method.kind, ttl, method.description]
+    }
+
+    fn has_content(&self) -> bool {
+        let texts = [
+            &self.config,
+            &self.jwks_url,
+            &self.oidc_discovery_url,
+            &self.issuer,
+            &self.kubernetes_host,
+            &self.kubernetes_ca_cert,
+        ];
+        texts.iter().any(|text| text.is_some())
+            || !(self.public_keys.is_empty() && self.audiences.is_empty() && self.claims.is_empty())
+    }
+
+    fn apply(self, method: &mut model::AuthMethod, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let mut config =
+            if let Some(Value::Object(config)) = method.config.take() { config } else { Map::new() };
         if let Some(text) = self.config {
             let invalid = |error| Failure::Usage(format!("--config holds no JSON object: {error}"));
-            config = serde_json::from_str(&text_or_file(text, streams)?).map_err(invalid)?;
+            overlay(
+                &mut config,
+                given(serde_json::from_str(&text_or_file(text, streams)?).map_err(invalid)?),
+            );
         }
         let keys: Result<Vec<_>, _> = self.public_keys.iter().map(|file| read_text(file, streams)).collect();
         let claims = self.claims.iter().map(|text| text.split_once('=').unwrap_or((text, text)));
-        let claims: Map<_, _> = claims.map(|(claim, name)| (claim.to_owned(), name.into())).collect();
-        let options = json!({
-            "JWTValidationPubKeys": keys?,
-            "JWKSURL": self.jwks_url,
-            "OIDCDiscoveryURL": self.oidc_discovery_url,
-            "BoundIssuer": self.issuer,
-            "BoundAudiences": self.audiences,
-            "ClaimMappings": claims,
-            "Host": self.kubernetes_host,
-            "CACert": self.kubernetes_ca_cert.map(|pem| text_or_file(pem, streams)).transpose()?,
-        });
-        overlay(&mut config, given(options));
-        Ok(json!({
-            "Type": self.kind,
-            "Config": config,
-            "MaxTokenTTL": self.max_token_ttl.map(go_duration),
-            "Description": self.description,
-            "DisplayName": self.display_name,
-        }))
+        let options = MethodConfig {
+            public_keys: keys?.into(),
+            jwks_url: self.jwks_url.into(),
+            oidc_discovery_url: self.oidc_discovery_url.into(),
+            bound_issuer: self.issuer.into(),
+            bound_audiences: self.audiences.into(),
+            claim_mappings: claims.collect(),
+            host: self.kubernetes_host.into(),
+            ca_cert: self.kubernetes_ca_cert.map(|pem| text_or_file(pem, streams)).transpose()?.into(),
+            ..MethodConfig::default()
+        };
+        if let Value::Object(options) = json!(options) {
+            overlay(&mut config, given(options));
+        }
+        method.config = Some(config.into());
+        set(&mut method.kind, self.kind);
+        set(&mut method.max_token_ttl, self.max_token_ttl.map(go_duration));
+        set(&mut method.description, self.description);
+        set(&mut method.display_name, self.display_name);
+        Ok(())
     }
+}
+
+/// Removes the fields of a configuration that stand for missing options.
+fn given(mut config: Map<String, Value>) -> Value {
+    config.retain(|_, value| ![Value::Null, json!([]), json!({})].contains(value));
+    config.into()
 }
 
 #[derive(Args, Debug)]
@@ -247,21 +308,26 @@ pub(super) struct BindingRule {
 }
 
 impl Definition for BindingRule {
+    type Object = model::BindingRule;
     const KIND: ObjectKind = ObjectKind::BindingRule;
     const COMMAND: &'static str = "binding-rule";
-    const NAME: &'static str = "ID";
     const HEADER: &'static [&'static str] = &["ID", "METHOD", "TYPE", "NAME", "SELECTOR"];
-    const COLUMNS: &'static [&'static str] = &["/ID", "/AuthMethod", "/BindType", "/BindName", "/Selector"];
-    const CONTENT: &'static [&'static str] = &["BindName"];
 
-    fn fields(self, _: &mut Streams<'_>) -> Result<Value, Failure> {
-        Ok(json!({
-            "AuthMethod": self.method,
-            "BindType": self.bind_type,
-            "BindName": self.bind_name,
-            "Selector": self.selector,
-            "Description": self.description,
-        }))
+    fn cells(rule: model::BindingRule) -> Vec<String> {
+        vec![rule.id, rule.auth_method, rule.bind_type, rule.bind_name, rule.selector]
+    }
+
+    fn has_content(&self) -> bool {
+        self.bind_name.is_some()
+    }
+
+    fn apply(self, rule: &mut model::BindingRule, _: &mut Streams<'_>) -> Result<(), Failure> {
+        set(&mut rule.auth_method, self.method);
+        set(&mut rule.bind_type, self.bind_type);
+        set(&mut rule.bind_name, self.bind_name);
+        set(&mut rule.selector, self.selector);
+        set(&mut rule.description, self.description);
+        Ok(())
     }
 }
 
@@ -285,27 +351,56 @@ pub(super) struct Query {
 }
 
 impl Definition for Query {
+    type Object = model::PreparedQuery;
     const KIND: ObjectKind = ObjectKind::PreparedQuery;
     const COMMAND: &'static str = "query";
-    const NAME: &'static str = "Name";
     const HEADER: &'static [&'static str] = &["NAME", "SERVICE", "TAGS", "ID"];
     const OPTIONAL: &'static [&'static str] = &["TAGS"];
-    const COLUMNS: &'static [&'static str] = &["/Name", "/Service/Service", "/Service/Tags", "/ID"];
-    const CONTENT: &'static [&'static str] = &["Service"];
 
-    fn fields(self, _: &mut Streams<'_>) -> Result<Value, Failure> {
-        let Self { service, tags, only_passing, near, dns_ttl } = self;
-        Ok(json!({
-            "Service": { "Service": service, "Tags": tags, "OnlyPassing": only_passing.then_some(true), "Near": near },
-            "DNS": { "TTL": dns_ttl.map(go_duration) },
-        }))
+    fn cells(query: model::PreparedQuery) -> Vec<String> {
+        vec![query.name, query.service.service, query.service.tags.unwrap_or_default().join(", "), query.id]
+    }
+
+    fn has_content(&self) -> bool {
+        self.service.is_some() || !self.tags.is_empty() || self.only_passing || self.near.is_some()
+    }
+
+    fn apply(self, query: &mut model::PreparedQuery, _: &mut Streams<'_>) -> Result<(), Failure> {
+        let target = &mut query.service;
+        set(&mut target.service, self.service);
+        set_list(target.tags.get_or_insert_default(), self.tags);
+        set(&mut target.near, self.near);
+        target.only_passing |= self.only_passing;
+        // The text is stored, and Go's notation has no days.
+        let text = |ttl: Duration| match ttl.subsec_millis() {
+            0 => format!("{}s", ttl.as_secs()),
+            _ => format!("{}ms", ttl.as_millis()),
+        };
+        set(&mut query.dns.ttl, self.dns_ttl.map(text));
+        Ok(())
     }
 }
 
-/// Duration in Go's notation, which has no days.
-fn go_duration(duration: Duration) -> String {
-    match duration.subsec_millis() {
-        0 => format!("{}s", duration.as_secs()),
-        _ => format!("{}ms", duration.as_millis()),
+/// Sets a field if its option is given.
+fn set<T>(field: &mut T, option: Option<T>) {
+    if let Some(value) = option {
+        *field = value;
     }
+}
+
+/// The same for an option that may be repeated.
+fn set_list<T>(field: &mut Vec<T>, values: Vec<T>) {
+    set(field, Some(values).filter(|values| !values.is_empty()));
+}
+
+fn links(texts: &[String]) -> Vec<Link> {
+    texts.iter().map(|text| Link::to(text)).collect()
+}
+
+fn names(links: Vec<Link>) -> String {
+    links.into_iter().map(|link| link.name).collect::<Vec<_>>().join(", ")
+}
+
+fn go_duration(duration: Duration) -> GoDuration {
+    Ttl(duration.as_millis().try_into().unwrap_or(u64::MAX)).into()
 }

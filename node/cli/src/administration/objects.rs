@@ -14,40 +14,46 @@ use spine_client::{
     proto::{self as v1, ObjectKind},
 };
 use spine_core::access::ANONYMOUS;
-
-use super::{
-    UUID_CHARS,
-    files::{SecretFile, read_text},
+use spine_model::{
+    names::is_same,
+    objects::{Object, Stored, Token, is_uuid},
 };
+
+use super::files::{SecretFile, read_text};
 use crate::{
     Connection, Format, HIDDEN, Printing, Streams,
     exit::Failure,
     facts::Fact,
+    items::{delete_object, stored},
     print::{self, Row},
 };
 
+/// Field with the secret of a token.
+const SECRET: &str = "SecretID";
 /// Fields that only `-o json` shows.
-const FOR_PROGRAMS: [&str; 4] = ["Hash", "CreateIndex", "ModifyIndex", "SecretID"];
+const FOR_PROGRAMS: [&str; 4] = ["Hash", "CreateIndex", "ModifyIndex", SECRET];
 
 /// Options of `write` for one kind of objects.
 pub(super) trait Definition: Args {
+    /// Type of the objects.
+    type Object: Object;
     /// Kind in the API.
     const KIND: ObjectKind;
     /// Name of the kind's command.
     const COMMAND: &'static str;
-    /// Field that the argument NAME stands for.
-    const NAME: &'static str;
     /// Columns of `list`.
     const HEADER: &'static [&'static str];
-    /// JSON pointers to the values of these columns.
-    const COLUMNS: &'static [&'static str];
     /// Columns that a narrow terminal may leave out, the least important one first.
     const OPTIONAL: &'static [&'static str] = &[];
-    /// Fields of which the options must set one, so that a forgotten option doesn't empty an object.
-    const CONTENT: &'static [&'static str];
 
-    /// Fields that the options set, as a JSON object. `null` and empty lists stand for missing options.
-    fn fields(self, streams: &mut Streams<'_>) -> Result<Value, Failure>;
+    /// Values of an object in the columns.
+    fn cells(object: Self::Object) -> Vec<String>;
+
+    /// True if the options say what the object is for, so that a forgotten one doesn't empty an object.
+    fn has_content(&self) -> bool;
+
+    /// Sets the fields for which there are options.
+    fn apply(self, object: &mut Self::Object, streams: &mut Streams<'_>) -> Result<(), Failure>;
 
     /// File for the secret of a new token.
     fn out(&self) -> Option<&Path> {
@@ -96,6 +102,12 @@ struct Target {
     id: Option<String>,
 }
 
+/// Id and name that the command line gives an object.
+struct Identity {
+    id: Option<String>,
+    name: Option<String>,
+}
+
 #[derive(Args, Debug)]
 struct Write<D: Definition> {
     #[command(flatten)]
@@ -120,7 +132,7 @@ impl<D: Definition> Objects<D> {
         match self.command {
             Command::List => {
                 let objects = client.objects().list(D::KIND).await?;
-                let rows: Vec<_> = objects.iter().map(|it| Listed::<D>(content(it), PhantomData)).collect();
+                let rows: Vec<_> = objects.iter().map(Listed::<D>::new).collect();
                 Ok(print::rows(streams, format, &rows)?)
             }
             Command::Show(target) => {
@@ -131,12 +143,7 @@ impl<D: Definition> Objects<D> {
             Command::Write(write) => write.run(&client, streams, format).await,
             Command::Delete(target) => {
                 let name = target.required::<D>()?;
-                let request = v1::DeleteObjectRequest {
-                    kind: D::KIND.into(),
-                    name: name.clone(),
-                    expected_index: None,
-                };
-                if !client.objects().delete(request).await?.deleted {
+                if !delete_object(&client, D::KIND, name.clone(), None).await? {
                     return Err(missing::<D>());
                 }
                 if format == Format::Table {
@@ -152,6 +159,26 @@ impl Target {
     fn given<D: Definition>(self) -> Option<String> {
         let name = self.name_or_id.or(self.id).or(self.name)?;
         Some(if D::KIND == ObjectKind::Token && name == "anonymous" { ANONYMOUS.to_owned() } else { name })
+    }
+
+    /// Id and name for an object that is written as a whole.
+    async fn identity<D: Definition>(self, client: &Client) -> Result<Identity, Failure> {
+        if D::Object::default().name_mut().is_none() {
+            return Ok(Identity { id: self.given::<D>(), name: None });
+        }
+        if self.id.is_some() {
+            return Ok(Identity { id: self.id, name: self.name });
+        }
+        let name = self.given::<D>();
+        let stored = match &name {
+            Some(id) if is_uuid(id) => client.objects().get(D::KIND, id).await?,
+            _ => None,
+        };
+        // An ID stands for its object, and isn't the name of a new one.
+        Ok(match stored.filter(|stored| stored.id != stored.name) {
+            Some(stored) => Identity { id: Some(stored.id), name: Some(stored.name) },
+            None => Identity { id: None, name },
+        })
     }
 
     fn required<D: Definition>(self) -> Result<String, Failure> {
@@ -177,18 +204,27 @@ impl<D: Definition> Write<D> {
                 format!("somebody else has just changed the {}; run the command again", D::COMMAND)
             }));
         };
+        for warning in &done.warnings {
+            // A closed pipe must not lose the secret.
+            let _ = writeln!(streams.err, "warning: {warning}");
+        }
         let mut content = content(&object);
-        let secret =
-            content["SecretID"].as_str().filter(|secret| *secret != HIDDEN && object.id != ANONYMOUS);
-        let mut secret = secret.map(str::to_owned);
+        let mut secret = None;
+        if D::KIND == ObjectKind::Token && object.id != ANONYMOUS {
+            let unreadable =
+                || Failure::Other(format!("token {} is written, but the response can't be read", object.id));
+            secret = Some(stored::<Token>(&object).ok_or_else(unreadable)?.object.secret_id);
+        }
+        let mut secret = secret.filter(|secret| secret != HIDDEN);
         if let Some(file) = file {
             file.write(&secret.take().unwrap_or_default())?;
-            content["SecretID"] = HIDDEN.into();
+            content[SECRET] = HIDDEN.into();
         }
         if format != Format::Table {
             return Ok(print::data(streams, format, &content)?);
         }
-        let verb = match content["CreateIndex"] == content["ModifyIndex"] {
+        let Stored { create_index, modify_index, .. } = stored::<Value>(&object).unwrap_or_default();
+        let verb = match create_index == modify_index {
             _ if !done.changed => "unchanged",
             true if object.id != ANONYMOUS => "created",
             _ => "changed",
@@ -220,62 +256,46 @@ impl<D: Definition> Write<D> {
         let mut expected_index = (new || keeps_secret).then_some(0);
         let identity = if merge {
             // `consul acl policy update -id ID -name NAME` renames.
-            let new_name = target.name.clone().filter(|_| target.id.is_some());
+            let name = target.name.clone().filter(|_| target.id.is_some());
             let stored = client.objects().get(D::KIND, target.required::<D>()?).await?;
             let stored = stored.ok_or_else(missing::<D>)?;
             expected_index.get_or_insert(stored.modify_index);
             overlay(&mut fields, content(&stored));
-            json!({ "Name": new_name })
-        } else if target.id.is_some() && D::NAME == "Name" {
-            json!({ "ID": target.id, "Name": target.name })
+            Identity { id: None, name }
         } else {
-            let name = target.given::<D>();
-            let stored = match &name {
-                Some(id) if D::NAME == "Name" && id.len() == UUID_CHARS => {
-                    client.objects().get(D::KIND, id).await?
-                }
-                _ => None,
-            };
-            // An ID stands for its object, and isn't the name of a new one.
-            match stored.filter(|stored| stored.id != stored.name) {
-                Some(stored) => json!({ "ID": stored.id, "Name": stored.name }),
-                None => json!({ D::NAME: name }),
-            }
+            target.identity::<D>(client).await?
         };
         if let Some(path) = &json {
             let invalid = |error| Failure::Other(format!("{} holds no JSON object: {error}", path.display()));
             let file: Map<_, _> = serde_json::from_str(&read_text(path, streams)?).map_err(invalid)?;
-            // With another name the file is a template, and its id would rename the original.
-            let is_copy = !merge && D::NAME == "Name" && !identity["Name"].is_null();
-            let file = file.into_iter().filter(|(name, _)| !(is_copy && is_same(name, "ID")));
-            overlay(&mut fields, Value::Object(file.collect()));
+            overlay(&mut fields, Value::Object(file));
         }
-        let options = given(definition.fields(streams)?);
-        if D::CONTENT.iter().all(|name| options[name].is_null()) && json.is_none() && !merge {
+        let object = D::Object::read_strictly(&Value::Object(fields).to_string());
+        let mut object = object.map_err(|error| Failure::GuardFailed(error.to_string()))?;
+        let is_empty = !definition.has_content() && json.is_none() && !merge;
+        definition.apply(&mut object, streams)?;
+        if is_empty {
             let text = format!("the {0} would be empty; see spine {0} write --help", D::COMMAND);
             return Err(Failure::Usage(text));
         }
-        overlay(&mut fields, given(identity));
-        overlay(&mut fields, options);
+        // With another name the file is a template, and its id would rename the original.
+        if let Some(id) = object.id_mut().filter(|_| !merge && identity.name.is_some()) {
+            id.clear();
+        }
+        let lacks = |what| Failure::GuardFailed(format!("the {} has no {what}", D::COMMAND));
+        if let Some(id) = identity.id {
+            *object.id_mut().ok_or_else(|| lacks("ID"))? = id;
+        }
+        if let Some(name) = identity.name {
+            *object.name_mut().ok_or_else(|| lacks("name"))? = name;
+        }
+        let json = json!(object).to_string();
         Ok(v1::PutObjectRequest {
             kind: D::KIND.into(),
-            json: Value::Object(fields).to_string(),
+            json,
             expected_index,
             ..v1::PutObjectRequest::default()
         })
-    }
-}
-
-/// Removes the fields of missing options. `null` if nothing is left.
-pub(super) fn given(value: Value) -> Value {
-    match value {
-        Value::Array(list) if list.is_empty() => Value::Null,
-        Value::Object(fields) => {
-            let fields = fields.into_iter().map(|(name, value)| (name, given(value)));
-            let fields: Map<_, _> = fields.filter(|(_, value)| !value.is_null()).collect();
-            if fields.is_empty() { Value::Null } else { Value::Object(fields) }
-        }
-        other => other,
     }
 }
 
@@ -300,11 +320,6 @@ pub(super) fn overlay(fields: &mut Map<String, Value>, over: Value) {
         };
         fields.insert(name, value);
     }
-}
-
-/// Compares field names as the server does.
-fn is_same(one: &str, other: &str) -> bool {
-    one.replace('_', "").eq_ignore_ascii_case(&other.replace('_', ""))
 }
 
 /// The error doesn't repeat the name: it may be a secret in the place of an accessor ID.
@@ -353,7 +368,7 @@ fn add_facts(facts: &mut Vec<Fact>, path: &str, object: &Value) {
 fn text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
-        Value::String(text) => text.split_whitespace().collect::<Vec<_>>().join(" "),
+        Value::String(text) => one_line(text),
         Value::Array(list) => list.iter().map(text).collect::<Vec<_>>().join(", "),
         Value::Object(fields) => {
             let name = ["Name", "ServiceName", "NodeName"].into_iter().find_map(|name| fields.get(name));
@@ -363,16 +378,37 @@ fn text(value: &Value) -> String {
     }
 }
 
+fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
 /// Object in a list.
 #[derive(Serialize)]
 #[serde(transparent, bound = "")]
-struct Listed<D>(Value, #[serde(skip)] PhantomData<D>);
+struct Listed<D> {
+    content: Value,
+    #[serde(skip)]
+    cells: Vec<String>,
+    #[serde(skip)]
+    kind: PhantomData<D>,
+}
+
+impl<D: Definition> Listed<D> {
+    fn new(object: &v1::Object) -> Self {
+        let cells = D::cells(stored(object).unwrap_or_default().object);
+        Self {
+            content: content(object),
+            cells: cells.iter().map(|cell| one_line(cell)).collect(),
+            kind: PhantomData,
+        }
+    }
+}
 
 impl<D: Definition> Row for Listed<D> {
     const HEADER: &'static [&'static str] = D::HEADER;
     const OPTIONAL: &'static [&'static str] = D::OPTIONAL;
 
     fn cells(&self) -> Vec<String> {
-        D::COLUMNS.iter().map(|pointer| self.0.pointer(pointer).map(text).unwrap_or_default()).collect()
+        self.cells.clone()
     }
 }

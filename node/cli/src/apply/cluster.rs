@@ -12,16 +12,20 @@ use spine_core::{
     access::{Access, NamePattern, Need, Resource},
     limits,
 };
+use spine_model::objects::{BindingRule, Stored};
 use spine_server::unquoted::without_values;
 
 use super::{
     external::instance_id,
-    item::{Content, Item, ItemId, Kind, config_kinds},
+    item::{Content, Item, ItemId, Kind},
     plan::{Observed, Plan, StoredInstance, StoredItem},
     record::SetName,
     view,
 };
-use crate::exit::Failure;
+use crate::{
+    exit::Failure,
+    items::{ObjectWrite, config_kinds, stored},
+};
 
 /// Reads the items of the files and of the set's record. An item that the cluster refuses adds a problem.
 pub(super) async fn observe(
@@ -63,37 +67,35 @@ pub(super) async fn observe(
     }
     if observed.records.keys().any(|id| id.kind == Kind::AuthMethod) {
         for rule in client.objects().list(ObjectKind::BindingRule).await? {
-            let method = object(&rule).view["AuthMethod"].as_str().unwrap_or_default().to_owned();
+            let method = stored::<BindingRule>(&rule).unwrap_or_default().object.auth_method;
             observed.binding_rules.insert(rule.id, method);
         }
     }
-    observed.differing_objects = check_objects(client, items, problems).await?;
+    check_objects(client, items, &mut observed, problems).await?;
     Ok(observed)
 }
 
-/// Has the cluster check the objects. Returns the views of those that differ from the stored ones.
+/// Has the cluster check the objects. Notes those that differ from the stored ones.
 async fn check_objects(
     client: &Client,
     items: &[Item],
+    observed: &mut Observed,
     problems: &mut Vec<String>,
-) -> Result<BTreeMap<ItemId, Value>, Failure> {
-    let mut differing = BTreeMap::new();
+) -> Result<(), Failure> {
     for item in items {
         let Content::Object(kind, fields) = &item.content else {
             continue;
         };
-        let defined = item.references().into_iter().filter(|id| items.iter().any(|other| other.id == *id));
-        let request = v1::PutObjectRequest {
-            kind: (*kind).into(),
-            json: fields.to_string(),
-            expected_index: None,
-            check_only: true,
-            assumed: defined.map(|id| format!("{}/{}", id.kind.as_str(), id.name)).collect(),
-            imported: false,
-        };
-        match client.objects().put(request).await {
+        let mut defined = item.references();
+        defined.retain(|id| items.iter().any(|other| other.id == *id));
+        match ObjectWrite::new(*kind, fields).check(client, &defined).await {
             Ok(answer) if answer.changed => {
-                differing.insert(item.id.clone(), object(&answer.object.unwrap_or_default()).view);
+                observed.warnings.extend(
+                    answer.warnings.iter().map(|text| format!("{}: {}: {text}", item.place, item.id)),
+                );
+                observed
+                    .differing_objects
+                    .insert(item.id.clone(), object(&answer.object.unwrap_or_default()).view);
             }
             Ok(_) => {}
             // The error may quote a secret.
@@ -104,7 +106,7 @@ async fn check_objects(
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(differing)
+    Ok(())
 }
 
 /// Reads all nodes, and the instances with these ids.
@@ -189,8 +191,8 @@ async fn config_entries(client: &Client, kind: ConfigKind) -> Result<Vec<(Config
 }
 
 pub(super) fn object(object: &v1::Object) -> StoredItem {
-    let fields: Map<String, Value> = serde_json::from_str(&object.json).unwrap_or_default();
-    let create_index = fields.get("CreateIndex").and_then(Value::as_u64).unwrap_or_default();
+    let Stored { object: fields, create_index, .. } =
+        stored::<Map<String, Value>>(object).unwrap_or_default();
     StoredItem { view: view::object(fields), create_index, modify_index: object.modify_index, instance: None }
 }
 

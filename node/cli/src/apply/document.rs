@@ -101,7 +101,7 @@ fn objects(node: Node) -> Option<Vec<Object>> {
 
 fn kind(word: &str, line: usize) -> Result<Kind, String> {
     let plain = |word: &str| folded(word).replace('-', "");
-    let written = || Kind::all().filter(|kind| *kind != Kind::Node);
+    let written = || Kind::in_files().filter(|kind| *kind != Kind::Node);
     written().find(|kind| plain(kind.as_str()) == plain(word)).ok_or_else(|| {
         let hint = nearest(word, written().map(Kind::as_str));
         let hint = hint.map(|kind| format!("; the nearest known kind is `{kind}`")).unwrap_or_default();

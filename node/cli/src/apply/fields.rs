@@ -127,6 +127,7 @@ const PROBE: &str = "HTTP Method Body DisableRedirects TLSServerName TLSSkipVeri
 pub(super) fn read(kind: Kind, mut object: Object, errors: &mut Vec<String>) -> Map<String, Value> {
     let keys = match kind {
         Kind::Config(_) => return spine_model::config_entry::fields_of_block(&object),
+        Kind::Token => return Map::new(),
         Kind::Policy => &POLICY,
         Kind::Role => {
             object.members.iter_mut().filter(|member| folded(&member.key) == "policies").for_each(to_links);

@@ -5,48 +5,25 @@ use std::{
     fmt,
 };
 
-use serde::{
-    Deserialize,
-    de::{IntoDeserializer, value},
-};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use spine_client::proto::{self as v1, ObjectKind};
 use spine_core::{Command, ConfigEntry, ConfigKind, ConfigUpdate, Guard, limits, stored::ConfigChange};
-use spine_model::config_entry;
+use spine_model::{
+    Reader, config_entry,
+    objects::{BindingRule, Role, is_uuid},
+};
 use spine_server::definitions::{encoding, keys::folded, syntax::Object};
 
 use super::{document::Document, external, fields, record};
+pub(super) use crate::items::{ItemId, Kind};
 
 /// Item with its definition.
 pub(crate) struct Item {
     pub(crate) id: ItemId,
     pub(crate) content: Content,
     pub(crate) place: Place,
-}
-
-/// Identity of an item.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ItemId {
-    pub(crate) kind: Kind,
-    /// Name. `NODE/ID` for an external service, `AUTH-METHOD/NAME` for a binding rule. In lower case for
-    /// kinds in which case doesn't count.
-    pub(crate) name: String,
-}
-
-/// Kind of an item. An item refers only to those of earlier kinds, or a config entry to others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
-    Policy,
-    Role,
-    AuthMethod,
-    BindingRule,
-    /// Node of external services. They define it.
-    Node,
-    ExternalService,
-    PreparedQuery,
-    Key,
-    Config(ConfigKind),
 }
 
 /// Definition of an item, in the form in which it is sent.
@@ -109,6 +86,7 @@ fn define(
 ) -> Result<Vec<(ItemId, Content)>, String> {
     let object = match kind {
         Kind::Config(config) => return Ok(vec![config_entry(config, fields)?]),
+        Kind::Token => return Err("files define no tokens".to_owned()),
         Kind::Key => return Ok(vec![key(&fields, attachment)?]),
         Kind::Node | Kind::ExternalService => return external::define(fields),
         Kind::BindingRule => return Ok(vec![binding_rule(fields)?]),
@@ -192,84 +170,35 @@ impl Item {
         let Content::Object(_, fields) = &self.content else {
             return Vec::new();
         };
-        let policies = fields["Policies"].as_array().into_iter().flatten();
-        let bound = fields["BindType"].as_str().and_then(Kind::parse).map(|kind| (kind, &fields["BindName"]));
-        let all = policies.map(|link| (Kind::Policy, &link["Name"])).chain(bound);
-        let all = all.chain([(Kind::AuthMethod, &fields["AuthMethod"])]);
-        all.filter_map(|(kind, name)| Some(ItemId::new(kind, name.as_str()?))).collect()
+        if let (Kind::Role, Some(role)) = (self.id.kind, read::<Role>(fields)) {
+            let named = role.policies.iter().filter(|link| !link.name.is_empty());
+            return named.map(|link| ItemId::new(Kind::Policy, &link.name)).collect();
+        }
+        let (Kind::BindingRule, Some(rule)) = (self.id.kind, read::<BindingRule>(fields)) else {
+            return Vec::new();
+        };
+        let bound = Kind::parse(&rule.bind_type).map(|kind| ItemId::new(kind, &rule.bind_name));
+        bound.into_iter().chain([ItemId::new(Kind::AuthMethod, &rule.auth_method)]).collect()
     }
 }
 
-impl ItemId {
-    pub(super) fn new(kind: Kind, name: &str) -> Self {
-        let has_case = !matches!(kind, Kind::Config(_) | Kind::PreparedQuery | Kind::Node);
-        Self { kind, name: if has_case { name.to_owned() } else { name.to_ascii_lowercase() } }
-    }
+/// Reads the fields of an object that have the right type. The cluster refuses the others.
+fn read<T: DeserializeOwned>(fields: &Value) -> Option<T> {
+    Reader::LENIENT.read_all(&fields.clone().into()).0.map(|(object, _)| object)
+}
 
+impl ItemId {
     /// Name or id under which the cluster has the object.
     pub(super) fn object_name(&self) -> String {
         let Some((_, name)) = self.name.split_once('/').filter(|_| self.kind == Kind::BindingRule) else {
             return self.name.clone();
         };
-        let is_uuid = name.split('-').map(str::len).eq([8, 4, 4, 4, 12])
-            && name.chars().all(|c| c == '-' || c.is_ascii_hexdigit());
-        if is_uuid {
+        if is_uuid(name) {
             return name.to_ascii_lowercase();
         }
         let hash = hex::encode(Sha256::digest(self.name.as_bytes()));
         [&hash[..8], &hash[8..12], &hash[12..16], &hash[16..20], &hash[20..32]].join("-")
     }
-}
-
-impl fmt::Display for ItemId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind.as_str(), self.name)
-    }
-}
-
-impl Kind {
-    pub(super) fn all() -> impl Iterator<Item = Self> {
-        let governance = [Self::Policy, Self::Role, Self::AuthMethod, Self::BindingRule];
-        let others = [Self::Node, Self::ExternalService, Self::PreparedQuery, Self::Key];
-        governance.into_iter().chain(others).chain(config_kinds().map(Self::Config))
-    }
-
-    pub(super) fn parse(name: &str) -> Option<Self> {
-        Self::all().find(|kind| kind.as_str() == name)
-    }
-
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Policy => "policy",
-            Self::Role => "role",
-            Self::AuthMethod => "auth-method",
-            Self::BindingRule => "binding-rule",
-            Self::Node => "node",
-            Self::ExternalService => "external-service",
-            Self::PreparedQuery => "prepared-query",
-            Self::Key => "key",
-            Self::Config(kind) => kind.as_str(),
-        }
-    }
-
-    /// Kind in the API for objects, if that has such items.
-    pub(super) fn object(self) -> Option<ObjectKind> {
-        match self {
-            Self::Policy => Some(ObjectKind::Policy),
-            Self::Role => Some(ObjectKind::Role),
-            Self::AuthMethod => Some(ObjectKind::AuthMethod),
-            Self::BindingRule => Some(ObjectKind::BindingRule),
-            Self::PreparedQuery => Some(ObjectKind::PreparedQuery),
-            Self::Node | Self::ExternalService | Self::Key | Self::Config(_) => None,
-        }
-    }
-}
-
-/// All kinds of config entries. They are decoded from their numbers, so that a new kind needs no line here.
-pub(crate) fn config_kinds() -> impl Iterator<Item = ConfigKind> {
-    let kind =
-        |number: u32| ConfigKind::deserialize(IntoDeserializer::<value::Error>::into_deserializer(number));
-    (0..u32::MAX).map(kind).map_while(Result::ok)
 }
 
 impl Place {

@@ -59,6 +59,8 @@ pub(super) struct Observed {
     pub(super) stored: BTreeMap<ItemId, StoredItem>,
     /// Objects that differ from the files, each with the view that the cluster would give it.
     pub(super) differing_objects: BTreeMap<ItemId, Value>,
+    /// Fields of these objects that have no effect, each as a sentence.
+    pub(super) warnings: Vec<String>,
     pub(super) config_entries: Vec<ConfigEntry>,
     pub(super) records: BTreeMap<ItemId, Record>,
     /// Auth methods by the ids of their binding rules. Read only if the set has created an auth method.
@@ -264,7 +266,7 @@ impl Step<'_> {
             }
             _ if self.after.is_some() => Vec::new(),
             Kind::PreparedQuery => vec![write(Resource::Query, name)],
-            Kind::Policy | Kind::Role | Kind::AuthMethod | Kind::BindingRule => {
+            Kind::Policy | Kind::Role | Kind::Token | Kind::AuthMethod | Kind::BindingRule => {
                 vec![Need::unnamed(Access::Write, Resource::Governance)]
             }
         }

@@ -11,9 +11,7 @@ use spine_core::ConfigEntry;
 use crate::HIDDEN;
 
 pub(super) fn object(mut fields: Map<String, Value>) -> Value {
-    for assigned in ["ID", "Hash", "CreateIndex", "ModifyIndex"] {
-        fields.remove(assigned);
-    }
+    fields.remove("ID");
     // A policy that is yet to be created has no id.
     for link in fields.get_mut("Policies").and_then(Value::as_array_mut).into_iter().flatten() {
         *link = link["Name"].take();

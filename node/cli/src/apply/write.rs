@@ -11,7 +11,10 @@ use super::{
     plan::{Action, Plan, Repair, Step, StoredItem, WantedItem},
     record::{Claim, SetName},
 };
-use crate::exit::Failure;
+use crate::{
+    exit::Failure,
+    items::{ObjectWrite, delete_object},
+};
 
 /// End of a run before its last step.
 pub(super) struct Stop {
@@ -94,14 +97,8 @@ async fn put(
     let expected = before.map_or(0, |before| before.modify_index);
     match &after.item.content {
         Content::Object(kind, fields) => {
-            let request = v1::PutObjectRequest {
-                kind: (*kind).into(),
-                json: fields.to_string(),
-                expected_index: Some(expected),
-                ..v1::PutObjectRequest::default()
-            };
-            let answer = client.objects().put(request).await?;
-            Ok(answer.object.filter(|_| !answer.conflict).map(|object| cluster::object(&object).create_index))
+            let written = ObjectWrite::new(*kind, fields).put(client, expected).await?;
+            Ok(written.map(|object| cluster::object(&object).create_index))
         }
         Content::Config(_, json) => client.mesh.put_config_if(json, expected).await,
         Content::Key { value, flags } => {
@@ -126,12 +123,7 @@ async fn put(
 async fn remove(client: &Client, id: &ItemId, before: &StoredItem) -> Result<bool, Error> {
     let expected = before.modify_index;
     if let Some(kind) = id.kind.object() {
-        let request = v1::DeleteObjectRequest {
-            kind: kind.into(),
-            name: id.object_name(),
-            expected_index: Some(expected),
-        };
-        Ok(client.objects().delete(request).await?.deleted)
+        delete_object(client, kind, id.object_name(), Some(expected)).await
     } else if let Kind::Config(kind) = id.kind {
         Ok(client.mesh.delete_config_if(kind.as_str(), &id.name, expected).await?.is_some())
     } else if let Some(instance) = &before.instance {

@@ -23,8 +23,8 @@ use self::plan::{Plan, Verdict};
 use super::old::{OldKind, OldOptions};
 use crate::{
     Connection, Format, Streams,
-    apply::item::config_kinds,
     exit::Failure,
+    items::{Kind, config_kinds},
     print::{self, Row},
     progress,
 };
@@ -88,11 +88,14 @@ impl Import {
         }
         let datacenter = client.members.server_status().await?.datacenter;
         let mut plan = Plan::new(item::all(definitions, &datacenter));
-        progress::during(streams, "checking", cluster::check(&client, &mut plan, self.overwrite)).await?;
+        let checking = cluster::check(&client, &mut plan, self.overwrite);
+        for warning in progress::during(streams, "checking", checking).await? {
+            writeln!(streams.err, "warning: {warning}")?;
+        }
         if !self.dry_run {
             progress::during(streams, "importing", cluster::write(&client, &mut plan)).await?;
         }
-        for (item, verdict) in plan.all().filter(|(item, _)| matches!(item.id.kind, item::Kind::Config(_))) {
+        for (item, verdict) in plan.all().filter(|(item, _)| matches!(item.id.kind, Kind::Config(_))) {
             if let (Verdict::New(_) | Verdict::Replaces(_), Ok(entry)) = (verdict, cluster::decode(item)) {
                 crate::config::warn_of_ignored_fields(streams, &item.id, &entry);
             }

@@ -10,7 +10,9 @@ use spine_core::{
     Command, NodeName, Outcome, Query, Registration,
     access::{Access, Need, Resource},
 };
+use spine_model::objects::NO_SECRET;
 use spine_registry::{
+    objects::ObjectStore,
     read::Read,
     registry::{Consistency, Context, Credential, Registry},
 };
@@ -40,8 +42,6 @@ pub(crate) struct Call {
     /// Encoding of values in the response, which depends on the mount.
     pub(crate) encoding: Encoding,
     pub(crate) peer: Option<Arc<str>>,
-    /// Context of a request that came through another API.
-    pub(crate) origin: Option<Box<Context>>,
 }
 
 impl Call {
@@ -71,15 +71,17 @@ impl Call {
 
     /// Context of the request, with the consistency of reads.
     pub(crate) fn context(&self, consistency: Consistency) -> Context {
-        if let Some(origin) = &self.origin {
-            return Context { consistency, ..Context::clone(origin) };
-        }
         Context {
             credential: self.sent_token().map_or_else(|| self.default_token(), as_credential),
             peer: self.peer.clone(),
             consistency,
             ..Context::new(spine_core::Dialect::Consul)
         }
+    }
+
+    /// Policies, tokens and other objects, with the rights of the sender.
+    pub(crate) fn objects(&self) -> ObjectStore<'_> {
+        ObjectStore::new(self.registry(), self.context(Consistency::Linearizable), Some(&*self.dialect))
     }
 
     /// Token as the client sent it.
@@ -146,9 +148,6 @@ impl ElementFilter {
         self.0.as_ref().is_none_or(|filter| filter.holds(element))
     }
 }
-
-/// Secret that Consul shows for the anonymous token, which has none. Clients send it to ask without a token.
-pub(crate) const NO_SECRET: &str = "anonymous";
 
 /// Credential of a request.
 pub(super) fn credential(params: &Params, headers: &HeaderMap) -> Option<Credential> {

@@ -12,9 +12,9 @@ use spine_core::{
     Index, NameError, NodeName, Rejection,
     access::{Reason, Refusal},
 };
-use spine_registry::registry;
+use spine_registry::{objects::ObjectError, registry};
 
-use super::{acl::RulesError, filter::FilterError, forbidden, reply::Reply};
+use super::{filter::FilterError, forbidden, reply::Reply};
 
 /// Reason for which a request fails.
 #[derive(Debug, thiserror::Error)]
@@ -166,9 +166,6 @@ pub(crate) enum Failure {
     /// A token, a policy or a role can't be set or removed as requested. The status is 500, as in Consul.
     #[error("{0}")]
     Acl(String),
-    /// The rules of a policy are invalid. The status is 500, as in Consul.
-    #[error("Failed to parse ACL rules: {0}")]
-    Rules(#[from] RulesError),
     /// There is no such policy, role, auth method or binding rule.
     #[error("Requested {0} does not exist: ACL not found")]
     NoAclRow(&'static str),
@@ -302,8 +299,7 @@ impl Failure {
             | Self::ConnectDisabled
             | Self::Session(_)
             | Self::Config(_)
-            | Self::Acl(_)
-            | Self::Rules(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            | Self::Acl(_) => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
             Self::Refused(rejection) => rejection_status(rejection),
             Self::Registry(error) => registry_status(error),
@@ -350,6 +346,20 @@ impl From<spine_model::Error> for Failure {
 impl From<NameError> for Failure {
     fn from(error: NameError) -> Self {
         Self::Refused(error.into())
+    }
+}
+
+impl From<ObjectError> for Failure {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::Disabled => Self::AclDisabled,
+            ObjectError::Malformed(text) => Self::BadRequest(text),
+            ObjectError::Invalid(text) => Self::Acl(text),
+            ObjectError::NoToken => Self::NoSuchToken,
+            ObjectError::NoQueryToken => Self::AclNotFound("the Token of the prepared query".into()),
+            ObjectError::NoQuery => Self::QueryNotFound,
+            ObjectError::Registry(error) => error.into(),
+        }
     }
 }
 

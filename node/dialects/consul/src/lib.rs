@@ -33,8 +33,6 @@ mod host_dns;
 mod kv;
 pub mod limits;
 mod metrics;
-mod moment;
-mod objects;
 #[doc(hidden)]
 pub mod offer;
 mod operator;
@@ -55,6 +53,7 @@ mod wire;
 
 use std::{
     convert::Infallible,
+    fmt,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -66,13 +65,13 @@ use axum::{Router, extract::Request, response::Response};
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::RwLock;
 use spine_core::{LeaseId, NodeName, Ttl, WallTime};
-pub use spine_model::filter::SubsetFilter;
-use spine_model::{duration, filter, hcl};
-use spine_registry::{draw::LeaseIdGenerator, mesh::ca::Leaves, objects::ObjectStore, registry::Registry};
+use spine_model::{duration, filter, moment};
+pub use spine_model::{filter::SubsetFilter, rules::decode_rules};
+pub use spine_registry::login::NOTATION;
+use spine_registry::{draw::LeaseIdGenerator, mesh::ca::Leaves, objects::ObjectHost, registry::Registry};
 use tokio::sync::Semaphore;
 
 pub use self::{
-    acl::{NOTATION, decode_rules},
     agent::{
         control::{DiskSpace, Machine, Memory, OperatingSystem, Process, Processor},
         listeners::{HOST_LISTENERS, Listeners},
@@ -206,9 +205,9 @@ impl ConsulService {
         }))
     }
 
-    /// Policies, roles, tokens, auth methods, binding rules and prepared queries, for the native API.
-    pub fn objects(&self) -> Arc<dyn ObjectStore> {
-        Arc::new(objects::Objects(self.0.clone()))
+    /// Clock and random source of this service's [`Host`], for the objects that the native API creates.
+    pub fn objects(&self) -> Arc<dyn ObjectHost> {
+        self.0.clone()
     }
 
     /// Router that passes all requests to this service.
@@ -247,6 +246,22 @@ struct Dialect {
     leaves: Leaves,
     snapshots: SnapshotPermits,
     tokens: RwLock<ServerTokens>,
+}
+
+impl fmt::Debug for Dialect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Dialect").finish_non_exhaustive()
+    }
+}
+
+impl ObjectHost for Dialect {
+    fn wall(&self) -> WallTime {
+        self.settings.host.wall()
+    }
+
+    fn random_bits(&self) -> u128 {
+        self.settings.host.random_bits()
+    }
 }
 
 impl Dialect {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use spine_core::limits::VALUE_BYTES_MAX;
 pub use spine_model::limits::{
-    FILTER_BYTES_MAX, FILTER_CLASSES_MAX, FILTER_DEPTH_MAX, FILTER_REGEXES_MAX, FILTER_STEPS_MAX,
-    ROUTE_REGEXES_MAX, SUBSET_REGEXES_MAX,
+    BIND_NAME_BYTES_MAX, FILTER_BYTES_MAX, FILTER_CLASSES_MAX, FILTER_DEPTH_MAX, FILTER_REGEXES_MAX,
+    FILTER_STEPS_MAX, POLICY_NAMES_BYTES_MAX, ROUTE_REGEXES_MAX, SUBSET_REGEXES_MAX,
 };
 pub use spine_registry::limits::RESTORED_FILE_QUOTAS;
 pub(crate) use spine_registry::limits::{
@@ -36,10 +36,6 @@ pub const SHARED_ANSWERS_MAX: usize = 16_384;
 pub const SHARED_BYTES_MAX: usize = 64 << 20;
 /// Reads with `?cached` that the Consul API remembers.
 pub const CACHED_READS_MAX: usize = 4_096;
-/// Bytes of the names in the rules of a policy, each counted once for each rule with it.
-pub const POLICY_NAMES_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
-/// Length of the name in a binding rule, in bytes, before its variables are replaced.
-pub const BIND_NAME_BYTES_MAX: usize = 1 << 10;
 /// Size limit of a DNS question that a host agent passes on: that of any DNS message.
 pub const HOST_DNS_BYTES_MAX: usize = 65_535;
 /// Rights about which a host agent may ask with one request. Further ones count as missing.

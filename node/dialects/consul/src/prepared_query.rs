@@ -1,26 +1,18 @@
 //! `/v1/query`: prepared queries, which find healthy instances of a service.
 
-pub(crate) mod objects;
-mod wire;
-
-use std::sync::Arc;
-
 use http::{HeaderMap, StatusCode};
 use serde::Serialize;
 use spine_core::{
-    AllPreparedQueries, Command, ExecutePreparedQuery, GovernanceStatus, OnePreparedQuery, Outcome,
-    PreparedQuery, PreparedQueryUpdate, Query, Rejection, ResolvePreparedQuery, StoredDone, TokenBySecret,
-    access::{Access, Mode, Need, Resource},
+    AllPreparedQueries, Command, ExecutePreparedQuery, OnePreparedQuery, Outcome, PreparedQueryUpdate, Query,
+    Rejection, ResolvePreparedQuery, StoredDone, StoredRow,
 };
-use spine_registry::{
-    access::{Demand, hash_secret},
-    compiling,
-    internal::execution,
-    registry::Consistency,
+use spine_model::{
+    Ignored, Reader,
+    objects::{Object, PreparedQuery, QueryDns, Stored},
 };
+use spine_registry::{internal::execution, objects::prepared_query, registry::Consistency};
 use uuid::Uuid;
 
-use self::wire::{DnsWire, PreparedQueryWire, REDACTED};
 use super::{
     blocking::QueryResult,
     call::{Call, HandlerResult},
@@ -42,7 +34,7 @@ struct ExecutionWire<'a> {
     service: &'a str,
     nodes: Vec<EndpointWire<'a>>,
     #[serde(rename = "DNS")]
-    dns: DnsWire,
+    dns: QueryDns,
     datacenter: &'a str,
     failovers: u32,
 }
@@ -60,7 +52,7 @@ async fn get(call: Call) -> HandlerResult {
 
 async fn list(call: &Call) -> HandlerResult {
     let found = call.query(&AllPreparedQueries).await?;
-    let queries: Vec<_> = found.value.iter().map(|row| PreparedQueryWire::shown(row)).collect();
+    let queries: Vec<_> = found.value.iter().map(|row| shown(row)).collect();
     Ok(call.json(&queries).with_all(found.headers))
 }
 
@@ -70,7 +62,7 @@ async fn read(call: &Call, id: &str) -> HandlerResult {
     let Some(row) = found.value else {
         return Ok(not_found(found.headers));
     };
-    Ok(call.json(&[PreparedQueryWire::shown(&row)]).with_all(found.headers))
+    Ok(call.json(&[shown(&row)]).with_all(found.headers))
 }
 
 /// Finds the instances of a prepared query that clients should use, in the order in which they should try
@@ -96,7 +88,7 @@ async fn execute(call: &Call, name: &str) -> HandlerResult {
     let reply = call.json(&ExecutionWire {
         service: &execution.query.target.service,
         nodes: endpoints.map(|endpoint| EndpointWire::of(endpoint, call.datacenter())).collect(),
-        dns: DnsWire::of(&execution.query),
+        dns: QueryDns { ttl: execution.query.dns_ttl_text.to_string() },
         datacenter: call.datacenter(),
         failovers: 0,
     });
@@ -108,14 +100,14 @@ async fn explain(call: &Call, name: &str) -> HandlerResult {
     #[derive(Serialize)]
     #[serde(rename_all = "PascalCase")]
     struct ExplanationWire {
-        query: PreparedQueryWire,
+        query: Stored<PreparedQuery>,
     }
     execution::precheck_explanation(call.registry(), &call.context(Consistency::Linearizable), name).await?;
     let found = call.query_apart(ResolvePreparedQuery(name.into())).await?;
     let Some(row) = found.value else {
         return check_name(name).map(|()| not_found(found.headers));
     };
-    let explanation = ExplanationWire { query: PreparedQueryWire::shown(&row) };
+    let explanation = ExplanationWire { query: shown(&row) };
     Ok(call.json(&explanation).with_all(found.headers))
 }
 
@@ -137,28 +129,22 @@ async fn create(call: Call) -> HandlerResult {
     if !call.rest.is_empty() {
         return Err(Failure::bad_request("A new prepared query has no ID in its path"));
     }
-    let body = PreparedQueryWire::parse(&call.body)?;
+    let (body, ignored) = decode(&call)?;
     if !body.id.is_empty() {
         return Err(Failure::bad_request("ID must be empty when creating a new prepared query"));
     }
-    let id = new_id(&call);
-    let query = definition(&call, &id, body).await?;
+    let id = call.objects().new_id();
+    let query = call.objects().checked_query(&id, body).await?;
     change(&call, PreparedQueryUpdate::Create(query)).await?;
-    Ok(call.json(&CreatedWire { id }))
-}
-
-/// Id for a new query. Whoever knows the id of a query without a name can use it, so nobody must be able to
-/// guess it.
-fn new_id(call: &Call) -> String {
-    let bits = call.settings().host.random_bits();
-    uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string()
+    Ok(call.json(&CreatedWire { id }).with_ignored(&ignored))
 }
 
 async fn update(call: Call) -> HandlerResult {
     let id = id(&call)?;
-    let query = definition(&call, &id, PreparedQueryWire::parse(&call.body)?).await?;
+    let (body, ignored) = decode(&call)?;
+    let query = call.objects().checked_query(&id, body).await?;
     change(&call, PreparedQueryUpdate::Replace(query)).await?;
-    Ok(Reply::empty(StatusCode::OK))
+    Ok(Reply::empty(StatusCode::OK).with_ignored(&ignored))
 }
 
 async fn delete(call: Call) -> HandlerResult {
@@ -184,41 +170,25 @@ async fn change(call: &Call, update: PreparedQueryUpdate) -> Result<(), Failure>
     }
 }
 
-/// Converts the body of a request to the definition to store.
-async fn definition(call: &Call, id: &str, body: PreparedQueryWire) -> Result<PreparedQuery, Failure> {
-    let token = body.token.clone();
-    let session = body.session.clone();
-    let mut query = body.definition()?;
-    check_name(&query.name)?;
-    query.id = id.into();
-    if !session.is_empty() {
-        let session = session::parse(&session).ok_or_else(|| Failure::Session(session::invalid(&session)))?;
-        query.session = Some(session);
+fn decode(call: &Call) -> Result<(PreparedQuery, Ignored), Failure> {
+    let (query, mut ignored) = Reader::LENIENT.read_json::<PreparedQuery>(&call.body)?;
+    for field in query.inert_fields(call.datacenter()) {
+        ignored.add(&field.path);
     }
-    query.token = match token.as_str() {
-        "" => None,
-        // The client has read the query and sends it back.
-        REDACTED => {
-            let before = call.query_local(&OnePreparedQuery(Arc::from(id))).await?;
-            let before = before.ok_or_else(|| Failure::bad_request(format!("Bad Token '{REDACTED}'")))?;
-            before.content.token
-        }
-        secret => {
-            let token = hash_secret(secret);
-            let is_governed = call.query_local(&GovernanceStatus).await?.settings.mode != Mode::Open;
-            if is_governed && call.query_local(&TokenBySecret(token)).await?.is_none() {
-                return Err(Failure::AclNotFound("the Token of the prepared query".into()));
-            }
-            Some(token)
-        }
-    };
-    if query.template.as_ref().is_none_or(|template| template.regex.is_empty()) {
-        return Ok(query);
-    }
-    let need = Need::named(Access::Write, Resource::Query, &query.name);
-    call.precheck(&Demand::Right(need)).await?;
-    let checked = compiling::run(move || query.check_regex().map(|()| query)).await?;
-    checked.map_err(Failure::bad_request)
+    Ok((query, ignored))
+}
+
+/// Query as Consul shows it: with `null` for empty lists and maps.
+fn shown(row: &StoredRow<spine_core::PreparedQuery>) -> Stored<PreparedQuery> {
+    let mut shown = prepared_query::shown(row);
+    let service = &mut shown.object.service;
+    service.ignore_check_ids.take_if(|ids| ids.is_empty());
+    service.tags.take_if(|tags| tags.is_empty());
+    service.node_meta.take_if(|meta| meta.is_empty());
+    service.service_meta.take_if(|meta| meta.is_empty());
+    service.failover.datacenters.take_if(|names| names.is_empty());
+    service.failover.targets.take_if(|targets| targets.is_empty());
+    shown
 }
 
 impl Call {

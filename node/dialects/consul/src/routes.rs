@@ -229,7 +229,6 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
         body: Bytes::new(),
         encoding,
         peer: client_address::of(&parts.extensions),
-        origin: None,
     };
     // A snapshot is longer than all other bodies, and is read while it arrives.
     if path == snapshot::PATH && parts.method == http::Method::PUT {

@@ -24,80 +24,6 @@ const fn flat(names: &'static str) -> Shape {
     Shape { names, read_only: "", nested: &[] }
 }
 
-const LINK: Shape = flat("ID Name");
-const TEMPLATED_POLICY: Shape = Shape {
-    names: "TemplateName TemplateVariables Datacenters",
-    read_only: "TemplateID",
-    nested: &[("TemplateVariables", &flat("Name"))],
-};
-const LINKS: &[(&str, &Shape)] = &[
-    ("Policies", &LINK),
-    ("Roles", &LINK),
-    ("ServiceIdentities", &flat("ServiceName Datacenters")),
-    ("NodeIdentities", &flat("NodeName Datacenter")),
-    ("TemplatedPolicies", &TEMPLATED_POLICY),
-];
-
-pub(crate) const POLICY: Shape = Shape {
-    names: "ID Name Description Rules Datacenters",
-    read_only: "Hash CreateIndex ModifyIndex",
-    nested: &[],
-};
-
-pub(crate) const ROLE: Shape = Shape {
-    names: "ID Name Description Policies ServiceIdentities NodeIdentities TemplatedPolicies",
-    read_only: "Hash CreateIndex ModifyIndex",
-    nested: LINKS,
-};
-
-pub(crate) const TOKEN: Shape = Shape {
-    names: "AccessorID SecretID Description Policies Roles ServiceIdentities NodeIdentities TemplatedPolicies \
-        Local ExpirationTime ExpirationTTL",
-    read_only: "AuthMethod CreateTime Hash CreateIndex ModifyIndex",
-    nested: LINKS,
-};
-
-pub(crate) const AUTH_METHOD: Shape = Shape {
-    names: "Name Type DisplayName Description MaxTokenTTL TokenLocality Config",
-    read_only: "CreateIndex ModifyIndex",
-    nested: &[(
-        "Config",
-        &flat(
-            "JWTValidationPubKeys JWKSURL JWKSCACert OIDCDiscoveryURL OIDCDiscoveryCACert BoundIssuer \
-            BoundAudiences JWTSupportedAlgs ClaimMappings ListClaimMappings ExpirationLeeway NotBeforeLeeway \
-            ClockSkewLeeway Host CACert ServiceAccountJWT",
-        ),
-    )],
-};
-
-pub(crate) const BINDING_RULE: Shape = Shape {
-    names: "ID Description AuthMethod Selector BindType BindName BindVars",
-    read_only: "CreateIndex ModifyIndex",
-    nested: &[("BindVars", &flat("Name"))],
-};
-
-const FAILOVER: Shape = Shape {
-    names: "NearestN Datacenters Targets",
-    read_only: "",
-    nested: &[("Targets", &flat("Peer Datacenter"))],
-};
-
-const QUERY_SERVICE: Shape = Shape {
-    names: "Service SamenessGroup Peer Failover OnlyPassing IgnoreCheckIDs Near Tags NodeMeta ServiceMeta Connect",
-    read_only: "",
-    nested: &[("Failover", &FAILOVER)],
-};
-
-pub(crate) const PREPARED_QUERY: Shape = Shape {
-    names: "ID Name Session Token Template Service DNS",
-    read_only: "CreateIndex ModifyIndex",
-    nested: &[
-        ("Template", &flat("Type Regexp RemoveEmptyTags")),
-        ("Service", &QUERY_SERVICE),
-        ("DNS", &flat("TTL")),
-    ],
-};
-
 /// Check within a service.
 pub(crate) const CHECK: Shape = flat(
     "ID CheckID Name Notes Status ServiceID TTL HTTP TCP GRPC UDP H2PING OSService DockerContainerID Shell \
@@ -120,14 +46,6 @@ pub(crate) fn parse(body: &[u8]) -> Result<Map<String, Value>, Failure> {
 }
 
 impl Shape {
-    /// Writes all field names of an object as Consul does. They are matched without case and underscores.
-    ///
-    /// # Errors
-    /// Text about the first field that is unknown, or that is there twice.
-    pub(crate) fn normalized(&self, fields: Map<String, Value>) -> Result<Map<String, Value>, String> {
-        self.normalized_at("", fields)
-    }
-
     /// Checks that an object has no unknown field. This is for an object in which an important field is
     /// missing, and so may be misspelt. Empty fields pass, and so do those of Consul Enterprise.
     ///

@@ -67,7 +67,7 @@ use spine_registry::{
     grpc_status as status,
     internal::{filter::FilterThreads, snapshot_upload::SnapshotUploads},
     mesh::{ConfigDecoder, ca::Leaves},
-    objects::ObjectStore,
+    objects::ObjectHost,
     overview::Upkeep,
     read::Read,
     registry::{Consistency, Context, Credential, Error, Registry},
@@ -115,9 +115,9 @@ pub struct Settings {
     pub host: Option<Arc<dyn Host>>,
     /// Decoder of config entries in the place of the usual one.
     pub config_decoder: Option<ConfigDecoder>,
-    /// Store of policies, roles, tokens, auth methods, binding rules and prepared queries. `None`: the calls
-    /// of `Objects` are refused.
-    pub objects: Option<Arc<dyn ObjectStore>>,
+    /// Clock and random source for new policies, tokens and other objects. `None`: the registry's clock, and the
+    /// operating system.
+    pub objects: Option<Arc<dyn ObjectHost>>,
 }
 
 impl Default for Settings {

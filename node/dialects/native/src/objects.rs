@@ -1,11 +1,14 @@
-//! Policies, roles, tokens, auth methods, binding rules and prepared queries. The server's
-//! [`ObjectStore`] decodes, checks and encodes them.
+//! Policies, roles, tokens, auth methods, binding rules and prepared queries, as JSON and as typed messages.
 
-use spine_core::Index;
-use spine_proto::v1::{self, objects_server::Objects};
+mod typed;
+
+use spine_core::{Index, Rejection};
+use spine_model::objects::Definition;
+use spine_proto::v1::{self, object_content::Kind as Content, objects_server::Objects};
 use spine_registry::{
-    objects::{DeleteOutcome, GovernanceKind, Object, ObjectKind, ObjectPut, ObjectStore, PutOutcome},
-    registry::Error,
+    limits::BODY_BYTES_MAX,
+    objects::{DeleteOutcome, GovernanceKind, Object, ObjectKind, ObjectStore, PutOptions, PutOutcome},
+    registry::{Context, Error},
     workers::Effort,
 };
 use tonic::{Request, Response, Status};
@@ -23,7 +26,7 @@ impl Objects for Api {
         request: Request<v1::ListObjectsRequest>,
     ) -> Result<Response<v1::ListObjectsResponse>, Status> {
         let (cx, request) = self.open(request);
-        let rows = self.objects()?.list(&cx, kind(request.kind)?, &request.after).await?;
+        let rows = self.objects(cx).list(kind(request.kind)?, &request.after).await?;
         let first_page = move || page::cut(rows.map(encoded), page::limit(0));
         let (objects, more) = self.workers.make(Effort::Brief, first_page).await;
         Ok(Response::new(v1::ListObjectsResponse { objects, more }))
@@ -34,7 +37,7 @@ impl Objects for Api {
         request: Request<v1::GetObjectRequest>,
     ) -> Result<Response<v1::GetObjectResponse>, Status> {
         let (cx, request) = self.open(request);
-        let object = self.objects()?.get(&cx, kind(request.kind)?, &request.name).await?;
+        let object = self.objects(cx).get(kind(request.kind)?, &request.name).await?;
         Ok(Response::new(v1::GetObjectResponse { object: object.map(encoded) }))
     }
 
@@ -43,20 +46,33 @@ impl Objects for Api {
         request: Request<v1::PutObjectRequest>,
     ) -> Result<Response<v1::PutObjectResponse>, Status> {
         let (cx, request) = self.open(request);
-        let put = ObjectPut {
-            kind: kind(request.kind)?,
-            json: request.json,
+        let objects = self.objects(cx);
+        let definition = match request.content.and_then(|content| content.kind) {
+            Some(_) if !request.json.is_empty() => invalid("json, content: set only one of them")?,
+            Some(content) => from_content(&objects, content).await?,
+            None => from_json(&objects, kind(request.kind)?, &request.json).await?,
+        };
+        let inert = definition.inert_fields(&self.registry.status().datacenter);
+        let options = PutOptions {
             expected_index: request.expected_index.map(Index),
             check_only: request.check_only,
             assumed: request.assumed,
             imported: request.imported,
         };
-        let (changed, object) = match self.objects()?.put(&cx, put).await? {
-            PutOutcome::Changed(object) => (true, Some(encoded(object))),
-            PutOutcome::Unchanged(object) => (false, Some(encoded(object))),
-            PutOutcome::Conflict => (false, None),
+        let (changed, object) = match objects.put(definition, &options).await? {
+            PutOutcome::Changed(object) => (true, object),
+            PutOutcome::Unchanged(object) => (false, object),
+            PutOutcome::Conflict => {
+                return Ok(Response::new(v1::PutObjectResponse { conflict: true, ..Default::default() }));
+            }
         };
-        Ok(Response::new(v1::PutObjectResponse { conflict: object.is_none(), changed, object }))
+        let warnings = inert.iter().map(ToString::to_string).collect();
+        Ok(Response::new(v1::PutObjectResponse {
+            conflict: false,
+            changed,
+            object: Some(encoded(object)),
+            warnings,
+        }))
     }
 
     async fn delete_object(
@@ -65,7 +81,7 @@ impl Objects for Api {
     ) -> Result<Response<v1::DeleteObjectResponse>, Status> {
         let (cx, request) = self.open(request);
         let expected = request.expected_index.map(Index);
-        let outcome = self.objects()?.delete(&cx, kind(request.kind)?, &request.name, expected).await?;
+        let outcome = self.objects(cx).delete(kind(request.kind)?, &request.name, expected).await?;
         Ok(Response::new(v1::DeleteObjectResponse {
             deleted: outcome == DeleteOutcome::Deleted,
             conflict: outcome == DeleteOutcome::Conflict,
@@ -74,10 +90,47 @@ impl Objects for Api {
 }
 
 impl Api {
-    fn objects(&self) -> Result<&dyn ObjectStore, Error> {
-        let unsupported = || Error::Unsupported("this program administers no objects".into());
-        self.settings.objects.as_deref().ok_or_else(unsupported)
+    fn objects(&self, cx: Context) -> ObjectStore<'_> {
+        ObjectStore::new(&*self.registry, cx, self.settings.objects.as_deref())
     }
+}
+
+async fn from_json(objects: &ObjectStore<'_>, kind: ObjectKind, json: &str) -> Result<Definition, Status> {
+    if kind != ObjectKind::PreparedQuery {
+        objects.check_writer().await?;
+    }
+    check_size(json)?;
+    let definition = match kind {
+        ObjectKind::Governance(GovernanceKind::Policy) => read(json, Definition::Policy),
+        ObjectKind::Governance(GovernanceKind::Role) => read(json, Definition::Role),
+        ObjectKind::Governance(GovernanceKind::Token) => read(json, Definition::Token),
+        ObjectKind::Governance(GovernanceKind::AuthMethod) => read(json, Definition::AuthMethod),
+        ObjectKind::Governance(GovernanceKind::BindingRule) => read(json, Definition::BindingRule),
+        ObjectKind::PreparedQuery => read(json, Definition::PreparedQuery),
+    };
+    Ok(definition?)
+}
+
+fn read<T: spine_model::objects::Object>(
+    json: &str,
+    variant: fn(T) -> Definition,
+) -> Result<Definition, Error> {
+    T::read_strictly(json).map(variant).map_err(|error| Rejection::Invalid(error.to_string().into()).into())
+}
+
+async fn from_content(objects: &ObjectStore<'_>, content: Content) -> Result<Definition, Status> {
+    if !matches!(content, Content::PreparedQuery(_)) {
+        objects.check_writer().await?;
+    }
+    let definition = typed::decode(content)?;
+    // Both forms have the same limit, so that either can be written back.
+    check_size(&json_of(&definition))?;
+    Ok(definition)
+}
+
+fn check_size(json: &str) -> Result<(), Error> {
+    let (size, limit) = (json.len() as u64, BODY_BYTES_MAX as u64);
+    if size > limit { Err(Rejection::TooLarge { what: "object".into(), size, limit }.into()) } else { Ok(()) }
 }
 
 fn kind(wire: i32) -> Decoded<ObjectKind> {
@@ -92,6 +145,16 @@ fn kind(wire: i32) -> Decoded<ObjectKind> {
     }))
 }
 
-fn encoded(Object { id, name, json, modify_index }: Object) -> v1::Object {
-    v1::Object { id, name, json, modify_index: modify_index.0 }
+fn encoded(stored: Object) -> v1::Object {
+    v1::Object {
+        id: stored.object.id(),
+        name: stored.object.name().to_owned(),
+        json: json_of(&stored),
+        modify_index: stored.modify_index,
+        content: typed::encode(stored).map(|kind| v1::ObjectContent { kind: Some(kind) }),
+    }
+}
+
+fn json_of(object: &impl serde::Serialize) -> String {
+    serde_json::to_string(object).expect("the maps of objects have texts as keys")
 }

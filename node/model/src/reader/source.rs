@@ -297,7 +297,9 @@ impl<'de> Deserializer<'de> for Source<'_> {
             };
             let entry = Entry::new(name, member);
             if is_strict && !has_blocks && entries.iter().any(|before| before.name == *name) {
-                return Err(self.child(None, &[entry]).locate(Error::new(ErrorKind::Repeated)));
+                return Err(self
+                    .child(None, &[Entry { key: name, ..entry }])
+                    .locate(Error::new(ErrorKind::Repeated)));
             }
             if !matches!(member.value, Node::Scalar(Value::Null)) {
                 entries.push(entry);

@@ -66,7 +66,7 @@ fn unknown_fields_are_reported_or_refused() {
     for (body, error) in [
         (json!({"Prot": 0}), r#"unknown field "Prot" (did you mean Port?)"#),
         (json!({"First": {"x": 1}}), r#"unknown field "First.x" (known are MaxWait, Weight)"#),
-        (json!({"Port": 1, "port": 1}), "the field port is there twice"),
+        (json!({"Port": 1, "port": 1}), "the field Port is there twice"),
     ] {
         assert_eq!(read(Reader::STRICT, &body).unwrap_err(), error);
     }

@@ -15,6 +15,7 @@ mod key_format;
 mod keys;
 mod kubernetes;
 mod method;
+mod notation;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -31,7 +32,7 @@ use spine_core::{
 };
 use tokio::time::Instant;
 
-pub use self::binding::is_identity_name;
+pub use self::{binding::is_identity_name, notation::NOTATION};
 use self::{
     keys::{Keys, REFRESHED_AFTER},
     method::{JwtConfig, MethodConfig},

@@ -103,7 +103,6 @@ fn grpc_router(
     let settings = spine_native::Settings {
         default_service_ttl: config.default_service_ttl,
         host: Some(Arc::new(host)),
-        objects: Some(consul_service(config, handles).objects()),
         ..spine_native::Settings::default()
     };
     let services = spine_native::services_with(handles.registry.clone(), settings, identities);

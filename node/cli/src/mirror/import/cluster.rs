@@ -1,32 +1,32 @@
 //! Asks the cluster about the items of a plan, and writes them. Each is written only if its counterpart is
 //! still as it was checked.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use serde_json::Value;
-use spine_client::{
-    Client, Error,
-    proto::{self as v1, ObjectKind},
-};
+use spine_client::{Client, Error, proto::ObjectKind};
 use spine_core::{ConfigEntry, access::ANONYMOUS, stored::ConfigChange};
-use spine_model::config_entry;
+use spine_model::{config_entry, objects::Token};
 
 use super::{
-    item::{self, Item, Kind},
+    item::{self, Item},
     plan::{Counterpart, Plan, Verdict},
 };
-use crate::apply::{cluster::chain_entries, config_order};
+use crate::{
+    apply::{cluster::chain_entries, config_order},
+    items::{Kind, ObjectWrite, delete_object, stored},
+};
 
-/// Decides on each item, and writes nothing.
-pub(super) async fn check(client: &Client, plan: &mut Plan, overwrite: bool) -> Result<(), Error> {
+/// Decides on each item, and writes nothing. Returns the fields without an effect, each as a sentence.
+pub(super) async fn check(client: &Client, plan: &mut Plan, overwrite: bool) -> Result<Vec<String>, Error> {
+    let mut warnings = Vec::new();
     for position in plan.positions() {
         if *plan.verdict(position) != Verdict::Unchecked {
             continue;
         }
         let item = plan.item(position);
-        let counterpart = match item.id.kind {
-            Kind::Object(kind) => check_object(client, plan, kind, item).await.map(Ok),
-            Kind::Config(_) => match decode(item) {
+        let counterpart = match item.id.kind.object() {
+            Some(kind) => check_object(client, plan, kind, item, &mut warnings).await.map(Ok),
+            None => match decode(item) {
                 Ok(entry) => compare_entry(client, &entry).await.map(Ok),
                 Err(reason) => Ok(Err(reason)),
             },
@@ -38,7 +38,7 @@ pub(super) async fn check(client: &Client, plan: &mut Plan, overwrite: bool) -> 
             Err(error) => return Err(error),
         }
     }
-    config_sequence(client, plan).await.map(drop)
+    config_sequence(client, plan).await.map(|_| warnings)
 }
 
 async fn check_object(
@@ -46,6 +46,7 @@ async fn check_object(
     plan: &Plan,
     kind: ObjectKind,
     item: &Item,
+    warnings: &mut Vec<String>,
 ) -> Result<Counterpart, Error> {
     let mut body = item.body.clone();
     let mut assumed = Vec::new();
@@ -54,15 +55,16 @@ async fn check_object(
         let is_new = plan.position(need).is_some_and(|at| matches!(plan.verdict(at), Verdict::New(_)));
         match need.kind {
             // The cluster can't assume a token.
-            Kind::TOKEN => has_new_token = is_new && item::take(&mut body, "Token").is_some(),
-            Kind::BINDING_RULE => {}
+            Kind::Token => has_new_token = is_new && item::take(&mut body, "Token").is_some(),
+            Kind::BindingRule => {}
             // A stored auth method checks its rules better than an assumed one.
-            Kind::AUTH_METHOD if !is_new => {}
-            _ => assumed.push(format!("{}/{}", need.kind.as_str(), need.name)),
+            Kind::AuthMethod if !is_new => {}
+            _ => assumed.push(need.clone()),
         }
     }
-    let request = v1::PutObjectRequest { check_only: true, assumed, ..request(kind, &body) };
-    let answer = client.objects().put(request).await?;
+    let answer = ObjectWrite::new(kind, &body).imported().check(client, &assumed).await?;
+    warnings
+        .extend(answer.warnings.iter().filter(|_| answer.changed).map(|text| format!("{}: {text}", item.id)));
     let index = answer.object.map_or(0, |object| object.modify_index);
     Ok(if !answer.changed && !has_new_token {
         Counterpart::Equal
@@ -76,10 +78,9 @@ async fn check_object(
 }
 
 async fn is_anonymous_blank(client: &Client) -> Result<bool, Error> {
-    let stored = client.objects().get(ObjectKind::Token, ANONYMOUS).await?.unwrap_or_default();
-    let fields: BTreeMap<String, Value> = serde_json::from_str(&stored.json).unwrap_or_default();
-    // All links are lists.
-    Ok(fields.values().all(|field| item::list(field).is_empty()))
+    let found = client.objects().get(ObjectKind::Token, ANONYMOUS).await?;
+    let token = found.as_ref().and_then(stored::<Token>).map(|stored| stored.object);
+    Ok(token.is_some_and(|token| token.links().is_empty() && token.roles.is_empty()))
 }
 
 async fn compare_entry(client: &Client, entry: &ConfigEntry) -> Result<Counterpart, Error> {
@@ -117,7 +118,7 @@ async fn config_sequence(client: &Client, plan: &mut Plan) -> Result<Vec<usize>,
 
 /// Writes the checked items. One that is refused after all is left out with those that need it.
 pub(super) async fn write(client: &Client, plan: &mut Plan) -> Result<(), Error> {
-    let objects = plan.positions().filter(|at| matches!(plan.item(*at).id.kind, Kind::Object(_)));
+    let objects = plan.positions().filter(|at| plan.item(*at).id.kind.object().is_some());
     let mut sequence: Vec<_> = objects.collect();
     sequence.extend(config_sequence(client, plan).await?);
     let mut new_methods = BTreeSet::new();
@@ -126,7 +127,7 @@ pub(super) async fn write(client: &Client, plan: &mut Plan) -> Result<(), Error>
         let item = plan.item(position);
         let reason = match put(client, item, expected).await {
             Ok(true) => {
-                if item.id.kind == Kind::AUTH_METHOD && expected == 0 {
+                if item.id.kind == Kind::AuthMethod && expected == 0 {
                     new_methods.insert(item.id.clone());
                 }
                 continue;
@@ -137,8 +138,7 @@ pub(super) async fn write(client: &Client, plan: &mut Plan) -> Result<(), Error>
         };
         // An auth method had to be written before its rules. Those that it has by now go with it.
         for method in item.needs.iter().filter(|need| new_methods.contains(need)) {
-            let (kind, name) = (ObjectKind::AuthMethod.into(), method.name.clone());
-            client.objects().delete(v1::DeleteObjectRequest { kind, name, expected_index: None }).await?;
+            delete_object(client, ObjectKind::AuthMethod, method.name.clone(), None).await?;
         }
         plan.leave_out(position, reason);
     }
@@ -147,16 +147,8 @@ pub(super) async fn write(client: &Client, plan: &mut Plan) -> Result<(), Error>
 
 /// Returns false if the counterpart has another index than the expected one.
 async fn put(client: &Client, item: &Item, expected: u64) -> Result<bool, Error> {
-    Ok(match item.id.kind {
-        Kind::Object(kind) => {
-            let request =
-                v1::PutObjectRequest { expected_index: Some(expected), ..request(kind, &item.body) };
-            !client.objects().put(request).await?.conflict
-        }
-        Kind::Config(_) => client.mesh.put_config_if(item.body.to_string(), expected).await?.is_some(),
+    Ok(match item.id.kind.object() {
+        Some(kind) => ObjectWrite::new(kind, &item.body).imported().put(client, expected).await?.is_some(),
+        None => client.mesh.put_config_if(item.body.to_string(), expected).await?.is_some(),
     })
-}
-
-fn request(kind: ObjectKind, body: &Value) -> v1::PutObjectRequest {
-    v1::PutObjectRequest { kind: kind.into(), json: body.to_string(), imported: true, ..Default::default() }
 }

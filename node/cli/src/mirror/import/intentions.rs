@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::item::{Item, ItemId, Kind, UNREAD, list, text};
+use super::item::{Item, UNREAD, list, text};
+use crate::items::{ItemId, Kind};
 
 /// Joins the single intentions of a Consul before 1.9 to config entries, as later releases do.
 pub(super) fn by_destination(intentions: Vec<Value>) -> Vec<Item> {
@@ -16,7 +17,7 @@ pub(super) fn by_destination(intentions: Vec<Value>) -> Vec<Item> {
         intentions.sort_by(|one, other| text(&one["SourceName"]).cmp(text(&other["SourceName"])));
         let sources: Value = intentions.iter().map(source).collect();
         let entry = json!({"Kind": Kind::INTENTIONS.as_str(), "Name": name, "Sources": sources});
-        let mut item = Item::new(Kind::INTENTIONS, "Name", entry);
+        let mut item = Item::config_entry(Kind::INTENTIONS, entry);
         let mut namespaces = intentions.iter().flat_map(|one| [&one["SourceNS"], &one["DestinationNS"]]);
         if namespaces.any(|namespace| !matches!(text(namespace), "" | "default")) {
             item.refuse("one of its intentions names a namespace other than default");
@@ -45,7 +46,8 @@ fn source(intention: &Value) -> Value {
 /// Makes the intentions for all destinations need those that restrict a single one, and moves them to the
 /// end. Otherwise `* → *` would allow a call that a missing `web → db` denies.
 pub(super) fn tie_wildcard(items: &mut Vec<Item>) {
-    let Some(position) = items.iter().position(|item| item.id == ItemId::new(Kind::INTENTIONS, "*")) else {
+    let Some(position) = items.iter().position(|item| item.id == ItemId::spelled(Kind::INTENTIONS, "*"))
+    else {
         return;
     };
     let mut wildcard = items.remove(position);

@@ -3,18 +3,25 @@
 //! A field that isn't known here stays in its body. So the cluster refuses the item, and nothing is dropped
 //! silently.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use spine_client::proto::ObjectKind;
 use spine_core::{
     ConfigKind,
     access::{ANONYMOUS, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY},
 };
 use spine_mirror::{Definitions, Unread};
+use spine_model::{
+    ErrorKind, Reader,
+    objects::{BindingRule, Definition, Link, Links, Policy, PreparedQuery, Role, Token},
+};
 
 use super::{intentions, rules, spelling};
-use crate::HIDDEN;
+use crate::{
+    HIDDEN,
+    items::{ItemId, Kind},
+};
 
 /// Fields that hold secrets, as JSON pointers.
 const SECRETS: [&str; 4] = ["/SecretID", "/Token", "/PrivateKey", "/Config/OIDCClientSecret"];
@@ -23,58 +30,13 @@ const COMPUTED: [&str; 5] = ["CreateIndex", "ModifyIndex", "Hash", "CreateTime",
 /// Name of an item that stands for all those that couldn't be read.
 pub(super) const UNREAD: &str = "(unread)";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
-    Object(ObjectKind),
-    Config(ConfigKind),
-}
-
-impl Kind {
-    pub(super) const POLICY: Self = Self::Object(ObjectKind::Policy);
-    pub(super) const ROLE: Self = Self::Object(ObjectKind::Role);
-    pub(super) const TOKEN: Self = Self::Object(ObjectKind::Token);
-    pub(super) const AUTH_METHOD: Self = Self::Object(ObjectKind::AuthMethod);
-    pub(super) const BINDING_RULE: Self = Self::Object(ObjectKind::BindingRule);
-    pub(super) const QUERY: Self = Self::Object(ObjectKind::PreparedQuery);
-    pub(super) const INTENTIONS: Self = Self::Config(ConfigKind::ServiceIntentions);
-
-    pub(super) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Object(ObjectKind::Policy) => "policy",
-            Self::Object(ObjectKind::Role) => "role",
-            Self::Object(ObjectKind::Token) => "token",
-            Self::Object(ObjectKind::AuthMethod) => "auth-method",
-            Self::Object(ObjectKind::BindingRule) => "binding-rule",
-            Self::Object(ObjectKind::PreparedQuery) => "prepared-query",
-            Self::Object(ObjectKind::Unspecified) => "object",
-            Self::Config(kind) => kind.as_str(),
-        }
-    }
-}
-
-/// Kind and name of an item. Tokens, binding rules and prepared queries are named by their ids.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ItemId {
-    pub(super) kind: Kind,
-    pub(super) name: String,
-}
-
-impl ItemId {
-    pub(super) fn new(kind: Kind, name: &str) -> Self {
-        Self { kind, name: name.to_owned() }
-    }
-}
-
-impl fmt::Display for ItemId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind.as_str(), self.name)
-    }
-}
-
 /// One object or config entry. It has no `Debug`, because its body may contain secrets.
 pub(super) struct Item {
     pub(super) id: ItemId,
+    /// Fields as they are sent, also unknown ones.
     pub(super) body: Value,
+    /// Known fields of an object, as Consul has them.
+    pub(super) object: Option<Definition>,
     /// Items without which it must not be imported.
     pub(super) needs: Vec<ItemId>,
     /// Reason why it can't be imported, as far as that shows without the cluster.
@@ -82,15 +44,37 @@ pub(super) struct Item {
 }
 
 impl Item {
-    pub(super) fn new(kind: Kind, name_field: &str, mut body: Value) -> Self {
-        if let Some(fields) = body.as_object_mut() {
-            fields.retain(|name, _| !COMPUTED.contains(&name.as_str()));
+    pub(super) fn config_entry(kind: Kind, body: Value) -> Self {
+        let id = ItemId::spelled(kind, text(&body["Name"]));
+        Self { id, body: without_computed(body), object: None, needs: Vec::new(), obstacle: None }
+    }
+
+    fn object<T: DeserializeOwned + Default>(kind: Kind, variant: fn(T) -> Definition, body: Value) -> Self {
+        let mut body = without_computed(body);
+        // Not in config entries: there an empty object may have a meaning, such as a subset without a filter.
+        remove_unset(&mut body);
+        let (object, errors) = Reader::LENIENT.read_all::<T>(&body.clone().into());
+        let object = variant(object.unwrap_or_default().0);
+        let name = match &object {
+            Definition::Policy(_) | Definition::Role(_) => object.name().to_owned(),
+            Definition::Token(token) => token.accessor_id.clone(),
+            Definition::AuthMethod(_) | Definition::BindingRule(_) | Definition::PreparedQuery(_) => {
+                object.id()
+            }
+        };
+        // The cluster decides on unknown fields, because it may be newer than this program.
+        let wrong = errors.iter().find(|error| !matches!(error.kind, ErrorKind::Unknown { .. }));
+        let obstacle = wrong.map(spine_model::Error::without_value);
+        Self { id: ItemId { kind, name }, body, object: Some(object), needs: Vec::new(), obstacle }
+    }
+
+    /// Policies and identities of a role or a token.
+    pub(super) fn links(&self) -> Option<Links<'_>> {
+        match self.object.as_ref()? {
+            Definition::Role(role) => Some(role.links()),
+            Definition::Token(token) => Some(token.links()),
+            _ => None,
         }
-        // In config entries an empty object may have a meaning, such as a subset without a filter.
-        if matches!(kind, Kind::Object(_)) {
-            remove_unset(&mut body);
-        }
-        Self { id: ItemId::new(kind, text(&body[name_field])), body, needs: Vec::new(), obstacle: None }
     }
 
     pub(super) fn refuse(&mut self, reason: impl Into<String>) {
@@ -99,13 +83,15 @@ impl Item {
 
     /// Name for people. An id comes with the words by which they know the item.
     pub(super) fn label(&self) -> String {
-        let field = match self.id.kind {
-            Kind::TOKEN => "Description",
-            Kind::BINDING_RULE => "AuthMethod",
-            Kind::QUERY => "Name",
-            _ => return self.id.name.clone(),
+        let words = match &self.object {
+            Some(
+                Definition::Token(Token { description: words, .. })
+                | Definition::BindingRule(BindingRule { auth_method: words, .. })
+                | Definition::PreparedQuery(PreparedQuery { name: words, .. }),
+            ) => words.as_str(),
+            _ => "",
         };
-        match text(&self.body[field]) {
+        match words {
             "" => self.id.name.clone(),
             words => format!("{} ({})", self.id.name, self.without_secrets(words)),
         }
@@ -129,9 +115,11 @@ struct Datacenters<'a> {
 /// binding rules.
 pub(super) fn all(found: Definitions, datacenter: &str) -> Vec<Item> {
     let datacenters = Datacenters { consul: &found.datacenter, spine: datacenter };
-    let policies = found.policies.into_iter().filter(|policy| !is_builtin(policy));
-    let mut items: Vec<_> = policies.map(|policy| Item::new(Kind::POLICY, "Name", policy)).collect();
-    items.extend(found.roles.into_iter().map(|role| Item::new(Kind::ROLE, "Name", role)));
+    let policies =
+        found.policies.into_iter().map(|policy| Item::object(Kind::Policy, Definition::Policy, policy));
+    let mut items: Vec<_> = policies.collect();
+    items.retain(|item| !item.object.as_ref().is_some_and(|policy| is_builtin(&policy.id())));
+    items.extend(found.roles.into_iter().map(|role| Item::object(Kind::Role, Definition::Role, role)));
     items.extend(found.tokens.into_iter().map(token));
     for item in &mut items {
         link(item);
@@ -140,7 +128,7 @@ pub(super) fn all(found: Definitions, datacenter: &str) -> Vec<Item> {
     }
     let rules: Vec<_> = found.binding_rules.into_iter().map(|rule| binding_rule(rule, &items)).collect();
     for method in found.auth_methods {
-        let mut method = Item::new(Kind::AUTH_METHOD, "Name", method);
+        let mut method = Item::object(Kind::AuthMethod, Definition::AuthMethod, method);
         // Spine stores no such secret. Its servers ask Kubernetes with a token of their own.
         if let Some(config) = method.body.get_mut("Config") {
             take(config, "ServiceAccountJWT");
@@ -151,15 +139,20 @@ pub(super) fn all(found: Definitions, datacenter: &str) -> Vec<Item> {
         items.push(method);
     }
     items.extend(rules);
-    let tokens = items.iter().filter(|item| item.id.kind == Kind::TOKEN);
-    let tokens: BTreeMap<_, _> = tokens.map(|token| (text(&token.body["SecretID"]), &token.id)).collect();
+    let tokens = items.iter().filter_map(|item| match &item.object {
+        Some(Definition::Token(token)) if item.id.name != ANONYMOUS => {
+            Some((token.secret_id.as_str(), &item.id))
+        }
+        _ => None,
+    });
+    let tokens: BTreeMap<_, _> = tokens.collect();
     let queries: Vec<_> =
         found.prepared_queries.into_iter().map(|query| prepared_query(query, &tokens)).collect();
     items.extend(queries);
     items.extend(found.unread.into_iter().flat_map(unread));
     for entry in found.config_entries {
         let kind = ConfigKind::parse(text(&entry["Kind"])).unwrap_or_default();
-        items.push(Item::new(Kind::Config(kind), "Name", entry));
+        items.push(Item::config_entry(Kind::Config(kind), entry));
     }
     items.extend(intentions::by_destination(found.intentions));
     spelling::refuse_ambiguous(&mut items, &found.services, &found.nodes);
@@ -167,21 +160,22 @@ pub(super) fn all(found: Definitions, datacenter: &str) -> Vec<Item> {
     items
 }
 
-/// True for a policy, or a link to one, that Spine has by itself.
-fn is_builtin(policy: &Value) -> bool {
-    [GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY].contains(&text(&policy["ID"]))
+/// True for the id of a policy that Spine has by itself.
+fn is_builtin(id: &str) -> bool {
+    [GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY].contains(&id)
 }
 
 fn token(body: Value) -> Item {
-    let mut token = Item::new(Kind::TOKEN, "AccessorID", body);
+    let mut token = Item::object(Kind::Token, Definition::Token, body);
+    let Some(Definition::Token(Token { auth_method, secret_id, .. })) = &token.object else { return token };
     let has = |field: &str| token.body.get(field).is_some();
-    if has("AuthMethod") {
+    if !auth_method.is_empty() {
         token.refuse("a login has created it, and no logout would end it here: its holder must log in again");
     } else if has("Rules") || has("Legacy") || token.id.name.is_empty() {
         token.refuse("it is a legacy token: give it policies with `consul acl token update -upgrade-legacy`");
     } else if token.id.name == ANONYMOUS {
         take(&mut token.body, "SecretID");
-    } else if token.body["SecretID"] == HIDDEN {
+    } else if secret_id == HIDDEN {
         token.refuse("Consul hides its secret: import with a token that has acl = \"write\"");
     }
     token
@@ -189,26 +183,35 @@ fn token(body: Value) -> Item {
 
 /// Makes an item need its policies and roles. It names them, because Spine may have them under other ids.
 fn link(item: &mut Item) {
-    for (field, kind) in [("Policies", Kind::POLICY), ("Roles", Kind::ROLE)] {
-        for link in item.body.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten() {
-            if kind == Kind::POLICY && is_builtin(link) {
-                *link = json!({"ID": link["ID"]});
-            } else {
-                item.needs.push(ItemId::new(kind, text(&link["Name"])));
-                *link = json!({"Name": link["Name"]});
+    let (policies, roles) = match &item.object {
+        Some(Definition::Role(Role { policies, .. })) => (policies, &[][..]),
+        Some(Definition::Token(Token { policies, roles, .. })) => (policies, &roles[..]),
+        _ => return,
+    };
+    for (field, kind, links) in [("Policies", Kind::Policy, &policies[..]), ("Roles", Kind::Role, roles)] {
+        let named = links.iter().map(|Link { id, name }| {
+            if kind == Kind::Policy && is_builtin(id) {
+                return json!(Link::to(id));
             }
+            item.needs.push(ItemId::spelled(kind, name));
+            json!(Link { id: String::new(), name: name.clone() })
+        });
+        let named = named.collect();
+        if let Some(sent) = item.body.get_mut(field).filter(|_| !links.is_empty()) {
+            *sent = named;
         }
     }
 }
 
 /// Refuses an item with rules that hold in only one of the two datacenters.
 fn check_datacenters(item: &mut Item, Datacenters { consul, spine }: Datacenters<'_>) {
-    let body = &item.body;
-    let links = ["ServiceIdentities", "NodeIdentities", "TemplatedPolicies"].map(|field| list(&body[field]));
-    let differs = std::iter::once(body).chain(links.into_iter().flatten()).any(|part| {
-        let named = || list(&part["Datacenters"]).iter().chain(part.get("Datacenter"));
-        named().any(|name| name == consul) != named().any(|name| name == spine)
-    });
+    let own = match &item.object {
+        Some(Definition::Policy(Policy { datacenters, .. })) => Some(&datacenters[..]),
+        _ => None,
+    };
+    let linked = item.links().into_iter().flat_map(Links::datacenters).map(|(_, _, named)| named);
+    let has = |named: &[String], datacenter: &str| named.iter().any(|name| name == datacenter);
+    let differs = own.into_iter().chain(linked).any(|named| has(named, consul) != has(named, spine));
     if differs {
         item.refuse(format!(
             "it is limited to datacenters, and names only one of Consul's ({consul}) and Spine's ({spine})"
@@ -218,13 +221,14 @@ fn check_datacenters(item: &mut Item, Datacenters { consul, spine }: Datacenters
 
 /// A rule needs its auth method, and each role or policy that it may bind.
 fn binding_rule(body: Value, others: &[Item]) -> Item {
-    let mut rule = Item::new(Kind::BINDING_RULE, "ID", body);
-    let (kind, pattern) = (text(&rule.body["BindType"]), text(&rule.body["BindName"]));
-    let bound =
-        others.iter().filter(|other| other.id.kind.as_str() == kind && may_bind(pattern, &other.id.name));
-    rule.needs = bound.map(|other| other.id.clone()).collect();
-    rule.needs.push(ItemId::new(Kind::AUTH_METHOD, text(&rule.body["AuthMethod"])));
-    rule
+    let mut item = Item::object(Kind::BindingRule, Definition::BindingRule, body);
+    if let Some(Definition::BindingRule(rule)) = &item.object {
+        let is_bound =
+            |id: &&ItemId| id.kind.as_str() == rule.bind_type && may_bind(&rule.bind_name, &id.name);
+        item.needs = others.iter().map(|other| &other.id).filter(is_bound).cloned().collect();
+        item.needs.push(ItemId::spelled(Kind::AuthMethod, &rule.auth_method));
+    }
+    item
 }
 
 /// True if a `BindName` may yield a name. Everything from its first variable to its last counts as any text.
@@ -238,14 +242,16 @@ pub(super) fn may_bind(pattern: &str, name: &str) -> bool {
 
 /// `tokens` has the tokens by their secrets.
 fn prepared_query(body: Value, tokens: &BTreeMap<&str, &ItemId>) -> Item {
-    let mut query = Item::new(Kind::QUERY, "ID", body);
-    if query.body.get("Session").is_some() {
+    let mut query = Item::object(Kind::PreparedQuery, Definition::PreparedQuery, body);
+    let Some(Definition::PreparedQuery(PreparedQuery { session, token, .. })) = &query.object else {
+        return query;
+    };
+    if !session.is_empty() {
         query.refuse("it ends with a session, and sessions aren't copied");
-    }
-    match query.body["Token"].as_str() {
-        Some(HIDDEN) => query.refuse("Consul hides its token: import with a token that has acl = \"write\""),
-        Some(secret) => query.needs.extend(tokens.get(secret).map(|token| (*token).clone())),
-        None => {}
+    } else if token == HIDDEN {
+        query.refuse("Consul hides its token: import with a token that has acl = \"write\"");
+    } else if !token.is_empty() {
+        query.needs.extend(tokens.get(token.as_str()).map(|token| (*token).clone()));
     }
     query
 }
@@ -254,10 +260,10 @@ fn prepared_query(body: Value, tokens: &BTreeMap<&str, &ItemId>) -> Item {
 fn unread(list: Unread) -> Vec<Item> {
     let (kinds, right) = match list {
         Unread::AccessRules => (
-            vec![Kind::POLICY, Kind::ROLE, Kind::TOKEN, Kind::AUTH_METHOD, Kind::BINDING_RULE],
+            vec![Kind::Policy, Kind::Role, Kind::Token, Kind::AuthMethod, Kind::BindingRule],
             "acl = \"write\"",
         ),
-        Unread::PreparedQueries => (vec![Kind::QUERY], "acl = \"write\""),
+        Unread::PreparedQueries => (vec![Kind::PreparedQuery], "acl = \"write\""),
         Unread::ConfigKind(kind) => (vec![Kind::Config(kind)], "the right to read them"),
         Unread::Services => (
             vec![Kind::Config(ConfigKind::ServiceDefaults), Kind::INTENTIONS],
@@ -265,12 +271,20 @@ fn unread(list: Unread) -> Vec<Item> {
         ),
     };
     let item = |kind| Item {
-        id: ItemId::new(kind, UNREAD),
+        id: ItemId::spelled(kind, UNREAD),
         body: Value::Null,
+        object: None,
         needs: Vec::new(),
         obstacle: Some(format!("Consul may hide some: import with a token that has {right}")),
     };
     kinds.into_iter().map(item).collect()
+}
+
+fn without_computed(mut body: Value) -> Value {
+    if let Some(fields) = body.as_object_mut() {
+        fields.retain(|name, _| !COMPUTED.contains(&name.as_str()));
+    }
+    body
 }
 
 /// Removes the fields that say nothing, because releases of Consul differ in them.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::item::{Item, ItemId};
+use super::item::Item;
+use crate::items::ItemId;
 
 /// Items in the order in which they are written.
 pub(super) struct Plan {

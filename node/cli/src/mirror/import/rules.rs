@@ -1,30 +1,31 @@
 //! Access rules that an item gives by itself, and those of them that Consul ignores.
 
-use spine_consul::decode_rules;
 use spine_core::access::{PolicyTemplate, Resource, Rule};
+use spine_model::{objects::Definition, rules::decode_rules};
 
-use super::item::{Item, Kind, list, text};
+use super::item::Item;
+use crate::items::Kind;
 
 /// Rules of a policy, or of the identities and templated policies of a role or a token. A text that can't be
 /// read has none: the cluster refuses it.
 pub(super) fn of(item: &Item) -> Vec<Rule> {
-    let body = &item.body;
-    if item.id.kind == Kind::POLICY {
-        return decode_rules(text(&body["Rules"])).unwrap_or_default();
+    if let Some(Definition::Policy(policy)) = &item.object {
+        return policy.rules.as_deref().and_then(decode_rules).unwrap_or_default();
     }
-    let services =
-        list(&body["ServiceIdentities"]).iter().map(|link| (PolicyTemplate::Service, &link["ServiceName"]));
-    let nodes = list(&body["NodeIdentities"]).iter().map(|link| (PolicyTemplate::Node, &link["NodeName"]));
-    let templates = list(&body["TemplatedPolicies"]).iter().filter_map(|link| {
-        Some((PolicyTemplate::parse(text(&link["TemplateName"]))?, &link["TemplateVariables"]["Name"]))
+    let Some(links) = item.links() else { return Vec::new() };
+    let services = links.services.iter().map(|link| (PolicyTemplate::Service, &link.service_name));
+    let nodes = links.nodes.iter().map(|link| (PolicyTemplate::Node, &link.node_name));
+    let templates = links.templates.iter();
+    let templates = templates.filter_map(|link| {
+        Some((PolicyTemplate::parse(&link.template_name)?, &link.template_variables.name))
     });
     let all = services.chain(nodes).chain(templates);
-    all.flat_map(|(template, name)| template.rules(&text(name).into())).collect()
+    all.flat_map(|(template, name)| template.rules(&name.as_str().into())).collect()
 }
 
 /// Refuses a policy with a rule that takes effect in Spine, and has none in this release of Consul.
 pub(super) fn refuse_ignored(item: &mut Item, release: Option<(u32, u32)>) {
-    if item.id.kind == Kind::POLICY
+    if item.id.kind == Kind::Policy
         && let Some(reason) = of(item).iter().find_map(|rule| why_ignored(rule.resource, release))
     {
         item.refuse(reason);

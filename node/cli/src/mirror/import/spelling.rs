@@ -4,12 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use spine_core::access::{Access, NamePattern, PolicyTemplate, Resource, Rule};
+use spine_core::access::{Access, BindingKind, NamePattern, PolicyTemplate, Resource, Rule};
+use spine_model::objects::Definition;
 
 use super::{
-    item::{Item, Kind, list, may_bind, text},
+    item::{Item, list, may_bind, text},
     rules,
 };
+use crate::items::Kind;
 
 /// Spellings of names, by the name in lower case.
 #[derive(Default)]
@@ -141,13 +143,14 @@ fn named(rule: &Rule) -> Option<(Family, &str, bool)> {
 
 /// Pattern of the service or node as which a binding rule lets a login register.
 fn bound_identity(item: &Item) -> Option<(Family, &str)> {
-    let body = &item.body;
-    let (name, variable) = (text(&body["BindName"]), body["BindVars"]["Name"].as_str());
-    match text(&body["BindType"]) {
-        "service" => Some((Family::Services, name)),
-        "node" => Some((Family::Nodes, name)),
-        "templated-policy" if name == PolicyTemplate::Node.as_str() => Some((Family::Nodes, variable?)),
-        "templated-policy" => Some((Family::Services, variable?)),
-        _ => None,
+    let Some(Definition::BindingRule(rule)) = &item.object else { return None };
+    match rule.kind()? {
+        BindingKind::Service => Some((Family::Services, &rule.bind_name)),
+        BindingKind::Node => Some((Family::Nodes, &rule.bind_name)),
+        BindingKind::Template if !rule.bind_vars.is_empty() => {
+            let is_node = rule.bind_name == PolicyTemplate::Node.as_str();
+            Some((if is_node { Family::Nodes } else { Family::Services }, &rule.bind_vars.name))
+        }
+        BindingKind::Template | BindingKind::Role | BindingKind::Policy => None,
     }
 }

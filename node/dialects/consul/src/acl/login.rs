@@ -1,8 +1,12 @@
 //! `/v1/acl/login` and `/v1/acl/logout`.
 
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
 use spine_registry::{
     access::IdentityError,
     login::exchange::{LoginFailure, LoginOrder, log_in, log_out},
+    objects::shown,
     registry::Consistency,
 };
 
@@ -12,26 +16,45 @@ use super::{
         error::Failure,
         unsupported,
     },
-    body::LoginBody,
-    check_enabled, decode, stored,
-    wire::TokenWire,
+    check_enabled, decode,
 };
+
+/// Body of `acl/login`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct LoginBody {
+    auth_method: String,
+    bearer_token: String,
+    meta: BTreeMap<String, String>,
+}
+
+impl LoginBody {
+    /// Description of the token, in Consul's words.
+    fn token_description(&self) -> String {
+        let text = "token created via login";
+        if self.meta.is_empty() {
+            return text.into();
+        }
+        let meta = serde_json::to_string(&self.meta).expect("a map of texts has a JSON form");
+        format!("{text}: {meta}")
+    }
+}
 
 /// Exchanges the credential of another system for a token.
 pub(crate) async fn login(call: Call) -> HandlerResult {
     check_enabled(&call).await?;
-    let body: LoginBody = decode(&call, "Login")?;
-    if body.authmethod.is_empty() || body.bearertoken.is_empty() {
+    let (body, ignored) = decode::<LoginBody>(&call, "Login")?;
+    if body.auth_method.is_empty() || body.bearer_token.is_empty() {
         return Err(Failure::bad_request("AuthMethod and BearerToken are required"));
     }
     let order = LoginOrder {
-        method: &body.authmethod,
-        credential: &body.bearertoken,
+        method: &body.auth_method,
+        credential: &body.bearer_token,
         description: &body.token_description(),
     };
     let cx = call.context(Consistency::Linearizable);
     let token = log_in(call.registry(), &cx, &order).await?;
-    stored(&call, Some(TokenWire::of(&token.view, &token.secret)))
+    Ok(call.json(&shown::token(&token.view, &token.secret)).with_ignored(&ignored))
 }
 
 /// Ends the login whose token the request presents.

@@ -2,11 +2,12 @@
 
 use http::{HeaderValue, StatusCode};
 use serde::Deserialize;
+use spine_model::objects::NO_SECRET;
 use spine_registry::registry::Credential;
 
 use crate::{
     HOST, PROBE, acl, body,
-    call::{Call, HandlerResult, NO_SECRET},
+    call::{Call, HandlerResult},
     error::Failure,
     reply::Reply,
     unsupported,

@@ -13,7 +13,7 @@ use spine_registry::{read::Read, registry::Consistency};
 
 use super::{IntentionWire, KIND, change_sources, intentions, is_named};
 use crate::{
-    acl, body,
+    body,
     call::{Call, HandlerResult},
     error::Failure,
     moment,
@@ -52,7 +52,9 @@ impl Record {
 }
 
 fn stored_id(source: &Value) -> Option<&str> {
-    source["LegacyID"].as_str().filter(|id| acl::is_uuid(id) && !id.contains(char::is_uppercase))
+    source["LegacyID"]
+        .as_str()
+        .filter(|id| spine_model::objects::is_uuid(id) && !id.contains(char::is_uppercase))
 }
 
 fn id_of(destination: &str, source: &Value) -> String {
@@ -145,7 +147,7 @@ pub(in crate::connect) async fn create(call: Call) -> HandlerResult {
     if !(body.id.is_empty() && call.rest.is_empty()) {
         return Err(Failure::bad_request("ID must be empty when creating a new intention"));
     }
-    let id = acl::new_id(&call);
+    let id = call.objects().new_id();
     let mut source = body.source(&call);
     source["LegacyID"] = id.as_str().into();
     source["LegacyCreateTime"] = source["LegacyUpdateTime"].clone();
@@ -204,7 +206,7 @@ pub(in crate::connect) async fn delete(call: Call) -> HandlerResult {
 
 fn id_in_path(call: &Call) -> Result<String, Failure> {
     let id = call.name()?;
-    if !acl::is_uuid(&id) {
+    if !spine_model::objects::is_uuid(&id) {
         return Err(Failure::bad_request("failed intention lookup: the ID must be a UUID of 36 characters"));
     }
     Ok(id.to_ascii_lowercase())

@@ -28,7 +28,7 @@ use crate::{
 /// Error in the text of a policy, for its author.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {text}")]
-pub(crate) struct RulesError {
+pub struct RulesError {
     line: usize,
     text: String,
 }
@@ -66,7 +66,7 @@ pub fn decode_rules(text: &str) -> Option<Vec<Rule>> {
 }
 
 /// Parses the text of a policy. An empty text has no rules.
-pub(crate) fn parse(text: &str) -> Result<Vec<Rule>, RulesError> {
+pub fn parse(text: &str) -> Result<Vec<Rule>, RulesError> {
     // A name may contain `${`, which must not make the rules after it a part of the name.
     let mut lexer = Lexer::without_interpolations(text);
     let mut parser =
@@ -86,7 +86,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Rule>, RulesError> {
 }
 
 /// Writes rules as the text of a policy. Leaves out what Consul's language has no words for.
-pub(crate) fn write(rules: &[Rule]) -> String {
+pub fn write(rules: &[Rule]) -> String {
     let mut text = String::new();
     for Rule { resource, names, access } in rules {
         let access = access.as_str();

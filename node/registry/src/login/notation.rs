@@ -1,12 +1,12 @@
 //! Consul's notation in the configuration of auth methods and binding rules.
 
 use spine_core::access::AuthMethodKind;
-use spine_registry::login::{Notation, Selector};
-
-use super::super::{
+use spine_model::{
     duration::GoDuration,
     filter::{Filter, JWT_IDENTITY, KUBERNETES_IDENTITY},
 };
+
+use super::{Notation, Selector};
 
 /// Selectors are filter expressions, and durations are those of Go.
 pub const NOTATION: Notation = Notation {

@@ -1,17 +1,17 @@
-//! Rows that every cluster has: the policies `global-management` and `builtin/global-read-only`, and the
-//! anonymous token. The tables don't contain the policies, and the token only after a change.
+//! Finds rows of the governance tables, among them those that every cluster has: policies
+//! `global-management` and `builtin/global-read-only`, and the anonymous token. The tables don't contain these
+//! policies, and the token only after a change.
 
 use std::sync::{Arc, LazyLock};
 
 use spine_core::{
-    Index, TokenWithLinks,
+    Index, TokenWithLinks, WallTime,
     access::{
         ANONYMOUS, Access, BUILTIN_POLICIES, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, GovernanceRow,
-        NamePattern, Policy, PolicyLinks, Resource, Rule, TemplatedPolicy, Token, read_only_rules,
+        NamePattern, Policy, PolicyLinks, Resource, Role, Rule, TemplatedPolicy, Token, read_only_rules,
     },
 };
-
-use super::rules;
+use spine_model::rules;
 
 /// Policy that allows everything.
 static MANAGEMENT: LazyLock<Arc<GovernanceRow<Policy>>> = LazyLock::new(|| {
@@ -60,31 +60,31 @@ fn unchanged<T>(content: T) -> Arc<GovernanceRow<T>> {
 }
 
 /// All policies, by id.
-pub(super) fn policies(tables: &Governance) -> impl Iterator<Item = &Arc<GovernanceRow<Policy>>> {
+pub fn policies(tables: &Governance) -> impl Iterator<Item = &Arc<GovernanceRow<Policy>>> {
     [&*MANAGEMENT, &*READ_ONLY].into_iter().chain(tables.policies().iter().map(|(_, row)| row))
 }
 
 /// Finds a policy by its id.
-pub(super) fn policy<'a>(tables: &'a Governance, id: &str) -> Option<&'a Arc<GovernanceRow<Policy>>> {
+pub fn policy<'a>(tables: &'a Governance, id: &str) -> Option<&'a Arc<GovernanceRow<Policy>>> {
     let id = id.to_ascii_lowercase();
     let stored = tables.policies().get(&id.as_str().into());
     stored.or_else(|| builtin_policy(&id))
 }
 
 /// Finds a policy by its name.
-pub(super) fn policy_named<'a>(tables: &'a Governance, name: &str) -> Option<&'a Arc<GovernanceRow<Policy>>> {
+pub fn policy_named<'a>(tables: &'a Governance, name: &str) -> Option<&'a Arc<GovernanceRow<Policy>>> {
     policies(tables).find(|row| *row.content.name == *name)
 }
 
 /// Finds a policy by its id, if a token or one of its roles is linked to it.
-pub(super) fn policy_of<'a>(view: &'a TokenWithLinks, id: &str) -> Option<&'a Arc<GovernanceRow<Policy>>> {
+pub fn policy_of<'a>(view: &'a TokenWithLinks, id: &str) -> Option<&'a Arc<GovernanceRow<Policy>>> {
     let stored = view.policies.iter().find(|row| *row.content.id == *id);
     stored.or_else(|| builtin_policy(id))
 }
 
 /// Policies of a token and of its roles. Identities and templated policies are shown as policies with the
 /// same rules.
-pub(super) fn all_policies(view: &TokenWithLinks) -> Vec<Arc<GovernanceRow<Policy>>> {
+pub fn all_policies(view: &TokenWithLinks) -> Vec<Arc<GovernanceRow<Policy>>> {
     let roles = view.roles.iter().map(|row| &row.content.links);
     let links: Vec<_> = std::iter::once(&view.token.content.links).chain(roles).collect();
     let mut policies = view.policies.clone();
@@ -108,7 +108,7 @@ pub(super) fn all_policies(view: &TokenWithLinks) -> Vec<Arc<GovernanceRow<Polic
 }
 
 /// Policy with the rules of a templated one.
-pub(super) fn of_template(templated: &TemplatedPolicy) -> Arc<GovernanceRow<Policy>> {
+pub fn of_template(templated: &TemplatedPolicy) -> Arc<GovernanceRow<Policy>> {
     let TemplatedPolicy { template, name, datacenters } = templated;
     let mut policy = Policy::default();
     let id = format!("{}-{name}", template.as_str().replace('/', "-"));
@@ -136,16 +136,41 @@ fn synthetic(
     unchanged(policy)
 }
 
+/// Finds a role by its id.
+pub fn role<'a>(tables: &'a Governance, id: &str) -> Option<&'a Arc<GovernanceRow<Role>>> {
+    tables.roles().get(&id.to_ascii_lowercase().into())
+}
+
+/// Finds a role by its name.
+pub fn role_named<'a>(tables: &'a Governance, name: &str) -> Option<&'a Arc<GovernanceRow<Role>>> {
+    let mut roles = tables.roles().iter().map(|(_, row)| row);
+    roles.find(|row| *row.content.name == *name)
+}
+
 /// All tokens, by accessor id.
-pub(super) fn tokens(tables: &Governance) -> impl Iterator<Item = &Arc<GovernanceRow<Token>>> {
+pub fn tokens(tables: &Governance) -> impl Iterator<Item = &Arc<GovernanceRow<Token>>> {
     let stored = tables.tokens();
     let anonymous = (!stored.contains(&ANONYMOUS.into())).then_some(&*ANONYMOUS_TOKEN);
     anonymous.into_iter().chain(stored.iter().map(|(_, row)| row))
 }
 
 /// Finds a token by its accessor id.
-pub(super) fn token<'a>(tables: &'a Governance, accessor: &str) -> Option<&'a Arc<GovernanceRow<Token>>> {
+pub fn token<'a>(tables: &'a Governance, accessor: &str) -> Option<&'a Arc<GovernanceRow<Token>>> {
     let accessor = accessor.to_ascii_lowercase();
     let stored = tables.tokens().get(&accessor.as_str().into());
     stored.or_else(|| (accessor == ANONYMOUS).then_some(&*ANONYMOUS_TOKEN))
+}
+
+/// Finds a token by its accessor id, unless it has expired.
+pub fn live_token<'a>(
+    tables: &'a Governance,
+    accessor: &str,
+    now: WallTime,
+) -> Option<&'a Arc<GovernanceRow<Token>>> {
+    token(tables, accessor).filter(|row| is_live(&row.content, now))
+}
+
+/// True if a token hasn't expired.
+pub fn is_live(token: &Token, now: WallTime) -> bool {
+    token.expires.is_none_or(|expires| now < expires)
 }

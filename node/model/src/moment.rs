@@ -4,17 +4,17 @@ use spine_core::WallTime;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Go's zero time, which means that a time isn't set.
-pub(crate) const ZERO: &str = "0001-01-01T00:00:00Z";
+pub const ZERO: &str = "0001-01-01T00:00:00Z";
 
 /// Parses a timestamp. Times before 1970 become 1970.
-pub(crate) fn parse(text: &str) -> Option<WallTime> {
+pub fn parse(text: &str) -> Option<WallTime> {
     let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
     let ms = time.unix_timestamp_nanos() / 1_000_000;
     Some(WallTime(u64::try_from(ms.max(0)).ok()?))
 }
 
 /// Formats a timestamp like Go does in JSON.
-pub(crate) fn rfc3339(WallTime(ms): WallTime) -> String {
+pub fn rfc3339(WallTime(ms): WallTime) -> String {
     let days = ms / 86_400_000;
     let second = ms / 1_000 % 86_400;
     let (year, month, day) = civil(days);
@@ -36,6 +36,31 @@ fn civil(days: u64) -> (u64, u64, u64) {
     let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
     let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
     (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+}
+
+/// Field with a timestamp, for `#[serde(with)]`. An empty text and [`ZERO`] mean none.
+pub(crate) mod optional {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
+    use spine_core::WallTime;
+
+    #[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
+    pub(crate) fn serialize<S: Serializer>(
+        time: &Option<WallTime>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        time.map(super::rfc3339).serialize(serializer)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<WallTime>, D::Error> {
+        match String::deserialize(deserializer)?.as_str() {
+            "" | super::ZERO => Ok(None),
+            text => {
+                super::parse(text).map(Some).ok_or_else(|| Error::custom(format!("invalid time {text:?}")))
+            }
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,158 @@
+//! Items that `spine apply` and `spine mirror import` write: their kinds and names, and the requests that
+//! check, write and delete objects.
+
+use std::fmt;
+
+use serde::{
+    Deserialize,
+    de::{DeserializeOwned, IntoDeserializer, value},
+};
+use serde_json::Value;
+use spine_client::{
+    Client, Error,
+    proto::{self as v1, ObjectKind},
+};
+use spine_core::ConfigKind;
+use spine_model::objects::Stored;
+
+/// Identity of an item.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ItemId {
+    pub(crate) kind: Kind,
+    /// Name. In files, an external service has `NODE/ID`, and a binding rule `AUTH-METHOD/NAME`. In an import,
+    /// tokens, binding rules and prepared queries have their ids.
+    pub(crate) name: String,
+}
+
+/// Kind of an item. An item refers only to those of earlier kinds, or a config entry to others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Policy,
+    Role,
+    /// Token. Only an import has them.
+    Token,
+    AuthMethod,
+    BindingRule,
+    /// Node of external services. They define it.
+    Node,
+    ExternalService,
+    PreparedQuery,
+    Key,
+    Config(ConfigKind),
+}
+
+impl ItemId {
+    /// Identity in Spine: in lower case for kinds in which case doesn't count.
+    pub(crate) fn new(kind: Kind, name: &str) -> Self {
+        let has_case = !matches!(kind, Kind::Config(_) | Kind::PreparedQuery | Kind::Node);
+        Self { kind, name: if has_case { name.to_owned() } else { name.to_ascii_lowercase() } }
+    }
+
+    /// Identity in Consul, which tells all spellings apart.
+    pub(crate) fn spelled(kind: Kind, name: &str) -> Self {
+        Self { kind, name: name.to_owned() }
+    }
+}
+
+impl fmt::Display for ItemId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind.as_str(), self.name)
+    }
+}
+
+impl Kind {
+    pub(crate) const INTENTIONS: Self = Self::Config(ConfigKind::ServiceIntentions);
+
+    /// Kinds that files define.
+    pub(crate) fn in_files() -> impl Iterator<Item = Self> {
+        let governance = [Self::Policy, Self::Role, Self::AuthMethod, Self::BindingRule];
+        let others = [Self::Node, Self::ExternalService, Self::PreparedQuery, Self::Key];
+        governance.into_iter().chain(others).chain(config_kinds().map(Self::Config))
+    }
+
+    /// Finds a kind that files define by its name.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        Self::in_files().find(|kind| kind.as_str() == name)
+    }
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Policy => "policy",
+            Self::Role => "role",
+            Self::Token => "token",
+            Self::AuthMethod => "auth-method",
+            Self::BindingRule => "binding-rule",
+            Self::Node => "node",
+            Self::ExternalService => "external-service",
+            Self::PreparedQuery => "prepared-query",
+            Self::Key => "key",
+            Self::Config(kind) => kind.as_str(),
+        }
+    }
+
+    /// Kind in the API for objects, if that has such items.
+    pub(crate) fn object(self) -> Option<ObjectKind> {
+        match self {
+            Self::Policy => Some(ObjectKind::Policy),
+            Self::Role => Some(ObjectKind::Role),
+            Self::Token => Some(ObjectKind::Token),
+            Self::AuthMethod => Some(ObjectKind::AuthMethod),
+            Self::BindingRule => Some(ObjectKind::BindingRule),
+            Self::PreparedQuery => Some(ObjectKind::PreparedQuery),
+            Self::Node | Self::ExternalService | Self::Key | Self::Config(_) => None,
+        }
+    }
+}
+
+/// All kinds of config entries. They are decoded from their numbers, so that a new kind needs no line here.
+pub(crate) fn config_kinds() -> impl Iterator<Item = ConfigKind> {
+    let kind =
+        |number: u32| ConfigKind::deserialize(IntoDeserializer::<value::Error>::into_deserializer(number));
+    (0..u32::MAX).map(kind).map_while(Result::ok)
+}
+
+/// Request to write an object. It has the form of JSON, which the servers of every release take.
+pub(crate) struct ObjectWrite(v1::PutObjectRequest);
+
+impl ObjectWrite {
+    pub(crate) fn new(kind: ObjectKind, fields: &Value) -> Self {
+        Self(v1::PutObjectRequest { kind: kind.into(), json: fields.to_string(), ..Default::default() })
+    }
+
+    /// The same for an object of another cluster, which keeps its id.
+    pub(crate) fn imported(self) -> Self {
+        Self(v1::PutObjectRequest { imported: true, ..self.0 })
+    }
+
+    /// Has the cluster check the object as if the `assumed` ones existed. Nothing is written.
+    pub(crate) async fn check(
+        self,
+        client: &Client,
+        assumed: &[ItemId],
+    ) -> Result<v1::PutObjectResponse, Error> {
+        let assumed = assumed.iter().map(|id| format!("{}/{}", id.kind.as_str(), id.name)).collect();
+        client.objects().put(v1::PutObjectRequest { check_only: true, assumed, ..self.0 }).await
+    }
+
+    /// Writes the object. `None` if the stored one has another index than the expected one.
+    pub(crate) async fn put(self, client: &Client, expected: u64) -> Result<Option<v1::Object>, Error> {
+        let request = v1::PutObjectRequest { expected_index: Some(expected), ..self.0 };
+        Ok(client.objects().put(request).await?.object)
+    }
+}
+
+/// Reads an object of a response. Its JSON form is the one that the servers of every release send.
+pub(crate) fn stored<T: DeserializeOwned>(object: &v1::Object) -> Option<Stored<T>> {
+    serde_json::from_str(&object.json).ok()
+}
+
+/// Deletes an object. Returns false if it is missing, or has another index than the expected one.
+pub(crate) async fn delete_object(
+    client: &Client,
+    kind: ObjectKind,
+    name: String,
+    expected_index: Option<u64>,
+) -> Result<bool, Error> {
+    let request = v1::DeleteObjectRequest { kind: kind.into(), name, expected_index };
+    Ok(client.objects().delete(request).await?.deleted)
+}

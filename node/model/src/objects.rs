@@ -1,0 +1,174 @@
+//! Objects that operators administer: policies, roles, tokens, auth methods, binding rules and prepared
+//! queries.
+//!
+//! Each type is both the body of a request and, within [`Stored`], the response. The types have no `Debug`,
+//! because some contain secrets.
+
+mod access;
+mod login;
+mod prepared_query;
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
+
+pub use self::{
+    access::{Link, Links, NodeIdentity, Policy, Role, ServiceIdentity, TemplatedPolicy, Token, Variables},
+    login::{AuthMethod, BindingRule, MethodConfig},
+    prepared_query::{Failover, FailoverTarget, PreparedQuery, QueryDns, QueryService, QueryTemplate},
+};
+use crate::{
+    Error, Reader, Segment, names,
+    syntax::{self, Member, Node},
+};
+
+/// Text in place of a secret, which is stored nowhere.
+pub const HIDDEN: &str = "<hidden>";
+/// Secret that Consul shows for the anonymous token, which has none. Clients send it to ask without a token.
+pub const NO_SECRET: &str = "anonymous";
+
+/// Object of any kind.
+#[derive(Clone, Serialize)]
+#[serde(untagged)]
+pub enum Definition {
+    /// Policy.
+    Policy(Policy),
+    /// Role.
+    Role(Role),
+    /// Token.
+    Token(Token),
+    /// Auth method.
+    AuthMethod(AuthMethod),
+    /// Binding rule.
+    BindingRule(BindingRule),
+    /// Prepared query.
+    PreparedQuery(PreparedQuery),
+}
+
+/// Object with the fields that the cluster assigns. A response is read with `serde_json`, not with a [`Reader`].
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Stored<T> {
+    /// The object.
+    #[serde(flatten)]
+    pub object: T,
+    /// Hash by which clients see that a policy, a role or a token has changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash: Option<String>,
+    /// Index of its creation.
+    pub create_index: u64,
+    /// Index of its last change.
+    pub modify_index: u64,
+}
+
+/// Functions that all kinds of objects have.
+pub trait Object: Default + Serialize + DeserializeOwned {
+    /// Its id, or the accessor id of a token. `None` if the kind has only names.
+    fn id_mut(&mut self) -> Option<&mut String>;
+
+    /// Its name. `None` if the kind has only ids.
+    fn name_mut(&mut self) -> Option<&mut String>;
+
+    /// Fields that are accepted and change nothing in the cluster with this datacenter.
+    fn inert_fields(&self, _datacenter: &str) -> Vec<InertField> {
+        Vec::new()
+    }
+
+    /// Reads JSON that people write. An unknown field is an error, because a misspelt one would silently be
+    /// left empty. A link may be a bare name or id.
+    fn read_strictly(json: &str) -> Result<Self, Error> {
+        read_strictly(json)
+    }
+}
+
+/// Field that is accepted and has no effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InertField {
+    /// Path of the field, such as `NodeIdentities[0]`.
+    pub path: String,
+    /// Reason, for people.
+    pub reason: String,
+}
+
+impl Definition {
+    /// Id as the tables have it. That of an auth method is its name. A token shows its accessor id as it was
+    /// spelled, and this is that id in lower case.
+    pub fn id(&self) -> String {
+        match self {
+            Self::Token(token) => token.accessor_id.to_ascii_lowercase(),
+            Self::Policy(Policy { id, .. })
+            | Self::Role(Role { id, .. })
+            | Self::AuthMethod(AuthMethod { name: id, .. })
+            | Self::BindingRule(BindingRule { id, .. })
+            | Self::PreparedQuery(PreparedQuery { id, .. }) => id.clone(),
+        }
+    }
+
+    /// Name. Empty if it has none.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Policy(Policy { name, .. })
+            | Self::Role(Role { name, .. })
+            | Self::AuthMethod(AuthMethod { name, .. })
+            | Self::PreparedQuery(PreparedQuery { name, .. }) => name,
+            Self::Token(_) | Self::BindingRule(_) => "",
+        }
+    }
+
+    /// See [`Object::inert_fields`].
+    pub fn inert_fields(&self, datacenter: &str) -> Vec<InertField> {
+        match self {
+            Self::Policy(policy) => policy.inert_fields(datacenter),
+            Self::Role(role) => role.inert_fields(datacenter),
+            Self::Token(token) => token.inert_fields(datacenter),
+            Self::AuthMethod(method) => method.inert_fields(datacenter),
+            Self::BindingRule(rule) => rule.inert_fields(datacenter),
+            Self::PreparedQuery(query) => query.inert_fields(datacenter),
+        }
+    }
+}
+
+impl<T> Stored<T> {
+    /// Converts the object, and keeps the rest.
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Stored<U> {
+        let Self { object, hash, create_index, modify_index } = self;
+        Stored { object: convert(object), hash, create_index, modify_index }
+    }
+}
+
+impl fmt::Display for InertField {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the field {} has no effect: {}", self.path, self.reason)
+    }
+}
+
+/// True if a text is a UUID in the form that Consul accepts.
+pub fn is_uuid(text: &str) -> bool {
+    text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+        && text.bytes().all(|c| c == b'-' || c.is_ascii_hexdigit())
+}
+
+fn read_strictly<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
+    let mut node = syntax::from_json(json.as_bytes()).map_err(<Error as serde::de::Error>::custom)?;
+    if let Node::Object(object) = &mut node {
+        object.members.iter_mut().for_each(expand_links);
+    }
+    let read = Reader::STRICT.read(&node).map_err(|mut error| {
+        // The command line merges lists of several sources, so a position would mislead.
+        error.path.0.retain(|segment| matches!(segment, Segment::Name(_)));
+        error
+    });
+    Ok(read?.0)
+}
+
+/// Turns `Policies = ["web"]` into `Policies = [{ Name = "web" }]`.
+fn expand_links(member: &mut Member) {
+    let has_links = ["Policies", "Roles"].iter().any(|name| names::is_same(name, &member.key));
+    let (true, Node::List(links)) = (has_links, &mut member.value) else { return };
+    for link in links {
+        if let Node::Scalar(Value::String(text)) = link {
+            *link = serde_json::json!(Link::to(text)).into();
+        }
+    }
+}
