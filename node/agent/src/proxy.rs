@@ -19,7 +19,12 @@ use http::{
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
-use spine_consul::{AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE, host::RIGHTS, offer::HostWrite};
+use spine_consul::{
+    AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE,
+    host::RIGHTS,
+    offer::{self, HostWrite},
+};
+use spine_model::Ignored;
 use spine_replica::probe::USER_AGENT;
 use spine_server::limits::BODY_PAUSE_MAX;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -112,12 +117,25 @@ impl Proxy {
             return uncancelled(async move { self.host.control(call, token.as_ref(), &body).await }).await;
         }
         let datacenter = self.host.store.get().rights.datacenter.clone();
-        let write = HostWrite::decode(&parts.method, &parts.uri, &body, datacenter.as_deref());
+        let mut ignored = Ignored::default();
+        let write = HostWrite::decode_reporting(
+            &parts.method,
+            &parts.uri,
+            &body,
+            datacenter.as_deref(),
+            &mut ignored,
+        );
         let request = self.request(&parts, body);
         match write {
             Ok(Some(write)) => {
                 let write = ProgramWrite { write, token, request, form: WriteForm::Http };
-                return uncancelled(async move { write_response(self.host.write(write).await) }).await;
+                let mut response =
+                    uncancelled(async move { write_response(self.host.write(write).await) }).await;
+                // No server has seen a deferred change, and an older one names no fields.
+                if response.status().is_success() {
+                    offer::name_ignored_fields(response.headers_mut(), &ignored);
+                }
+                return response;
             }
             Err(invalid) if self.host.servers.are_lost() => return refusal(invalid.status, &invalid.text),
             // A newer server may accept what this agent doesn't understand.

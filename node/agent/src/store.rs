@@ -168,7 +168,9 @@ mod tests {
     async fn a_store_is_full_at_its_limit() {
         let place = tempfile::tempdir().unwrap();
         let store = Store::open(place.path());
-        register(&store, &format!(r#"{{"Name": "web", "Junk": "{}"}}"#, "x".repeat(AGENT_STORE_BYTES_MAX)));
+        // An empty value passes every other limit, whatever its key.
+        let junk = "x".repeat(AGENT_STORE_BYTES_MAX);
+        register(&store, &format!(r#"{{"Name": "web", "Proxy": {{"Expose": {{"{junk}": 0}}}}}}"#));
         assert!(!store.is_full());
         store.flush().await.unwrap();
         assert!(store.is_full() && Store::open(place.path()).is_full());

@@ -29,6 +29,14 @@ impl Ignored {
         self.add_with(|| Error { path: path.into(), ..Error::new(ErrorKind::NoEffect) });
     }
 
+    /// Runs the conversion of a nested object, and adds the fields that it ignores.
+    pub fn below<T>(&mut self, path: impl Fn() -> String, convert: impl FnOnce(&mut Self) -> T) -> T {
+        let mut nested = Self::default();
+        let converted = convert(&mut nested);
+        self.add_below(path, nested);
+        converted
+    }
+
     /// Adds the fields of a nested object, whose own path is asked for only if it has any.
     pub fn add_below(&mut self, path: impl Fn() -> String, nested: Self) {
         self.further += nested.further;

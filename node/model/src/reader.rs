@@ -14,8 +14,7 @@ use serde_json::Value;
 
 use self::source::{Findings, Reading};
 use crate::{
-    Error, Ignored,
-    limits::WRONG_VALUES_MAX,
+    Error, Ignored, limits,
     syntax::{self, Node},
 };
 
@@ -76,7 +75,7 @@ impl Reader {
                 Ok(value) => break (Some((value, ignored)), unknown),
                 Err(error) => errors.push(error),
             }
-            if wrong.is_empty() || errors.len() == WRONG_VALUES_MAX {
+            if wrong.is_empty() || errors.len() == limits::WRONG_VALUES_MAX {
                 break (None, unknown);
             }
             skipped.extend(wrong);
@@ -120,6 +119,15 @@ pub(crate) fn unless_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Defa
     #[derive(Deserialize)]
     struct UnlessEmpty<T>(Option<T>);
     Ok(UnlessEmpty::deserialize(deserializer)?.0.unwrap_or_default())
+}
+
+/// Reads a field that has one value in JSON, and that a file may repeat.
+pub(crate) fn repeatable<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Vec<T>, D::Error> {
+    #[derive(Deserialize)]
+    struct Repeatable<T>(Vec<T>);
+    Ok(Repeatable::deserialize(deserializer)?.0)
 }
 
 /// Returns true for an empty value. Clients send back what they have read, and there a missing proxy is a

@@ -15,8 +15,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::Serialize;
 use spine_core::{Check, Endpoint};
 
+pub(crate) use self::check::monitor;
 pub use self::{
-    check::{CheckWire, DefinitionWire},
+    check::CheckWire,
     node::NodeWire,
     service::{AgentServiceWire, CatalogServiceWire, ServiceWire},
 };

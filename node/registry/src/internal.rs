@@ -3,6 +3,7 @@
 pub mod execution;
 pub mod filter;
 pub mod maintenance;
+pub mod registration;
 pub mod snapshot_upload;
 pub mod transaction;
 pub mod user_events;

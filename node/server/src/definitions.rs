@@ -1,7 +1,7 @@
 //! Service definitions in files: `--config-dir`, in the form that Consul's agents read.
 //!
 //! ```text
-//! text ──► syntax ──► keys ──► strict ──┐
+//! text ──► syntax ──► block ─► strict ──┐
 //!   │                          settings ├──► Content of a file ──► merge ──► Definitions
 //!   └────► release_0_4 ─────────────────┘                            ▲
 //!                                       memory: last good texts ─────┘
@@ -14,6 +14,7 @@
 //! - A service whose check isn't run, or may be missing, has a critical check in its place. Only the reading
 //!   of release 0.4.0 drops checks.
 
+mod block;
 mod content;
 #[doc(hidden)]
 pub mod encoding;

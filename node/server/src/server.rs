@@ -365,10 +365,9 @@ impl Server {
             };
             schedule.start(stop).map_err(ServeError::Backups)?;
         }
-        let (ready, http) = dialects::routers(&node, &config, &handles, identity.services(registry.clone()));
+        let ready = dialects::routers(&node, &config, &handles, identity.services(registry.clone()));
         routers.set_ready(ready);
-        let definitions =
-            files.register(config.name.clone(), registry.clone(), http, handles.tokens.subscribe());
+        let definitions = files.register(&config, registry.clone(), handles.tokens.subscribe());
         Ok(Self {
             ports,
             node,

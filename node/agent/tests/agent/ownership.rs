@@ -135,12 +135,13 @@ async fn without_a_server_changes_are_kept_and_names_resolve_also_after_a_restar
     first.stop().await.unwrap();
 
     for (path, body) in [
-        (REGISTER, r#"{"Name": "new", "Check": {"TTL": "1h"}}"#),
+        (REGISTER, r#"{"Name": "new", "Prot": 80, "Check": {"TTL": "1h"}}"#),
         ("/v1/agent/service/deregister/old", ""),
         ("/v1/agent/maintenance?enable=true", ""),
     ] {
         let kept = ask(local, &format!("PUT {path}"), body).await;
         assert_eq!((kept.status, kept.header("x-spine-deferred")), (200, Some("true")), "{}", kept.body);
+        assert_eq!(kept.header("x-spine-ignored-fields"), (path == REGISTER).then_some("Prot"));
     }
     before.stop().await;
     assert!(!fs::read_to_string(data.path().join("web7/answers.json")).unwrap().contains("color"));

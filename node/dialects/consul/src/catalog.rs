@@ -7,105 +7,40 @@ use std::{
 
 use serde::Serialize;
 use spine_core::{
-    AllEndpoints, CheckDefinition, CheckDetails, CheckId, CheckKind, Command, Deregister, Endpoint,
-    ExistingChecks, InstanceId, MeshEndpoints, Node, NodeDefinition, NodeName, NodeServices,
-    NodeWithInstances, Nodes, Query, Register, Registration, Rejection, Scope, Service, ServiceDetails,
-    ServiceHealth, ServiceName, Services, Target, Thresholds,
+    AllEndpoints, CheckId, Command, Deregister, Endpoint, InstanceId, MeshEndpoints, Node, NodeName,
+    NodeServices, NodeWithInstances, Nodes, Query, Rejection, Scope, Service, ServiceHealth, ServiceName,
+    Services, Target,
 };
+use spine_model::{Reader, catalog::RegisterBody};
 
 use super::{
-    body::{self, CatalogCheckBody, DeregisterBody, RegisterBody, ServiceBody},
+    body::{self, DeregisterBody},
     call::{Call, HandlerResult},
     coordinate::near::{self, Origin},
-    definition::{self, DetailedCheck},
     error::Failure,
     filter::{CATALOG_SERVICE, NODE, SERVICE},
-    wire::{CatalogServiceWire, InOrder, NodeWire, ServiceWire, monitor},
+    wire::{CatalogServiceWire, InOrder, NodeWire, ServiceWire},
 };
 
 /// Registers a node, a service and checks in one step.
 pub(crate) async fn register(call: Call) -> HandlerResult {
-    let body: RegisterBody = body::decode(&call.body)?;
+    let (body, mut ignored) = Reader::LENIENT.read_json::<RegisterBody>(&call.body)?;
     call.dialect.check_datacenter(&body.datacenter)?;
-    if body.node.is_empty() || (body.address.is_empty() && !body.skipnodeupdate) {
+    if body.node.is_empty() || (body.address.is_empty() && !body.skip_node_update) {
         return Err(Failure::MissingNodeAndAddress);
     }
-    let skip_node_update = body.skipnodeupdate;
-    let registration = registration(body)?;
-    if skip_node_update {
+    let registration = body.convert(&mut ignored)?;
+    let reply = call.json(&true).with_ignored(&ignored);
+    if body.skip_node_update {
         let mut kept = registration.clone();
         kept.register.node_update = None;
         match call.register_checks(kept).await {
             // The node doesn't exist, so its row must be created.
             Err(Failure::Refused(Rejection::UnknownNode(_))) => {}
-            outcome => return outcome.map(|_| call.json(&true)),
+            outcome => return outcome.map(|_| reply),
         }
     }
-    call.register_checks(registration).await.map(|_| call.json(&true))
-}
-
-fn registration(body: RegisterBody) -> Result<Registration, Failure> {
-    let node = NodeName::parse(&body.node)?;
-    let service = body.service.map(catalog_service).transpose()?;
-    let (service, details) = service.unzip();
-    let checks = body.checks.into_iter().chain(body.check);
-    let checks = checks.map(|check| catalog_check(&node, check)).collect::<Result<Vec<_>, _>>()?;
-    let locality = definition::locality(&body.locality);
-    let definition = NodeDefinition {
-        id: body.id.into(),
-        address: body.address.into(),
-        tagged_addresses: definition::text_map(body.taggedaddresses),
-        meta: definition::text_map(body.nodemeta),
-    };
-    let register = Register {
-        node,
-        node_update: Some(definition),
-        service,
-        checks: Vec::new(),
-        existing: ExistingChecks::Overwrite,
-        heartbeat: None,
-    };
-    let mut registration = Registration::from(register).with_checks(checks);
-    registration.node.locality = locality;
-    registration.service = details.unwrap_or_default();
-    Ok(registration)
-}
-
-pub(crate) fn catalog_service(mut body: ServiceBody) -> Result<(Service, ServiceDetails), Failure> {
-    body.name = std::mem::take(&mut body.service);
-    if body.name.is_empty() {
-        return Err(Failure::bad_request(
-            "Must provide service name (Service.Service) when service ID is provided",
-        ));
-    }
-    let details = definition::service_details(&body)?;
-    Ok((definition::service(body)?, details))
-}
-
-pub(crate) fn catalog_check(node: &NodeName, body: CatalogCheckBody) -> Result<DetailedCheck, Failure> {
-    if !body.node.is_empty() && body.node != node.as_str() {
-        return Err(Failure::bad_request(format!(
-            "check node {:?} does not match node {:?}",
-            body.node,
-            node.as_str()
-        )));
-    }
-    let id = if body.checkid.is_empty() { &body.name } else { &body.checkid };
-    let mut details = CheckDetails::default();
-    details.monitor = monitor(&body.definition).into();
-    details.monitor_kind = body.kind.into();
-    let definition = CheckDefinition {
-        id: CheckId::parse(id)?,
-        name: body.name.into(),
-        notes: body.notes.into(),
-        service: if body.serviceid.is_empty() { None } else { Some(InstanceId::parse(&body.serviceid)?) },
-        status: definition::status(&body.status)?,
-        output: body.output.into(),
-        kind: CheckKind::External,
-        deregister_after: None,
-        thresholds: Thresholds::default(),
-    };
-    Ok((definition, details))
+    call.register_checks(registration).await.map(|_| reply)
 }
 
 /// Removes a node, an instance or a check. Succeeds if it doesn't exist.
@@ -115,7 +50,7 @@ pub(crate) async fn deregister(call: Call) -> HandlerResult {
     if body.node.is_empty() {
         return Err(Failure::MissingNode);
     }
-    let target = match (&*body.serviceid, &*body.checkid) {
+    let target = match (&*body.service_id, &*body.check_id) {
         ("", "") => Target::Node,
         ("", check) => Target::Check(CheckId::parse(check)?),
         (service, _) => Target::Instance(InstanceId::parse(service)?),

@@ -12,6 +12,7 @@ use spine_core::{
     Index, NameError, NodeName, Rejection,
     access::{Reason, Refusal},
 };
+use spine_model::catalog::InvalidDefinition;
 use spine_registry::{objects::ObjectError, registry};
 
 use super::{filter::FilterError, forbidden, reply::Reply};
@@ -98,9 +99,6 @@ pub(crate) enum Failure {
     /// The ID of the service is missing.
     #[error("Missing service ID")]
     MissingServiceId,
-    /// The name of the check is missing.
-    #[error("Missing check name")]
-    MissingCheckName,
     /// The state of the check is missing.
     #[error("Missing check state")]
     MissingCheckState,
@@ -119,12 +117,6 @@ pub(crate) enum Failure {
     /// The text is not a check status.
     #[error("Invalid check status: '{0}'")]
     InvalidStatus(String),
-    /// The definition of a check is inconsistent.
-    #[error("Invalid check: {0}")]
-    InvalidCheck(&'static str),
-    /// The check would run a program.
-    #[error("Scripts are disabled on this agent")]
-    ScriptsDisabled,
     /// The instance doesn't exist on this agent.
     #[error("Unknown service ID {0:?}. Ensure that the service ID is passed, not the service name.")]
     UnknownServiceId(String),
@@ -271,7 +263,6 @@ impl Failure {
             | Self::MissingKey
             | Self::MissingServiceName
             | Self::MissingServiceId
-            | Self::MissingCheckName
             | Self::MissingCheckState
             | Self::MissingNodeName
             | Self::MissingNodeAndAddress
@@ -279,8 +270,6 @@ impl Failure {
             | Self::MissingEnable
             | Self::MissingSession
             | Self::InvalidStatus(_)
-            | Self::InvalidCheck(_)
-            | Self::ScriptsDisabled
             | Self::NotTtl(_) => StatusCode::BAD_REQUEST,
             Self::AclDisabled | Self::CoordinatesDisabled => StatusCode::UNAUTHORIZED,
             // Clients repeat requests with this status.
@@ -340,6 +329,19 @@ impl From<Rejection> for Failure {
 impl From<spine_model::Error> for Failure {
     fn from(error: spine_model::Error) -> Self {
         Self::Decode(error.to_string())
+    }
+}
+
+impl From<InvalidDefinition> for Failure {
+    fn from(invalid: InvalidDefinition) -> Self {
+        match invalid {
+            InvalidDefinition::Name(error) => error.into(),
+            InvalidDefinition::Unsupported(feature) => Self::Unsupported(feature),
+            InvalidDefinition::Inconsistent(_)
+            | InvalidDefinition::Status(_)
+            | InvalidDefinition::OtherNode { .. }
+            | InvalidDefinition::UpstreamConfig { .. } => Self::BadRequest(invalid.to_string()),
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! Services and checks that a host offers, in the form in which its agent keeps them.
 //!
-//! An offer is the body of a registration together with what a server decodes from it. The body is what the
-//! agent stores and sends, so a server reads it as it read the original. The decoded form is what the agent
-//! compares with the catalog. A service and its checks are separate offers, because each can be removed.
+//! An offer is the body of a registration together with its conversion. The body is what the agent stores and
+//! sends, in a form that the servers of every release read. The conversion is what the agent compares with the
+//! catalog. A service and its checks are separate offers, because each can be removed.
 
 mod adopt;
 mod answer;
@@ -13,33 +13,32 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use spine_core::{
     CheckDefinition, CheckDetails, CheckId, Command, ExistingChecks, InstanceId, NodeName, Register,
     Registration, Service, ServiceDetails,
+};
+use spine_model::{
+    Ignored, Reader,
+    catalog::{AgentService, CheckBody, DetailedCheck, ServiceBody, Sidecar},
+    syntax::Node,
 };
 
 pub use self::{
     answer::{HostDescription, answer},
     write::HostWrite,
 };
+pub use crate::reply::name_ignored_fields;
 use crate::{
     agent::{maintenance, run_on_host},
-    body::{self, CheckBody},
-    definition::{self, DetailedCheck},
     error::Failure,
-    proxy,
 };
-
-/// Object whose field names have no case and no underscores.
-type Fields = Map<String, Value>;
 
 /// Service without its checks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(try_from = "Fields", into = "Fields")]
+#[serde(try_from = "Node", into = "ServiceBody")]
 pub struct ServiceOffer {
-    body: Fields,
+    body: ServiceBody,
     /// Instance as the catalog stores it.
     pub service: Service,
     /// Its details.
@@ -62,7 +61,7 @@ pub struct CheckOffer {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum CheckSource {
-    Body(Fields),
+    Body(#[serde(deserialize_with = "in_any_spelling")] Box<CheckBody>),
     Maintenance { service: Option<InstanceId>, reason: String },
 }
 
@@ -97,27 +96,33 @@ impl ServiceOffer {
     /// # Errors
     /// Every server would refuse it.
     pub fn decode(json: &[u8]) -> Result<(Self, Vec<CheckOffer>), InvalidOffer> {
-        Ok(Self::with_checks(json)?)
+        let (body, mut ignored) = ServiceBody::read(json).map_err(Failure::from)?;
+        Self::new(body, &mut ignored)
     }
 
-    fn with_checks(json: &[u8]) -> Result<(Self, Vec<CheckOffer>), Failure> {
-        let mut decoded = body::decode_service(json)?;
-        if decoded.name.is_empty() {
-            return Err(Failure::MissingServiceName);
-        }
-        let has_check = decoded.check.as_ref().is_some_and(|check| *check != CheckBody::default());
-        let sidecar = proxy::take_sidecar(&mut decoded)?;
-        let sidecar = sidecar.map(|sidecar| definition::registered(sidecar.service)).transpose()?;
-        let whole = definition::registered(decoded)?;
-        validate(Some((&whole.service, &whole.details)), whole.checks.clone())?;
+    /// Converts and validates a service with its checks.
+    ///
+    /// # Errors
+    /// Every server would refuse it.
+    pub fn new(body: ServiceBody, ignored: &mut Ignored) -> Result<(Self, Vec<CheckOffer>), InvalidOffer> {
+        Ok(Self::validated(body, ignored)?)
+    }
 
-        let mut body: Fields = body::decode(json)?;
-        let first = body.remove("check").filter(|_| has_check);
-        let others = body.remove("checks");
-        let bodies = first.iter().chain(others.iter().filter_map(Value::as_array).flatten());
-        let checks = bodies.zip(whole.checks).map(|(body, check)| CheckOffer::of_body(body.clone(), check));
-        let sidecar = sidecar.map(|sidecar| sidecar.service);
-        Ok((Self { body, service: whole.service, details: whole.details, sidecar }, checks.collect()))
+    fn validated(mut body: ServiceBody, ignored: &mut Ignored) -> Result<(Self, Vec<CheckOffer>), Failure> {
+        let (AgentService { service, details, checks }, sidecar) = body.clone().for_agent(ignored)?;
+        let sidecar = sidecar.map(|sidecar| sidecar.service).transpose()?.map(|sidecar| sidecar.service);
+        validate(Some((&service, &details)), checks.clone())?;
+        body.take_checks();
+        // A file may repeat `check`, but older servers read only one.
+        if let Some(sidecar) = &mut body.connect.sidecar_service {
+            sidecar.checks = sidecar.take_checks();
+        }
+        Ok((Self { body, service, details, sidecar }, checks.into_iter().map(CheckOffer::of_check).collect()))
+    }
+
+    /// Sidecar with its details and checks.
+    pub fn whole_sidecar(&self) -> Option<Sidecar> {
+        self.body.clone().for_agent(&mut Ignored::default()).ok()?.1
     }
 
     /// True if the sidecar of this service has this id.
@@ -128,7 +133,7 @@ impl ServiceOffer {
     /// The same service with other tags.
     #[must_use]
     pub fn with_tags(mut self, tags: &[Arc<str>]) -> Self {
-        self.body.insert("tags".to_owned(), tags.iter().map(|tag| Value::from(&**tag)).collect());
+        self.body.tags = tags.iter().map(ToString::to_string).collect();
         self.service.tags = tags.to_vec();
         self
     }
@@ -136,26 +141,24 @@ impl ServiceOffer {
     /// The same service without its sidecar.
     #[must_use]
     pub fn without_sidecar(mut self) -> Self {
-        if let Some(Value::Object(connect)) = self.body.get_mut("connect") {
-            connect.remove("sidecarservice");
-        }
+        self.body.connect.sidecar_service = None;
         Self { sidecar: None, ..self }
     }
 
     /// Request that registers the service with these checks in one step, so that it is never listed without
     /// them.
     pub fn registration<'a>(&self, checks: impl IntoIterator<Item = &'a CheckOffer>) -> Put {
-        let mut target = "/v1/agent/service/register".to_owned();
-        let mut bodies = Vec::new();
-        for check in checks {
-            match &check.source {
-                CheckSource::Body(body) => bodies.push(Value::Object(body.clone())),
-                CheckSource::Maintenance { .. } => target = check.added_to(&target),
-            }
-        }
-        let mut body = self.body.clone();
-        body.insert("checks".to_owned(), bodies.into());
-        Put { target, body: Value::Object(body).to_string() }
+        let checks: Vec<_> = checks.into_iter().collect();
+        let maintenances = checks.iter().filter(|check| check.is_maintenance());
+        let target =
+            maintenances.fold("/v1/agent/service/register".to_owned(), |to, check| check.added_to(&to));
+        Put { target, body: json(&self.with_checks(checks)) }
+    }
+
+    /// Body of the service with these checks. It can't hold a maintenance.
+    pub fn with_checks<'a>(&self, checks: impl IntoIterator<Item = &'a CheckOffer>) -> ServiceBody {
+        let checks = checks.into_iter().filter_map(CheckOffer::body).cloned();
+        ServiceBody { checks: checks.collect(), ..self.body.clone() }
     }
 }
 
@@ -165,32 +168,28 @@ impl CheckOffer {
     /// # Errors
     /// Every server would refuse it.
     pub fn decode(json: &[u8]) -> Result<Self, InvalidOffer> {
-        Ok(Self::validated(json)?)
+        let (body, mut ignored) = Reader::LENIENT.read_json(json).map_err(Failure::from)?;
+        Self::new(&body, &mut ignored)
     }
 
-    fn validated(json: &[u8]) -> Result<Self, Failure> {
-        let decoded: CheckBody = body::decode(json)?;
-        if decoded.name.is_empty() {
-            return Err(Failure::MissingCheckName);
-        }
-        let check = definition::check(decoded)?;
+    /// Converts and validates a check.
+    ///
+    /// # Errors
+    /// Every server would refuse it.
+    pub fn new(body: &CheckBody, ignored: &mut Ignored) -> Result<Self, InvalidOffer> {
+        Ok(Self::validated(body, ignored)?)
+    }
+
+    fn validated(body: &CheckBody, ignored: &mut Ignored) -> Result<Self, Failure> {
+        let check = body.convert(ignored)?;
         validate(None, vec![check.clone()])?;
-        Ok(Self::of_body(body::decode(json)?, check))
+        Ok(Self::of_check(check))
     }
 
-    /// The body gets the id, name and service that it may have left to its surroundings.
-    fn of_body(body: Value, mut check: DetailedCheck) -> Self {
+    fn of_check(mut check: DetailedCheck) -> Self {
         run_on_host(&mut check);
         let (definition, details) = check;
-        let mut body = if let Value::Object(body) = body { body } else { Fields::new() };
-        let service = definition.service.as_ref().map_or("", InstanceId::as_str);
-        body.remove("id");
-        for (name, value) in
-            [("checkid", definition.id.as_str()), ("name", &definition.name), ("serviceid", service)]
-        {
-            body.insert(name.to_owned(), value.into());
-        }
-        Self { source: CheckSource::Body(body), definition, details }
+        Self { source: CheckSource::Body(CheckBody::of(&definition, &details).into()), definition, details }
     }
 
     fn maintenance(service: Option<InstanceId>, reason: Option<&str>) -> Result<Self, Failure> {
@@ -198,6 +197,13 @@ impl CheckOffer {
         let source = CheckSource::Maintenance { service, reason: definition.notes.to_string() };
         validate(None, vec![(definition.clone(), CheckDetails::default())])?;
         Ok(Self { source, definition, details: CheckDetails::default() })
+    }
+
+    fn body(&self) -> Option<&CheckBody> {
+        match &self.source {
+            CheckSource::Body(body) => Some(body),
+            CheckSource::Maintenance { .. } => None,
+        }
     }
 
     /// True for the maintenance of a service or of the host.
@@ -214,10 +220,9 @@ impl CheckOffer {
     /// Request that registers the check alone.
     pub fn registration(&self) -> Put {
         match &self.source {
-            CheckSource::Body(body) => Put {
-                target: "/v1/agent/check/register".to_owned(),
-                body: Value::Object(body.clone()).to_string(),
-            },
+            CheckSource::Body(body) => {
+                Put { target: "/v1/agent/check/register".to_owned(), body: json(body) }
+            }
             CheckSource::Maintenance { service, reason } => {
                 let path = match service {
                     Some(id) => format!("service/maintenance/{}", escaped(id.as_str())),
@@ -253,6 +258,16 @@ impl Put {
     }
 }
 
+fn json(body: &impl Serialize) -> String {
+    serde_json::to_string(body).expect("bodies have string keys and write to memory")
+}
+
+/// Reads a stored body. Its names are in lower case, and release 0.5.0 also stored unknown fields.
+fn in_any_spelling<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<T, D::Error> {
+    let read = Reader::LENIENT.read(&Node::deserialize(deserializer)?);
+    read.map(|(body, _)| body).map_err(|error| serde::de::Error::custom(error.without_value()))
+}
+
 fn escaped(text: &str) -> impl std::fmt::Display {
     utf8_percent_encode(text, NON_ALPHANUMERIC)
 }
@@ -272,15 +287,16 @@ fn validate(service: Option<(&Service, &ServiceDetails)>, checks: Vec<DetailedCh
     Ok(Command::Registration(Box::new(registration)).check_sent()?)
 }
 
-impl TryFrom<Fields> for ServiceOffer {
+impl TryFrom<Node> for ServiceOffer {
     type Error = InvalidOffer;
 
-    fn try_from(body: Fields) -> Result<Self, InvalidOffer> {
-        Ok(Self::decode(Value::Object(body).to_string().as_bytes())?.0)
+    fn try_from(stored: Node) -> Result<Self, InvalidOffer> {
+        let (body, mut ignored) = Reader::LENIENT.read(&stored).map_err(Failure::from)?;
+        Ok(Self::new(body, &mut ignored)?.0)
     }
 }
 
-impl From<ServiceOffer> for Fields {
+impl From<ServiceOffer> for ServiceBody {
     fn from(offer: ServiceOffer) -> Self {
         offer.body
     }
@@ -291,7 +307,7 @@ impl TryFrom<CheckSource> for CheckOffer {
 
     fn try_from(source: CheckSource) -> Result<Self, InvalidOffer> {
         match source {
-            CheckSource::Body(body) => Self::decode(Value::Object(body).to_string().as_bytes()),
+            CheckSource::Body(body) => Self::new(&body, &mut Ignored::default()),
             CheckSource::Maintenance { service, reason } => Ok(Self::maintenance(service, Some(&reason))?),
         }
     }
@@ -300,5 +316,30 @@ impl TryFrom<CheckSource> for CheckOffer {
 impl From<CheckOffer> for CheckSource {
     fn from(offer: CheckOffer) -> Self {
         offer.source
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn offers_that_release_0_5_stored_equal_their_registrations() {
+        let sent = json!({
+            "Name": "web", "Port": 80, "Meta": {"A_b": "c"}, "Future": 1, "Check": {"TTL": "9s", "Status": "passing"},
+            "Connect": {"SidecarService": {"Check": {"TCP": "a:1", "Interval": "5s"}}}
+        });
+        let stored = json!([
+            {"name": "web", "port": 80, "meta": {"A_b": "c"}, "future": 1,
+             "connect": {"sidecarservice": {"check": {"tcp": "a:1", "interval": "5s"}}}},
+            [{"body": {"ttl": 9_000_000_000_u64, "status": "passing", "checkid": "service:web",
+                       "name": "Service 'web' check", "serviceid": "web"}}]
+        ]);
+        let offers = ServiceOffer::decode(sent.to_string().as_bytes()).unwrap();
+        for stored in [stored.to_string(), json(&offers)] {
+            assert_eq!(serde_json::from_str::<(ServiceOffer, Vec<CheckOffer>)>(&stored).unwrap(), offers);
+        }
     }
 }

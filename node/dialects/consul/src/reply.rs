@@ -25,12 +25,12 @@ const PIECE_BYTES: usize = 64 << 10;
 /// Response header: fields of the request that are unknown or have no effect.
 const IGNORED_FIELDS: HeaderName = HeaderName::from_static("x-spine-ignored-fields");
 
-/// Adds the header `X-Spine-Ignored-Fields`, unless no field was ignored.
+/// Adds the header `X-Spine-Ignored-Fields`, unless it is there or no field was ignored.
 pub fn name_ignored_fields(headers: &mut HeaderMap, ignored: &Ignored) {
     if !ignored.is_empty()
         && let Ok(names) = HeaderValue::try_from(ignored.to_string())
     {
-        headers.insert(IGNORED_FIELDS, names);
+        headers.entry(IGNORED_FIELDS).or_insert(names);
     }
 }
 

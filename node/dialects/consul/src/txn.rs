@@ -16,6 +16,10 @@ use spine_core::{
     CatalogDone, CatalogOp, CatalogOpUnmet, CatalogTxn, CatalogUnmet, Check, Command, Instance, Key, KvRow,
     Node, OpUnmet, Outcome, ReadCatalogTxn, ReadTxn, Rejection, Txn, TxnOp, Unmet, limits,
 };
+use spine_model::{
+    Ignored, Reader,
+    syntax::{self, Object},
+};
 use spine_registry::{internal::transaction, read::Read, registry::Consistency};
 
 use self::{
@@ -23,7 +27,6 @@ use self::{
     keys::{KvBody, RequestedKey},
 };
 use super::{
-    body,
     call::{Call, HandlerResult},
     error::Failure,
     wire::{CheckWire, KvWire, NodeWire, ServiceWire},
@@ -81,7 +84,8 @@ struct ErrorWire {
 
 /// Executes a transaction.
 pub(crate) async fn apply(call: Call) -> HandlerResult {
-    let (asked, ops) = match compile(&call.body)? {
+    let mut ignored = Ignored::default();
+    let (asked, ops) = match compile(&call.body, &mut ignored)? {
         Ok(compiled) => compiled,
         Err(errors) => return Ok(rolled_back(&call, errors)),
     };
@@ -89,10 +93,11 @@ pub(crate) async fn apply(call: Call) -> HandlerResult {
         CatalogOp::Keys(op) => Some(op.clone()),
         _ => None,
     });
-    match on_keys.collect() {
-        Some(then) => apply_to_keys(&call, &asked, then).await,
-        None => apply_to_catalog(&call, &asked, ops).await,
-    }
+    let reply = match on_keys.collect() {
+        Some(then) => apply_to_keys(&call, &asked, then).await?,
+        None => apply_to_catalog(&call, &asked, ops).await?,
+    };
+    Ok(reply.with_ignored(&ignored))
 }
 
 async fn apply_to_keys(call: &Call, asked: &[RequestedOp], then: Vec<TxnOp>) -> HandlerResult {
@@ -196,9 +201,9 @@ fn rolled_back(call: &Call, errors: Vec<ErrorWire>) -> super::reply::Reply {
 type Compiled = Result<(Vec<RequestedOp>, Vec<CatalogOp>), Vec<ErrorWire>>;
 
 /// Converts the elements of a body to operations, or returns the errors of the invalid ones.
-fn compile(body: &Bytes) -> Result<Compiled, Failure> {
+fn compile(body: &Bytes, ignored: &mut Ignored) -> Result<Compiled, Failure> {
     let parse = |error: String| Failure::BadRequest(format!("Failed to parse body: {error}"));
-    let elements: Vec<OpBody> = body::decode_list(body).map_err(parse)?;
+    let elements: Vec<Object> = syntax::from_json(body).map_err(|error| parse(error.to_string()))?;
     if elements.len() > limits::TXN_OPS_MAX {
         return Err(Failure::TooManyOps(elements.len()));
     }
@@ -206,7 +211,11 @@ fn compile(body: &Bytes) -> Result<Compiled, Failure> {
     let mut ops = Vec::new();
     let mut errors = Vec::new();
     for (op_index, element) in elements.into_iter().enumerate() {
-        match element.compile() {
+        let read = Reader::LENIENT.read::<OpBody>(&syntax::Node::Object(element));
+        let (element, mut nested) = read.map_err(|error| parse(format!("[{op_index}]: {error}")))?;
+        let compiled = element.compile(&mut nested);
+        ignored.add_below(|| format!("[{op_index}]"), nested);
+        match compiled {
             Ok((one, op)) => {
                 asked.push(one);
                 ops.push(op);
@@ -230,16 +239,16 @@ enum InvalidOp {
 }
 
 impl OpBody {
-    fn compile(self) -> Result<(RequestedOp, CatalogOp), InvalidOp> {
+    fn compile(self, ignored: &mut Ignored) -> Result<(RequestedOp, CatalogOp), InvalidOp> {
         let row = match self {
             Self { kv: Some(kv), .. } => {
-                let compiled = kv.compile().map_err(InvalidOp::Body)?;
+                let compiled = kv.compile(ignored).map_err(InvalidOp::Body)?;
                 let (asked, op) = compiled.map_err(|what| InvalidOp::Operation(Failure::BadRequest(what)))?;
                 return Ok((RequestedOp::Key(asked), CatalogOp::Keys(op)));
             }
             Self { node: Some(node), .. } => node.compile(),
-            Self { service: Some(service), .. } => service.compile(),
-            Self { check: Some(check), .. } => check.compile(),
+            Self { service: Some(service), .. } => service.compile(ignored),
+            Self { check: Some(check), .. } => check.compile(ignored),
             Self { session: Some(session), .. } => session.compile(),
             Self { .. } => Err(Failure::bad_request("unknown operation type")),
         };

@@ -1,17 +1,12 @@
 //! JSON types of responses, with the names, the order and the formats of Consul's fields.
 //! The forms of nodes, services and checks are in [`spine_model::wire`].
 
-use std::{collections::BTreeMap, sync::Arc};
-
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use spine_core::{Endpoint, Key, KvRow, LeaseId, Status};
-use spine_model::wire::DefinitionWire;
 pub(crate) use spine_model::wire::{
     AgentServiceWire, CatalogServiceWire, CheckWire, EndpointWire, NodeWire, ServiceWire, checks_of,
 };
-
-use super::{body::CheckBody, duration::GoDuration};
 
 /// Encoding of bytes in JSON, which depends on the mount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -70,40 +65,6 @@ pub(crate) fn key_text(key: &Key) -> String {
 /// Formats the ID of a session as a UUID.
 pub(crate) fn session_text(LeaseId(id): LeaseId) -> String {
     uuid::Uuid::from_u128(id).to_string()
-}
-
-/// Definition for an external monitor, as JSON with Consul's names; empty if there is none.
-pub(crate) fn monitor(body: &CheckBody) -> String {
-    if *body == CheckBody::default() {
-        return String::new();
-    }
-    let lines = |lines: &Vec<String>| lines.iter().map(|line| line.as_str().into()).collect();
-    let header: BTreeMap<Arc<str>, Vec<Arc<str>>> =
-        body.header.iter().map(|(name, values)| (name.as_str().into(), lines(values))).collect();
-    let text = |duration: GoDuration| (duration != GoDuration::default()).then(|| duration.to_string());
-    let definition = DefinitionWire {
-        interval: text(body.interval),
-        timeout: text(body.timeout),
-        deregister_critical_service_after: text(body.deregistercriticalserviceafter),
-        ttl: text(body.ttl),
-        http: &body.http,
-        header: (!header.is_empty()).then_some(&header),
-        method: &body.method,
-        body: &body.body,
-        tls_server_name: &body.tlsservername,
-        tls_skip_verify: body.tlsskipverify,
-        disable_redirects: body.disableredirects,
-        tcp: &body.tcp,
-        tcp_use_tls: body.tcpusetls,
-        grpc: body.grpc.clone(),
-        grpc_use_tls: body.grpcusetls,
-        udp: &body.udp,
-        os_service: &body.osservice,
-        success_before_passing: body.successbeforepassing,
-        failures_before_warning: body.failuresbeforewarning,
-        failures_before_critical: body.failuresbeforecritical,
-    };
-    serde_json::to_string(&definition).expect("the wire types have string keys and write to memory")
 }
 
 /// Health of an instance as its agent shows it: `agent/health/service`.

@@ -330,7 +330,15 @@ impl<'de> Deserializer<'de> for Source<'_> {
         if name == "UnlessEmpty" && !self.reading.reader.is_strict && is_blank(self.last().node) {
             return visitor.visit_newtype_struct(().into_deserializer());
         }
-        match (name == "OneOrMany").then(|| self.elements(|_| true)).flatten() {
+        let elements = match name {
+            "OneOrMany" => self.elements(|_| true),
+            "Repeatable" if !self.reading.reader.has_blocks => {
+                let rest = vec![Entry { key: "", ..self.last() }].into_iter().enumerate();
+                Some(Elements { source: &self, rest, is_lone: true })
+            }
+            _ => None,
+        };
+        match elements {
             Some(elements) => visitor.visit_newtype_struct(de::value::SeqAccessDeserializer::new(elements)),
             None => visitor.visit_newtype_struct(self),
         }

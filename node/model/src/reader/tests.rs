@@ -3,10 +3,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::*;
-use crate::{
-    duration::GoDuration,
-    limits::{IGNORED_FIELDS_MAX, SHOWN_PATH_CHARS_MAX},
-};
+use crate::{duration::GoDuration, limits};
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -82,10 +79,10 @@ fn fields_that_clients_send_unasked_are_not_reported() {
 
 #[test]
 fn a_report_is_bounded_and_hides_names_that_may_be_values() {
-    let many: Value = (0..IGNORED_FIELDS_MAX + 2).map(|n| ("a".repeat(n + 1), 1)).collect();
+    let many: Value = (0..limits::IGNORED_FIELDS_MAX + 2).map(|n| ("a".repeat(n + 1), 1)).collect();
     assert!(read(Reader::LENIENT, &many).unwrap().1.ends_with("a, and 2 more"));
-    let long = json!({"a_".repeat(SHOWN_PATH_CHARS_MAX): 1});
-    assert_eq!(read(Reader::LENIENT, &long).unwrap().1.len(), SHOWN_PATH_CHARS_MAX);
+    let long = json!({"a_".repeat(limits::SHOWN_PATH_CHARS_MAX): 1});
+    assert_eq!(read(Reader::LENIENT, &long).unwrap().1.len(), limits::SHOWN_PATH_CHARS_MAX);
     let odd = json!({"5ec2e7aa-1111-2222-3333-444455556666": 1, "a\nb": 1});
     assert_eq!(read(Reader::LENIENT, &odd).unwrap().1, "..., ...");
 }
@@ -133,8 +130,8 @@ fn a_file_is_read_without_its_wrong_fields() {
         "line 9: unknown key `ServiceDI`; the nearest known key is `ServiceID`",
     ];
     assert_eq!(errors, expected);
-    let (outer, errors) = file(&"list { weight = -1 }\n".repeat(WRONG_VALUES_MAX + 1));
-    assert_eq!((outer, errors.len()), (None, WRONG_VALUES_MAX));
+    let (outer, errors) = file(&"list { weight = -1 }\n".repeat(limits::WRONG_VALUES_MAX + 1));
+    assert_eq!((outer, errors.len()), (None, limits::WRONG_VALUES_MAX));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::Serialize;
 use spine_core::{Check, CheckKind, GrpcProbe, HttpProbe, Instance, Pace, TcpProbe, Ttl, query::CheckView};
 
-use crate::duration::GoDuration;
+use crate::{catalog::CheckBody, duration::GoDuration};
 
 /// Check.
 #[derive(Debug, Serialize)]
@@ -119,6 +119,34 @@ impl<'a> ShownDefinition<'a> {
     }
 }
 
+/// Definition for an external monitor, as JSON with Consul's names.
+pub(crate) fn monitor(body: &CheckBody) -> String {
+    let text = |duration: GoDuration| (duration != GoDuration::default()).then(|| duration.to_string());
+    let definition = DefinitionWire {
+        interval: text(body.interval),
+        timeout: text(body.timeout),
+        deregister_critical_service_after: text(body.deregister_critical_service_after),
+        ttl: text(body.ttl),
+        http: &body.http,
+        header: (!body.header.is_empty()).then_some(&body.header),
+        method: &body.method,
+        body: &body.body,
+        tls_server_name: &body.tls_server_name,
+        tls_skip_verify: body.tls_skip_verify,
+        disable_redirects: body.disable_redirects,
+        tcp: &body.tcp,
+        tcp_use_tls: body.tcp_use_tls,
+        grpc: body.grpc.clone(),
+        grpc_use_tls: body.grpc_use_tls,
+        udp: &body.udp,
+        os_service: &body.os_service,
+        success_before_passing: body.success_before_passing,
+        failures_before_warning: body.failures_before_warning,
+        failures_before_critical: body.failures_before_critical,
+    };
+    serde_json::to_string(&definition).expect("the wire types have string keys and write to memory")
+}
+
 fn definition_pace(kind: &CheckKind) -> Option<Pace> {
     match kind {
         CheckKind::External | CheckKind::Ttl(_) => None,
@@ -135,48 +163,48 @@ fn go(ttl: Ttl) -> String {
 /// Definition of a check. Fields without a value are omitted.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
-#[expect(clippy::struct_excessive_bools, missing_docs, reason = "Consul's fields")]
-pub struct DefinitionWire<'a> {
+#[expect(clippy::struct_excessive_bools, reason = "Consul's fields")]
+struct DefinitionWire<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub interval: Option<String>,
+    interval: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<String>,
+    timeout: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub deregister_critical_service_after: Option<String>,
+    deregister_critical_service_after: Option<String>,
     #[serde(rename = "TTL", skip_serializing_if = "Option::is_none")]
-    pub ttl: Option<String>,
+    ttl: Option<String>,
     #[serde(rename = "HTTP", skip_serializing_if = "str::is_empty")]
-    pub http: &'a str,
+    http: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub header: Option<&'a BTreeMap<Arc<str>, Vec<Arc<str>>>>,
+    header: Option<&'a BTreeMap<Arc<str>, Vec<Arc<str>>>>,
     #[serde(skip_serializing_if = "str::is_empty")]
-    pub method: &'a str,
+    method: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
-    pub body: &'a str,
+    body: &'a str,
     #[serde(rename = "TLSServerName", skip_serializing_if = "str::is_empty")]
-    pub tls_server_name: &'a str,
+    tls_server_name: &'a str,
     #[serde(rename = "TLSSkipVerify", skip_serializing_if = "is_false")]
-    pub tls_skip_verify: bool,
+    tls_skip_verify: bool,
     #[serde(skip_serializing_if = "is_false")]
-    pub disable_redirects: bool,
+    disable_redirects: bool,
     #[serde(rename = "TCP", skip_serializing_if = "str::is_empty")]
-    pub tcp: &'a str,
+    tcp: &'a str,
     #[serde(rename = "TCPUseTLS", skip_serializing_if = "is_false")]
-    pub tcp_use_tls: bool,
+    tcp_use_tls: bool,
     #[serde(rename = "GRPC", skip_serializing_if = "String::is_empty")]
-    pub grpc: String,
+    grpc: String,
     #[serde(rename = "GRPCUseTLS", skip_serializing_if = "is_false")]
-    pub grpc_use_tls: bool,
+    grpc_use_tls: bool,
     #[serde(rename = "UDP", skip_serializing_if = "str::is_empty")]
-    pub udp: &'a str,
+    udp: &'a str,
     #[serde(rename = "OSService", skip_serializing_if = "str::is_empty")]
-    pub os_service: &'a str,
+    os_service: &'a str,
     #[serde(skip_serializing_if = "is_zero")]
-    pub success_before_passing: u32,
+    success_before_passing: u32,
     #[serde(skip_serializing_if = "is_zero")]
-    pub failures_before_warning: u32,
+    failures_before_warning: u32,
     #[serde(skip_serializing_if = "is_zero")]
-    pub failures_before_critical: u32,
+    failures_before_critical: u32,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "the form that serde calls")]

@@ -2,9 +2,10 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use spine_consul::offer::{CheckOffer, InvalidOffer, ServiceOffer};
-use spine_core::{CheckId, InstanceId};
+use spine_core::{CheckId, InstanceId, Ttl};
+use spine_model::{Ignored, catalog::CheckBody};
 
 use super::{ClientSettings, Defined, Script};
 use crate::unquoted::response_without_values;
@@ -99,7 +100,15 @@ pub(super) fn defined<T>(offer: T, token: Option<&str>, file: &Path) -> Defined<
 
 /// Check that is critical and stays so: nobody reports to it, and it removes no service.
 pub(super) fn placeholder(id: &str, name: &str, service: &str, notes: &str) -> Result<CheckOffer, String> {
-    decode_check(&json!({"id": id, "name": name, "service_id": service, "notes": notes, "ttl": "1s"}))
+    let body = CheckBody {
+        id: id.to_owned(),
+        name: name.to_owned(),
+        service_id: service.to_owned(),
+        notes: notes.to_owned(),
+        ttl: Ttl::seconds(1).into(),
+        ..CheckBody::default()
+    };
+    CheckOffer::new(&body, &mut Ignored::default()).map_err(|error| reason(&error))
 }
 
 pub(super) fn is_placeholder(check: &spine_core::CheckDefinition) -> bool {
@@ -122,6 +131,6 @@ pub(super) fn decode_check(body: &Value) -> Result<CheckOffer, String> {
     CheckOffer::decode(body.to_string().as_bytes()).map_err(|error| reason(&error))
 }
 
-fn reason(error: &InvalidOffer) -> String {
+pub(super) fn reason(error: &InvalidOffer) -> String {
     response_without_values(error.text.strip_prefix("Request decode failed: ").unwrap_or(&error.text))
 }

@@ -14,10 +14,11 @@ use std::{
 };
 
 use async_trait::async_trait;
-use http::StatusCode;
 use serde::{Deserialize, Serialize};
-use spine_consul::offer::Put;
-use spine_core::{CheckId, InstanceId, Service};
+use spine_consul::offer::CheckOffer;
+use spine_core::{CheckId, InstanceId, Rejection, Service, access::Reason};
+use spine_model::catalog::{AgentService, DetailedCheck, Sidecar};
+use spine_registry::Error;
 
 use super::{Defined, Definitions};
 use crate::unquoted::response_without_values;
@@ -35,8 +36,16 @@ pub(crate) trait OwnNode: Send + Sync {
     /// True if the node of another server has an instance with the name, id, address and port of a service.
     async fn has_twin(&self, service: &Service) -> Result<bool, String>;
 
-    /// Sends a request to Consul's agent endpoints. Returns the status and the text of the response.
-    async fn put(&self, put: &Put, token: Option<&str>) -> (StatusCode, String);
+    /// Makes a change with the rights of a token, or of the server's token for definitions.
+    async fn apply(&self, change: &Change, token: Option<&str>) -> Result<(), Error>;
+}
+
+/// Change of the node's rows.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Change {
+    Service(Box<AgentService>, Option<Box<Sidecar>>),
+    Check(Box<DetailedCheck>),
+    Removal(RowId),
 }
 
 /// Service or check of the node. Services sort first.
@@ -83,9 +92,7 @@ type Rows = BTreeMap<RowId, Row>;
 #[derive(Clone, PartialEq)]
 struct Row {
     /// `None` if it is registered together with its service.
-    put: Option<Put>,
-    /// Instance that `put` registers. `None` for a check or a sidecar.
-    instance: Option<Service>,
+    registration: Option<Change>,
     /// Service of a check or a sidecar.
     service: Option<InstanceId>,
     token: Option<String>,
@@ -219,13 +226,13 @@ impl<N: OwnNode> Registrar<N> {
         let before = self.owned.clone();
         let mut refused = BTreeSet::new();
         for (id, row) in wanted {
-            let Some(put) = &row.put else { continue };
-            let parts = wanted.iter().filter(|(_, part)| part.put.is_none() && part.belongs_to(id));
+            let Some(registration) = &row.registration else { continue };
+            let parts = wanted.iter().filter(|(_, part)| part.registration.is_none() && part.belongs_to(id));
             let ids: Vec<_> = parts.map(|(id, _)| id).chain([id]).collect();
             let is_missing = occasion != Occasion::Repair && !ids.iter().all(|id| present.contains_key(id));
             if self.sent.get(id) != Some(row) || is_missing {
                 self.sent.remove(id);
-                if let Some(refusal) = self.send(put, row.token.as_deref()).await? {
+                if let Some(refusal) = self.send(registration, row.token.as_deref()).await? {
                     let text =
                         format!("{}: a definition was refused: {}", row.file.display(), refusal.reason);
                     // An unchanged row that waits for room must not stop the reload that makes room.
@@ -240,7 +247,7 @@ impl<N: OwnNode> Registrar<N> {
                 self.logged.remove(id);
                 self.sent.insert(id.clone(), row.clone());
                 // The cluster may have put it on the node of a twin. The node is read again below.
-                self.elsewhere.extend(row.instance.is_some().then(|| id.clone()));
+                self.elsewhere.extend(row.instance().is_some().then(|| id.clone()));
             }
             self.owned.extend(ids.into_iter().map(|id| (id.clone(), row.token.clone())));
         }
@@ -262,7 +269,7 @@ impl<N: OwnNode> Registrar<N> {
         present: &BTreeMap<RowId, Option<InstanceId>>,
     ) -> Result<(), RegistrationError> {
         for (id, row) in self.accepted.iter().filter(|(id, _)| !present.contains_key(id)) {
-            let Some(instance) = &row.instance else { continue };
+            let Some(instance) = row.instance() else { continue };
             if self.node.has_twin(instance).await.map_err(RegistrationError::Unavailable)? {
                 self.elsewhere.insert(id.clone());
             } else if self.elsewhere.remove(id) {
@@ -308,7 +315,9 @@ impl<N: OwnNode> Registrar<N> {
                 return Ok(());
             }
             let token = service.and_then(|service| self.accepted.get(&service)?.token.clone()).or(token);
-            if let Some(Refusal { reason, .. }) = self.send(&removal(id), token.as_deref()).await? {
+            if let Some(Refusal { reason, .. }) =
+                self.send(&Change::Removal(id.clone()), token.as_deref()).await?
+            {
                 self.log_once(id, &format!("the removal of a former definition was refused: {reason}"));
                 return Ok(());
             }
@@ -331,7 +340,7 @@ impl<N: OwnNode> Registrar<N> {
         for (id, service) in present {
             if let (RowId::Check(check), Some(service)) = (id, service)
                 && let Some(row) =
-                    wanted.get(&RowId::Service(service.clone())).filter(|row| row.put.is_some())
+                    wanted.get(&RowId::Service(service.clone())).filter(|row| row.registration.is_some())
                 && let Some(suffix) = check.as_str().strip_prefix(&format!("service:{service}"))
                 && suffix.chars().all(|c| c == ':' || c.is_ascii_digit())
             {
@@ -340,19 +349,19 @@ impl<N: OwnNode> Registrar<N> {
         }
     }
 
-    /// Returns `None` if the call was accepted.
-    async fn send(&self, put: &Put, token: Option<&str>) -> Result<Option<Refusal>, RegistrationError> {
-        let (status, reason) = self.node.put(put, token).await;
-        let is_full = status == StatusCode::TOO_MANY_REQUESTS && says_full(&reason);
-        let reason = match status.as_u16() {
-            200..300 => return Ok(None),
-            429 | 500 | 502.. if !is_full => {
-                return Err(RegistrationError::Unavailable(response_without_values(&reason)));
-            }
+    /// Returns `None` if the change was accepted.
+    async fn send(&self, change: &Change, token: Option<&str>) -> Result<Option<Refusal>, RegistrationError> {
+        let Err(error) = self.node.apply(change, token).await else { return Ok(None) };
+        let reason = match &error {
             // A missing right is named with its service. Other reasons may quote any value of the file.
-            403 => reason,
-            _ => response_without_values(&reason),
+            Error::Refused(Rejection::Forbidden(refusal)) => refusal.to_string(),
+            _ => response_without_values(&error.to_string()),
         };
+        if may_pass(&error) {
+            return Err(RegistrationError::Unavailable(reason));
+        }
+        let is_full =
+            matches!(error, Error::Refused(Rejection::QuotaExceeded { .. } | Rejection::TooMany { .. }));
         Ok(Some(Refusal { reason, is_full }))
     }
 
@@ -365,26 +374,49 @@ impl<N: OwnNode> Registrar<N> {
 }
 
 impl Row {
+    /// Instance that the row registers. `None` for a check or a sidecar.
+    fn instance(&self) -> Option<&Service> {
+        if let Some(Change::Service(converted, _)) = &self.registration {
+            Some(&converted.service)
+        } else {
+            None
+        }
+    }
+
     fn belongs_to(&self, id: &RowId) -> bool {
         matches!(id, RowId::Service(id) if self.service.as_ref() == Some(id))
     }
 }
 
-/// True if the text of a 429 names the quota or a limit of rows. Other ones are about load, which passes.
-fn says_full(reason: &str) -> bool {
-    reason.contains("state holds") || reason.contains("are allowed")
+/// True if an error says nothing about the change, so that the same one may soon be accepted.
+fn may_pass(error: &Error) -> bool {
+    match error {
+        Error::Refused(Rejection::Forbidden(refusal)) => refusal.reason == Reason::KeysUnavailable,
+        Error::Refused(Rejection::StaleAuthorization(_))
+        | Error::NoLeader
+        | Error::Unknown(_)
+        | Error::Deadline(_)
+        | Error::ShuttingDown
+        | Error::Overloaded { .. } => true,
+        Error::Refused(_)
+        | Error::Unsupported(_)
+        | Error::NoMember(_)
+        | Error::Unsafe(_)
+        | Error::NoSealKey(_) => false,
+    }
 }
 
 /// A check with the token of its service is registered with it, so that the service is never listed without.
 fn rows(definitions: &Definitions) -> Rows {
-    fn row<T>(defined: &Defined<T>, put: Option<Put>, service: Option<InstanceId>) -> Row {
+    fn row<T>(defined: &Defined<T>, registration: Option<Change>, service: Option<InstanceId>) -> Row {
         let token = defined.token.as_ref().map(|token| token.expose().to_owned());
-        Row { put, instance: None, service, token, file: defined.file.clone() }
+        Row { registration, service, token, file: defined.file.clone() }
     }
     let mut rows = Rows::new();
     for check in &definitions.checks {
         let definition = &check.offer.definition;
-        let row = row(check, Some(check.offer.registration()), definition.service.clone());
+        let row =
+            row(check, Some(Change::Check(for_servers(&check.offer).into())), definition.service.clone());
         rows.insert(RowId::Check(definition.id.clone()), row);
     }
     for service in &definitions.services {
@@ -396,24 +428,27 @@ fn rows(definitions: &Definitions) -> Rows {
                     RowId::Check(check.offer.definition.id.clone()),
                     row(check, None, Some(id.clone())),
                 );
-                checks.push(&check.offer);
+                checks.push(for_servers(&check.offer));
             }
         }
         if let Some(sidecar) = &service.offer.sidecar {
             rows.entry(RowId::Service(sidecar.id.clone()))
                 .or_insert_with(|| row(service, None, Some(id.clone())));
         }
-        let own = row(service, Some(service.offer.registration(checks)), None);
-        rows.insert(RowId::Service(id.clone()), Row { instance: Some(service.offer.service.clone()), ..own });
+        let offer = &service.offer;
+        let converted =
+            AgentService { service: offer.service.clone(), details: offer.details.clone(), checks };
+        let registration = Change::Service(converted.into(), offer.whole_sidecar().map(Box::new));
+        rows.insert(RowId::Service(id.clone()), row(service, Some(registration), None));
     }
     rows
 }
 
-fn removal(id: &RowId) -> Put {
-    match id {
-        RowId::Service(id) => Put::service_removal(id),
-        RowId::Check(id) => Put::check_removal(id),
-    }
+/// An offer's probe runs on its host. That of a server's node runs on any server.
+fn for_servers(offer: &CheckOffer) -> DetailedCheck {
+    let mut details = offer.details.clone();
+    details.on_host = false;
+    (offer.definition.clone(), details)
 }
 
 #[cfg(test)]

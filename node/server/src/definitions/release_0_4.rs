@@ -8,11 +8,11 @@ mod hcl;
 use std::path::Path;
 
 use serde_json::{Map, Value};
+use spine_model::names::folded;
 
 use super::{
     content::{Content, decode_check, decode_service, defined},
     is_json,
-    keys::folded,
 };
 
 /// Reads a file. `None` if release 0.4.0 didn't start with it.

@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use serde::de::DeserializeOwned;
-
-use super::{
-    content::Content,
-    keys::{NO_BLOCK, folded, shown},
+use spine_model::{
+    names::{folded, shown},
     syntax::Member,
 };
+
+use super::{block::NO_BLOCK, content::Content};
 use crate::config::Secret;
 
 /// Settings of a Consul client. A flag or a variable takes precedence over each.

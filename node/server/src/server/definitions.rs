@@ -1,5 +1,4 @@
-//! Definition files of a server. They pass through its Consul dialect, so they are validated and authorized
-//! like the requests of any client.
+//! Definition files of a server. Their changes are authorized and recorded like those of a Consul client.
 
 use std::{
     collections::BTreeMap,
@@ -9,29 +8,29 @@ use std::{
 };
 
 use async_trait::async_trait;
-use axum::{
-    Router,
-    body::{Body, to_bytes},
-    extract::ConnectInfo,
-};
-use http::{Request, StatusCode};
-use spine_consul::{ServerTokens, offer::Put};
+use spine_consul::ServerTokens;
 use spine_core::{
-    Dialect, InstanceHealth, InstanceId, InstanceKey, Members, NodeChecks, NodeName, NodeServices, Service,
+    Command, Deregister, Dialect, ExistingChecks, FindInstance, InstanceHealth, InstanceId, InstanceKey,
+    Members, NodeChecks, NodeName, NodeServices, Register, Registration, Scope, Service, Target, Ttl,
 };
-use spine_registry::{Context, Error, Registry, read::Read};
+use spine_model::catalog::DetailedCheck;
+use spine_registry::{
+    Context, Error, Registry,
+    internal::registration::Agent,
+    read::Read,
+    registry::{Consistency, Credential},
+};
 use spine_replica::{Task, World};
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
     time::sleep,
 };
-use tower::ServiceExt;
 
 use crate::{
     config::Config,
     definitions::{
         DefinitionError, DefinitionFiles, Definitions, FileOptions,
-        registrar::{OwnNode, Registrar, RowId},
+        registrar::{Change, OwnNode, Registrar, RowId},
     },
 };
 
@@ -39,6 +38,9 @@ use crate::{
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Interval at which refused calls are repeated, and shared instances are looked for.
 const REPAIR_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Token that stands for no token, as in Consul.
+const ANONYMOUS: &str = "anonymous";
 
 /// Files as they were read at the start, before the node runs.
 pub(super) struct FilesAtStart {
@@ -70,16 +72,21 @@ impl FilesAtStart {
     /// Begins to keep the definitions registered on this server's node.
     pub(super) fn register(
         self,
-        name: NodeName,
+        config: &Config,
         registry: Arc<dyn Registry>,
-        http: Router,
         tokens: watch::Receiver<ServerTokens>,
     ) -> ServerFiles {
         let Self { files, definitions, data_dir, is_used } = self;
         if is_used {
             accept(&files, &definitions);
         }
-        let node = ServerNode { name, registry, http, tokens: tokens.clone() };
+        let node = ServerNode {
+            name: config.name.clone(),
+            datacenter: config.datacenter.clone(),
+            default_service_ttl: config.default_service_ttl,
+            registry,
+            tokens: tokens.clone(),
+        };
         let registrar = Registrar::new(node, &data_dir, &definitions, is_used);
         let (requests, received) = mpsc::channel(1);
         let changed = Arc::new(Notify::new());
@@ -162,12 +169,45 @@ fn accept(files: &DefinitionFiles, definitions: &Definitions) {
 
 struct ServerNode {
     name: NodeName,
+    datacenter: String,
+    default_service_ttl: Option<Ttl>,
     registry: Arc<dyn Registry>,
-    http: Router,
     tokens: watch::Receiver<ServerTokens>,
 }
 
 impl ServerNode {
+    fn context(&self, token: Option<&str>) -> Context {
+        let tokens = self.tokens.borrow();
+        let credential = match token {
+            Some(ANONYMOUS) => None,
+            Some(token) => Some(Credential(token.into())),
+            None => tokens.registration.clone().or_else(|| tokens.default.clone()),
+        };
+        Context { credential, peer: Some("definition file".into()), ..Context::new(Dialect::Consul) }
+    }
+
+    /// Registration of a check on the node that has its service, which may be that of another server.
+    async fn check_registration(&self, cx: &Context, check: DetailedCheck) -> Result<Command, Error> {
+        let mut node = self.name.clone();
+        if let Some(id) = &check.0.service {
+            let find = FindInstance(InstanceKey { node: node.clone(), id: id.clone() });
+            let cx = Context { consistency: Consistency::Stale, ..cx.clone() };
+            if let Ok(Some(found)) = self.registry.read(&cx, &find, None).await?.value {
+                node = found.node;
+            }
+        }
+        let existing = ExistingChecks::Keep;
+        let register = Register {
+            node,
+            node_update: None,
+            service: None,
+            checks: Vec::new(),
+            existing,
+            heartbeat: None,
+        };
+        Ok(Registration::from(register).with_checks([check]).into_command(self.registry.rules()))
+    }
+
     async fn read_rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, Error> {
         let view = self.registry.consistent_view(&Context::new(Dialect::Internal)).await?;
         let mut rows = BTreeMap::new();
@@ -213,18 +253,27 @@ impl OwnNode for ServerNode {
         self.find_twin(service).await.map_err(|error| error.to_string())
     }
 
-    async fn put(&self, put: &Put, token: Option<&str>) -> (StatusCode, String) {
-        let for_files = self.tokens.borrow().registration.clone();
-        let token = token.or(for_files.as_ref().map(|credential| &*credential.0));
-        let request = Request::put(&put.target)
-            .header("x-consul-token", token.unwrap_or_default())
-            .extension(ConnectInfo("definition file"));
-        let Ok(request) = request.body(Body::from(put.body.clone())) else {
-            return (StatusCode::BAD_REQUEST, "its token isn't valid text".to_owned());
+    async fn apply(&self, change: &Change, token: Option<&str>) -> Result<(), Error> {
+        let cx = self.context(token);
+        let (node, scope) = (self.name.clone(), Scope::Servers);
+        let command = match change.clone() {
+            Change::Service(service, sidecar) => {
+                let (existing, heartbeat) = (ExistingChecks::Keep, self.default_service_ttl);
+                let agent = Agent { datacenter: &self.datacenter, node, scope, existing, heartbeat };
+                return agent.register(&*self.registry, &cx, *service, sidecar.map(|it| *it)).await.map(drop);
+            }
+            Change::Check(check) => self.check_registration(&cx, *check).await?,
+            // These rows belong to the cluster, even if a file has used their ids.
+            Change::Removal(RowId::Service(id)) if id.as_str() == "consul" => return Ok(()),
+            Change::Removal(RowId::Check(id)) if id.as_str() == "serfHealth" => return Ok(()),
+            Change::Removal(RowId::Service(id)) => {
+                Command::Deregister(Deregister { node, target: Target::Instance(id), scope })
+            }
+            Change::Removal(RowId::Check(id)) => {
+                Command::Deregister(Deregister { node, target: Target::Check(id), scope })
+            }
         };
-        let Ok(response) = self.http.clone().oneshot(request).await;
-        let status = response.status();
-        let text = to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
-        (status, String::from_utf8_lossy(&text).into_owned())
+        self.registry.propose(&cx, command).await?.result?;
+        Ok(())
     }
 }

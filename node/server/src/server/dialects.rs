@@ -20,13 +20,13 @@ use super::{
 };
 use crate::{config::Config, telemetry::count::Count};
 
-/// Routers of all ports, and Consul's API without traces for the server's own requests.
+/// Routers of all ports.
 pub(super) fn routers(
     node: &Node,
     config: &Config,
     handles: &ServerHandles,
     identities: Routes,
-) -> (ReadyRouters, Router) {
+) -> ReadyRouters {
     let requests = ClientRequests::new(config.client_limits, handles);
     let host =
         Host::new(node, config, handles.data_dir.clone(), handles.metrics.clone(), handles.clock.clone());
@@ -34,14 +34,13 @@ pub(super) fn routers(
     let http = http_router(consul.clone(), handles, &requests);
     let etcd = etcd_service(node, config, handles);
     let metrics = metrics_port::router(handles.clone(), etcd.clone(), config.etcd.endpoint.is_some());
-    let ready = ReadyRouters {
+    ReadyRouters {
         metrics: metrics.layer(Count::new(handles.metrics.clone(), |_| "ops")),
-        http: handles.traced(http.clone()),
+        http: handles.traced(http),
         consul: port_service(Either::Left(consul), handles, &requests),
         grpc: handles.traced(grpc_router(config, handles, host, &requests, identities)),
         etcd: port_service(Either::Right(etcd), handles, &requests),
-    };
-    (ready, http)
+    }
 }
 
 /// Puts a router around an API only if limits or traces need one.

@@ -178,6 +178,22 @@ fn errors_name_file_line_and_key() {
 }
 
 #[test]
+fn keys_without_effect_are_named_with_their_lines() {
+    let text = r#"service { name = "a" port = 1
+        datacenter = "dc2"
+        connect { sidecar_service { token = "4f1c9" } }
+        check { tcp = "a:1" interval = "5s"
+            tls_skip_verify = false
+            method = "4f1c9"
+            token = "4f1c9"
+    } }"#;
+    let read = Host::with(&[("a.hcl", text)]).read().unwrap();
+    let warnings: Vec<_> = read.warnings.iter().map(|it| it.split_once("a.hcl: ").unwrap().1).collect();
+    let expected = [(2, "datacenter"), (3, "connect.sidecar_service.token"), (7, "token"), (6, "method")];
+    assert_eq!(warnings, expected.map(|(line, key)| format!("line {line}: `{key}` has no effect here")));
+}
+
+#[test]
 fn every_misspelt_key_is_an_error_that_names_the_right_one() {
     let host = Host::with(&[]);
     let mut tried = 0;

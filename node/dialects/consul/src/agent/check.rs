@@ -5,12 +5,12 @@ use spine_core::{
     CheckId, CheckUpdate, CheckView, Command, Deregister, Endpoint, ExistingChecks, NodeChecks, Outcome,
     Register, Registration, Status, Target, Ttl, UpdateSource,
 };
+use spine_model::{Reader, catalog::CheckBody};
 
 use super::{is_clusters_check, run_on_host};
 use crate::{
-    body::{self, CheckBody, CheckUpdateBody},
+    body::{self, CheckUpdateBody},
     call::{Call, HandlerResult},
-    definition,
     error::Failure,
     filter::CHECK,
     reply::Reply,
@@ -19,10 +19,8 @@ use crate::{
 
 /// Registers a check of the node or of one of its services.
 pub(crate) async fn register(call: Call) -> HandlerResult {
-    let body: CheckBody = body::decode(&call.body)?;
-    if body.name.is_empty() {
-        return Err(Failure::MissingCheckName);
-    }
+    let (body, mut ignored) = Reader::LENIENT.read_json::<CheckBody>(&call.body)?;
+    let mut check = body.convert(&mut ignored)?;
     let mut register = Register {
         node: call.node()?,
         node_update: None,
@@ -31,7 +29,6 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
         existing: ExistingChecks::Keep,
         heartbeat: None,
     };
-    let mut check = definition::check(body)?;
     if call.host()?.is_some() {
         run_on_host(&mut check);
     }
@@ -40,7 +37,7 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     }
     let registration = Registration::from(register).with_checks([check]);
     call.register_checks(registration).await?;
-    Ok(Reply::empty(StatusCode::OK))
+    Ok(Reply::empty(StatusCode::OK).with_ignored(&ignored))
 }
 
 /// Removes a check.

@@ -26,8 +26,7 @@ pub(super) mod starting;
 pub(super) mod token;
 
 use spine_core::{CheckId, InstanceId};
-
-use super::definition::DetailedCheck;
+use spine_model::catalog::DetailedCheck;
 
 /// Returns true for the service that represents the cluster itself. The cluster registers it on each server's
 /// node, so an agent neither lists nor removes it.

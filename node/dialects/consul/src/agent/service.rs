@@ -5,10 +5,11 @@ use std::sync::Arc;
 use http::{HeaderName, HeaderValue, StatusCode};
 use spine_core::{
     Answer, Command, Deregister, ExistingChecks, Instance, InstanceHealth, InstanceId, InstanceKey, Interest,
-    NodeServices, Outcome, PlanSidecar, Register, Registration, Service, SidecarSource, Status, Target,
+    NodeServices, Outcome, Service, Status, Target,
 };
+use spine_model::catalog::ServiceBody;
 use spine_registry::{
-    mesh,
+    internal::registration::{Agent, Registered},
     read::Read,
     registry::{Consistency, Error},
     view::View,
@@ -17,110 +18,45 @@ use tokio::time::Instant;
 
 use super::{is_clusters_service, maintenance, run_on_host};
 use crate::{
-    body::{self, ServiceBody},
     call::{Call, HandlerResult},
-    definition::{self, RegisteredService},
     error::Failure,
     filter::SERVICE,
-    proxy::{self, SidecarBody},
     reply::Reply,
-    unsupported,
     wire::{AgentServiceWire, InOrder},
 };
 
 /// Registers a service with its checks and its sidecar, or renews an existing registration.
 pub(crate) async fn register(call: Call) -> HandlerResult {
-    let mut body = body::decode_service(&call.body)?;
-    if body.name.is_empty() {
-        return Err(Failure::MissingServiceName);
+    let (body, mut ignored) = ServiceBody::read(&call.body)?;
+    let (mut service, mut sidecar) = body.for_agent(&mut ignored)?;
+    let host = call.host()?;
+    if host.is_some() {
+        let of_sidecar = sidecar.iter_mut().flat_map(|it| &mut it.service).flat_map(|it| &mut it.checks);
+        service.checks.iter_mut().chain(of_sidecar).for_each(run_on_host);
     }
-    let sidecar = proxy::take_sidecar(&mut body)?;
-    let mut registration = decode_registration(&call, body)?;
-    let Register { service, checks, .. } = &mut registration.register;
-    let service = service.as_ref().expect("it was made from a service");
-    let id = service.id.clone();
     if let Some(reason) = call.params.text(maintenance::PARAMETER) {
-        checks.push(maintenance::check(Some(id.clone()), Some(reason))?);
-    }
-    let mut reply = Reply::empty(StatusCode::OK);
-    if let Some(address) = call.healthy_elsewhere(service) {
-        reply = reply.with(REPLACED, address);
-    }
-    if let Some(sidecar) = sidecar {
-        // Boxed, so that other registrations needn't have room for its large state.
-        return Box::pin(register_with_sidecar(&call, &id, registration, sidecar, reply)).await;
-    }
-    call.register(registration).await?;
-    Ok(reply)
-}
-
-async fn register_with_sidecar(
-    call: &Call,
-    id: &InstanceId,
-    registration: Registration,
-    sidecar: SidecarBody,
-    reply: Reply,
-) -> HandlerResult {
-    let decoded = decode_registration(call, sidecar.service);
-    if !sidecar.is_empty {
-        let decoded = decoded?;
-        call.register(registration).await?;
-        register_sidecar(call, id, decoded).await?;
-        return Ok(reply);
-    }
-    // Release 0.3.0 accepted a service with an empty sidecar, so it isn't refused because of that.
-    call.register(registration).await?;
-    match async { register_sidecar(call, id, decoded?).await }.await {
-        Err(Failure::Refused(reason)) => {
-            tracing::warn!(%id, %reason, "a service was registered without its sidecar");
-            Ok(reply.with(LEFT_OUT, HeaderValue::from_static("Connect.SidecarService")))
-        }
-        other => other.map(|()| reply),
-    }
-}
-
-async fn register_sidecar(call: &Call, of: &InstanceId, sidecar: Registration) -> Result<(), Failure> {
-    let plan = PlanSidecar {
-        instance: InstanceKey { node: call.node()?, id: of.clone() },
-        scope: call.scope(),
-        source: SidecarSource::Instance(sidecar.into()),
-    };
-    match mesh::register_sidecar(call.registry(), &call.context(Consistency::Linearizable), &plan).await {
-        Ok(_) => Ok(()),
-        // A refusal keeps its status: the same request would fail again.
-        Err(error @ (Error::Refused(_) | Error::Unsupported(_))) => Err(error.into()),
-        Err(error) => Err(error.after_write("the service was registered, maybe without its sidecar").into()),
-    }
-}
-
-fn decode_registration(call: &Call, body: ServiceBody) -> Result<Registration, Failure> {
-    let RegisteredService { service, details, mut checks } = definition::registered(body)?;
-    for upstream in details.proxy.iter().flat_map(|proxy| &proxy.upstreams) {
-        let elsewhere = |_| unsupported::error("upstreams in other data centres");
-        call.dialect.check_datacenter(&upstream.datacenter).map_err(elsewhere)?;
-    }
-    if call.host()?.is_some() {
-        checks.iter_mut().for_each(run_on_host);
-    }
-    if definition::has_port(&service.address) {
-        tracing::warn!(
-            id = %service.id,
-            address = %service.address,
-            "the address of a service contains a port, to which clients add `Port`; register the host alone"
-        );
+        let check = maintenance::check(Some(service.service.id.clone()), Some(reason))?;
+        service.checks.push((check, spine_core::CheckDetails::default()));
     }
     let replace = call.params.switch("replace-existing-checks")?.unwrap_or(false);
-    let register = Register {
-        node: call.node()?,
-        node_update: None,
-        checks: Vec::new(),
-        service: Some(service),
+    let agent = Agent {
+        datacenter: call.datacenter(),
+        node: host.unwrap_or_else(|| call.settings().node.clone()),
+        scope: call.scope(),
         existing: if replace { ExistingChecks::Replace } else { ExistingChecks::Keep },
         heartbeat: call.settings().default_service_ttl.filter(|_| !call.params.has(NO_HEARTBEATS)),
     };
-    let mut registration = Registration::from(register).with_checks(checks);
-    registration.service = details;
-    Ok(registration)
+    let mut reply = Reply::empty(StatusCode::OK).with_ignored(&ignored);
+    if let Some(address) = call.healthy_elsewhere(&service.service) {
+        reply = reply.with(REPLACED, address);
+    }
+    let cx = call.context(Consistency::Linearizable);
+    Ok(match agent.register(call.registry(), &cx, service, sidecar).await? {
+        Registered::Whole => reply,
+        Registered::WithoutSidecar => {
+            reply.with(LEFT_OUT, HeaderValue::from_static("Connect.SidecarService"))
+        }
+    })
 }
 
 /// Parameter of a registration: repeating it gives the service no lease. A host agent sends it for a native call

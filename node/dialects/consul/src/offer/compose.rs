@@ -3,14 +3,17 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
 use spine_core::{
-    Check, CheckDefinition, CheckDetails, CheckId, Index, Instance, InstanceId, NodeName, Service,
-    ServiceDetails, Status, limits::OUTPUT_BYTES_MAX,
+    CheckDefinition, CheckDetails, CheckId, Index, Instance, InstanceId, NodeName, Service, ServiceDetails,
+    Status, limits::OUTPUT_BYTES_MAX,
+};
+use spine_model::{
+    Ignored, Reader,
+    catalog::{CheckBody, ServiceBody},
 };
 
-use super::{CheckOffer, CheckSource, Fields, HostWrite, InvalidOffer, Put, ServiceOffer, escaped};
-use crate::{agent::service::NO_HEARTBEATS, wire::AgentServiceWire};
+use super::{CheckOffer, CheckSource, HostWrite, InvalidOffer, Put, ServiceOffer, escaped, json};
+use crate::{agent::service::NO_HEARTBEATS, error::Failure, wire::AgentServiceWire};
 
 /// Setting of a proxy by which Consul's API gives the port of its metrics.
 const METRICS_ADDRESS: &str = "envoy_prometheus_bind_addr";
@@ -22,7 +25,7 @@ impl ServiceOffer {
     /// # Errors
     /// An agent's routes can't register it.
     pub fn of_service(service: &Service, details: &ServiceDetails) -> Result<Self, InvalidOffer> {
-        Ok(Self::decode(body_of(service, details).to_string().as_bytes())?.0)
+        Ok(Self::new(body_of(service, details)?, &mut Ignored::default())?.0)
     }
 
     /// The same service with a sidecar, which a server completes.
@@ -30,61 +33,43 @@ impl ServiceOffer {
     /// # Errors
     /// An agent's routes can't register it.
     pub fn with_sidecar(
-        self,
+        mut self,
         sidecar: &Service,
         details: &ServiceDetails,
         checks: &[CheckOffer],
     ) -> Result<Self, InvalidOffer> {
-        let mut sidecar = body_of(sidecar, details);
-        let bodies = checks.iter().filter_map(|check| match &check.source {
-            CheckSource::Body(body) => Some(Value::Object(body.clone())),
-            CheckSource::Maintenance { .. } => None,
-        });
-        sidecar["checks"] = bodies.collect();
-        Self::try_from(self.with_sidecar_body(sidecar).body)
+        let checks = checks.iter().filter_map(CheckOffer::body).cloned().collect();
+        self.body.connect.sidecar_service = Some(ServiceBody { checks, ..body_of(sidecar, details)? }.into());
+        Ok(Self::new(self.body, &mut Ignored::default())?.0)
     }
 
     /// The same service with the sidecar of another offer.
     #[must_use]
-    pub fn with_sidecar_of(self, other: &Self) -> Self {
-        match other.sidecar_body() {
-            Some(body) => Self { sidecar: other.sidecar.clone(), ..self.with_sidecar_body(body.clone()) },
-            None => self,
+    pub fn with_sidecar_of(mut self, other: &Self) -> Self {
+        if other.sidecar.is_some() {
+            self.body.connect.sidecar_service.clone_from(&other.body.connect.sidecar_service);
+            self.sidecar.clone_from(&other.sidecar);
         }
+        self
     }
 
     /// The same service with its sidecar at this port.
     #[must_use]
     pub fn with_sidecar_port(mut self, port: u16) -> Self {
-        let (Some(mut body), Some(sidecar)) = (self.sidecar_body().cloned(), &mut self.sidecar) else {
-            return self;
-        };
-        body["port"] = port.into();
-        sidecar.port = port;
-        self.with_sidecar_body(body)
+        if let (Some(body), Some(sidecar)) = (&mut self.body.connect.sidecar_service, &mut self.sidecar) {
+            (body.port, sidecar.port) = (port, port);
+        }
+        self
     }
 
     /// True if both define the same sidecar, or none.
     pub fn has_same_sidecar(&self, other: &Self) -> bool {
-        self.sidecar_body() == other.sidecar_body()
-    }
-
-    fn sidecar_body(&self) -> Option<&Value> {
-        self.body.get("connect")?.get("sidecarservice").filter(|body| body.is_object())
-    }
-
-    fn with_sidecar_body(mut self, sidecar: Value) -> Self {
-        let mut connect = match self.body.remove("connect") {
-            Some(Value::Object(connect)) => connect,
-            _ => Fields::new(),
-        };
-        connect.insert("sidecarservice".to_owned(), sidecar);
-        self.body.insert("connect".to_owned(), connect.into());
-        self
+        self.body.connect.sidecar_service == other.body.connect.sidecar_service
     }
 }
 
-fn body_of(service: &Service, details: &ServiceDetails) -> Value {
+/// Body of a service: the form in which an agent shows it, read back.
+fn body_of(service: &Service, details: &ServiceDetails) -> Result<ServiceBody, Failure> {
     let row = Instance {
         node: any_node(),
         service: service.clone(),
@@ -93,15 +78,16 @@ fn body_of(service: &Service, details: &ServiceDetails) -> Value {
         create_index: Index(0),
         modify_index: Index(0),
     };
-    let mut body = serde_json::to_value(AgentServiceWire::of(&row, "")).expect("it has string keys");
-    body["Name"] = service.name.as_str().into();
+    let (mut body, _) =
+        Reader::LENIENT.read_json::<ServiceBody>(json(&AgentServiceWire::of(&row, "")).as_bytes())?;
+    body.name = std::mem::take(&mut body.service);
     if let Some(port) = details.proxy.as_ref().map(|proxy| proxy.metrics_port).filter(|port| *port != 0) {
-        let address = &mut body["Proxy"]["Config"][METRICS_ADDRESS];
+        let address = body.proxy.config.entry(METRICS_ADDRESS).or_insert(serde_json::Value::Null);
         let host =
             address.as_str().and_then(|address| address.rsplit_once(':')).map_or("0.0.0.0", |(host, _)| host);
         *address = format!("{host}:{port}").into();
     }
-    body
+    Ok(body)
 }
 
 fn any_node() -> NodeName {
@@ -112,28 +98,22 @@ fn any_node() -> NodeName {
 impl CheckOffer {
     /// Offer of a check, without its initial output. `None` if an agent's routes can't register it.
     pub fn of_definition(definition: &CheckDefinition, details: &CheckDetails) -> Option<Self> {
+        let maintenance = Self::maintenance(definition.service.clone(), Some(&definition.notes)).ok();
+        if let Some(maintenance) = maintenance.filter(|offer| offer.definition.id == definition.id) {
+            return Some(maintenance);
+        }
         let mut details = details.clone();
         details.on_host = definition.kind.interval().is_some();
-        let offer = Self::of_row(&Check {
-            node: any_node(),
-            definition: CheckDefinition { status: None, output: Arc::default(), ..definition.clone() },
-            details,
-            definition_index: Index(0),
-            status: Status::Critical,
-            output: Arc::default(),
-            critical_since: None,
-            implicit: false,
-            create_index: Index(0),
-            modify_index: Index(0),
-        })?;
-        Some(definition.status.into_iter().fold(offer, Self::with_status))
+        let definition = CheckDefinition { output: Arc::default(), ..definition.clone() };
+        let offer = Self::new(&CheckBody::of(&definition, &details), &mut Ignored::default()).ok();
+        offer.filter(|offer| offer.definition == definition && offer.details == details)
     }
 
     /// The same check with another initial status. A maintenance stays as it is.
     #[must_use]
     pub fn with_status(mut self, status: Status) -> Self {
         if let CheckSource::Body(body) = &mut self.source {
-            body.insert("status".to_owned(), status.as_str().into());
+            status.as_str().clone_into(&mut body.status);
             self.definition.status = Some(status);
         }
         self

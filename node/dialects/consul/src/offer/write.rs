@@ -5,6 +5,7 @@ use std::sync::Arc;
 use http::{Method, Uri};
 use percent_encoding::percent_decode_str;
 use spine_core::{CheckId, InstanceId, Status};
+use spine_model::{Ignored, Reader, catalog::ServiceBody};
 
 use super::{CheckOffer, InvalidOffer, ServiceOffer};
 use crate::{
@@ -62,30 +63,55 @@ impl HostWrite {
         body: &[u8],
         datacenter: Option<&str>,
     ) -> Result<Option<Self>, InvalidOffer> {
+        Self::decode_reporting(method, uri, body, datacenter, &mut Ignored::default())
+    }
+
+    /// Like [`decode`](Self::decode), and sets `ignored` to the fields of a registration that have no effect.
+    ///
+    /// # Errors
+    /// Every server would refuse it.
+    pub fn decode_reporting(
+        method: &Method,
+        uri: &Uri,
+        body: &[u8],
+        datacenter: Option<&str>,
+        ignored: &mut Ignored,
+    ) -> Result<Option<Self>, InvalidOffer> {
         let Some(call) = uri.path().strip_prefix("/v1/agent/") else { return Ok(None) };
         if method != Method::PUT && (method != Method::POST || call != "service/register") {
             return Ok(None);
         }
         let params = Params::parse(uri.query().unwrap_or_default());
         check_realm(datacenter.or(params.text("dc")).unwrap_or_default(), &params)?;
-        Ok(Self::of_call(call, &params, body)?)
+        Ok(Self::of_call(call, &params, body, ignored)?)
     }
 
-    fn of_call(call: &str, params: &Params, body: &[u8]) -> Result<Option<Self>, Failure> {
+    fn of_call(
+        call: &str,
+        params: &Params,
+        body: &[u8],
+        ignored: &mut Ignored,
+    ) -> Result<Option<Self>, Failure> {
         let parts: Vec<_> = call.splitn(3, '/').collect();
         let name = parts.get(2).copied().unwrap_or_default();
         let name = percent_decode_str(name).decode_utf8().map_err(|_| Failure::PathEncoding)?;
         let note = params.text("note").unwrap_or_default();
         Ok(Some(match parts[..] {
             ["service", "register"] => {
-                let (service, checks) = ServiceOffer::with_checks(body)?;
+                let service;
+                (service, *ignored) = ServiceBody::read(body)?;
+                let (service, checks) = ServiceOffer::validated(service, ignored)?;
                 let replaces_checks = params.switch("replace-existing-checks")?.unwrap_or(false);
                 Self::Service { service: service.into(), checks, replaces_checks }
             }
             ["service", "deregister", _] => Self::RemoveService(InstanceId::parse(&name)?),
             ["service", "maintenance", _] => Self::maintenance(Some(InstanceId::parse(&name)?), params)?,
             ["maintenance"] => Self::maintenance(None, params)?,
-            ["check", "register"] => Self::Check(CheckOffer::validated(body)?.into()),
+            ["check", "register"] => {
+                let check;
+                (check, *ignored) = Reader::LENIENT.read_json(body)?;
+                Self::Check(CheckOffer::validated(&check, ignored)?.into())
+            }
             ["check", "deregister", _] => Self::RemoveCheck(CheckId::parse(&name)?),
             ["check", "pass", _] => Self::report(&name, Status::Passing, note)?,
             ["check", "warn", _] => Self::report(&name, Status::Warning, note)?,

@@ -5,14 +5,12 @@ use spine_core::{
     CatalogKey, CatalogOp, CatalogRow, CatalogUnmet, CheckId, CheckKey, Guard, Index, InstanceId,
     InstanceKey, NodeDefinition, NodeName, Rejection,
 };
-
-use crate::{
-    body::{CatalogCheckBody, ServiceBody},
-    catalog::{catalog_check, catalog_service},
-    definition::text_map,
-    error::Failure,
-    session,
+use spine_model::{
+    Ignored, Unread,
+    catalog::{CatalogCheckBody, ServiceBody, text_map},
 };
+
+use crate::{error::Failure, session};
 
 /// Operation on a node.
 #[derive(Debug, Default, Deserialize)]
@@ -31,6 +29,8 @@ struct NodeFields {
     taggedaddresses: std::collections::BTreeMap<String, String>,
     meta: std::collections::BTreeMap<String, String>,
     modifyindex: u64,
+    #[serde(rename = "Datacenter")]
+    _datacenter: Unread,
 }
 
 /// Operation on a service of a node.
@@ -107,8 +107,8 @@ impl NodeBody {
             let definition = NodeDefinition {
                 id: fields.id.into(),
                 address: fields.address.into(),
-                tagged_addresses: text_map(fields.taggedaddresses),
-                meta: text_map(fields.meta),
+                tagged_addresses: text_map(&fields.taggedaddresses),
+                meta: text_map(&fields.meta),
             };
             Ok(CatalogRow::Node(node, definition))
         })?;
@@ -117,7 +117,7 @@ impl NodeBody {
 }
 
 impl ServiceOpBody {
-    pub(super) fn compile(self) -> CompiledOp {
+    pub(super) fn compile(self, ignored: &mut Ignored) -> CompiledOp {
         let Self { verb, node, service } = self;
         let id = if service.id.is_empty() { &service.service } else { &service.id };
         let verb = parse_verb("Service", &verb)?;
@@ -125,9 +125,10 @@ impl ServiceOpBody {
         let node = NodeName::parse(&node)?;
         let id = InstanceId::parse(id)?;
         let key = InstanceKey { node: node.clone(), id };
-        let index = service.modifyindex;
+        let index = service.modify_index;
         let op = verb.op(CatalogKey::Instance(key), index, || {
-            let (service, details) = catalog_service(service)?;
+            let (service, details) =
+                ignored.below(|| "Service.Service".to_owned(), |it| service.for_catalog(it))?;
             Ok(CatalogRow::DetailedInstance(node, service.into(), details))
         })?;
         Ok((asked, op))
@@ -135,17 +136,18 @@ impl ServiceOpBody {
 }
 
 impl CheckOpBody {
-    pub(super) fn compile(self) -> CompiledOp {
+    pub(super) fn compile(self, ignored: &mut Ignored) -> CompiledOp {
         let Self { verb, check } = self;
-        let id = if check.checkid.is_empty() { &check.name } else { &check.checkid };
+        let id = if check.check_id.is_empty() { &check.name } else { &check.check_id };
         let verb = parse_verb("Check", &verb)?;
         let asked = RequestedRow { row: format!("check {id:?} on node {:?}", check.node), verb };
         let node = NodeName::parse(&check.node)?;
         let id = CheckId::parse(id)?;
         let key = CheckKey { node: node.clone(), id };
-        let index = check.modifyindex;
+        let index = check.modify_index;
         let op = verb.op(CatalogKey::Check(key), index, || {
-            let (check, details) = catalog_check(&node, check)?;
+            let (check, details) =
+                ignored.below(|| "Check.Check".to_owned(), |it| check.convert(&node, it))?;
             Ok(CatalogRow::DetailedCheck(node, check.into(), details.into()))
         })?;
         Ok((asked, op))

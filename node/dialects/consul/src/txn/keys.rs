@@ -5,17 +5,17 @@ use std::sync::Arc;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde::Deserialize;
-use serde_json::{Map, Value};
 use spine_core::{
     Compare, Delete, Guard, Index, Key, KeyRange, KvRow, LeaseId, Locking, OpDone, Operand, Put, ReadKeys,
     Relation, Repeat, TxnOp, Unmet,
 };
+use spine_model::{Ignored, Unread};
 
-use crate::{session, shape, wire::session_text};
+use crate::{session, wire::session_text};
 
 /// Operation on a key.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "PascalCase")]
 pub(super) struct KvBody {
     verb: String,
     key: String,
@@ -23,8 +23,8 @@ pub(super) struct KvBody {
     flags: u64,
     index: u64,
     session: String,
-    #[serde(flatten)]
-    unknown: Map<String, Value>,
+    #[serde(rename = "LockIndex")]
+    _lock_index: Unread,
 }
 
 /// Operation as the client requested it, for Consul's error texts.
@@ -74,10 +74,10 @@ impl KvBody {
     ///
     /// # Errors
     /// The outer error means that the whole body is invalid; the inner one, that this operation is.
-    pub(super) fn compile(mut self) -> Result<Result<(RequestedKey, TxnOp), String>, String> {
+    pub(super) fn compile(self, ignored: &Ignored) -> Result<Result<(RequestedKey, TxnOp), String>, String> {
         // A misspelt `Value` would empty the key.
         if self.value.is_empty() && matches!(self.verb.as_str(), "set" | "cas" | "lock" | "unlock") {
-            shape::KEY_OPERATION.check_no_stray_field("KV.", std::mem::take(&mut self.unknown))?;
+            ignored.check_none_unknown().map_err(|error| error.to_string())?;
         }
         // Some tools insert line breaks into the encoded text.
         let encoded = self.value.replace(['\r', '\n'], "");

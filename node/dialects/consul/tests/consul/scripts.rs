@@ -348,6 +348,7 @@ fn shown_headers(headers: &HeaderMap, all: bool) -> BTreeMap<&str, &str> {
         "x-spine-replaced",
         "x-spine-rights",
         "x-spine-not-supported",
+        "x-spine-ignored-fields",
     ];
     text.filter(|(name, _)| all || always.contains(name)).collect()
 }

@@ -2,7 +2,6 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::json;
-use spine_core::Rejection;
 use tempfile::TempDir;
 
 use super::*;
@@ -13,8 +12,8 @@ use crate::definitions::content::{decode_service, defined};
 struct Cluster {
     own: BTreeSet<String>,
     twins: BTreeSet<String>,
-    /// Responses to the calls that are refused.
-    refusals: BTreeMap<&'static str, (StatusCode, String)>,
+    /// Errors of the calls that fail.
+    refusals: BTreeMap<&'static str, Error>,
     /// Calls: `+id` registers, `-id` removes.
     calls: Vec<String>,
 }
@@ -31,22 +30,24 @@ impl OwnNode for Node {
         Ok(self.lock().twins.contains(service.id.as_str()))
     }
 
-    async fn put(&self, put: &Put, _: Option<&str>) -> (StatusCode, String) {
+    async fn apply(&self, change: &Change, _: Option<&str>) -> Result<(), Error> {
         let mut cluster = self.lock();
-        let removed = put.target.strip_prefix("/v1/agent/service/deregister/");
-        let body: serde_json::Value = serde_json::from_str(&put.body).unwrap_or_default();
-        let id = removed.or(body["name"].as_str()).unwrap();
-        let call = format!("{}{id}", if removed.is_some() { '-' } else { '+' });
+        let (is_removal, id) = match change {
+            Change::Service(converted, _) => (false, converted.service.id.as_str()),
+            Change::Removal(RowId::Service(id)) => (true, id.as_str()),
+            Change::Check(_) | Change::Removal(RowId::Check(_)) => panic!("these files have no checks"),
+        };
+        let call = format!("{}{id}", if is_removal { '-' } else { '+' });
         cluster.calls.push(call.clone());
         if let Some(refusal) = cluster.refusals.get(call.as_str()) {
-            return refusal.clone();
+            return Err(refusal.clone());
         }
-        if removed.is_some() {
+        if is_removal {
             cluster.own.remove(id);
         } else if !cluster.twins.contains(id) {
             cluster.own.insert(id.to_owned());
         }
-        (StatusCode::OK, String::new())
+        Ok(())
     }
 }
 
@@ -72,7 +73,7 @@ fn calls(node: &Node) -> String {
 async fn a_refused_removal_fails_no_reload_and_is_repeated() {
     let node = Node::default();
     let (mut registrar, _data) = start(&node, &["a", "b"]).await;
-    node.lock().refusals.insert("-b", (StatusCode::FORBIDDEN, "Permission denied".to_owned()));
+    node.lock().refusals.insert("-b", Rejection::Invalid("no".into()).into());
     registrar.replace(&services(&["c"])).await.unwrap();
     assert_eq!(calls(&node), "+c -a -b");
     registrar.replace(&services(&["c", "d"])).await.unwrap();
@@ -86,8 +87,7 @@ async fn a_refused_removal_fails_no_reload_and_is_repeated() {
 #[tokio::test]
 async fn a_full_quota_refuses_one_row_and_stops_no_removal() {
     let node = Node::default();
-    let full = Rejection::QuotaExceeded { used: 9, limit: 8 }.to_string();
-    node.lock().refusals.insert("+a", (StatusCode::TOO_MANY_REQUESTS, full));
+    node.lock().refusals.insert("+a", Rejection::QuotaExceeded { used: 9, limit: 8 }.into());
     let (mut registrar, _data) = start(&node, &["a", "b"]).await;
     registrar.replace(&services(&["a"])).await.unwrap();
     assert_eq!(calls(&node), "+a -b");
@@ -95,9 +95,15 @@ async fn a_full_quota_refuses_one_row_and_stops_no_removal() {
     registrar.repair().await;
     registrar.repair().await;
     assert_eq!(calls(&node), "+a");
+}
 
-    assert!(says_full(&Rejection::TooMany { what: "checks".into(), limit: 8 }.to_string()));
-    assert!(!says_full(&spine_registry::Error::Overloaded { what: "writes".into(), limit: 8 }.to_string()));
+#[tokio::test]
+async fn an_overloaded_cluster_refuses_nothing() {
+    let node = Node::default();
+    let (mut registrar, _data) = start(&node, &["a"]).await;
+    node.lock().refusals.insert("+b", Error::Overloaded { what: "writes".into(), limit: 8 });
+    assert!(matches!(registrar.replace(&services(&["b"])).await, Err(RegistrationError::Unavailable(_))));
+    assert_eq!(calls(&node), "+b");
 }
 
 #[tokio::test]
