@@ -7,6 +7,7 @@ use prost::Message;
 const NATIVE: &[&str] = &[
     "spine/v1/admin.proto",
     "spine/v1/audit.proto",
+    "spine/v1/autopilot.proto",
     "spine/v1/catalog.proto",
     "spine/v1/common.proto",
     "spine/v1/event.proto",
@@ -45,6 +46,8 @@ const INTERNAL: &[&str] = &[
 const SECRET: &[&str] = &[
     ".spine.internal.v1.Requester",
     ".spine.v1.AccessToken",
+    ".spine.v1.CreateFirstTokenRequest",
+    ".spine.v1.CreateFirstTokenResponse",
     ".spine.v1.EnrollRequest",
     ".spine.v1.EnrollResponse",
     ".spine.v1.GetLeafResponse",

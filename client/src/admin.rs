@@ -15,6 +15,8 @@ use crate::{
 /// Longest silence in a snapshot stream before the client takes the server for lost. The server gives up a
 /// client that doesn't read earlier than this.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
+/// Name of the feature in the error from an older server.
+const AUTOPILOT: &str = "the calls for the autopilot";
 
 /// Administration of the cluster: diagnosis, upgrades, snapshots.
 #[derive(Clone, Debug)]
@@ -59,6 +61,23 @@ impl Admin {
         let request = v1::FinalizeUpgradeRequest {};
         let answer: v1::FinalizeUpgradeResponse = self.0.pool.call(Kind::Write, request).await?;
         Ok(answer.rules)
+    }
+
+    /// Reads the settings by which the leader assesses the servers and changes the members.
+    pub async fn autopilot(&self) -> Result<v1::GetAutopilotResponse> {
+        let request = v1::GetAutopilotRequest { consistency: self.0.consistency() };
+        self.0.pool.call(Kind::Read, request).await.map_err(|error| error.lacking(AUTOPILOT))
+    }
+
+    /// Replaces these settings. With `expected_index`, returns false and writes nothing unless that is their
+    /// `modify_index`.
+    pub async fn set_autopilot(
+        &self,
+        settings: v1::AutopilotSettings,
+        expected_index: Option<u64>,
+    ) -> Result<bool> {
+        let request = v1::SetAutopilotRequest { settings: Some(settings), expected_index };
+        Ok(self.0.pool.call(Kind::Write, request).await.map_err(|error| error.lacking(AUTOPILOT))?.written)
     }
 
     /// Starts the download of a snapshot, the whole state at one moment, from the first server that provides

@@ -122,4 +122,14 @@ impl Governance {
         let v1::LogoutResponse {} = ended;
         Ok(())
     }
+
+    /// Creates the first management token, and returns its secret. It succeeds once. In a cluster that has
+    /// other credentials already, it needs the right to write `governance`.
+    ///
+    /// With a `secret` of your own, a UUID, the token isn't lost if the call ends with an unknown outcome.
+    pub async fn create_first_token(&self, secret: Option<&str>) -> Result<String> {
+        let request = v1::CreateFirstTokenRequest { secret: secret.unwrap_or_default().to_owned() };
+        let created = self.0.pool.call(Kind::Write, request).await;
+        Ok(created.map_err(|error| error.lacking("the call for the first token"))?.secret)
+    }
 }

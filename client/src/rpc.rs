@@ -49,6 +49,10 @@ methods! {
         keep_audit_records(v1::KeepAuditRecordsRequest) -> v1::KeepAuditRecordsResponse;
         list_audit_records(v1::ListAuditRecordsRequest) -> v1::ListAuditRecordsResponse;
     }
+    autopilot_client::AutopilotClient {
+        get_autopilot(v1::GetAutopilotRequest) -> v1::GetAutopilotResponse;
+        set_autopilot(v1::SetAutopilotRequest) -> v1::SetAutopilotResponse;
+    }
     catalog_client::CatalogClient {
         deregister(v1::DeregisterRequest) -> v1::DeregisterResponse;
         list_nodes(v1::ListNodesRequest) -> v1::ListNodesResponse;
@@ -70,6 +74,7 @@ methods! {
         list_events(v1::ListEventsRequest) -> v1::ListEventsResponse;
     }
     governance_client::GovernanceClient {
+        create_first_token(v1::CreateFirstTokenRequest) -> v1::CreateFirstTokenResponse;
         explain(v1::ExplainRequest) -> v1::ExplainResponse;
         explain_for(v1::ExplainForRequest) -> v1::ExplainForResponse;
         governance_status(v1::GovernanceStatusRequest) -> v1::GovernanceStatusResponse;

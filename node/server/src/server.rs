@@ -13,6 +13,7 @@
 
 mod authority;
 mod bind;
+mod bootstrap_reset;
 pub(crate) mod certificates;
 mod clients;
 mod corked;

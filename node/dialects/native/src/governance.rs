@@ -1,5 +1,6 @@
 //! Settings of the cluster's governance, authorities and revocations.
 
+mod first_token;
 mod holders;
 mod rules;
 mod settings;
@@ -170,6 +171,15 @@ impl Governance for Api {
     ) -> Result<Response<v1::LogoutResponse>, Status> {
         let (cx, _) = self.open(request);
         Ok(Response::new(self.log_out(&cx).await?))
+    }
+
+    async fn create_first_token(
+        &self,
+        request: Request<v1::CreateFirstTokenRequest>,
+    ) -> Result<Response<v1::CreateFirstTokenResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let secret = self.first_token(cx, &request.secret).await?;
+        Ok(Response::new(v1::CreateFirstTokenResponse { secret }))
     }
 }
 

@@ -10,6 +10,7 @@
 
 mod admin;
 mod audit;
+mod autopilot;
 mod catalog;
 mod decode;
 mod encode;
@@ -97,6 +98,15 @@ pub trait Host: Debug + Send + Sync + 'static {
     fn upkeep(&self) -> Option<Upkeep> {
         None
     }
+
+    /// Index of the last creation of a first management token, from a file that an operator wrote. It allows
+    /// another one.
+    fn bootstrap_reset(&self) -> Option<u64> {
+        None
+    }
+
+    /// Reports that the file was used, so that it can be removed.
+    fn bootstrap_was_reset(&self) {}
 }
 
 /// Settings of the native API.
@@ -168,6 +178,7 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
         .add_service(bounded!(v1::lock_server::LockServer<Api>))
         .add_service(bounded!(v1::election_server::ElectionServer<Api>))
         .add_service(bounded!(v1::members_server::MembersServer<Api>))
+        .add_service(bounded!(v1::autopilot_server::AutopilotServer<Api>))
         .add_service(bounded!(v1::mesh_server::MeshServer<Api>))
         .add_service(bounded!(v1::watch_server::WatchServer<Api>))
         .add_service(bounded!(v1::sessions_server::SessionsServer<Api>))

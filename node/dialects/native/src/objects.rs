@@ -90,7 +90,7 @@ impl Objects for Api {
 }
 
 impl Api {
-    fn objects(&self, cx: Context) -> ObjectStore<'_> {
+    pub(super) fn objects(&self, cx: Context) -> ObjectStore<'_> {
         ObjectStore::new(&*self.registry, cx, self.settings.objects.as_deref())
     }
 }

@@ -143,6 +143,7 @@ fn demand(path: &str) -> Demand {
         }
         ("Members", "RemoveMember" | "Leave" | "TransferLeadership")
         | ("Admin", "FinalizeUpgrade")
+        | ("Autopilot", "SetAutopilot")
         | ("Health", "ReleaseHold" | "SetHoldLimit")
         | ("KV", "Compact")
         | ("Mesh", "RotateCa" | "RetireCaRoots" | "ConfigureCa")

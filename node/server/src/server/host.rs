@@ -19,6 +19,7 @@ use spine_replica::{
 use tokio::{sync::Semaphore, time::timeout};
 
 use self::upkeep::Upkeep;
+use super::bootstrap_reset;
 use crate::{
     config::Config,
     machine::{self, Disk},
@@ -109,6 +110,14 @@ impl spine_native::Host for Host {
 
     fn upkeep(&self) -> Option<spine_registry::overview::Upkeep> {
         Some(self.upkeep.schedule.read(&self.metrics))
+    }
+
+    fn bootstrap_reset(&self) -> Option<u64> {
+        bootstrap_reset::read(&self.data_dir)
+    }
+
+    fn bootstrap_was_reset(&self) {
+        bootstrap_reset::remove(&self.data_dir);
     }
 
     async fn diagnose(&self) -> v1::DiagnoseResponse {

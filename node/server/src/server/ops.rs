@@ -1,6 +1,6 @@
 //! HTTP endpoints for operators: liveness, readiness and metrics.
 
-use std::{fs, path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc};
 
 use axum::{
     Router,
@@ -19,7 +19,7 @@ use spine_replica::{
 };
 use tokio::sync::watch;
 
-use super::{dns, upkeep::UpkeepSchedule};
+use super::{bootstrap_reset, dns, upkeep::UpkeepSchedule};
 use crate::{control::ProcessControl, machine::Disk, telemetry::metrics::Metrics};
 
 /// Handles to the parts of a running server, for its dialects and for the endpoints of this module.
@@ -38,10 +38,6 @@ pub(super) struct ServerHandles {
     pub(super) upkeep: UpkeepSchedule,
     pub(super) has_peer_port: bool,
 }
-
-/// File in the data directory with the number that allows another first management token. Its name is that of
-/// Consul.
-const BOOTSTRAP_RESET: &str = "acl-bootstrap-reset";
 
 impl ServerHandles {
     /// Traces the requests of a router, if this server sends traces.
@@ -109,12 +105,7 @@ impl spine_consul::Host for ServerHandles {
     }
 
     fn bootstrap_reset(&self) -> Option<u64> {
-        let text = fs::read_to_string(self.data_dir.join(BOOTSTRAP_RESET)).ok()?;
-        let index = text.trim().parse().ok();
-        if index.is_none() {
-            tracing::warn!("{BOOTSTRAP_RESET} in the data directory doesn't contain a number");
-        }
-        index
+        bootstrap_reset::read(&self.data_dir)
     }
 
     fn process(&self) -> Option<Arc<dyn spine_consul::Process>> {
@@ -135,9 +126,7 @@ impl spine_consul::Host for ServerHandles {
     }
 
     fn bootstrap_was_reset(&self) {
-        if let Err(error) = fs::remove_file(self.data_dir.join(BOOTSTRAP_RESET)) {
-            tracing::warn!("can't remove {BOOTSTRAP_RESET} from the data directory: {error}");
-        }
+        bootstrap_reset::remove(&self.data_dir);
     }
 }
 

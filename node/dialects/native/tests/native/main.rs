@@ -4,12 +4,14 @@
 
 mod admin;
 mod audit;
+mod autopilot;
 mod both_apis;
 mod bounds;
 mod calls;
 mod catalog;
 mod events;
 mod filters;
+mod first_token;
 mod keys;
 mod lease;
 mod lock;
