@@ -9,6 +9,7 @@ mod errors;
 mod grpc;
 mod markdown;
 mod metrics;
+mod native_calls;
 mod settings;
 
 use std::{
@@ -43,6 +44,11 @@ fn the_page_of_errors_is_current() {
 #[test]
 fn the_page_of_the_grpc_api_is_current() {
     compare("grpc.md", &grpc::page());
+}
+
+#[test]
+fn the_page_of_native_calls_for_consuls_routes_is_current() {
+    compare("consul-to-grpc.md", &native_calls::page());
 }
 
 #[track_caller]
