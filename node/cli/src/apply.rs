@@ -75,8 +75,6 @@ impl Apply {
             )));
         }
 
-        crate::config::warn_of_entries(streams, &items);
-
         let client = self.connection.client(streams).await?;
         let set = self.set.as_ref();
         let mut problems = Vec::new();
@@ -107,6 +105,8 @@ impl Apply {
                 "note: the files lack {count} of this set's items; --prune removes them"
             );
         }
+        let written = plan.steps.iter().filter_map(|step| step.after.as_ref());
+        crate::config::warn_of_entries(streams, written.map(|wanted| wanted.item));
         if self.diff {
             let printed = self.print_diff(streams, &plan);
             return if plan.steps.is_empty() { Ok(printed?) } else { Err(Failure::Differs) };

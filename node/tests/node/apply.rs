@@ -322,7 +322,9 @@ fn a_diff_compares_no_secret_that_is_hidden_from_its_credential() {
     write("a");
     let diff = site.spine("apply -f ./entries.json --diff");
     assert!(diff.contains("+ Certificate = (hidden)") && !diff.contains("hunter"), "{diff}");
-    site.spine("apply -f ./entries.json");
+    let done = site.spine("apply -f ./entries.json");
+    let warning = "inline-certificate shop: these fields have no effect in Spine: Certificate, PrivatKey\n";
+    assert!(done.ends_with(warning) && !done.contains("hunter"), "{done}");
     let same = "0 to create, 0 to change, 0 to remove, 2 unchanged\n";
     assert_eq!(site.spine("apply -f ./entries.json --diff"), same);
 
