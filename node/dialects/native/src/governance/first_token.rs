@@ -16,7 +16,7 @@ impl Api {
         objects.check_enabled().await?;
         let host = self.settings.host.as_deref();
         let reset = host.and_then(Host::bootstrap_reset).map(Index);
-        if reset.is_none() && self.runs_without_first_token()? {
+        if self.runs_without_first_token()? {
             view.require(Need::unnamed(Access::Write, Resource::Governance))?;
         }
         drop(view);

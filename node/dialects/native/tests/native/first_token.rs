@@ -59,12 +59,17 @@ async fn it_is_created_once_and_again_only_after_a_reset() {
 
 #[tokio::test]
 async fn a_stranger_can_not_take_over_a_cluster_that_has_other_credentials() {
-    let apis = BothApis::start().await;
+    // A file that was left over resets nothing in a cluster that never had the token.
+    let file = Arc::new(ResetFile(Mutex::new(Some(1))));
+    let apis =
+        BothApis::start_with(Settings { host: Some(file.clone()), ..Settings::default() }, |routes| routes)
+            .await;
     apis.registry.catalog_token("reader", &[]).await;
     apis.registry.catalog_token("admin", &[(Access::Write, Resource::Governance, "")]).await;
     apis.enforce().await;
     for client in [apis.client.clone(), apis.client_with("reader")] {
         assert_refused(client.governance.create_first_token(None).await, "write governance");
     }
+    file.bootstrap_was_reset();
     apis.client_with("admin").governance.create_first_token(None).await.unwrap();
 }
