@@ -36,7 +36,8 @@ impl Catalog {
         request: impl Into<v1::UpdateInstanceRequest>,
     ) -> Result<v1::UpdateInstanceResponse> {
         let request = request.into();
-        self.0.pool.for_node(&request.node).call_numbered(request).await
+        let updated = self.0.pool.for_node(&request.node).call_numbered(request).await;
+        updated.map_err(|error| error.lacking("updates of instances"))
     }
 
     /// Removes an instance with its checks. Without `node`, the instance is looked up on the agent's host, and

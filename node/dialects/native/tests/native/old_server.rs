@@ -4,7 +4,7 @@ use axum::{body::Body, extract::Request, middleware::map_request};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
-use spine_client::{CheckScope, Op};
+use spine_client::{CheckScope, InstanceUpdate, Op};
 use spine_native::Settings;
 use spine_proto::v1;
 use tonic::service::Routes;
@@ -14,7 +14,8 @@ use super::both_apis::{BothApis, assert_refused};
 /// Calls with the number of their field `filter`.
 const FILTERS: [(&str, u32); 5] =
     [("ListNodes", 4), ("ListServices", 4), ("ServiceInstances", 8), ("Resolve", 6), ("ListChecks", 7)];
-const NEW_CALLS: [&str; 7] = [
+const NEW_CALLS: [&str; 8] = [
+    "UpdateInstance",
     "Transact",
     "SetMaintenance",
     "ExecuteQuery",
@@ -68,6 +69,7 @@ async fn nothing_is_silently_left_out() {
     let lacks = "unknown_method: the server doesn't support ";
     assert_refused(client.transaction().then(Op::put("a", "1")).commit().await, lacks);
     assert_refused(client.catalog.maintenance(None, "web-1").begin("").await, lacks);
+    assert_refused(client.catalog.update(InstanceUpdate::new("web-1").weight(2)).await, lacks);
     assert_refused(client.catalog.node_instances("a", "").await, lacks);
     assert_refused(client.catalog.mesh_instances("web", "").await, lacks);
     assert_refused(client.queries().execute("web").await, lacks);
