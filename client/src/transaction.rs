@@ -165,6 +165,7 @@ impl CatalogOp {
     }
 
     /// Creates or replaces a check on a node that exists. It gets the status and the output of its definition.
+    /// Without a status it keeps those that it had just before the transaction.
     pub fn put_check(node: &str, check: v1::CheckDefinition, guard: Option<Guard>) -> Self {
         Self::put(node, Row::Check(check), guard)
     }

@@ -183,7 +183,11 @@ impl Api {
 
 /// Restores the definitions of external monitors that the client has read without their secrets. The core
 /// can't, because they are JSON.
-fn restore_monitors(registration: &mut Registration, stored: &ReplacedRows, whole: &BTreeSet<CheckId>) {
+pub(crate) fn restore_monitors(
+    registration: &mut Registration,
+    stored: &ReplacedRows,
+    whole: &BTreeSet<CheckId>,
+) {
     for row in stored.checks.iter().map(|view| &view.check).filter(|row| !whole.contains(&row.definition.id))
     {
         let Some(details) = registration.checks.get_mut(&row.definition.id) else { continue };

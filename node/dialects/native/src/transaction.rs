@@ -2,19 +2,22 @@
 //!
 //! The locks of a request become conditions on keys, which stand before its operations in one [`CatalogTxn`].
 
+mod put;
+
 use spine_core::{
-    CatalogDone, CatalogKey, CatalogOp, CatalogOpUnmet, CatalogRow, CatalogTxn, CatalogUnmet, CheckId,
-    CheckKey, InstanceId, InstanceKey, OpUnmet, Outcome, RULES_KNOWN, ReadCatalogTxn, Revision, TxnOp,
+    CatalogDone, CatalogKey, CatalogOp, CatalogOpUnmet, CatalogTxn, CatalogUnmet, CheckId, CheckKey,
+    InstanceId, InstanceKey, OpUnmet, Outcome, RULES_KNOWN, ReadCatalogTxn, Revision, TxnOp,
+    limits::TXN_OPS_MAX,
 };
 use spine_proto::v1::{
-    self, catalog_key::Key as WireKey, catalog_put::Row as WireRow, held_lock::Lock as WireLock,
-    transact_op::Op as WireOp, transact_result::Result as WireResult, transact_unmet::Why,
-    transactions_server::Transactions,
+    self, catalog_key::Key as WireKey, held_lock::Lock as WireLock, transact_op::Op as WireOp,
+    transact_result::Result as WireResult, transact_unmet::Why, transactions_server::Transactions,
 };
 use spine_registry::{
-    Error,
+    Error, Read,
     internal::transaction::{self, HeldLock},
     queue::Queue,
+    view::View,
     workers::{self, Effort},
 };
 use tonic::{Request, Response, Status};
@@ -22,9 +25,7 @@ use tonic::{Request, Response, Status};
 use super::{
     Api, consistency,
     decode::{self, Decoded},
-    encode,
-    registration::decode as registered,
-    txn,
+    encode, txn,
 };
 use crate::limits;
 
@@ -35,16 +36,22 @@ impl Transactions for Api {
         request: Request<v1::TransactRequest>,
     ) -> Result<Response<v1::TransactResponse>, Status> {
         let (mut cx, request) = self.open_numbered(request);
-        // A stale state can't tell who holds a lock.
-        if request.locks.is_empty() {
-            cx.consistency = consistency(request.consistency);
-        }
         let locks = decode_locks(request.locks)?;
-        let (txn, positions) = decode_transaction(&locks, request.ops)?;
+        let view = if request.ops.iter().any(put::reads_stored_row) {
+            self.registry.consistent_view(&cx).await?
+        } else {
+            self.registry.newest_view(&cx)
+        };
+        let (txn, positions) = decode_transaction(&view, &locks, request.ops)?;
+        drop(view);
         for lock in &locks {
             lock.check_not_waiting(&*self.registry, &cx).await?;
         }
         let (index, outcome) = if txn.is_read_only() {
+            // A stale state can't tell who holds a lock.
+            if locks.is_empty() {
+                cx.consistency = consistency(request.consistency);
+            }
             let read = |outcome, header: v1::ReadHeader| (header.applied_index, outcome);
             let (index, outcome) = self.answer_with(Effort::Costly, &cx, ReadCatalogTxn(txn), read).await?;
             (index, outcome.map_err(Error::from)?)
@@ -82,9 +89,14 @@ fn decode_locks(wire: Vec<v1::HeldLock>) -> Decoded<Vec<HeldLock>> {
 }
 
 fn decode_transaction(
+    view: &View,
     locks: &[HeldLock],
     wire: Vec<v1::TransactOp>,
 ) -> Decoded<(CatalogTxn, LockConditions)> {
+    // Bounds the reads of stored rows.
+    if wire.len() > TXN_OPS_MAX {
+        return decode::invalid(format!("a transaction may have at most {TXN_OPS_MAX} operations"));
+    }
     let mut ops = Vec::new();
     let mut positions = Vec::new();
     for (position, lock) in (0..).zip(locks) {
@@ -92,17 +104,19 @@ fn decode_transaction(
         positions.resize(ops.len(), position);
     }
     for op in wire {
-        ops.push(operation(op)?);
+        ops.push(operation(view, op)?);
     }
     // Not for the level in force, which would drop the details that it lacks. Such a command is refused.
     Ok((CatalogTxn { ops }.for_rules(RULES_KNOWN), LockConditions(positions)))
 }
 
-fn operation(wire: v1::TransactOp) -> Decoded<CatalogOp> {
+fn operation(view: &View, wire: v1::TransactOp) -> Decoded<CatalogOp> {
     Ok(match wire.op {
         Some(WireOp::Keys(op)) => CatalogOp::Keys(txn::op(op)?),
         Some(WireOp::Get(key)) => CatalogOp::Read(row_key(key)?),
-        Some(WireOp::Put(put)) => CatalogOp::Set(row(&put.node, put.row)?, decode::guard(put.guard)?),
+        Some(WireOp::Put(v1::CatalogPut { node, row, guard })) => {
+            CatalogOp::Set(put::row(view, &node, row)?, decode::guard(guard)?)
+        }
         Some(WireOp::Delete(v1::CatalogDelete { key, guard })) => {
             CatalogOp::Remove(row_key(key.unwrap_or_default())?, decode::guard(guard)?)
         }
@@ -121,25 +135,6 @@ fn row_key(wire: v1::CatalogKey) -> Decoded<CatalogKey> {
             CatalogKey::Check(CheckKey { node: decode::node_name(&node)?, id: CheckId::parse(&id)? })
         }
         None => return decode::invalid("a key of the catalog must be a node, an instance or a check"),
-    })
-}
-
-fn row(node: &str, wire: Option<WireRow>) -> Decoded<CatalogRow> {
-    let node = decode::node_name(node)?;
-    Ok(match wire {
-        Some(WireRow::NodeDefinition(wire)) => {
-            let (definition, details) = registered::node_definition(wire);
-            CatalogRow::DetailedNode(node, definition, details)
-        }
-        Some(WireRow::Service(wire)) => {
-            let (service, details) = registered::service(wire)?;
-            CatalogRow::DetailedInstance(node, service.into(), details)
-        }
-        Some(WireRow::Check(wire)) => {
-            let (check, details) = registered::check(wire, None, None)?;
-            CatalogRow::DetailedCheck(node, check.into(), details.into())
-        }
-        None => return decode::invalid("a put must have a node's definition, a service or a check"),
     })
 }
 

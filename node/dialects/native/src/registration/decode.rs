@@ -63,7 +63,7 @@ pub fn registration(
 }
 
 /// Adds an instance and checks to a registration that has neither.
-fn with_rows(
+pub(crate) fn with_rows(
     register: Register,
     service: Option<v1::Service>,
     checks: Vec<v1::CheckDefinition>,

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use serde_json::{Map, Value};
 use spine_core::{
     CheckDefinition, CheckDetails, CheckKind, Locality, NodeDefinition, NodeDetails, Pace, Service,
     ServiceDetails, ServicePort,
@@ -121,10 +122,18 @@ pub fn check(definition: &CheckDefinition, details: &CheckDetails) -> v1::CheckD
             failures_before_critical: thresholds.failures_before_critical,
         }),
         output: definition.output.to_string(),
-        replaces_secrets: matches!(
-            &definition.kind,
-            CheckKind::Http(probe) if !probe.header.is_empty() || !probe.body.is_empty()
-        ),
+        replaces_secrets: shows_secrets(&definition.kind, details),
+    }
+}
+
+/// True if a check has headers or a body. A client that has read them removes them by leaving them out.
+fn shows_secrets(kind: &CheckKind, details: &CheckDetails) -> bool {
+    match kind {
+        CheckKind::Http(probe) => !probe.header.is_empty() || !probe.body.is_empty(),
+        CheckKind::External if details.monitor.is_empty() => false,
+        CheckKind::External => serde_json::from_str::<Map<String, Value>>(&details.monitor)
+            .is_ok_and(|monitor| monitor.contains_key("Header") || monitor.contains_key("Body")),
+        CheckKind::Ttl(_) | CheckKind::Tcp(_) | CheckKind::Grpc(_) => false,
     }
 }
 

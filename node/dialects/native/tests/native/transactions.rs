@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
-use spine_client::{CatalogKey, CatalogOp, Client, Guard, KeyRange, Op, Transaction, TransactionOutcome};
-use spine_core::{
-    Ttl,
-    access::{Access, Resource},
+use spine_client::{
+    CatalogKey, CatalogOp, CheckScope, Client, Guard, InstanceUpdate, KeyRange, Op, Transaction,
+    TransactionOutcome,
 };
-use spine_native::limits;
+use spine_core::{
+    CheckId, Command, NodeName, Ttl,
+    access::{Access, Resource},
+    limits::TXN_OPS_MAX,
+};
+use spine_native::{internal::decode, limits};
 use spine_proto::v1::{
     self, check_definition::Kind, held_lock::Lock, lease_client::LeaseClient, lock_client::LockClient,
     sessions_client::SessionsClient, transact_result::Result as Done, transact_unmet::Why,
@@ -184,4 +188,80 @@ async fn each_operation_needs_its_right_and_results_hide_the_secrets_of_checks()
     let foreign = writing().then(CatalogOp::put_instance("a", service("web"), None));
     assert_refused(foreign.commit().await, r#"write service "web""#);
     assert_refused(writing().then(Op::put("a", "2")).commit().await, r#"write key "a""#);
+}
+
+/// Registers the host `h` with its lease, a probe that its agent runs, and the check of an external monitor. Both
+/// have secrets, and all are passing.
+async fn register_host(apis: &BothApis) {
+    let probe = v1::HttpProbe {
+        url: "http://me:s3cret@192.0.2.1/".into(),
+        headers: vec![v1::HeaderLine { name: "Key".into(), value: "s3cret".into() }],
+        ..Default::default()
+    };
+    let definition_json = r#"{"HTTP":"http://192.0.2.1/","Header":{"Key":["s3cret"]}}"#.into();
+    let monitor = v1::ExternalCheck { monitor_kind: "http".into(), definition_json };
+    let kinds =
+        [("lease", Kind::TtlMs(60_000)), ("monitor", Kind::External(monitor)), ("probe", Kind::Http(probe))];
+    let checks = kinds.map(|(id, kind)| v1::CheckDefinition {
+        id: id.into(),
+        kind: Some(kind),
+        status: v1::Status::Passing.into(),
+        output: "fine".into(),
+        ..Default::default()
+    });
+    let request =
+        v1::RegisterRequest { node_definition: Some(node()), checks: checks.into(), ..Default::default() };
+    let mut host =
+        decode::registration(request, NodeName::parse("h").unwrap(), None).unwrap().main.registration;
+    host.checks.entry(CheckId::parse("lease").unwrap()).or_default().host_lease = true;
+    host.checks.entry(CheckId::parse("probe").unwrap()).or_default().on_host = true;
+    apis.registry.apply(Command::Registration(host.into())).await;
+}
+
+#[tokio::test]
+async fn a_check_that_was_read_is_put_back_without_a_loss() {
+    let apis = BothApis::start().await;
+    register_host(&apis).await;
+    apis.registry.catalog_token("owner", &[(Access::Write, Resource::Node, "h")]).await;
+    apis.registry.catalog_token("reader", &[]).await;
+    apis.enforce().await;
+    let (owner, reader) = (apis.client_with("owner"), apis.client_with("reader"));
+    let read = async |client: &Client| client.health.checks(CheckScope::Node("h".into())).await.unwrap();
+    let put = |client: &Client, check: &v1::Check| {
+        client.transaction().then(CatalogOp::put_check("h", check.definition.clone().unwrap(), None))
+    };
+    let before = read(&owner).await;
+    for shown in [read(&reader).await, before.clone()] {
+        let [lease, monitor, probe] = &shown[..] else { panic!("{shown:?}") };
+        for check in [monitor, probe] {
+            results(put(&owner, check)).await;
+        }
+        assert_refused(put(&owner, lease).commit().await, "only the agent of the host h");
+        for check in &shown {
+            assert_refused(put(&reader, check).commit().await, r#"write node "h""#);
+        }
+        assert_eq!(read(&owner).await, before);
+    }
+
+    // Whoever has read a secret removes it by leaving it out.
+    let mut monitor = before[1].clone();
+    let Some(Kind::External(external)) = &mut monitor.definition.as_mut().unwrap().kind else { panic!() };
+    external.definition_json = r#"{"HTTP":"http://192.0.2.1/"}"#.into();
+    let shown = format!("{:?}", results(put(&owner, &monitor)).await);
+    assert!(!shown.contains("s3cret"), "{shown}");
+}
+
+#[tokio::test]
+async fn weights_that_the_core_would_ignore_and_too_many_operations_are_refused() {
+    let apis = BothApis::start().await;
+    let client = &apis.client;
+    results(writing(client, "a").then(CatalogOp::put_instance("a", service("db"), None))).await;
+    let drained = v1::Service { weights: Some(v1::Weights { passing: 0, warning: 0 }), ..service("db") };
+    let put = client.transaction().then(CatalogOp::put_instance("a", drained, None));
+    assert_refused(put.clone().commit().await, "both weights to 0");
+    client.catalog.update(InstanceUpdate::new("db").node("a").weight(0).warning_weight(0)).await.unwrap();
+    results(put.clone()).await;
+
+    let many = (0..TXN_OPS_MAX).fold(put, |many, _| many.then(Op::put("a", "1")));
+    assert_refused(many.commit().await, "at most 128 operations");
 }

@@ -1,0 +1,95 @@
+//! Rows that a transaction puts.
+//!
+//! A check that was read lacks some of its row: the status, the runner of its probe, and maybe its secrets. They
+//! are taken from the state just before the transaction. Only a guard rules out a write in between.
+
+use std::collections::BTreeSet;
+
+use spine_core::{
+    CatalogRow, ExistingChecks, Feature, NodeName, Register, Registration, Rejection, ReplacedBy, Weights,
+    access::{Access, Need, Resource},
+};
+use spine_proto::v1::{self, catalog_put::Row as WireRow, transact_op::Op as WireOp};
+use spine_registry::view::View;
+
+use crate::{
+    decode::{Decoded, invalid, node_name},
+    registration::{decode, restore_monitors},
+};
+
+/// Weights that the core takes for absent ones in a transaction, because Consul's clients mean that.
+const NO_WEIGHTS: Weights = Weights { passing: 0, warning: 0 };
+
+/// True if [`row`] reads the stored row for this operation, so that its view must be up to date.
+pub(super) fn reads_stored_row(op: &v1::TransactOp) -> bool {
+    let Some(WireOp::Put(put)) = &op.op else { return false };
+    match &put.row {
+        Some(WireRow::Check(_)) => true,
+        Some(WireRow::Service(service)) => service.weights == Some(v1::Weights { passing: 0, warning: 0 }),
+        Some(WireRow::NodeDefinition(_)) | None => false,
+    }
+}
+
+/// Decodes the row of a put.
+pub(super) fn row(view: &View, node: &str, wire: Option<WireRow>) -> Decoded<CatalogRow> {
+    let node = node_name(node)?;
+    match wire {
+        Some(WireRow::NodeDefinition(wire)) => {
+            let (definition, details) = decode::node_definition(wire);
+            Ok(CatalogRow::DetailedNode(node, definition, details))
+        }
+        Some(WireRow::Service(wire)) => instance(view, node, wire),
+        Some(WireRow::Check(wire)) => check(view, node, wire),
+        None => invalid("a put must have a node's definition, a service or a check"),
+    }
+}
+
+fn instance(view: &View, node: NodeName, wire: v1::Service) -> Decoded<CatalogRow> {
+    let (service, details) = decode::service(wire)?;
+    let has_no_weights = service.weights == NO_WEIGHTS;
+    let row = CatalogRow::DetailedInstance(node, service.into(), details);
+    if has_no_weights {
+        let stored = view.ask(&ReplacedBy(&row.detailed_registration()))?.value.instance;
+        if stored.is_none_or(|stored| stored.service.weights != NO_WEIGHTS) {
+            return invalid("a transaction can't change both weights to 0; use UpdateInstance or Register");
+        }
+    }
+    Ok(row)
+}
+
+fn check(view: &View, node: NodeName, wire: v1::CheckDefinition) -> Decoded<CatalogRow> {
+    let replaces_secrets = wire.replaces_secrets;
+    let register = Register {
+        node: node.clone(),
+        node_update: None,
+        service: None,
+        checks: Vec::new(),
+        existing: ExistingChecks::Overwrite,
+        heartbeat: None,
+    };
+    let mut partial = decode::with_rows(register, None, vec![wire])?;
+    let stored = view.ask(&ReplacedBy(&partial.registration))?.value;
+    if !replaces_secrets {
+        restore_monitors(&mut partial.registration, &stored, &BTreeSet::new());
+    }
+    let before = stored.checks.first().map(|found| &found.check);
+    let is_lease = before.is_some_and(|before| before.details.host_lease);
+    let Registration { mut register, mut checks, .. } = stored.complete(&partial);
+    let Some(mut check) = register.checks.pop().filter(|_| !is_lease) else {
+        view.require(Need::named(Access::Write, Resource::Node, node.as_str()))?;
+        return invalid(format!("only the agent of the host {node} writes its lease; leave that check out"));
+    };
+    let details = checks.remove(&check.id).unwrap_or_default();
+    // The core checks this level for registrations only.
+    let (needed, current) = (Feature::HostAgents.level(), view.rules());
+    if details.is_alias() && current < needed {
+        return Err(Rejection::RulesTooLow { needed, current, older: Vec::new() }.into());
+    }
+    if let Some(before) = before.filter(|_| check.status.is_none()) {
+        check.status = Some(before.status);
+        if check.output.is_empty() {
+            check.output = before.output.clone();
+        }
+    }
+    Ok(CatalogRow::DetailedCheck(node, check.into(), details.into()))
+}
