@@ -285,8 +285,11 @@ impl Call {
     /// True if a call with this node may be one for the host. A grant for the native API alone can't be: the
     /// agent sends the host's changes through Consul's.
     fn may_mean_host(&self, node: &str) -> bool {
-        let is_own = NodeName::parse(node).is_ok_and(|node| node.folded() == self.host.name.folded());
-        (node.is_empty() || is_own) && !self.token.as_ref().is_some_and(Token::excludes_consuls_api)
+        self.is_own_node(node) && !self.token.as_ref().is_some_and(Token::excludes_consuls_api)
+    }
+
+    fn is_own_node(&self, node: &str) -> bool {
+        node.is_empty() || NodeName::parse(node).is_ok_and(|node| node.folded() == self.host.name.folded())
     }
 
     /// True if the host offers an instance, or the catalog has it on the host's node.
