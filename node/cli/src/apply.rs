@@ -105,8 +105,11 @@ impl Apply {
                 "note: the files lack {count} of this set's items; --prune removes them"
             );
         }
-        let written = plan.steps.iter().filter_map(|step| step.after.as_ref());
-        crate::config::warn_of_entries(streams, written.map(|wanted| wanted.item));
+        let written = plan.steps.iter().filter_map(|step| Some(step.after.as_ref()?.item));
+        crate::config::warn_of_entries(streams, written.clone());
+        for item::Item { id, place, ignored, .. } in written.filter(|item| !item.ignored.is_empty()) {
+            let _ = writeln!(streams.err, "warning: {place}: {id}: these fields have no effect: {ignored}");
+        }
         if self.diff {
             let printed = self.print_diff(streams, &plan);
             return if plan.steps.is_empty() { Ok(printed?) } else { Err(Failure::Differs) };

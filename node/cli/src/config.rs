@@ -151,7 +151,7 @@ async fn write(
 
 /// Names the fields without effect in the config entries among the items of files.
 pub(super) fn warn_of_entries<'a>(streams: &mut Streams<'_>, items: impl IntoIterator<Item = &'a Item>) {
-    for Item { id, content, place } in items {
+    for Item { id, content, place, .. } in items {
         if let Content::Config(entry, _) = content {
             warn_of_ignored_fields(streams, &format_args!("{place}: {id}"), entry);
         }

@@ -158,9 +158,9 @@ struct Check {
     /// Check by gRPC's health service at this address
     #[arg(long, value_name = "HOST:PORT", group = "check")]
     grpc: Option<String>,
-    /// Interval between two checks
-    #[arg(long, value_parser = duration, value_name = "TIME", default_value = "10s")]
-    interval: Duration,
+    /// Interval between two checks [default: 10s]
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    interval: Option<Duration>,
     /// Deregister the instance after it has been critical for this long
     #[arg(long, value_parser = duration, value_name = "TIME", requires = "check")]
     deregister_after: Option<Duration>,
@@ -237,6 +237,9 @@ async fn register(
     format: Format,
     arguments: Register,
 ) -> Result<(), Failure> {
+    if let Check { interval: Some(_), http: None, tcp: None, grpc: None, .. } = arguments.check {
+        let _ = writeln!(streams.err, "warning: --interval has no effect without --http, --tcp or --grpc");
+    }
     let is_named_for_service = arguments.id.is_none() && arguments.address.is_empty();
     let has_nodes_address = arguments.node.is_empty() && arguments.address.is_empty();
     let request = v1::RegisterRequest::from(registration(arguments));
@@ -302,7 +305,10 @@ fn registration(arguments: Register) -> Registration {
 
 fn check_definition(check: Check) -> Option<v1::CheckDefinition> {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let pace = Some(v1::Pace { interval_ms: millis(check.interval), timeout_ms: 0 });
+    let pace = Some(v1::Pace {
+        interval_ms: millis(check.interval.unwrap_or(Duration::from_secs(10))),
+        timeout_ms: 0,
+    });
     let Check { ttl, http, tcp, grpc, deregister_after, .. } = check;
     let ttl = ttl.map(|ttl| Kind::TtlMs(millis(ttl)));
     let http = http.map(|url| {

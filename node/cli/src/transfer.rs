@@ -6,9 +6,9 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use spine_client::{Client, KeyRange, proto as v1};
-use spine_server::definitions::{
+use spine_model::{
     encoding,
-    keys::{folded, nearest, shown},
+    names::{folded, nearest, shown},
 };
 
 use super::{Streams, exit::Failure, progress};

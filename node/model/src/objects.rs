@@ -163,7 +163,7 @@ fn read_strictly<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
 }
 
 /// Turns `Policies = ["web"]` into `Policies = [{ Name = "web" }]`.
-fn expand_links(member: &mut Member) {
+pub fn expand_links(member: &mut Member) {
     let has_links = ["Policies", "Roles"].iter().any(|name| names::is_same(name, &member.key));
     let (true, Node::List(links)) = (has_links, &mut member.value) else { return };
     for link in links {

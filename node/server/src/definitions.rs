@@ -18,8 +18,6 @@ mod block;
 mod content;
 #[doc(hidden)]
 pub mod encoding;
-#[doc(hidden)]
-pub mod keys;
 mod memory;
 mod merge;
 pub(crate) mod registrar;
@@ -37,8 +35,6 @@ use std::{
 
 use spine_consul::offer::{CheckOffer, ServiceOffer};
 use spine_core::{CheckId, InstanceId};
-#[doc(hidden)]
-pub use spine_model::syntax;
 
 use self::{
     memory::Memory,

@@ -360,6 +360,15 @@ fn a_maintenance_is_no_difference_and_outlasts_a_change() {
 }
 
 #[test]
+fn fields_of_an_external_service_without_effect_are_named() {
+    let site = Site::start();
+    site.write("db.json", DATABASE.replace("\"Timeout\"", "\"Method\": \"GET\", \"Timeout\""));
+    let said = site.spine("apply -f ./db.json");
+    let warning = "external-service billing/pg1: these fields have no effect: Checks[0].Method\n";
+    assert!(said.contains(warning) && said.contains("2 created"), "{said}");
+}
+
+#[test]
 fn every_error_is_named_before_anything_is_written() {
     let site = Site::start();
     site.write("git/good.hcl", "key \"a\" { value = \"1\" }");
@@ -382,7 +391,7 @@ error: git/f.hcl: line 3: can't read git/gone: No such file or directory (os err
 error: git/g.hcl: line 1: `Value` is given twice
 error: git/h.hcl: line 2 isn't UTF-8; save it as UTF-8
 error: git/a.json: line 2: unknown key `Rule`; the nearest known key is `Rules`
-error: git/b.hcl: line 2: unknown key `valeu`; the nearest known key is `Value`
+error: git/b.hcl: line 2: unknown key `valeu`; the nearest known key is `value`
 error: git/b.hcl: line 4: `Value` or `ValueFile` is missing
 error: git/b.hcl: line 5: keys below spine/apply/ are the records of spine apply
 error: git/c.hcl: line 3: invalid config key "Protocl"

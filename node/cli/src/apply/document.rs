@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use spine_server::definitions::{
-    keys::{folded, nearest, shown},
+use spine_model::{
+    names::{folded, nearest, shown},
     syntax::{self, Member, Node, Object},
 };
 

@@ -5,18 +5,24 @@ use std::{
     fmt,
 };
 
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use spine_client::proto::{self as v1, ObjectKind};
 use spine_core::{Command, ConfigEntry, ConfigKind, ConfigUpdate, Guard, limits, stored::ConfigChange};
 use spine_model::{
-    Reader, config_entry,
-    objects::{BindingRule, Role, is_uuid},
+    Ignored, Reader, config_entry, encoding,
+    names::folded,
+    objects::{self, AuthMethod, BindingRule, MethodConfig, Policy, PreparedQuery, Role, is_uuid},
+    syntax::Object,
 };
-use spine_server::definitions::{encoding, keys::folded, syntax::Object};
 
-use super::{document::Document, external, fields, record};
+use super::{
+    document::Document,
+    external,
+    fields::{self, WrongItem, required},
+    record,
+};
 pub(super) use crate::items::{ItemId, Kind};
 
 /// Item with its definition.
@@ -24,6 +30,8 @@ pub(crate) struct Item {
     pub(crate) id: ItemId,
     pub(crate) content: Content,
     pub(crate) place: Place,
+    /// Fields of an instance or its checks that have no effect.
+    pub(crate) ignored: Ignored,
 }
 
 /// Definition of an item, in the form in which it is sent.
@@ -54,16 +62,18 @@ pub(crate) fn read_all(documents: Vec<Document>, problems: &mut Vec<String>) -> 
     let mut items = BTreeMap::<ItemId, Item>::new();
     for Document { file, kind, object, attachment } in documents {
         let place = Place::new(file, &object);
-        let mut errors = Vec::new();
-        let fields = fields::read(kind, object, &mut errors);
-        if !errors.is_empty() {
-            problems.extend(errors.iter().map(|error| format!("{}: {error}", place.file)));
-            continue;
-        }
-        let defined = define(kind, fields, attachment).map_err(|error| problems.push(place.problem(&error)));
-        for (id, content) in defined.unwrap_or_default() {
+        let mut ignored = Ignored::default();
+        let defined = define(kind, object, attachment, &mut ignored).map_err(|wrong| match wrong {
+            WrongItem::Whole(problem) => problems.push(place.problem(&problem)),
+            WrongItem::Fields(errors) => {
+                problems.extend(errors.iter().map(|error| format!("{}: {}", place.file, error.in_file())));
+            }
+        });
+        // The instance comes after its node.
+        for (id, content) in defined.unwrap_or_default().into_iter().rev() {
+            let ignored = std::mem::take(&mut ignored);
             match items.entry(id.clone()) {
-                Entry::Vacant(free) => drop(free.insert(Item { id, content, place: place.clone() })),
+                Entry::Vacant(free) => drop(free.insert(Item { id, content, place: place.clone(), ignored })),
                 Entry::Occupied(first) if id.kind != Kind::Node => {
                     problems.push(format!("{place}: {id} is defined twice; see {}", first.get().place));
                 }
@@ -77,42 +87,94 @@ pub(crate) fn read_all(documents: Vec<Document>, problems: &mut Vec<String>) -> 
     items.into_values().collect()
 }
 
-type Fields = Map<String, Value>;
+/// Fields of a key.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct KeyFields {
+    name: String,
+    value: Option<String>,
+    #[serde(rename = "ValueFile")]
+    _value_file: String,
+    flags: u64,
+}
 
 fn define(
     kind: Kind,
-    mut fields: Fields,
+    mut block: Object,
     attachment: Option<Vec<u8>>,
-) -> Result<Vec<(ItemId, Content)>, String> {
-    let object = match kind {
-        Kind::Config(config) => return Ok(vec![config_entry(config, fields)?]),
-        Kind::Token => return Err("files define no tokens".to_owned()),
-        Kind::Key => return Ok(vec![key(&fields, attachment)?]),
-        Kind::Node | Kind::ExternalService => return external::define(fields),
-        Kind::BindingRule => return Ok(vec![binding_rule(fields)?]),
+    ignored: &mut Ignored,
+) -> Result<Vec<(ItemId, Content)>, WrongItem> {
+    Ok(vec![match kind {
+        Kind::Config(config) => config_entry(config, config_entry::fields_of_block(&block))?,
+        Kind::Token => return Err("files define no tokens".to_owned().into()),
+        Kind::Key => key(fields::read(block)?.0, attachment)?,
+        Kind::Node | Kind::ExternalService => return external::define(block, ignored),
+        Kind::BindingRule => binding_rule(block)?,
         Kind::Policy => {
-            let rules = content(&fields, "Rules", attachment)?;
-            let rules = encoding::decode(rules).map_err(|error| format!("`RulesFile`: {error}"))?;
-            fields.remove("RulesFile");
-            fields.insert("Rules".to_owned(), rules.into());
-            ObjectKind::Policy
+            fields::take_text(&mut block, "RulesFile");
+            let (mut policy, _) = fields::read::<Policy>(block)?;
+            let rules = content("Rules", policy.rules, attachment)?;
+            policy.rules = Some(encoding::decode(rules).map_err(|error| format!("`RulesFile`: {error}"))?);
+            named(kind, ObjectKind::Policy, policy)?
         }
         Kind::Role => {
-            let links = fields.get_mut("Policies").and_then(Value::as_array_mut).into_iter().flatten();
-            for link in links.filter_map(Value::as_object_mut).filter(|link| link.contains_key("Name")) {
-                link.remove("ID");
+            block.members.iter_mut().for_each(objects::expand_links);
+            let (mut role, _) = fields::read::<Role>(block)?;
+            for link in role.policies.iter_mut().filter(|link| !link.name.is_empty()) {
+                link.id.clear();
             }
-            ObjectKind::Role
+            named(kind, ObjectKind::Role, role)?
         }
-        Kind::AuthMethod => ObjectKind::AuthMethod,
-        Kind::PreparedQuery => ObjectKind::PreparedQuery,
-    };
-    // An exported id belongs to one cluster, and the files must fit all.
-    fields.remove("ID");
-    Ok(vec![(ItemId::new(kind, required(&fields, "Name")?), Content::Object(object, fields.into()))])
+        Kind::AuthMethod => {
+            let (mut method, _) = fields::read::<AuthMethod<MethodConfig>>(block)?;
+            method.config.iter_mut().try_for_each(check_method_config)?;
+            named(kind, ObjectKind::AuthMethod, method)?
+        }
+        Kind::PreparedQuery => {
+            named(kind, ObjectKind::PreparedQuery, fields::read::<PreparedQuery>(block)?.0)?
+        }
+    }])
 }
 
-fn config_entry(kind: ConfigKind, mut fields: Fields) -> Result<(ItemId, Content), String> {
+/// Checks the texts of a configuration, for which the cluster's error would name no field, and joins the blocks
+/// of its mappings.
+fn check_method_config(config: &mut MethodConfig) -> Result<(), String> {
+    for mappings in [&mut config.claim_mappings, &mut config.list_claim_mappings] {
+        if let Ok((joined, _)) = Reader::FILE.read::<Map<String, Value>>(&mappings.clone().into())
+            && mappings.is_array()
+        {
+            *mappings = joined.into();
+        }
+    }
+    let texts = [
+        ("BoundIssuer", &config.bound_issuer),
+        ("OIDCDiscoveryURL", &config.oidc_discovery_url),
+        ("OIDCDiscoveryCACert", &config.oidc_discovery_ca_cert),
+        ("JWKSURL", &config.jwks_url),
+        ("JWKSCACert", &config.jwks_ca_cert),
+        ("Host", &config.host),
+        ("CACert", &config.ca_cert),
+        ("ServiceAccountJWT", &config.service_account_jwt),
+    ];
+    let wrong = texts.into_iter().find(|(_, value)| !value.is_string() && !value.is_null());
+    wrong.map_or(Ok(()), |(name, _)| Err(format!("`{name}` must be a text in quotes")))
+}
+
+/// Object that is known by its name. An exported id belongs to one cluster, and the files must fit all.
+fn named(
+    kind: Kind,
+    object: ObjectKind,
+    definition: impl serde::Serialize,
+) -> Result<(ItemId, Content), String> {
+    let mut json = serde_json::json!(definition);
+    if let Value::Object(fields) = &mut json {
+        fields.remove("ID");
+    }
+    let id = ItemId::new(kind, required("Name", json["Name"].as_str().unwrap_or_default())?);
+    Ok((id, Content::Object(object, json)))
+}
+
+fn config_entry(kind: ConfigKind, mut fields: Map<String, Value>) -> Result<(ItemId, Content), String> {
     fields.insert("Kind".to_owned(), kind.as_str().into());
     let json = Value::Object(fields).to_string();
     let entry = config_entry::decode(json.as_bytes()).map_err(|error| error.to_string())?;
@@ -123,10 +185,9 @@ fn config_entry(kind: ConfigKind, mut fields: Fields) -> Result<(ItemId, Content
     Ok((ItemId::new(Kind::Config(kind), &entry.name), Content::Config(Box::new(entry), json)))
 }
 
-fn key(fields: &Fields, attachment: Option<Vec<u8>>) -> Result<(ItemId, Content), String> {
-    let name = required(fields, "Name")?;
-    let value = content(fields, "Value", attachment)?;
-    let flags = fields.get("Flags").map_or(Some(0), Value::as_u64).ok_or("`Flags` must be a whole number")?;
+fn key(fields: KeyFields, attachment: Option<Vec<u8>>) -> Result<(ItemId, Content), String> {
+    let (name, flags) = (required("Name", &fields.name)?, fields.flags);
+    let value = content("Value", fields.value, attachment)?;
     if name.starts_with(record::PREFIX) {
         return Err(format!("keys below {} are the records of spine apply", record::PREFIX));
     }
@@ -141,27 +202,24 @@ fn key(fields: &Fields, attachment: Option<Vec<u8>>) -> Result<(ItemId, Content)
 }
 
 /// The cluster knows a binding rule only by its id, so that is made from the name in the file.
-fn binding_rule(mut fields: Fields) -> Result<(ItemId, Content), String> {
-    let name = required(&fields, "ID").or_else(|_| required(&fields, "Name"))?;
-    let id = ItemId::new(Kind::BindingRule, &format!("{}/{name}", required(&fields, "AuthMethod")?));
-    fields.remove("Name");
-    fields.insert("ID".to_owned(), id.object_name().into());
-    Ok((id, Content::Object(ObjectKind::BindingRule, fields.into())))
+fn binding_rule(mut block: Object) -> Result<(ItemId, Content), WrongItem> {
+    let label = fields::take_text(&mut block, "Name").unwrap_or_default();
+    let (mut rule, _) = fields::read::<BindingRule>(block)?;
+    let name = required("Name", if rule.id.is_empty() { &label } else { &rule.id })?;
+    let id =
+        ItemId::new(Kind::BindingRule, &format!("{}/{name}", required("AuthMethod", &rule.auth_method)?));
+    rule.id = id.object_name();
+    Ok((id, Content::Object(ObjectKind::BindingRule, serde_json::json!(rule))))
 }
 
 /// Text of a field, or the content of the file that the field with the suffix `File` names.
-fn content(fields: &Fields, name: &str, attachment: Option<Vec<u8>>) -> Result<Vec<u8>, String> {
-    match (fields.get(name).and_then(Value::as_str), attachment) {
+fn content(name: &str, text: Option<String>, attachment: Option<Vec<u8>>) -> Result<Vec<u8>, String> {
+    match (text, attachment) {
         (Some(text), None) => Ok(text.into()),
         (None, Some(bytes)) => Ok(bytes),
         (Some(_), Some(_)) => Err(format!("give `{name}` or `{name}File`, not both")),
         (None, None) => Err(format!("`{name}` or `{name}File` is missing")),
     }
-}
-
-pub(super) fn required<'a>(fields: &'a Fields, name: &str) -> Result<&'a str, String> {
-    let text = fields.get(name).and_then(Value::as_str).filter(|text| !text.is_empty());
-    text.ok_or_else(|| format!("`{name}` is missing"))
 }
 
 impl Item {

@@ -13,7 +13,7 @@ use spine_core::{
     Command, Deregister, Dialect, ExistingChecks, FindInstance, InstanceHealth, InstanceId, InstanceKey,
     Members, NodeChecks, NodeName, NodeServices, Register, Registration, Scope, Service, Target, Ttl,
 };
-use spine_model::catalog::DetailedCheck;
+use spine_model::{catalog::DetailedCheck, objects::NO_SECRET};
 use spine_registry::{
     Context, Error, Registry,
     internal::registration::Agent,
@@ -38,9 +38,6 @@ use crate::{
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Interval at which refused calls are repeated, and shared instances are looked for.
 const REPAIR_INTERVAL: Duration = Duration::from_mins(1);
-
-/// Token that stands for no token, as in Consul.
-const ANONYMOUS: &str = "anonymous";
 
 /// Files as they were read at the start, before the node runs.
 pub(super) struct FilesAtStart {
@@ -179,7 +176,7 @@ impl ServerNode {
     fn context(&self, token: Option<&str>) -> Context {
         let tokens = self.tokens.borrow();
         let credential = match token {
-            Some(ANONYMOUS) => None,
+            Some(NO_SECRET) => None,
             Some(token) => Some(Credential(token.into())),
             None => tokens.registration.clone().or_else(|| tokens.default.clone()),
         };
