@@ -51,15 +51,14 @@ pub const RIGHTS: HeaderName = HeaderName::from_static("x-spine-rights");
 
 /// Registration of a host, which begins its lease.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all(serialize = "PascalCase"))]
+#[serde(default, rename_all = "PascalCase")]
 pub struct HostRegistration {
     /// Id of its node.
-    #[serde(rename(serialize = "ID"))]
+    #[serde(rename = "ID")]
     pub id: Arc<str>,
     /// Its address.
     pub address: Arc<str>,
     /// Metadata of its node.
-    #[serde(rename(deserialize = "nodemeta"))]
     pub node_meta: BTreeMap<Arc<str>, Arc<str>>,
     /// Time to live of the lease.
     pub lease: GoDuration,
@@ -71,7 +70,7 @@ pub struct HostRegistration {
 
 /// Renewal of a host's lease. Agents of release 0.4.0 send no body.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all(serialize = "PascalCase"))]
+#[serde(default, rename_all = "PascalCase")]
 pub struct LeaseRenewal {
     /// Problems for `spine doctor`.
     pub problems: Vec<String>,
@@ -79,7 +78,7 @@ pub struct LeaseRenewal {
 
 /// Result of a probe that an agent has run.
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all(serialize = "PascalCase"))]
+#[serde(rename_all = "PascalCase")]
 pub struct ProbeReport {
     /// Id of the check.
     pub check: String,
