@@ -23,17 +23,15 @@ pub(crate) fn guard(mut request: v1::RegisterRequest) -> v1::RegisterRequest {
 }
 
 /// Explains the refusal of such a server.
-pub(crate) fn explain(mut error: Error) -> Error {
-    if let Error::Refused(refusal) = &mut error
-        && ["4", "5", "6"]
-            .iter()
-            .any(|value| refusal.message.ends_with(&format!("unknown existing_checks {value}")))
-    {
-        "unsupported".clone_into(&mut refusal.code);
-        "the server is older than 0.6.0, and doesn't know proxies, sidecars, mesh-native instances, tag override, \
-         and alias or external checks in this API"
-            .clone_into(&mut refusal.message);
-        "Upgrade the servers, or register through Consul's API.".clone_into(&mut refusal.remedy);
+pub(crate) fn explain(error: Error) -> Error {
+    let is_strict = |message: &str| {
+        message.strip_prefix("unknown existing_checks ").is_some_and(|value| ["4", "5", "6"].contains(&value))
+    };
+    match error {
+        Error::Refused(refusal) if is_strict(&refusal.message) => Error::too_old(
+            "unsupported",
+            "the mesh, tag override, and alias or external checks in native registrations",
+        ),
+        error => error,
     }
-    error
 }

@@ -36,7 +36,7 @@ pub(super) struct Update {
     /// Remove metadata; may be repeated
     #[arg(long, value_name = "KEY", group = "change")]
     remove_meta: Vec<String>,
-    /// Change the catalog although the node has an agent, which undoes that for its own instances
+    /// Change the catalog even if a host's agent or a server's definition file may undo that
     #[arg(long)]
     force: bool,
 }

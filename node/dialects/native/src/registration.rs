@@ -6,8 +6,8 @@ pub mod encode;
 use std::{collections::BTreeSet, sync::Arc};
 
 use spine_core::{
-    Check, CheckDetails, CheckId, Command, Feature, FindInstance, Index, InstanceKey, Outcome,
-    PartialRegistration, PlanSidecar, Registration, Rejection, ReplacedBy, Scope, SidecarSource,
+    Check, CheckDetails, CheckId, Command, Feature, FindInstance, Index, InstanceKey, InstanceUpdate,
+    Outcome, PartialRegistration, PlanSidecar, Registration, Rejection, ReplacedBy, Scope, SidecarSource,
     access::{Access, Need, Resource},
     state::ReplacedRows,
 };
@@ -61,11 +61,28 @@ impl Api {
         request: v1::UpdateInstanceRequest,
     ) -> Result<v1::UpdateInstanceResponse, Error> {
         let update = decode::instance_update(request, self.name())?;
+        self.check_not_defined(cx, &update)?;
         let asked = InstanceKey { node: update.node.clone(), id: update.id.clone() };
         let is_named = update.scope == Scope::Node;
         let (index, changed) = self.propose_registration(cx, Command::InstanceUpdate(update.into())).await?;
         let node = if is_named { asked.node } else { self.located(cx, asked).node };
         Ok(v1::UpdateInstanceResponse { index: index.0, node: node.to_string(), changed })
+    }
+
+    /// Refuses an update that this server's definition files would undo. Those of other servers are unknown.
+    fn check_not_defined(&self, cx: &Context, update: &InstanceUpdate) -> Result<(), Error> {
+        let InstanceUpdate { node, id, ignores_agent, .. } = update;
+        let host =
+            self.settings.host.as_ref().filter(|_| !ignores_agent && node.folded() == self.name().folded());
+        let Some(service) = host.and_then(|host| host.defined_service(id)) else { return Ok(()) };
+        self.registry.newest_view(cx).require(Need::named(
+            Access::Write,
+            Resource::Service,
+            service.as_str(),
+        ))?;
+        invalid(format!(
+            "a file of the server {node} defines {id:?}, and would undo this change at the next start; change the file there and reload, or force it"
+        ))
     }
 
     /// Command for a registration. The common one is made without a read.

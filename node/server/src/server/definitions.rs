@@ -41,7 +41,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Files as they were read at the start, before the node runs.
 pub(super) struct FilesAtStart {
-    files: DefinitionFiles,
+    pub(super) files: DefinitionFiles,
     definitions: Definitions,
     data_dir: PathBuf,
     is_used: bool,

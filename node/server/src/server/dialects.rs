@@ -28,8 +28,7 @@ pub(super) fn routers(
     identities: Routes,
 ) -> ReadyRouters {
     let requests = ClientRequests::new(config.client_limits, handles);
-    let host =
-        Host::new(node, config, handles.data_dir.clone(), handles.metrics.clone(), handles.clock.clone());
+    let host = Host::new(node, config, handles);
     let consul = consul_service(config, handles);
     let http = http_router(consul.clone(), handles, &requests);
     let etcd = etcd_service(node, config, handles);

@@ -19,9 +19,10 @@ use spine_replica::{
 use tokio::{sync::Semaphore, time::timeout};
 
 use self::upkeep::Upkeep;
-use super::bootstrap_reset;
+use super::{bootstrap_reset, ops::ServerHandles};
 use crate::{
     config::Config,
+    definitions::DefinitionFiles,
     machine::{self, Disk},
     telemetry::{self, metrics::Metrics},
 };
@@ -44,6 +45,7 @@ pub(super) struct Host {
     marks: Arc<Marks>,
     peer_tls: Option<MemberTls>,
     data_dir: PathBuf,
+    definition_files: DefinitionFiles,
     config: BTreeMap<String, String>,
     unprotected_ports: Vec<String>,
     upkeep: Upkeep,
@@ -58,23 +60,18 @@ impl fmt::Debug for Host {
 }
 
 impl Host {
-    /// Diagnosis of `node`, which runs with `config` and keeps its data in `data_dir`.
-    pub(super) fn new(
-        node: &Node,
-        config: &Config,
-        data_dir: PathBuf,
-        metrics: Arc<Metrics>,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
+    /// Diagnosis of `node`, which runs with `config`.
+    pub(super) fn new(node: &Node, config: &Config, handles: &ServerHandles) -> Self {
         Self {
             registry: node.registry(),
             condition: node.condition(),
             marks: node.marks(),
             peer_tls: node.peer_tls().cloned(),
-            upkeep: Upkeep::new(config, &data_dir),
-            metrics,
-            clock,
-            data_dir,
+            upkeep: Upkeep::new(config, &handles.data_dir),
+            metrics: handles.metrics.clone(),
+            clock: handles.clock.clone(),
+            data_dir: handles.data_dir.clone(),
+            definition_files: handles.definition_files.clone(),
             config: config.shown(),
             unprotected_ports: config.unprotected_ports().into_iter().map(str::to_owned).collect(),
             probing: Arc::new(Semaphore::new(1)),
@@ -104,6 +101,10 @@ impl Host {
 
 #[tonic::async_trait]
 impl spine_native::Host for Host {
+    fn defined_service(&self, id: &spine_core::InstanceId) -> Option<spine_core::ServiceName> {
+        self.definition_files.defined_service(id)
+    }
+
     fn unprotected_ports(&self) -> Vec<String> {
         self.unprotected_ports.clone()
     }

@@ -197,3 +197,19 @@ async fn an_upgraded_server_drops_script_checks_until_it_is_strict() {
     assert!(critical.contains("--enable-local-script-checks"), "{critical}");
     server.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_is_refused_while_a_file_defines_the_instance() {
+    let root = directories(r#"service { name = "web" port = 1 }"#);
+    let server = start(&root, Options::default()).await;
+    server.apply_definitions().await.unwrap();
+    let client = spine_client::Client::connect(&server.locations().grpc.unwrap().to_string()).unwrap();
+    let update = || client.catalog.update(spine_client::InstanceUpdate::new("web").weight(5));
+    let refusal = update().await.unwrap_err().to_string();
+    assert!(refusal.contains("a file of the server n1 defines"), "{refusal}");
+    write(&root, "");
+    server.apply_definitions().await.unwrap();
+    send(&server, "PUT /v1/agent/service/register", r#"{"Name": "web"}"#).await;
+    assert!(update().await.unwrap().changed);
+    server.stop().await.unwrap();
+}
