@@ -2,6 +2,7 @@
 
 mod changes;
 mod cut_off;
+mod generated;
 mod host_agent;
 mod moving;
 mod multiplexed;

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use spine_client::{Client, Error, Registration, proto as v1};
-use spine_fixtures::wait;
+use spine_fixtures::{registrations::write_back, wait};
 use tokio::net::TcpListener;
 
 use crate::{
     ownership::{define, node_token},
-    site::{HOST_ADDRESS, Site, code, written_back},
+    site::{HOST_ADDRESS, Site, code},
     support::{PATIENCE, REGISTER, ask, governed_server, http, put, read_until, server, web_token},
 };
 
@@ -175,7 +175,7 @@ async fn what_is_written_back_or_updated_stays_and_loses_nothing() {
     let before = site.await_on("web", &["web7"]).await.remove(0);
 
     // A client of 0.5.0 knows neither the override nor the headers' flag.
-    let mut request = written_back(&before);
+    let mut request = write_back(&before);
     let service = request.service.as_mut().unwrap();
     (service.enable_tag_override, service.is_mesh_native) = (None, None);
     service.meta.insert("written".into(), "back".into());
@@ -211,7 +211,7 @@ async fn what_is_written_back_or_updated_stays_and_loses_nothing() {
 async fn a_change_that_the_agent_would_undo_is_refused() {
     let site = Site::start().await;
     site.local.catalog.register(web("")).await.unwrap();
-    let read = written_back(&site.await_on("web", &["web7"]).await[0]);
+    let read = write_back(&site.await_on("web", &["web7"]).await[0]);
     let mut with_other_node = read.clone();
     with_other_node.node_definition.as_mut().unwrap().address = "192.0.2.1".into();
     for request in [v1::RegisterRequest { heartbeat_ms: Some(9_000), ..read }, with_other_node] {

@@ -13,12 +13,12 @@ use http_body_util::{BodyExt, Full};
 use hyper::{body::Bytes, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use spine_client::{Proxy, Registration, proto as v1};
-use spine_fixtures::wait;
+use spine_fixtures::{registrations::write_back, wait};
 use tokio::net::TcpStream;
 
 use crate::{
     ownership::define,
-    site::{Site, code, written_back},
+    site::{Site, code},
     support::{PATIENCE, REGISTER, ask, http, put, server},
 };
 
@@ -170,7 +170,7 @@ async fn a_native_registration_brings_its_sidecar_and_that_can_be_written_back()
     assert_eq!(registered.sidecar.unwrap().port, 21000);
     site.local.catalog.register(web().tag("without-its-sidecar")).await.unwrap();
 
-    let read = written_back(&site.await_on("web-sidecar-proxy", &["web7"]).await[0]);
+    let read = write_back(&site.await_on("web-sidecar-proxy", &["web7"]).await[0]);
     let mut request = read.clone();
     request.service.as_mut().unwrap().proxy.as_mut().unwrap().upstreams[0].bind_port = 9002;
     // The agent compares it with the catalog, which it follows.

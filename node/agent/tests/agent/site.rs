@@ -90,18 +90,6 @@ fn nodes_of(endpoints: &[v1::Endpoint]) -> Vec<String> {
     endpoints.iter().map(|endpoint| endpoint.node.clone().unwrap().name).collect()
 }
 
-/// Request that writes back what a read has returned.
-pub(crate) fn written_back(endpoint: &v1::Endpoint) -> v1::RegisterRequest {
-    let node = endpoint.node.clone().unwrap();
-    v1::RegisterRequest {
-        node: node.name,
-        node_definition: node.definition,
-        service: endpoint.instance.clone().unwrap().service,
-        checks: endpoint.checks.iter().map(|check| check.definition.clone().unwrap()).collect(),
-        ..v1::RegisterRequest::default()
-    }
-}
-
 /// Code of a refusal.
 pub(crate) fn code<T: std::fmt::Debug>(result: Result<T, Error>) -> String {
     match result {
