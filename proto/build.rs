@@ -71,8 +71,12 @@ const HASHABLE: &[&str] = &[
     "v1.ObjectContent.kind",
     "v1.PreparedQueryDefinition",
     "v1.PreparedQueryFailover",
+    "v1.Proxy",
     "v1.PutObjectRequest",
     "v1.PutObjectResponse",
+    "v1.RegisterResponse",
+    "v1.RegisterSidecarResponse",
+    "v1.Service",
 ];
 
 /// Statement with which tonic's code begins each call, in clients and in servers.
