@@ -74,11 +74,12 @@ impl Objects {
     ) -> Result<Option<WrittenObject<T>>> {
         let content = Some(v1::ObjectContent { kind: Some(object.into_content()) });
         let done = self.put(v1::PutObjectRequest { content, expected_index, ..Default::default() }).await;
-        let v1::PutObjectResponse { object, changed, warnings, .. } = done.map_err(|error| match error {
-            Error::Refused(refusal) if refusal.message.contains(NO_KIND_IN_0_5) => untyped_server(),
-            other => other,
-        })?;
-        object.map(|object| Ok(WrittenObject { object: typed(object)?, changed, warnings })).transpose()
+        let v1::PutObjectResponse { object, changed, ignored_fields, .. } =
+            done.map_err(|error| match error {
+                Error::Refused(refusal) if refusal.message.contains(NO_KIND_IN_0_5) => untyped_server(),
+                other => other,
+            })?;
+        object.map(|object| Ok(WrittenObject { object: typed(object)?, changed, ignored_fields })).transpose()
     }
 
     /// Lists the objects of a kind, by name and id.
@@ -122,8 +123,8 @@ pub struct WrittenObject<T> {
     pub object: T,
     /// False if the stored object was equal already.
     pub changed: bool,
-    /// Fields that are accepted and have no effect, each as a sentence for people.
-    pub warnings: Vec<String>,
+    /// Fields that have no effect, by their paths in the JSON form, such as `Service.Failover`.
+    pub ignored_fields: Vec<String>,
 }
 
 /// Object with a typed form: [`AccessPolicy`](v1::AccessPolicy), [`AccessRole`](v1::AccessRole),

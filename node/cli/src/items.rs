@@ -141,6 +141,21 @@ impl ObjectWrite {
     }
 }
 
+/// Explains each field of a written object that has no effect, in a sentence.
+pub(crate) fn warnings(response: &v1::PutObjectResponse) -> impl Iterator<Item = String> {
+    response.ignored_fields.iter().map(|path| {
+        let reason = match path.split('[').next().unwrap_or_default() {
+            "Rules" | "ServiceIdentities" | "NodeIdentities" | "TemplatedPolicies" => {
+                ": it is limited to other datacenters than the cluster's"
+            }
+            "Template" => ": it lacks the Type name_prefix_match",
+            "Service.Failover" => ": a query asks no other cluster",
+            _ => "",
+        };
+        format!("the field {path} has no effect{reason}")
+    })
+}
+
 /// Reads an object of a response. Its JSON form is the one that the servers of every release send.
 pub(crate) fn stored<T: DeserializeOwned>(object: &v1::Object) -> Option<Stored<T>> {
     serde_json::from_str(&object.json).ok()

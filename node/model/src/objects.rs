@@ -8,8 +8,6 @@ mod access;
 mod login;
 mod prepared_query;
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -19,7 +17,7 @@ pub use self::{
     prepared_query::{Failover, FailoverTarget, PreparedQuery, QueryDns, QueryService, QueryTemplate},
 };
 use crate::{
-    Error, Reader, Segment, names,
+    Error, Ignored, Reader, Segment, names,
     syntax::{self, Member, Node},
 };
 
@@ -70,25 +68,14 @@ pub trait Object: Default + Serialize + DeserializeOwned {
     /// Its name. `None` if the kind has only ids.
     fn name_mut(&mut self) -> Option<&mut String>;
 
-    /// Fields that are accepted and change nothing in the cluster with this datacenter.
-    fn inert_fields(&self, _datacenter: &str) -> Vec<InertField> {
-        Vec::new()
-    }
+    /// Adds the fields that are accepted and change nothing in the cluster with this datacenter.
+    fn add_ignored_fields(&self, _datacenter: &str, _ignored: &mut Ignored) {}
 
     /// Reads JSON that people write. An unknown field is an error, because a misspelt one would silently be
     /// left empty. A link may be a bare name or id.
     fn read_strictly(json: &str) -> Result<Self, Error> {
         read_strictly(json)
     }
-}
-
-/// Field that is accepted and has no effect.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InertField {
-    /// Path of the field, such as `NodeIdentities[0]`.
-    pub path: String,
-    /// Reason, for people.
-    pub reason: String,
 }
 
 impl Definition {
@@ -116,15 +103,15 @@ impl Definition {
         }
     }
 
-    /// See [`Object::inert_fields`].
-    pub fn inert_fields(&self, datacenter: &str) -> Vec<InertField> {
+    /// See [`Object::add_ignored_fields`].
+    pub fn add_ignored_fields(&self, datacenter: &str, ignored: &mut Ignored) {
         match self {
-            Self::Policy(policy) => policy.inert_fields(datacenter),
-            Self::Role(role) => role.inert_fields(datacenter),
-            Self::Token(token) => token.inert_fields(datacenter),
-            Self::AuthMethod(method) => method.inert_fields(datacenter),
-            Self::BindingRule(rule) => rule.inert_fields(datacenter),
-            Self::PreparedQuery(query) => query.inert_fields(datacenter),
+            Self::Policy(policy) => policy.add_ignored_fields(datacenter, ignored),
+            Self::Role(role) => role.add_ignored_fields(datacenter, ignored),
+            Self::Token(token) => token.add_ignored_fields(datacenter, ignored),
+            Self::AuthMethod(method) => method.add_ignored_fields(datacenter, ignored),
+            Self::BindingRule(rule) => rule.add_ignored_fields(datacenter, ignored),
+            Self::PreparedQuery(query) => query.add_ignored_fields(datacenter, ignored),
         }
     }
 }
@@ -134,12 +121,6 @@ impl<T> Stored<T> {
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Stored<U> {
         let Self { object, hash, create_index, modify_index } = self;
         Stored { object: convert(object), hash, create_index, modify_index }
-    }
-}
-
-impl fmt::Display for InertField {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the field {} has no effect: {}", self.path, self.reason)
     }
 }
 

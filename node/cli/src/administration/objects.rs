@@ -24,7 +24,7 @@ use crate::{
     Connection, Format, HIDDEN, Printing, Streams,
     exit::Failure,
     facts::Fact,
-    items::{delete_object, stored},
+    items::{delete_object, stored, warnings},
     print::{self, Row},
 };
 
@@ -194,6 +194,10 @@ impl<D: Definition> Write<D> {
         let request = self.request(client, streams, file.is_some()).await?;
         let is_new = request.expected_index == Some(0);
         let done = client.objects().put(request).await?;
+        for warning in warnings(&done) {
+            // A closed pipe must not lose the secret.
+            let _ = writeln!(streams.err, "warning: {warning}");
+        }
         let Some(object) = done.object else {
             return Err(Failure::GuardFailed(if out.is_some() {
                 "the token exists already, and its secret isn't stored; leave out --out to change it"
@@ -204,10 +208,6 @@ impl<D: Definition> Write<D> {
                 format!("somebody else has just changed the {}; run the command again", D::COMMAND)
             }));
         };
-        for warning in &done.warnings {
-            // A closed pipe must not lose the secret.
-            let _ = writeln!(streams.err, "warning: {warning}");
-        }
         let mut content = content(&object);
         let mut secret = None;
         if D::KIND == ObjectKind::Token && object.id != ANONYMOUS {

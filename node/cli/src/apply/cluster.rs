@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     exit::Failure,
-    items::{ObjectWrite, config_kinds, stored},
+    items::{ObjectWrite, config_kinds, stored, warnings},
 };
 
 /// Reads the items of the files and of the set's record. An item that the cluster refuses adds a problem.
@@ -90,9 +90,9 @@ async fn check_objects(
         defined.retain(|id| items.iter().any(|other| other.id == *id));
         match ObjectWrite::new(*kind, fields).check(client, &defined).await {
             Ok(answer) if answer.changed => {
-                observed.warnings.extend(
-                    answer.warnings.iter().map(|text| format!("{}: {}: {text}", item.place, item.id)),
-                );
+                observed
+                    .warnings
+                    .extend(warnings(&answer).map(|text| format!("{}: {}: {text}", item.place, item.id)));
                 observed
                     .differing_objects
                     .insert(item.id.clone(), object(&answer.object.unwrap_or_default()).view);

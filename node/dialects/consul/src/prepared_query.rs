@@ -172,9 +172,7 @@ async fn change(call: &Call, update: PreparedQueryUpdate) -> Result<(), Failure>
 
 fn decode(call: &Call) -> Result<(PreparedQuery, Ignored), Failure> {
     let (query, mut ignored) = Reader::LENIENT.read_json::<PreparedQuery>(&call.body)?;
-    for field in query.inert_fields(call.datacenter()) {
-        ignored.add(&field.path);
-    }
+    query.add_ignored_fields(call.datacenter(), &mut ignored);
     Ok((query, ignored))
 }
 

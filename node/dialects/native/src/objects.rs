@@ -3,7 +3,7 @@
 mod typed;
 
 use spine_core::{Index, Rejection};
-use spine_model::objects::Definition;
+use spine_model::{Ignored, objects::Definition};
 use spine_proto::v1::{self, object_content::Kind as Content, objects_server::Objects};
 use spine_registry::{
     limits::BODY_BYTES_MAX,
@@ -52,7 +52,8 @@ impl Objects for Api {
             Some(content) => from_content(&objects, content).await?,
             None => from_json(&objects, kind(request.kind)?, &request.json).await?,
         };
-        let inert = definition.inert_fields(&self.registry.status().datacenter);
+        let mut ignored = Ignored::default();
+        definition.add_ignored_fields(&self.registry.status().datacenter, &mut ignored);
         let options = PutOptions {
             expected_index: request.expected_index.map(Index),
             check_only: request.check_only,
@@ -66,12 +67,11 @@ impl Objects for Api {
                 return Ok(Response::new(v1::PutObjectResponse { conflict: true, ..Default::default() }));
             }
         };
-        let warnings = inert.iter().map(ToString::to_string).collect();
         Ok(Response::new(v1::PutObjectResponse {
             conflict: false,
             changed,
             object: Some(encoded(object)),
-            warnings,
+            ignored_fields: ignored.fields().iter().map(|field| field.path.shown()).collect(),
         }))
     }
 

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
 use spine_core::WallTime;
 
-use super::{InertField, Object, is_uuid};
-use crate::{Unread, duration::GoDuration, moment};
+use super::{Object, is_uuid};
+use crate::{Ignored, Unread, duration::GoDuration, moment};
 
 /// Named set of access rules.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -204,10 +204,10 @@ impl<'a> Links<'a> {
         identities.chain(templates.map(of("TemplatedPolicies")))
     }
 
-    fn inert_fields(self, datacenter: &str) -> Vec<InertField> {
-        let foreign = self.datacenters().filter(|(_, _, named)| excludes(named, datacenter));
-        let foreign = foreign.take(crate::limits::IGNORED_FIELDS_MAX);
-        foreign.map(|(field, at, _)| elsewhere(format!("{field}[{at}]"), datacenter)).collect()
+    fn add_ignored_fields(self, datacenter: &str, ignored: &mut Ignored) {
+        for (field, at, _) in self.datacenters().filter(|(_, _, named)| excludes(named, datacenter)) {
+            ignored.add(&format!("{field}[{at}]"));
+        }
     }
 }
 
@@ -235,8 +235,10 @@ impl Object for Policy {
         Some(&mut self.name)
     }
 
-    fn inert_fields(&self, datacenter: &str) -> Vec<InertField> {
-        Vec::from_iter(excludes(&self.datacenters, datacenter).then(|| elsewhere("Rules".into(), datacenter)))
+    fn add_ignored_fields(&self, datacenter: &str, ignored: &mut Ignored) {
+        if excludes(&self.datacenters, datacenter) {
+            ignored.add("Rules");
+        }
     }
 }
 
@@ -249,8 +251,8 @@ impl Object for Role {
         Some(&mut self.name)
     }
 
-    fn inert_fields(&self, datacenter: &str) -> Vec<InertField> {
-        self.links().inert_fields(datacenter)
+    fn add_ignored_fields(&self, datacenter: &str, ignored: &mut Ignored) {
+        self.links().add_ignored_fields(datacenter, ignored);
     }
 }
 
@@ -263,17 +265,13 @@ impl Object for Token {
         None
     }
 
-    fn inert_fields(&self, datacenter: &str) -> Vec<InertField> {
-        self.links().inert_fields(datacenter)
+    fn add_ignored_fields(&self, datacenter: &str, ignored: &mut Ignored) {
+        self.links().add_ignored_fields(datacenter, ignored);
     }
 }
 
 fn excludes(named: &[String], datacenter: &str) -> bool {
     !named.is_empty() && named.iter().all(|name| name != datacenter)
-}
-
-fn elsewhere(path: String, datacenter: &str) -> InertField {
-    InertField { path, reason: format!("it is limited to other datacenters than this one, {datacenter}") }
 }
 
 fn unread<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<WallTime>, D::Error> {

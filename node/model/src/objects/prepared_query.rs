@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{InertField, Object};
+use super::Object;
+use crate::Ignored;
 
 /// Stored search for the healthy instances of a service.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -132,14 +133,13 @@ impl Object for PreparedQuery {
         Some(&mut self.name)
     }
 
-    fn inert_fields(&self, _: &str) -> Vec<InertField> {
+    fn add_ignored_fields(&self, _: &str, ignored: &mut Ignored) {
         let QueryTemplate { kind, regexp, remove_empty_tags } = &self.template;
-        let is_untyped = kind.is_empty() && (!regexp.is_empty() || *remove_empty_tags);
-        let fields = [
-            (is_untyped, "Template", "it lacks the Type name_prefix_match"),
-            (!self.service.failover.is_empty(), "Service.Failover", "a query asks no other cluster"),
-        ];
-        let inert = fields.into_iter().filter(|(is_inert, ..)| *is_inert);
-        inert.map(|(_, path, reason)| InertField { path: path.into(), reason: reason.into() }).collect()
+        if kind.is_empty() && (!regexp.is_empty() || *remove_empty_tags) {
+            ignored.add("Template");
+        }
+        if !self.service.failover.is_empty() {
+            ignored.add("Service.Failover");
+        }
     }
 }

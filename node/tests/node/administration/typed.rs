@@ -128,7 +128,7 @@ async fn every_field_is_read_as_written_and_can_be_written_back() {
         ..PreparedQueryDefinition::default()
     };
     let written = objects.write(sent.clone()).await.unwrap();
-    assert_eq!(written.warnings, ["the field Service.Failover has no effect: a query asks no other cluster"]);
+    assert_eq!(written.ignored_fields, ["Service.Failover"]);
     let PreparedQueryDefinition { id, create_index, modify_index, .. } = written.object;
     let read: PreparedQueryDefinition = read_and_write_back(&client, ObjectKind::PreparedQuery, "q").await;
     let token = String::new();

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     apply::{cluster::chain_entries, config_order},
-    items::{Kind, ObjectWrite, delete_object, stored},
+    items::{self, Kind, ObjectWrite, delete_object, stored},
 };
 
 /// Decides on each item, and writes nothing. Returns the fields without an effect, each as a sentence.
@@ -63,8 +63,9 @@ async fn check_object(
         }
     }
     let answer = ObjectWrite::new(kind, &body).imported().check(client, &assumed).await?;
-    warnings
-        .extend(answer.warnings.iter().filter(|_| answer.changed).map(|text| format!("{}: {text}", item.id)));
+    warnings.extend(
+        items::warnings(&answer).filter(|_| answer.changed).map(|text| format!("{}: {text}", item.id)),
+    );
     let index = answer.object.map_or(0, |object| object.modify_index);
     Ok(if !answer.changed && !has_new_token {
         Counterpart::Equal

@@ -42,9 +42,7 @@ async fn write(
     existence: Existence,
     mut ignored: Ignored,
 ) -> HandlerResult {
-    for field in definition.inert_fields(call.datacenter()) {
-        ignored.add(&field.path);
-    }
+    definition.add_ignored_fields(call.datacenter(), &mut ignored);
     Ok(call.json(&call.objects().write(definition, existence).await?).with_ignored(&ignored))
 }
 
