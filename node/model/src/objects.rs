@@ -133,7 +133,7 @@ pub fn is_uuid(text: &str) -> bool {
 fn read_strictly<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
     let mut node = syntax::from_json(json.as_bytes()).map_err(<Error as serde::de::Error>::custom)?;
     if let Node::Object(object) = &mut node {
-        object.members.iter_mut().for_each(expand_links);
+        object.members.iter_mut().for_each(|member| expand_links(member, Link::to));
     }
     let read = Reader::STRICT.read(&node).map_err(|mut error| {
         // The command line merges lists of several sources, so a position would mislead.
@@ -143,13 +143,13 @@ fn read_strictly<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
     Ok(read?.0)
 }
 
-/// Turns `Policies = ["web"]` into `Policies = [{ Name = "web" }]`.
-pub fn expand_links(member: &mut Member) {
+/// Turns `Policies = ["web"]` into `Policies = [{ Name = "web" }]`. `to_link` converts each text.
+pub fn expand_links(member: &mut Member, to_link: fn(&str) -> Link) {
     let has_links = ["Policies", "Roles"].iter().any(|name| names::is_same(name, &member.key));
     let (true, Node::List(links)) = (has_links, &mut member.value) else { return };
     for link in links {
         if let Node::Scalar(Value::String(text)) = link {
-            *link = serde_json::json!(Link::to(text)).into();
+            *link = serde_json::json!(to_link(text)).into();
         }
     }
 }

@@ -251,6 +251,24 @@ removed policy db
 }
 
 #[test]
+fn a_bound_node_and_a_name_like_an_id_are_plain_names() {
+    let site = Site::start();
+    write_all_kinds(&site);
+    let name = "b2b2b2b2-0000-4000-8000-000000000002";
+    let items = format!(
+        r#"
+binding-rule "hosts" {{ auth_method = "ci", bind_type = "node", bind_name = "billing" }}
+policy "{name}" {{ rules = "operator = \"read\"" }}
+role "generated" {{ policies = ["{name}"] }}
+"#
+    );
+    site.write("git/names.hcl", items);
+    let applied = site.spine("apply -f ./git");
+    assert!(applied.ends_with("17 created, 0 changed, 0 removed, 0 unchanged\n"), "{applied}");
+    assert_eq!(site.http("GET /v1/acl/role/name/generated", "")["Policies"][0]["Name"], name);
+}
+
+#[test]
 fn a_diff_shows_changed_fields_and_no_secret() {
     let site = Site::start();
     write_all_kinds(&site);

@@ -13,7 +13,7 @@ use spine_core::{Command, ConfigEntry, ConfigKind, ConfigUpdate, Guard, limits, 
 use spine_model::{
     Ignored, Reader, config_entry, encoding,
     names::folded,
-    objects::{self, AuthMethod, BindingRule, MethodConfig, Policy, PreparedQuery, Role, is_uuid},
+    objects::{self, AuthMethod, BindingRule, Link, MethodConfig, Policy, PreparedQuery, Role, is_uuid},
     syntax::Object,
 };
 
@@ -118,7 +118,7 @@ fn define(
             named(kind, ObjectKind::Policy, policy)?
         }
         Kind::Role => {
-            block.members.iter_mut().for_each(objects::expand_links);
+            block.members.iter_mut().for_each(|member| objects::expand_links(member, Link::named));
             let (mut role, _) = fields::read::<Role>(block)?;
             for link in role.policies.iter_mut().filter(|link| !link.name.is_empty()) {
                 link.id.clear();
@@ -235,7 +235,8 @@ impl Item {
         let (Kind::BindingRule, Some(rule)) = (self.id.kind, read::<BindingRule>(fields)) else {
             return Vec::new();
         };
-        let bound = Kind::parse(&rule.bind_type).map(|kind| ItemId::new(kind, &rule.bind_name));
+        let bound = Kind::parse(&rule.bind_type).filter(|kind| matches!(kind, Kind::Policy | Kind::Role));
+        let bound = bound.map(|kind| ItemId::new(kind, &rule.bind_name));
         bound.into_iter().chain([ItemId::new(Kind::AuthMethod, &rule.auth_method)]).collect()
     }
 }

@@ -214,8 +214,12 @@ impl<'a> Links<'a> {
 impl Link {
     /// Link by an id, if the text has that form, and otherwise by a name.
     pub fn to(text: &str) -> Self {
-        let (id, name) = if is_uuid(text) { (text, "") } else { ("", text) };
-        Self { id: id.to_owned(), name: name.to_owned() }
+        if is_uuid(text) { Self { id: text.to_owned(), name: String::new() } } else { Self::named(text) }
+    }
+
+    /// Link by a name, whatever form that has.
+    pub fn named(name: &str) -> Self {
+        Self { id: String::new(), name: name.to_owned() }
     }
 }
 

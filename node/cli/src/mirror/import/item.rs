@@ -194,7 +194,7 @@ fn link(item: &mut Item) {
                 return json!(Link::to(id));
             }
             item.needs.push(ItemId::spelled(kind, name));
-            json!(Link { id: String::new(), name: name.clone() })
+            json!(Link::named(name))
         });
         let named = named.collect();
         if let Some(sent) = item.body.get_mut(field).filter(|_| !links.is_empty()) {
