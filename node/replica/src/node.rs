@@ -340,6 +340,8 @@ impl Node {
     ) -> Result<Self, StartError> {
         let fatal = NodeFailure::default();
         let condition = Arc::new(PeerStatus::new(world.clock.clone(), settings.timing));
+        let raft_runtime = world.raft_home.open(settings.name.as_str());
+        let raft_runtime = raft_runtime.map_err(StartError::io("starting Raft's thread"))?;
         let start = StartSequence {
             settings: &settings,
             world: &world,
@@ -347,13 +349,18 @@ impl Node {
             condition: &condition,
             fatal: &fatal,
             wait_status: &wait_status,
+            raft_runtime: raft_runtime.handle(),
         };
-        let mut prepared = start.run().await?;
+        let mut prepared = match start.run().await {
+            Ok(prepared) => prepared,
+            Err(error) => return abandon(raft_runtime, error).await,
+        };
         log_opened(&prepared.opened);
         let replaced = settings.replaced(&prepared.opened);
         let recorder = settings.report_release(&prepared.opened, &world, &condition);
         let transition = prepared.tls_transition.take();
-        let begun = Self::begin(prepared, &settings, ceiling, world, metrics, condition, fatal);
+        let begun =
+            Self::begin((prepared, raft_runtime), &settings, ceiling, world, metrics, condition, fatal);
         let mut node = Box::pin(begun).await?;
         let replacing = replaced.map(|replaced| node.replace_member(replaced));
         let recording = recorder.map(|recorder| {
@@ -374,7 +381,7 @@ impl Node {
 
     /// Starts Raft, the registry and the background tasks of a prepared node.
     async fn begin(
-        prepared: PreparedNode,
+        (prepared, raft_runtime): (PreparedNode, RaftRuntime),
         settings: &NodeSettings,
         ceiling: HistoryCeiling,
         world: World,
@@ -382,7 +389,7 @@ impl Node {
         condition: Arc<PeerStatus>,
         fatal: NodeFailure,
     ) -> Result<Self, StartError> {
-        let PreparedNode { opened, links, services, gate, raft_runtime, .. } = prepared;
+        let PreparedNode { opened, links, services, gate, .. } = prepared;
         let boot_number = opened.boots.current().number;
         let first_voters = first_voters(&opened, settings.peer());
         let registry_settings = settings.registry_settings(ceiling, &opened);
@@ -406,8 +413,11 @@ impl Node {
             rng: world.rng.clone(),
             received: hand_over_state,
             metrics: metrics.clone(),
-        })
-        .await?;
+        });
+        let consensus = match consensus.await {
+            Ok(consensus) => consensus,
+            Err(error) => return abandon(raft_runtime, error).await,
+        };
 
         let me = NodeBoot { identity, boot_number };
         let comparing = DigestComparer::new(&links, (identity, boot_number), &consensus, &marks, &metrics);
@@ -598,6 +608,13 @@ impl Node {
     pub async fn left(&self) {
         self.members.departure().left().await;
     }
+}
+
+/// Ends a start that has failed. A task on Raft's runtime holds the port for peers, so the port is free for the
+/// next start only when that runtime has ended.
+async fn abandon(raft_runtime: RaftRuntime, error: StartError) -> Result<Node, StartError> {
+    raft_runtime.end().await;
+    Err(error)
 }
 
 /// Newest feature level that all founders of this node's cluster know. 0: unknown, or the node joined the

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use spine_storage::log::{LogHooks, LogStore};
 use tokio::{
+    runtime::Handle,
     sync::watch,
     time::{Instant, sleep},
 };
@@ -31,7 +32,7 @@ use crate::{
         roster::{Roster, Rosters},
     },
     tasks::{NodeFailure, Task},
-    world::{World, home::RaftRuntime, net::Listener},
+    world::{World, net::Listener},
 };
 
 /// Longest wait for a directory that is in use. A node that was dropped or halted may still be writing there.
@@ -42,7 +43,6 @@ const IN_USE_RETRY: Duration = Duration::from_millis(20);
 /// A node that is ready to take part in its cluster.
 pub(crate) struct PreparedNode {
     pub(crate) opened: OpenedNode,
-    pub(crate) raft_runtime: RaftRuntime,
     pub(crate) links: Arc<Links>,
     pub(crate) services: Services,
     pub(crate) gate: Arc<dyn Gate>,
@@ -84,6 +84,8 @@ pub(crate) struct StartSequence<'a> {
     pub(crate) condition: &'a Arc<PeerStatus>,
     pub(crate) fatal: &'a NodeFailure,
     pub(crate) wait_status: &'a WaitStatus,
+    /// Runtime of the port for peers.
+    pub(crate) raft_runtime: &'a Handle,
 }
 
 impl StartSequence<'_> {
@@ -93,18 +95,13 @@ impl StartSequence<'_> {
         let files = self.world.files.clone();
         let directory = &self.settings.data_dir;
         self.condition.watch_root_key(RootKeyFile::new(files, directory, self.world.raft_home));
-        let raft_runtime = self
-            .world
-            .raft_home
-            .open(self.settings.name.as_str())
-            .map_err(StartError::io("starting Raft's thread"))?;
         let tls = self.settings.peer_tls.as_ref().map(PeerTls::new).transpose()?;
         let tls = tls.map(Arc::new).inspect(|tls| self.wait_status.set_peer_tls(tls.clone()));
         let services = Services::default();
         // The port is bound first. Its `Hello` service begins as soon as this server can introduce itself.
         let port = match self.listener().await? {
             Some(listener) => {
-                let port = Port::serve(listener, services.routes(), tls.clone(), raft_runtime.handle());
+                let port = Port::serve(listener, services.routes(), tls.clone(), self.raft_runtime);
                 Some(port.map_err(StartError::io("listening for peers"))?)
             }
             None => None,
@@ -132,7 +129,6 @@ impl StartSequence<'_> {
         };
         Ok(PreparedNode {
             opened: self.place_restored_state(opened).await?,
-            raft_runtime,
             links,
             services,
             gate,

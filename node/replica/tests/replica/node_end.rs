@@ -2,16 +2,21 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use spine_fixtures::{
-    cluster::Cluster,
+    cluster::{Cluster, own_host},
     node::{cx, put, read, settings, start, try_start, write},
     stall::Stall,
     wait::until_true,
 };
 use spine_registry::{AdminCommand, Error};
-use spine_replica::{Node, metrics_sink::Uncounted, startup::StartError};
+use spine_replica::{
+    Node, World,
+    metrics_sink::Uncounted,
+    node::{PeerPort, PeerSettings},
+    startup::StartError,
+};
 use tokio::{
     runtime::{Builder, Runtime},
     time::timeout,
@@ -75,6 +80,23 @@ fn the_directory_of_a_node_that_was_dropped_is_taken_at_once() {
         node.stop().await.unwrap();
     });
     until_still(&runtime);
+}
+
+#[tokio::test]
+async fn a_start_that_fails_has_freed_the_port_for_peers() {
+    let no_directory = tempfile::NamedTempFile::new().unwrap();
+    let address = SocketAddr::from((own_host(), 8300));
+    let mut settings = settings(no_directory.path());
+    settings.peer_address = address.to_string().into();
+    let port = PeerPort::At(address);
+    settings.peers = Some(PeerSettings { port, founders: Vec::new(), join: Vec::new(), replace: None });
+    let world = World::real();
+    // Another thread closes the port. One attempt might be slower than that thread by chance.
+    for _ in 0..50 {
+        let started = Node::start(settings.clone(), world.clone(), Arc::new(Uncounted)).await;
+        assert!(started.is_err());
+        drop(world.net.listen(address).await.expect("the port is free"));
+    }
 }
 
 /// Starts a node that writes a checkpoint to a disk that doesn't report the end of the write.
