@@ -129,12 +129,13 @@ pub fn removal(seen: &MembersView, wish: &RemovalRequest, ago: Duration) -> Remo
     let name = &wish.name;
     let members = seen.members.iter();
     let meant: Vec<_> = members.filter(|(id, member)| wish.means(**id, member)).collect();
-    let Some((counts, _)) = meant.iter().max_by_key(|(_, member)| member.votes) else {
-        return RemovalDecision::Unknown;
-    };
+    // Also for a server that is missing: the entry that removes it may still be replaced.
     if seen.phase != Phase::Settled {
         return RemovalDecision::NotNow("another change of the members is under way".to_owned());
     }
+    let Some((counts, _)) = meant.iter().max_by_key(|(_, member)| member.votes) else {
+        return RemovalDecision::Unknown;
+    };
     let rest: Vec<_> = seen.voters().filter(|(id, member)| !wish.means(**id, member)).collect();
     if rest.is_empty() {
         return RemovalDecision::Refused(format!(

@@ -271,6 +271,17 @@ fn a_repeated_request_spares_a_later_server_of_the_same_name() {
     assert_eq!(super::removal(&cluster, &wish("b", &[9]), election_timeout()), RemovalDecision::Unknown);
 }
 
+/// A repeated request takes a missing server for the success of its first attempt.
+#[test]
+fn a_server_is_gone_only_once_its_removal_is_committed() {
+    let mut cluster = three(NOW, NOW);
+    cluster.members.remove(&3);
+    cluster.phase = Phase::Uncommitted;
+    assert!(matches!(removal(&cluster, "c", false), RemovalDecision::NotNow(_)));
+    cluster.phase = Phase::Settled;
+    assert_eq!(removal(&cluster, "c", false), RemovalDecision::Unknown);
+}
+
 /// Moment at this many seconds.
 fn at(seconds: u64) -> Moment {
     let monotonic = Duration::from_secs(seconds);
