@@ -4,7 +4,7 @@ use spine_proto::v1::{self, deregister_request::Target};
 
 use crate::{
     error::{Error, Kind, Result},
-    pool::Caller,
+    pool::{Caller, RegisteredInstance},
     registration::strict,
 };
 
@@ -26,7 +26,14 @@ impl Catalog {
     /// A server before 0.6 refuses a request with fields that it would ignore, such as a proxy.
     pub async fn register(&self, request: impl Into<v1::RegisterRequest>) -> Result<v1::RegisterResponse> {
         let request = strict::guard(request.into());
-        self.0.pool.for_node(&request.node).call_numbered(request).await.map_err(strict::explain)
+        let (instance, known) = (RegisteredInstance::of(&request), self.0.pool.server_instances());
+        let is_on_server = instance.as_ref().is_some_and(|instance| known.includes(instance));
+        let pool = self.0.pool.for_instance(&request.node, is_on_server);
+        let response: v1::RegisterResponse = pool.call_numbered(request).await.map_err(strict::explain)?;
+        if let Some((instance, host)) = instance.zip(pool.host()) {
+            known.record(instance, !response.node.eq_ignore_ascii_case(host));
+        }
+        Ok(response)
     }
 
     /// Changes the weights, tags or metadata of an instance in one step, and keeps the rest: pass an
@@ -36,7 +43,8 @@ impl Catalog {
         request: impl Into<v1::UpdateInstanceRequest>,
     ) -> Result<v1::UpdateInstanceResponse> {
         let request = request.into();
-        let updated = self.0.pool.for_node(&request.node).call_numbered(request).await;
+        let is_on_server = self.0.pool.server_instances().has_instance(&request.instance);
+        let updated = self.0.pool.for_instance(&request.node, is_on_server).call_numbered(request).await;
         updated.map_err(|error| error.lacking("updates of instances"))
     }
 
@@ -50,7 +58,18 @@ impl Catalog {
 
     /// Removes a node, an instance or a check.
     pub async fn deregister_with(&self, request: v1::DeregisterRequest) -> Result<v1::DeregisterResponse> {
-        self.0.pool.for_node(&request.node).call_numbered(request).await
+        let known = self.0.pool.server_instances();
+        let (is_on_server, instance) = match &request.target {
+            Some(Target::Instance(id)) => (known.has_instance(id), Some(id.clone())),
+            Some(Target::Check(id)) => (known.has_check(id), None),
+            _ => (false, None),
+        };
+        let response: v1::DeregisterResponse =
+            self.0.pool.for_instance(&request.node, is_on_server).call_numbered(request).await?;
+        if let Some(id) = instance {
+            known.forget(&id);
+        }
+        Ok(response)
     }
 
     /// Lists all nodes, by name.

@@ -49,7 +49,8 @@ impl Health {
 
     /// Reports the status of a TTL check, with a request that can name its node.
     pub async fn report_with(&self, request: v1::UpdateCheckRequest) -> Result<v1::UpdateCheckResponse> {
-        self.0.pool.for_node(&request.node).call_numbered(request).await
+        let is_on_server = self.0.pool.server_instances().has_check(&request.check);
+        self.0.pool.for_instance(&request.node, is_on_server).call_numbered(request).await
     }
 
     /// Reads the state of the mass-failure hold: whether it is active, and the longest time that it lasts.

@@ -159,7 +159,8 @@ impl Client {
 
     /// Node of the host, if the client's only address is that of a host's agent of 0.6 or later. It is known after
     /// the first call. Writes to that node, and those that name no node, go to the agent alone, also with
-    /// [`Builder::follow_members`].
+    /// [`Builder::follow_members`]. The exceptions are instances with a lease, and those that this client has
+    /// registered at another machine's address.
     pub fn host(&self) -> Option<&str> {
         self.kv.caller().pool.host()
     }

@@ -17,6 +17,7 @@
 mod exchange;
 mod follow;
 mod rotation;
+mod server_instances;
 mod servers;
 mod wrong_port;
 
@@ -36,10 +37,12 @@ use tonic::{Request, Status, transport::Channel};
 
 use self::{
     exchange::{Call, Exchange},
+    server_instances::ServerInstances,
     servers::{List, Servers},
 };
 pub(crate) use self::{
     rotation::{OpenStream, ServerRotation},
+    server_instances::RegisteredInstance,
     servers::{Connector, IN_PROCESS},
 };
 pub(crate) use crate::limits::MESSAGE_BYTES_MAX;
@@ -120,6 +123,7 @@ struct Shared {
     wait_for_server: bool,
     prefer_leader: bool,
     sessions: Option<Sessions>,
+    server_instances: ServerInstances,
 }
 
 impl Pool {
@@ -136,6 +140,7 @@ impl Pool {
             wait_for_server: settings.wait_for_server,
             prefer_leader: settings.prefer_leader,
             sessions: settings.sessions.then(Sessions::default),
+            server_instances: ServerInstances::default(),
         });
         // A client in a server's process would send its credential to the others in plain text.
         if settings.follow_members && settings.in_process.is_none() {
@@ -153,6 +158,16 @@ impl Pool {
     pub(crate) fn for_node(&self, node: &str) -> Self {
         let is_for_host = node.is_empty() || self.host().is_some_and(|host| host.eq_ignore_ascii_case(node));
         Self { is_for_host, ..self.clone() }
+    }
+
+    /// The same for a write that any server takes if its instance is known to be on a server's node.
+    pub(crate) fn for_instance(&self, node: &str, is_on_server: bool) -> Self {
+        if node.is_empty() && is_on_server { self.clone() } else { self.for_node(node) }
+    }
+
+    /// Instances that the host's agent has left to the servers.
+    pub(crate) fn server_instances(&self) -> &ServerInstances {
+        &self.shared.server_instances
     }
 
     /// Node of the host whose agent the client was pointed at, once that has answered.

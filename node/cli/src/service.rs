@@ -12,7 +12,7 @@ use spine_client::{
     proto::{self as v1, check_definition::Kind},
 };
 
-use self::placement::Placement;
+use self::placement::{Placement, is_foreign};
 use super::{
     Connection, Format, Printing, Streams, duration,
     exit::Failure,
@@ -172,9 +172,13 @@ fn pair(text: &str) -> Result<(String, String), String> {
 }
 
 impl ServiceCommand {
-    /// Node to which it writes. An empty name means the recipient's own.
+    /// Node to which it writes, if that may be an agent's. An empty name means the recipient's own.
     fn written_node(&self) -> Option<&str> {
         let node = match self {
+            // An agent would pass it to a server.
+            Self::Register(arguments) if arguments.node.is_empty() && is_foreign(&arguments.address) => {
+                return None;
+            }
             Self::Register(arguments) => return Some(&arguments.node),
             Self::Update(arguments) => &arguments.node,
             Self::Deregister { node, .. } | Self::Heartbeat(Heartbeat { node, .. }) => node,

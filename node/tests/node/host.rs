@@ -37,4 +37,6 @@ fn the_commands_act_on_the_host_and_no_server_stands_in_for_its_agent() {
     assert!(user.succeeds(&at_agent("service list")).err.contains("using other servers"));
     assert_ne!(user.run(&at_agent("service register checkout --port 8001")).code, 0);
     assert!(!user.succeeds(&at_agent("service list checkout")).out.contains("n1"));
+    // The agent would have passed this one to a server.
+    user.succeeds(&at_agent("service register db --address 192.0.2.1 --port 5432"));
 }

@@ -147,8 +147,21 @@ async fn a_client_that_follows_the_members_sends_the_hosts_calls_to_its_agent() 
     assert_eq!(client.catalog.register(web.clone()).await.unwrap().node, "web7");
     client.health.report("service:web", v1::Status::Passing, "").await.unwrap();
 
+    let foreign = Registration::new("db", "192.0.2.1", 1).id("db").ttl_check(Duration::from_hours(1));
+    assert_eq!(client.catalog.register(foreign.clone()).await.unwrap().node, "s1");
+
     site.agent.stop().await;
     client.kv.put("still", "served").await.unwrap();
+    // These were never the agent's.
+    client.catalog.register(foreign).await.unwrap();
+    client.health.report("service:db", v1::Status::Passing, "").await.unwrap();
+    assert!(client.catalog.deregister(None, "db").await.unwrap());
+    client
+        .catalog
+        .register(Registration::new("job", "", 1).heartbeat(Duration::from_hours(1)))
+        .await
+        .unwrap();
+
     assert!(client.within(Duration::from_millis(300)).catalog.register(web).await.is_err());
     assert_eq!(site.direct.catalog.instances("web").await.unwrap().len(), 1);
 }

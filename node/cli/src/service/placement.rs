@@ -68,6 +68,11 @@ impl Placement<'_> {
     }
 }
 
+/// True for an IP address that this machine doesn't have.
+pub(super) fn is_foreign(address: &str) -> bool {
+    address.parse().is_ok_and(|ip| !is_own(SocketAddr::new(ip, 0)))
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "only an address of this machine can be bound; nothing is sent"
