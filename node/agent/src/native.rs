@@ -17,7 +17,7 @@ use spine_consul::{
     AGENT_TOKEN, HOST,
     offer::{HostWrite, ServiceOffer},
 };
-use spine_core::{CheckUpdate, Deregister, InstanceId, InstanceUpdate, NodeName, Target};
+use spine_core::{CheckUpdate, Deregister, Dialect, InstanceId, InstanceUpdate, NodeName, Target};
 use spine_native::internal::{decode, encode};
 use spine_proto::v1::{
     self, catalog_client::CatalogClient, set_maintenance_request::Target as MaintenanceTarget,
@@ -138,13 +138,19 @@ impl Call {
             return Ok(self.pass_on_registration(id));
         }
 
+        let moving = predecessors.as_ref().zip(id.as_ref()).filter(|_| !is_offered);
+        let maintenance = moving.and_then(|(found, id)| found.maintenance(id));
+        let maintenance = maintenance.map(|write| {
+            let request = write.request().into();
+            self.program_write(write, request, form)
+        });
         let requests = writes.into_iter().map(|write| {
             let sent =
                 predecessors.as_ref().map_or_else(|| write.clone(), |found| found.continued_by(&write));
             let put = if never_expires { sent.request().without_heartbeats() } else { sent.request() };
             self.program_write(write, put.into(), form)
         });
-        let done = self.write_all(requests.collect()).await?;
+        let done = self.write_all(requests.chain(maintenance).collect()).await?;
         if let (Some(predecessors), Some(id), false) = (predecessors, id, done.is_deferred)
             && predecessors.remove(&self.relay, self.token.as_ref()).await
         {
@@ -282,10 +288,12 @@ impl Call {
         Ok(Some(done.response(v1::SetMaintenanceResponse { index, node: self.node(), changed })))
     }
 
-    /// True if a call with this node may be one for the host. A grant for the native API alone can't be: the
-    /// agent sends the host's changes through Consul's.
+    /// True if a call with this node may be one for the host. Its grant must allow both APIs: the agent
+    /// sends the host's changes through Consul's, so no server would see that the call was a native one.
     fn may_mean_host(&self, node: &str) -> bool {
-        self.is_own_node(node) && !self.token.as_ref().is_some_and(Token::excludes_consuls_api)
+        let is_restricted =
+            |token: &Token| token.excludes(Dialect::Consul) || token.excludes(Dialect::Native);
+        self.is_own_node(node) && !self.token.as_ref().is_some_and(is_restricted)
     }
 
     fn is_own_node(&self, node: &str) -> bool {

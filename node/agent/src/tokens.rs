@@ -45,10 +45,10 @@ impl Token {
         Some(value)
     }
 
-    /// True for a grant that is restricted to other APIs than Consul's, which the agent speaks to the servers.
-    pub(super) fn excludes_consuls_api(&self) -> bool {
+    /// True for a grant whose restrictions exclude this API.
+    pub(super) fn excludes(&self, api: Dialect) -> bool {
         let Ok(grant) = Contents::read(&self.0) else { return false };
-        grant.blocks.iter().any(|block| !block.restrictions.caveats.allow_dialect(Dialect::Consul))
+        grant.blocks.iter().any(|block| !block.restrictions.caveats.allow_dialect(api))
     }
 }
 

@@ -14,7 +14,7 @@ use std::{io::ErrorKind, time::Duration};
 
 use futures::future::try_join_all;
 use spine_consul::offer::HostWrite;
-use spine_core::{CheckKind, Service, Status, mesh::SIDECAR_SUFFIX};
+use spine_core::{CheckId, CheckKind, InstanceId, Service, Status, mesh::SIDECAR_SUFFIX};
 use spine_proto::v1::{self, catalog_client::CatalogClient, deregister_request::Target};
 use spine_replica::connector::{self, DialError};
 use tokio::time::timeout;
@@ -125,6 +125,16 @@ impl Predecessors {
             }
         }
         write
+    }
+
+    /// Change that continues the maintenance of a predecessor.
+    pub(super) fn maintenance(&self, id: &InstanceId) -> Option<HostWrite> {
+        let check_id = format!("{}{id}", CheckId::MAINTENANCE_PREFIX);
+        let checks = self.rows.iter().flat_map(|row| &row.checks);
+        let check =
+            checks.filter_map(|check| check.definition.as_ref()).find(|check| check.id == check_id)?;
+        let reason = Some(&*check.notes).filter(|reason| !reason.is_empty());
+        HostWrite::set_maintenance(Some(id.clone()), true, reason).ok()
     }
 
     /// Removes them with the token of the registration. Returns false if one is left.

@@ -54,6 +54,18 @@ async fn an_instance_moves_with_its_status_unless_it_may_be_another_machines() {
 }
 
 #[tokio::test]
+async fn an_instance_moves_with_its_maintenance() {
+    let site = Site::start().await;
+    let web = || Registration::new("web", HOST_ADDRESS, 80).id("web");
+    site.direct.catalog.register(web()).await.unwrap();
+    site.direct.catalog.maintenance(None, "web").begin("patching").await.unwrap();
+    site.local.catalog.register(web()).await.unwrap();
+    let moved = site.await_on("web", &["web7"]).await.remove(0);
+    assert!(moved.checks.iter().any(|check| check.definition.as_ref().unwrap().notes == "patching"));
+    assert!(site.local.catalog.maintenance(None, "web").end().await.unwrap().changed);
+}
+
+#[tokio::test]
 async fn an_instance_stays_with_the_sidecar_that_a_server_has() {
     let site = Site::start().await;
     let web = || instance("web", HOST_ADDRESS, 80);
