@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use spine_core::{
     ChainOf, DefaultIntention, Endpoint, Feature, Index, IntentionsFor, Interest, MeshCa, OneConfigEntry,
     Query, ServiceName, Topic, WallTime,
@@ -17,7 +17,7 @@ use spine_core::{
 };
 use spine_registry::{
     Error, View,
-    gateway::Gateway,
+    gateway::{Gateway, JwtProvider},
     mesh::{
         ca, permissions,
         settings::{PassiveHealthCheck, ServiceDefaults, UpstreamSettings},
@@ -224,9 +224,8 @@ impl<'a> OwnReader<'a> {
             }
         }
         for name in providers {
-            if let Some(Ok(provider)) =
-                self.entry(ConfigKind::JwtProvider, name, |entry| serde_json::from_str(&entry.text))?
-            {
+            let provider = self.entry(ConfigKind::JwtProvider, name, |entry| jwt_provider(&entry.text))?;
+            if let Some(provider) = provider.flatten() {
                 config.providers.insert(name, provider);
             }
         }
@@ -358,4 +357,49 @@ fn gateway_settings(entry: &Gateway, service: &str) -> UpstreamSettings {
         ..UpstreamSettings::default()
     };
     checks.map(with).fold(UpstreamSettings::default(), UpstreamSettings::or)
+}
+
+/// Reads a stored `jwt-provider`. Release 0.5.0 accepted any type within `JSONWebKeySet`, and used only the
+/// texts at these four places.
+fn jwt_provider(stored: &str) -> Option<JwtProvider> {
+    let mut entry: Value = serde_json::from_str(stored).ok()?;
+    if let Some(key_set) = entry.get_mut("JSONWebKeySet") {
+        let [jwks, file, uri, ca_file] = [
+            "/Local/JWKS",
+            "/Local/Filename",
+            "/Remote/URI",
+            "/Remote/JWKSCluster/TLSCertificates/TrustedCA/Filename",
+        ]
+        .map(|path| key_set.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned());
+        let cluster = json!({"TLSCertificates": {"TrustedCA": {"Filename": ca_file}}});
+        *key_set = json!({
+            "Local": {"JWKS": jwks, "Filename": file},
+            "Remote": {"URI": uri, "JWKSCluster": cluster}
+        });
+    }
+    serde_json::from_value(entry).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use spine_registry::gateway::JwtKeys;
+
+    use super::{json, jwt_provider};
+
+    #[test]
+    fn a_jwt_provider_of_release_0_5_0_keeps_its_keys() {
+        let trusted = json!({"Filename": "ca.pem"});
+        for (local, trusted, expected) in [
+            (json!({}), trusted.clone(), Some("ca.pem")),
+            (json!(""), trusted.clone(), Some("ca.pem")),
+            (json!({"JWKS": false}), json!([trusted]), None),
+        ] {
+            let cluster = json!({"TLSCertificates": {"TrustedCA": trusted}});
+            let remote = json!({"URI": "https://example.com/keys", "JWKSCluster": cluster});
+            let stored = json!({"JSONWebKeySet": {"Local": local, "Remote": remote}}).to_string();
+            let keys = jwt_provider(&stored).expect("it is readable").keys();
+            let Ok(JwtKeys::Remote { ca_file, .. }) = &keys else { panic!("{stored}: {keys:?}") };
+            assert_eq!(ca_file.as_deref(), expected, "{stored}");
+        }
+    }
 }
