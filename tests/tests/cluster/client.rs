@@ -9,6 +9,7 @@ mod cluster;
 mod connections;
 mod examples;
 mod holders;
+mod mesh;
 mod numbered;
 mod relayed;
 mod resolver;
