@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 
 use spine_core::{
-    CatalogRow, ExistingChecks, Feature, NodeName, Register, Registration, Rejection, ReplacedBy, Weights,
+    CatalogRow, ExistingChecks, Feature, NodeName, Register, Registration, Rejection, ReplacedBy, Service,
+    ServiceName, Weights,
     access::{Access, Need, Resource},
 };
 use spine_proto::v1::{self, catalog_put::Row as WireRow, transact_op::Op as WireOp};
@@ -24,8 +25,7 @@ const NO_WEIGHTS: Weights = Weights { passing: 0, warning: 0 };
 pub(super) fn reads_stored_row(op: &v1::TransactOp) -> bool {
     let Some(WireOp::Put(put)) = &op.op else { return false };
     match &put.row {
-        Some(WireRow::Check(_)) => true,
-        Some(WireRow::Service(service)) => service.weights == Some(v1::Weights { passing: 0, warning: 0 }),
+        Some(WireRow::Check(_) | WireRow::Service(_)) => true,
         Some(WireRow::NodeDefinition(_)) | None => false,
     }
 }
@@ -54,7 +54,29 @@ fn instance(view: &View, node: NodeName, wire: v1::Service) -> Decoded<CatalogRo
             return invalid("a transaction can't change both weights to 0; use UpdateInstance or Register");
         }
     }
+    check_lasts(view, &row.detailed_registration())?;
     Ok(row)
+}
+
+/// Refuses the change of an instance that the agent of its host would undo, as `UpdateInstance` does.
+fn check_lasts(view: &View, put: &Registration) -> Decoded<()> {
+    // A sender without the right learns nothing here: the transaction refuses its operation.
+    let may_write =
+        |name: &ServiceName| view.would_allow(&Need::named(Access::Write, Resource::Service, name.as_str()));
+    let Some(new) = put.register.service.as_ref().filter(|new| may_write(&new.name)) else { return Ok(()) };
+    let stored = view.ask(&ReplacedBy(put))?.value;
+    let is_on_host = stored.is_on_host;
+    let Some(row) = stored.instance.filter(|row| is_on_host && may_write(&row.service.name)) else {
+        return Ok(());
+    };
+    let tags = if row.service.enable_tag_override { &new.tags } else { &row.service.tags };
+    if *new == (Service { tags: tags.clone(), ..row.service.clone() }) && put.service == row.details {
+        return Ok(());
+    }
+    invalid(format!(
+        "the agent of the host {} would undo this change of {:?}; send it to that agent with UpdateInstance or Register, or use Register at a server if the instance wasn't registered through the agent",
+        row.node, new.id
+    ))
 }
 
 fn check(view: &View, node: NodeName, wire: v1::CheckDefinition) -> Decoded<CatalogRow> {
