@@ -3,9 +3,11 @@
 //!
 //! A call concerns the host if it names no node or the host's, and an instance or a check that the host has.
 //! `registration` decides that for a registration, and `moving` removes the instance that an earlier agent has
-//! left on a server's node. `status` converts failures. A server gets every other call as it is.
+//! left on a server's node. `preflight` refuses a registration before a part of it is made, and `status` converts
+//! failures. A server gets every other call as it is.
 
 mod moving;
+mod preflight;
 mod registration;
 mod sidecar;
 mod status;
@@ -35,7 +37,7 @@ use super::{
     catalog::Catalog,
     grpc::Relay,
     host::{ANSWER_TIME, Host},
-    offers::Row,
+    offers::{Offers, Row},
     programs::{ProgramWrite, WriteForm, Written},
     servers::{Lane, ServerRequest, X_CONSUL_TOKEN},
     sync,
@@ -108,18 +110,17 @@ impl Call {
         let id = decoded.main.registration.register.service.as_ref().map(|service| service.id.clone());
         let _amending =
             if form == WriteForm::Amendment { Some(self.calls.amending.lock().await) } else { None };
-        let (stored, catalog) = (self.host.store.get(), self.host.known_catalog());
-        let rows = HostRows {
-            name: &self.host.name,
-            node: &self.host.node,
-            offers: &stored.offers,
-            catalog: &catalog,
-        };
-        let writes = match rows.plan(&decoded, form)? {
+        let mut catalog = self.host.known_catalog();
+        if self.rows(&self.host.store.get().offers, &catalog).concerns(&decoded, form) {
+            catalog = self.newest_catalog().await;
+        }
+        let stored = self.host.store.get();
+        let mut writes = match self.rows(&stored.offers, &catalog).plan(&decoded, form)? {
             Plan::Offer(writes) => writes,
             Plan::Sidecar(sidecar) => return self.amend_sidecar(sidecar).await.map(Some),
             Plan::PassOn => return Ok(self.pass_on_registration(id.filter(|_| form == WriteForm::Native))),
         };
+        self.preflight(&writes, &catalog).await?;
         let changed = writes.iter().any(|write| stored.offers.is_changed_by(write));
         let service = writes.iter().find_map(|write| match write {
             HostWrite::Service { service, .. } => Some(ServiceOffer::clone(service)),
@@ -138,19 +139,21 @@ impl Call {
             return Ok(self.pass_on_registration(id));
         }
 
-        let moving = predecessors.as_ref().zip(id.as_ref()).filter(|_| !is_offered);
-        let maintenance = moving.and_then(|(found, id)| found.maintenance(id));
-        let maintenance = maintenance.map(|write| {
-            let request = write.request().into();
-            self.program_write(write, request, form)
-        });
+        if let (Some(found), Some(HostWrite::Service { service, checks, .. })) =
+            (&predecessors, writes.first_mut())
+        {
+            checks.extend(found.maintenance(&service.service.id, &stored.offers));
+        }
         let requests = writes.into_iter().map(|write| {
             let sent =
                 predecessors.as_ref().map_or_else(|| write.clone(), |found| found.continued_by(&write));
             let put = if never_expires { sent.request().without_heartbeats() } else { sent.request() };
             self.program_write(write, put.into(), form)
         });
-        let done = self.write_all(requests.chain(maintenance).collect()).await?;
+        let done = match self.write_all(requests.collect()).await {
+            Ok(done) => done,
+            Err(status) => return Err(self.after_refusal(status, service.as_ref(), &catalog).await),
+        };
         if let (Some(predecessors), Some(id), false) = (predecessors, id, done.is_deferred)
             && predecessors.remove(&self.relay, self.token.as_ref()).await
         {
@@ -162,6 +165,10 @@ impl Call {
         let sidecar = service.and_then(|offer| catalog.instances.get(&offer.sidecar?.id).cloned());
         let sidecar = sidecar.map(|row| encode::service(&row.service, &row.details));
         Ok(Some(done.response(v1::RegisterResponse { index, node: self.node(), changed, sidecar })))
+    }
+
+    fn rows<'a>(&'a self, offers: &'a Offers, catalog: &'a Catalog) -> HostRows<'a> {
+        HostRows { name: &self.host.name, node: &self.host.node, offers, catalog }
     }
 
     fn has_moved(&self, id: &InstanceId, catalog: &Catalog) -> bool {
@@ -276,11 +283,11 @@ impl Call {
         }
         let reason = Some(&*reason).filter(|reason| !reason.is_empty());
         let write = HostWrite::set_maintenance(instance, enable, reason).map_err(status::of_invalid)?;
+        // An operator may just have begun the maintenance at a server.
+        let catalog = if enable { self.host.known_catalog() } else { self.newest_catalog().await };
         let offers = &self.host.store.get().offers;
         let changed = match &write {
-            HostWrite::EndMaintenance { check, .. } => {
-                offers.check(check, &self.host.known_catalog()).is_some()
-            }
+            HostWrite::EndMaintenance { check, .. } => offers.check(check, &catalog).is_some(),
             begin => offers.is_changed_by(begin),
         };
         let done = self.write(write, WriteForm::Native).await?;
@@ -336,12 +343,21 @@ impl Call {
                 Err(error) if status::is_removal_of_nothing(&change, &error) => done.was_missing = true,
                 Err(error) => {
                     let status = status::of_write(&change, error, self.token.as_ref());
-                    let partly = || format!("only a part of the request took effect: {}", status.message());
-                    return Err(if made == 0 { status } else { Error::Unknown(partly().into()).into() });
+                    return Err(if made == 0 { status } else { status::of_part(&status) });
                 }
             }
         }
         Ok(done)
+    }
+
+    /// The host's rows as a server has them now, or else as they are known.
+    async fn newest_catalog(&self) -> Arc<Catalog> {
+        self.host.await_presence().await;
+        if self.host.servers.may_have_leader() {
+            self.catalog_after(Done::default()).await.0
+        } else {
+            self.host.known_catalog()
+        }
     }
 
     /// The host's rows after a change, with an index at which it is in effect. That is 0 if no server tells.

@@ -13,7 +13,7 @@
 use std::{io::ErrorKind, time::Duration};
 
 use futures::future::try_join_all;
-use spine_consul::offer::HostWrite;
+use spine_consul::offer::{CheckOffer, HostWrite};
 use spine_core::{CheckId, CheckKind, InstanceId, Service, Status, mesh::SIDECAR_SUFFIX};
 use spine_proto::v1::{self, catalog_client::CatalogClient, deregister_request::Target};
 use spine_replica::connector::{self, DialError};
@@ -26,6 +26,7 @@ use super::{
 use crate::{
     grpc::Relay,
     host::Host,
+    offers::{Offers, Origin, Row, Source},
     tokens::{Token, TokenKind},
 };
 
@@ -53,11 +54,17 @@ struct ServerRow {
 /// or a restore has brought them back.
 pub(crate) async fn remove_predecessors(host: &Host, token: Option<&Token>, service: &Service) {
     let relay = Relay::new(host.servers.clone());
-    if let Some(found) =
-        Predecessors::find(host, &relay, token, service).await.filter(|found| !found.must_stay())
-    {
-        found.remove(&relay, token).await;
+    let found = Predecessors::find(host, &relay, token, service).await;
+    let Some(found) = found.filter(|found| !found.must_stay()) else { return };
+    let maintenance = found.maintenance(&service.id, &host.store.get().offers);
+    if let Some(maintenance) = maintenance {
+        // It is stored as pending, so the next round sends it if this request fails.
+        let write = HostWrite::Check(maintenance.into());
+        let source = Source::new(Origin::Api, token.cloned(), None);
+        host.store.change(|stored| stored.offers.apply(&write, &source));
+        let _ = host.call_as(token, write.request().into()).await;
     }
+    found.remove(&relay, token).await;
 }
 
 impl Predecessors {
@@ -83,7 +90,7 @@ impl Predecessors {
         let searches = async { tokio::join!(search(""), search(SIDECAR_SUFFIX)) };
         let (candidates, sidecars) = timeout(SEARCH_TIME, searches).await.ok()?;
         let address = if service.address.is_empty() { &*host.node.address } else { &*service.address };
-        let mut rows = Vec::new();
+        let mut rows: Vec<ServerRow> = Vec::new();
         for row in candidates? {
             let has_port = row.service.port == u32::from(service.port);
             let is_on_recipient = host.servers.grpc_recipient().is_some_and(|name| name.as_str() == row.node);
@@ -99,7 +106,12 @@ impl Predecessors {
                 );
             }
         }
-        Some(Self { rows, has_sidecar: sidecars?.iter().any(|row| row.is_at(address, host)) })
+        // The sidecar of an instance without an address has none either.
+        let is_own = |sidecar: &ServerRow| {
+            sidecar.is_at(address, host) || rows.iter().any(|row| row.node == sidecar.node)
+        };
+        let has_sidecar = sidecars?.iter().any(is_own);
+        Some(Self { rows, has_sidecar })
     }
 
     /// True if the instance belongs on a server's node for now. The Envoy of its sidecar knows it there, and
@@ -127,14 +139,21 @@ impl Predecessors {
         write
     }
 
-    /// Change that continues the maintenance of a predecessor.
-    pub(super) fn maintenance(&self, id: &InstanceId) -> Option<HostWrite> {
+    /// Maintenance of a predecessor, unless the host's instance has its own, or has ended one.
+    pub(super) fn maintenance(&self, id: &InstanceId, offers: &Offers) -> Option<CheckOffer> {
         let check_id = format!("{}{id}", CheckId::MAINTENANCE_PREFIX);
         let checks = self.rows.iter().flat_map(|row| &row.checks);
         let check =
             checks.filter_map(|check| check.definition.as_ref()).find(|check| check.id == check_id)?;
+        let row = Row::Check(CheckId::parse(&check_id).ok()?);
+        if offers.services.contains_key(id) && (offers.owns(&row) || offers.is_retired(&row)) {
+            return None;
+        }
         let reason = Some(&*check.notes).filter(|reason| !reason.is_empty());
-        HostWrite::set_maintenance(Some(id.clone()), true, reason).ok()
+        match HostWrite::set_maintenance(Some(id.clone()), true, reason) {
+            Ok(HostWrite::Check(offer)) => Some(*offer),
+            _ => None,
+        }
     }
 
     /// Removes them with the token of the registration. Returns false if one is left.

@@ -44,12 +44,16 @@ pub(super) enum Plan {
 }
 
 impl HostRows<'_> {
+    /// True if a registration that names no node, or the host's, may belong to the host.
+    pub(super) fn concerns(self, decoded: &DecodedRegistration, form: WriteForm) -> bool {
+        let stated = &decoded.main.registration.register;
+        if form == WriteForm::Amendment { self.owns_part_of(stated) } else { self.takes_unnamed(stated) }
+    }
+
     /// Plans a registration that names no node, or the host's.
     pub(super) fn plan(self, decoded: &DecodedRegistration, form: WriteForm) -> Result<Plan, Error> {
         let stated = &decoded.main.registration.register;
-        let is_hosts =
-            if form == WriteForm::Amendment { self.owns_part_of(stated) } else { self.takes_unnamed(stated) };
-        if !is_hosts {
+        if !self.concerns(decoded, form) {
             return Ok(Plan::PassOn);
         }
         let whole = self.completed(decoded);
@@ -208,7 +212,8 @@ impl HostRows<'_> {
         let mut writes = Vec::new();
         if let Some(service) = service {
             let replaces = *existing == ExistingChecks::Replace;
-            let keeps_some = left_alone.iter().any(|check| check.service.as_ref() == id);
+            let keeps_some = left_alone.iter().any(|check| check.service.as_ref() == id)
+                || self.has_others_maintenance(&service.id);
             let offer = service_offer(service, whole, sidecar)?.into();
             writes.push(HostWrite::Service {
                 service: offer,
@@ -222,6 +227,15 @@ impl HostRows<'_> {
         writes.extend(others.into_iter().map(|offer| HostWrite::Check(offer.into())));
         writes.extend(stated.into_iter().filter_map(|check| self.first_report(check, *existing)));
         Ok(writes)
+    }
+
+    /// True if the maintenance of an instance was begun at a server. A request that replaces checks would end it.
+    fn has_others_maintenance(self, instance: &InstanceId) -> bool {
+        self.catalog.checks.iter().any(|(id, row)| {
+            is_maintenance(id)
+                && row.definition.service.as_ref() == Some(instance)
+                && !self.offers.checks.contains_key(id)
+        })
     }
 
     fn is_own_node(self, node: &NodeDefinition) -> bool {

@@ -28,6 +28,11 @@ pub(super) fn of_write(write: &HostWrite, error: WriteError, token: Option<&Toke
     }
 }
 
+/// Status of a call that has failed after a part of it was made.
+pub(super) fn of_part(failure: &Status) -> Status {
+    Error::Unknown(format!("only a part of the request took effect: {}", failure.message()).into()).into()
+}
+
 /// True if a server has found no row to remove. In the native API that is no error.
 pub(super) fn is_removal_of_nothing(write: &HostWrite, error: &WriteError) -> bool {
     matches!(write, HostWrite::RemoveService(_) | HostWrite::RemoveCheck(_))

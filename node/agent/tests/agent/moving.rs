@@ -68,24 +68,29 @@ async fn an_instance_moves_with_its_maintenance() {
 #[tokio::test]
 async fn an_instance_stays_with_the_sidecar_that_a_server_has() {
     let site = Site::start().await;
-    let web = || instance("web", HOST_ADDRESS, 80);
-    site.direct.catalog.register(web()).await.unwrap();
-    let sidecar = v1::RegisterSidecarRequest { instance_id: "web".into(), ..Default::default() };
-    site.direct.mesh.register_sidecar(sidecar).await.unwrap();
-    assert_eq!(site.local.catalog.register(web()).await.unwrap().node, "s1");
-    assert!(site.local.catalog.deregister(None, "web-sidecar-proxy").await.unwrap());
-    site.local.catalog.register(web()).await.unwrap();
-    assert_eq!(site.nodes("web").await, ["web7"]);
+    let (_socket, closed) = closed_port();
+    for (id, address) in [("web", HOST_ADDRESS), ("no-address", "")] {
+        let web = || instance(id, address, closed);
+        site.direct.catalog.register(web()).await.unwrap();
+        let sidecar = v1::RegisterSidecarRequest { instance_id: id.into(), ..Default::default() };
+        site.direct.mesh.register_sidecar(sidecar).await.unwrap();
+        assert_eq!(site.local.catalog.register(web()).await.unwrap().node, "s1", "{id}");
+        assert!(site.local.catalog.deregister(None, &format!("{id}-sidecar-proxy")).await.unwrap());
+        site.local.catalog.register(web()).await.unwrap();
+        assert_eq!(site.nodes(id).await, ["web7"], "{id}");
+    }
 }
 
 #[tokio::test]
 async fn an_instance_that_registers_without_a_server_moves_when_one_returns() {
     let site = Site::start().await;
     site.direct.catalog.register(instance("web", HOST_ADDRESS, 80)).await.unwrap();
+    site.direct.catalog.maintenance(None, "web").begin("patching").await.unwrap();
     let port = http(&site.server).port();
     site.server.stop().await.unwrap();
     site.local.catalog.register(instance("web", HOST_ADDRESS, 80)).await.unwrap();
     let server = server(site.data.path(), port).await;
     let site = Site { direct: client(server.locations().grpc.unwrap()), server, ..site };
-    site.await_on("web", &["web7"]).await;
+    let moved = site.await_on("web", &["web7"]).await.remove(0);
+    assert!(moved.checks.iter().any(|check| check.definition.as_ref().unwrap().notes == "patching"));
 }

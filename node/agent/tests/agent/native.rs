@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use spine_client::{Client, Error, Registration, proto as v1};
+use spine_client::{CatalogOp, Client, Error, Proxy, Registration, proto as v1};
 use spine_fixtures::{registrations::write_back, wait};
 use tokio::net::TcpListener;
 
@@ -292,5 +292,68 @@ async fn a_prepared_query_is_near_the_host() {
     for (client, first) in [(&site.local, "web7"), (&site.direct, "s1")] {
         let found = client.queries().execute("nearest").await.unwrap().unwrap();
         assert_eq!(found.endpoints[0].node.as_ref().unwrap().name, first);
+    }
+}
+
+#[tokio::test]
+async fn a_registration_keeps_a_maintenance_that_was_begun_at_a_server() {
+    let site = Site::start().await;
+    site.local.catalog.register(web("").ttl_check(HOUR)).await.unwrap();
+    let maintenance = site.direct.catalog.maintenance(Some("web7"), "web");
+    maintenance.begin("patching").await.unwrap();
+    site.local.catalog.register(web("")).await.unwrap();
+    assert_eq!(check_ids(&site.await_on("web", &["web7"]).await[0]), ["_service_maintenance:web"]);
+    assert!(maintenance.end().await.unwrap().changed);
+    site.local.catalog.register(web("")).await.unwrap();
+    assert_eq!(site.direct.catalog.resolve("web").await.unwrap().targets.len(), 1);
+}
+
+#[tokio::test]
+async fn a_registration_with_a_forbidden_part_changes_nothing() {
+    let (server, root) = governed_server().await;
+    let policy = json!({"Name": "web", "Rules": r#"service "web" { policy = "write" }"#}).to_string();
+    put(http(&server), &format!("/v1/acl/policy?token={root}"), &policy).await;
+    let line = format!("PUT /v1/acl/token?token={root}");
+    let token = ask(http(&server), &line, r#"{"Policies": [{"Name": "web"}]}"#).await.json();
+    let of_node = node_token(&server, &root).await;
+    let site = Site::around(server, tempfile::tempdir().unwrap(), &["--token", &of_node]).await;
+    let with =
+        |token: &str| Client::builder(&site.agent.grpc.unwrap().to_string()).token(token).build().unwrap();
+    let (owner, operator) = (with(token["SecretID"].as_str().unwrap()), with(&root));
+    let disk = v1::CheckDefinition {
+        id: "disk".into(),
+        kind: Some(v1::check_definition::Kind::TtlMs(3_600_000)),
+        judges_node: true,
+        ..v1::CheckDefinition::default()
+    };
+    let registrations = [web("").sidecar(Proxy::default()), web("").check(disk.clone())];
+    for registration in registrations.clone() {
+        assert_eq!(code(owner.catalog.register(registration).await), "no_rule");
+        assert!(operator.catalog.instances("web").await.unwrap().is_empty());
+    }
+    for registration in registrations {
+        assert_eq!(operator.catalog.register(registration).await.unwrap().node, "web7");
+    }
+
+    // Without a server, the part for which the right is known isn't kept either.
+    owner.catalog.register(web("")).await.unwrap();
+    site.server.stop().await.unwrap();
+    let with_check = web("").check(v1::CheckDefinition { id: "memory".into(), ..disk });
+    assert!(owner.within(Duration::from_secs(1)).catalog.register(with_check.tag("refused")).await.is_err());
+    let store = std::fs::read_to_string(site.data.path().join("web7/offers.json")).unwrap();
+    assert!(!store.contains("refused"), "{store}");
+}
+
+#[tokio::test]
+async fn a_transaction_makes_no_change_that_the_agent_would_undo() {
+    let site = Site::start().await;
+    site.local.catalog.register(web("")).await.unwrap();
+    let read = site.await_on("web", &["web7"]).await.remove(0).instance.unwrap().service.unwrap();
+    let commit = async |service: v1::Service| {
+        site.direct.transaction().then(CatalogOp::put_instance("web7", service, None)).commit().await
+    };
+    assert_eq!(code(commit(v1::Service { port: 81, ..read.clone() }).await), "invalid");
+    for service in [v1::Service { id: "other".into(), ..read.clone() }, read] {
+        assert!(matches!(commit(service).await, Ok(spine_client::TransactionOutcome::Applied { .. })));
     }
 }

@@ -1,0 +1,115 @@
+//! Refuses a registration as a whole. It may take several requests, and a server registers a sidecar after its
+//! instance. So the agent asks for the rights to all parts before it sends the first.
+
+use http::Method;
+use spine_consul::{
+    limits::HOST_RIGHTS_ASKED_MAX,
+    offer::{HostWrite, ServiceOffer},
+};
+use spine_core::{
+    InstanceId, Rejection,
+    access::{Mode, Reason},
+};
+use spine_registry::{
+    Error,
+    grpc_status::{not_ready, of_refusal},
+};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::{Call, READ_TIME, status};
+use crate::{
+    catalog::Catalog, host::ANSWER_TIME, offers::Right, servers::ServerRequest, statements::Inquiry,
+    tokens::TokenHash,
+};
+
+/// Route that changes nothing and needs no right. Like every route, it answers an [`Inquiry`].
+const NEUTRAL_ROUTE: &str = "/v1/status/leader";
+
+impl Call {
+    /// Fails if a server would refuse one of these changes for a reason that can be known now.
+    pub(super) async fn preflight(&self, writes: &[HostWrite], catalog: &Catalog) -> Result<(), Status> {
+        let service = match writes.first() {
+            Some(HostWrite::Service { service, .. }) => Some(service),
+            _ => None,
+        };
+        if writes.len() == 1 && service.is_none_or(|offer| offer.sidecar.is_none()) {
+            return Ok(());
+        }
+        let stored = self.host.store.get();
+        let is_new = |id: &InstanceId| service.is_some_and(|it| it.service.id == *id || it.has_sidecar(id));
+        let (mut needed, mut unknown) = (Vec::new(), None);
+        for write in writes {
+            let rights = stored.offers.rights_for(write, catalog);
+            match write {
+                HostWrite::Check(check) if rights.is_none() => {
+                    unknown = unknown.or(check.definition.service.clone().filter(|id| !is_new(id)));
+                }
+                HostWrite::Service { .. } | HostWrite::Check(_) => needed.extend(rights.unwrap_or_default()),
+                // They concern checks of the instance, or checks that an earlier change has registered.
+                HostWrite::RemoveService(_)
+                | HostWrite::RemoveCheck(_)
+                | HostWrite::EndMaintenance { .. }
+                | HostWrite::Report { .. } => {}
+            }
+        }
+        if stored.rights.mode.is_some_and(|mode| mode != Mode::Open) {
+            self.require(needed).await?;
+        }
+        match unknown.filter(|_| catalog.is_complete) {
+            Some(id) => Err(Error::from(Rejection::UnknownInstance(id)).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the client lacks one of these rights. Without a server, only the known ones count.
+    async fn require(&self, mut needed: Vec<Right>) -> Result<(), Status> {
+        needed.sort();
+        needed.dedup();
+        needed.truncate(HOST_RIGHTS_ASKED_MAX);
+        let (stored, hash) = (self.host.store.get(), TokenHash::of(self.token.as_ref()));
+        let now = self.host.clock.wall();
+        let are_known = needed.iter().all(|right| stored.rights.allows(&hash, right, now));
+        if are_known && !self.host.servers.may_have_leader() {
+            return Ok(());
+        }
+        let mut request = ServerRequest::own(Method::GET, NEUTRAL_ROUTE, "");
+        Inquiry::attach(&mut request, hash, needed.clone());
+        let patience = if are_known { READ_TIME } else { ANSWER_TIME };
+        let Ok(Ok(answer)) = timeout(patience, self.host.call_as(self.token.as_ref(), request)).await else {
+            return if are_known { Ok(()) } else { Err(not_ready("the agent reaches no server")) };
+        };
+        // A server before release 0.6.0 makes no statement.
+        let Some(statement) = answer.statement() else { return Ok(()) };
+        let subject = match needed.iter().find(|right| !statement.granted.contains(right)) {
+            None => return Ok(()),
+            Some(Right::Service(name)) => format!("the service {:?}", name.as_str()),
+            Some(Right::Node) => format!("the node {:?}", self.host.name.as_str()),
+            Some(Right::Agent) => format!("the agent {:?}", self.host.name.as_str()),
+        };
+        let reason = if self.token.is_none() {
+            Reason::NoCredential
+        } else if statement.has_ended {
+            Reason::UnknownCredential
+        } else {
+            Reason::NoRule
+        };
+        Err(of_refusal(reason, format!("permission denied: the registration needs to write {subject}")))
+    }
+
+    /// Status of a failed registration. It is no refusal if a server has written the instance, and then refused
+    /// its sidecar.
+    pub(super) async fn after_refusal(
+        &self,
+        failure: Status,
+        service: Option<&ServiceOffer>,
+        before: &Catalog,
+    ) -> Status {
+        let Some(offer) = service.filter(|offer| offer.sidecar.is_some()) else { return failure };
+        let (after, id) = (self.newest_catalog().await, &offer.service.id);
+        let is_written = after.instances.get(id).is_some_and(|row| {
+            row.service == offer.service && before.instances.get(id).is_none_or(|earlier| earlier != row)
+        });
+        if is_written { status::of_part(&failure) } else { failure }
+    }
+}
