@@ -76,7 +76,7 @@ impl Connect {
         let client = connection.client_for_node(node, streams).await?;
         match command {
             ConnectCommand::Envoy(mut sidecar) => {
-                sidecar.envoy.find_binary()?;
+                sidecar.envoy.validate()?;
                 if sidecar.node.is_none() {
                     sidecar.node = sidecar.node_on_host(&client, &connection).await?;
                 }

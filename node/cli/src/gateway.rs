@@ -69,7 +69,7 @@ struct RouteOption {
 impl Gateway {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         if !self.store_only {
-            self.envoy.find_binary()?;
+            self.envoy.validate()?;
         }
         let client = self.connection.client(streams).await?;
         if !self.routes.is_empty() || !self.is_stored(&client).await? {

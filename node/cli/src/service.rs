@@ -12,7 +12,7 @@ use spine_client::{
     proto::{self as v1, check_definition::Kind},
 };
 
-use self::placement::{Placement, is_foreign};
+use self::placement::{Placement, is_foreign, is_loopback};
 use super::{
     Connection, Format, Printing, Streams, duration,
     exit::Failure,
@@ -235,6 +235,15 @@ pub(super) fn unregistered(service: &str) -> Failure {
     ))
 }
 
+/// Says so if an agent has answered a change without a server. Its response then has the index 0.
+pub(super) fn note_if_deferred(streams: &mut Streams<'_>, index: u64) -> Result<(), Failure> {
+    if index == 0 {
+        let line = "no server has confirmed it yet; the agent keeps it, and sends it later";
+        writeln!(streams.err, "note: {line}")?;
+    }
+    Ok(())
+}
+
 async fn register(
     client: &Client,
     streams: &mut Streams<'_>,
@@ -246,6 +255,9 @@ async fn register(
     }
     let is_named_for_service = arguments.id.is_none() && arguments.address.is_empty();
     let has_nodes_address = arguments.node.is_empty() && arguments.address.is_empty();
+    let Check { http, tcp, grpc, .. } = &arguments.check;
+    let probes_named_nodes_loopback =
+        !arguments.node.is_empty() && [http, tcp, grpc].into_iter().flatten().any(|it| is_loopback(it));
     let request = v1::RegisterRequest::from(registration(arguments));
     let v1::Service { name, id, port, .. } = request.service.clone().unwrap_or_default();
     let before = if is_named_for_service {
@@ -264,15 +276,17 @@ async fn register(
         let line = format!("it replaces the instance on port {port}, which had the same ID; --id keeps both");
         writeln!(streams.err, "note: {line}")?;
     }
-    if index == 0 {
-        writeln!(
-            streams.err,
-            "note: no server has confirmed it yet; the agent keeps it, and sends it later"
-        )?;
-    } else if has_nodes_address {
+    note_if_deferred(streams, index)?;
+    if index != 0 && has_nodes_address {
         for line in (Placement { service: &name, id: &id, node: &node }).warnings(client).await {
             writeln!(streams.err, "warning: {line}")?;
         }
+    }
+    if index != 0
+        && probes_named_nodes_loopback
+        && let Some(line) = (Placement { service: &name, id: &id, node: &node }).foreign_probe(client).await
+    {
+        writeln!(streams.err, "warning: {line}")?;
     }
     match format {
         Format::Json | Format::Yaml => {
@@ -340,11 +354,15 @@ async fn deregister(
     id: &str,
     node: Option<&str>,
 ) -> Result<(), Failure> {
-    if !client.catalog.deregister(node, id).await? {
+    let target = Some(v1::deregister_request::Target::Instance(id.to_owned()));
+    let request = v1::DeregisterRequest { node: node.unwrap_or_default().to_owned(), target };
+    let v1::DeregisterResponse { index, found } = client.catalog.deregister_with(request).await?;
+    if !found {
         return Err(Failure::NotFound(format!(
             "there is no instance with ID {id:?}; list them with spine service list SERVICE"
         )));
     }
+    note_if_deferred(streams, index)?;
     match format {
         Format::Json | Format::Yaml => print::data(streams, format, &json!({ "id": id }))?,
         Format::Table => writeln!(streams.out, "{id} deregistered")?,

@@ -33,6 +33,15 @@ fn the_commands_act_on_the_host_and_no_server_stands_in_for_its_agent() {
     let store = std::fs::read_to_string(user.file("web7/offers.json")).unwrap();
     assert!(store.contains("9001") && store.contains("patching"), "{store}");
 
+    user.fails(&at_agent("connect envoy --bootstrap --sidecar-for checkout --metrics-port 9102"), 2, "admin");
+    assert!(!std::fs::read_to_string(user.file("web7/offers.json")).unwrap().contains(r#"_port":9102"#));
+    user.succeeds(&at_agent("maint delete checkout"));
+    user.fails(&at_agent("maint delete checkout"), 3, "isn't in maintenance");
+    for (id, is_servers) in [("checkout", false), ("named", true)] {
+        let line = format!("service register {id} --port 8001 --node web7 --tcp localhost:1");
+        assert_eq!(user.succeeds(&at_agent(&line)).err.contains("a server runs the check"), is_servers);
+    }
+
     agent.kill().unwrap();
     assert!(user.succeeds(&at_agent("service list")).err.contains("using other servers"));
     assert_ne!(user.run(&at_agent("service register checkout --port 8001")).code, 0);

@@ -1,12 +1,12 @@
 //! `spine maint`: takes an instance or a node out of the traffic. As in Consul, a maintenance is a critical
 //! check with a fixed ID.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use spine_client::{
-    CheckScope, Client,
+    CheckScope, Client, Error,
     proto::{self as v1, deregister_request},
 };
 use spine_core::CheckId;
@@ -15,7 +15,11 @@ use crate::{
     Connection, Format, Printing, Streams,
     exit::Failure,
     print::{self, Row},
+    service::note_if_deferred,
 };
+
+/// Time for a read without which a change can still be made.
+const OPTIONAL_READ_TIME: Duration = Duration::from_secs(1);
 
 /// Take an instance or a node out of the traffic.
 #[derive(Args, Debug)]
@@ -46,7 +50,7 @@ enum Command {
     Delete(Subject),
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 struct Subject {
     /// ID of an instance. Leave it out for the whole node
     #[arg(value_name = "SERVICE-ID")]
@@ -83,18 +87,24 @@ impl Maint {
                 return Ok(print::data(streams, format, &found)?);
             }
             Command::Write { subject, reason } => {
-                let maintenance = Maintenance { reason, ..subject.located(&client).await? };
-                client.catalog.register(maintenance.registration()).await?;
-                (maintenance, "is in maintenance")
+                let set = subject.set(&client, Some(&reason)).await?;
+                note_if_deferred(streams, set.index)?;
+                (Maintenance { node: set.node, instance: subject.id(), reason }, "is in maintenance")
             }
             Command::Delete(subject) => {
-                let found = subject.maintenance(&client).await?;
-                let target = Some(deregister_request::Target::Check(found.check_id()));
-                client
-                    .catalog
-                    .deregister_with(v1::DeregisterRequest { node: found.node.clone(), target })
-                    .await?;
-                (found, "is out of maintenance")
+                let before = if format == Format::Table {
+                    None
+                } else {
+                    subject.clone().maintenance(&client.within(OPTIONAL_READ_TIME)).await.ok()
+                };
+                let set = subject.set(&client, None).await?;
+                let reason = before.map(|before| before.reason).unwrap_or_default();
+                let ended = Maintenance { node: set.node, instance: subject.id(), reason };
+                if !set.changed {
+                    return Err(ended.absent());
+                }
+                note_if_deferred(streams, set.index)?;
+                (ended, "is out of maintenance")
             }
         };
         if format == Format::Table {
@@ -105,13 +115,62 @@ impl Maint {
 }
 
 impl Subject {
+    fn id(&self) -> Option<String> {
+        self.instance.clone().or_else(|| self.service.clone())
+    }
+
+    /// Begins the maintenance with a reason, or ends it without one. It needs no right to read.
+    async fn set(
+        &self,
+        client: &Client,
+        reason: Option<&str>,
+    ) -> Result<v1::SetMaintenanceResponse, Failure> {
+        let on = |node: &str| Maintenance {
+            node: node.to_owned(),
+            instance: self.id(),
+            reason: reason.unwrap_or_default().to_owned(),
+        };
+        let enable = reason.is_some();
+        let id = match (&self.node, self.id()) {
+            (Some(node), _) => {
+                return match on(node).set(client, enable).await {
+                    Err(error) if !enable && is_unknown(&error) => Err(on(node).absent()),
+                    result => Ok(result?),
+                };
+            }
+            (None, Some(id)) => id,
+            (None, None) => return Err(no_subject()),
+        };
+        if client.host().is_none() {
+            // Any answer shows an agent, also an error.
+            let _ = client.within(OPTIONAL_READ_TIME).members.server_status().await;
+        }
+        if let Some(host) = client.host() {
+            match on(host).set(client, enable).await {
+                // Another node may have the instance.
+                Err(Error::Refused(_)) => {}
+                result => return Ok(result?),
+            }
+        }
+        let node = match only_node(client, &id).await {
+            Ok(node) => node,
+            // The credential may not read it. A server then looks on the nodes of the servers.
+            Err(Failure::NotFound(_) | Failure::Client(Error::Refused(_))) => String::new(),
+            Err(failure) => return Err(failure),
+        };
+        match on(&node).set(client, enable).await {
+            Err(error) if is_unknown(&error) => Err(no_instance(&id)),
+            result => Ok(result?),
+        }
+    }
+
     /// Finds the node. The reason of the result is empty.
     async fn located(self, client: &Client) -> Result<Maintenance, Failure> {
         let instance = self.instance.or(self.service);
         let node = match (self.node, &instance) {
             (Some(node), _) => node,
             (None, Some(id)) => only_node(client, id).await?,
-            (None, None) => return Err(Failure::Usage("name an instance, or a node with --node".to_owned())),
+            (None, None) => return Err(no_subject()),
         };
         Ok(Maintenance { node, instance, reason: String::new() })
     }
@@ -121,8 +180,22 @@ impl Subject {
         let meant = self.located(client).await?;
         let on_node = list(client, CheckScope::Node(meant.node.clone())).await?;
         let found = on_node.into_iter().find(|found| found.instance == meant.instance);
-        found.ok_or_else(|| Failure::NotFound(format!("{} isn't in maintenance", meant.subject())))
+        found.ok_or_else(|| meant.absent())
     }
+}
+
+fn is_unknown(error: &Error) -> bool {
+    matches!(error, Error::Refused(it) if it.code == "unknown_instance" || it.code == "unknown_node")
+}
+
+fn no_subject() -> Failure {
+    Failure::Usage("name an instance, or a node with --node".to_owned())
+}
+
+fn no_instance(id: &str) -> Failure {
+    Failure::NotFound(format!(
+        "there is no instance with ID {id:?}; list them with spine service list SERVICE"
+    ))
 }
 
 /// Node of the instance with an ID. IDs are unique only on their node.
@@ -146,9 +219,7 @@ async fn only_node(client: &Client, id: &str) -> Result<String, Failure> {
         return Ok(host.to_owned());
     }
     match &Vec::from_iter(nodes)[..] {
-        [] => Err(Failure::NotFound(format!(
-            "there is no instance with ID {id:?}; list them with spine service list SERVICE"
-        ))),
+        [] => Err(no_instance(id)),
         [node] => Ok(node.clone()),
         [first, second, ..] => Err(Failure::Usage(format!(
             "several nodes have {id:?}, such as {first} and {second}; name one with --node"
@@ -167,6 +238,42 @@ async fn list(client: &Client, scope: CheckScope) -> Result<Vec<Maintenance>, Fa
 }
 
 impl Maintenance {
+    /// Begins or ends it.
+    async fn set(&self, client: &Client, enable: bool) -> Result<v1::SetMaintenanceResponse, Error> {
+        let call = match &self.instance {
+            Some(id) => client.catalog.maintenance(Some(&self.node), id),
+            None => client.catalog.node_maintenance(Some(&self.node)),
+        };
+        let result = if enable { call.begin(&self.reason).await } else { call.end().await };
+        match result {
+            Err(Error::Refused(refusal)) if refusal.code == "unknown_method" => {
+                self.set_as_check(client, enable).await
+            }
+            result => result,
+        }
+    }
+
+    /// The same for a server before 0.6, which has no call for it.
+    async fn set_as_check(&self, client: &Client, enable: bool) -> Result<v1::SetMaintenanceResponse, Error> {
+        if enable {
+            let v1::RegisterResponse { index, node, changed, .. } =
+                client.catalog.register(self.registration()).await?;
+            return Ok(v1::SetMaintenanceResponse { index, node, changed });
+        }
+        let target = Some(deregister_request::Target::Check(self.check_id()));
+        let request = v1::DeregisterRequest { node: self.node.clone(), target };
+        let removed = client.catalog.deregister_with(request).await?;
+        Ok(v1::SetMaintenanceResponse {
+            index: removed.index,
+            node: self.node.clone(),
+            changed: removed.found,
+        })
+    }
+
+    fn absent(&self) -> Failure {
+        Failure::NotFound(format!("{} isn't in maintenance", self.subject()))
+    }
+
     fn check_id(&self) -> String {
         match &self.instance {
             Some(id) => format!("{}{id}", CheckId::MAINTENANCE_PREFIX),

@@ -63,8 +63,9 @@ enum XdsProtocol {
 }
 
 impl EnvoyOptions {
-    /// Fails if Envoy is needed and missing, so that nothing is registered for it.
-    pub(crate) fn find_binary(&self) -> Result<(), Failure> {
+    /// Fails if the options can't work, or Envoy is needed and missing, so that nothing is registered for it.
+    pub(crate) fn validate(&self) -> Result<(), Failure> {
+        self.check_admin()?;
         let binary = &self.envoy_binary;
         let path = env::var_os("PATH").unwrap_or_default();
         if self.bootstrap
@@ -113,18 +114,24 @@ impl EnvoyOptions {
         Err(Failure::NotRun(format!("can't run {}: {error}", self.envoy_binary.display()), 126))
     }
 
+    fn check_admin(&self) -> Result<(), Failure> {
+        if self.bootstrap && self.metrics_port.is_some() && self.admin_bind.is_none() {
+            return Err(Failure::Usage(
+                "a bootstrap with metrics needs Envoy's admin interface; add --admin-bind 127.0.0.1:19000"
+                    .into(),
+            ));
+        }
+        Ok(())
+    }
+
     /// Admin interface. Envoy has its metrics only there, so for them it gets a socket that no other user can
     /// reach.
     fn admin(&self) -> Result<Option<AdminAddress>, Failure> {
         if self.admin_bind.is_some() || self.metrics_port.is_none() {
             return Ok(self.admin_bind.map(AdminAddress::Tcp));
         }
-        if self.bootstrap {
-            return Err(Failure::Usage(
-                "a bootstrap with metrics needs Envoy's admin interface; add --admin-bind 127.0.0.1:19000"
-                    .into(),
-            ));
-        }
+        // The port may be one that the sidecar has registered earlier.
+        self.check_admin()?;
         let folder = tempfile::Builder::new()
             .prefix("spine-envoy-")
             .permissions(fs::Permissions::from_mode(0o700))

@@ -1,11 +1,12 @@
-//! Warnings about the node on which an instance without an address was registered. It has that node's address.
+//! Warnings about the node on which an instance was registered. It decides the address of an instance that has
+//! none, and the machine that runs its probes.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use spine_client::{Client, proto as v1};
 use tokio::net::lookup_host;
 
-/// Instance that was just registered without an address and without a node.
+/// Instance that was just registered.
 pub(super) struct Placement<'a> {
     pub(super) service: &'a str,
     pub(super) id: &'a str,
@@ -14,7 +15,26 @@ pub(super) struct Placement<'a> {
 }
 
 impl Placement<'_> {
-    /// Returns what the user should know. A failed read leaves a warning out.
+    /// Warning for an instance with a probe of a loopback address, if a server runs that for another node.
+    pub(super) async fn foreign_probe(&self, client: &Client) -> Option<String> {
+        let endpoints = client.catalog.instances(self.service).await.unwrap_or_default();
+        let runs_on_host = endpoints.iter().flat_map(|endpoint| &endpoint.checks).any(|check| {
+            check.runs_on_host
+                && check.node == self.node
+                && check.definition.as_ref().is_some_and(|it| it.instance == self.id)
+        });
+        let members = client.stale().members.list().await.unwrap_or_default();
+        (!runs_on_host && members.iter().all(|member| member.name != self.node)).then(|| {
+            format!(
+                "a server runs the check of {id}, so its loopback address means that server, not {node}; give \
+                 the check an address of {node}, or register through the agent there without --node",
+                id = self.id,
+                node = self.node
+            )
+        })
+    }
+
+    /// Warnings for an instance without an address and without a node. A failed read leaves a warning out.
     pub(super) async fn warnings(&self, client: &Client) -> Vec<String> {
         let endpoints = client.stale().catalog.instances(self.service).await.unwrap_or_default();
         let namesakes = endpoints.into_iter().filter_map(|endpoint| {
@@ -58,14 +78,33 @@ impl Placement<'_> {
             is_near &= lookup_host((&**address, 0)).await.is_ok_and(|mut found| found.any(is_own));
         }
         let address = published.map(|address| format!(" ({address})")).unwrap_or_default();
+        let remedy = if client.host().is_some() {
+            "if it has a sidecar there, deregister that and register again"
+        } else {
+            "give --address, or send the command to an agent of 0.6 or later on this host"
+        };
         (!is_near).then(|| {
             format!(
-                "{} has the address of the server {}{address}, not that of this machine; give --address, or send \
-                 the command to an agent of 0.6 or later on this host",
+                "{} has the address of the server {}{address}, not that of this machine; {remedy}",
                 self.id, self.node
             )
         })
     }
+}
+
+/// True if the host in a URL or in `HOST:PORT` means another machine on each machine.
+pub(super) fn is_loopback(target: &str) -> bool {
+    let rest = target.split_once("://").map_or(target, |(_, rest)| rest);
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let address = authority.rsplit('@').next().unwrap_or_default();
+    let host = match address.strip_prefix('[') {
+        Some(bracketed) => bracketed.split(']').next(),
+        None => address.split(':').next(),
+    };
+    host.is_some_and(|host| {
+        host.eq_ignore_ascii_case("localhost")
+            || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+    })
 }
 
 /// True for an IP address that this machine doesn't have.

@@ -4,7 +4,7 @@ use clap::{ArgGroup, Args};
 use serde_json::json;
 use spine_client::{Client, Error, proto as v1};
 
-use super::pair;
+use super::{note_if_deferred, pair};
 use crate::{Format, Streams, exit::Failure, print};
 
 #[derive(Args, Debug)]
@@ -59,6 +59,7 @@ impl Update {
                 }
                 answer => answer?,
             };
+        note_if_deferred(streams, index)?;
         match format {
             Format::Json | Format::Yaml => {
                 let result = json!({ "id": id, "node": node, "changed": changed, "index": index });
