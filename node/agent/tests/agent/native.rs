@@ -10,7 +10,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use spine_client::{CatalogOp, Client, Error, Proxy, Registration, proto as v1};
+use spine_core::{
+    Dialect, WallTime,
+    access::{Access, NamePattern, Resource, Rule, RuleSet},
+};
 use spine_fixtures::{registrations::write_back, wait};
+use spine_grant::{Caveats, NewGrant, Restrictions, SigningKey, issue};
 use tokio::net::TcpListener;
 
 use crate::{
@@ -356,4 +361,43 @@ async fn a_transaction_makes_no_change_that_the_agent_would_undo() {
     for service in [v1::Service { id: "other".into(), ..read.clone() }, read] {
         assert!(matches!(commit(service).await, Ok(spine_client::TransactionOutcome::Applied { .. })));
     }
+}
+
+#[tokio::test]
+async fn a_grant_for_consuls_api_alone_is_refused() {
+    let (server, root) = governed_server().await;
+    let of_node = node_token(&server, &root).await;
+    let site = Site::around(server, tempfile::tempdir().unwrap(), &["--token", &of_node]).await;
+    let with =
+        |token: &str| Client::builder(&site.agent.grpc.unwrap().to_string()).token(token).build().unwrap();
+    let key = SigningKey::generate();
+    let authority = v1::SetAuthorityRequest {
+        name: "root".into(),
+        public_key: key.public().to_bytes().to_vec().into(),
+        ceiling: vec![v1::AccessRule {
+            access: "write".into(),
+            resource: "service".into(),
+            is_prefix: true,
+            ..v1::AccessRule::default()
+        }],
+        replace: true,
+        ..v1::SetAuthorityRequest::default()
+    };
+    assert!(with(&root).governance.set_authority(authority).await.unwrap());
+    let holder = |dialects: &[Dialect]| {
+        let rule = Rule { resource: Resource::Service, names: NamePattern::ALL, access: Access::Write };
+        let restrictions = Restrictions {
+            rules: Some(RuleSet::new([rule]).unwrap()),
+            expires: Some(WallTime(1 << 50)),
+            caveats: Caveats { dialects: Some(dialects.iter().copied().collect()), ..Caveats::default() },
+            ..Restrictions::default()
+        };
+        let grant = NewGrant { subject: "web".into(), issued: WallTime(0), restrictions };
+        with(issue(&grant, &key).unwrap().as_str())
+    };
+    let (of_both, of_consul) = (holder(&[Dialect::Consul, Dialect::Native]), holder(&[Dialect::Consul]));
+    assert_eq!(of_both.catalog.register(web("")).await.unwrap().node, "web7");
+    assert_eq!(code(of_consul.catalog.register(web("").tag("new")).await), "wrong_dialect");
+    assert_eq!(code(of_consul.catalog.deregister(Some("web7"), "web").await), "wrong_dialect");
+    assert_eq!(code(of_consul.catalog.maintenance(Some("web7"), "web").begin("").await), "wrong_dialect");
 }
