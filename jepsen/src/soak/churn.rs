@@ -209,7 +209,7 @@ impl Churn {
                     };
                     tokio::try_join!(watcher.changed(), delete).map(drop)
                 };
-                with_key(&at.client, dialect, name, watch).await
+                Box::pin(with_key(&at.client, dialect, name, watch)).await
             }
             RoundKind::DroppedWatch => {
                 let watch = watch_and_vanish(at.endpoint.clone(), dialect, name.clone());

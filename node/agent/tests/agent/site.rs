@@ -47,7 +47,7 @@ impl Site {
 
     pub(crate) async fn restart_agent(self) -> Self {
         self.agent.stop().await;
-        Self::around(self.server, self.data, &[]).await
+        Box::pin(Self::around(self.server, self.data, &[])).await
     }
 
     /// Replaces the cluster by an empty one, while the agent runs.

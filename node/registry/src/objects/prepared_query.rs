@@ -60,7 +60,7 @@ impl ObjectStore<'_> {
         }
         self.check_query_writer(Some(&query.name)).await?;
         let checked = compiling::run(move || query.check_regex().map(|()| query)).await?;
-        checked.map_err(|error| ObjectError::Malformed(error.into()))
+        checked.map_err(ObjectError::Malformed)
     }
 
     /// Queries with a greater id than `after`.

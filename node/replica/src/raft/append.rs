@@ -157,12 +157,11 @@ impl<'a> AppendSession<'a> {
                 }
                 Poll::Ready(None) => {
                     self.requests = None;
-                    match self.held.take() {
-                        Some(request) => self.send(request),
-                        None => {
-                            self.to_peer.close_channel();
-                            self.unanswered.push_back(Instant::now());
-                        }
+                    if let Some(request) = self.held.take() {
+                        self.send(request);
+                    } else {
+                        self.to_peer.close_channel();
+                        self.unanswered.push_back(Instant::now());
                     }
                 }
                 Poll::Pending => match self.held.take_due(Instant::now()) {

@@ -186,7 +186,7 @@ impl Reader<'_> {
     fn separate_check(&mut self, object: &Object) {
         let mut block = Block::<CheckBody>::read(object.clone(), &mut self.content.errors);
         if block.body.name.is_empty() {
-            block.body.name = block.body.own_id().to_owned();
+            block.body.name = String::from(block.body.own_id());
         }
         // It may have lost its `service_id`. As a check of the host it would take all services down.
         let is_doubtful = block.body.service_id.is_empty() && (self.is_cut || !block.unknown.is_empty());

@@ -10,7 +10,7 @@ async fn only_a_whole_file_from_an_administrator_is_restored() {
     // The archive can't compress it, so the file has several pieces.
     let noise =
         (0..100_000_u32).flat_map(|number| crc32c::crc32c(number.to_string().as_bytes()).to_be_bytes());
-    let value = bytes::Bytes::from_iter(noise);
+    let value: bytes::Bytes = noise.collect();
     client.kv.put("saved", value.clone()).await.unwrap();
     let file = apis.consul("GET", "/v1/snapshot", "").await;
     client.kv.put("saved", "changed").await.unwrap();
