@@ -146,13 +146,28 @@ fn protocol_part(protocol: &str) -> Result<ChainPart, Error> {
 /// Reads normalized fields as strictly as a proxy reads them later, so that it never gets an entry that it
 /// can't read.
 fn read<T: DeserializeOwned>(fields: &Fields) -> Result<T, Error> {
-    serde_path_to_error::deserialize(fields).map_err(|error| Error::malformed(error.path(), error.inner()))
+    serde_path_to_error::deserialize(fields)
+        .map_err(|error| Error::malformed(error.path(), without_value(error.inner().to_string())))
 }
+
+/// Takes the value out of serde's message about a wrong type. It may be a secret, such as that of a header.
+fn without_value(message: String) -> String {
+    match message.strip_prefix("invalid type: ").and_then(|rest| rest.rsplit_once(", expected ")) {
+        Some((_, "a string")) => NOT_A_TEXT.to_owned(),
+        Some((found, expected)) => {
+            let found = found.split(['"', '`']).next().unwrap_or_default().trim_end();
+            format!("invalid type: {found}, expected {expected}")
+        }
+        None => message,
+    }
+}
+
+const NOT_A_TEXT: &str = "it must be a text; put it in quotes";
 
 fn take_text(fields: &mut Fields, name: &str) -> Result<Option<String>, Error> {
     match fields.remove(name) {
         None => Ok(None),
         Some(Value::String(text)) => Ok(Some(text)),
-        Some(_) => Err(Error::malformed(name, "it must be a string")),
+        Some(_) => Err(Error::malformed(name, NOT_A_TEXT)),
     }
 }

@@ -88,6 +88,9 @@ impl Error {
                 None => format!("unknown key `{name}`"),
             },
             ErrorKind::Tenancy => format!("`{name}` {ONLY_DEFAULT}"),
+            ErrorKind::Mismatch { expected, .. } if expected == "a string" && !name.is_empty() => {
+                format!("`{}` must be a text in quotes", self.path.shown())
+            }
             ErrorKind::Mismatch { .. }
             | ErrorKind::Repeated
             | ErrorKind::NoEffect

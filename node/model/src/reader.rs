@@ -40,7 +40,7 @@ impl Reader {
     pub const FILE: Self = Self { has_blocks: true, ..Self::STRICT };
 
     /// Also converts values as Go's `mapstructure` does with weak typing: `"3"` to a number, `"True"` and `1` to
-    /// a boolean, a number to a text, one value to a list, and a list of objects to one object.
+    /// a boolean, one value to a list, and a list of objects to one object. Nothing becomes a text.
     pub const fn weak(self) -> Self {
         Self { is_weak: true, ..self }
     }

@@ -124,7 +124,7 @@ pub(super) fn normalize(parent: &str, fields: Map<String, Value>) -> Result<Map<
 }
 
 /// Converts a value as Consul's weak decoding does. One that doesn't fit stays, and the reader of the field
-/// reports it.
+/// reports it. Nothing becomes a text, because the spelling of `1.10` or `007` is lost by now.
 fn convert(name: &str, form: Form, value: Value) -> Result<Value, Error> {
     let duration = |value| GoDuration::deserialize(value).map_err(|error| Error::malformed(name, error));
     Ok(match (form, value) {
@@ -139,9 +139,6 @@ fn convert(name: &str, form: Form, value: Value) -> Result<Value, Error> {
         (Form::Keyed, Value::Object(map)) => {
             let entries = map.into_iter().map(|(key, value)| Ok((key, convert(name, Form::Object, value)?)));
             entries.collect::<Result<_, Error>>()?
-        }
-        (Form::TextMap, Value::Object(map)) => {
-            map.into_iter().map(|(key, value)| (key, scalar(Form::Text, value))).collect()
         }
         (Form::TextMap | Form::Opaque, value) => value,
         (Form::Objects, Value::Object(fields)) if fields.is_empty() => Value::Array(Vec::new()),
@@ -178,7 +175,6 @@ fn scalar(form: Form, value: Value) -> Value {
         Reader::LENIENT.weak().read::<T>(&value.clone().into()).ok().map(|(value, _)| value.into())
     }
     let converted = match form {
-        Form::Text if !value.is_string() => weak::<String>(&value),
         Form::Flag => weak::<bool>(&value),
         Form::Whole => weak::<u64>(&value),
         Form::Number if !value.is_number() => weak::<f64>(&value).map(|number| scalar(Form::Whole, number)),

@@ -34,7 +34,7 @@ fn weak_values_get_the_types_of_their_fields() {
     for (kind, weak, exact) in [
         (
             "service-splitter",
-            json!({"Splits": [{"Weight": "99.5", "Service": 5}, {"Weight": "5e-1"}]}),
+            json!({"Splits": [{"Weight": "99.5", "Service": "5"}, {"Weight": "5e-1"}]}),
             json!({"Splits": [{"Weight": 99.5, "Service": "5"}, {"Weight": 0.5}]}),
         ),
         (
@@ -55,7 +55,7 @@ fn weak_values_get_the_types_of_their_fields() {
         ),
         (
             "service-resolver",
-            json!({"DefaultSubset": 1, "Subsets": [{"1": [{"OnlyPassing": "t"}]}], "Failover": {"*": {"Datacenters": "b"}}}),
+            json!({"DefaultSubset": "1", "Subsets": [{"1": [{"OnlyPassing": "t"}]}], "Failover": {"*": {"Datacenters": "b"}}}),
             json!({"DefaultSubset": "1", "Subsets": {"1": {"OnlyPassing": true}}, "Failover": {"*": {"Datacenters": ["b"]}}}),
         ),
         (
@@ -66,7 +66,7 @@ fn weak_values_get_the_types_of_their_fields() {
         (
             "proxy-defaults",
             json!({"Config": [{"a": "1"}, {"b": [2]}], "Meta": {"a": 1}}),
-            json!({"Config": {"a": "1", "b": [2]}, "Meta": {"a": "1"}}),
+            json!({"Config": {"a": "1", "b": [2]}, "Meta": {"a": 1}}),
         ),
         (
             "api-gateway",
@@ -91,6 +91,34 @@ fn a_value_that_would_change_its_meaning_is_refused() {
         let error = entry("service-router", json!({"Routes": [{"Destination": destination}]})).unwrap_err();
         assert!(error.to_string().starts_with("Routes[0].Destination"), "{error}");
     }
+}
+
+#[test]
+fn nothing_becomes_a_text() {
+    for value in [json!(true), json!(1.1), json!(7)] {
+        let http = json!({"Header": [{"Name": "x-debug", "Exact": value}]});
+        let source = json!({"Name": "a", "Permissions": [{"Action": "deny", "HTTP": http}]});
+        for (kind, written) in [
+            ("service-intentions", json!({"Sources": [source]})),
+            ("service-router", json!({"Routes": [{"Match": {"HTTP": http}}]})),
+            ("service-resolver", json!({"DefaultSubset": value})),
+        ] {
+            let error = entry(kind, written).unwrap_err().to_string();
+            assert!(error.ends_with(NOT_A_TEXT), "{error}");
+        }
+        // Release 0.5.0 stores these as they are.
+        let source = json!({"Name": "a", "Action": "deny", "Description": value, "LegacyMeta": {"v": value}});
+        let kept = stored("service-intentions", json!({"Meta": {"v": value}, "Sources": [source]}));
+        let source = &kept["Sources"][0];
+        assert_eq!([&kept["Meta"]["v"], &source["LegacyMeta"]["v"], &source["Description"]], [&value; 3]);
+    }
+}
+
+#[test]
+fn an_error_about_a_type_has_no_value() {
+    let destination = json!({"RequestHeaders": {"Set": "Authorization: \"a\", expected secret"}});
+    let error = entry("service-router", json!({"Routes": [{"Destination": destination}]})).unwrap_err();
+    assert!(error.to_string().ends_with(": invalid type: string, expected a map"), "{error}");
 }
 
 #[test]

@@ -387,23 +387,14 @@ impl<'de> Deserializer<'de> for Source<'_> {
         }
     }
 
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.weak() {
-            Some(Value::Number(number)) => visitor.visit_string(number.to_string()),
-            Some(Value::Bool(flag)) => visitor.visit_str(if *flag { "1" } else { "0" }),
-            _ => self.deserialize_any(visitor),
-        }
-    }
-
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_unit()
     }
 
-    forward!(deserialize_str: deserialize_string);
     forward!(whole_number: deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64);
     forward!(whole_number: deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64);
     forward!(number: deserialize_f32 deserialize_f64);
-    serde::forward_to_deserialize_any!(char bytes byte_buf unit tuple tuple_struct identifier);
+    serde::forward_to_deserialize_any!(char str string bytes byte_buf unit tuple tuple_struct identifier);
 }
 
 /// Fields of a structure or entries of a map, sorted by their names.

@@ -135,9 +135,14 @@ fn a_file_is_read_without_its_wrong_fields() {
 }
 
 #[test]
+fn a_file_is_told_that_a_text_needs_quotes() {
+    assert_eq!(file("service_id = true").1, ["line 1: `service_id` must be a text in quotes"]);
+}
+
+#[test]
 fn weak_values_are_converted_only_on_request() {
     let weak =
-        json!({"ServiceID": 7, "Port": "3", "Enabled": "True", "Tags": "a", "First": [{"Weight": true}]});
+        json!({"ServiceID": "7", "Port": "3", "Enabled": "True", "Tags": "a", "First": [{"Weight": true}]});
     let exact = json!({"ServiceID": "7", "Port": 3, "Enabled": true, "Tags": ["a"], "First": {"Weight": 1}});
     assert_eq!(read(Reader::LENIENT.weak(), &weak), read(Reader::LENIENT, &exact));
     assert!(read(Reader::LENIENT, &weak).is_err());
