@@ -1,14 +1,68 @@
 //! Request bodies, read by [`Reader::LENIENT`]. Those of services and checks are in [`spine_model::catalog`].
 
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
 use serde::{Deserialize, de::DeserializeOwned};
-use spine_model::Reader;
 pub(crate) use spine_model::says_nothing;
+use spine_model::{Ignored, Reader, names};
+use tokio::time::Instant;
 
-use super::error::Failure;
+use super::{call::Call, error::Failure};
 
-/// Decodes a body whose unknown fields aren't reported.
-pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    Ok(Reader::LENIENT.read_json(body)?.0)
+/// Beginnings of the routes where an ignored field may have been meant as a protection.
+const PROTECTING_ROUTES: [&str; 2] = ["/v1/acl/", "/v1/connect/intentions"];
+
+/// Time between two warnings about ignored fields on one route.
+const WARNING_PAUSE: Duration = Duration::from_secs(60);
+
+/// Number of wrong letters up to which a name counts as a misspelling.
+const TYPOS_MAX: usize = 2;
+
+/// Decodes the body of a request. The response names its unknown fields.
+pub(crate) fn decode<T: DeserializeOwned>(call: &Call) -> Result<T, Failure> {
+    let (body, ignored) = Reader::LENIENT.read_json(&call.body)?;
+    call.ignored.get_or_init(|| ignored);
+    Ok(body)
+}
+
+/// Decodes an intention. A misspelt `Permissions` is refused, since the rest may allow what they deny.
+pub(crate) fn decode_intention<T: DeserializeOwned>(call: &Call) -> Result<T, Failure> {
+    let body = decode(call)?;
+    for field in call.ignored.get().into_iter().flat_map(Ignored::fields) {
+        if names::distance(field.path.name(), "Permissions") <= TYPOS_MAX {
+            let name = field.path.shown();
+            return Err(Failure::Decode(format!("unknown field {name:?} (did you mean Permissions?)")));
+        }
+    }
+    Ok(body)
+}
+
+/// Logs the ignored fields of an intention or an ACL object, because few clients show a header.
+pub(crate) fn warn_of_ignored(route: &'static str, ignored: &Ignored) {
+    static WARNINGS: Mutex<Warnings> = Mutex::new(Warnings(BTreeMap::new()));
+    if !ignored.is_empty()
+        && PROTECTING_ROUTES.iter().any(|start| route.starts_with(*start))
+        && WARNINGS.lock().unwrap_or_else(PoisonError::into_inner).admit(route, Instant::now())
+    {
+        tracing::warn!(route, %ignored, "a request was carried out without some of its fields");
+    }
+}
+
+/// Time of the last warning, by route.
+struct Warnings(BTreeMap<&'static str, Instant>);
+
+impl Warnings {
+    fn admit(&mut self, route: &'static str, now: Instant) -> bool {
+        let is_due = self.0.get(route).is_none_or(|last| now.duration_since(*last) >= WARNING_PAUSE);
+        if is_due {
+            self.0.insert(route, now);
+        }
+        is_due
+    }
 }
 
 /// Body of `agent/check/update`.
@@ -35,4 +89,18 @@ pub(crate) struct DeregisterBody {
 #[derive(Debug, Deserialize)]
 pub(crate) struct HexBody {
     pub(crate) value: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_route_pauses_between_its_warnings() {
+        let (mut warnings, start) = (Warnings(BTreeMap::new()), Instant::now());
+        assert!(warnings.admit("a", start));
+        assert!(!warnings.admit("a", start + WARNING_PAUSE / 2));
+        assert!(warnings.admit("b", start));
+        assert!(warnings.admit("a", start + WARNING_PAUSE));
+    }
 }

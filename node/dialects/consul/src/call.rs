@@ -1,6 +1,6 @@
 //! Request of a Consul client, with the parts that all endpoints decode alike.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header};
@@ -10,7 +10,7 @@ use spine_core::{
     Command, NodeName, Outcome, Query, Registration,
     access::{Access, Need, Resource},
 };
-use spine_model::objects::NO_SECRET;
+use spine_model::{Ignored, objects::NO_SECRET};
 use spine_registry::{
     objects::ObjectStore,
     read::Read,
@@ -39,6 +39,8 @@ pub(crate) struct Call {
     pub(crate) params: Params,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
+    /// Fields that were left out when the body was decoded. The response names them.
+    pub(crate) ignored: Arc<OnceLock<Ignored>>,
     /// Encoding of values in the response, which depends on the mount.
     pub(crate) encoding: Encoding,
     pub(crate) peer: Option<Arc<str>>,

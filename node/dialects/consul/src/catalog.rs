@@ -45,7 +45,7 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
 
 /// Removes a node, an instance or a check. Succeeds if it doesn't exist.
 pub(crate) async fn deregister(call: Call) -> HandlerResult {
-    let body: DeregisterBody = body::decode(&call.body)?;
+    let body: DeregisterBody = body::decode(&call)?;
     call.dialect.check_datacenter(&body.datacenter)?;
     if body.node.is_empty() {
         return Err(Failure::MissingNode);

@@ -227,6 +227,7 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
         params,
         headers: parts.headers,
         body: Bytes::new(),
+        ignored: Arc::default(),
         encoding,
         peer: client_address::of(&parts.extensions),
     };
@@ -237,10 +238,17 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
     }
     let meter = || BodyMeter::new(call.dialect.registry.clone(), call.context(Consistency::Stale));
     call.body = read_body(body, &call.headers, limit, meter).await?;
-    if call.body.len() > limits::UNCHECKED_BYTES_MAX || call.params.text("filter").is_some() {
-        return Box::pin(handle_costly(call, route, &parts.method, *handler)).await;
-    }
-    handler(call).await
+    let ignored = call.ignored.clone();
+    let reply = if call.body.len() > limits::UNCHECKED_BYTES_MAX || call.params.text("filter").is_some() {
+        Box::pin(handle_costly(call, route, &parts.method, *handler)).await?
+    } else {
+        handler(call).await?
+    };
+    let Some(ignored) = ignored.get() else {
+        return Ok(reply);
+    };
+    crate::body::warn_of_ignored(route.path, ignored);
+    Ok(reply.with_ignored(ignored))
 }
 
 /// Handles a request with a large body or a filter. Nothing is decoded or compiled for a sender who may do

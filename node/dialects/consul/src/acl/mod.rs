@@ -59,7 +59,9 @@ fn only_found(call: &Call, row: Option<impl Serialize>, missing: &Failure) -> Re
 
 /// Decodes the body of a request. `what` is Consul's name of its type.
 fn decode<T: DeserializeOwned>(call: &Call, what: &str) -> Result<(T, Ignored), Failure> {
-    Reader::LENIENT.read_json(&call.body).map_err(|error| undecodable(what, &error))
+    let (body, ignored) = Reader::LENIENT.read_json(&call.body).map_err(|error| undecodable(what, &error))?;
+    call.ignored.get_or_init(|| ignored.clone());
+    Ok((body, ignored))
 }
 
 fn undecodable(what: &str, error: &spine_model::Error) -> Failure {

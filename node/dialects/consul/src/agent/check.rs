@@ -71,7 +71,7 @@ pub(crate) async fn fail(call: Call) -> HandlerResult {
 
 /// Sets a TTL check to the status in the body.
 pub(crate) async fn update(call: Call) -> HandlerResult {
-    let body: CheckUpdateBody = body::decode(&call.body)?;
+    let body: CheckUpdateBody = body::decode(&call)?;
     let status = Status::parse(&body.status).ok_or(Failure::InvalidStatus(body.status))?;
     report(&call, status, &body.output, UpdateSource::Service).await
 }

@@ -50,7 +50,7 @@ fn agents_node(call: &Call) -> Result<NodeName, Failure> {
 /// Registers a host, and begins its lease.
 pub(crate) async fn register(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
-    let body: HostRegistration = body::decode(&call.body)?;
+    let body: HostRegistration = body::decode(&call)?;
     let lease = body.lease.ttl();
     let lease =
         lease.ok_or_else(|| Failure::bad_request("Missing Lease: the time to live of the host's lease"))?;
@@ -155,7 +155,7 @@ fn lease_check(lease: Ttl, proof: AgentProof, problems: &[String]) -> Result<Che
 pub(crate) async fn renew(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
     let body: LeaseRenewal =
-        if call.body.is_empty() { LeaseRenewal::default() } else { body::decode(&call.body)? };
+        if call.body.is_empty() { LeaseRenewal::default() } else { body::decode(&call)? };
     let update = CheckUpdate {
         node: node.clone(),
         check: CheckId::parse(LEASE)?,
@@ -223,7 +223,7 @@ pub(crate) async fn checks(call: Call) -> HandlerResult {
 /// Stores the result of a probe that a host agent has run.
 pub(crate) async fn report(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
-    let body: ProbeReport = body::decode(&call.body)?;
+    let body: ProbeReport = body::decode(&call)?;
     let status = Status::parse(&body.status).ok_or(Failure::InvalidStatus(body.status))?;
     let update = CheckUpdate {
         node: node.clone(),

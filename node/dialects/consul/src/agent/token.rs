@@ -35,7 +35,7 @@ pub(crate) async fn set(call: Call) -> HandlerResult {
     call.require_agent_write()?;
     // The error doesn't repeat the body, which may hold a secret.
     let wrong = || Failure::Decode(r#"the body must be {"Token": "SECRET"}"#.into());
-    let TokenBody { token } = body::decode(&call.body).map_err(|_| wrong())?;
+    let TokenBody { token } = body::decode(&call).map_err(|_| wrong())?;
     let token = token.trim();
     HeaderValue::from_str(token).map_err(|_| wrong())?;
     let token = (!matches!(token, "" | NO_SECRET)).then(|| Credential(token.into()));

@@ -12,7 +12,7 @@ use spine_core::{
         ServiceSubset, ServiceTarget,
     },
 };
-use spine_model::{Reader, config_entry::fields};
+use spine_model::config_entry::fields;
 use spine_registry::compiling;
 
 use crate::{
@@ -85,7 +85,7 @@ struct TargetWire<'a> {
 pub(super) async fn get(call: Call) -> HandlerResult {
     let service = call.name_or(Failure::MissingServiceName)?;
     let body: OptionsBody =
-        if call.body.is_empty() { OptionsBody::default() } else { Reader::LENIENT.read_json(&call.body)?.0 };
+        if call.body.is_empty() { OptionsBody::default() } else { crate::body::decode(&call)? };
     let protocol = Some(&body.protocol).filter(|protocol| !protocol.is_empty());
     let options = ChainOptions {
         service: service.into(),

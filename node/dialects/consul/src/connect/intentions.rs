@@ -6,7 +6,7 @@ pub(super) mod by_id;
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use percent_encoding::percent_decode_str;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Value, json};
 use spine_core::{
     Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, ConfigUpdate, Guard, IntentionsFor,
@@ -56,6 +56,25 @@ struct IntentionBody {
     description: Option<String>,
     permissions: Value,
     sourcepeer: Value,
+    // Clients send these unasked.
+    #[serde(rename = "ID")]
+    _id: IgnoredAny,
+    #[serde(rename = "SourceNS")]
+    _source_ns: IgnoredAny,
+    #[serde(rename = "SourceName")]
+    _source_name: IgnoredAny,
+    #[serde(rename = "SourceType")]
+    _source_type: IgnoredAny,
+    #[serde(rename = "DestinationNS")]
+    _destination_ns: IgnoredAny,
+    #[serde(rename = "DestinationName")]
+    _destination_name: IgnoredAny,
+    #[serde(rename = "Precedence")]
+    _precedence: IgnoredAny,
+    #[serde(rename = "CreatedAt")]
+    _created_at: IgnoredAny,
+    #[serde(rename = "UpdatedAt")]
+    _updated_at: IgnoredAny,
 }
 
 #[derive(Default, Deserialize)]
@@ -149,7 +168,7 @@ pub(super) async fn check(call: Call) -> HandlerResult {
 /// Says whether the holder of a certificate may call a service. It is for services without a proxy, and needs
 /// no leader.
 pub(super) async fn authorize(call: Call) -> HandlerResult {
-    let AuthorizeBody { target, clientcerturi: uri } = body::decode(&call.body)?;
+    let AuthorizeBody { target, clientcerturi: uri } = body::decode(&call)?;
     if target.is_empty() {
         return Err(Failure::bad_request("Target service must be specified"));
     }
@@ -182,7 +201,7 @@ pub(super) async fn get(call: Call) -> HandlerResult {
 
 /// Creates or replaces the intention between a source and a destination.
 pub(super) async fn put(call: Call) -> HandlerResult {
-    let body: IntentionBody = body::decode(&call.body)?;
+    let body: IntentionBody = body::decode_intention(&call)?;
     let source = json!({
         "Name": service(&call, "source")?, "Action": body.action, "Description": body.description,
         "Permissions": body.permissions, "Peer": body.sourcepeer,

@@ -8,13 +8,7 @@ use spine_core::{CheckId, InstanceId, Status};
 use spine_model::{Ignored, Reader, catalog::ServiceBody};
 
 use super::{CheckOffer, InvalidOffer, ServiceOffer};
-use crate::{
-    agent::maintenance,
-    body::{self, CheckUpdateBody},
-    error::Failure,
-    params::Params,
-    routes::check_realm,
-};
+use crate::{agent::maintenance, body::CheckUpdateBody, error::Failure, params::Params, routes::check_realm};
 
 /// Change of a host's services or checks.
 #[derive(Clone, Debug, PartialEq)]
@@ -66,7 +60,7 @@ impl HostWrite {
         Self::decode_reporting(method, uri, body, datacenter, &mut Ignored::default())
     }
 
-    /// Like [`decode`](Self::decode), and sets `ignored` to the fields of a registration that have no effect.
+    /// Like [`decode`](Self::decode), and sets `ignored` to the fields of the body that have no effect.
     ///
     /// # Errors
     /// Every server would refuse it.
@@ -117,7 +111,8 @@ impl HostWrite {
             ["check", "warn", _] => Self::report(&name, Status::Warning, note)?,
             ["check", "fail", _] => Self::report(&name, Status::Critical, note)?,
             ["check", "update", _] => {
-                let body: CheckUpdateBody = body::decode(body)?;
+                let (body, unknown) = Reader::LENIENT.read_json::<CheckUpdateBody>(body)?;
+                *ignored = unknown;
                 let status = Status::parse(&body.status).ok_or(Failure::InvalidStatus(body.status))?;
                 Self::report(&name, status, &body.output)?
             }

@@ -62,7 +62,7 @@ pub(crate) async fn read(call: Call) -> HandlerResult {
 
 /// Replaces the settings, with `?cas` only if they were last changed at this index.
 pub(crate) async fn write(call: Call) -> HandlerResult {
-    let settings = body::decode::<AutopilotBody>(&call.body)?.settings()?;
+    let settings = body::decode::<AutopilotBody>(&call)?.settings()?;
     let guard = call.params.number("cas")?.map(Index);
     let update = AutopilotUpdate { settings, guard };
     match call.propose(Command::AutopilotSet(update)).await? {

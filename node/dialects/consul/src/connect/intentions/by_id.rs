@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use spine_core::{ConfigEntriesOfKind, ConfigEntry, StoredRow};
@@ -98,11 +98,18 @@ struct IntentionBody {
     sourcepartition: String,
     destinationns: String,
     destinationpartition: String,
+    // Clients send these unasked.
+    #[serde(rename = "Precedence")]
+    _precedence: IgnoredAny,
+    #[serde(rename = "CreatedAt")]
+    _created_at: IgnoredAny,
+    #[serde(rename = "UpdatedAt")]
+    _updated_at: IgnoredAny,
 }
 
 impl IntentionBody {
     fn decode(call: &Call) -> Result<Self, Failure> {
-        let body: Self = body::decode(&call.body)?;
+        let body: Self = body::decode_intention(call)?;
         let realms = [&body.sourcens, &body.sourcepartition, &body.destinationns, &body.destinationpartition];
         let problem = if body.sourcename.is_empty() || body.destinationname.is_empty() {
             "SourceName and DestinationName must be set"
