@@ -87,6 +87,15 @@ fn main() -> ExitCode {
     for warning in line.warnings {
         eprintln!("warning: {warning}");
     }
+    // The script that starts Consul's image turns these into flags.
+    for (name, advice) in [
+        ("CONSUL_CLIENT_INTERFACE", "give the address for clients with -client"),
+        ("CONSUL_BIND_INTERFACE", "a development server has no peers"),
+    ] {
+        if line.is_consul_dev && std::env::var_os(name).is_some_and(|value| !value.is_empty()) {
+            eprintln!("warning: {name} has no effect: {advice}");
+        }
+    }
     let words = aliases::rewrite(&command, line.words);
     let program = command.try_get_matches_from(words);
     let program = match program.and_then(|matches| Program::from_arg_matches(&matches)) {
