@@ -71,17 +71,16 @@ impl QueuePlace {
 }
 
 impl KeyQueue {
-    /// Need for reading the queue.
-    fn need(&self) -> Need {
-        Need {
-            resource: Resource::Key,
-            names: NamePattern::Prefix(self.prefix.clone()),
-            access: Access::Read,
-        }
+    /// Answer of a query on this queue.
+    fn answer<T>(&self, state: &State, value: T) -> Answer<T> {
+        Answer::new(state, vec![Topic::Keys(KeyRange::prefix(self.prefix.clone()))], value)
     }
 
-    fn topics(&self) -> Vec<Topic> {
-        vec![Topic::Keys(KeyRange::prefix(self.prefix.clone()))]
+    /// Gives a value only to a reader of the whole queue.
+    fn restrict<T>(&self, value: T, reader: &Reader<'_>) -> Result<T, Need> {
+        let names = NamePattern::Prefix(self.prefix.clone());
+        reader.require(Need { resource: Resource::Key, names, access: Access::Read })?;
+        Ok(value)
     }
 
     /// Rows of all places.
@@ -117,6 +116,17 @@ impl KeyQueue {
         Ok(())
     }
 
+    fn front(&self, state: &State) -> Result<QueueFront, Rejection> {
+        let (mut first, mut count): (Option<QueuePlace>, usize) = (None, 0);
+        self.read(state, |place| {
+            count += 1;
+            if first.as_ref().is_none_or(|first| place.age() < first.age()) {
+                first = Some(place);
+            }
+        })?;
+        Ok(QueueFront { first, waiting: count.saturating_sub(1) })
+    }
+
     fn too_many(&self) -> Rejection {
         Rejection::too_many("places in the queue of one lock", self.places_max)
     }
@@ -139,24 +149,15 @@ impl Query for FirstInQueue {
     type Value = Result<QueueFront, Rejection>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let (mut first, mut count): (Option<QueuePlace>, usize) = (None, 0);
-        let read = self.0.read(state, |place| {
-            count += 1;
-            if first.as_ref().is_none_or(|first| place.age() < first.age()) {
-                first = Some(place);
-            }
-        });
-        let front = read.map(|()| QueueFront { first, waiting: count.saturating_sub(1) });
-        self.head(state).with(front)
+        self.0.answer(state, self.0.front(state))
     }
 
     fn head(&self, state: &State) -> Answer<()> {
-        Answer::new(state, self.0.topics(), ())
+        self.0.answer(state, ())
     }
 
     fn restrict(&self, value: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        reader.require(self.0.need())?;
-        Ok(value)
+        self.0.restrict(value, reader)
     }
 }
 
@@ -169,21 +170,19 @@ impl Query for HolderOfQueue {
     type Value = Result<QueueFront, Rejection>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let holder =
-            FirstInQueue(self.0.clone()).ask(state).value.and_then(|QueueFront { first, waiting }| {
-                first.iter().try_for_each(|first| first.check_ends(state))?;
-                Ok(QueueFront { first: first.filter(|first| !first.is_delayed(state)), waiting })
-            });
-        self.head(state).with(holder)
+        let holder = self.0.front(state).and_then(|QueueFront { first, waiting }| {
+            first.iter().try_for_each(|first| first.check_ends(state))?;
+            Ok(QueueFront { first: first.filter(|first| !first.is_delayed(state)), waiting })
+        });
+        self.0.answer(state, holder)
     }
 
     fn head(&self, state: &State) -> Answer<()> {
-        Answer::new(state, self.0.topics(), ())
+        self.0.answer(state, ())
     }
 
     fn restrict(&self, value: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        reader.require(self.0.need())?;
-        Ok(value)
+        self.0.restrict(value, reader)
     }
 }
 
@@ -207,12 +206,11 @@ impl Query for NoDataKeyAhead {
             .map(|(key, row)| QueuePlace { key, row })
             .filter(|other| other.age() < self.place.age())
             .try_for_each(|other| other.check_ends(state));
-        Answer::new(state, self.queue.topics(), checked)
+        self.queue.answer(state, checked)
     }
 
     fn restrict(&self, value: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        reader.require(self.queue.need())?;
-        Ok(value)
+        self.queue.restrict(value, reader)
     }
 }
 
@@ -254,12 +252,11 @@ impl Query for PlaceInQueue {
     }
 
     fn head(&self, state: &State) -> Answer<()> {
-        Answer::new(state, self.queue.topics(), ())
+        self.queue.answer(state, ())
     }
 
     fn restrict(&self, value: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        reader.require(self.queue.need())?;
-        Ok(value)
+        self.queue.restrict(value, reader)
     }
 }
 
@@ -294,11 +291,10 @@ impl Query for RoomInQueue {
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let is_full = self.0.rows(state).take(self.0.places_max).count() == self.0.places_max;
         let room = if is_full { Err(self.0.too_many()) } else { Ok(()) };
-        Answer::new(state, self.0.topics(), room)
+        self.0.answer(state, room)
     }
 
     fn restrict(&self, value: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        reader.require(self.0.need())?;
-        Ok(value)
+        self.0.restrict(value, reader)
     }
 }
