@@ -8,6 +8,8 @@ use super::{note_if_deferred, pair};
 use crate::{Format, Streams, exit::Failure, print};
 
 #[derive(Args, Debug)]
+// The generated line would list every option of the group.
+#[command(override_usage = "spine service update [OPTIONS] <ID>")]
 #[command(group = ArgGroup::new("change").required(true).multiple(true))]
 pub(super) struct Update {
     /// Id of the instance
