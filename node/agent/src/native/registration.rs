@@ -89,7 +89,7 @@ impl HostRows<'_> {
             Some(service) => is_own(Row::Service(service.id.clone())),
             None => register.checks.iter().any(|check| {
                 let is_of_own = check.service.clone().is_none_or(|id| self.offers.owns(&Row::Service(id)));
-                is_own(Row::Check(check.id.clone())) || is_of_own && is_maintenance(&check.id)
+                is_own(Row::Check(check.id.clone())) || is_of_own && check.id.is_maintenance()
             }),
         }
     }
@@ -232,7 +232,7 @@ impl HostRows<'_> {
     /// True if the maintenance of an instance was begun at a server. A request that replaces checks would end it.
     fn has_others_maintenance(self, instance: &InstanceId) -> bool {
         self.catalog.checks.iter().any(|(id, row)| {
-            is_maintenance(id)
+            id.is_maintenance()
                 && row.definition.service.as_ref() == Some(instance)
                 && !self.offers.checks.contains_key(id)
         })
@@ -253,7 +253,7 @@ impl HostRows<'_> {
         ids.dedup();
         ids.retain(|id| {
             self.check(id).is_some_and(|(check, _)| check.service.as_ref() == Some(instance))
-                && !is_maintenance(id)
+                && !id.is_maintenance()
                 && named.iter().all(|check| check.id != *id)
         });
         ids.into_iter()
@@ -300,10 +300,6 @@ fn check_offer(whole: &Registration, check: &CheckDefinition) -> Result<CheckOff
             check.id.as_str()
         ))
     })
-}
-
-fn is_maintenance(id: &CheckId) -> bool {
-    id.as_str().starts_with(CheckId::MAINTENANCE_PREFIX) || id.as_str() == CheckId::NODE_MAINTENANCE
 }
 
 fn details_of(whole: &Registration, check: &CheckDefinition) -> CheckDetails {

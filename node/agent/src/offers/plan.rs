@@ -155,9 +155,14 @@ impl Offers {
         // A heartbeat to a service without checks creates one, whose id may have been offered once.
         let is_implicit =
             |row: &Row| matches!(row, Row::Check(id) if catalog.checks.get(id).is_some_and(|it| it.implicit));
+        // An operator may begin a maintenance at a server, which then gives it an output.
+        let is_operators = |row: &Row| {
+            let Row::Check(id) = row else { return false };
+            id.is_maintenance() && catalog.checks.get(id).is_some_and(|it| !it.output.is_empty())
+        };
         let is_there = |row, is_pending: bool| {
             if catalog.has(row) {
-                is_pending || !is_implicit(row)
+                is_pending || !(is_implicit(row) || is_operators(row))
             } else {
                 is_pending && !catalog.is_complete
             }

@@ -301,6 +301,25 @@ async fn a_prepared_query_is_near_the_host() {
 }
 
 #[tokio::test]
+async fn a_maintenance_from_a_server_stays_after_the_agent_has_ended_an_earlier_one() {
+    let site = Site::start().await;
+    site.local.catalog.register(web("")).await.unwrap();
+    site.local.catalog.register(Registration::new("db", "", 81).id("db")).await.unwrap();
+    site.local.catalog.maintenance(None, "web").begin("").await.unwrap();
+    site.local.catalog.maintenance(None, "web").end().await.unwrap();
+    site.local.catalog.deregister(None, "db").await.unwrap();
+
+    site.direct.catalog.maintenance(Some("web7"), "web").begin("").await.unwrap();
+    // The agent removes `db` again. When it has done so twice, a whole round has seen the maintenance.
+    for _ in 0..2 {
+        let body = r#"{"Node": "web7", "SkipNodeUpdate": true, "Service": {"Service": "db"}}"#;
+        put(http(&site.server), "/v1/catalog/register", body).await;
+        site.await_on("db", &[]).await;
+    }
+    assert_eq!(check_ids(&site.await_on("web", &["web7"]).await[0]), ["_service_maintenance:web"]);
+}
+
+#[tokio::test]
 async fn a_registration_keeps_a_maintenance_that_was_begun_at_a_server() {
     let site = Site::start().await;
     site.local.catalog.register(web("").ttl_check(HOUR)).await.unwrap();

@@ -28,18 +28,20 @@ pub struct MaintenanceSet {
 }
 
 impl Maintenance {
-    /// Begins the maintenance, or changes its reason.
+    /// Begins the maintenance, or changes its reason. `output` is that of its check.
     pub async fn begin(
         &self,
         registry: &dyn Registry,
         cx: &Context,
         reason: Option<&str>,
+        output: &str,
     ) -> Result<MaintenanceSet, Error> {
+        let check = CheckDefinition { output: output.into(), ..check(self.instance.clone(), reason)? };
         let register = Register {
             node: self.node.clone(),
             node_update: None,
             service: None,
-            checks: vec![check(self.instance.clone(), reason)?],
+            checks: vec![check],
             existing: ExistingChecks::Keep,
             heartbeat: None,
         };

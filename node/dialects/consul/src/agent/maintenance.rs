@@ -43,7 +43,7 @@ async fn set(call: &Call, node: NodeName, instance: Option<InstanceId>, enable: 
     let maintenance = Maintenance { node, instance };
     let cx = call.context(Consistency::Linearizable);
     if enable {
-        maintenance.begin(call.registry(), &cx, call.params.text("reason")).await?;
+        maintenance.begin(call.registry(), &cx, call.params.text("reason"), "").await?;
     } else {
         maintenance.end(call.registry(), &cx, call.node_scope()).await?;
     }
