@@ -14,18 +14,14 @@ use crate::{debian, install, jepsen, programs::Suite, run::Stage, workspace::Wor
 ///
 /// Warnings are no errors in other builds, so that unfinished work compiles.
 pub(crate) fn check(workspace: &Workspace) -> Vec<Stage> {
-    let clippy = |targets: &[&str]| {
-        let mut clippy = in_root(workspace, ["clippy", "--workspace"]);
-        clippy.args(targets).args(["--", "-D", "warnings"]);
-        clippy
-    };
+    let mut clippy = in_root(workspace, ["clippy", "--workspace", "--keep-going"]);
+    // `--all-targets` omits targets with `test = false`.
+    clippy.args(["--all-targets", "--test", "*", "--", "-D", "warnings"]);
     let mut doc = in_root(workspace, ["doc", "--workspace", "--no-deps"]);
     doc.env("RUSTDOCFLAGS", "-D warnings");
     vec![
         Stage::tool("fmt", in_root(workspace, ["fmt", "--all", "--check"])),
-        Stage::tool("clippy", clippy(&["--all-targets"])),
-        // `--all-targets` omits targets with `test = false`.
-        Stage::tool("clippy, staged tests", clippy(&["--test", "*"])),
+        Stage::tool("clippy", clippy),
         Stage::tool("doc", doc),
     ]
 }

@@ -17,7 +17,7 @@ use super::{call::Call, error::Failure};
 const PROTECTING_ROUTES: [&str; 2] = ["/v1/acl/", "/v1/connect/intentions"];
 
 /// Time between two warnings about ignored fields on one route.
-const WARNING_PAUSE: Duration = Duration::from_secs(60);
+const WARNING_PAUSE: Duration = Duration::from_mins(1);
 
 /// Number of wrong letters up to which a name counts as a misspelling.
 const TYPOS_MAX: usize = 2;
