@@ -85,7 +85,7 @@ fn faults(workspace: &Workspace) -> Plan {
         Parallel(vec![
             vec![jepsen::on_keys(workspace), jepsen::on_services(workspace)].into(),
             vec![jepsen::on_mesh(workspace), jepsen::on_hosts(workspace, 4)].into(),
-            jepsen::on_holders(workspace).into(),
         ]),
+        jepsen::on_holders(workspace).into(),
     ])
 }
