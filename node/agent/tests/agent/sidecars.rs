@@ -107,7 +107,7 @@ async fn a_sidecar_that_registers_itself_returns_until_it_is_removed() {
     assert!(site.local.catalog.deregister(None, "job").await.unwrap());
     site.local.catalog.register(Registration::new("job", "", 80).id("job")).await.unwrap();
     let all = ports([("web", 21000, &[9001]), ("job", 21001, &[9002]), ("api", 21002, &[9003])]);
-    let site = survives_each_loss(site, earlier, &all).await;
+    let site = Box::pin(survives_each_loss(site, earlier, &all)).await;
 
     assert!(site.local.catalog.deregister(None, "web-sidecar-proxy").await.unwrap());
     assert!(site.direct.catalog.deregister(Some("web7"), "api-sidecar-proxy").await.unwrap());
@@ -137,8 +137,12 @@ async fn the_sidecar_of_a_file_keeps_its_port() {
     await_sidecars(&site, &ports([("web", 21000, &[9001])])).await;
     reload(&site, service("web", 9001) + &service("api", 9002));
     await_stored(&site, |store| store.contains("21001")).await;
-    let site =
-        survives_each_loss(site, earlier, &ports([("web", 21000, &[9001]), ("api", 21001, &[9002])])).await;
+    let site = Box::pin(survives_each_loss(
+        site,
+        earlier,
+        &ports([("web", 21000, &[9001]), ("api", 21001, &[9002])]),
+    ))
+    .await;
 
     // The command's upstreams hold until the definition changes.
     site.local.mesh.register_sidecar(sidecar_for("web", &[9003])).await.unwrap();
