@@ -230,8 +230,16 @@ impl Host {
 
     /// Check that a report means: that with its id, or the only check of the service with that id.
     pub(super) fn reported_check(&self, id: &CheckId) -> CheckId {
-        let is_check = self.store.get().offers.check(id, &self.known_catalog()).is_some();
-        let of_service = CheckId::parse(&format!("service:{id}")).ok().filter(|_| !is_check);
+        let (stored, catalog) = (self.store.get(), self.known_catalog());
+        let is_check = stored.offers.check(id, &catalog).is_some();
+        // The first check of the instance `web` is `service:web:1`, as is the only check of an instance `web:1`.
+        let is_anothers = |check: &CheckId| {
+            let check = stored.offers.check(check, &catalog);
+            check
+                .is_some_and(|check| check.service.as_ref().is_none_or(|owner| owner.as_str() != id.as_str()))
+        };
+        let of_service =
+            CheckId::parse(&format!("service:{id}")).ok().filter(|check| !is_check && !is_anothers(check));
         of_service.unwrap_or_else(|| id.clone())
     }
 

@@ -301,6 +301,16 @@ async fn a_prepared_query_is_near_the_host() {
 }
 
 #[tokio::test]
+async fn a_report_for_an_instance_never_reaches_the_numbered_check_of_another() {
+    let site = Site::start().await;
+    let agent = site.agent.http.unwrap();
+    let checks = json!([{"TTL": "1h", "Status": "passing"}, {"TTL": "1h", "Status": "passing"}]);
+    put(agent, REGISTER, &json!({"Name": "web", "Checks": checks}).to_string()).await;
+    put(agent, REGISTER, r#"{"Name": "other", "ID": "web:1"}"#).await;
+    assert_eq!(ask(agent, "PUT /v1/agent/check/fail/web:1", "").await.status, 404);
+}
+
+#[tokio::test]
 async fn a_maintenance_from_a_server_stays_after_the_agent_has_ended_an_earlier_one() {
     let site = Site::start().await;
     site.local.catalog.register(web("")).await.unwrap();
