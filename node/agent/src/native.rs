@@ -117,7 +117,7 @@ impl Call {
         let stored = self.host.store.get();
         let mut writes = match self.rows(&stored.offers, &catalog).plan(&decoded, form)? {
             Plan::Offer(writes) => writes,
-            Plan::Sidecar(sidecar) => return self.amend_sidecar(sidecar).await.map(Some),
+            Plan::Sidecar(sidecar) => return self.amend_sidecar(sidecar, &catalog).await.map(Some),
             Plan::PassOn => return Ok(self.pass_on_registration(id.filter(|_| form == WriteForm::Native))),
         };
         self.preflight(&writes, &catalog).await?;

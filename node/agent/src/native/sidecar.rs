@@ -10,6 +10,7 @@ use tonic::{Code, Response, Status};
 
 use super::{Call, Done, Handled, request_as, status};
 use crate::{
+    catalog::Catalog,
     grpc::Relay,
     host::Host,
     offers::{Origin, SidecarOffer, Source},
@@ -42,8 +43,8 @@ impl Call {
     pub(super) async fn amend_sidecar(
         &self,
         sidecar: SidecarOffer,
+        before: &Catalog,
     ) -> Result<Response<v1::RegisterResponse>, Status> {
-        let before = self.host.known_catalog();
         let changed = !before.instances.values().any(|row| sidecar.is_row(row));
         self.offer_sidecar(sidecar).await?;
         let (_, index) = self.catalog_after(Done::default()).await;
