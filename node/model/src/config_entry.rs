@@ -128,7 +128,10 @@ fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Erro
             entry.part = protocol_part(&protocol.unwrap_or_default().to_ascii_lowercase())?;
         }
         ConfigKind::ServiceResolver => entry.part = chain_part::resolver(read(fields)?)?,
-        ConfigKind::ServiceSplitter => entry.part = chain_part::splitter(read(fields)?)?,
+        ConfigKind::ServiceSplitter => {
+            entry.part = chain_part::splitter(read(fields)?)?;
+            read::<settings::Splitter>(fields)?;
+        }
         ConfigKind::ServiceRouter => entry.part = check::route::router(read(fields)?)?,
         ConfigKind::ServiceIntentions => entry.intentions = check::intentions::decode(&entry.name, fields)?,
         ConfigKind::IngressGateway => read::<Gateway>(fields)?.check().map_err(Error::Invalid)?,

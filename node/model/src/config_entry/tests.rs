@@ -94,6 +94,11 @@ fn a_value_that_would_change_its_meaning_is_refused() {
 }
 
 #[test]
+fn a_split_that_proxies_could_not_read_is_refused() {
+    assert!(entry("service-splitter", json!({"Splits": [[100]]})).is_err());
+}
+
+#[test]
 fn nothing_becomes_a_text() {
     for value in [json!(true), json!(1.1), json!(7)] {
         let http = json!({"Header": [{"Name": "x-debug", "Exact": value}]});
