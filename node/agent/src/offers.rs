@@ -164,7 +164,7 @@ impl Offers {
                         self.retire(&Row::Check(id), source);
                     }
                 }
-                self.put_service(self.with_present_sidecar(service), source.clone());
+                self.put_service(self.with_present_sidecar(service, source), source.clone());
                 for check in checks {
                     self.put_check(check.clone(), source.clone());
                 }
@@ -179,9 +179,15 @@ impl Offers {
     }
 
     /// A registration without a sidecar leaves the earlier one in the catalog, so it stays offered, too.
-    fn with_present_sidecar(&self, new: &ServiceOffer) -> ServiceOffer {
+    fn with_present_sidecar(&self, new: &ServiceOffer, source: &Source) -> ServiceOffer {
+        // The sidecar needs a right of its own. It must not count as authorized because its service is, nor
+        // be sent with a token that has never registered it.
+        let has_right = |before: &Source| {
+            if source.is_authorized() { before.is_authorized() } else { before.token == source.token }
+        };
         let keeps = |before: &&Offer<ServiceOffer>| {
-            new.sidecar.is_none()
+            has_right(&before.source)
+                && new.sidecar.is_none()
                 && new.details.proxy.is_none()
                 && before.content.service.name == new.service.name
         };

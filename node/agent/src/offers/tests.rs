@@ -274,6 +274,25 @@ async fn overridden_tags_outlast_a_restart_and_a_wiped_cluster() {
 }
 
 #[test]
+fn a_sidecar_that_a_registration_leaves_out_gains_no_right_by_it() {
+    let source = |token: &str, is_accepted: bool| {
+        Source::new(Origin::Api, Some(token.into()), is_accepted.then(Default::default))
+    };
+    for (first, second, stays) in [
+        (source("both", true), source("web", true), true),
+        (source("both", true), source("both", false), true),
+        (source("both", true), source("web", false), false),
+        (source("revoked", false), source("web", true), false),
+    ] {
+        let mut offers = Offers::default();
+        let register = |body| decode("/v1/agent/service/register", body);
+        offers.apply(&register(r#"{"Name":"web","Port":80,"Connect":{"SidecarService":{}}}"#), &first);
+        offers.apply(&register(r#"{"Name":"web","Port":80}"#), &second);
+        assert_eq!(offers.services.values().any(|offer| offer.content.sidecar.is_some()), stays);
+    }
+}
+
+#[test]
 fn a_pending_check_does_not_travel_under_the_token_of_its_service() {
     let mut offers = Offers::default();
     let source = |token: &str| Source::new(Origin::Api, Some(token.into()), None);
