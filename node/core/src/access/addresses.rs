@@ -14,6 +14,9 @@ pub fn registered_addresses(command: &Command, state: &State) -> Vec<Arc<str>> {
     match command {
         Command::Register(register) => of_registration(register, state),
         Command::Registration(registration) => of_registration(&registration.register, state),
+        Command::PartialRegistration(partial) if partial.unstated.node_address => {
+            of_registration(&state.completed(partial).register, state)
+        }
         Command::PartialRegistration(partial) => of_registration(&partial.registration.register, state),
         Command::InstanceUpdate(update) => state.instance_to_update(update).map_or(Vec::new(), |row| {
             of_registration(&row.registration_as(row.service.clone()).register, state)

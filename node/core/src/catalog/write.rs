@@ -75,13 +75,15 @@ impl Catalog {
     ) -> bool {
         let key = InstanceKey { node: node.clone(), id: service.id.clone() };
         let before = self.instances.get(&key).cloned();
+        let mut details = details.clone();
+        details.is_from_server_file |= before.as_ref().is_some_and(|row| row.details.is_from_server_file);
         let same = before
             .as_ref()
-            .is_some_and(|instance| instance.service == *service && instance.details == *details);
+            .is_some_and(|instance| instance.service == *service && instance.details == details);
         let instance = self.with_shared_texts(Instance {
             node: node.clone(),
             service: service.clone(),
-            details: details.clone(),
+            details,
             content,
             create_index: before.as_ref().map_or(w.index, |instance| instance.create_index),
             modify_index: before.as_ref().filter(|_| same).map_or(w.index, |instance| instance.modify_index),

@@ -32,6 +32,9 @@ tagged_fields! {
         proxy: Option<Arc<Proxy>> => Proxy,
         /// True if the instance speaks the mesh's mutual TLS itself. Since level 6.
         is_mesh_native: bool => MeshNative,
+        /// True if a definition file of a server has registered the instance. It stays until the instance is
+        /// removed, because the file outlasts the registrations of clients. No API shows it. Since level 9.
+        is_from_server_file: bool => FromServerFile,
     }
 }
 
@@ -76,7 +79,7 @@ impl ServiceDetails {
     /// All fields. Unlike a pattern in another crate, this stops compiling when a field is added.
     #[doc(hidden)]
     pub fn fields(&self) -> (&[ServicePort], &Locality, Option<&Proxy>, bool) {
-        let Self { ports, locality, proxy, is_mesh_native } = self;
+        let Self { ports, locality, proxy, is_mesh_native, is_from_server_file: _ } = self;
         (ports, locality, proxy.as_deref(), *is_mesh_native)
     }
 
@@ -153,7 +156,8 @@ impl Registration {
     /// Command for this registration at a feature level. Levels before 3 don't support details, so the
     /// details are left out. An instance of the mesh would be useless without them, so its command is refused
     /// at such a level.
-    pub fn into_command(self, level: u32) -> Command {
+    pub fn into_command(mut self, level: u32) -> Command {
+        self.service.is_from_server_file &= level >= Feature::PartialWrites.level();
         if level < Feature::RegistrationDetails.level() && !self.service.is_in_mesh() || !self.has_details() {
             Command::Register(Box::new(self.register))
         } else {
@@ -164,7 +168,9 @@ impl Registration {
     /// Newest feature that the registration or its details need.
     pub(super) fn feature(&self) -> Feature {
         let is_new = |details: &CheckDetails| details.on_host || details.host_lease || details.is_alias();
-        if self.service.is_in_mesh() {
+        if self.service.is_from_server_file {
+            Feature::PartialWrites
+        } else if self.service.is_in_mesh() {
             Feature::Mesh
         } else if self.checks.values().any(is_new) {
             Feature::HostAgents

@@ -21,7 +21,7 @@ pub struct InstanceUpdate {
     pub scope: Scope,
     /// Change to make.
     pub change: ServiceChange,
-    /// True to change an instance on the node of a host's agent, which undoes that if it owns the instance.
+    /// True to change an instance although a host's agent or a server's definition file may undo that.
     pub ignores_agent: bool,
 }
 

@@ -39,6 +39,10 @@ tagged_fields! {
         check_secrets: BTreeSet<CheckId> => CheckSecrets,
         /// Checks that have their id as their name. One that is stored without a name stays so.
         check_names: BTreeSet<CheckId> => CheckNames,
+        /// True if the instance stays in maintenance although the registration replaces its checks.
+        maintenance: bool => Maintenance,
+        /// True for the address in the definition of the node.
+        node_address: bool => NodeAddress,
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::State;
+use super::{State, register::Maintenance};
 use crate::{
     catalog::Instance,
     command::{CatalogKey, CatalogRow, InstanceUpdate, PartialRegistration, Registration, Service},
@@ -25,15 +25,24 @@ pub struct ReplacedRows {
     pub checks: Vec<CheckView>,
     /// True if its node is that of a host's agent.
     pub is_on_host: bool,
+    /// Address of its node, if that exists.
+    pub node_address: Option<Arc<str>>,
 }
 
 impl ReplacedRows {
     /// Completes a registration from these rows.
     pub fn complete(&self, partial: &PartialRegistration) -> Registration {
-        partial.complete(self.instance.as_ref().map(|row| (&row.service, &row.details)), |id| {
-            let row = self.checks.iter().map(|view| &view.check).find(|row| row.definition.id == *id)?;
-            Some((&row.definition, &row.details))
-        })
+        let mut whole =
+            partial.complete(self.instance.as_ref().map(|row| (&row.service, &row.details)), |id| {
+                let row = self.checks.iter().map(|view| &view.check).find(|row| row.definition.id == *id)?;
+                Some((&row.definition, &row.details))
+            });
+        if partial.unstated.node_address
+            && let Some((node, stored)) = whole.register.node_update.as_mut().zip(self.node_address.clone())
+        {
+            node.address = stored;
+        }
+        whole
     }
 }
 
@@ -58,6 +67,7 @@ impl State {
             instance: instance.cloned(),
             checks: checks.map(|check| CheckView::of(self, check)).collect(),
             is_on_host: self.host_lease(&node).is_some(),
+            node_address: self.catalog.node(&node).map(|row| row.definition.address.clone()),
         }
     }
 
@@ -73,7 +83,9 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let whole = self.completed(partial);
         check_registration(&whole)?;
-        self.register_for_client(w, whole)
+        let maintenance =
+            if partial.unstated.maintenance { Maintenance::Kept } else { Maintenance::LikeChecks };
+        self.register_with(w, whole, maintenance)
     }
 
     /// Instance that an update means.
@@ -117,6 +129,12 @@ impl State {
             return Err(Rejection::invalid(format!(
                 "{id:?} is a sidecar, and has the weights, tags and metadata of its instance; update {:?} instead",
                 proxy.destination_id
+            )));
+        }
+        // The files of a removed server undo nothing.
+        if details.is_from_server_file && self.members.contains(node) && !update.ignores_agent {
+            return Err(Rejection::invalid(format!(
+                "a file of a server defines {id:?} on {node}, and would undo this change at that server's next start; change the file and reload, or force it"
             )));
         }
         let is_adopted = *enable_tag_override && update.change.is_of_tags();

@@ -7,7 +7,7 @@
 //! - A catalog registration with the weights 0 and 0 counts as one without weights, because Consul's Go
 //!   client always sends them.
 
-use super::{State, member};
+use super::{State, member, register::Maintenance};
 use crate::{
     command::{CatalogKey, ExistingChecks, Register, Registration, Weights},
     feature::Feature,
@@ -24,14 +24,24 @@ impl State {
     pub(super) fn register_for_client(
         &mut self,
         w: &mut Writer,
+        registration: Registration,
+    ) -> Result<Outcome, Rejection> {
+        self.register_with(w, registration, Maintenance::LikeChecks)
+    }
+
+    /// Executes a client's registration that may keep the maintenance of its instance.
+    pub(super) fn register_with(
+        &mut self,
+        w: &mut Writer,
         mut registration: Registration,
+        maintenance: Maintenance,
     ) -> Result<Outcome, Rejection> {
         if self.has(Feature::ClientCommandsInterpreted) {
             self.interpret_registration(&mut registration);
         }
         match self.redirected(&registration.register, Some(&registration)) {
-            Some(moved) => self.register_redirected(w, &registration.register.node, &moved),
-            None => self.register(w, &registration),
+            Some(moved) => self.register_redirected(w, &registration.register.node, &moved, maintenance),
+            None => self.register(w, &registration, maintenance),
         }
     }
 

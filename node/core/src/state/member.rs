@@ -121,7 +121,11 @@ impl State {
         if !self.members.contains(&member.name) && self.members.len() >= limits::MEMBERS_MAX {
             return Err(Rejection::too_many("members", limits::MEMBERS_MAX));
         }
-        self.register(w, &registration(member, self.feature_level)?.into())?;
+        self.register(
+            w,
+            &registration(member, self.feature_level)?.into(),
+            super::register::Maintenance::LikeChecks,
+        )?;
         let before = self.members.get(&member.name).cloned();
         let after = Arc::new(member.clone());
         let joins = before.is_none();

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use super::{State, register::Maintenance};
 use crate::{
     catalog::Instance,
     command::{ExistingChecks, MemberStatus, Register, Registration, Service},
@@ -117,8 +117,9 @@ impl State {
         w: &mut Writer,
         asked: &NodeName,
         registration: &Registration,
+        maintenance: Maintenance,
     ) -> Result<Outcome, Rejection> {
-        let outcome = self.register(w, registration)?;
+        let outcome = self.register(w, registration, maintenance)?;
         let Register { node, service: Some(service), .. } = &registration.register else {
             return Ok(outcome);
         };

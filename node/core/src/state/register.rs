@@ -6,7 +6,7 @@ mod rename;
 
 use super::{Heartbeat, State};
 use crate::{
-    command::{CheckDefinition, CheckKind, ExistingChecks, Register, Registration, Status},
+    command::{CheckKind, ExistingChecks, Register, Registration, Status},
     deadline::DeadlineKey,
     feature::Feature,
     health::Check,
@@ -23,11 +23,21 @@ const HEARTBEAT_GAP_MIN: Ttl = Ttl::seconds(2);
 /// Number of repeats after which a registration counts as one with heartbeats.
 const HEARTBEATS_MIN: u32 = 2;
 
+/// Treatment of an instance's maintenance by a registration that replaces checks and doesn't name it.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Maintenance {
+    /// It is removed like any other check.
+    LikeChecks,
+    /// It stays.
+    Kept,
+}
+
 impl State {
     pub(super) fn register(
         &mut self,
         w: &mut Writer,
         registration: &Registration,
+        maintenance: Maintenance,
     ) -> Result<Outcome, Rejection> {
         let register = &registration.register;
         if self.would_replace_living_lease(registration) {
@@ -51,18 +61,19 @@ impl State {
                 self.record_origin(register, &key);
             }
             let previous = self.previous_registrations(register);
+            let stays = |check: &Check| {
+                maintenance == Maintenance::Kept && check.definition.id.is_maintenance()
+                    || checks.iter().any(|named| named.id == check.definition.id)
+            };
             if *existing == ExistingChecks::Replace {
-                changed |= self.drop_checks_not_in(w, &key, checks);
+                changed |= self.retain_checks(w, &key, stays);
             }
             // Like a renewal, a repeat leaves the row alone: it may have been updated since.
             if !(repeated && self.has(Feature::PartialWrites)) {
                 changed |= self.catalog.put_instance(w, node, service, &registration.service, content);
             }
-            // A registration that replaces checks takes over only those that it names.
-            let is_wanted = |check: &Check| {
-                *existing == ExistingChecks::Keep
-                    || checks.iter().any(|named| named.id == check.definition.id)
-            };
+            // A registration that replaces checks takes over only those that would stay.
+            let is_wanted = |check: &Check| *existing == ExistingChecks::Keep || stays(check);
             for old in &previous {
                 self.take_over_checks(w, old, &key, is_wanted);
                 self.restart_removal(w, key.clone());
@@ -139,16 +150,16 @@ impl State {
         Ok(())
     }
 
-    fn drop_checks_not_in(
+    fn retain_checks(
         &mut self,
         w: &mut Writer,
         instance: &InstanceKey,
-        kept: &[CheckDefinition],
+        stays: impl Fn(&Check) -> bool,
     ) -> bool {
         let dropped: Vec<_> = self
             .health
             .of(&instance.node, Some(&instance.id))
-            .filter(|check| kept.iter().all(|kept| kept.id != check.definition.id))
+            .filter(|check| !stays(check))
             .map(|check| check.key())
             .collect();
         for key in &dropped {

@@ -9,11 +9,15 @@ use super::parse::{instance, registration, scope};
 
 type Parsed<T> = Result<T, Box<dyn Error>>;
 
-/// `registration` syntax. All that can be unstated is, unless `stated=yes`.
+/// `registration` syntax. The fields of the instance and its checks are unstated, unless `stated=yes`. So is
+/// what `keeps=maintenance` or `keeps=node-address` names.
 pub(super) fn partial(args: &mut ArgumentConsumer<'_>) -> Parsed<PartialRegistration> {
     let is_stated = args.take_key("stated") == Some("yes");
-    let registration = registration(args)?;
     let mut unstated = UnstatedFields::default();
+    let kept = args.take_key("keeps");
+    (unstated.maintenance, unstated.node_address) =
+        (kept == Some("maintenance"), kept == Some("node-address"));
+    let registration = registration(args)?;
     if !is_stated {
         let checks: BTreeSet<_> = registration.register.checks.iter().map(|check| check.id.clone()).collect();
         (unstated.mesh_native, unstated.tag_override) = (true, true);

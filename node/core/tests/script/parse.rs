@@ -289,6 +289,7 @@ pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registrati
     check.host_lease = args.take_key("host-lease") == Some("yes");
     service.proxy = super::mesh::proxy(args)?;
     service.is_mesh_native = args.take_key("native") == Some("yes");
+    service.is_from_server_file = args.take_key("file") == Some("yes");
     let proof = (args.take_key("agent") == Some("new")).then_some(spine_core::AgentProof::Credential);
     let mut register = register(args)?;
     if let Some(proof) = proof {

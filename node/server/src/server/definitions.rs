@@ -254,7 +254,8 @@ impl OwnNode for ServerNode {
         let cx = self.context(token);
         let (node, scope) = (self.name.clone(), Scope::Servers);
         let command = match change.clone() {
-            Change::Service(service, sidecar) => {
+            Change::Service(mut service, sidecar) => {
+                service.details.is_from_server_file = true;
                 let (existing, heartbeat) = (ExistingChecks::Keep, self.default_service_ttl);
                 let agent = Agent { datacenter: &self.datacenter, node, scope, existing, heartbeat };
                 return agent.register(&*self.registry, &cx, *service, sidecar.map(|it| *it)).await.map(drop);

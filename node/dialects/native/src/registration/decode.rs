@@ -57,6 +57,9 @@ pub fn registration(
         heartbeat: heartbeat_ms.map_or(ttl, |ms| (ms > 0).then_some(Ttl(ms))),
     };
     let mut main = with_rows(register, service, checks)?;
+    main.unstated.maintenance = main.registration.register.service.is_some();
+    main.unstated.node_address =
+        main.registration.register.node_update.as_ref().is_some_and(|node| node.address.is_empty());
     main.registration.node = node_details.unwrap_or_default();
     let sidecar = sidecar.map(|sidecar| self::sidecar(sidecar, &main.registration)).transpose()?;
     Ok(DecodedRegistration { main, sidecar })

@@ -27,6 +27,25 @@ async fn an_instance_is_found_at_any_server_and_leaves_the_traffic() {
 }
 
 #[tokio::test]
+async fn a_registration_keeps_a_maintenance_and_the_address_of_its_node() {
+    let apis = BothApis::start().await;
+    apis.register("a", "web", "web-1", &[]).await;
+    let maintenance = apis.client.catalog.maintenance(Some("a"), "web-1");
+    maintenance.begin("").await.unwrap();
+    let request = v1::RegisterRequest {
+        node: "a".into(),
+        node_definition: Some(v1::NodeDefinition::default()),
+        service: Some(v1::Service { name: "web".into(), id: "web-1".into(), ..Default::default() }),
+        ..Default::default()
+    };
+    apis.client.catalog.register(request).await.unwrap();
+    let checks = apis.consul_get("/v1/health/checks/web").await;
+    assert_eq!(checks.as_array().unwrap().len(), 1);
+    assert_eq!(checks[0]["CheckID"], "_service_maintenance:web-1");
+    assert_eq!(apis.consul_get("/v1/catalog/service/web").await[0]["Address"], "192.0.2.1");
+}
+
+#[tokio::test]
 async fn a_node_takes_its_instances_with_it() {
     let apis = BothApis::start().await;
     apis.register("a", "web", "web-1", &[]).await;
