@@ -6,6 +6,7 @@ use crate::{
     error::{Error, Kind, Result},
     pool::{Caller, RegisteredInstance},
     registration::strict,
+    rpc::WithWarning,
 };
 
 /// Registers, lists and resolves nodes and services.
@@ -25,15 +26,23 @@ impl Catalog {
     ///
     /// A server before 0.6 refuses a request with fields that it would ignore, such as a proxy.
     pub async fn register(&self, request: impl Into<v1::RegisterRequest>) -> Result<v1::RegisterResponse> {
-        let request = strict::guard(request.into());
+        Ok(self.register_with_warning(request.into()).await?.0)
+    }
+
+    /// Like [`register`](Self::register), and also returns the server's warning that a host's agent may undo it.
+    pub async fn register_with_warning(
+        &self,
+        request: v1::RegisterRequest,
+    ) -> Result<(v1::RegisterResponse, Option<String>)> {
+        let request = strict::guard(request);
         let (instance, known) = (RegisteredInstance::of(&request), self.0.pool.server_instances());
         let is_on_server = instance.as_ref().is_some_and(|instance| known.includes(instance));
         let pool = self.0.pool.for_instance(&request.node, is_on_server);
-        let response: v1::RegisterResponse = pool.call_numbered(request).await.map_err(strict::explain)?;
+        let (response, warning) = pool.call_numbered(WithWarning(request)).await.map_err(strict::explain)?;
         if let Some((instance, host)) = instance.zip(pool.host()) {
             known.record(instance, !response.node.eq_ignore_ascii_case(host));
         }
-        Ok(response)
+        Ok((response, warning))
     }
 
     /// Changes the weights, tags or metadata of an instance in one step, and keeps the rest: pass an
@@ -58,14 +67,23 @@ impl Catalog {
 
     /// Removes a node, an instance or a check.
     pub async fn deregister_with(&self, request: v1::DeregisterRequest) -> Result<v1::DeregisterResponse> {
+        Ok(self.deregister_with_warning(request).await?.0)
+    }
+
+    /// Like [`deregister_with`](Self::deregister_with), and also returns the server's warning that a host's agent
+    /// may undo it.
+    pub async fn deregister_with_warning(
+        &self,
+        request: v1::DeregisterRequest,
+    ) -> Result<(v1::DeregisterResponse, Option<String>)> {
         let known = self.0.pool.server_instances();
         let (is_on_server, instance) = match &request.target {
             Some(Target::Instance(id)) => (known.has_instance(id), Some(id.clone())),
             Some(Target::Check(id)) => (known.has_check(id), None),
             _ => (false, None),
         };
-        let response: v1::DeregisterResponse =
-            self.0.pool.for_instance(&request.node, is_on_server).call_numbered(request).await?;
+        let response =
+            self.0.pool.for_instance(&request.node, is_on_server).call_numbered(WithWarning(request)).await?;
         if let Some(id) = instance {
             known.forget(&id);
         }

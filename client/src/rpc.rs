@@ -21,6 +21,27 @@ pub(crate) trait Rpc: Clone + Send + Sync + 'static {
 /// Response that hasn't arrived yet.
 pub(crate) type ResponseFuture<R> = BoxFuture<'static, Result<Response<R>, Status>>;
 
+/// Metadata key with a warning for people.
+const WARNING: &str = "spine-warning";
+
+/// Request whose response comes with the server's warning, if there is one.
+#[derive(Clone)]
+pub(crate) struct WithWarning<T>(pub(crate) T);
+
+impl<T: Rpc> Rpc for WithWarning<T> {
+    type Response = (T::Response, Option<String>);
+
+    fn send(channel: Channel, request: Request<Self>) -> ResponseFuture<Self::Response> {
+        let sent = T::send(channel, request.map(|request| request.0));
+        Box::pin(async {
+            let response = sent.await?;
+            let warning = response.metadata().get(WARNING).and_then(|text| text.to_str().ok());
+            let warning = warning.map(str::to_owned);
+            Ok(response.map(|message| (message, warning)))
+        })
+    }
+}
+
 macro_rules! methods {
     ($($module:ident::$client:ident { $($method:ident($request:ty) -> $response:ty;)+ })+) => {$($(
         impl Rpc for $request {

@@ -244,6 +244,21 @@ pub(super) fn note_if_deferred(streams: &mut Streams<'_>, index: u64) -> Result<
     Ok(())
 }
 
+/// Prints a server's warning that the agent of a node may undo a write. That agent passes a write on to a server
+/// only if it won't.
+fn warn_of_agent(
+    client: &Client,
+    streams: &mut Streams<'_>,
+    node: &str,
+    warning: Option<String>,
+) -> Result<(), Failure> {
+    let came_through_it = client.host().is_some_and(|host| host.eq_ignore_ascii_case(node));
+    if let Some(line) = warning.filter(|_| !came_through_it) {
+        writeln!(streams.err, "warning: {line}")?;
+    }
+    Ok(())
+}
+
 async fn register(
     client: &Client,
     streams: &mut Streams<'_>,
@@ -266,7 +281,9 @@ async fn register(
     } else {
         Vec::new()
     };
-    let v1::RegisterResponse { index, node, changed, .. } = client.catalog.register(request).await?;
+    let (v1::RegisterResponse { index, node, changed, .. }, warning) =
+        client.catalog.register_with_warning(request).await?;
+    warn_of_agent(client, streams, &node, warning)?;
     let mut before = before.into_iter().filter_map(|endpoint| endpoint.instance);
     let replaced = before.find_map(|instance| {
         let service = instance.service.filter(|service| service.id == id)?;
@@ -356,7 +373,9 @@ async fn deregister(
 ) -> Result<(), Failure> {
     let target = Some(v1::deregister_request::Target::Instance(id.to_owned()));
     let request = v1::DeregisterRequest { node: node.unwrap_or_default().to_owned(), target };
-    let v1::DeregisterResponse { index, found } = client.catalog.deregister_with(request).await?;
+    let (v1::DeregisterResponse { index, found }, warning) =
+        client.catalog.deregister_with_warning(request).await?;
+    warn_of_agent(client, streams, node.unwrap_or_default(), warning)?;
     if !found {
         return Err(Failure::NotFound(format!(
             "there is no instance with ID {id:?}; list them with spine service list SERVICE"

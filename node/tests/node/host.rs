@@ -42,6 +42,19 @@ fn the_commands_act_on_the_host_and_no_server_stands_in_for_its_agent() {
         assert_eq!(user.succeeds(&at_agent(&line)).err.contains("a server runs the check"), is_servers);
     }
 
+    // A server says what the agent may undo. That is neither a new instance, nor a write that it has passed on.
+    let at_server = |line: &str| {
+        user.succeeds(&format!("SPINE_ADDR={} SPINE_TOKEN={TOKEN} service {line} --node web7", server.host))
+            .err
+    };
+    assert!(at_server("register checkout --port 8002").contains("send the registration to that agent"));
+    assert_eq!(at_server("register other --port 1"), "");
+    assert_eq!(at_server("register other --port 1"), "");
+    assert_eq!(user.succeeds(&at_agent("service register other --port 1 --tag t --node web7")).err, "");
+    assert!(
+        at_server("deregister other").contains("the agent of the host web7 registers the instance again")
+    );
+
     agent.kill().unwrap();
     assert!(user.succeeds(&at_agent("service list")).err.contains("using other servers"));
     assert_ne!(user.run(&at_agent("service register checkout --port 8001")).code, 0);

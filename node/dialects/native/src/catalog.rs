@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use super::{
     Api, consistency, decode, encode,
     filter::{ENDPOINTS, INSTANCES, NODES, SERVICES},
-    page,
+    page, warning,
 };
 use crate::limits;
 
@@ -25,7 +25,7 @@ impl Catalog for Api {
         request: Request<v1::RegisterRequest>,
     ) -> Result<Response<v1::RegisterResponse>, Status> {
         let (cx, request) = self.open_numbered(request);
-        Ok(Response::new(self.register_rows(&cx, request).await?))
+        Ok(self.register_rows(&cx, request).await?)
     }
 
     async fn update_instance(
@@ -42,10 +42,12 @@ impl Catalog for Api {
     ) -> Result<Response<v1::DeregisterResponse>, Status> {
         let (cx, request) = self.open_numbered(request);
         let deregister = decode::deregister(request, self.name())?;
+        let warning = self.deregistration_warning(&deregister);
         match self.propose(&cx, Command::Deregister(deregister)).await? {
-            (index, Outcome::Deregistered { found }) => {
-                Ok(Response::new(v1::DeregisterResponse { index: index.0, found }))
-            }
+            (index, Outcome::Deregistered { found }) => Ok(warning::response(
+                v1::DeregisterResponse { index: index.0, found },
+                warning.filter(|_| found),
+            )),
             (_, other) => Err(Error::unexpected(&other).into()),
         }
     }

@@ -42,6 +42,7 @@ mod session;
 mod transaction;
 mod txn;
 mod unread;
+mod warning;
 mod watch;
 
 /// Items that the agent and the command line share with this crate. They may change in any release.

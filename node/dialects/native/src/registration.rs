@@ -18,9 +18,10 @@ use spine_registry::{
     registry::Context,
     view::{View, remove_secrets},
 };
+use tonic::Response;
 
 use self::decode::DecodedRegistration;
-use crate::{Api, decode::invalid};
+use crate::{Api, decode::invalid, warning};
 
 impl Api {
     /// Registers a node, an instance and checks, and then the sidecar of the instance.
@@ -28,7 +29,7 @@ impl Api {
         &self,
         cx: &Context,
         request: v1::RegisterRequest,
-    ) -> Result<v1::RegisterResponse, Error> {
+    ) -> Result<Response<v1::RegisterResponse>, Error> {
         let whole_monitors = request.checks.iter().filter(|check| check.replaces_secrets);
         let whole_monitors = whole_monitors.filter_map(|check| CheckId::parse(&check.id).ok()).collect();
         let DecodedRegistration { main, sidecar } =
@@ -39,6 +40,7 @@ impl Api {
         let register = &main.registration.register;
         let node = register.node.clone();
         let id = register.service.as_ref().map(|service| service.id.clone());
+        let warning = self.registration_warning(cx, &main.registration);
         let command = self.registration_command(cx, main, &whole_monitors).await?;
         let (index, changed) = self.propose_registration(cx, command).await?;
         let mut response =
@@ -51,7 +53,7 @@ impl Api {
                 Box::pin(self.register_sidecar_of(cx, instance, sidecar, &mut response)).await?;
             }
         }
-        Ok(response)
+        Ok(warning::response(response, warning.filter(|_| changed)))
     }
 
     /// Changes the weights, tags or metadata of an instance.
@@ -69,7 +71,8 @@ impl Api {
         Ok(v1::UpdateInstanceResponse { index: index.0, node: node.to_string(), changed })
     }
 
-    /// Refuses an update that this server's definition files would undo. Those of other servers are unknown.
+    /// Refuses an update that this server's definition files would undo. The core refuses it for any server's,
+    /// but only if they were registered at feature level 9.
     fn check_not_defined(&self, cx: &Context, update: &InstanceUpdate) -> Result<(), Error> {
         let InstanceUpdate { node, id, ignores_agent, .. } = update;
         let host =
