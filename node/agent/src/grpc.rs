@@ -44,7 +44,7 @@ use tonic::Status;
 pub(super) use self::relay::Relay;
 use super::{
     listen::{accept, bind},
-    native::{Call, Handled, HostCalls},
+    native::{Call, Cause, Handled, HostCalls},
     tokens::Token,
 };
 use crate::limits::{AGENT_GRPC_CONNECTIONS_MAX, AGENT_GRPC_READ_BYTES_MAX, AGENT_UNSENT_BYTES_MAX};
@@ -53,6 +53,8 @@ use crate::limits::{AGENT_GRPC_CONNECTIONS_MAX, AGENT_GRPC_READ_BYTES_MAX, AGENT
 const HOST: HeaderName = HeaderName::from_static(spine_native::internal::HOST);
 /// Metadata of a server's response: the address of the leader.
 const LEADER: HeaderName = HeaderName::from_static("spine-leader");
+const REGISTER: &str = "/spine.v1.Catalog/Register";
+const DEREGISTER: &str = "/spine.v1.Catalog/Deregister";
 /// Bytes of a stream that wait for the client's window.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
@@ -129,6 +131,9 @@ struct Connection {
 impl Connection {
     async fn serve(self: Arc<Self>, stream: Box<dyn Stream>, backlog: Arc<Backlog>) {
         let Ok(Ok(stream)) = timeout(PREFACE_TIME_MAX, Prefaced::begun(stream)).await else { return };
+        if stream.begins_tls() {
+            self.calls.host.warnings.warn(Cause::Tls, None, None, None);
+        }
         if stream.begins_tls() || stream.begins_get() {
             if let Ok(link) = self.calls.host.servers.open_grpc().await {
                 link.carry(stream).await;
@@ -158,8 +163,8 @@ impl Connection {
     async fn answer(&self, mut request: Request<Incoming>) -> Response<Body> {
         let would_stray = would_stray(request.headers());
         let mut response = match request.uri().path() {
-            "/spine.v1.Catalog/Register" => self.handle(request, Call::register).await,
-            "/spine.v1.Catalog/Deregister" => self.handle(request, Call::deregister).await,
+            REGISTER => self.handle(request, Call::register).await,
+            DEREGISTER => self.handle(request, Call::deregister).await,
             "/spine.v1.Catalog/UpdateInstance" => self.handle(request, Call::update_instance).await,
             "/spine.v1.Maintenance/SetMaintenance" => self.handle(request, Call::set_maintenance).await,
             "/spine.v1.Health/UpdateCheck" => self.handle(request, Call::update_check).await,
@@ -213,7 +218,13 @@ impl Connection {
         } else {
             drop(room);
         }
-        self.relay.pass(Request::from_parts(head, received.into_body())).await
+        // Such a call may name the host's node, and the client's next one may mean that row.
+        let adds_or_removes = matches!(head.uri.path(), REGISTER | DEREGISTER);
+        let response = self.relay.pass(Request::from_parts(head, received.into_body())).await;
+        if adds_or_removes {
+            self.calls.host.reads.lock().record_change();
+        }
+        response
     }
 }
 

@@ -15,6 +15,8 @@ use super::{
     catalog::Catalog,
     lease::Presence,
     memory::Memory,
+    native::PlacementWarnings,
+    reads::ReadOrder,
     renewal::RenewalState,
     reports::CheckResults,
     servers::{Answer, Lane, NoAnswer, ServerRequest, Servers, X_CONSUL_TOKEN},
@@ -51,6 +53,9 @@ pub(super) struct Host {
     pub(super) leaving: tokio::sync::Mutex<()>,
     /// `None` until a server has described the host.
     pub(super) catalog: watch::Sender<Option<Arc<Catalog>>>,
+    /// Decides which read is published in `catalog`. It is held meanwhile.
+    pub(super) reads: Mutex<ReadOrder>,
+    pub(super) warnings: PlacementWarnings,
     /// True once an operator has removed the host, and its store is erased.
     pub(super) has_left: watch::Sender<bool>,
     pub(super) files: DefinitionFiles,

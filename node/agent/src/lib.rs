@@ -48,6 +48,7 @@ mod options;
 mod programs;
 mod proxy;
 mod read;
+mod reads;
 mod renewal;
 mod reports;
 mod script;
@@ -388,6 +389,8 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         node_is_lost: tokio::sync::Notify::new(),
         leaving: tokio::sync::Mutex::default(),
         catalog: watch::Sender::default(),
+        reads: parking_lot::Mutex::default(),
+        warnings: native::PlacementWarnings::default(),
         has_left: watch::Sender::default(),
         files: settings.files.clone(),
         definitions: watch::Sender::new(definitions.into()),

@@ -44,3 +44,5 @@ pub const AGENT_STORE_BYTES_MAX: usize = 32 << 20;
 pub const AGENT_RETIRED_MAX: usize = 2_048;
 /// Rights of tokens that a host agent remembers for the time when no server can be reached.
 pub const AGENT_KNOWN_RIGHTS_MAX: usize = 2_048;
+/// Warnings in an hour about instances that are on a server's node instead of the host's.
+pub const AGENT_PLACEMENT_WARNINGS_MAX: usize = 256;

@@ -4,13 +4,16 @@
 //! A call concerns the host if it names no node or the host's, and an instance or a check that the host has.
 //! `registration` decides that for a registration, and `moving` removes the instance that an earlier agent has
 //! left on a server's node. `preflight` refuses a registration before a part of it is made, and `status` converts
-//! failures. A server gets every other call as it is.
+//! failures. A server gets every other call as it is. `grants` has the rules for a grant of one API, and `warnings`
+//! logs the instances that don't come to the host.
 
+mod grants;
 mod moving;
 mod preflight;
 mod registration;
 mod sidecar;
 mod status;
+mod warnings;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -32,7 +35,11 @@ use self::{
     moving::Predecessors,
     registration::{HostRows, Plan},
 };
-pub(super) use self::{moving::remove_predecessors, sidecar::send_sidecar};
+pub(super) use self::{
+    moving::remove_predecessors,
+    sidecar::send_sidecar,
+    warnings::{Cause, PlacementWarnings},
+};
 use super::{
     catalog::Catalog,
     grpc::Relay,
@@ -110,14 +117,24 @@ impl Call {
         let id = decoded.main.registration.register.service.as_ref().map(|service| service.id.clone());
         let _amending =
             if form == WriteForm::Amendment { Some(self.calls.amending.lock().await) } else { None };
-        let mut catalog = self.host.known_catalog();
+        // Only for checks without an instance does the catalog decide whose they are.
+        let mut catalog =
+            if id.is_none() { self.deciding_catalog().await } else { self.host.known_catalog() };
         if self.rows(&self.host.store.get().offers, &catalog).concerns(&decoded, form) {
             catalog = self.newest_catalog().await;
         }
         let stored = self.host.store.get();
         let mut writes = match self.rows(&stored.offers, &catalog).plan(&decoded, form)? {
+            Plan::Offer(_) | Plan::Sidecar(_) if self.excludes(Dialect::Consul) => {
+                self.allow_on_server(decoded.main.registration.register.service.as_ref())?;
+                return Ok(self.pass_on_registration(id));
+            }
             Plan::Offer(writes) => writes,
             Plan::Sidecar(sidecar) => return self.amend_sidecar(sidecar, &catalog).await.map(Some),
+            Plan::Stray(cause, reason) => {
+                self.host.warnings.warn(cause, id.as_ref().map(InstanceId::as_str), None, reason.as_deref());
+                return Ok(self.pass_on_registration(id.filter(|_| form == WriteForm::Native)));
+            }
             Plan::PassOn => return Ok(self.pass_on_registration(id.filter(|_| form == WriteForm::Native))),
         };
         self.preflight(&writes, &catalog).await?;
@@ -155,7 +172,7 @@ impl Call {
             Err(status) => return Err(self.after_refusal(status, service.as_ref(), &catalog).await),
         };
         if let (Some(predecessors), Some(id), false) = (predecessors, id, done.is_deferred)
-            && predecessors.remove(&self.relay, self.token.as_ref()).await
+            && predecessors.remove(&self.host, &self.relay, self.token.as_ref()).await
         {
             let mut moved = self.calls.moved.lock();
             moved.retain(|id| stored.offers.services.contains_key(id));
@@ -194,15 +211,16 @@ impl Call {
         }
         let InstanceUpdate { id, change, .. } =
             decode::instance_update(request.clone(), self.host.name.clone())?;
+        if !self.has_instance(&id).await {
+            return Ok(None);
+        }
+        self.require_both_apis()?;
         let _amending = self.calls.amending.lock().await;
         let (stored, catalog) = (self.host.store.get(), self.host.known_catalog());
         if let Some(instance) = stored.offers.instance_of_sidecar(&id, &catalog) {
             return Err(registration::sidecar_refusal(&id, &instance).into());
         }
         let Some(offer) = stored.offers.services.get(&id).map(|offer| &offer.content) else {
-            if !catalog.instances.contains_key(&id) {
-                return Ok(None);
-            }
             // Somebody else has registered it on the host's node, so the agent won't undo the change.
             let request =
                 self.request(v1::UpdateInstanceRequest { node: self.node(), force: true, ..request });
@@ -233,10 +251,13 @@ impl Call {
         };
         let offers = &self.host.store.get().offers;
         // A repeated call must not go on to an instance of the same id on a server's node.
-        let is_removed = matches!(row, Row::Service(_)) && offers.is_retired(&row);
-        if !offers.owns(&row) && (is_named || !is_removed && !self.host.known_catalog().has(&row)) {
+        // A grant for the native API alone can mean no other.
+        let is_removed =
+            matches!(row, Row::Service(_)) && offers.is_retired(&row) && !self.excludes(Dialect::Consul);
+        if !offers.owns(&row) && (is_named || !is_removed && !self.deciding_catalog().await.has(&row)) {
             return Ok(None);
         }
+        self.require_both_apis()?;
         let done = self.write(write, WriteForm::Native).await?;
         let (_, index) = self.catalog_after(done).await;
         Ok(Some(done.response(v1::DeregisterResponse { index, found: !done.was_missing })))
@@ -252,10 +273,13 @@ impl Call {
         }
         let CheckUpdate { check, status, output, .. } =
             spine_native::internal::check_update(request, self.host.name.clone())?;
-        let (meant, catalog) = (self.host.reported_check(&check), self.host.known_catalog());
+        let is_offered = self.host.store.get().offers.owns(&Row::Check(self.host.reported_check(&check)));
+        let catalog = if is_offered { self.host.known_catalog() } else { self.deciding_catalog().await };
+        let meant = self.host.reported_check(&check);
         if self.host.store.get().offers.check(&meant, &catalog).is_none() {
             return Ok(None);
         }
+        self.require_both_apis()?;
         // Most reports are heartbeats, and those cost no read.
         let is_heartbeat = self.host.results.get(&meant).is_some_and(|last| last.status == status);
         let unchanged = catalog.checks.get(&meant).filter(|row| is_heartbeat && row.status == status);
@@ -278,9 +302,15 @@ impl Call {
             Some(MaintenanceTarget::WholeNode(_)) => None,
             None => return Ok(None),
         };
-        if !self.may_mean_host(&node) || instance.as_ref().is_some_and(|id| !self.has_instance(id)) {
+        if !self.may_mean_host(&node) {
             return Ok(None);
         }
+        if let Some(id) = &instance
+            && !self.has_instance(id).await
+        {
+            return Ok(None);
+        }
+        self.require_both_apis()?;
         let reason = Some(&*reason).filter(|reason| !reason.is_empty());
         let write = HostWrite::set_maintenance(instance, enable, reason).map_err(status::of_invalid)?;
         // An operator may just have begun the maintenance at a server.
@@ -295,22 +325,27 @@ impl Call {
         Ok(Some(done.response(v1::SetMaintenanceResponse { index, node: self.node(), changed })))
     }
 
-    /// True if a call with this node may be one for the host. Its grant must allow both APIs: the agent
-    /// sends the host's changes through Consul's, so no server would see that the call was a native one.
-    fn may_mean_host(&self, node: &str) -> bool {
-        let is_restricted =
-            |token: &Token| token.excludes(Dialect::Consul) || token.excludes(Dialect::Native);
-        self.is_own_node(node) && !self.token.as_ref().is_some_and(is_restricted)
-    }
-
     fn is_own_node(&self, node: &str) -> bool {
         node.is_empty() || NodeName::parse(node).is_ok_and(|node| node.folded() == self.host.name.folded())
     }
 
-    /// True if the host offers an instance, or the catalog has it on the host's node.
-    fn has_instance(&self, id: &InstanceId) -> bool {
-        let row = Row::Service(id.clone());
-        self.host.store.get().offers.owns(&row) || self.host.known_catalog().has(&row)
+    /// True if the host offers an instance, or the catalog has it on the host's node and isn't about to lose it.
+    async fn has_instance(&self, id: &InstanceId) -> bool {
+        let (row, stored) = (Row::Service(id.clone()), self.host.store.get());
+        stored.offers.owns(&row) || !stored.offers.is_retired(&row) && self.deciding_catalog().await.has(&row)
+    }
+
+    /// Rows that decide whether one that the agent doesn't own is on the host. They have every change that has
+    /// passed through the agent, unless no server tells. That takes a read only once after a change.
+    async fn deciding_catalog(&self) -> Arc<Catalog> {
+        let is_behind = self.host.reads.lock().is_behind();
+        if is_behind
+            && self.host.servers.may_have_leader()
+            && let Ok((catalog, _)) = sync::refresh(&self.host).await
+        {
+            return catalog;
+        }
+        self.host.known_catalog()
     }
 
     fn node(&self) -> String {
@@ -363,7 +398,7 @@ impl Call {
     /// The host's rows after a change, with an index at which it is in effect. That is 0 if no server tells.
     async fn catalog_after(&self, done: Done) -> (Arc<Catalog>, u64) {
         if !done.is_deferred
-            && let Ok(Ok(fetched)) = timeout(READ_TIME, sync::fetch(&self.host, 0)).await
+            && let Ok(Ok(fetched)) = timeout(READ_TIME, sync::refresh(&self.host)).await
         {
             return fetched;
         }

@@ -153,6 +153,9 @@ impl Host {
         request.is_repeatable = may_defer;
         let inquiry = Inquiry::attach(&mut request, hash, rights.unwrap_or_default());
         let outcome = self.send(&request).await;
+        if !is_report {
+            self.reads.lock().record_change();
+        }
         if let Ok(answer) = &outcome {
             self.learn_rights(&inquiry, answer, proven_by(&write));
         }

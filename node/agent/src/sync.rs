@@ -24,6 +24,7 @@ use super::{
     lease::Presence,
     native::{remove_predecessors, send_sidecar},
     offers::{Offers, Origin, Reason, Row, Step, StepRequest},
+    reads::{Tick, Version},
     servers::{Answer, ServerRequest},
     statements::Inquiry,
     tokens::{Token, TokenHash, TokenKind},
@@ -79,15 +80,35 @@ pub(super) enum Interruption {
     Failed(String),
 }
 
-/// Reads the host's rows and publishes them. With an index other than 0, waits for newer ones.
+/// Reads the host's rows and publishes them. With an index other than 0, waits for newer ones. Returns the index
+/// for the next read.
 async fn read(host: &Host, seen: u64) -> Result<u64, Interruption> {
+    let began = host.reads.lock().tick();
     let (catalog, index) = fetch(host, seen).await?;
-    host.catalog.send_replace(Some(catalog));
-    Ok(index)
+    // Rows that look older may be those after a restore. Only another read tells.
+    Ok(if publish(host, began, catalog, index) { index } else { 0 })
 }
 
-/// Returns the host's rows with their index. An index other than 0 must be that of the published rows.
-pub(super) async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64), Interruption> {
+/// Returns the host's present rows with their index, and publishes them unless newer ones are known.
+pub(super) async fn refresh(host: &Host) -> Result<(Arc<Catalog>, u64), Interruption> {
+    let began = host.reads.lock().tick();
+    let (catalog, index) = fetch(host, 0).await?;
+    publish(host, began, catalog.clone(), index);
+    Ok((catalog, index))
+}
+
+/// Returns false if the rows may be older than the published ones, which then stay.
+fn publish(host: &Host, began: Tick, catalog: Arc<Catalog>, index: u64) -> bool {
+    let mut reads = host.reads.lock();
+    let is_admitted = reads.admit(began, Version { node_created: catalog.node_created, index });
+    if is_admitted {
+        host.catalog.send_replace(Some(catalog));
+    }
+    is_admitted
+}
+
+/// Returns the host's rows with their index. An index other than 0 must be that of rows that were published.
+async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64), Interruption> {
     if !host.presence.borrow().is_registered() {
         return Err(Interruption::Failed("this host isn't registered yet".to_owned()));
     }
@@ -214,7 +235,7 @@ pub(super) async fn round(
     _lock: &RwLockWriteGuard<'_, ()>,
     removals: Removals,
 ) -> Result<Option<(Row, String)>, Interruption> {
-    // The blocking query alone publishes, because this catalog may be older than its next one.
+    // Publishing these rows would wake `run` for another round.
     let (catalog, _) = fetch(host, 0).await?;
     send_differences(host, &catalog, removals).await
 }
@@ -238,6 +259,7 @@ async fn send_differences(
         let sent = stream::iter(due).map(async |step| (send(host, &step).await, step));
         let mut sent = sent.buffer_unordered(CONCURRENT_STEPS);
         while let Some((answer, step)) = sent.next().await {
+            host.reads.lock().record_change();
             let answer = match answer {
                 Err(_) if refused.is_some() && removals == Removals::UnlessFileRefused => return Ok(refused),
                 answer => answer?,

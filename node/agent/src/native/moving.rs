@@ -20,6 +20,7 @@ use spine_replica::connector::{self, DialError};
 use tokio::time::timeout;
 
 use super::{
+    Cause,
     registration::{is_loopback, is_same_address},
     request_as,
 };
@@ -64,7 +65,7 @@ pub(crate) async fn remove_predecessors(host: &Host, token: Option<&Token>, serv
         host.store.change(|stored| stored.offers.apply(&write, &source));
         let _ = host.call_as(token, write.request().into()).await;
     }
-    found.remove(&relay, token).await;
+    found.remove(host, &relay, token).await;
 }
 
 impl Predecessors {
@@ -78,6 +79,17 @@ impl Predecessors {
         if !host.servers.may_have_leader() {
             return None;
         }
+        let found = Self::search(host, relay, token, service).await;
+        if found.is_none() {
+            host.warnings.warn(Cause::SearchFailed, Some(service.id.as_str()), None, None);
+        }
+        found
+    }
+
+    async fn search(host: &Host, relay: &Relay, token: Option<&Token>, service: &Service) -> Option<Self> {
+        let warn = |cause, row: &ServerRow| {
+            host.warnings.warn(cause, Some(service.id.as_str()), Some(&row.node), None)
+        };
         let search = async |suffix| {
             let (name, id) = (format!("{}{suffix}", service.name), format!("{}{suffix}", service.id));
             let found = on_servers(host, relay, token, &name, &id).await;
@@ -98,20 +110,21 @@ impl Predecessors {
                 || has_port && is_on_recipient && row.serves_nobody(host).await
             {
                 rows.push(row);
-            } else if row.service.address.is_empty() {
-                tracing::warn!(
-                    id = %service.id, node = row.node,
-                    "a server's node has an instance of the same ID, which may be another machine's; if it is this \
-                     host's, remove it with `spine service deregister ID --node NODE`"
-                );
+            } else if row.service.address.is_empty()
+                || is_loopback(&row.service.address)
+                || [address, &*host.node.address, host.name.as_str()]
+                    .iter()
+                    .any(|own| is_same_address(&row.service.address, own))
+            {
+                warn(Cause::MaybeAnothers, &row);
             }
         }
         // The sidecar of an instance without an address has none either.
         let is_own = |sidecar: &ServerRow| {
             sidecar.is_at(address, host) || rows.iter().any(|row| row.node == sidecar.node)
         };
-        let has_sidecar = sidecars?.iter().any(is_own);
-        Some(Self { rows, has_sidecar })
+        let sidecar = sidecars?.into_iter().find(is_own).inspect(|row| warn(Cause::Sidecar, row));
+        Some(Self { rows, has_sidecar: sidecar.is_some() })
     }
 
     /// True if the instance belongs on a server's node for now. The Envoy of its sidecar knows it there, and
@@ -157,7 +170,7 @@ impl Predecessors {
     }
 
     /// Removes them with the token of the registration. Returns false if one is left.
-    pub(super) async fn remove(self, relay: &Relay, token: Option<&Token>) -> bool {
+    pub(super) async fn remove(self, host: &Host, relay: &Relay, token: Option<&Token>) -> bool {
         let mut are_gone = true;
         for ServerRow { node, service: v1::Service { id, .. }, .. } in self.rows {
             let request =
@@ -165,12 +178,7 @@ impl Predecessors {
             match CatalogClient::new(relay.clone()).deregister(request_as(token, request)).await {
                 Ok(_) => tracing::info!(id, node, "an instance has moved from a server's node to this host"),
                 Err(status) => {
-                    tracing::warn!(
-                        id,
-                        node,
-                        reason = status.message(),
-                        "can't remove an instance from a server's node"
-                    );
+                    host.warnings.warn(Cause::RemovalFailed, Some(&id), Some(&node), Some(status.message()));
                     are_gone = false;
                 }
             }

@@ -17,7 +17,7 @@ use spine_core::{
 use spine_native::internal::decode::DecodedRegistration;
 use spine_registry::Error;
 
-use super::status;
+use super::{Cause, status};
 use crate::{
     catalog::Catalog,
     offers::{Offers, Origin, Row, SidecarOffer},
@@ -37,6 +37,8 @@ pub(super) struct HostRows<'a> {
 pub(super) enum Plan {
     /// It doesn't belong to the host.
     PassOn,
+    /// It describes an instance of the host, and belongs to a server's node for this cause and reason.
+    Stray(Cause, Option<String>),
     /// It makes these changes, in this order.
     Offer(Vec<HostWrite>),
     /// It writes back a sidecar, with these settings.
@@ -54,7 +56,9 @@ impl HostRows<'_> {
     pub(super) fn plan(self, decoded: &DecodedRegistration, form: WriteForm) -> Result<Plan, Error> {
         let stated = &decoded.main.registration.register;
         if !self.concerns(decoded, form) {
-            return Ok(Plan::PassOn);
+            let is_local = form == WriteForm::Native
+                && stated.service.as_ref().is_some_and(|service| self.is_own_address(&service.address));
+            return Ok(if is_local { Plan::Stray(Cause::LeaseOrNode, None) } else { Plan::PassOn });
         }
         let whole = self.completed(decoded);
         if let Some(id) = stated.service.as_ref().map(|service| &service.id)
@@ -71,14 +75,7 @@ impl HostRows<'_> {
             Ok(writes) => Ok(Plan::Offer(writes)),
             // A server's write would be undone, or would list the instance twice.
             Err(error) if self.owns_part_of(stated) || decoded.sidecar.is_some() => Err(error),
-            Err(_) => {
-                tracing::warn!(
-                    id = stated.service.as_ref().map(|service| service.id.as_str()),
-                    "a registration has a part that no agent keeps, such as a check without a kind; it belongs to a \
-                     server's node"
-                );
-                Ok(Plan::PassOn)
-            }
+            Err(error) => Ok(Plan::Stray(Cause::UnkeepablePart, Some(error.to_string()))),
         }
     }
 
@@ -109,9 +106,11 @@ impl HostRows<'_> {
             self.offers.services.get(&service.id).is_some_and(|offer| {
                 offer.source.is_native || offer.content.service.address == service.address
             });
-        let address = &*service.address;
-        replaces
-            || address.is_empty()
+        replaces || self.is_own_address(&service.address)
+    }
+
+    fn is_own_address(self, address: &str) -> bool {
+        address.is_empty()
             || is_loopback(address)
             || is_same_address(address, &self.node.address)
             || is_same_address(address, self.name.as_str())

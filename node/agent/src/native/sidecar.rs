@@ -26,7 +26,7 @@ impl Call {
         request: v1::RegisterSidecarRequest,
     ) -> Handled<v1::RegisterSidecarResponse> {
         let instance = InstanceId::parse(&request.instance_id).map_err(Error::from)?;
-        if !self.is_own_node(&request.node) || !self.has_instance(&instance) {
+        if !self.is_own_node(&request.node) || !self.has_instance(&instance).await {
             return Ok(None);
         }
         let upstreams = request.upstreams.into_iter().map(decode::upstream).collect::<Result<_, _>>()?;
@@ -62,7 +62,9 @@ impl Call {
             return Err(status::of_own(&OwnRefusal::StoreFull));
         }
         let request = self.request(message(host, &sidecar));
-        let registered = MeshClient::new(self.relay()).register_sidecar(request).await?.into_inner();
+        let outcome = MeshClient::new(self.relay()).register_sidecar(request).await;
+        host.reads.lock().record_change();
+        let registered = outcome?.into_inner();
         if let (Ok(id), Ok(port)) = (InstanceId::parse(&registered.id), u16::try_from(registered.port)) {
             sidecar.port = port;
             let source = Source::new(Origin::Api, self.token.clone(), Some(catalog.node_created));

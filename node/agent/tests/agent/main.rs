@@ -4,6 +4,7 @@ mod changes;
 mod cut_off;
 mod generated;
 mod host_agent;
+mod log;
 mod moving;
 mod multiplexed;
 mod native;

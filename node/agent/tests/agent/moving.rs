@@ -12,6 +12,7 @@ use spine_client::{Registration, proto as v1};
 use tokio::net::{TcpListener, TcpSocket};
 
 use crate::{
+    log::Warnings,
     site::{HOST_ADDRESS, Site, client},
     support::{http, server},
 };
@@ -30,6 +31,7 @@ fn closed_port() -> (TcpSocket, u16) {
 
 #[tokio::test]
 async fn an_instance_moves_with_its_status_unless_it_may_be_another_machines() {
+    let log = Warnings::capture();
     let site = Site::start().await;
     let (_socket, closed) = closed_port();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -51,6 +53,7 @@ async fn an_instance_moves_with_its_status_unless_it_may_be_another_machines() {
         let targets = site.direct.catalog.resolve(id).await.unwrap().targets;
         assert_eq!(targets.iter().map(|target| &*target.node).collect::<Vec<_>>(), nodes[..1], "{id}");
     }
+    assert_eq!(log.count("may be another machine's"), 3);
 }
 
 #[tokio::test]
@@ -67,6 +70,7 @@ async fn an_instance_moves_with_its_maintenance() {
 
 #[tokio::test]
 async fn an_instance_stays_with_the_sidecar_that_a_server_has() {
+    let log = Warnings::capture();
     let site = Site::start().await;
     let (_socket, closed) = closed_port();
     for (id, address) in [("web", HOST_ADDRESS), ("no-address", "")] {
@@ -79,6 +83,7 @@ async fn an_instance_stays_with_the_sidecar_that_a_server_has() {
         site.local.catalog.register(web()).await.unwrap();
         assert_eq!(site.nodes(id).await, ["web7"], "{id}");
     }
+    assert_eq!(log.count("because its sidecar is there"), 2);
 }
 
 #[tokio::test]

@@ -19,6 +19,7 @@ use spine_grant::{Caveats, NewGrant, Restrictions, SigningKey, issue};
 use tokio::net::TcpListener;
 
 use crate::{
+    log::Warnings,
     ownership::{define, node_token},
     site::{HOST_ADDRESS, Site, code},
     support::{PATIENCE, REGISTER, ask, governed_server, http, put, read_until, server, web_token},
@@ -73,6 +74,7 @@ async fn a_registration_belongs_to_the_host_which_probes_it_and_brings_it_back()
 
 #[tokio::test]
 async fn only_a_registration_without_node_lease_or_foreign_address_belongs_to_the_host() {
+    let log = Warnings::capture();
     let site = Site::start().await;
     let named = |id: &str, address| Registration::new(id, address, 80).id(id);
     let external = v1::CheckDefinition { id: "monitored".into(), ..v1::CheckDefinition::default() };
@@ -92,6 +94,7 @@ async fn only_a_registration_without_node_lease_or_foreign_address_belongs_to_th
         assert_eq!(site.local.catalog.register(request).await.unwrap().node, node, "{id}");
         assert_eq!(site.nodes(&id).await, [node], "{id}");
     }
+    assert_eq!(["it has a lease", "a part that no agent keeps"].map(|text| log.count(text)), [1, 1]);
 }
 
 #[tokio::test]
@@ -393,7 +396,8 @@ async fn a_transaction_makes_no_change_that_the_agent_would_undo() {
 }
 
 #[tokio::test]
-async fn a_grant_for_consuls_api_alone_is_refused() {
+async fn a_grant_for_one_api_makes_no_change_of_the_host() {
+    let log = Warnings::capture();
     let (server, root) = governed_server().await;
     let of_node = node_token(&server, &root).await;
     let site = Site::around(server, tempfile::tempdir().unwrap(), &["--token", &of_node]).await;
@@ -429,4 +433,51 @@ async fn a_grant_for_consuls_api_alone_is_refused() {
     assert_eq!(code(of_consul.catalog.register(web("").tag("new")).await), "wrong_dialect");
     assert_eq!(code(of_consul.catalog.deregister(Some("web7"), "web").await), "wrong_dialect");
     assert_eq!(code(of_consul.catalog.maintenance(Some("web7"), "web").begin("").await), "wrong_dialect");
+
+    let of_native = holder(&[Dialect::Native]);
+    let db = |address| Registration::new("db", address, 80).id("db").ttl_check(HOUR);
+    of_both.catalog.register(web("").ttl_check(HOUR)).await.unwrap();
+    for refused in [
+        of_native.catalog.register(db("")).await.map(drop),
+        of_native.catalog.register(web(HOST_ADDRESS)).await.map(drop),
+        of_native.catalog.update(update()).await.map(drop),
+        of_native.catalog.deregister(None, "web").await.map(drop),
+        of_native.health.report("service:web", v1::Status::Passing, "").await.map(drop),
+        of_native.catalog.maintenance(None, "web").begin("").await.map(drop),
+        of_native.catalog.node_maintenance(None).begin("").await.map(drop),
+    ] {
+        assert!(format!("{refused:?}").contains("allows both APIs, or name a node"), "{refused:?}");
+        assert_eq!(code(refused), "wrong_dialect");
+    }
+    assert_eq!(of_native.catalog.register(db(HOST_ADDRESS)).await.unwrap().node, "s1");
+    assert_eq!(log.count("its grant allows only the native API"), 1);
+    of_native.health.report("service:db", v1::Status::Passing, "").await.unwrap();
+    assert!(of_native.catalog.deregister(None, "db").await.unwrap());
+    assert!(of_native.catalog.deregister(Some("web7"), "web").await.unwrap());
+}
+
+/// The agent pauses between its blocking queries, so most of these calls come before it has seen the change.
+#[tokio::test]
+async fn a_call_right_after_a_change_through_the_agent_goes_where_its_row_is() {
+    let site = Site::start().await;
+    let catalog = &site.local.catalog;
+    for round in 0..12 {
+        catalog.register(web("").ttl_check(HOUR)).await.unwrap();
+        if round % 2 == 0 {
+            assert!(catalog.deregister(None, "web").await.unwrap());
+        } else {
+            put(site.agent.http.unwrap(), "/v1/agent/service/deregister/web", "").await;
+        }
+        catalog.register(web("192.0.2.9").ttl_check(HOUR)).await.unwrap();
+        match round / 2 % 3 {
+            0 => _ = site.local.health.report("service:web", v1::Status::Passing, "").await.unwrap(),
+            1 => assert_eq!(catalog.update(update()).await.unwrap().node, "s1"),
+            _ => assert_eq!(catalog.maintenance(None, "web").begin("").await.unwrap().node, "s1"),
+        }
+        assert!(catalog.deregister(None, "web").await.unwrap());
+
+        // The agent passes this on, and doesn't own the row.
+        catalog.register(Registration::new("db", "192.0.2.1", 1).id("db").node("web7")).await.unwrap();
+        assert!(catalog.deregister(None, "db").await.unwrap());
+    }
 }

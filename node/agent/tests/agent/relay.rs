@@ -17,7 +17,7 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use spine_agent::limits::AGENT_GRPC_READ_BYTES_MAX;
-use spine_client::{Client, Registration, proto as v1};
+use spine_client::{Client, Error, Registration, proto as v1};
 use spine_fixtures::{certificates::Certificates, wait};
 use spine_native::limits::GRPC_MESSAGE_BYTES_MAX;
 use spine_server::config::Options;
@@ -25,6 +25,7 @@ use tokio::{net::TcpStream, time::timeout};
 use tonic::transport::Channel;
 
 use crate::{
+    log::Warnings,
     site::Site,
     support::{PATIENCE, dev_server},
 };
@@ -75,10 +76,14 @@ async fn a_response_is_the_same_as_at_the_server() {
         (register, &[], Vec::new()),
     ] {
         let at = async |address| exchange(address, call(path, headers, body.clone().into())).await;
-        let (passed, direct) =
-            (at(site.agent.grpc.unwrap()).await, at(site.server.locations().grpc.unwrap()).await);
-        assert_eq!((&passed.0, &passed.2), (&direct.0, &direct.2), "{path} {headers:?}");
-        assert_eq!(passed.1.len(), direct.1.len(), "{path} {headers:?}");
+        // A response has the applied index, which the agent's lease may raise between the two calls.
+        let same = wait::until(PATIENCE, async || {
+            let (passed, direct) =
+                (at(site.agent.grpc.unwrap()).await, at(site.server.locations().grpc.unwrap()).await);
+            assert_eq!((&passed.0, &passed.2), (&direct.0, &direct.2), "{path} {headers:?}");
+            (passed.1 == direct.1).then_some(())
+        });
+        assert!(same.await.is_some(), "the messages differ: {path} {headers:?}");
     }
 }
 
@@ -102,6 +107,7 @@ async fn a_stream_passes_in_both_directions_while_it_is_open() {
 
 #[tokio::test]
 async fn a_client_with_tls_reaches_the_server_itself() {
+    let log = Warnings::capture();
     let data = tempfile::tempdir().unwrap();
     let certificates = Certificates::new();
     let files = certificates.server();
@@ -115,6 +121,7 @@ async fn a_client_with_tls_reaches_the_server_itself() {
         .unwrap();
     secure.kv.put("color", "blue").await.unwrap();
     assert_eq!(secure.host(), None);
+    assert_eq!(log.count("connect to the agent without TLS"), 1);
 }
 
 #[tokio::test]
@@ -129,7 +136,8 @@ async fn messages_beyond_the_room_wait_and_other_calls_pass() {
     let stalled: Vec<_> = (0..AGENT_GRPC_READ_BYTES_MAX / GRPC_MESSAGE_BYTES_MAX).map(&mut begin).collect();
     let register =
         async |time| site.local.within(time).catalog.register(Registration::new("web", "", 80)).await;
-    assert!(wait::until(PATIENCE, async || register(Duration::from_secs(1)).await.err()).await.is_some());
+    let waited = wait::until(PATIENCE, async || register(Duration::from_secs(1)).await.err()).await;
+    assert!(matches!(waited, Some(Error::Unknown(_))), "{waited:?}");
     site.local.kv.put("color", "blue").await.unwrap();
     drop(stalled);
     register(PATIENCE).await.unwrap();
@@ -162,8 +170,10 @@ async fn a_client_that_follows_the_members_sends_the_hosts_calls_to_its_agent() 
         .await
         .unwrap();
 
-    assert!(client.within(Duration::from_millis(300)).catalog.register(web).await.is_err());
-    assert_eq!(site.direct.catalog.instances("web").await.unwrap().len(), 1);
+    let unsent = client.within(Duration::from_millis(300)).catalog.register(web).await;
+    assert!(matches!(unsent, Err(Error::Unreachable(_))), "{unsent:?}");
+    let listed = site.direct.catalog.instances("web").await.unwrap();
+    assert!(listed.iter().map(|row| &row.node.as_ref().unwrap().name).eq(["web7"]));
 }
 
 #[tokio::test]

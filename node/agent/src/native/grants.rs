@@ -1,0 +1,59 @@
+//! Calls with a grant that is restricted to one API.
+//!
+//! The agent sends the host's changes through Consul's API, so no server would see that the call was a native
+//! one. Such a grant therefore makes no change of the host. A server gets its call, unless that would miss the
+//! host's row or publish the server's address.
+
+use spine_core::{Dialect, NodeName, Service, access::Reason};
+use spine_registry::grpc_status::of_refusal;
+use spine_server::config::HostPort;
+use tonic::Status;
+
+use super::{Call, Cause, Row, registration::is_same_address};
+
+impl Call {
+    /// True if a call with this node may be one for the host. A server refuses a grant that excludes the native
+    /// API, and finds the host's rows for a call that names the node.
+    pub(super) fn may_mean_host(&self, node: &str) -> bool {
+        self.is_own_node(node)
+            && !self.excludes(Dialect::Native)
+            && (node.is_empty() || !self.excludes(Dialect::Consul))
+    }
+
+    pub(super) fn excludes(&self, api: Dialect) -> bool {
+        self.token.as_ref().is_some_and(|token| token.excludes(api))
+    }
+
+    /// Fails if the agent can't make a change of the host with the client's credential.
+    pub(super) fn require_both_apis(&self) -> Result<(), Status> {
+        if self.excludes(Dialect::Consul) { Err(refusal(&self.host.name)) } else { Ok(()) }
+    }
+
+    /// Fails unless a server's node can stand in for the host in a registration.
+    pub(super) fn allow_on_server(&self, service: Option<&Service>) -> Result<(), Status> {
+        let works = |service: &&Service| {
+            (!service.address.is_empty() || self.shares_address_with_server())
+                && !self.host.store.get().offers.owns(&Row::Service(service.id.clone()))
+        };
+        let service = service.filter(works).ok_or_else(|| refusal(&self.host.name))?;
+        self.host.warnings.warn(Cause::NativeGrant, Some(service.id.as_str()), None, None);
+        Ok(())
+    }
+
+    fn shares_address_with_server(&self) -> bool {
+        let Some(recipient) = self.host.servers.grpc_recipient() else { return false };
+        let members = self.host.servers.members.borrow();
+        let member = members.iter().find(|member| *member.name == *recipient.as_str());
+        let at = member.and_then(|member| member.grpc.parse::<HostPort>().ok());
+        at.is_some_and(|at| is_same_address(&at.host, &self.host.node.address))
+    }
+}
+
+fn refusal(host: &NodeName) -> Status {
+    let text = format!(
+        "permission denied: the grant allows only the native API, and the agent of {:?} sends its host's changes \
+         through Consul's; use a grant that allows both APIs, or name a node in the call",
+        host.as_str()
+    );
+    of_refusal(Reason::WrongDialect, text)
+}
