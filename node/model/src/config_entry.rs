@@ -36,6 +36,7 @@ use self::{
     gateway::{Gateway, JwtProvider},
     settings::ServiceDefaults,
 };
+use crate::Reader;
 
 /// Fields of a JSON object.
 pub type Fields = Map<String, Value>;
@@ -124,8 +125,12 @@ fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Erro
             read::<ServiceDefaults>(fields)?.check().map_err(Error::Invalid)?;
         }
         ConfigKind::ProxyDefaults => {
-            let protocol = fields.get("Config").and_then(|config| config[settings::PROTOCOL].as_str());
-            entry.part = protocol_part(&protocol.unwrap_or_default().to_ascii_lowercase())?;
+            let protocol = match fields.get("Config").map(|config| &config[settings::PROTOCOL]) {
+                None | Some(Value::Null) => "",
+                Some(Value::String(protocol)) => protocol,
+                Some(_) => return Err(Error::malformed("Config.protocol", NOT_A_TEXT)),
+            };
+            entry.part = protocol_part(&protocol.to_ascii_lowercase())?;
         }
         ConfigKind::ServiceResolver => entry.part = chain_part::resolver(read(fields)?)?,
         ConfigKind::ServiceSplitter => {
@@ -135,7 +140,12 @@ fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Erro
         ConfigKind::ServiceRouter => entry.part = check::route::router(read(fields)?)?,
         ConfigKind::ServiceIntentions => entry.intentions = check::intentions::decode(&entry.name, fields)?,
         ConfigKind::IngressGateway => read::<Gateway>(fields)?.check().map_err(Error::Invalid)?,
-        ConfigKind::JwtProvider => drop(read::<JwtProvider>(fields)?.keys().map_err(Error::Invalid)?),
+        ConfigKind::JwtProvider => {
+            read::<JwtProvider>(fields)?.keys().map_err(Error::Invalid)?;
+            // Serde also takes a list for an object. Proxies and the hiding of secrets go by names.
+            let by_names = Reader::LENIENT.read::<JwtProvider>(&Value::Object(fields.clone()).into());
+            by_names.map_err(|error| Error::Malformed(error.to_string()))?;
+        }
         _ => {}
     }
     Ok(())

@@ -1,5 +1,5 @@
 //! Settings for proxies in the text of config entries. The same types validate an entry when it is written,
-//! and read it for the proxies. The way of requests isn't here, but in the discovery chain.
+//! and read it for the proxies. Routing isn't here, but in the discovery chain.
 //!
 //! Clients written in Go send 0 for most numbers that aren't set, so these count as missing.
 
@@ -13,7 +13,7 @@ use crate::duration::GoDuration;
 
 /// Key of the protocol of all services in the `Config` of `proxy-defaults`.
 pub(super) const PROTOCOL: &str = "protocol";
-/// Key of the time limit for silence, in the `Config` of `proxy-defaults` or of a sidecar.
+/// Key of the idle timeout, in the `Config` of `proxy-defaults` or of a sidecar.
 pub const IDLE_TIMEOUT: &str = "local_idle_timeout_ms";
 
 /// Settings in `service-defaults`.

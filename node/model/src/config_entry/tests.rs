@@ -99,6 +99,19 @@ fn a_split_that_proxies_could_not_read_is_refused() {
 }
 
 #[test]
+fn a_list_in_place_of_an_object_or_a_protocol_is_refused() {
+    let provider = |remote| entry("jwt-provider", json!({"JSONWebKeySet": {"Remote": remote}}));
+    assert!(provider(json!({"URI": "https://idp/keys"})).is_ok());
+    assert!(provider(json!(["https://user:secret@idp/keys"])).is_err());
+    let cluster = json!({"TLSCertificates": {"TrustedCA": ["/ca.pem"]}});
+    assert!(provider(json!({"URI": "https://idp/keys", "JWKSCluster": cluster})).is_err());
+
+    let defaults = |protocol| entry("proxy-defaults", json!({"Config": {"protocol": protocol}}));
+    assert!(defaults(json!("http")).is_ok());
+    assert!(defaults(json!(["http"])).is_err());
+}
+
+#[test]
 fn nothing_becomes_a_text() {
     for value in [json!(true), json!(1.1), json!(7)] {
         let http = json!({"Header": [{"Name": "x-debug", "Exact": value}]});
