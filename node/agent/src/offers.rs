@@ -178,12 +178,13 @@ impl Offers {
         }
     }
 
-    /// A registration without a sidecar leaves the earlier one in the catalog, so it stays offered, too.
+    /// A registration without a sidecar leaves the earlier one in the catalog, so it stays offered, too, if the
+    /// token is the same.
     fn with_present_sidecar(&self, new: &ServiceOffer, source: &Source) -> ServiceOffer {
         // The sidecar needs a right of its own. It must not count as authorized because its service is, nor
         // be sent with a token that has never registered it.
         let has_right = |before: &Source| {
-            if source.is_authorized() { before.is_authorized() } else { before.token == source.token }
+            before.token == source.token && (before.is_authorized() || !source.is_authorized())
         };
         let keeps = |before: &&Offer<ServiceOffer>| {
             has_right(&before.source)

@@ -279,10 +279,11 @@ fn a_sidecar_that_a_registration_leaves_out_gains_no_right_by_it() {
         Source::new(Origin::Api, Some(token.into()), is_accepted.then(Default::default))
     };
     for (first, second, stays) in [
-        (source("both", true), source("web", true), true),
+        (source("both", true), source("both", true), true),
+        (source("both", true), source("web", true), false),
         (source("both", true), source("both", false), true),
         (source("both", true), source("web", false), false),
-        (source("revoked", false), source("web", true), false),
+        (source("web", false), source("web", true), false),
     ] {
         let mut offers = Offers::default();
         let register = |body| decode("/v1/agent/service/register", body);
