@@ -44,6 +44,10 @@ impl ReadOrder {
         self.covered < self.changed
     }
 
+    pub(super) fn published_index(&self) -> u64 {
+        self.version.index
+    }
+
     /// Records the result of a read. Returns false if it may be older than the published one.
     pub(super) fn admit(&mut self, began: Tick, version: Version) -> bool {
         let overlaps = began < self.published;

@@ -84,15 +84,19 @@ pub(super) enum Interruption {
 /// for the next read.
 async fn read(host: &Host, seen: u64) -> Result<u64, Interruption> {
     let began = host.reads.lock().tick();
-    let (catalog, index) = fetch(host, seen).await?;
+    let (catalog, index) = fetch(host, seen, INTERVAL).await?;
     // Rows that look older may be those after a restore. Only another read tells.
     Ok(if publish(host, began, catalog, index) { index } else { 0 })
 }
 
 /// Returns the host's present rows with their index, and publishes them unless newer ones are known.
 pub(super) async fn refresh(host: &Host) -> Result<(Arc<Catalog>, u64), Interruption> {
-    let began = host.reads.lock().tick();
-    let (catalog, index) = fetch(host, 0).await?;
+    let (began, seen) = {
+        let mut reads = host.reads.lock();
+        (reads.tick(), reads.published_index())
+    };
+    // Only a blocking query can ask for the changes alone, and a wait of 0 means its default.
+    let (catalog, index) = fetch(host, seen, Duration::from_millis(1)).await?;
     publish(host, began, catalog.clone(), index);
     Ok((catalog, index))
 }
@@ -107,25 +111,30 @@ fn publish(host: &Host, began: Tick, catalog: Arc<Catalog>, index: u64) -> bool 
     is_admitted
 }
 
-/// Returns the host's rows with their index. An index other than 0 must be that of rows that were published.
-async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64), Interruption> {
+/// Returns the host's rows with their index. An index other than 0 must be that of rows that were published,
+/// and the server then waits for newer ones.
+async fn fetch(host: &Host, seen: u64, wait: Duration) -> Result<(Arc<Catalog>, u64), Interruption> {
     if !host.presence.borrow().is_registered() {
         return Err(Interruption::Failed("this host isn't registered yet".to_owned()));
     }
-    fetch_if_listed(host, seen).await?.ok_or_else(|| {
+    fetch_if_listed(host, seen, wait).await?.ok_or_else(|| {
         host.node_is_lost.notify_one();
         Interruption::Failed("the catalog doesn't have this host".to_owned())
     })
 }
 
 /// The same, also before the host is registered. `None` if the catalog lacks its node, or has another host's.
-async fn fetch_if_listed(host: &Host, seen: u64) -> Result<Option<(Arc<Catalog>, u64)>, Interruption> {
+async fn fetch_if_listed(
+    host: &Host,
+    seen: u64,
+    wait: Duration,
+) -> Result<Option<(Arc<Catalog>, u64)>, Interruption> {
     let known = host.known_catalog();
     let changes = if seen > 0 && known.is_complete { "&changes" } else { "" };
     let get = async |route: &str| {
-        let target = format!("{route}?index={seen}&wait={}s{changes}", INTERVAL.as_secs());
+        let target = format!("{route}?index={seen}&wait={}ms{changes}", wait.as_millis());
         // The server adds up to a sixteenth to the time that it waits.
-        let wait = if seen == 0 { Duration::ZERO } else { INTERVAL * 17 / 16 };
+        let wait = if seen == 0 { Duration::ZERO } else { wait * 17 / 16 };
         let request =
             ServerRequest { within: wait + ANSWER_TIME, ..ServerRequest::own(Method::GET, target, "") };
         host.call(request).await.map_err(|error| Interruption::Failed(error.to_string()))
@@ -148,7 +157,7 @@ async fn fetch_if_listed(host: &Host, seen: u64) -> Result<Option<(Arc<Catalog>,
         } else if let Some(catalog) = known.with_changes(state) {
             catalog
         } else {
-            return Box::pin(fetch_if_listed(host, 0)).await;
+            return Box::pin(fetch_if_listed(host, 0, INTERVAL)).await;
         }
     };
     Ok(Some((catalog.into(), index_of(&answer.headers).unwrap_or(0))))
@@ -199,11 +208,11 @@ pub(super) async fn before_return(host: &Host) -> Result<(), Interruption> {
         catalog.checks.values().any(|row| row.details.host_lease && row.status == Status::Critical)
     };
     // Programs would wait for the lock while no server answers. And a lease that still runs must not wait.
-    if !fetch_if_listed(host, 0).await?.is_some_and(|(catalog, _)| is_lost(&catalog)) {
+    if !fetch_if_listed(host, 0, INTERVAL).await?.is_some_and(|(catalog, _)| is_lost(&catalog)) {
         return Ok(());
     }
     let _lock = host.sync_lock.write().await;
-    if let Some((catalog, _)) = fetch_if_listed(host, 0).await? {
+    if let Some((catalog, _)) = fetch_if_listed(host, 0, INTERVAL).await? {
         send_differences(host, &catalog, Removals::Always).await?;
     }
     Ok(())
@@ -236,7 +245,7 @@ pub(super) async fn round(
     removals: Removals,
 ) -> Result<Option<(Row, String)>, Interruption> {
     // Publishing these rows would wake `run` for another round.
-    let (catalog, _) = fetch(host, 0).await?;
+    let (catalog, _) = fetch(host, 0, INTERVAL).await?;
     send_differences(host, &catalog, removals).await
 }
 
