@@ -429,7 +429,7 @@ async fn resolve(
 ) -> Result<(), Failure> {
     let service = request.service.clone();
     let is_narrowed = !request.version.is_empty() || !request.tags.is_empty();
-    let v1::ResolveResponse { targets, registered, .. } = client.catalog.resolve_with(request).await?;
+    let v1::ResolveResponse { targets, registered, more, .. } = client.catalog.resolve_with(request).await?;
     match (targets.len(), registered) {
         (0, 0) if is_narrowed && !client.catalog.instances(&service).await?.is_empty() => {
             Err(Failure::NotFound(format!(
@@ -442,6 +442,13 @@ async fn resolve(
             "no instance of {service:?} passes, {registered} registered; see spine service list {service}"
         ))),
         _ => {
+            if more {
+                let shown = targets.len();
+                writeln!(
+                    streams.err,
+                    "note: these are the first {shown}; spine service list {service} has all"
+                )?;
+            }
             let rows: Vec<_> = targets.into_iter().map(TargetRow::from).collect();
             Ok(print::rows(streams, format, &rows)?)
         }

@@ -16,8 +16,9 @@ use crate::{
 };
 
 const KIND: &str = Intentions::KIND.as_str();
-/// Attempts to change an entry that others change at the same time.
-const ATTEMPTS: usize = 10;
+/// Attempts to change an entry that others change at the same time. An attempt fails only if another
+/// one has succeeded, so this many commands may run in parallel.
+const ATTEMPTS: usize = 200;
 
 /// Allow or deny calls between services of the mesh.
 #[derive(Args, Debug)]

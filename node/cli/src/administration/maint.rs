@@ -10,6 +10,7 @@ use spine_client::{
     proto::{self as v1, deregister_request},
 };
 use spine_core::CheckId;
+use spine_registry::internal::maintenance;
 
 use crate::{
     Connection, Format, Printing, Streams,
@@ -232,7 +233,9 @@ async fn list(client: &Client, scope: CheckScope) -> Result<Vec<Maintenance>, Fa
         let definition = check.definition.filter(|_| check.status == i32::from(v1::Status::Critical))?;
         let instance = definition.id.strip_prefix(CheckId::MAINTENANCE_PREFIX).map(str::to_owned);
         let is_maintenance = instance.is_some() || definition.id == CheckId::NODE_MAINTENANCE;
-        is_maintenance.then_some(Maintenance { node: check.node, instance, reason: definition.notes })
+        let is_default = definition.notes == maintenance::default_reason(instance.is_some());
+        let reason = if is_default { String::new() } else { definition.notes };
+        is_maintenance.then_some(Maintenance { node: check.node, instance, reason })
     };
     Ok(client.health.checks(scope).await?.into_iter().filter_map(of_check).collect())
 }

@@ -56,7 +56,7 @@ impl Update {
                 Err(Error::Refused(refusal)) if refusal.code == "unknown_instance" => {
                     return Err(Failure::NotFound(format!(
                         "there is no instance with ID {id:?}; list them with spine service list SERVICE, and \
-                         give --node unless it is on a server"
+                         give --node unless it is on this host or on a server"
                     )));
                 }
                 answer => answer?,

@@ -80,22 +80,25 @@ impl Maintenance {
     }
 }
 
+/// Consul's notes for a maintenance without a reason.
+pub fn default_reason(is_of_instance: bool) -> &'static str {
+    if is_of_instance {
+        "Maintenance mode is enabled for this service, but no reason was provided. This is a default message."
+    } else {
+        "Maintenance mode is enabled for this node, but no reason was provided. This is a default message."
+    }
+}
+
 /// Check that is the maintenance of an instance, or of a node.
 pub fn check(service: Option<InstanceId>, reason: Option<&str>) -> Result<CheckDefinition, NameError> {
-    let (id, name, subject) = match &service {
-        Some(id) => (format!("{}{id}", CheckId::MAINTENANCE_PREFIX), "Service Maintenance Mode", "service"),
-        None => (CheckId::NODE_MAINTENANCE.to_owned(), "Node Maintenance Mode", "node"),
-    };
-    let default_reason = || {
-        format!(
-            "Maintenance mode is enabled for this {subject}, but no reason was provided. This is a default \
-             message."
-        )
+    let (id, name) = match &service {
+        Some(id) => (format!("{}{id}", CheckId::MAINTENANCE_PREFIX), "Service Maintenance Mode"),
+        None => (CheckId::NODE_MAINTENANCE.to_owned(), "Node Maintenance Mode"),
     };
     Ok(CheckDefinition {
         id: CheckId::parse(&id)?,
         name: name.into(),
-        notes: reason.map_or_else(|| default_reason().into(), Into::into),
+        notes: reason.unwrap_or(default_reason(service.is_some())).into(),
         service,
         status: Some(Status::Critical),
         output: "".into(),
