@@ -209,7 +209,10 @@ impl State {
                 let checks = saved.health.of(&node.name, Some(&instance.service.id));
                 let checks = self.differing(checks);
                 let is_same = self.catalog.instance(&instance.key()).is_some_and(|present| {
-                    present.service == instance.service && present.details == instance.details
+                    // No registration takes this mark away.
+                    let mut details = instance.details.clone();
+                    details.is_from_server_file |= present.details.is_from_server_file;
+                    present.service == instance.service && present.details == details
                 });
                 if !is_same || !checks.is_empty() {
                     let mut command = self.registration(node, writes_node, Some(instance), checks);
