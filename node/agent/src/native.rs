@@ -108,6 +108,7 @@ impl Call {
 
     /// `Catalog.Register`.
     pub(super) async fn register(self, request: v1::RegisterRequest) -> Handled<v1::RegisterResponse> {
+        self.refuse_futile_registration(&request)?;
         if !self.may_mean_host(&request.node) {
             return Ok(None);
         }
@@ -251,7 +252,7 @@ impl Call {
         };
         let offers = &self.host.store.get().offers;
         // A repeated call must not go on to an instance of the same id on a server's node.
-        // A grant for the native API alone can mean no other.
+        // With a grant for the native API alone, it can only have registered there.
         let is_removed =
             matches!(row, Row::Service(_)) && offers.is_retired(&row) && !self.excludes(Dialect::Consul);
         if !offers.owns(&row) && (is_named || !is_removed && !self.deciding_catalog().await.has(&row)) {
@@ -341,7 +342,7 @@ impl Call {
         let is_behind = self.host.reads.lock().is_behind();
         if is_behind
             && self.host.servers.may_have_leader()
-            && let Ok((catalog, _)) = sync::refresh(&self.host).await
+            && let Ok(Ok((catalog, _))) = timeout(READ_TIME, sync::refresh(&self.host)).await
         {
             return catalog;
         }

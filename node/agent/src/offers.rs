@@ -187,7 +187,7 @@ impl Offers {
             before.token == source.token && (before.is_authorized() || !source.is_authorized())
         };
         let keeps = |before: &&Offer<ServiceOffer>| {
-            has_right(&before.source)
+            (source.origin == Origin::File || has_right(&before.source))
                 && new.sidecar.is_none()
                 && new.details.proxy.is_none()
                 && before.content.service.name == new.service.name
@@ -200,8 +200,12 @@ impl Offers {
 
     /// Source of an offered service after a server has accepted a change of it.
     pub(super) fn amending(&self, id: &InstanceId, mut source: Source) -> Source {
-        if let Some(before) = self.services.get(id).map(|offer| &offer.source) {
+        if let Some(Offer { content, source: before }) = self.services.get(id) {
             source.is_native = before.is_native;
+            // The token of the change may lack the right to the sidecar, which is sent with its service.
+            if content.sidecar.is_some() && before.is_authorized() {
+                source.token.clone_from(&before.token);
+            }
             if before.origin == Origin::File {
                 source.origin = Origin::File;
             }

@@ -85,8 +85,9 @@ pub(super) enum Interruption {
 async fn read(host: &Host, seen: u64) -> Result<u64, Interruption> {
     let began = host.reads.lock().tick();
     let (catalog, index) = fetch(host, seen, INTERVAL).await?;
-    // Rows that look older may be those after a restore. Only another read tells.
-    Ok(if publish(host, began, catalog, index) { index } else { 0 })
+    let may_be_restored = index < seen || catalog.node_created != host.known_catalog().node_created;
+    // Rows that look older may be those after a restore. Only a read of all rows tells.
+    Ok(if publish(host, began, catalog, index) || !may_be_restored { index } else { 0 })
 }
 
 /// Returns the host's present rows with their index, and publishes them unless newer ones are known.

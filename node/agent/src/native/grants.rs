@@ -4,7 +4,8 @@
 //! one. Such a grant therefore makes no change of the host. A server gets its call, unless that would miss the
 //! host's row or publish the server's address.
 
-use spine_core::{Dialect, NodeName, Service, access::Reason};
+use spine_core::{Dialect, InstanceId, NodeName, Service, access::Reason};
+use spine_proto::v1;
 use spine_registry::grpc_status::of_refusal;
 use spine_server::config::HostPort;
 use tonic::Status;
@@ -27,6 +28,16 @@ impl Call {
     /// Fails if the agent can't make a change of the host with the client's credential.
     pub(super) fn require_both_apis(&self) -> Result<(), Status> {
         if self.excludes(Dialect::Consul) { Err(refusal(&self.host.name)) } else { Ok(()) }
+    }
+
+    /// Fails if a server would take a registration for the host's node that the agent then undoes.
+    pub(super) fn refuse_futile_registration(&self, request: &v1::RegisterRequest) -> Result<(), Status> {
+        let Some(service) = request.service.as_ref().filter(|_| !request.node.is_empty()) else {
+            return Ok(());
+        };
+        let id = InstanceId::parse(if service.id.is_empty() { &service.name } else { &service.id });
+        let is_offered = id.is_ok_and(|id| self.host.store.get().offers.owns(&Row::Service(id)));
+        if is_offered && self.is_own_node(&request.node) { self.require_both_apis() } else { Ok(()) }
     }
 
     /// Fails unless a server's node can stand in for the host in a registration.
@@ -52,7 +63,7 @@ impl Call {
 fn refusal(host: &NodeName) -> Status {
     let text = format!(
         "permission denied: the grant allows only the native API, and the agent of {:?} sends its host's changes \
-         through Consul's; use a grant that allows both APIs, or name a node in the call",
+         through Consul's; use a grant that allows both APIs",
         host.as_str()
     );
     of_refusal(Reason::WrongDialect, text)

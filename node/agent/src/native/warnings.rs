@@ -92,8 +92,9 @@ mod tests {
     fn a_period_has_each_warning_once_and_a_limited_number() {
         let (warnings, now) = (PlacementWarnings::default(), Instant::now());
         let admit = |id: usize, at| warnings.admit(Cause::Sidecar, Some(&id.to_string()), at);
-        assert!((0..AGENT_PLACEMENT_WARNINGS_MAX).all(|id| admit(id, now) && !admit(id, now)));
-        assert!(!admit(AGENT_PLACEMENT_WARNINGS_MAX, now));
+        let most = crate::limits::AGENT_PLACEMENT_WARNINGS_MAX;
+        assert!((0..most).all(|id| admit(id, now) && !admit(id, now)));
+        assert!(!admit(most, now));
         assert!(admit(0, now + PERIOD));
     }
 }

@@ -294,6 +294,22 @@ fn a_sidecar_that_a_registration_leaves_out_gains_no_right_by_it() {
 }
 
 #[test]
+fn an_update_with_another_token_keeps_the_sidecar() {
+    for origin in [Origin::Api, Origin::File] {
+        let source = |origin, token: &str| Source::new(origin, Some(token.into()), Some(Default::default()));
+        let register = |body| decode("/v1/agent/service/register", body);
+        let mut offers = Offers::default();
+        let first = register(r#"{"Name":"web","Port":80,"Connect":{"SidecarService":{}}}"#);
+        offers.apply(&first, &source(origin, "both"));
+        let id = InstanceId::parse("web").unwrap();
+        let update = offers.amending(&id, source(Origin::Api, "operator"));
+        offers.apply(&register(r#"{"Name":"web","Port":81}"#), &update);
+        assert!(offers.services[&id].content.sidecar.is_some());
+        assert!(offers.retired.is_empty());
+    }
+}
+
+#[test]
 fn a_pending_check_does_not_travel_under_the_token_of_its_service() {
     let mut offers = Offers::default();
     let source = |token: &str| Source::new(Origin::Api, Some(token.into()), None);

@@ -440,13 +440,14 @@ async fn a_grant_for_one_api_makes_no_change_of_the_host() {
     for refused in [
         of_native.catalog.register(db("")).await.map(drop),
         of_native.catalog.register(web(HOST_ADDRESS)).await.map(drop),
+        of_native.catalog.register(web(HOST_ADDRESS).node("web7")).await.map(drop),
         of_native.catalog.update(update()).await.map(drop),
         of_native.catalog.deregister(None, "web").await.map(drop),
         of_native.health.report("service:web", v1::Status::Passing, "").await.map(drop),
         of_native.catalog.maintenance(None, "web").begin("").await.map(drop),
         of_native.catalog.node_maintenance(None).begin("").await.map(drop),
     ] {
-        assert!(format!("{refused:?}").contains("allows both APIs, or name a node"), "{refused:?}");
+        assert!(format!("{refused:?}").contains("allows both APIs"), "{refused:?}");
         assert_eq!(code(refused), "wrong_dialect");
     }
     assert_eq!(of_native.catalog.register(db(HOST_ADDRESS)).await.unwrap().node, "s1");
