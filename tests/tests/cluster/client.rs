@@ -5,12 +5,15 @@
 
 mod balanced;
 mod broken;
+mod cancelled;
 mod cluster;
 mod connections;
 mod examples;
+mod follow;
 mod holders;
 mod mesh;
 mod numbered;
 mod relayed;
 mod resolver;
 mod runtimes;
+mod service;

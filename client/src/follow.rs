@@ -1,0 +1,1 @@
+//! Copies of keys that follow their changes.

@@ -1,0 +1,1 @@
+//! An instance that stays registered while its program runs.

@@ -1,0 +1,1 @@
+//! A careless program, whose servers are paused, killed and restarted.

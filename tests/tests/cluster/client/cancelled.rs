@@ -1,0 +1,1 @@
+//! Calls that their callers give up, and streams that they don't read.

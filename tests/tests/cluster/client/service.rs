@@ -1,0 +1,1 @@
+//! The guard that keeps an instance registered.
