@@ -4,7 +4,8 @@ use bytes::Bytes;
 use spine_proto::v1::{self, key_range::Range};
 
 use crate::{
-    error::{Failure, Kind, Result},
+    error::{Error, Failure, Kind, Result},
+    limits::LIST_ATTEMPTS_MAX,
     pool::Caller,
 };
 
@@ -26,6 +27,18 @@ impl Scan {
         let message = self.0.message().await;
         message.map_err(|status| Failure::of(&status, Kind::Read, "the server").error)
     }
+}
+
+/// Keys of a range as of one moment.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Listing {
+    /// Keys with their values, in byte order.
+    pub kvs: Vec<v1::KeyValue>,
+    /// Index of that moment. A watch [after](crate::WatchRequest::after) it misses nothing.
+    pub index: u64,
+    /// Revision of that moment.
+    pub revision: u64,
 }
 
 /// Range of keys.
@@ -75,26 +88,45 @@ impl Kv {
     /// Reads all keys of a range with their values, as of one moment. All of them are held in memory: for a
     /// large range use [`Kv::page`], which reads it in parts.
     pub async fn list(&self, range: KeyRange) -> Result<Vec<v1::KeyValue>> {
+        Ok(self.all(range, false).await?.kvs)
+    }
+
+    /// Reads the same as [`Kv::list`], with the index to watch from. [`Kv::follow`] does both.
+    pub async fn list_with_index(&self, range: KeyRange) -> Result<Listing> {
         self.all(range, false).await
     }
 
     /// Reads all keys of a range without their values, as of one moment.
     pub async fn keys(&self, range: KeyRange) -> Result<Vec<v1::KeyValue>> {
-        self.all(range, true).await
+        Ok(self.all(range, true).await?.kvs)
     }
 
-    async fn all(&self, range: KeyRange, keys_only: bool) -> Result<Vec<v1::KeyValue>> {
-        let end = range.end();
-        let mut request =
-            v1::ListRequest { range: Some(range.into()), keys_only, ..v1::ListRequest::default() };
-        let mut all = Vec::new();
-        loop {
-            let page = self.page(request.clone()).await?;
-            all.extend(page.kvs);
-            let Some(next) = page.next else { return Ok(all) };
-            request.range = Some(KeyRange::Interval(next, end.clone()).into());
-            request.revision = Some(page.revision);
+    async fn all(&self, range: KeyRange, keys_only: bool) -> Result<Listing> {
+        for _ in 1..LIST_ATTEMPTS_MAX {
+            match self.all_pages(&range, keys_only).await {
+                Err(error) if is_revision_gone(&error) => {}
+                listed => return listed,
+            }
         }
+        self.all_pages(&range, keys_only).await
+    }
+
+    async fn all_pages(&self, range: &KeyRange, keys_only: bool) -> Result<Listing> {
+        let request = |range: KeyRange, revision| v1::ListRequest {
+            range: Some(range.into()),
+            keys_only,
+            revision,
+            ..v1::ListRequest::default()
+        };
+        let v1::ListResponse { header, mut kvs, mut next, revision } =
+            self.page(request(range.clone(), None)).await?;
+        while let Some(start) = next {
+            let page = self.page(request(KeyRange::Interval(start, range.end()), Some(revision))).await?;
+            kvs.extend(page.kvs);
+            next = page.next;
+        }
+        // Only the first page's index belongs to the revision: servers before 0.6 put their newest one on others.
+        Ok(Listing { kvs, index: header.unwrap_or_default().applied_index, revision })
     }
 
     /// Reads one page of a range. Uses the client's consistency unless the request sets one.
@@ -178,7 +210,29 @@ impl Kv {
     }
 }
 
+/// Returns true if a server can't read at the revision of a list's first page: it was compacted, or the server
+/// of a stale read lags behind.
+pub(crate) fn is_revision_gone(error: &Error) -> bool {
+    matches!(error, Error::Refused(refusal) if matches!(&*refusal.code, "compacted" | "future_revision"))
+}
+
 impl KeyRange {
+    /// One key.
+    pub fn key(key: impl AsRef<[u8]>) -> Self {
+        Self::Key(Bytes::copy_from_slice(key.as_ref()))
+    }
+
+    /// All keys that begin with these bytes.
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        Self::Prefix(Bytes::copy_from_slice(prefix.as_ref()))
+    }
+
+    /// First key of the range.
+    pub(crate) fn start(&self) -> Bytes {
+        let (Self::Key(start) | Self::Prefix(start) | Self::Interval(start, _)) = self;
+        start.clone()
+    }
+
     /// First key after the range; `None` if the range extends to the last key.
     fn end(&self) -> Option<Bytes> {
         match self {

@@ -69,7 +69,7 @@ pub use self::{
     governance::Governance,
     health::{CheckScope, Health},
     identities::Identities,
-    kv::{Guard, KeyRange, Kv, Scan},
+    kv::{Guard, KeyRange, Kv, Listing, Scan},
     lease::{Lease, LeaseId, LeaseLost, Leases},
     lock::{Election, Leadership, Lock, LockGuard, Observer},
     maintenance::Maintenance,

@@ -27,3 +27,7 @@ pub(crate) const CHANGES_MAX: usize = 64;
 pub(crate) const READ_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// Size limit of a file with a token or a context, in bytes. A wrong path may lead to a huge file.
 pub(crate) const TEXT_FILE_BYTES_MAX: u64 = 1 << 20;
+/// Folders within each other in a followed prefix. Each is a level of recursion.
+pub(crate) const FOLDER_DEPTH_MAX: usize = 32;
+/// Attempts to read all pages of a range at one revision, which may be compacted meanwhile.
+pub(crate) const LIST_ATTEMPTS_MAX: usize = 3;
