@@ -5,6 +5,7 @@ use spine_proto::v1::{self, key_range::Range};
 
 use crate::{
     error::{Error, Failure, Kind, Result},
+    into_bytes::IntoBytes,
     limits::LIST_ATTEMPTS_MAX,
     pool::Caller,
 };
@@ -74,14 +75,14 @@ impl Kv {
     }
 
     /// Reads a key; `None` if it doesn't exist.
-    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<v1::KeyValue>> {
+    pub async fn get<M>(&self, key: impl IntoBytes<M>) -> Result<Option<v1::KeyValue>> {
         Ok(self.get_at(key, None).await?.kv)
     }
 
     /// Reads a key at a past revision, or its current value with `None`. The response includes the index and
     /// the revision of the read.
-    pub async fn get_at(&self, key: impl Into<Bytes>, revision: Option<u64>) -> Result<v1::GetResponse> {
-        let request = v1::GetRequest { key: key.into(), revision, consistency: self.0.consistency() };
+    pub async fn get_at<M>(&self, key: impl IntoBytes<M>, revision: Option<u64>) -> Result<v1::GetResponse> {
+        let request = v1::GetRequest { key: key.convert(), revision, consistency: self.0.consistency() };
         self.0.pool.call(Kind::Read, request).await
     }
 
@@ -158,21 +159,25 @@ impl Kv {
     }
 
     /// Stores a value.
-    pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<v1::PutResponse> {
-        let key = key.into();
-        let value = value.into();
+    pub async fn put<M, N>(
+        &self,
+        key: impl IntoBytes<M>,
+        value: impl IntoBytes<N>,
+    ) -> Result<v1::PutResponse> {
+        let key = key.convert();
+        let value = value.convert();
         self.put_with(v1::PutRequest { key, value, ..v1::PutRequest::default() }).await
     }
 
     /// Stores a value if a condition holds. The response's `outcome` says whether it held.
-    pub async fn put_if(
+    pub async fn put_if<M, N>(
         &self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
+        key: impl IntoBytes<M>,
+        value: impl IntoBytes<N>,
         guard: Guard,
     ) -> Result<v1::PutResponse> {
-        let key = key.into();
-        let value = value.into();
+        let key = key.convert();
+        let value = value.convert();
         let guard = Some(guard.into());
         self.put_with(v1::PutRequest { key, value, guard, ..v1::PutRequest::default() }).await
     }
@@ -188,8 +193,8 @@ impl Kv {
     }
 
     /// Deletes a key if a condition holds. The response's `guard_failed` says whether it failed.
-    pub async fn delete_if(&self, key: impl Into<Bytes>, guard: Guard) -> Result<v1::DeleteResponse> {
-        let range = Some(KeyRange::Key(key.into()).into());
+    pub async fn delete_if<M>(&self, key: impl IntoBytes<M>, guard: Guard) -> Result<v1::DeleteResponse> {
+        let range = Some(KeyRange::Key(key.convert()).into());
         self.delete_with(v1::DeleteRequest { range, guard: Some(guard.into()) }).await
     }
 

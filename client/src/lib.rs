@@ -26,6 +26,7 @@ pub mod follow;
 mod governance;
 mod health;
 mod identities;
+mod into_bytes;
 mod kv;
 mod lease;
 mod limits;
@@ -69,6 +70,7 @@ pub use self::{
     governance::Governance,
     health::{CheckScope, Health},
     identities::Identities,
+    into_bytes::IntoBytes,
     kv::{Guard, KeyRange, Kv, Listing, Scan},
     lease::{Lease, LeaseId, LeaseLost, Leases},
     lock::{Election, Leadership, Lock, LockGuard, Observer},
@@ -184,13 +186,13 @@ impl Client {
     /// guard.release().await
     /// # }
     /// ```
-    pub fn lock(&self, name: impl Into<bytes::Bytes>) -> Lock {
-        Lock::new(self.kv.caller().clone(), name.into())
+    pub fn lock<M>(&self, name: impl IntoBytes<M>) -> Lock {
+        Lock::new(self.kv.caller().clone(), name.convert())
     }
 
     /// Creates an election with this name: a lock whose holder publishes a value.
-    pub fn election(&self, name: impl Into<bytes::Bytes>) -> Election {
-        Election::new(self.kv.caller().clone(), name.into())
+    pub fn election<M>(&self, name: impl IntoBytes<M>) -> Election {
+        Election::new(self.kv.caller().clone(), name.convert())
     }
 
     /// Returns the same client with stale reads: the server answers from its own state, which may lag behind.

@@ -5,6 +5,7 @@ use spine_proto::v1;
 
 use crate::{
     error::{Error, Kind, Result},
+    into_bytes::IntoBytes,
     pool::Caller,
 };
 
@@ -43,9 +44,9 @@ impl Secrets {
     }
 
     /// Stores the next version of a secret, and returns its number.
-    pub async fn put(&self, name: impl Into<String>, value: impl Into<Bytes>) -> Result<u64> {
+    pub async fn put<M>(&self, name: impl Into<String>, value: impl IntoBytes<M>) -> Result<u64> {
         let name = name.into();
-        let value = value.into();
+        let value = value.convert();
         for _ in 0..WRITE_ATTEMPTS {
             if let Ok(version) = self.put_after(name.clone(), value.clone(), None).await? {
                 return Ok(version);
@@ -56,13 +57,13 @@ impl Secrets {
 
     /// Stores the next version of a secret if `expected` is the newest one. 0 stands for a new secret.
     /// Returns the number of the version, or as an error that of the newest version if it is another one.
-    pub async fn put_if(
+    pub async fn put_if<M>(
         &self,
         name: impl Into<String>,
-        value: impl Into<Bytes>,
+        value: impl IntoBytes<M>,
         expected: u64,
     ) -> Result<std::result::Result<u64, u64>> {
-        self.put_after(name.into(), value.into(), Some(expected)).await
+        self.put_after(name.into(), value.convert(), Some(expected)).await
     }
 
     async fn put_after(

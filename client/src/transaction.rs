@@ -1,6 +1,5 @@
 //! Transactions on the catalog and on keys, which locks can guard.
 
-use bytes::Bytes;
 use spine_proto::v1::{
     self, catalog_key::Key, catalog_put::Row, held_lock::Lock, transact_op::Op as WireOp, txn_op::Op as KeyOp,
 };
@@ -8,6 +7,7 @@ use spine_proto::v1::{
 use crate::{
     Client, Guard, LeaseId, Op,
     error::{Kind, Result},
+    into_bytes::IntoBytes,
     pool::Caller,
 };
 
@@ -74,9 +74,9 @@ impl Transaction {
     }
 
     /// Requires that a lease still has the lock on a key, which [`Op::lock`] or Consul's `?acquire` took.
-    pub fn holding_key(self, key: impl Into<Bytes>, lease: LeaseId) -> Self {
+    pub fn holding_key<M>(self, key: impl IntoBytes<M>, lease: LeaseId) -> Self {
         self.holding(v1::HeldLock {
-            lock: Some(Lock::Key(v1::HeldKey { key: key.into(), lease: lease.into() })),
+            lock: Some(Lock::Key(v1::HeldKey { key: key.convert(), lease: lease.into() })),
         })
     }
 

@@ -5,6 +5,7 @@ use spine_proto::v1::{self, compare::Operand, txn_op::Op as WireOp};
 
 use crate::{
     error::{Kind, Result},
+    into_bytes::IntoBytes,
     kv::{Guard, KeyRange, Kv},
     lease::LeaseId,
 };
@@ -85,44 +86,44 @@ pub struct Compare(v1::Compare);
 
 impl Compare {
     /// The key doesn't exist.
-    pub fn absent(key: impl Into<Bytes>) -> Self {
+    pub fn absent<M>(key: impl IntoBytes<M>) -> Self {
         Self::key(key, v1::Relation::Equal, Operand::Version(0))
     }
 
     /// The key exists.
-    pub fn present(key: impl Into<Bytes>) -> Self {
+    pub fn present<M>(key: impl IntoBytes<M>) -> Self {
         Self::key(key, v1::Relation::Greater, Operand::Version(0))
     }
 
     /// The key has this value.
-    pub fn value(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self::key(key, v1::Relation::Equal, Operand::Value(value.into()))
+    pub fn value<M, N>(key: impl IntoBytes<M>, value: impl IntoBytes<N>) -> Self {
+        Self::key(key, v1::Relation::Equal, Operand::Value(value.convert()))
     }
 
     /// The key was last changed at this index.
-    pub fn modify_index(key: impl Into<Bytes>, index: u64) -> Self {
+    pub fn modify_index<M>(key: impl IntoBytes<M>, index: u64) -> Self {
         Self::key(key, v1::Relation::Equal, Operand::ModifyIndex(index))
     }
 
     /// The key was last changed at this revision.
-    pub fn mod_revision(key: impl Into<Bytes>, revision: u64) -> Self {
+    pub fn mod_revision<M>(key: impl IntoBytes<M>, revision: u64) -> Self {
         Self::key(key, v1::Relation::Equal, Operand::ModRevision(revision))
     }
 
     /// The key was created at this revision, so it was not deleted and created again since.
-    pub fn create_revision(key: impl Into<Bytes>, revision: u64) -> Self {
+    pub fn create_revision<M>(key: impl IntoBytes<M>, revision: u64) -> Self {
         Self::key(key, v1::Relation::Equal, Operand::CreateRevision(revision))
     }
 
     /// The key is locked by this lease. `None`: the key isn't locked.
-    pub fn lock(key: impl Into<Bytes>, lease: Option<LeaseId>) -> Self {
+    pub fn lock<M>(key: impl IntoBytes<M>, lease: Option<LeaseId>) -> Self {
         let id = lease.map(Bytes::from).unwrap_or_default();
         Self::key(key, v1::Relation::Equal, Operand::Lock(id))
     }
 
     /// Creates a condition on one key, with any relation and operand.
-    pub fn key(key: impl Into<Bytes>, relation: v1::Relation, operand: Operand) -> Self {
-        Self::range(KeyRange::Key(key.into()), relation, operand)
+    pub fn key<M>(key: impl IntoBytes<M>, relation: v1::Relation, operand: Operand) -> Self {
+        Self::range(KeyRange::Key(key.convert()), relation, operand)
     }
 
     /// Creates a condition on a range of keys, with any relation and operand.
@@ -143,25 +144,29 @@ impl Op {
     }
 
     /// Stores a value.
-    pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self::put_with(v1::PutRequest { key: key.into(), value: value.into(), ..v1::PutRequest::default() })
+    pub fn put<M, N>(key: impl IntoBytes<M>, value: impl IntoBytes<N>) -> Self {
+        Self::put_with(v1::PutRequest {
+            key: key.convert(),
+            value: value.convert(),
+            ..v1::PutRequest::default()
+        })
     }
 
     /// Stores a value that is deleted when the lease ends.
-    pub fn put_on(key: impl Into<Bytes>, value: impl Into<Bytes>, lease: LeaseId) -> Self {
+    pub fn put_on<M, N>(key: impl IntoBytes<M>, value: impl IntoBytes<N>, lease: LeaseId) -> Self {
         Self::put_with(v1::PutRequest {
-            key: key.into(),
-            value: value.into(),
+            key: key.convert(),
+            value: value.convert(),
             lease: lease.into(),
             ..v1::PutRequest::default()
         })
     }
 
     /// Stores a value if a condition holds. If it fails, the whole transaction is rolled back.
-    pub fn put_if(key: impl Into<Bytes>, value: impl Into<Bytes>, guard: Guard) -> Self {
+    pub fn put_if<M, N>(key: impl IntoBytes<M>, value: impl IntoBytes<N>, guard: Guard) -> Self {
         Self::put_with(v1::PutRequest {
-            key: key.into(),
-            value: value.into(),
+            key: key.convert(),
+            value: value.convert(),
             guard: Some(guard.into()),
             ..v1::PutRequest::default()
         })
@@ -178,9 +183,9 @@ impl Op {
     }
 
     /// Deletes a key if a condition holds. If it fails, the whole transaction is rolled back.
-    pub fn delete_if(key: impl Into<Bytes>, guard: Guard) -> Self {
+    pub fn delete_if<M>(key: impl IntoBytes<M>, guard: Guard) -> Self {
         Self::of(WireOp::Delete(v1::DeleteRequest {
-            range: Some(KeyRange::Key(key.into()).into()),
+            range: Some(KeyRange::Key(key.convert()).into()),
             guard: Some(guard.into()),
         }))
     }
@@ -188,14 +193,18 @@ impl Op {
     /// Locks a key for a lease, or keeps it locked. If another lease holds the lock, the whole transaction is
     /// rolled back. It is the same lock that Consul clients take with `?acquire`. [`crate::Client::lock`] is
     /// a lock with a queue of waiting clients.
-    pub fn lock(key: impl Into<Bytes>, lease: LeaseId) -> Self {
-        Self::of(WireOp::Lock(v1::LockKey { key: key.into(), lease: lease.into(), ..v1::LockKey::default() }))
+    pub fn lock<M>(key: impl IntoBytes<M>, lease: LeaseId) -> Self {
+        Self::of(WireOp::Lock(v1::LockKey {
+            key: key.convert(),
+            lease: lease.into(),
+            ..v1::LockKey::default()
+        }))
     }
 
     /// Unlocks a key. If the lease doesn't hold the lock, the whole transaction is rolled back.
-    pub fn unlock(key: impl Into<Bytes>, lease: LeaseId) -> Self {
+    pub fn unlock<M>(key: impl IntoBytes<M>, lease: LeaseId) -> Self {
         Self::of(WireOp::Unlock(v1::LockKey {
-            key: key.into(),
+            key: key.convert(),
             lease: lease.into(),
             ..v1::LockKey::default()
         }))

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures::{Stream, stream};
 use spine_proto::v1::{self, topic::Topic as WireTopic, watch_client::WatchClient};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -10,6 +9,7 @@ use tonic::{Request, transport::Channel};
 
 use crate::{
     error::{Error, Failure, Kind, Result, Retry},
+    into_bytes::IntoBytes,
     kv::KeyRange,
     pool::{Caller, MESSAGE_BYTES_MAX, OpenStream, ServerRotation},
     runtime::anywhere,
@@ -49,13 +49,13 @@ pub enum Topic {
 
 impl Topic {
     /// One key.
-    pub fn key(key: impl Into<Bytes>) -> Self {
-        Self::Keys(KeyRange::Key(key.into()))
+    pub fn key<M>(key: impl IntoBytes<M>) -> Self {
+        Self::Keys(KeyRange::Key(key.convert()))
     }
 
     /// All keys that begin with these bytes.
-    pub fn prefix(prefix: impl Into<Bytes>) -> Self {
-        Self::Keys(KeyRange::Prefix(prefix.into()))
+    pub fn prefix<M>(prefix: impl IntoBytes<M>) -> Self {
+        Self::Keys(KeyRange::Prefix(prefix.convert()))
     }
 
     /// The instances of a service, and their checks.
