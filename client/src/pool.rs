@@ -19,6 +19,7 @@ mod follow;
 mod rotation;
 mod server_instances;
 mod servers;
+mod silence;
 mod wrong_port;
 
 use std::{
@@ -204,7 +205,7 @@ impl Pool {
         let now = Instant::now();
         let after_wait = until.saturating_duration_since(now + wait).min(self.deadline);
         let end = end_of_read(now + after_wait, servers.all().len() - 1) + wait;
-        let attempt = Attempt::new(Kind::Repeatable, None, end);
+        let attempt = Attempt { wait, ..Attempt::new(Kind::Repeatable, None, end) };
         self.shared.send(&servers, servers.preferred(), &attempt, end, &mut call).await?;
         Ok(call.into_response())
     }
@@ -345,11 +346,13 @@ struct Attempt {
     /// write was not applied.
     doubt: Option<Error>,
     until: Instant,
+    /// Time for which the server may hold the request.
+    wait: Duration,
 }
 
 impl Attempt {
     fn new(kind: Kind, number: Option<Number>, until: Instant) -> Self {
-        Self { kind, number, doubt: None, until }
+        Self { kind, number, doubt: None, until, wait: Duration::ZERO }
     }
 
     /// Returns true if the request may be sent again after an attempt that may have taken effect.
@@ -439,7 +442,9 @@ impl Shared {
             request.metadata_mut().insert(REQUEST, number.metadata());
         }
         let connection = server.connection();
+        let mut waiting = Waiting { shared: self, servers, at, due: Some(Instant::now() + attempt.wait) };
         let answer = timeout_at(end, call.send(Channel::clone(&connection), request)).await;
+        waiting.due = None;
         drop(connection);
         let failure = match answer {
             Ok(Ok(metadata)) => {
@@ -470,6 +475,24 @@ impl Shared {
     fn authorize<T>(&self, request: &mut Request<T>) {
         if let Some(authorization) = &self.authorization {
             request.metadata_mut().insert("authorization", authorization.value());
+        }
+    }
+}
+
+/// Attempt that counts against its server if it is dropped before its end.
+struct Waiting<'a> {
+    shared: &'a Shared,
+    servers: &'a List,
+    at: usize,
+    /// Time from which the answer is due; `None` once the attempt has ended.
+    due: Option<Instant>,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if self.due.is_some_and(|due| self.servers.at(self.at).silence().abandoned(due, Instant::now())) {
+            self.servers.failed(self.at);
+            self.shared.lost.notify_one();
         }
     }
 }

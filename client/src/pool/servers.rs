@@ -3,18 +3,19 @@
 use std::{
     fmt,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
+use tokio::time::Instant;
 use tonic::{
     Status,
     metadata::MetadataMap,
     transport::{Channel, ClientTlsConfig, Endpoint},
 };
 
-use super::{CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, random, wrong_port};
+use super::{CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, random, silence::Silence, wrong_port};
 use crate::{
     address::host_and_port,
     error::{Error, Failure, Kind, Result, innermost, was_cut_off},
@@ -81,6 +82,7 @@ struct Connections {
     /// Set once the server has answered a call, so that it is known to speak gRPC.
     has_answered: AtomicBool,
     uses_tls: bool,
+    silence: Mutex<Silence>,
 }
 
 /// Connections of one runtime. Its tasks drive them, so they serve no other runtime.
@@ -142,6 +144,7 @@ impl Servers {
             // It has no port that could be the wrong one.
             has_answered: AtomicBool::new(true),
             uses_tls: false,
+            silence: Mutex::default(),
         };
         Self::of(vec![Server { address: IN_PROCESS.into(), connections: Arc::new(connections) }], None)
     }
@@ -308,6 +311,7 @@ impl Server {
                 open: Mutex::default(),
                 has_answered: AtomicBool::new(false),
                 uses_tls: tls.is_some(),
+                silence: Mutex::default(),
             }),
         })
     }
@@ -315,6 +319,11 @@ impl Server {
     /// Records that the server has answered a call.
     pub(super) fn answered(&self) {
         self.connections.has_answered.store(true, Ordering::Relaxed);
+        self.silence().answered(Instant::now());
+    }
+
+    pub(super) fn silence(&self) -> MutexGuard<'_, Silence> {
+        self.connections.silence.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Failure for a call that ended with this status.

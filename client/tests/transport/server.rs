@@ -1,0 +1,116 @@
+//! Server that answers every call, until it is paused.
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use futures::{StreamExt, future::join_all, stream, stream::BoxStream};
+use spine_client::proto::{self as v1, kv_server};
+use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+use tonic::{
+    Request, Response, Status,
+    transport::{self, server::TcpIncoming},
+};
+
+type Answer<T> = Result<Response<T>, Status>;
+type Messages<T> = BoxStream<'static, Result<T, Status>>;
+
+pub(crate) struct Server {
+    pub(crate) address: SocketAddr,
+    state: Arc<State>,
+    task: JoinHandle<()>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Number of the server. It is the version of each key.
+    number: u64,
+    is_paused: watch::Sender<bool>,
+    requests: AtomicUsize,
+}
+
+impl Server {
+    pub(crate) async fn several(count: u64) -> Vec<Self> {
+        join_all((0..count).map(|number| Self::start(number, transport::Server::builder()))).await
+    }
+
+    pub(crate) async fn start(number: u64, mut builder: transport::Server) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let state = Arc::new(State { number, ..State::default() });
+        let serving = builder
+            .add_service(kv_server::KvServer::from_arc(state.clone()))
+            .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
+        Self { address, state, task: tokio::spawn(async { serving.await.unwrap() }) }
+    }
+
+    /// Holds all responses and messages, or lets them pass again.
+    pub(crate) fn pause(&self, is_paused: bool) {
+        self.state.is_paused.send_replace(is_paused);
+    }
+
+    /// Number of requests that have arrived.
+    pub(crate) fn requests(&self) -> usize {
+        self.state.requests.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl State {
+    async fn answer<T>(&self, message: T) -> Answer<T> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        self.is_paused.subscribe().wait_for(|is_paused| !is_paused).await.unwrap();
+        Ok(Response::new(message))
+    }
+}
+
+#[tonic::async_trait]
+impl kv_server::Kv for State {
+    async fn get(&self, _: Request<v1::GetRequest>) -> Answer<v1::GetResponse> {
+        let kv = Some(v1::KeyValue { version: self.number, ..Default::default() });
+        self.answer(v1::GetResponse { kv, ..Default::default() }).await
+    }
+
+    async fn put(&self, _: Request<v1::PutRequest>) -> Answer<v1::PutResponse> {
+        self.answer(v1::PutResponse::default()).await
+    }
+
+    /// Never answers.
+    async fn count(&self, _: Request<v1::CountRequest>) -> Answer<v1::CountResponse> {
+        std::future::pending().await
+    }
+
+    type ScanStream = Messages<v1::ScanResponse>;
+
+    /// Sends pages without end.
+    async fn scan(&self, _: Request<v1::ScanRequest>) -> Answer<Self::ScanStream> {
+        let row = v1::KeyValue { value: vec![0; 64 << 10].into(), ..Default::default() };
+        let page = v1::ScanResponse { kvs: vec![row], ..Default::default() };
+        self.answer(stream::repeat(page).map(Ok).boxed()).await
+    }
+
+    async fn list(&self, _: Request<v1::ListRequest>) -> Answer<v1::ListResponse> {
+        Err(Status::unimplemented("no test lists"))
+    }
+
+    async fn delete(&self, _: Request<v1::DeleteRequest>) -> Answer<v1::DeleteResponse> {
+        Err(Status::unimplemented("no test deletes"))
+    }
+
+    async fn txn(&self, _: Request<v1::TxnRequest>) -> Answer<v1::TxnResponse> {
+        Err(Status::unimplemented("no test has a transaction"))
+    }
+
+    async fn compact(&self, _: Request<v1::CompactRequest>) -> Answer<v1::CompactResponse> {
+        Err(Status::unimplemented("no test compacts"))
+    }
+}
