@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crate::{
     codec,
     event::{Change, Delta, Event, RowId, Topic},
-    id::Index,
+    id::{Index, Revision},
     kv::{Kv, Record},
     limits,
     tree::{Stamped, Tree},
@@ -39,6 +39,21 @@ struct LoggedRequest {
     events: LoggedEvents,
     /// Totals of all events since the log began, this request's included.
     through: EventTotals,
+}
+
+impl LoggedRequest {
+    /// Changes of keys, in order. The first key stands for a deletion of many.
+    fn key_changes(&self) -> impl DoubleEndedIterator<Item = Delta<&Record>> {
+        self.events.iter().filter_map(|event| match event {
+            LoggedEvent::Key(delta) => {
+                Some(Delta { before: delta.before.as_ref(), after: delta.after.as_ref() })
+            }
+            LoggedEvent::Other(event) => match &event.change {
+                Change::KeysDeleted(keys) => Some(Delta { before: keys.first_row(), after: None }),
+                _ => None,
+            },
+        })
+    }
 }
 
 impl Stamped for LoggedRequest {
@@ -116,6 +131,19 @@ impl LoggedEvent {
             Self::Other(event) => (None, Some(event.each(interest))),
         };
         key.into_iter().chain(other.into_iter().flatten())
+    }
+}
+
+/// True if the change of a key is known to belong to `revision` or an earlier one. `revision` must be readable.
+fn is_included(change: &Delta<&Record>, revision: Revision, kv: &Kv) -> bool {
+    match (change.before, change.after) {
+        (_, Some(written)) => written.revision() <= revision,
+        // The event of a deletion has no revision, but the history shows whether the row was gone by then.
+        (Some(deleted), None) => {
+            deleted.revision() <= revision
+                && kv.row_at(deleted.key(), revision).is_none_or(|then| then.revision() != deleted.revision())
+        }
+        (None, None) => false,
     }
 }
 
@@ -219,6 +247,31 @@ impl ChangeLog {
             found.extend(request.events.iter().flat_map(|event| event.each(*index, interest)));
         }
         (found, None)
+    }
+
+    /// Index after which the log has every change of a key since a readable revision that isn't the newest.
+    /// If it has dropped some of them, a read of the log after that index is refused.
+    pub(crate) fn index_of(&self, revision: Revision, kv: &Kv) -> Index {
+        let from_rank = |rank| {
+            let first = self.requests.nth(rank).map(|(index, _)| *index);
+            first.into_iter().flat_map(|first| self.requests.range(first..))
+        };
+        // The requests before `low` belong to the revision or to earlier ones, as far as they change keys.
+        let (mut low, mut high) = (0, self.requests.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            let mut requests = (middle..high).zip(from_rank(middle));
+            let last_change =
+                requests.find_map(|(rank, (_, request))| Some((rank, request.key_changes().next_back()?)));
+            match last_change {
+                Some((rank, change)) if is_included(&change, revision, kv) => low = rank + 1,
+                _ => high = middle,
+            }
+        }
+        match from_rank(low).find_map(|(index, request)| Some((index, request.key_changes().next()?))) {
+            Some((index, next)) if low > 0 || is_included(&next, revision.next(), kv) => Index(index.0 - 1),
+            _ => Index(self.dropped.0.saturating_sub(1)),
+        }
     }
 
     /// Events among the newest `max` that are not about one key, in reverse order.
@@ -355,9 +408,15 @@ impl ChangeLog {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use bytes::Bytes;
 
     use super::*;
+    use crate::{
+        Command, Delete, Entry, Guard, KeyRange, LeaseGrant, LeaseId, Put, Repeat, Request, State, Time, Ttl,
+        Txn, TxnOp, WallTime,
+    };
 
     /// Events of a request with this number of changes.
     fn request(index: u64, events: usize) -> Vec<Event> {
@@ -393,6 +452,56 @@ mod tests {
         fn bytes(&self) -> u64 {
             self.requests.iter().flatten().map(codec::encoded_len).sum()
         }
+    }
+
+    /// Puts and deletions of a few keys, alone and in transactions, and requests that change no key.
+    fn command(random: u64) -> Command {
+        let key = |shift: u64| Bytes::from(format!("k{}", (random >> shift) % 6));
+        let put = |key| Put {
+            key,
+            value: Bytes::new(),
+            flags: 0,
+            lease: None,
+            guard: Guard::Always,
+            repeat: Repeat::Write,
+        };
+        let delete = |range| Delete { range, guard: Guard::Always };
+        match (random >> 40) % 12 {
+            0..5 => Command::Put(put(key(20))),
+            5 | 6 => Command::Delete(delete(KeyRange::one(key(20)))),
+            7 => Command::Delete(delete(KeyRange::all())),
+            8 => Command::Txn(Txn {
+                when: Vec::new(),
+                then: vec![TxnOp::Put(put("t".into())), TxnOp::Delete(delete(KeyRange::one(key(20))))],
+                otherwise: Vec::new(),
+            }),
+            _ => Command::LeaseGrant(LeaseGrant { id: LeaseId(random.into()), ttl: Ttl::seconds(9) }),
+        }
+    }
+
+    #[test]
+    fn a_revision_has_its_last_index_or_one_that_is_compacted() {
+        let (mut known, mut lost) = (0, 0);
+        for mut random in 1..100_u64 {
+            let (mut state, mut last_indexes) = (State::new(), BTreeMap::new());
+            for _ in 0..40 {
+                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                let requests = vec![Request::internal(command(random))];
+                state.apply(&Entry { time: Time(0), wall: WallTime(0), requests });
+                last_indexes.insert(state.revision(), state.index());
+                for (revision, last) in &last_indexes {
+                    let found = state.index_of_revision(*revision).expect("nothing is compacted");
+                    if last.next() >= state.changes().oldest() {
+                        known += 1;
+                        assert_eq!(found, *last);
+                    } else {
+                        lost += 1;
+                        assert!(found.next() < state.changes().oldest());
+                    }
+                }
+            }
+        }
+        assert!(known > 1_000 && lost > 1_000);
     }
 
     #[test]

@@ -473,6 +473,16 @@ impl State {
         self.quota.unwrap_or(limits::STATE_BYTES_MAX)
     }
 
+    /// Index from which a watch sends every change of a key after a revision: the last index at which the keys
+    /// had it. If the change log no longer has all of them, a watch from this index ends as compacted.
+    ///
+    /// # Errors
+    /// The revision isn't readable.
+    pub fn index_of_revision(&self, revision: Revision) -> Result<Index, Rejection> {
+        self.kv.check_readable(revision)?;
+        Ok(if revision == self.revision() { self.index } else { self.changes.index_of(revision, &self.kv) })
+    }
+
     /// Revision of the key/value store.
     pub fn revision(&self) -> Revision {
         self.kv.revision()

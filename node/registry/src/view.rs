@@ -166,6 +166,14 @@ impl View {
         self.state.revision()
     }
 
+    /// Index from which a watch sends every change of a key after a revision: see [`State::index_of_revision`].
+    ///
+    /// # Errors
+    /// The revision isn't readable.
+    pub fn index_of_revision(&self, revision: Revision) -> Result<Index, Error> {
+        Ok(self.state.index_of_revision(revision)?)
+    }
+
     /// Governance revision. The sender's rights stay the same as long as it does, until the credential
     /// expires.
     pub fn governance_revision(&self) -> Index {

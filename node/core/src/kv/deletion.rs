@@ -94,6 +94,11 @@ impl DeletedKeys {
         first..=last
     }
 
+    /// Last row of the first key.
+    pub(crate) fn first_row(&self) -> Option<&Record> {
+        self.rows.all_records().next()
+    }
+
     /// True if `key` was deleted.
     pub fn contains(&self, key: &Key) -> bool {
         self.rows.record(key).is_some()

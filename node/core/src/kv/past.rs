@@ -73,7 +73,7 @@ impl Kv {
     }
 
     /// Row of a key at a readable revision.
-    pub(super) fn row_at(&self, key: &[u8], at: Revision) -> Option<&Record> {
+    pub(crate) fn row_at(&self, key: &[u8], at: Revision) -> Option<&Record> {
         let present = self.record(key);
         if at == self.revision || present.is_some_and(|row| row.revision() <= at) {
             return present;
@@ -100,7 +100,7 @@ impl Kv {
         if at == self.revision { Box::new(self.records(range)) } else { Box::new(self.merged(range, at)) }
     }
 
-    pub(super) fn check_readable(&self, at: Revision) -> Result<(), Rejection> {
+    pub(crate) fn check_readable(&self, at: Revision) -> Result<(), Rejection> {
         if at > self.revision {
             return Err(Rejection::FutureRevision { asked: at, newest: self.revision });
         }
