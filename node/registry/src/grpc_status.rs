@@ -84,6 +84,23 @@ pub fn not_ready(why: &str) -> Status {
     status
 }
 
+/// True if a response has the code `no_leader`.
+pub fn lacks_leader(headers: &HeaderMap) -> bool {
+    headers.get(CODE).is_some_and(|code| code == "no_leader")
+}
+
+/// Turns the error of a response into that of a server which is cut off. The outcome stays.
+pub fn report_cut_off(headers: &mut HeaderMap) {
+    let mut status = cut_off();
+    status.metadata_mut().remove(OUTCOME);
+    status.add_header(headers).expect("its text is a valid header");
+}
+
+/// Status of a server that is cut off from its cluster.
+pub fn cut_off() -> Status {
+    not_ready("this server has heard of no leader for some time")
+}
+
 /// Status for a client that connects without TLS to a port that requires it.
 pub fn tls_required() -> Status {
     let mut status = Status::failed_precondition("this port accepts only TLS");

@@ -19,6 +19,8 @@ pub mod client_address;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod compiling;
+#[doc(hidden)]
+pub mod cut_off;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod draw;

@@ -84,3 +84,6 @@ pub const LEAVES_KEPT_MAX: usize = 4_096;
 pub const LEAF_SILENCE_MAX: Duration = Duration::from_mins(1);
 /// Lifetime of these certificates.
 pub const CUT_OFF_LEAF_TTL_MAX: Ttl = Ttl::seconds(3_600);
+/// Time for which a native call waits at a server that is cut off from its cluster. A slow election may end
+/// meanwhile, and a client without another server doesn't use up its retries at once.
+pub const CUT_OFF_WAIT_MAX: Duration = Duration::from_millis(500);

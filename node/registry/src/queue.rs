@@ -50,7 +50,7 @@ use spine_core::{
 use tokio::{task::JoinHandle, time::Instant};
 
 use crate::{
-    limits,
+    cut_off, limits,
     read::Read,
     registry::{Context, Error, Registry},
     view::View,
@@ -447,7 +447,8 @@ impl PlaceAttempt {
         let cx = self.cx.with_default_deadline();
         let (queue, lease, place) = (self.queue.clone(), self.lease, self.place.clone());
         let touched = PlaceSelector::Touched(place.row.mod_revision);
-        tokio::spawn(async move {
+        // Only this server knows of the release, so it waits for a leader as long as it may.
+        tokio::spawn(cut_off::patiently(async move {
             let left = match queue.leave(&registry, &cx, lease, touched).await {
                 // The credential has ended during the wait. The server takes back what it wrote for this call.
                 Err(Error::Refused(Rejection::Forbidden(_))) => {
@@ -462,7 +463,7 @@ impl PlaceAttempt {
                 return Err(place_may_remain(&"another call has written it"));
             }
             Ok(())
-        })
+        }))
     }
 }
 

@@ -387,6 +387,7 @@ struct PendingAnswer<A> {
 impl<A> PendingAnswer<A> {
     async fn answer(self) -> Result<A, Error> {
         let AnswerReceiver { answer, stage } = self.waiting;
+        let answer = spine_registry::cut_off::unless_withdrawn(answer, || stage.withdraw());
         match timeout_at(self.deadline, answer).await {
             Ok(Ok(answer)) => answer,
             // The request was not proposed, and won't be.
