@@ -11,7 +11,8 @@
 //!
 //! `stop.rs` has the steps of [`Server::stop`].
 
-mod authority;
+#[doc(hidden)]
+pub mod authority;
 mod bind;
 mod bootstrap_reset;
 pub(crate) mod certificates;

@@ -16,8 +16,6 @@ use parking_lot::Mutex;
 use spine_replica::world::net::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::authority::AuthorityFilter;
-
 /// Size at which the collected bytes are sent before more are taken.
 const COLLECTED_BYTES: usize = 64 << 10;
 
@@ -27,7 +25,6 @@ pub(super) struct Corked(Arc<Mutex<Collector>>);
 
 struct Collector {
     stream: Box<dyn Stream>,
-    authority: AuthorityFilter,
     collected: Vec<u8>,
     /// True if a write or the shutdown has had to wait until they are sent.
     is_awaited: bool,
@@ -36,12 +33,7 @@ struct Collector {
 impl Corked {
     pub(super) fn new(stream: Box<dyn Stream>) -> Self {
         let collected = Vec::new();
-        Self(Arc::new(Mutex::new(Collector {
-            stream,
-            authority: AuthorityFilter::default(),
-            collected,
-            is_awaited: false,
-        })))
+        Self(Arc::new(Mutex::new(Collector { stream, collected, is_awaited: false })))
     }
 
     /// Runs the future that uses the connection, and sends its bytes whenever it waits.
@@ -84,10 +76,7 @@ impl Collector {
 
 impl AsyncRead for Corked {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (mut collector, filled) = (self.0.lock(), buf.filled().len());
-        ready!(Pin::new(&mut collector.stream).poll_read(cx, buf))?;
-        collector.authority.apply(&mut buf.filled_mut()[filled..]);
-        Poll::Ready(Ok(()))
+        Pin::new(&mut self.0.lock().stream).poll_read(cx, buf)
     }
 }
 

@@ -29,6 +29,7 @@ use tower::Service;
 use tower_http::timeout::TimeoutBody;
 
 use super::{
+    authority::AnyAuthority,
     clients::{Admission, ClientConnection, ClientConnections},
     corked::Corked,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
@@ -37,7 +38,10 @@ use super::{
     unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
 };
 use crate::{
-    limits::{BODY_PAUSE_MAX, ETCD_STREAMS_MAX, HEAD_TIME_MAX, HEADERS_MAX, PING_ANSWER_TIME_MAX},
+    limits::{
+        BODY_PAUSE_MAX, CANCELLED_CALLS_MAX, ETCD_STREAMS_MAX, HEAD_TIME_MAX, HEADERS_MAX,
+        PING_ANSWER_TIME_MAX,
+    },
     telemetry::metrics::Metrics,
 };
 
@@ -181,13 +185,15 @@ impl BoundPort {
                 Protocol::Http1 | Protocol::Http2 => STREAMS_MAX,
                 Protocol::Etcd => ETCD_STREAMS_MAX,
             })
+            .max_pending_accept_reset_streams(match self.protocol {
+                Protocol::Http1 | Protocol::Http2 => CANCELLED_CALLS_MAX,
+                Protocol::Etcd => ETCD_STREAMS_MAX as usize,
+            })
             .auto_date_header(self.protocol != Protocol::Etcd)
             .max_header_list_size(HEAD_BYTES_MAX)
             .keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_ANSWER_TIME_MAX);
-        let mut of_agents = server.clone().http2_only();
-        // An agent may give up all its blocking queries at once, and must not lose its connection for that.
-        of_agents.http2().max_pending_accept_reset_streams(STREAMS_MAX as usize);
+        let of_agents = server.clone().http2_only();
         let usual = match self.protocol {
             Protocol::Http1 => server.http1_only(),
             Protocol::Http2 => server.http2_only(),
@@ -241,8 +247,9 @@ async fn connection(
     let stream: Box<dyn Stream> = match protocol {
         // For HTTP/1.1, the timeout for the request's head starts with the connection.
         Protocol::Http1 if !is_multiplexed => stream,
-        Protocol::Http1 | Protocol::Http2 | Protocol::Etcd => {
-            Box::new(Prefaced::new(stream, PREFACE_TIME_MAX))
+        Protocol::Http1 => Box::new(Prefaced::new(stream, PREFACE_TIME_MAX)),
+        Protocol::Http2 | Protocol::Etcd => {
+            Box::new(AnyAuthority::new(Box::new(Prefaced::new(stream, PREFACE_TIME_MAX))))
         }
     };
     let (stream, corked): (Box<dyn Stream>, _) = match protocol {
