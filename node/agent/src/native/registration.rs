@@ -11,8 +11,9 @@ use std::{net::IpAddr, sync::Arc};
 
 use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
 use spine_core::{
-    CheckDefinition, CheckDetails, CheckId, CheckKind, Command, ExistingChecks, Instance, InstanceId,
-    NodeDefinition, NodeName, Register, Registration, Rejection, Service, Status,
+    Check, CheckDefinition, CheckDetails, CheckId, CheckKind, Command, ExistingChecks, Instance, InstanceId,
+    NodeDefinition, NodeName, PartialRegistration, Register, Registration, Rejection, Service,
+    ServiceDetails, Status,
 };
 use spine_native::internal::decode::DecodedRegistration;
 use spine_registry::Error;
@@ -71,7 +72,8 @@ impl HostRows<'_> {
                 .ok_or_else(|| sidecar_refusal(id, &instance));
         }
         Command::Registration(whole.clone().into()).check_sent()?;
-        match self.writes(&whole, decoded.sidecar.as_ref(), form) {
+        let sidecar = decoded.sidecar.as_ref().map(|sidecar| self.completed_sidecar(sidecar));
+        match self.writes(&whole, sidecar.as_ref(), form) {
             Ok(writes) => Ok(Plan::Offer(writes)),
             // A server's write would be undone, or would list the instance twice.
             Err(error) if self.owns_part_of(stated) || decoded.sidecar.is_some() => Err(error),
@@ -130,6 +132,14 @@ impl HostRows<'_> {
             }
         });
         decoded.main.complete(instance, |id| self.check(id))
+    }
+
+    /// The same for the sidecar of a registration. Its settings as a proxy are always replaced.
+    fn completed_sidecar(self, sidecar: &PartialRegistration) -> Registration {
+        let stated = sidecar.registration.register.service.as_ref();
+        let listed = stated.and_then(|service| self.catalog.instances.get(&service.id));
+        let no_proxy = ServiceDetails::default();
+        sidecar.complete(listed.map(|row| (&row.service, &no_proxy)), |id| self.check(id))
     }
 
     /// Check that the host offers, or that others have registered on its node.
@@ -211,8 +221,13 @@ impl HostRows<'_> {
         let mut writes = Vec::new();
         if let Some(service) = service {
             let replaces = *existing == ExistingChecks::Replace;
+            let sidecar_in_maintenance = sidecar.and_then(|sidecar| {
+                let id = &sidecar.register.service.as_ref()?.id;
+                self.maintenances(id).next().map(|_| (id, &sidecar.register.checks))
+            });
             let keeps_some = left_alone.iter().any(|check| check.service.as_ref() == id)
-                || self.has_others_maintenance(&service.id);
+                || self.has_others_maintenance(&service.id)
+                || sidecar_in_maintenance.is_some();
             let offer = service_offer(service, whole, sidecar)?.into();
             writes.push(HostWrite::Service {
                 service: offer,
@@ -221,6 +236,15 @@ impl HostRows<'_> {
             });
             if replaces && keeps_some {
                 writes.extend(self.dropped_checks(&service.id, checks).map(HostWrite::RemoveCheck));
+                if let Some((id, named)) = sidecar_in_maintenance {
+                    // A sidecar without checks gets two from the server.
+                    let is_default = |check: &CheckId| {
+                        named.is_empty()
+                            && (1..=2).any(|number| check.as_str() == format!("service:{id}:{number}"))
+                    };
+                    let dropped = self.dropped_checks(id, named).filter(|check| !is_default(check));
+                    writes.extend(dropped.map(HostWrite::RemoveCheck));
+                }
             }
         }
         writes.extend(others.into_iter().map(|offer| HostWrite::Check(offer.into())));
@@ -230,11 +254,20 @@ impl HostRows<'_> {
 
     /// True if the maintenance of an instance was begun at a server. A request that replaces checks would end it.
     fn has_others_maintenance(self, instance: &InstanceId) -> bool {
-        self.catalog.checks.iter().any(|(id, row)| {
-            id.is_maintenance()
-                && row.definition.service.as_ref() == Some(instance)
-                && !self.offers.checks.contains_key(id)
-        })
+        self.maintenances(instance).any(|id| !self.offers.checks.contains_key(id))
+    }
+
+    /// Checks in the catalog that put an instance into maintenance.
+    fn maintenances<'a>(self, instance: &'a InstanceId) -> impl Iterator<Item = &'a CheckId>
+    where
+        Self: 'a,
+    {
+        let of_instance = move |row: &Check| row.definition.service.as_ref() == Some(instance);
+        self.catalog
+            .checks
+            .iter()
+            .filter(move |(id, row)| id.is_maintenance() && of_instance(row))
+            .map(|(id, _)| id)
     }
 
     fn is_own_node(self, node: &NodeDefinition) -> bool {

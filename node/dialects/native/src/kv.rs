@@ -5,8 +5,7 @@ use spine_core::{
     Revision,
 };
 use spine_proto::v1::{self, kv_server::Kv};
-use spine_registry::registry::Error;
-use spine_registry::workers::Effort;
+use spine_registry::{read::Read, registry::Error, workers::Effort};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -21,12 +20,11 @@ impl Kv for Api {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let key = request.key;
-        let (row, header) = if let Some(revision) = request.revision {
-            let query =
-                ListKeysAt { range: KeyRange::one(key.clone()), revision: Revision(revision), limit: None };
-            let (found, header) = self.ask(&cx, &query).await?;
-            let row = found.map_err(Error::from)?.rows.pop().map(|(_, row)| row);
-            (row, header)
+        let (row, header) = if let Some(revision) = request.revision.map(Revision) {
+            let query = ListKeysAt { range: KeyRange::one(key.clone()), revision, limit: None };
+            let view = self.registry.consistent_view(&cx).await?;
+            let (mut found, header) = self.ask_at(&view, revision, &query)?;
+            (found.rows.pop().map(|(_, row)| row), header)
         } else {
             self.ask(&cx, &GetKey(key.clone())).await?
         };
@@ -45,8 +43,9 @@ impl Kv for Api {
         let limit = page_limit + 1;
         let (rows, revision, header) = if let Some(revision) = request.revision.map(Revision) {
             let query = FirstKeysAt { range, revision, limit };
-            let (rows, header) = self.ask(&cx, &query).await?;
-            (rows.map_err(Error::from)?, revision, header)
+            let view = self.registry.consistent_view(&cx).await?;
+            let (rows, header) = self.ask_at(&view, revision, &query)?;
+            (rows, revision, header)
         } else {
             let limit = Some(limit);
             let (page, header) = self.ask(&cx, &ListKeys { range, limit }).await?;

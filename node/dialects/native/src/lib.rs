@@ -61,10 +61,14 @@ pub mod internal {
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use spine_core::{Applied, Command, Dialect, Index, InstanceId, NodeName, Outcome, Query, ServiceName, Ttl};
+use spine_core::{
+    Applied, Command, Dialect, Index, InstanceId, NodeName, Outcome, Query, Rejection, Revision, ServiceName,
+    Ttl,
+};
 use spine_proto::v1;
 pub use spine_registry::bearer::credential_of;
 use spine_registry::{
+    cut_off::FailFast,
     draw::LeaseIdGenerator,
     grpc_status as status,
     internal::{filter::FilterThreads, snapshot_upload::SnapshotUploads},
@@ -158,7 +162,7 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
 /// The same with further services, which get the same guards. Each of their calls must take a single message.
 pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Routes) -> Routes {
     let api = Api {
-        registry,
+        registry: Arc::new(FailFast(registry)),
         settings: Arc::new(settings),
         draw: Arc::default(),
         leaves: Arc::default(),
@@ -232,14 +236,16 @@ fn context_within<T>(request: &Request<T>, deadline: Duration, deadline_max: Dur
     }
 }
 
-/// Reason why building the reflection service can't fail.
+/// Encoded definitions of the services. Reflection describes them, and the standard health service knows them.
+const DEFINITIONS: [&[u8]; 2] = [v1::FILE_DESCRIPTOR_SET, tonic_health::pb::FILE_DESCRIPTOR_SET];
+/// Reason why decoding them can't fail.
 const COMPILED: &str = "the definitions were compiled with this crate";
 
 /// Reflection service, which describes the API to clients.
 fn reflection() -> tonic_reflection::server::Builder<'static> {
-    tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    use tonic_reflection::server::Builder;
+
+    DEFINITIONS.into_iter().fold(Builder::configure(), Builder::register_encoded_file_descriptor_set)
 }
 
 /// Shared state of all services.
@@ -315,6 +321,20 @@ impl Api {
         Ok((answer.value, self.header(answer.index, view.index())))
     }
 
+    /// Runs a query for keys at a revision. The header is that of the state which had this revision, so a
+    /// watch that continues there also sends the changes that the view has already.
+    fn ask_at<T>(
+        &self,
+        view: &View,
+        revision: Revision,
+        query: &impl Query<Value = Result<T, Rejection>>,
+    ) -> Result<(T, v1::ReadHeader), Error> {
+        let answer = view.ask(query)?;
+        let rows = answer.value?;
+        let applied = view.index_of_revision(revision)?;
+        Ok((rows, self.header(answer.index.min(applied).max(Index(1)), applied)))
+    }
+
     /// Header of an answer with this index, from the state at `applied`.
     fn header(&self, index: Index, applied: Index) -> v1::ReadHeader {
         v1::ReadHeader { index: index.0, applied_index: applied.0, server: self.name().to_string() }
@@ -334,9 +354,7 @@ async fn unless_cut_off<T>(
 ) -> Result<T, Status> {
     tokio::select! {
         biased;
-        () = registry.cut_off() => {
-            Err(not_ready("this server has heard of no leader for some time"))
-        }
+        () = registry.cut_off() => Err(status::cut_off()),
         next = next => next,
     }
 }

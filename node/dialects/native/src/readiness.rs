@@ -2,9 +2,10 @@
 //! `spine.v1.Health` reports the health of registered services. The status is read from the registry for each
 //! request, so it is never outdated.
 
-use std::{pin::Pin, time::Duration};
+use std::{pin::Pin, sync::LazyLock, time::Duration};
 
 use futures::{Stream, stream};
+use prost::Message;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::{
     HealthCheckRequest, HealthCheckResponse,
@@ -12,25 +13,47 @@ use tonic_health::pb::{
     health_server::{Health, HealthServer},
 };
 
-use super::Api;
+use super::{Api, COMPILED, DEFINITIONS};
 
 /// Interval at which a watch compares the status, and so the longest delay of a change.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Names that a request may contain: empty for the whole server, or one service.
-const SERVICES: [&str; 11] = [
-    "",
-    "spine.v1.KV",
-    "spine.v1.Catalog",
-    "spine.v1.Health",
-    "spine.v1.Lease",
-    "spine.v1.Lock",
-    "spine.v1.Election",
-    "spine.v1.Members",
-    "spine.v1.Sessions",
-    "spine.v1.Watch",
-    "spine.v1.Admin",
+/// Services of the port whose definitions reflection doesn't have. A server adds xDS to those of this crate.
+const UNDESCRIBED: [&str; 3] = [
+    tonic_reflection::pb::v1::server_reflection_server::SERVICE_NAME,
+    tonic_reflection::pb::v1alpha::server_reflection_server::SERVICE_NAME,
+    "envoy.service.discovery.v3.AggregatedDiscoveryService",
 ];
+
+/// Names of the port's services.
+static SERVICES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let files = DEFINITIONS.into_iter().flat_map(|encoded| FileSet::decode(encoded).expect(COMPILED).files);
+    let described = files.flat_map(|File { package, services }| {
+        services.into_iter().map(move |service| format!("{package}.{}", service.name))
+    });
+    described.chain(UNDESCRIBED.map(str::to_owned)).collect()
+});
+
+/// The part of protobuf's `FileDescriptorSet` that names services. The whole would take 1 MiB.
+#[derive(Message)]
+struct FileSet {
+    #[prost(message, repeated, tag = "1")]
+    files: Vec<File>,
+}
+
+#[derive(Message)]
+struct File {
+    #[prost(string, tag = "2")]
+    package: String,
+    #[prost(message, repeated, tag = "6")]
+    services: Vec<Service>,
+}
+
+#[derive(Message)]
+struct Service {
+    #[prost(string, tag = "1")]
+    name: String,
+}
 
 pub(super) fn service(api: Api) -> HealthServer<Readiness> {
     HealthServer::new(Readiness(api))
@@ -42,7 +65,8 @@ pub(super) struct Readiness(Api);
 
 impl Readiness {
     fn look(&self, service: &str) -> ServingStatus {
-        if !SERVICES.contains(&service) {
+        // The empty name stands for the whole server.
+        if !service.is_empty() && !SERVICES.iter().any(|known| known == service) {
             ServingStatus::ServiceUnknown
         } else if self.0.registry.status().ready {
             ServingStatus::Serving

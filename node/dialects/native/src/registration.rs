@@ -35,7 +35,7 @@ impl Api {
         let DecodedRegistration { main, sidecar } =
             decode::registration(request, self.name(), self.settings.default_service_ttl)?;
         if let Some(sidecar) = &sidecar {
-            self.check_sidecar(cx, sidecar, &main.registration).await?;
+            self.check_sidecar(cx, &sidecar.registration, &main.registration).await?;
         }
         let register = &main.registration.register;
         let node = register.node.clone();
@@ -180,23 +180,26 @@ impl Api {
         &self,
         cx: &Context,
         instance: InstanceKey,
-        sidecar: Registration,
+        sidecar: PartialRegistration,
         response: &mut v1::RegisterResponse,
     ) -> Result<(), Error> {
         // The request's number belongs to its first command. This one may be repeated.
         let cx = Context { request: None, ..cx.clone() };
-        let plan =
-            PlanSidecar { instance, scope: Scope::Node, source: SidecarSource::Instance(sidecar.into()) };
+        let source = SidecarSource::Instance(sidecar.registration.into());
+        let plan = PlanSidecar { instance, scope: Scope::Node, source };
         let before = self.registry.newest_view(&cx);
-        let done = mesh::register_sidecar(&*self.registry, &cx, &plan).await;
+        let done = mesh::register_sidecar_keeping(&*self.registry, &cx, &plan, Some(&sidecar.unstated)).await;
         let done = done
             .map_err(|error| error.after_write("the instance was registered, maybe without its sidecar"))?;
         let after = self.registry.newest_view(&cx);
         let rows = |view: &View| view.ask(&ReplacedBy(&done)).ok().map(|answer| answer.value);
         response.changed |= rows(&before) != rows(&after);
         response.index = after.index().0;
-        response.sidecar =
-            done.register.service.as_ref().map(|service| encode::service(service, &done.service));
+        // The stored row also has the values that it has kept.
+        let stored = rows(&after).and_then(|rows| rows.instance);
+        let planned =
+            || done.register.service.as_ref().map(|service| encode::service(service, &done.service));
+        response.sidecar = stored.map(|row| encode::service(&row.service, &row.details)).or_else(planned);
         Ok(())
     }
 }

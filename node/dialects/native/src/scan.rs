@@ -36,8 +36,7 @@ impl Scan {
         let revision = request.revision.map_or(view.revision(), Revision);
         let mut rest = FirstKeysAt { range, revision, limit: 0 };
         // An unreadable revision must be reported before the stream begins.
-        let (readable, header) = api.ask_view(&view, &rest)?;
-        readable?;
+        let (_, header) = api.ask_at(&view, revision, &rest)?;
         // One row more than a page has shows where the next page begins.
         rest.limit = limits::PAGE_ROWS_MAX + 1;
         Ok(Self {

@@ -3,7 +3,9 @@
 
 pub mod ca;
 
-use spine_core::{ConfigEntry, PlanSidecar, Registration, Rejection};
+use spine_core::{
+    Command, ConfigEntry, Feature, PartialRegistration, PlanSidecar, Registration, Rejection, UnstatedFields,
+};
 use spine_model::config_entry;
 pub use spine_model::config_entry::{permissions, settings};
 
@@ -31,9 +33,25 @@ pub async fn register_sidecar(
     cx: &Context,
     plan: &PlanSidecar,
 ) -> Result<Registration, Error> {
+    register_sidecar_keeping(registry, cx, plan, None).await
+}
+
+/// The same for a sidecar whose `unstated` fields keep their stored values, once all servers can do that.
+pub async fn register_sidecar_keeping(
+    registry: &dyn Registry,
+    cx: &Context,
+    plan: &PlanSidecar,
+    unstated: Option<&UnstatedFields>,
+) -> Result<Registration, Error> {
     let mut registration = registry.read(cx, plan, None).await?.value?;
     loop {
-        let command = registration.clone().into_command(registry.rules());
+        let level = registry.rules();
+        let command = match unstated.filter(|_| level >= Feature::PartialWrites.level()) {
+            Some(unstated) => Command::PartialRegistration(
+                PartialRegistration::new(registration.clone(), unstated.clone()).into(),
+            ),
+            None => registration.clone().into_command(level),
+        };
         let rejection = match registry.propose(cx, command).await?.result {
             Ok(_) => return Ok(registration),
             Err(rejection @ Rejection::Invalid(_)) => rejection,

@@ -29,7 +29,7 @@ pub struct DecodedRegistration {
     /// Node, instance and checks.
     pub main: PartialRegistration,
     /// Sidecar of the instance, which [`PlanSidecar`](spine_core::PlanSidecar) completes.
-    pub sidecar: Option<Registration>,
+    pub sidecar: Option<PartialRegistration>,
 }
 
 /// Decodes a registration. `own` is the node and `ttl` the heartbeat of a request that names none.
@@ -98,7 +98,7 @@ pub(crate) fn with_rows(
     Ok(PartialRegistration::new(registration, unstated))
 }
 
-fn sidecar(wire: v1::Sidecar, main: &Registration) -> Decoded<Registration> {
+fn sidecar(wire: v1::Sidecar, main: &Registration) -> Decoded<PartialRegistration> {
     let Some(instance) = main.register.service.as_ref().filter(|service| service.kind.is_empty()) else {
         return invalid("a sidecar needs an instance in the same request, and one that is no proxy");
     };
@@ -118,7 +118,9 @@ fn sidecar(wire: v1::Sidecar, main: &Registration) -> Decoded<Registration> {
         existing: main.register.existing,
         heartbeat: None,
     };
-    Ok(with_rows(register, Some(service), checks)?.registration)
+    let mut sidecar = with_rows(register, Some(service), checks)?;
+    sidecar.unstated.maintenance = true;
+    Ok(sidecar)
 }
 
 /// Decodes a change of an instance. `own` is the node of a request that names none.

@@ -26,7 +26,8 @@ pub(super) fn reads_stored_row(op: &v1::TransactOp) -> bool {
     let Some(WireOp::Put(put)) = &op.op else { return false };
     match &put.row {
         Some(WireRow::Check(_) | WireRow::Service(_)) => true,
-        Some(WireRow::NodeDefinition(_)) | None => false,
+        Some(WireRow::NodeDefinition(node)) => node.address.is_empty(),
+        None => false,
     }
 }
 
@@ -34,14 +35,25 @@ pub(super) fn reads_stored_row(op: &v1::TransactOp) -> bool {
 pub(super) fn row(view: &View, node: &str, wire: Option<WireRow>) -> Decoded<CatalogRow> {
     let node = node_name(node)?;
     match wire {
-        Some(WireRow::NodeDefinition(wire)) => {
-            let (definition, details) = decode::node_definition(wire);
-            Ok(CatalogRow::DetailedNode(node, definition, details))
-        }
+        Some(WireRow::NodeDefinition(wire)) => whole_node(view, node, wire),
         Some(WireRow::Service(wire)) => instance(view, node, wire),
         Some(WireRow::Check(wire)) => check(view, node, wire),
         None => invalid("a put must have a node's definition, a service or a check"),
     }
+}
+
+fn whole_node(view: &View, node: NodeName, wire: v1::NodeDefinition) -> Decoded<CatalogRow> {
+    let (mut definition, details) = decode::node_definition(wire);
+    // As in a registration: without it, the instances that have no address of their own would be lost. A sender
+    // without the right learns nothing here: the transaction refuses its operation.
+    if definition.address.is_empty()
+        && view.would_allow(&Need::named(Access::Write, Resource::Node, node.as_str()))
+    {
+        let put = CatalogRow::DetailedNode(node.clone(), definition.clone(), details.clone());
+        let stored = view.ask(&ReplacedBy(&put.detailed_registration()))?.value;
+        definition.address = stored.node_address.unwrap_or_default();
+    }
+    Ok(CatalogRow::DetailedNode(node, definition, details))
 }
 
 fn instance(view: &View, node: NodeName, wire: v1::Service) -> Decoded<CatalogRow> {

@@ -132,4 +132,8 @@ async fn readiness_and_reflection_work() {
         assert!(names.contains(&format!("spine.v1.{service}").as_str()), "{names:?}");
     }
     assert!(!names.iter().any(|name| name.contains("internal")), "{names:?}");
+    served.registry.set_ready(true);
+    for service in names {
+        assert_eq!(health.check(ask(service)).await.unwrap().into_inner().status, 1, "{service}");
+    }
 }

@@ -1,5 +1,6 @@
 //! Maintenance mode: the same as in Consul's API.
 
+use spine_client::Registration;
 use spine_core::access::{Access, Resource};
 use spine_proto::v1::{self, maintenance_client::MaintenanceClient};
 
@@ -43,6 +44,23 @@ async fn a_registration_keeps_a_maintenance_and_the_address_of_its_node() {
     assert_eq!(checks.as_array().unwrap().len(), 1);
     assert_eq!(checks[0]["CheckID"], "_service_maintenance:web-1");
     assert_eq!(apis.consul_get("/v1/catalog/service/web").await[0]["Address"], "192.0.2.1");
+}
+
+#[tokio::test]
+async fn a_sidecar_keeps_its_maintenance_and_what_a_registration_leaves_out() {
+    let apis = BothApis::start().await;
+    let web = |enable_tag_override| {
+        let service = Some(v1::Service { enable_tag_override, ..Default::default() });
+        Registration::new("web", "192.0.2.1", 80)
+            .id("web")
+            .sidecar_with(v1::Sidecar { service, checks: Vec::new() })
+    };
+    apis.client.catalog.register(web(Some(true))).await.unwrap();
+    let maintenance = apis.client.catalog.maintenance(None, "web-sidecar-proxy");
+    maintenance.begin("").await.unwrap();
+    let again = apis.client.catalog.register(web(None)).await.unwrap();
+    assert!(maintenance.end().await.unwrap().changed);
+    assert_eq!(again.sidecar.unwrap().enable_tag_override, Some(true));
 }
 
 #[tokio::test]

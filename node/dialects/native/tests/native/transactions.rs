@@ -265,3 +265,13 @@ async fn weights_that_the_core_would_ignore_and_too_many_operations_are_refused(
     let many = (0..TXN_OPS_MAX).fold(put, |many, _| many.then(Op::put("a", "1")));
     assert_refused(many.commit().await, "at most 128 operations");
 }
+
+#[tokio::test]
+async fn a_node_that_is_put_without_an_address_keeps_the_stored_one() {
+    let apis = BothApis::start().await;
+    apis.register("a", "web", "web-1", &[]).await;
+    let rack = v1::NodeDefinition { meta: [("rack".into(), "7".into())].into(), ..Default::default() };
+    results(apis.client.transaction().then(CatalogOp::put_node("a", rack, None))).await;
+    let listed = &apis.consul_get("/v1/catalog/service/web").await[0];
+    assert_eq!([&listed["Address"], &listed["NodeMeta"]["rack"]], ["192.0.2.1", "7"]);
+}
