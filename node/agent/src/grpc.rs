@@ -9,8 +9,10 @@
 //! Each connection of a client has one to a server, so the servers' limits hold for it as without an agent. A
 //! client that begins with TLS speaks to the server itself: the agent copies its bytes, and reads none.
 
+mod deadline;
 mod message;
 mod relay;
+mod unread;
 
 use std::{
     convert::Infallible,
@@ -35,13 +37,16 @@ use spine_replica::{
 };
 use spine_server::{
     config::{HostPort, defaults},
-    limits::PING_ANSWER_TIME_MAX,
-    server::unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
+    limits::{CANCELLED_CALLS_MAX, PING_ANSWER_TIME_MAX},
+    server::{
+        authority::AnyAuthority,
+        unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
+    },
 };
 use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 use tonic::Status;
 
-pub(super) use self::relay::Relay;
+pub(super) use self::{deadline::Deadline, relay::Relay};
 use super::{
     listen::{accept, bind},
     native::{Call, Cause, Handled, HostCalls},
@@ -55,6 +60,7 @@ const HOST: HeaderName = HeaderName::from_static(spine_native::internal::HOST);
 const LEADER: HeaderName = HeaderName::from_static("spine-leader");
 const REGISTER: &str = "/spine.v1.Catalog/Register";
 const DEREGISTER: &str = "/spine.v1.Catalog/Deregister";
+const LIST_MEMBERS: &str = "/spine.v1.Members/ListMembers";
 /// Bytes of a stream that wait for the client's window.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
@@ -99,11 +105,12 @@ pub(super) async fn serve_default(calls: Arc<HostCalls>) {
 pub(super) async fn serve(listener: Arc<dyn Listener>, calls: Arc<HostCalls>) {
     let unsent = Arc::new(UnsentResponses::new(AGENT_UNSENT_BYTES_MAX));
     let room = Arc::new(Semaphore::new(AGENT_GRPC_READ_BYTES_MAX));
+    let relay = Relay::new(calls.host.servers.clone());
     let mut connections = JoinSet::new();
     loop {
         let (stream, peer) = accept(&*listener, &mut connections, AGENT_GRPC_CONNECTIONS_MAX).await;
         let connection = Arc::new(Connection {
-            relay: Relay::new(calls.host.servers.clone()),
+            relay: relay.sibling(),
             calls: calls.clone(),
             room: room.clone(),
             has_called_host: AtomicBool::new(false),
@@ -141,6 +148,7 @@ impl Connection {
             return;
         }
         let socket = WatchedSocket::new(Box::new(stream), backlog.clone());
+        let socket = AnyAuthority::new(Box::new(Prefaced::new(Box::new(socket), PREFACE_TIME_MAX)));
         let service = service_fn(move |request| {
             let (connection, backlog) = (self.clone(), backlog.clone());
             async move { Ok::<_, Infallible>(CountedBody::around(connection.answer(request).await, backlog)) }
@@ -148,12 +156,13 @@ impl Connection {
         let served = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .max_concurrent_streams(STREAMS_MAX)
+            .max_pending_accept_reset_streams(CANCELLED_CALLS_MAX)
             .max_header_list_size(HEAD_BYTES_MAX)
             .max_send_buf_size(SEND_BUFFER_BYTES)
             .auto_date_header(false)
             .keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_ANSWER_TIME_MAX)
-            .serve_connection(TokioIo::new(Prefaced::new(Box::new(socket), PREFACE_TIME_MAX)), service);
+            .serve_connection(TokioIo::new(socket), service);
         if let Err(error) = served.await {
             // Clients often disconnect during a call.
             tracing::debug!(%error, "a connection ended");
@@ -169,9 +178,7 @@ impl Connection {
             "/spine.v1.Maintenance/SetMaintenance" => self.handle(request, Call::set_maintenance).await,
             "/spine.v1.Health/UpdateCheck" => self.handle(request, Call::update_check).await,
             "/spine.v1.Mesh/RegisterSidecar" => self.handle(request, Call::register_sidecar).await,
-            "/spine.v1.Members/ListMembers"
-                if would_stray && self.has_called_host.load(Ordering::Relaxed) =>
-            {
+            LIST_MEMBERS if would_stray && self.has_called_host.load(Ordering::Relaxed) => {
                 let agent = request.uri().authority().map(ToString::to_string).unwrap_or_default();
                 self.handle(request, |call, message| members_behind(agent, call, message)).await
             }
@@ -200,18 +207,27 @@ impl Connection {
         A: Message + 'static,
         F: Future<Output = Handled<A>> + Send + 'static,
     {
-        let (head, body) = request.into_parts();
-        let (received, room) = message::receive(body, self.room.clone()).await;
+        let (mut head, body) = request.into_parts();
+        let deadline = Deadline::of_call(&head.headers);
+        let Some((received, room)) = deadline.limit(message::receive(body, self.room.clone())).await else {
+            return Status::from(Error::Deadline("the agent waited to read the request".into())).into_http();
+        };
         if let Some(message) = received.decode() {
             let token = Token::of_call(&head.headers);
-            let handling = handler(Call::new(self.calls.clone(), self.relay.clone(), token), message);
+            let handling =
+                handler(Call::new(self.calls.clone(), self.relay.clone(), token, deadline), message);
             // The task goes on if the client leaves, so the agent learns what a server did.
             let handled = tokio::spawn(async move {
                 let _room = room;
                 handling.await
             });
             let stopping = |_| Err(Error::Unknown("the agent is stopping".into()).into());
-            if let Some(result) = handled.await.unwrap_or_else(stopping).transpose() {
+            let late = || match head.uri.path() {
+                LIST_MEMBERS => Error::Deadline("the agent waited for a server".into()),
+                _ => Error::Unknown("the agent had not finished the call by its deadline".into()),
+            };
+            let handled = deadline.limit(handled).await.unwrap_or_else(|| Ok(Err(late().into())));
+            if let Some(result) = handled.unwrap_or_else(stopping).transpose() {
                 self.has_called_host.store(true, Ordering::Relaxed);
                 return result.map_or_else(Status::into_http, message::response);
             }
@@ -220,6 +236,7 @@ impl Connection {
         }
         // Such a call may name the host's node, and the client's next one may mean that row.
         let adds_or_removes = matches!(head.uri.path(), REGISTER | DEREGISTER);
+        deadline.pass_on(&mut head.headers);
         let response = self.relay.pass(Request::from_parts(head, received.into_body())).await;
         if adds_or_removes {
             self.calls.host.reads.lock().record_change();

@@ -42,7 +42,7 @@ pub(super) use self::{
 };
 use super::{
     catalog::Catalog,
-    grpc::Relay,
+    grpc::{Deadline, Relay},
     host::{ANSWER_TIME, Host},
     offers::{Offers, Row},
     programs::{ProgramWrite, WriteForm, Written},
@@ -81,6 +81,7 @@ pub(super) struct Call {
     relay: Relay,
     /// The client's own. A native call gets no default token.
     token: Option<Token>,
+    deadline: Deadline,
 }
 
 /// Result of the changes of a call.
@@ -92,8 +93,8 @@ struct Done {
 }
 
 impl Call {
-    pub(super) fn new(calls: Arc<HostCalls>, relay: Relay, token: Option<Token>) -> Self {
-        Self { host: calls.host.clone(), calls, relay, token }
+    pub(super) fn new(calls: Arc<HostCalls>, relay: Relay, token: Option<Token>, deadline: Deadline) -> Self {
+        Self { host: calls.host.clone(), calls, relay, token, deadline }
     }
 
     /// Transport to a server.
@@ -101,9 +102,16 @@ impl Call {
         self.relay.clone()
     }
 
-    /// Request to a server with the client's credential.
+    /// Request to a server with the client's credential and deadline.
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
-        request_as(self.token.as_ref(), message)
+        let mut request = request_as(self.token.as_ref(), message);
+        request.set_timeout(self.deadline.left().unwrap_or(ANSWER_TIME));
+        request
+    }
+
+    /// Time for a read without which the call can go on. It leaves time for the rest.
+    fn read_time(&self) -> Duration {
+        self.deadline.left().map_or(READ_TIME, |left| READ_TIME.min(left / 2))
     }
 
     /// `Catalog.Register`.
@@ -399,7 +407,7 @@ impl Call {
     /// The host's rows after a change, with an index at which it is in effect. That is 0 if no server tells.
     async fn catalog_after(&self, done: Done) -> (Arc<Catalog>, u64) {
         if !done.is_deferred
-            && let Ok(Ok(fetched)) = timeout(READ_TIME, sync::refresh(&self.host)).await
+            && let Ok(Ok(fetched)) = timeout(self.read_time(), sync::refresh(&self.host)).await
         {
             return fetched;
         }

@@ -5,22 +5,17 @@
 
 use std::{
     convert::Infallible,
-    pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
 };
 
 use axum::body::Body;
-use bytes::Bytes;
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use http::{HeaderMap, Request, Response, Uri};
-use hyper::{
-    body::{Frame, Incoming},
-    client::conn::http2::{Builder, SendRequest},
-};
+use http::{Request, Response, Uri};
+use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use spine_registry::grpc_status::not_ready;
@@ -28,12 +23,14 @@ use spine_replica::limits::PING_EVERY;
 use spine_server::limits::PING_ANSWER_TIME_MAX;
 use tonic::{Status, codegen::Service};
 
+use super::unread::{RelayedBody, UnreadResponses};
 use crate::servers::Servers;
 
 /// Bytes of one response that a server may send ahead of the client.
-const STREAM_WINDOW: u32 = 256 << 10;
-/// The same for all responses on one connection.
-const CONNECTION_WINDOW: u32 = 4 << 20;
+const STREAM_WINDOW: u32 = 64 << 10;
+/// The same for all responses on one connection: the most that HTTP/2 allows, so that unread ones can't fill it.
+/// [`UnreadResponses`] limits their memory.
+const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// Bytes between HTTP/2 and the socket, in each direction.
 const PIPE_BYTES: usize = 32 << 10;
 
@@ -45,11 +42,17 @@ type Connecting = Shared<BoxFuture<'static, Result<SendRequest<Body>, String>>>;
 pub(crate) struct Relay {
     servers: Arc<Servers>,
     newest: Arc<Mutex<Option<Connecting>>>,
+    unread: Arc<Mutex<UnreadResponses>>,
 }
 
 impl Relay {
     pub(crate) fn new(servers: Arc<Servers>) -> Self {
-        Self { servers, newest: Arc::default() }
+        Self { servers, newest: Arc::default(), unread: Arc::default() }
+    }
+
+    /// Creates a relay with a connection of its own. Both share the limit for unread responses.
+    pub(super) fn sibling(&self) -> Self {
+        Self { newest: Arc::default(), ..self.clone() }
     }
 
     /// Sends a call to a server once, and returns the response while it arrives.
@@ -63,7 +66,9 @@ impl Relay {
                 }
             };
             match connection.try_send_request(request).await {
-                Ok(response) => return response.map(|body| Body::new(RelayedBody(Some(body)))),
+                Ok(response) => {
+                    return response.map(|body| Body::new(RelayedBody::new(body, self.unread.clone())));
+                }
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => request = unsent,
                     None => return server_lost().into_http(),
@@ -104,37 +109,8 @@ async fn connect(servers: Arc<Servers>) -> Result<SendRequest<Body>, String> {
 
 /// Status of a call that a server may have received. It lacks Spine's metadata, by which clients know that the
 /// outcome of a write is unknown.
-fn server_lost() -> Status {
+pub(super) fn server_lost() -> Status {
     Status::unavailable("the agent has lost its connection to the server")
-}
-
-/// Body of a server's response. If it breaks off, it ends with a status.
-struct RelayedBody(Option<Incoming>);
-
-impl hyper::body::Body for RelayedBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let Some(body) = &mut self.0 else { return Poll::Ready(None) };
-        let frame = ready!(Pin::new(body).poll_frame(cx)).map(|frame| {
-            frame.unwrap_or_else(|_| {
-                self.0 = None;
-                let mut trailers = HeaderMap::new();
-                server_lost().add_header(&mut trailers).expect("its text is a valid header");
-                Frame::trailers(trailers)
-            })
-        });
-        Poll::Ready(frame.map(Ok))
-    }
-
-    /// An error without messages must stay one frame of headers that ends the stream.
-    fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(Incoming::is_end_stream)
-    }
 }
 
 /// Transport of the generated clients, for the calls that the agent makes itself.

@@ -12,7 +12,7 @@ use super::{Call, Done, Handled, request_as, status};
 use crate::{
     catalog::Catalog,
     grpc::Relay,
-    host::Host,
+    host::{ANSWER_TIME, Host},
     offers::{Origin, SidecarOffer, Source},
     programs::OwnRefusal,
     servers::Answer,
@@ -61,7 +61,9 @@ impl Call {
         if host.store.is_full() && !catalog.instances.values().any(|row| sidecar.is_row(row)) {
             return Err(status::of_own(&OwnRefusal::StoreFull));
         }
-        let request = self.request(message(host, &sidecar));
+        let mut request = self.request(message(host, &sidecar));
+        // The agent must learn the outcome to store it, also if the client has left by then.
+        request.set_timeout(self.deadline.left().unwrap_or_default().max(ANSWER_TIME));
         let outcome = MeshClient::new(self.relay()).register_sidecar(request).await;
         host.reads.lock().record_change();
         let registered = outcome?.into_inner();

@@ -12,8 +12,10 @@ use hickory_proto::{
     op::{Message, MessageType, OpCode, Query},
     rr::Name,
 };
+use prost::Message as _;
 use serde_json::{Value, json};
 use spine_agent::Agent;
+use spine_client::{Registration, proto as v1};
 use spine_server::{config::Options, server::Server};
 use tempfile::TempDir;
 use tokio::{
@@ -23,7 +25,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::support::{PATIENCE, REGISTER, Response, agent, ask, dev_server, http, put, read_until};
+use crate::{
+    relay::{call, exchange, framed},
+    support::{PATIENCE, REGISTER, Response, agent, ask, dev_server, http, put, read_until},
+};
 
 /// Server that agents reach only through a link that can be cut.
 struct Site {
@@ -287,4 +292,18 @@ async fn the_calls_at_a_silent_server_end_and_the_connection_serves_again() {
     assert!(!status.metadata().contains_key("spine-outcome"), "a write might have arrived");
     site.is_cut.send_replace(false);
     client.watch(request).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_native_call_is_answered_by_its_deadline() {
+    let site = Site::start().await;
+    let agent = agent(site.data.path(), "db1", site.link, &["--grpc-addr", "127.0.0.1:0"]).await;
+    put(agent.http.unwrap(), REGISTER, &registration("pg", 1, "primary")).await;
+    site.is_cut.send_replace(true);
+    let message = v1::RegisterRequest::from(Registration::new("web", "", 80)).encode_to_vec();
+    let request = call("spine.v1.Catalog/Register", &[("grpc-timeout", "200m")], framed(0, &message).into());
+    let (headers, ..) = exchange(agent.grpc.unwrap(), request).await;
+    // On a busy machine the time may be over before the message has arrived.
+    let code = headers.get("spine-code");
+    assert!(code.is_some_and(|code| code == "outcome_unknown" || code == "deadline"), "{headers:?}");
 }

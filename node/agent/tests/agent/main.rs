@@ -3,6 +3,7 @@
 mod changes;
 mod cut_off;
 mod generated;
+mod grpc_clients;
 mod host_agent;
 mod log;
 mod moving;

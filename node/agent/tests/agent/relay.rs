@@ -11,9 +11,12 @@ use std::{convert::Infallible, net::SocketAddr, time::Duration};
 use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use http::{HeaderMap, Request};
+use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::BodyExt;
-use hyper::client::conn::http2::{self, SendRequest};
+use hyper::{
+    body::Incoming,
+    client::conn::http2::{self, SendRequest},
+};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use spine_agent::limits::AGENT_GRPC_READ_BYTES_MAX;
@@ -37,17 +40,20 @@ async fn connect(address: SocketAddr) -> SendRequest<Body> {
     sender
 }
 
-fn call(path: &str, headers: &[(&str, &str)], body: Body) -> Request<Body> {
+pub(crate) fn call(path: &str, headers: &[(&str, &str)], body: Body) -> Request<Body> {
     let request = Request::post(format!("http://spine/{path}")).header("content-type", "application/grpc");
     headers.iter().fold(request, |request, (name, value)| request.header(*name, *value)).body(body).unwrap()
 }
 
-fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
+pub(crate) fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
     [&[flag][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat()
 }
 
 /// Headers, messages and trailers of a response.
-async fn exchange(address: SocketAddr, request: Request<Body>) -> (HeaderMap, Bytes, Option<HeaderMap>) {
+pub(crate) async fn exchange(
+    address: SocketAddr,
+    request: Request<Body>,
+) -> (HeaderMap, Bytes, Option<HeaderMap>) {
     let (mut head, body) = connect(address).await.send_request(request).await.unwrap().into_parts();
     for varying in ["date", "spine-host"] {
         head.headers.remove(varying);
@@ -134,13 +140,17 @@ async fn messages_beyond_the_room_wait_and_other_calls_pass() {
         connection.send_request(call("spine.v1.Catalog/Register", &[], Body::from_stream(body)))
     };
     let stalled: Vec<_> = (0..AGENT_GRPC_READ_BYTES_MAX / GRPC_MESSAGE_BYTES_MAX).map(&mut begin).collect();
-    let register =
-        async |time| site.local.within(time).catalog.register(Registration::new("web", "", 80)).await;
-    let waited = wait::until(PATIENCE, async || register(Duration::from_secs(1)).await.err()).await;
-    assert!(matches!(waited, Some(Error::Unknown(_))), "{waited:?}");
+    let web = Registration::new("web", "", 80);
+    let message = framed(0, &v1::RegisterRequest::from(web.clone()).encode_to_vec());
+    wait::until_true("a registration waits until its deadline", PATIENCE, async || {
+        let request = call("spine.v1.Catalog/Register", &[("grpc-timeout", "1S")], message.clone().into());
+        let (headers, ..) = timeout(PATIENCE / 2, exchange(site.agent.grpc.unwrap(), request)).await.unwrap();
+        headers.get("spine-code").is_some_and(|code| code == "deadline")
+    })
+    .await;
     site.local.kv.put("color", "blue").await.unwrap();
     drop(stalled);
-    register(PATIENCE).await.unwrap();
+    site.local.catalog.register(web).await.unwrap();
 }
 
 #[tokio::test]
@@ -196,4 +206,44 @@ async fn an_older_client_learns_no_server_once_it_has_called_for_its_host() {
 
     site.local.catalog.register(web).await.unwrap();
     assert_eq!(site.local.members.list().await.unwrap()[0].grpc_address, server);
+}
+
+/// Begins reads of the key `large` on a connection that has room for many, and reads none of the responses.
+async fn leave_unread(site: &Site, count: usize) -> (SendRequest<Body>, Vec<Incoming>) {
+    let stream = TokioIo::new(TcpStream::connect(site.agent.grpc.unwrap()).await.unwrap());
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    let (mut sender, connection) = builder.initial_stream_window_size(1_000).handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    let get = framed(0, &v1::GetRequest { key: "large".into(), ..Default::default() }.encode_to_vec());
+    let mut bodies = Vec::new();
+    for _ in 0..count {
+        let response = sender.send_request(call("spine.v1.KV/Get", &[], get.clone().into()));
+        bodies.push(response.await.unwrap().into_body());
+    }
+    (sender, bodies)
+}
+
+async fn status_of(body: Incoming) -> HeaderValue {
+    let body = timeout(PATIENCE / 2, body.collect()).await.unwrap().unwrap();
+    body.trailers().unwrap()["grpc-status"].clone()
+}
+
+#[tokio::test]
+async fn unread_responses_delay_no_other() {
+    let site = Site::start().await;
+    site.local.kv.put("large", vec![7; 300_000]).await.unwrap();
+    let (_connection, mut bodies) = leave_unread(&site, 100).await;
+    assert_eq!(status_of(bodies.pop().unwrap()).await, "0");
+    assert_eq!(status_of(bodies.remove(0)).await, "0");
+}
+
+#[tokio::test]
+async fn the_oldest_of_too_many_unread_responses_is_ended() {
+    let site = Site::start().await;
+    site.local.kv.put("large", vec![7; 40_000]).await.unwrap();
+    let half = spine_agent::limits::AGENT_GRPC_UNREAD_MAX / 2;
+    let (_first, mut older) = leave_unread(&site, half).await;
+    let (_second, mut newer) = leave_unread(&site, half + 50).await;
+    assert_eq!(status_of(older.remove(0)).await, "14", "unavailable");
+    assert_eq!(status_of(newer.remove(0)).await, "0");
 }

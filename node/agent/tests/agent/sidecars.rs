@@ -188,3 +188,18 @@ async fn a_native_registration_brings_its_sidecar_and_that_can_be_written_back()
     site.remove_node().await;
     await_sidecars(&site, &ports([("web", 21000, &[9002])])).await;
 }
+
+#[tokio::test]
+async fn a_registration_keeps_the_maintenance_of_its_sidecar() {
+    let site = Site::start().await;
+    let web = |port| Registration::new("web", "", port).id("web").sidecar_with(v1::Sidecar::default());
+    site.local.catalog.register(web(80)).await.unwrap();
+    for (client, port) in [(&site.direct, 81), (&site.local, 82)] {
+        let maintenance = client.catalog.maintenance(Some("web7"), "web-sidecar-proxy");
+        maintenance.begin("").await.unwrap();
+        site.local.catalog.register(web(port)).await.unwrap();
+        let checks = ask(http(&site.server), "GET /v1/health/checks/web-sidecar-proxy", "").await.json();
+        assert_eq!(checks.as_array().unwrap().len(), 3, "{checks}");
+        assert!(maintenance.end().await.unwrap().changed);
+    }
+}
