@@ -1,20 +1,12 @@
 //! Administration of the cluster: diagnosis, upgrades, snapshots.
 
-use std::time::Duration;
-
 use spine_proto::v1::{self, save_snapshot_response::Part};
-use tokio::time::timeout;
-use tonic::Streaming;
 
 use crate::{
     error::{Error, Kind, Result, broken_off},
-    pool::Caller,
-    runtime::anywhere,
+    pool::{Caller, Download},
 };
 
-/// Longest silence in a snapshot stream before the client takes the server for lost. The server gives up a
-/// client that doesn't read earlier than this.
-const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// Name of the feature in the error from an older server.
 const AUTOPILOT: &str = "the calls for the autopilot";
 
@@ -114,7 +106,7 @@ impl Admin {
 /// Snapshot that is being downloaded. The client doesn't verify its content.
 #[derive(Debug)]
 pub struct SnapshotStream {
-    parts: Streaming<v1::SaveSnapshotResponse>,
+    parts: Download<v1::SaveSnapshotResponse>,
     start: v1::SnapshotStart,
 }
 
@@ -130,10 +122,7 @@ impl SnapshotStream {
     /// [`Error::BrokenOff`] if the stream ended early. The parts received so far are no complete snapshot:
     /// start a new download.
     pub async fn next(&mut self) -> Result<Part> {
-        let silent = || broken(&format!("the server sent nothing for {SILENCE_MAX:?}"));
-        let received = async { timeout(SILENCE_MAX, self.parts.message()).await.map_err(|_| silent()) };
-        let message = anywhere(received).await?;
-        let message = message.map_err(|status| broken_off(BROKEN_OFF, &status))?;
+        let message = self.parts.message().await.map_err(|status| broken_off(BROKEN_OFF, &status))?;
         message
             .and_then(|message| message.part)
             .ok_or_else(|| broken("the stream ended before the end message"))

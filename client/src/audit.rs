@@ -1,20 +1,17 @@
 //! The audit trail: who changed what, when, and with which credential.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use futures::{Stream, stream};
-use spine_proto::v1::{self, audit_client::AuditClient};
-use tokio::time::{timeout, timeout_at};
-use tonic::{Request, transport::Channel};
+use spine_proto::v1;
 
 use crate::{
-    error::{Failure, Kind, Result, Retry},
-    pool::{Caller, MESSAGE_BYTES_MAX, OpenStream, ServerRotation},
-    runtime::anywhere,
+    error::{Kind, Result},
+    pool::{Caller, Pace, Received, ResumedStream},
 };
 
-/// Silence of a server after which another one is asked. Servers send a message every 10 s.
-const SILENCE_MAX: Duration = Duration::from_secs(25);
+/// Servers send a message every 10 s.
+const PACE: Pace = Pace { begins_at_once: false, silence_max: Duration::from_secs(25) };
 
 /// Reads the audit trail. This needs the right to read the governance tables.
 #[derive(Clone, Debug)]
@@ -44,10 +41,8 @@ impl Audit {
     /// Follows the records from an index on. If the server fails, the stream continues at another one.
     pub fn follow(&self, filter: v1::AuditFilter, from_index: u64) -> AuditStream {
         AuditStream {
-            rotation: ServerRotation::new(self.0.pool.clone()),
-            caller: self.0.clone(),
             request: v1::WatchAuditRecordsRequest { filter: Some(filter), from_index },
-            open: None,
+            messages: ResumedStream::new(self.0.pool.clone(), PACE),
         }
     }
 
@@ -66,11 +61,9 @@ impl Audit {
 /// Stream of audit records, the oldest first.
 #[derive(Debug)]
 pub struct AuditStream {
-    caller: Caller,
     /// Request for the records that were not delivered yet.
     request: v1::WatchAuditRecordsRequest,
-    rotation: ServerRotation,
-    open: Option<OpenStream<v1::WatchAuditRecordsResponse>>,
+    messages: ResumedStream<v1::WatchAuditRecordsResponse>,
 }
 
 impl AuditStream {
@@ -79,24 +72,14 @@ impl AuditStream {
     /// # Errors
     /// [`Error::Refused`](crate::Error::Refused), which a retry can't resolve.
     pub async fn next(&mut self) -> Result<Vec<v1::AuditRecord>> {
-        anywhere(async {
-            self.open.take_if(|open| open.is_foreign());
-            loop {
-                match self.step().await {
-                    Ok(records) if records.is_empty() => {}
-                    Ok(records) => return Ok(records),
-                    Err(failure) => {
-                        self.open = None;
-                        if failure.retry != Retry::Safe {
-                            return Err(failure.error);
-                        }
-                        self.rotation.failed();
-                        self.rotation.pause().await;
-                    }
-                }
+        loop {
+            let (Received::First(message) | Received::Further(message)) =
+                self.messages.next(|| self.request.clone()).await?;
+            self.request.from_index = message.next_index;
+            if !message.records.is_empty() {
+                return Ok(message.records);
             }
-        })
-        .await
+        }
     }
 
     /// Converts this into a [`Stream`], which ends with its first error.
@@ -108,37 +91,5 @@ impl AuditStream {
                 Err(error) => Some((Err(error), None)),
             }
         })
-    }
-
-    /// Receives one message, or opens a stream if there is none.
-    async fn step(&mut self) -> Result<Vec<v1::AuditRecord>, Failure> {
-        let Some(OpenStream { messages, server, .. }) = &mut self.open else {
-            self.begin().await?;
-            return Ok(Vec::new());
-        };
-        match timeout(SILENCE_MAX, messages.message()).await {
-            Ok(Ok(Some(message))) => {
-                self.request.from_index = message.next_index;
-                Ok(message.records)
-            }
-            Ok(Ok(None)) | Err(_) => Err(Failure::silence(Kind::Read, server)),
-            Ok(Err(status)) => Err(Failure::of(&status, Kind::Read, server)),
-        }
-    }
-
-    async fn begin(&mut self) -> Result<(), Failure> {
-        let (connection, server, end): (Arc<Channel>, _, _) = self.rotation.take();
-        let mut request = Request::new(self.request.clone());
-        self.caller.pool.authorize(&mut request);
-        let mut client =
-            AuditClient::new(Channel::clone(&connection)).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let opened = match timeout_at(end, client.watch_audit_records(request)).await {
-            Ok(Ok(opened)) => opened.into_inner(),
-            Ok(Err(status)) => return Err(self.caller.pool.failure(&server, &status).await),
-            Err(_) => return Err(Failure::silence(Kind::Read, &server)),
-        };
-        self.open = Some(OpenStream::new(opened, server, connection));
-        self.rotation.served();
-        Ok(())
     }
 }

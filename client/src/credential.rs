@@ -2,20 +2,24 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::{
     error::{Error, Result},
-    text_file,
+    runtime, text_file,
 };
 
 /// Interval between two reads of a token file.
 const READ_EVERY: Duration = Duration::from_secs(1);
+/// Time for which calls wait for a read. The file system may hang, and the last token is most likely still valid.
+const READ_WITHIN: Duration = Duration::from_millis(500);
 
 /// Origin of a client's token.
 #[derive(Clone)]
@@ -35,7 +39,14 @@ pub(crate) enum Authorization {
 /// File with a token, which is read again once a second while the client makes calls.
 pub(crate) struct TokenFile {
     path: PathBuf,
-    newest: Mutex<(MetadataValue<Ascii>, Instant)>,
+    newest: watch::Sender<NewestToken>,
+}
+
+struct NewestToken {
+    value: MetadataValue<Ascii>,
+    /// Start of the last read.
+    read_at: Instant,
+    is_reading: bool,
 }
 
 impl Authorization {
@@ -43,34 +54,76 @@ impl Authorization {
         match source {
             TokenSource::Given(token) => Ok(Self::Fixed(bearer(token)?)),
             TokenSource::File(path) => {
-                let newest = (bearer(&read_token_file(path)?)?, Instant::now());
-                Ok(Self::File(TokenFile { path: path.clone(), newest: Mutex::new(newest) }))
+                let value = bearer(&read_token_file(path)?)?;
+                let newest = NewestToken { value, read_at: Instant::now(), is_reading: false };
+                Ok(Self::File(TokenFile { path: path.clone(), newest: watch::Sender::new(newest) }))
             }
         }
     }
 
-    /// Present value.
-    pub(crate) fn value(&self) -> MetadataValue<Ascii> {
+    /// Present value, for an attempt that ends at `end`.
+    pub(crate) async fn value(&self, end: Instant) -> MetadataValue<Ascii> {
         match self {
             Self::Fixed(value) => value.clone(),
-            Self::File(file) => file.value(),
+            Self::File(file) => file.value(end).await,
+        }
+    }
+
+    /// Present value, from a read on the caller's thread.
+    pub(crate) fn read_now(&self) -> MetadataValue<Ascii> {
+        match self {
+            Self::Fixed(value) => value.clone(),
+            Self::File(file) => {
+                usable_token(&file.path).unwrap_or_else(|| file.newest.borrow().value.clone())
+            }
         }
     }
 }
 
 impl TokenFile {
     /// Present token. While the file can't be read, or is being written, the last one is used.
-    fn value(&self) -> MetadataValue<Ascii> {
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-        if newest.1.elapsed() >= READ_EVERY {
-            newest.1 = Instant::now();
-            let token = read_token_file(&self.path).ok().filter(|token| !token.is_empty());
-            if let Some(value) = token.and_then(|token| bearer(&token).ok()) {
-                newest.0 = value;
+    async fn value(&self, end: Instant) -> MetadataValue<Ascii> {
+        let now = Instant::now();
+        let (mut starts, mut reading_since) = (false, None);
+        self.newest.send_if_modified(|newest| {
+            starts = !newest.is_reading && now >= newest.read_at + READ_EVERY;
+            if starts {
+                (newest.read_at, newest.is_reading) = (now, true);
             }
+            reading_since = newest.is_reading.then_some(newest.read_at);
+            false
+        });
+        if starts {
+            self.read_in_background();
         }
-        newest.0.clone()
+        if let Some(since) = reading_since {
+            // The attempt needs a part of its time for the server.
+            let until = (since + READ_WITHIN).min(now + end.saturating_duration_since(now) / 2);
+            let _ = timeout_at(until, self.newest.subscribe().wait_for(|newest| !newest.is_reading)).await;
+        }
+        self.newest.borrow().value.clone()
     }
+
+    fn read_in_background(&self) {
+        let (path, newest) = (self.path.clone(), self.newest.clone());
+        let read = move || {
+            let value = usable_token(&path);
+            newest.send_modify(|newest| {
+                newest.is_reading = false;
+                if let Some(value) = value {
+                    newest.value = value;
+                }
+            });
+        };
+        match runtime::background() {
+            Ok(background) => drop(background.spawn_blocking(read)),
+            Err(_) => read(),
+        }
+    }
+}
+
+fn usable_token(path: &Path) -> Option<MetadataValue<Ascii>> {
+    bearer(&read_token_file(path).ok().filter(|token| !token.is_empty())?).ok()
 }
 
 /// Reads the token in a file. A byte-order mark, blanks and line ends around it are ignored. An empty file
@@ -110,21 +163,46 @@ mod tests {
         assert!(read_token_file(file.path()).unwrap_err().to_string().contains("larger than 1024 KiB"));
     }
 
-    #[tokio::test(start_paused = true)]
+    /// Value for the first call after the interval between two reads.
+    async fn next_value(authorization: &Authorization, within: Duration) -> MetadataValue<Ascii> {
+        tokio::time::pause();
+        tokio::time::advance(READ_EVERY).await;
+        tokio::time::resume();
+        authorization.value(Instant::now() + within).await
+    }
+
+    #[tokio::test]
     async fn a_replaced_token_file_is_read_again() {
-        let file = std::env::temp_dir().join(format!("spine-token-{}", std::process::id()));
-        fs::write(&file, "").unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let source = TokenSource::File(file.path().into());
+        let authorization = Authorization::new(&source).unwrap();
+        let Authorization::File(TokenFile { newest, .. }) = &authorization else { unreachable!() };
+        // An empty file is being written.
+        for (content, value) in
+            [("first\n", "Bearer first"), ("second\n", "Bearer second"), ("", "Bearer second")]
+        {
+            fs::write(&file, content).unwrap();
+            let (began, used) = (std::time::Instant::now(), next_value(&authorization, READ_EVERY * 9).await);
+            assert!(used == value || began.elapsed() >= READ_WITHIN, "{content:?}");
+            assert_eq!(newest.subscribe().wait_for(|newest| !newest.is_reading).await.unwrap().value, value);
+        }
+        drop(file);
+        assert!(matches!(Authorization::new(&source), Err(Error::Config(_))));
+    }
+
+    #[cfg(unix)]
+    #[tokio::test]
+    async fn a_token_file_that_hangs_holds_no_call() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("token");
+        fs::write(&file, "first").unwrap();
         let authorization = Authorization::new(&TokenSource::File(file.clone())).unwrap();
-        fs::write(&file, "first\n").unwrap();
-        tokio::time::advance(READ_EVERY).await;
-        assert_eq!(authorization.value(), "Bearer first");
-        fs::write(&file, "second\n").unwrap();
-        tokio::time::advance(READ_EVERY).await;
-        assert_eq!(authorization.value(), "Bearer second");
-        fs::write(&file, "").unwrap();
-        tokio::time::advance(READ_EVERY).await;
-        assert_eq!(authorization.value(), "Bearer second", "it is being written");
         fs::remove_file(&file).unwrap();
-        assert!(matches!(Authorization::new(&TokenSource::File(file)), Err(Error::Config(_))));
+        assert!(std::process::Command::new("mkfifo").arg(&file).status().unwrap().success());
+        for within in [Duration::from_millis(20), Duration::from_hours(1)] {
+            assert_eq!(next_value(&authorization, within).await, "Bearer first");
+        }
+        // Ends the read.
+        fs::write(&file, "second").unwrap();
     }
 }

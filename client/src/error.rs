@@ -305,14 +305,17 @@ impl Failure {
     }
 
     /// Compares the failures of two servers: returns true if this one tells the caller more. An unknown
-    /// outcome says more than "no leader", that more than "starting", and that more than "connection refused".
+    /// outcome says more than "no leader", that more than "starting", that more than silence or a problem of TLS,
+    /// and those more than "connection refused".
     pub(crate) fn says_more_than(&self, other: &Self) -> bool {
         let rank = |failure: &Self| match (&failure.retry, &failure.error) {
-            (Retry::IfNumbered, _) => 3,
-            (Retry::Safe, Error::Unreachable(reason)) => {
-                u8::from(reason.status().is_some_and(|status| text(status, "spine-code").is_some()))
-            }
-            (Retry::Never | Retry::Safe | Retry::InNewSession, _) => 2,
+            (Retry::IfNumbered, _) => 4,
+            (Retry::Safe, Error::Unreachable(reason)) => match reason.status() {
+                Some(status) if text(status, "spine-code").is_some() => 2,
+                Some(status) if was_not_sent(status) && causes(status).find_map(tls::describe).is_none() => 0,
+                Some(_) | None => 1,
+            },
+            (Retry::Never | Retry::Safe | Retry::InNewSession, _) => 3,
         };
         rank(self) > rank(other)
     }
@@ -320,6 +323,11 @@ impl Failure {
     /// Returns true if there was no connection, so that no server has seen the request.
     pub(crate) fn was_not_sent(&self) -> bool {
         matches!(&self.error, Error::Unreachable(reason) if reason.status().is_some_and(was_not_sent))
+    }
+
+    /// Failure of an attempt that found no address to connect to.
+    pub(crate) fn not_sent(server: &str, cause: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self::of(&Status::from_error(Box::new(ConnectError(cause.into()))), Kind::Read, server)
     }
 
     /// Failure of a call without a response before the end of the attempt.

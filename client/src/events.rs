@@ -4,11 +4,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use spine_proto::v1;
+use tokio::sync::oneshot;
 
 use crate::{
     Client, Topic, Watch, WatchStream,
-    error::{Kind, Result},
+    error::{Error, Kind, Result},
     pool::Caller,
+    runtime::{CallerTask, anywhere},
 };
 
 /// Name of the feature in the error from an older server.
@@ -58,6 +60,7 @@ impl Events {
             watch,
             position,
             is_behind: false,
+            listing: None,
             pending: VecDeque::new(),
         })
     }
@@ -79,6 +82,8 @@ pub struct EventStream {
     position: u64,
     /// Set if the watch has reported events after `position`.
     is_behind: bool,
+    /// Read of these events.
+    listing: Option<(CallerTask, oneshot::Receiver<Result<v1::ListEventsResponse>>)>,
     /// Events that were read and not returned yet.
     pending: VecDeque<v1::UserEvent>,
 }
@@ -95,7 +100,7 @@ impl EventStream {
                 return Ok(event);
             }
             if self.is_behind {
-                let listed = self.events.list_after(&self.name, self.position).await?;
+                let listed = anywhere(self.list()).await?;
                 self.position = listed.header.unwrap_or_default().applied_index;
                 self.pending = listed.events.into();
                 self.is_behind = false;
@@ -104,5 +109,20 @@ impl EventStream {
                 self.is_behind = batch.events.iter().any(|event| event.index > self.position);
             }
         }
+    }
+
+    async fn list(&mut self) -> Result<v1::ListEventsResponse> {
+        self.listing.take_if(|(task, _)| task.is_foreign());
+        let (_, listed) = self.listing.get_or_insert_with(|| {
+            let (events, name, position) = (self.events.clone(), self.name.clone(), self.position);
+            let (report, listed) = oneshot::channel();
+            (
+                CallerTask::spawn(async move { drop(report.send(events.list_after(&name, position).await)) }),
+                listed,
+            )
+        });
+        let listed = listed.await;
+        self.listing = None;
+        listed.unwrap_or_else(|_| Err(Error::Config("the runtime has shut down".into())))
     }
 }

@@ -16,7 +16,7 @@ pub struct Kv(Caller);
 
 /// Stream of the keys of a range, page by page.
 #[derive(Debug)]
-pub struct Scan(tonic::Streaming<v1::ScanResponse>);
+pub struct Scan(crate::pool::Download<v1::ScanResponse>);
 
 impl Scan {
     /// Receives the next page; `None` after the last one. An empty range yields one empty page.

@@ -139,6 +139,7 @@ impl Client {
         Builder(Settings {
             addresses: addresses.collect(),
             in_process: None,
+            lookup: pool::NameLookup::default(),
             context: None,
             tls: Tls::default(),
             token: None,

@@ -10,6 +10,17 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Calls and streams that share a connection. Servers process 1,000 on one connection and queue further ones
 /// until another has ended, which streams may never do.
 pub(crate) const CALLS_PER_CONNECTION: usize = 500;
+/// Scans and snapshots that share a connection. An agent buffers for 16 unread ones before the others wait.
+pub(crate) const TRANSFERS_PER_CONNECTION: usize = 8;
+/// Bytes of a watch or a similar stream that a server may send before the client has decoded them.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// Encoded size of the messages that such a stream keeps for its reader. A larger message is kept alone.
+pub(crate) const READ_AHEAD_BYTES_MAX: u32 = 1 << 20;
+/// Addresses of one name that are used.
+pub(crate) const ADDRESSES_PER_NAME_MAX: usize = 16;
+/// Log events of one kind that a client emits within [`LOG_PERIOD`].
+pub(crate) const LOG_EVENTS_MAX: u32 = 10;
+pub(crate) const LOG_PERIOD: Duration = Duration::from_secs(10);
 /// Numbered writes without a response yet. The cluster keeps the outcomes of this many. Further writes are
 /// sent without a number.
 pub(crate) const NUMBERS_OUT_MAX: u64 = 1_024;

@@ -1,28 +1,31 @@
-//! Connections to the servers of a cluster, and the retry policy of calls.
+//! Servers of a cluster, and calls to them.
 //!
-//! A call starts at the server that answered last. The outcome of each attempt decides the next step:
-//!
-//! | outcome of the attempt | read | write | numbered or repeatable write |
-//! |---|---|---|---|
-//! | response, or rejection by the cluster | ends | ends | ends |
-//! | not sent, no leader, or server overloaded or stopping | retried | retried | retried |
-//! | sent, but no response | retried | ends as unknown | retried, with the same number |
-//!
-//! A retry goes to the next server. After each server was tried once, a pause follows and the next round
-//! starts, until the deadline. The deadline also covers the session and the number that a write needs first.
-//!
-//! If a rejection follows an attempt without a response, the call ends as unknown, unless the rejection is
-//! the outcome that the cluster remembers under the number ([`Error::after`]).
+//! | module | subject |
+//! |---|---|
+//! | [`attempt`] | retry policy of calls |
+//! | [`servers`], [`names`], [`follow`] | list of the servers, from addresses, DNS and the cluster |
+//! | [`server`], [`connections`], [`silence`] | one server |
+//! | [`resumed`], [`read_ahead`], [`rotation`] | streams that continue at another server |
+//! | [`download`] | streams that don't |
 
+mod attempt;
+mod connections;
+mod download;
 mod exchange;
 mod follow;
+mod log;
+mod names;
+mod read_ahead;
+mod resumed;
 mod rotation;
+mod server;
 mod server_instances;
 mod servers;
 mod silence;
 mod wrong_port;
 
 use std::{
+    fmt,
     hash::{BuildHasher, RandomState},
     sync::Arc,
     time::Duration,
@@ -30,50 +33,42 @@ use std::{
 
 use futures::future::BoxFuture;
 use spine_proto::v1;
-use tokio::{
-    sync::Notify,
-    time::{Instant, sleep, timeout_at},
-};
-use tonic::{Request, Status, transport::Channel};
+use tokio::{sync::Notify, time::Instant};
+use tonic::Request;
 
 use self::{
+    attempt::Attempt,
     exchange::{Call, Exchange},
+    log::Log,
+    server::Server,
     server_instances::ServerInstances,
-    servers::{List, Servers},
+    servers::Servers,
 };
 pub(crate) use self::{
+    attempt::READ_ATTEMPT_MIN,
+    connections::{Connector, Traffic},
+    download::Download,
+    names::{IN_PROCESS, NameLookup},
+    read_ahead::Pace,
+    resumed::{Received, ResumedStream},
     rotation::{OpenStream, ServerRotation},
     server_instances::RegisteredInstance,
-    servers::{Connector, IN_PROCESS},
 };
 pub(crate) use crate::limits::MESSAGE_BYTES_MAX;
 use crate::{
     credential::{Authorization, TokenSource},
-    error::{Error, Failure, Kind, Result, Retry},
+    error::{Error, Failure, Kind, Result},
     limits::DURATION_MAX,
     rpc::Rpc,
     runtime::{self, anywhere},
-    session::{Number, Sessions},
+    session::Sessions,
     tls::Tls,
 };
 
-/// Timeout for opening a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval of HTTP/2 keep-alive pings on a silent connection. It is closed if no reply arrives within
-/// [`KEEP_ALIVE_TIMEOUT`].
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after the first round in which every server failed. It doubles after each round, up to
 /// [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Shortest timeout of an attempt that may be repeated, while there are other servers to try.
-pub(crate) const READ_ATTEMPT_MIN: Duration = Duration::from_millis(500);
-/// Shortest timeout of a write without a number, while there are other servers to try. It covers several
-/// elections in a row, because the outcome of such a write is unknown when it times out.
-const WRITE_ATTEMPT_MIN: Duration = Duration::from_secs(2);
-/// Metadata key of a request: its number in a request session.
-const REQUEST: &str = "spine-request";
 
 /// Connection pool together with the consistency of reads.
 #[derive(Clone, Debug)]
@@ -95,6 +90,7 @@ pub(crate) struct Settings {
     pub(crate) addresses: Vec<String>,
     /// Way to a server in this process. It is the only server then, and is reached without TLS.
     pub(crate) in_process: Option<Connector>,
+    pub(crate) lookup: NameLookup,
     /// Name of the context that the settings come from.
     pub(crate) context: Option<String>,
     pub(crate) tls: Tls,
@@ -116,7 +112,8 @@ pub(crate) struct Pool {
 }
 
 struct Shared {
-    servers: Servers,
+    servers: Arc<Servers>,
+    log: Log,
     context: Option<String>,
     /// Notified when a server has failed, and when the last clone of the pool is dropped.
     lost: Arc<Notify>,
@@ -133,8 +130,9 @@ impl Pool {
         let shared = Arc::new(Shared {
             servers: match &settings.in_process {
                 Some(connector) => Servers::in_process(connector.clone()),
-                None => Servers::new(&settings.addresses, &settings.tls)?,
+                None => Servers::new(&settings.addresses, &settings.tls, settings.lookup.clone())?,
             },
+            log: Log::default(),
             context: settings.context.clone(),
             lost: Arc::default(),
             authorization: authorization.transpose()?,
@@ -201,12 +199,7 @@ impl Pool {
         until: Instant,
     ) -> Result<T::Response, Failure> {
         let mut call = Call::new(request);
-        let servers = self.shared.servers.list();
-        let now = Instant::now();
-        let after_wait = until.saturating_duration_since(now + wait).min(self.deadline);
-        let end = end_of_read(now + after_wait, servers.all().len() - 1) + wait;
-        let attempt = Attempt { wait, ..Attempt::new(Kind::Repeatable, None, end) };
-        self.shared.send(&servers, servers.preferred(), &attempt, end, &mut call).await?;
+        self.attempt_once(wait, until, &mut call).await?;
         Ok(call.into_response())
     }
 
@@ -225,40 +218,6 @@ impl Pool {
         Box::pin(anywhere(self.attempt_until_answered(attempt, call)))
     }
 
-    async fn attempt_until_answered(&self, mut attempt: Attempt, call: &mut dyn Exchange) -> Result<()> {
-        let until = attempt.until;
-        let mut pause = PAUSE_MIN;
-        loop {
-            let servers = &self.shared.servers;
-            let servers = if self.is_for_host { servers.list_for_host() } else { servers.list() };
-            let failure = match self.shared.round(&servers, &mut attempt, call).await {
-                Ok(()) => return Ok(()),
-                Err(failure) => failure,
-            };
-            match failure.retry {
-                Retry::Never => return Err(failure.error.after(attempt.doubt)),
-                Retry::IfNumbered if !attempt.may_repeat() => return Err(failure.error),
-                Retry::Safe | Retry::IfNumbered => {}
-                Retry::InNewSession => {
-                    let (Some(sessions), Some(number), None) =
-                        (&self.shared.sessions, attempt.number.take(), &attempt.doubt)
-                    else {
-                        // The outcome of an earlier attempt was lost together with the session.
-                        return Err(attempt.doubt.unwrap_or(failure.error));
-                    };
-                    sessions.gone(number, until).await;
-                    attempt.number = sessions.number(until, self.open_session(until)).await?;
-                }
-            }
-            let give_up = !self.waits() && matches!(failure.error, Error::Unreachable(_));
-            if give_up || Instant::now() + pause >= until {
-                return Err(self.in_context(attempt.doubt.unwrap_or(failure.error)));
-            }
-            sleep(jittered(pause)).await;
-            pause = (pause * 2).min(PAUSE_MAX);
-        }
-    }
-
     /// Opens a request session. This may be repeated, because an unused session ends by itself.
     fn open_session(&self, until: Instant) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
@@ -273,48 +232,11 @@ impl Pool {
         error.in_context(self.shared.context.as_deref())
     }
 
-    /// Index of the server at which to open a stream: the one that answered last. The other servers follow
-    /// it.
-    pub(crate) fn preferred(&self) -> usize {
-        self.shared.servers.list().preferred()
-    }
-
-    /// Connection to the server at this index, modulo the number of servers, and its address.
-    pub(crate) fn server(&self, index: usize) -> (Arc<Channel>, Arc<str>) {
-        let servers = self.shared.servers.list();
-        let server = servers.at(index);
-        (server.connection(), server.address.clone())
-    }
-
-    /// Failure for a stream that the server at this address ended with this status.
-    pub(crate) async fn failure(&self, address: &str, status: &Status) -> Failure {
-        let servers = self.shared.servers.list();
-        match servers.index_of(address) {
-            Some(at) => servers.at(at).failure(status, Kind::Read).await,
-            None => Failure::of(status, Kind::Read, address),
-        }
-    }
-
-    /// Records that the server at this address serves a stream.
-    pub(crate) fn served(&self, address: &str) {
-        let servers = self.shared.servers.list();
-        if let Some(at) = servers.index_of(address) {
-            servers.at(at).answered();
-        }
-    }
-
-    /// Records that the server at this address failed to serve a stream. The next call or stream starts at
-    /// another server.
-    pub(crate) fn failed(&self, address: &str) {
-        let servers = self.shared.servers.list();
-        if let Some(at) = servers.index_of(address) {
-            servers.failed(at);
-        }
-        self.shared.lost.notify_one();
-    }
-
+    /// Adds the credential to the request for a stream that is opened with [`ServerRotation::take`].
     pub(crate) fn authorize<T>(&self, request: &mut Request<T>) {
-        self.shared.authorize(request);
+        if let Some(authorization) = &self.shared.authorization {
+            request.metadata_mut().insert("authorization", authorization.read_now());
+        }
     }
 
     /// Deadline of a call.
@@ -327,173 +249,34 @@ impl Pool {
         self.shared.wait_for_server
     }
 
+    /// Number of servers. A name counts once for each of its known addresses.
     pub(crate) fn servers(&self) -> usize {
-        self.shared.servers.list().all().len()
+        self.shared.servers.list().len()
     }
 
     /// Addresses of the servers, in the order in which they are tried.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        let servers = self.shared.servers.list();
-        servers.all().iter().map(|server| server.address.to_string()).collect()
+        self.shared.servers.list().addresses()
     }
-}
-
-/// State that the attempts of a call share.
-struct Attempt {
-    kind: Kind,
-    number: Option<Number>,
-    /// Error of an attempt that may have taken effect. Once it is set, only a response can show that the
-    /// write was not applied.
-    doubt: Option<Error>,
-    until: Instant,
-    /// Time for which the server may hold the request.
-    wait: Duration,
-}
-
-impl Attempt {
-    fn new(kind: Kind, number: Option<Number>, until: Instant) -> Self {
-        Self { kind, number, doubt: None, until, wait: Duration::ZERO }
-    }
-
-    /// Returns true if the request may be sent again after an attempt that may have taken effect.
-    fn may_repeat(&self) -> bool {
-        self.number.is_some() || self.kind == Kind::Repeatable
-    }
-
-    /// Time at which an attempt that starts now times out. `others` is the number of servers still to be
-    /// tried. An attempt that can't be repeated after a timeout gets a larger share of the remaining time.
-    fn end(&self, others: usize) -> Instant {
-        let least = match (self.kind, &self.number) {
-            (Kind::Read | Kind::Repeatable, _) | (Kind::Write, Some(_)) => READ_ATTEMPT_MIN,
-            (Kind::Write, None) => WRITE_ATTEMPT_MIN,
-        };
-        end_of_attempt(self.until, others, least)
-    }
-}
-
-/// Time at which an attempt of a read that starts now times out. `others` is the number of servers still to
-/// be tried.
-fn end_of_read(until: Instant, others: usize) -> Instant {
-    end_of_attempt(until, others, READ_ATTEMPT_MIN)
-}
-
-/// Time at which an attempt that starts now times out. It gets half of the remaining time, and at least
-/// `least`, while there are other servers to try.
-fn end_of_attempt(until: Instant, others: usize, least: Duration) -> Instant {
-    if others == 0 {
-        return until;
-    }
-    let now = Instant::now();
-    let left = until.saturating_duration_since(now);
-    (now + (left / 2).max(least)).min(until)
 }
 
 impl Shared {
-    /// Tries each server once. A write without a number stops at the first attempt that may have taken
-    /// effect.
-    async fn round(
-        &self,
-        servers: &List,
-        attempt: &mut Attempt,
-        call: &mut dyn Exchange,
-    ) -> Result<(), Failure> {
-        let first = self.first(servers, attempt.kind);
-        let count = servers.all().len();
-        let mut reported: Option<Failure> = None;
-        for step in 0..count {
-            let at = (first + step) % count;
-            let end = attempt.end(count - step - 1);
-            let Err(failure) = self.send(servers, at, attempt, end, call).await else {
-                return Ok(());
-            };
-            let goes_on = match failure.retry {
-                Retry::Safe => true,
-                Retry::IfNumbered => {
-                    attempt.doubt = Some(failure.error.clone());
-                    attempt.may_repeat()
-                }
-                Retry::Never | Retry::InNewSession => false,
-            };
-            reported = Some(match reported {
-                Some(before) if goes_on && before.says_more_than(&failure) => before,
-                _ => failure,
-            });
-            if !goes_on || Instant::now() >= attempt.until {
-                break;
-            }
-        }
-        Err(reported.expect("a pool has at least one server"))
-    }
-
-    /// Sends the request to the server at this index, and records whether it serves.
-    async fn send(
-        &self,
-        servers: &List,
-        at: usize,
-        attempt: &Attempt,
-        end: Instant,
-        call: &mut dyn Exchange,
-    ) -> Result<(), Failure> {
-        let server = servers.at(at);
-        let mut request = Request::new(());
-        request.set_timeout(end.saturating_duration_since(Instant::now()));
-        self.authorize(&mut request);
-        if let Some(number) = &attempt.number {
-            request.metadata_mut().insert(REQUEST, number.metadata());
-        }
-        let connection = server.connection();
-        let mut waiting = Waiting { shared: self, servers, at, due: Some(Instant::now() + attempt.wait) };
-        let answer = timeout_at(end, call.send(Channel::clone(&connection), request)).await;
-        waiting.due = None;
-        drop(connection);
-        let failure = match answer {
-            Ok(Ok(metadata)) => {
-                self.servers.recognize_agent(&metadata);
-                servers.answered(at, attempt.kind, self.prefer_leader, &metadata);
-                return Ok(());
-            }
-            Ok(Err(status)) => {
-                self.servers.recognize_agent(status.metadata());
-                server.failure(&status, attempt.kind).await
-            }
-            Err(_) => Failure::silence(attempt.kind, &server.address),
-        };
-        // Also if this call ends here: otherwise a client that only writes would stay with a hung server.
-        if matches!(failure.retry, Retry::Safe | Retry::IfNumbered) {
-            servers.failed(at);
-            self.lost.notify_one();
-        }
-        Err(failure)
-    }
-
-    /// Index of the server at which a call starts.
-    fn first(&self, servers: &List, kind: Kind) -> usize {
-        let leader = servers.leader().filter(|_| self.prefer_leader && kind == Kind::Write);
-        leader.unwrap_or_else(|| servers.preferred())
-    }
-
-    fn authorize<T>(&self, request: &mut Request<T>) {
+    /// Creates a request with the credential. A token file is awaited until `end` at most.
+    async fn request<T>(&self, message: T, end: Instant) -> Request<T> {
+        let mut request = Request::new(message);
         if let Some(authorization) = &self.authorization {
-            request.metadata_mut().insert("authorization", authorization.value());
+            request.metadata_mut().insert("authorization", authorization.value(end).await);
         }
+        request
     }
-}
 
-/// Attempt that counts against its server if it is dropped before its end.
-struct Waiting<'a> {
-    shared: &'a Shared,
-    servers: &'a List,
-    at: usize,
-    /// Time from which the answer is due; `None` once the attempt has ended.
-    due: Option<Instant>,
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        if self.due.is_some_and(|due| self.servers.at(self.at).silence().abandoned(due, Instant::now())) {
-            self.servers.failed(self.at);
-            self.shared.lost.notify_one();
+    /// Records that a server has failed. The next call or stream starts at another one.
+    fn failed(&self, server: &Server, reason: &dyn fmt::Display) {
+        let is_news = server.failed();
+        if let Some(next) = self.servers.failed(server).filter(|_| is_news) {
+            self.log.left(&server.label, &next, reason);
         }
+        self.lost.notify_one();
     }
 }
 
@@ -503,8 +286,8 @@ impl Drop for Shared {
     }
 }
 
-impl std::fmt::Debug for Pool {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.addresses()).finish()
     }
 }

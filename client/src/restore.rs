@@ -10,6 +10,7 @@ use tonic::{Request, transport::Channel};
 use crate::{
     Admin,
     error::{Kind, Result},
+    pool::Traffic,
     rpc::{ResponseFuture, Rpc},
 };
 
@@ -40,6 +41,8 @@ struct SnapshotFile(Bytes);
 
 impl Rpc for SnapshotFile {
     type Response = v1::RestoreSnapshotResponse;
+
+    const TRAFFIC: Traffic = Traffic::Transfers;
 
     fn send(channel: Channel, request: Request<Self>) -> ResponseFuture<Self::Response> {
         let request = request.map(|Self(file)| {

@@ -7,12 +7,15 @@ use futures::future::BoxFuture;
 use spine_proto::v1;
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
-use crate::pool::MESSAGE_BYTES_MAX;
+use crate::pool::{Download, MESSAGE_BYTES_MAX, Traffic};
 
 /// Request of one method.
 pub(crate) trait Rpc: Clone + Send + Sync + 'static {
     /// Response of the method: a message, or a stream of them.
     type Response: Send;
+
+    /// Connections that carry the call.
+    const TRAFFIC: Traffic = Traffic::Calls;
 
     /// Sends the request to a server.
     fn send(channel: Channel, request: Request<Self>) -> ResponseFuture<Self::Response>;
@@ -57,18 +60,42 @@ macro_rules! methods {
     )+)+};
 }
 
+macro_rules! downloads {
+    ($($module:ident::$client:ident::$method:ident($request:ty) -> $message:ty;)+) => {$(
+        impl Rpc for $request {
+            type Response = Download<$message>;
+
+            const TRAFFIC: Traffic = Traffic::Transfers;
+
+            fn send(channel: Channel, mut request: Request<Self>) -> ResponseFuture<Self::Response> {
+                Box::pin(async move {
+                    let connection = request.extensions_mut().remove();
+                    let client = v1::$module::$client::new(channel);
+                    let response = client.max_decoding_message_size(MESSAGE_BYTES_MAX).$method(request).await?;
+                    Ok(response.map(|messages| Download::new(messages, connection)))
+                })
+            }
+        }
+    )+};
+}
+
+downloads! {
+    admin_client::AdminClient::save_snapshot(v1::SaveSnapshotRequest) -> v1::SaveSnapshotResponse;
+    kv_client::KvClient::scan(v1::ScanRequest) -> v1::ScanResponse;
+}
+
 #[rustfmt::skip]
 methods! {
     admin_client::AdminClient {
         debug(v1::DebugRequest) -> v1::DebugResponse;
         diagnose(v1::DiagnoseRequest) -> v1::DiagnoseResponse;
         finalize_upgrade(v1::FinalizeUpgradeRequest) -> v1::FinalizeUpgradeResponse;
-        save_snapshot(v1::SaveSnapshotRequest) -> Streaming<v1::SaveSnapshotResponse>;
         upgrade_status(v1::UpgradeStatusRequest) -> v1::UpgradeStatusResponse;
     }
     audit_client::AuditClient {
         keep_audit_records(v1::KeepAuditRecordsRequest) -> v1::KeepAuditRecordsResponse;
         list_audit_records(v1::ListAuditRecordsRequest) -> v1::ListAuditRecordsResponse;
+        watch_audit_records(v1::WatchAuditRecordsRequest) -> Streaming<v1::WatchAuditRecordsResponse>;
     }
     autopilot_client::AutopilotClient {
         get_autopilot(v1::GetAutopilotRequest) -> v1::GetAutopilotResponse;
@@ -124,7 +151,6 @@ methods! {
         get(v1::GetRequest) -> v1::GetResponse;
         list(v1::ListRequest) -> v1::ListResponse;
         put(v1::PutRequest) -> v1::PutResponse;
-        scan(v1::ScanRequest) -> Streaming<v1::ScanResponse>;
         txn(v1::TxnRequest) -> v1::TxnResponse;
     }
     lease_client::LeaseClient {
@@ -211,5 +237,8 @@ methods! {
     }
     sessions_client::SessionsClient {
         open_session(v1::OpenSessionRequest) -> v1::OpenSessionResponse;
+    }
+    watch_client::WatchClient {
+        watch(v1::WatchRequest) -> Streaming<v1::WatchResponse>;
     }
 }

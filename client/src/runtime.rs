@@ -6,7 +6,8 @@
 //! | work | runs on |
 //! |---|---|
 //! | calls, streams and their connections | the caller's runtime; each runtime has its own connections |
-//! | the same for a caller without a runtime | the background runtime |
+//! | the connections of scans and snapshots, lookups of names, reads of a token file | the background runtime |
+//! | calls and streams of a caller without a runtime | the background runtime |
 //! | renewals of a lease | the runtime that granted it, so that a stuck program loses its locks |
 //! | updates of a resolver | the runtime that started it |
 //! | timers of `lost()`, watches of held locks, releases after a drop, reads of members | the background runtime |
@@ -94,6 +95,26 @@ impl RuntimeMark {
     /// Returns true if this is the runtime of the caller.
     pub(crate) fn is_current(&self) -> bool {
         self.id == Handle::current().id() && !self.has_ended()
+    }
+}
+
+/// Task on the caller's runtime, for work that must go on while its caller is cancelled again and again. It is aborted
+/// when this value is dropped.
+#[derive(Debug)]
+pub(crate) struct CallerTask {
+    _task: OwnedTask,
+    runtime: RuntimeMark,
+}
+
+impl CallerTask {
+    pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self { _task: OwnedTask(tokio::spawn(work)), runtime: RuntimeMark::current() }
+    }
+
+    /// Returns true if the caller is in another runtime now. The task's own may be idle or gone, so the work must be
+    /// started again.
+    pub(crate) fn is_foreign(&self) -> bool {
+        !self.runtime.is_current()
     }
 }
 

@@ -13,12 +13,13 @@
 //! not been used for an hour.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
 use tokio::{
-    sync::MutexGuard,
+    sync::watch,
     time::{Instant, timeout_at},
 };
 use tonic::metadata::{Ascii, MetadataValue};
@@ -28,47 +29,121 @@ use crate::{
     limits::NUMBERS_OUT_MAX,
 };
 
+/// Time for which other calls wait for the one that opens the session. Its future may no longer be polled.
+const OPENING_MAX: Duration = Duration::from_secs(1);
+
 /// Request session of a pool, opened when it is first needed.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    /// Locked while a session is being opened, so that simultaneous calls open only one. Each call waits
-    /// within its own deadline, which may be shorter than that of the call that opens the session.
-    current: tokio::sync::Mutex<Option<Arc<Session>>>,
+    state: watch::Sender<State>,
+}
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    Closed,
+    /// A call opens a session. Simultaneous calls wait for it until this time, and then one of them tries too.
+    Opening(Instant),
+    Open(Arc<Session>),
 }
 
 impl Sessions {
-    /// Assigns the next number; `None` if too many are in use. `open` opens a session if there is none, and
-    /// must end by itself at `until`.
+    /// Assigns the next number to a write that ends at `until`; `None` if too many are in use. `open` opens a session
+    /// if there is none, and must end by itself at `until`.
     pub(crate) async fn number(
         &self,
         until: Instant,
         open: impl Future<Output = Result<u64>>,
     ) -> Result<Option<Number>> {
-        let mut current = self
-            .current(until)
-            .await
-            .ok_or_else(|| Error::Unreachable("no request session was opened in time".into()))?;
-        let session = match &*current {
-            Some(session) => session.clone(),
-            None => current.insert(Session::new(open.await?)).clone(),
+        let session = match self.current() {
+            Some(session) => session,
+            None => self.open(until, open).await?,
         };
-        Ok(session.number())
+        Ok(session.number(until))
     }
 
     /// Records that the cluster doesn't know the session of this number. The next number belongs to a new
     /// session.
-    pub(crate) async fn gone(&self, number: Number, until: Instant) {
-        // If the time is over, the next call gets the same error and drops the session.
-        let Some(mut current) = self.current(until).await else {
-            return;
-        };
-        if current.as_ref().is_some_and(|open| Arc::ptr_eq(open, &number.session)) {
-            *current = None;
+    pub(crate) fn gone(&self, number: &Number) {
+        self.close_if(|state| matches!(state, State::Open(open) if Arc::ptr_eq(open, &number.session)));
+    }
+
+    fn current(&self) -> Option<Arc<Session>> {
+        match &*self.state.borrow() {
+            State::Open(session) => Some(session.clone()),
+            State::Closed | State::Opening(_) => None,
         }
     }
 
-    async fn current(&self, until: Instant) -> Option<MutexGuard<'_, Option<Arc<Session>>>> {
-        timeout_at(until, self.current.lock()).await.ok()
+    async fn open(&self, until: Instant, open: impl Future<Output = Result<u64>>) -> Result<Arc<Session>> {
+        let mut changes = self.state.subscribe();
+        let _opening = loop {
+            if let Some(session) = self.current() {
+                return Ok(session);
+            }
+            match self.begin_opening() {
+                Ok(opening) => break opening,
+                Err(again) => drop(timeout_at(again.min(until), changes.changed()).await),
+            }
+            if Instant::now() >= until {
+                return Err(Error::Unreachable("no request session was opened in time".into()));
+            }
+        };
+        let by_another = async {
+            loop {
+                if let Some(session) = self.current() {
+                    break session;
+                }
+                let _ = changes.changed().await;
+            }
+        };
+        let mut session = tokio::select! {
+            biased;
+            session = by_another => return Ok(session),
+            id = open => Session::new(id?),
+        };
+        self.state.send_modify(|state| match state {
+            State::Open(earlier) => session = earlier.clone(),
+            State::Closed | State::Opening(_) => *state = State::Open(session.clone()),
+        });
+        Ok(session)
+    }
+
+    /// Makes the caller the one that opens the session, or returns when it should look again.
+    fn begin_opening(&self) -> Result<Opening<'_>, Instant> {
+        let now = Instant::now();
+        let mut again = None;
+        self.state.send_if_modified(|state| {
+            match *state {
+                State::Open(_) => again = Some(now),
+                State::Opening(ends) if now < ends => again = Some(ends),
+                State::Closed | State::Opening(_) => *state = State::Opening(now + OPENING_MAX),
+            }
+            false
+        });
+        again.map_or_else(|| Ok(Opening { sessions: self, ends: now + OPENING_MAX }), Err)
+    }
+
+    fn close_if(&self, applies: impl FnOnce(&State) -> bool) {
+        self.state.send_if_modified(|state| {
+            let closes = applies(state);
+            if closes {
+                *state = State::Closed;
+            }
+            closes
+        });
+    }
+}
+
+/// Turn of a call to open the session. If the call fails or is cancelled, the next one takes over at once.
+struct Opening<'a> {
+    sessions: &'a Sessions,
+    ends: Instant,
+}
+
+impl Drop for Opening<'_> {
+    fn drop(&mut self) {
+        self.sessions.close_if(|state| matches!(state, State::Opening(ends) if *ends == self.ends));
     }
 }
 
@@ -82,24 +157,26 @@ struct Session {
 #[derive(Debug)]
 struct SequenceNumbers {
     next: u64,
-    /// Assigned numbers without a response. All numbers below the first of them are answered.
-    out: BTreeSet<u64>,
+    /// Assigned numbers without a response, with the deadlines of their writes. All numbers below the first of them
+    /// are answered.
+    out: BTreeMap<u64, Instant>,
 }
 
 impl Session {
     fn new(id: u64) -> Arc<Self> {
-        let numbers = SequenceNumbers { next: 1, out: BTreeSet::new() };
+        let numbers = SequenceNumbers { next: 1, out: BTreeMap::new() };
         Arc::new(Self { id, numbers: Mutex::new(numbers) })
     }
 
-    fn number(self: &Arc<Self>) -> Option<Number> {
+    fn number(self: &Arc<Self>, until: Instant) -> Option<Number> {
         let mut numbers = self.numbers();
         let sequence = numbers.next;
-        if sequence - numbers.answered_up_to() > NUMBERS_OUT_MAX {
-            return None;
+        while sequence - numbers.answered_up_to() > NUMBERS_OUT_MAX {
+            // A future that is neither polled nor dropped must not keep all later writes from getting a number.
+            numbers.out.first_entry().filter(|first| *first.get() < Instant::now())?.remove();
         }
         numbers.next += 1;
-        numbers.out.insert(sequence);
+        numbers.out.insert(sequence, until);
         Some(Number { session: self.clone(), sequence })
     }
 
@@ -111,7 +188,7 @@ impl Session {
 
 impl SequenceNumbers {
     fn answered_up_to(&self) -> u64 {
-        self.out.first().unwrap_or(&self.next) - 1
+        self.out.keys().next().unwrap_or(&self.next) - 1
     }
 }
 
@@ -140,7 +217,9 @@ impl Drop for Number {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{future::pending, pin::pin};
+
+    use futures::poll;
 
     use super::*;
 
@@ -185,10 +264,34 @@ mod tests {
     async fn a_lost_session_is_replaced_once() {
         let sessions = Sessions::default();
         let (one, two) = (number(&sessions, 7).await.unwrap(), number(&sessions, 7).await.unwrap());
-        sessions.gone(one, later()).await;
+        sessions.gone(&one);
         assert_eq!(text(&number(&sessions, 9).await.unwrap()), "9:1:0");
-        sessions.gone(two, later()).await;
+        sessions.gone(&two);
         let next = number(&sessions, 10).await.unwrap();
         assert!(text(&next).starts_with("9:"), "the session of another number is still open");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_that_is_no_longer_polled_holds_up_no_other() {
+        let sessions = Sessions::default();
+        let mut forgotten = pin!(sessions.number(later(), pending()));
+        assert!(poll!(&mut forgotten).is_pending());
+        let (one, two) = tokio::join!(number(&sessions, 7), number(&sessions, 8));
+        assert!(Arc::ptr_eq(&one.as_ref().unwrap().session, &two.unwrap().session));
+
+        tokio::time::sleep_until(later() + OPENING_MAX).await;
+        for _ in 0..NUMBERS_OUT_MAX * 2 {
+            assert!(number(&sessions, 7).await.is_some());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_write_opens_the_session_of_a_cancelled_one() {
+        let (sessions, began) = (Sessions::default(), Instant::now());
+        let mut cancelled = Box::pin(sessions.number(later(), pending()));
+        let mut next = pin!(number(&sessions, 7));
+        assert!(poll!(&mut cancelled).is_pending() && poll!(&mut next).is_pending());
+        drop(cancelled);
+        assert_eq!((text(&next.await.unwrap()), began.elapsed()), ("7:1:0".into(), Duration::ZERO));
     }
 }

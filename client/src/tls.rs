@@ -1,6 +1,10 @@
 //! TLS between a client and its servers.
+//!
+//! tonic uses the crypto provider that the program has installed as the default of rustls, and otherwise ring,
+//! whichever other providers are enabled. It installs none. `ClientConfig::builder` of rustls must not be used here: it
+//! installs one, or panics if two are enabled.
 
-use std::{error::Error as StdError, io};
+use std::{error::Error as StdError, io, time::Duration};
 
 use rustls::{AlertDescription, CertificateError, Error as TlsError};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
@@ -9,6 +13,9 @@ use crate::{
     address::PORT,
     error::{Error, Result},
 };
+
+/// Timeout of a handshake. Without one, the connection to a hung server would outlive its client.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// TLS settings of a client. Files are given by their content, in PEM form.
 #[derive(Clone, Default)]
@@ -66,7 +73,7 @@ impl Tls {
         if let Some(name) = &self.server_name {
             config = config.domain_name(name);
         }
-        Ok(config)
+        Ok(config.timeout(HANDSHAKE_TIMEOUT))
     }
 }
 

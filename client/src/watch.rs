@@ -1,18 +1,15 @@
 //! Watches: streams of changes that survive the failure of a server.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use futures::{Stream, stream};
-use spine_proto::v1::{self, topic::Topic as WireTopic, watch_client::WatchClient};
-use tokio::time::{Instant, timeout, timeout_at};
-use tonic::{Request, transport::Channel};
+use spine_proto::v1::{self, topic::Topic as WireTopic};
 
 use crate::{
-    error::{Error, Failure, Kind, Result, Retry},
-    into_bytes::IntoBytes,
+    IntoBytes,
+    error::Result,
     kv::KeyRange,
-    pool::{Caller, MESSAGE_BYTES_MAX, OpenStream, ServerRotation},
-    runtime::anywhere,
+    pool::{Caller, Pace, Received, ResumedStream},
 };
 
 /// Time allowed for the network, in addition to the interval at which the server promises a message.
@@ -104,9 +101,9 @@ impl WatchRequest {
         self
     }
 
-    /// Ends the watch with [`Error::Refused`] if the credential may read only a part of a [`Topic::Keys`],
-    /// or nothing of it. Otherwise the changes of such keys are left out silently. Servers before 0.5 ignore
-    /// this.
+    /// Ends the watch with [`Error::Refused`](crate::Error::Refused) if the credential may read only a part of a
+    /// [`Topic::Keys`], or nothing of it. Otherwise the changes of such keys are left out silently. Servers before
+    /// 0.5 ignore this.
     pub fn all_keys(mut self) -> Self {
         self.request.all_keys = true;
         self
@@ -127,20 +124,14 @@ impl WatchRequest {
     /// Starts the watch. Returns when a server has confirmed the index at which the stream begins.
     ///
     /// # Errors
-    /// Those of every read, and [`Error::Compacted`].
+    /// Those of every read, and [`Error::Compacted`](crate::Error::Compacted).
     pub async fn start(self) -> Result<WatchStream> {
         let Self { caller, request, grace } = self;
-        let mut stream = WatchStream {
-            position: request.from_index,
-            rotation: ServerRotation::new(caller.pool.clone()),
-            caller,
-            request,
-            grace,
-            delivered_ahead: 0,
-            skip: 0,
-            open: None,
-        };
-        anywhere(stream.begin()).await?;
+        let silence_max = Duration::from_millis(request.progress_interval_ms) * 2 + grace;
+        let mut messages = ResumedStream::new(caller.pool, Pace { begins_at_once: true, silence_max });
+        let first = messages.first(|| request.clone()).await?;
+        let mut stream = WatchStream { request, delivered_ahead: 0, skip: 0, messages };
+        stream.begin(first);
         Ok(stream)
     }
 }
@@ -156,47 +147,44 @@ pub struct Batch {
 }
 
 /// Active watch. If its server fails, it continues at another one, without gaps or repetitions.
+///
+/// A watch that isn't read keeps about 1 MiB of events, and delays nothing else. It gets the further events when it is
+/// read again, or ends with [`Error::Compacted`](crate::Error::Compacted) if the cluster no longer has them.
 #[derive(Debug)]
 pub struct WatchStream {
-    caller: Caller,
+    /// Request for the rest. All events up to its `from_index` were delivered.
     request: v1::WatchRequest,
-    grace: Duration,
-    /// Index up to which all events were delivered.
-    position: Option<u64>,
-    /// Number of delivered events after `position`. They are the first ones of an index whose events arrive
+    /// Number of delivered events after that index. They are the first ones of an index whose events arrive
     /// in several messages.
     delivered_ahead: usize,
     /// Number of these events that a new stream will repeat.
     skip: usize,
-    /// Selects the server for the next stream.
-    rotation: ServerRotation,
-    open: Option<OpenStream<v1::WatchResponse>>,
+    messages: ResumedStream<v1::WatchResponse>,
 }
 
 impl WatchStream {
     /// Index up to which all events were delivered.
     pub fn index(&self) -> u64 {
-        self.position.unwrap_or_default()
+        self.request.from_index.unwrap_or_default()
     }
 
     /// Waits for the next events. Retries while no server can be reached. Dropping the future loses nothing.
     ///
     /// # Errors
-    /// Those that a retry can't resolve: [`Error::Refused`] and [`Error::Compacted`]. The latter also occurs
-    /// if the cluster's data were restored or started anew in the meantime.
+    /// Those that a retry can't resolve: [`Error::Refused`](crate::Error::Refused) and
+    /// [`Error::Compacted`](crate::Error::Compacted). The latter also occurs if the cluster's data were restored or
+    /// started anew in the meantime.
     pub async fn next(&mut self) -> Result<Batch> {
-        anywhere(async {
-            self.open.take_if(|open| open.is_foreign());
-            loop {
-                match self.step(None).await {
-                    Ok(Some(batch)) => return Ok(batch),
-                    Ok(None) => {}
-                    Err(failure) if failure.retry == Retry::Safe => self.rotation.pause().await,
-                    Err(failure) => return Err(failure.error),
+        loop {
+            match self.messages.next(|| self.request.clone()).await? {
+                Received::First(message) => self.begin(message),
+                Received::Further(message) => {
+                    if let Some(batch) = self.take(message) {
+                        return Ok(batch);
+                    }
                 }
             }
-        })
-        .await
+        }
     }
 
     /// Converts the watch into a [`Stream`], which ends with its first error.
@@ -210,80 +198,15 @@ impl WatchStream {
         })
     }
 
-    /// Opens the stream for the first time, within the deadline of a call.
-    async fn begin(&mut self) -> Result<()> {
-        let pool = self.caller.pool.clone();
-        let until = Instant::now() + pool.deadline();
-        loop {
-            let Err(failure) = self.step(Some(until)).await else {
-                return Ok(());
-            };
-            let unreachable = matches!(failure.error, Error::Unreachable(_));
-            let give_up = !pool.waits() && self.rotation.all_failed() && unreachable;
-            let is_over = Instant::now() + self.rotation.next_pause() >= until;
-            if failure.retry != Retry::Safe || give_up || is_over {
-                return Err(pool.in_context(failure.error));
-            }
-            self.rotation.pause().await;
-        }
-    }
-
-    /// Reads one message, or opens a stream if there is none. `until` limits the time for opening. The first
-    /// message of a stream is not a batch.
-    async fn step(&mut self, until: Option<Instant>) -> Result<Option<Batch>, Failure> {
-        let stepped = if let Some(OpenStream { messages, server, .. }) = &mut self.open {
-            let promised = Duration::from_millis(self.request.progress_interval_ms) * 2 + self.grace;
-            match timeout(promised, messages.message()).await {
-                Ok(Ok(Some(message))) => Ok(self.take(message)),
-                Ok(Ok(None)) | Err(_) => Err(Failure::silence(Kind::Read, server)),
-                Ok(Err(status)) => Err(Failure::of(&status, Kind::Read, server)),
-            }
-        } else {
-            let (connection, server, end) = self.rotation.take();
-            let end = until.map_or(end, |until| until.min(end));
-            self.begin_at(connection, &server, end).await.map(|()| None)
-        };
-        if let Err(failure) = &stepped {
-            self.open = None;
-            if failure.retry == Retry::Safe {
-                self.rotation.failed();
-            }
-        }
-        stepped
-    }
-
-    /// Opens a stream at this server.
-    async fn begin_at(
-        &mut self,
-        connection: Arc<Channel>,
-        server: &Arc<str>,
-        until: Instant,
-    ) -> Result<(), Failure> {
-        let mut request =
-            Request::new(v1::WatchRequest { from_index: self.position, ..self.request.clone() });
-        self.caller.pool.authorize(&mut request);
-        let mut client =
-            WatchClient::new(Channel::clone(&connection)).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let opening = async {
-            let mut open = client.watch(request).await?.into_inner();
-            let first = open.message().await?;
-            Ok((open, first))
-        };
-        let (open, first) = match timeout_at(until, opening).await {
-            Ok(Ok((open, Some(first)))) => (open, first),
-            Ok(Ok((_, None))) | Err(_) => return Err(Failure::silence(Kind::Read, server)),
-            Ok(Err(status)) => return Err(self.caller.pool.failure(server, &status).await),
-        };
-        self.open = Some(OpenStream::new(open, server.clone(), connection));
-        self.position.get_or_insert(first.index);
+    /// Takes the first message of a stream, which is not a batch.
+    fn begin(&mut self, first: v1::WatchResponse) {
+        self.request.from_index.get_or_insert(first.index);
         // The index only has a meaning in this cluster, so the watch must not continue at a cluster that
         // replaced it.
         if !first.cluster_id.is_empty() {
             self.request.cluster_id = first.cluster_id;
         }
         self.skip = self.delivered_ahead;
-        self.rotation.served();
-        Ok(())
     }
 
     /// Removes events that were delivered before, and updates the position.
@@ -299,7 +222,7 @@ impl WatchStream {
             self.delivered_ahead = 0;
         }
         self.delivered_ahead += events.iter().filter(|event| event.index > index).count();
-        self.position = Some(index);
+        self.request.from_index = Some(index);
         (repeated == 0 || !events.is_empty()).then_some(Batch { events, index })
     }
 }

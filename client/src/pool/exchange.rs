@@ -5,10 +5,13 @@
 use futures::future::BoxFuture;
 use tonic::{Request, Status, metadata::MetadataMap, transport::Channel};
 
+use super::Traffic;
 use crate::rpc::Rpc;
 
 /// Call with messages of any type.
 pub(super) trait Exchange: Send {
+    fn traffic(&self) -> Traffic;
+
     /// Sends the request to a server, with the metadata and the timeout of `options`. Keeps the response, and
     /// returns its metadata.
     fn send(&mut self, channel: Channel, options: Request<()>) -> BoxFuture<'_, Result<MetadataMap, Status>>;
@@ -32,6 +35,10 @@ impl<T: Rpc> Call<T> {
 }
 
 impl<T: Rpc> Exchange for Call<T> {
+    fn traffic(&self) -> Traffic {
+        T::TRAFFIC
+    }
+
     fn send(&mut self, channel: Channel, options: Request<()>) -> BoxFuture<'_, Result<MetadataMap, Status>> {
         let (metadata, extensions, ()) = options.into_parts();
         let answer = T::send(channel, Request::from_parts(metadata, extensions, self.request.clone()));

@@ -4,12 +4,12 @@
 //! round, in which each server is tried once, takes as long as a call may take. As with calls, one attempt
 //! gets at most half of the remaining time while there are other servers to try.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 use tonic::{Streaming, transport::Channel};
 
-use super::{Pool, end_of_read, jittered, longer};
+use super::{Pool, Traffic, attempt::end_of_read, jittered, longer, server::Server};
 use crate::runtime::RuntimeMark;
 
 /// Round in which each server is tried once.
@@ -46,46 +46,45 @@ impl<T> OpenStream<T> {
 /// Selects the server for each attempt to open one stream.
 #[derive(Debug)]
 pub(crate) struct ServerRotation {
-    pool: Pool,
-    /// Index of the server for the next attempt, and its address once the attempt has started.
-    index: usize,
-    address: Option<Arc<str>>,
+    pub(super) pool: Pool,
+    /// Server of the current attempt, or of the next one.
+    pub(super) server: Arc<Server>,
     /// Number of failures since a server last served the stream.
     failures: usize,
     /// Current round; `None` while a server serves the stream.
     round: Option<Round>,
-    /// Pause before the next attempt.
-    pause: Option<Duration>,
+    /// Pause before the next attempt, and its end.
+    pause: Option<(Duration, Instant)>,
 }
 
 impl ServerRotation {
     /// Starts at the server that answered last.
     pub(crate) fn new(pool: Pool) -> Self {
-        Self { index: pool.preferred(), address: None, failures: 0, round: None, pause: None, pool }
+        let servers = pool.shared.servers.list();
+        Self { server: servers.at(servers.preferred()).clone(), failures: 0, round: None, pause: None, pool }
     }
 
     /// Starts an attempt. Returns a connection to the server, which must be held as long as the stream; its
     /// address; and the time at which the attempt times out.
     pub(crate) fn take(&mut self) -> (Arc<Channel>, Arc<str>, Instant) {
-        let (channel, address) = self.pool.server(self.index);
-        self.address = Some(address.clone());
-        (channel, address, self.end())
+        let end = self.begin();
+        (self.server.connection(Traffic::Streams), self.server.label.clone(), end)
     }
 
-    fn end(&mut self) -> Instant {
+    /// Starts an attempt at [`server`](Self::server). Returns the time at which it times out.
+    pub(super) fn begin(&mut self) -> Instant {
+        let servers = self.pool.shared.servers.list();
+        self.server = servers.at(servers.place_of(&self.server).unwrap_or(servers.preferred())).clone();
         let now = Instant::now();
-        let servers = self.pool.servers();
-        let under_way = self.round.filter(|round| round.tried < servers && round.ends > now);
+        let under_way = self.round.filter(|round| round.tried < servers.len() && round.ends > now);
         let round = under_way.unwrap_or_else(|| Round { ends: now + self.pool.deadline(), tried: 0 });
         self.round = Some(round);
-        end_of_read(round.ends, servers - 1 - round.tried)
+        end_of_read(round.ends, servers.len() - 1 - round.tried, self.failures < servers.len())
     }
 
     /// Records that the server serves the stream.
     pub(crate) fn served(&mut self) {
-        if let Some(address) = &self.address {
-            self.pool.served(address);
-        }
+        self.server.answered();
         self.failures = 0;
         self.round = None;
         self.pause = None;
@@ -94,29 +93,36 @@ impl ServerRotation {
     /// Records that the server failed to serve the stream, or stopped doing so. The next attempt uses the
     /// next server, after [`pause`](Self::pause).
     pub(crate) fn failed(&mut self) {
-        if let Some(address) = self.address.take() {
-            self.pool.failed(&address);
-        }
+        self.failed_with(&"a stream has failed");
+    }
+
+    pub(super) fn failed_with(&mut self, reason: &dyn fmt::Display) {
+        self.pool.shared.failed(&self.server, reason);
+        let servers = self.pool.shared.servers.list();
+        let next = servers.place_of(&self.server).map_or(servers.preferred(), |at| at + 1);
+        self.server = servers.at(next).clone();
         if let Some(round) = &mut self.round {
             round.tried += 1;
         }
         self.failures += 1;
-        self.index += 1;
-        self.pause = Some(longer(self.pause));
+        let pause = longer(self.pause.map(|(pause, _)| pause));
+        self.pause = Some((pause, Instant::now() + jittered(pause)));
     }
 
     /// Returns true if each server has failed since one last served the stream.
-    pub(crate) fn all_failed(&self) -> bool {
+    pub(super) fn all_failed(&self) -> bool {
         self.failures >= self.pool.servers()
     }
 
-    /// Longest duration of [`pause`](Self::pause).
-    pub(crate) fn next_pause(&self) -> Duration {
-        self.pause.unwrap_or_default()
+    /// Returns true if the [`pause`](Self::pause) leaves no time before `until`.
+    pub(super) fn pauses_beyond(&self, until: Instant) -> bool {
+        self.pause.is_some_and(|(pause, _)| Instant::now() + pause >= until)
     }
 
-    /// Waits before the next attempt. The pause grows with each failure.
+    /// Waits before the next attempt. The pause grows with each failure, and doesn't start anew if it is cancelled.
     pub(crate) async fn pause(&self) {
-        sleep(jittered(self.next_pause())).await;
+        if let Some((_, end)) = self.pause.filter(|(_, end)| *end > Instant::now()) {
+            sleep_until(end).await;
+        }
     }
 }

@@ -1,26 +1,28 @@
-//! Servers that a pool uses: the configured ones, and the members of the cluster if it follows them.
+//! Servers that a pool uses: the configured ones, and the members of the cluster if it follows them. A name
+//! contributes a server for each of its addresses.
 
 use std::{
-    fmt,
+    net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        Arc, OnceLock, PoisonError, RwLock,
+        atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
-use tokio::time::Instant;
-use tonic::{
-    Status,
-    metadata::MetadataMap,
-    transport::{Channel, ClientTlsConfig, Endpoint},
-};
+use futures::future::join_all;
+use tokio::time::{Instant, timeout_at};
+use tonic::{metadata::MetadataMap, transport::ClientTlsConfig};
 
-use super::{CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, random, silence::Silence, wrong_port};
+use super::{
+    connections::{Connector, Machine},
+    names::{LookupOutcome, Name, NameLookup},
+    random,
+    server::Server,
+};
 use crate::{
-    address::host_and_port,
-    error::{Error, Failure, Kind, Result, innermost, was_cut_off},
-    limits::{CALLS_PER_CONNECTION, SERVERS_MAX},
-    runtime::RuntimeMark,
+    error::{Failure, Kind, Result},
+    limits::SERVERS_MAX,
     tls::Tls,
 };
 
@@ -30,20 +32,21 @@ const NO_LEADER: usize = usize::MAX;
 const LEADER: &str = "spine-leader";
 /// Metadata key of a response: node of the host whose agent has answered.
 const HOST: &str = "spine-host";
-/// Name of this library in its requests. An agent hides the servers from releases that send none.
-const USER_AGENT: &str = concat!("spine-client/", env!("CARGO_PKG_VERSION"));
-/// Name in place of the address of a server in this process.
-pub(crate) const IN_PROCESS: &str = "in-process";
+/// Interval between the lookups of a name that is in use.
+const LOOKUP_EVERY: Duration = Duration::from_secs(30);
+/// The same while its servers fail.
+const LOOKUP_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// List of servers, which can be replaced.
 #[derive(Debug)]
 pub(super) struct Servers {
-    /// Configured servers. They always stay in the list.
-    named: Vec<Server>,
+    /// Configured addresses. They always stay in the list.
+    named: Vec<Arc<Name>>,
     /// Current list. A round of attempts keeps the one that it started with.
     list: RwLock<Arc<List>>,
     /// TLS with all servers; `None`: plain text.
     tls: Option<ClientTlsConfig>,
+    lookup: NameLookup,
     /// Set once the only configured address has turned out to be that of a host's agent.
     agent: OnceLock<HostAgent>,
 }
@@ -52,115 +55,52 @@ pub(super) struct Servers {
 #[derive(Debug)]
 struct HostAgent {
     node: String,
-    /// List with nothing but the agent.
-    alone: Arc<List>,
+    /// Address at which it has answered. The other addresses of its name may be those of other hosts.
+    machine: Option<Machine>,
 }
 
-/// Servers at one time, with the state of each. There is at least one.
+/// Servers at one time, with the state of each. There is at least one, and those of one name stand together.
 #[derive(Debug)]
 pub(super) struct List {
-    servers: Vec<Server>,
+    servers: Vec<Arc<Server>>,
     /// Index of the server that answered last.
     preferred: AtomicUsize,
     /// Index of the server that was named as the leader, or [`NO_LEADER`].
     leader: AtomicUsize,
 }
 
-/// Server. Clones share the connections.
-#[derive(Clone, Debug)]
-pub(super) struct Server {
-    pub(super) address: Arc<str>,
-    connections: Arc<Connections>,
-}
-
-/// Connections to one server. Another one is opened when each carries [`CALLS_PER_CONNECTION`] calls.
-#[derive(Debug)]
-struct Connections {
-    endpoint: Endpoint,
-    connector: Connector,
-    open: Mutex<Vec<RuntimeConnections>>,
-    /// Set once the server has answered a call, so that it is known to speak gRPC.
-    has_answered: AtomicBool,
-    uses_tls: bool,
-    silence: Mutex<Silence>,
-}
-
-/// Connections of one runtime. Its tasks drive them, so they serve no other runtime.
-#[derive(Debug)]
-struct RuntimeConnections {
-    runtime: RuntimeMark,
-    /// Each user holds a clone of the `Arc`, so its count is the number of users plus one.
-    open: Vec<Arc<Channel>>,
-}
-
-/// Function that opens a connection, once a call needs it.
-#[derive(Clone)]
-pub(crate) struct Connector(pub(crate) Arc<dyn Fn(&Endpoint) -> Channel + Send + Sync>);
-
-impl fmt::Debug for Connector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connector").finish_non_exhaustive()
-    }
-}
-
-impl Connections {
-    fn take(&self) -> Arc<Channel> {
-        let mut all = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|connections| !connections.runtime.has_ended());
-        let at = all.iter().position(|connections| connections.runtime.is_current()).unwrap_or_else(|| {
-            all.push(RuntimeConnections { runtime: RuntimeMark::current(), open: Vec::new() });
-            all.len() - 1
-        });
-        let open = &mut all[at].open;
-        let users = |connection: &Arc<Channel>| Arc::strong_count(connection) - 1;
-        while open.len() > 1 && open.last().is_some_and(|last| users(last) == 0) {
-            open.pop();
-        }
-        let free = open.iter().find(|connection| users(connection) < CALLS_PER_CONNECTION);
-        if let Some(connection) = free {
-            return connection.clone();
-        }
-        let connection = Arc::new((self.connector.0)(&self.endpoint));
-        open.push(connection.clone());
-        connection
-    }
-}
-
 impl Servers {
     /// Creates the list from the configured addresses.
-    pub(super) fn new(addresses: &[String], tls: &Tls) -> Result<Self> {
+    pub(super) fn new(addresses: &[String], tls: &Tls, lookup: NameLookup) -> Result<Arc<Self>> {
         let tls = tls.config_for(addresses)?;
-        let named =
-            addresses.iter().map(|address| Server::new(address, tls.as_ref())).collect::<Result<Vec<_>>>()?;
-        Ok(Self::of(named, tls))
+        let servers = addresses.iter().map(|address| Name::new(address, tls.as_ref()).map(Server::of));
+        Ok(Self::of(servers.collect::<Result<_>>()?, tls, lookup))
     }
 
     /// Creates a list with one server, which runs in this process.
-    pub(super) fn in_process(connector: Connector) -> Self {
-        let connections = Connections {
-            endpoint: Endpoint::from_static("http://in-process"),
-            connector,
-            open: Mutex::default(),
-            // It has no port that could be the wrong one.
-            has_answered: AtomicBool::new(true),
-            uses_tls: false,
-            silence: Mutex::default(),
-        };
-        Self::of(vec![Server { address: IN_PROCESS.into(), connections: Arc::new(connections) }], None)
+    pub(super) fn in_process(connector: Connector) -> Arc<Self> {
+        Self::of(vec![Arc::new(Server::new(Name::in_process(), connector))], None, NameLookup::default())
     }
 
-    fn of(named: Vec<Server>, tls: Option<ClientTlsConfig>) -> Self {
+    fn of(servers: Vec<Arc<Server>>, tls: Option<ClientTlsConfig>, lookup: NameLookup) -> Arc<Self> {
         // Clients that start together begin with different servers.
-        let first = usize::try_from(random() % named.len() as u64).unwrap_or_default();
-        Self { list: RwLock::new(List::of(&named, first)), named, tls, agent: OnceLock::new() }
+        let first = usize::try_from(random() % servers.len() as u64).unwrap_or_default();
+        let named = servers.iter().map(|server| server.name.clone()).collect();
+        Arc::new(Self {
+            list: RwLock::new(List::of(servers, first)),
+            named,
+            tls,
+            lookup,
+            agent: OnceLock::new(),
+        })
     }
 
     /// Learns from a response whether the client was pointed at an agent.
-    pub(super) fn recognize_agent(&self, metadata: &MetadataMap) {
+    pub(super) fn recognize_agent(&self, server: &Server, metadata: &MetadataMap) {
         if self.named.len() == 1
             && let Some(node) = metadata.get(HOST).and_then(|node| node.to_str().ok())
         {
-            self.agent.get_or_init(|| HostAgent { node: node.to_owned(), alone: List::of(&self.named, 0) });
+            self.agent.get_or_init(|| HostAgent { node: node.to_owned(), machine: server.machine });
         }
     }
 
@@ -171,7 +111,14 @@ impl Servers {
 
     /// List for a call that may concern the client's host. A server would take it for one about its own node.
     pub(super) fn list_for_host(&self) -> Arc<List> {
-        self.agent.get().map_or_else(|| self.list(), |agent| agent.alone.clone())
+        let list = self.list();
+        let Some(agent) = self.agent.get() else { return list };
+        let mut servers: Vec<_> = list.of_name(&self.named[0].address).cloned().collect();
+        // Otherwise the agent has moved.
+        if servers.iter().any(|server| server.machine == agent.machine) {
+            servers.retain(|server| server.machine == agent.machine);
+        }
+        List::of(servers, 0)
     }
 
     /// Current list.
@@ -180,27 +127,119 @@ impl Servers {
     }
 
     /// Replaces the members by these addresses, which the cluster reported, in the order in which they are to
-    /// be tried.
+    /// be tried. The configured servers that are no members follow them.
     pub(super) fn learn<'a>(&self, members: impl Iterator<Item = &'a str>) {
         let before = self.list();
-        if let Some(after) = before.with_members(members, &self.named, self.tls.as_ref()) {
-            *self.list.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(after);
+        let mut names: Vec<Arc<Name>> = Vec::new();
+        let lacks = |names: &[Arc<Name>], name: &Arc<Name>| names.iter().all(|it| it.address != name.address);
+        for address in members {
+            let known = before.of_name(address).next().map(|server| server.name.clone());
+            // An invalid address can't be used.
+            let name = known.or_else(|| Name::new(address, self.tls.as_ref()).ok());
+            names.extend(name.filter(|name| lacks(&names, name)));
+            if names.len() == SERVERS_MAX {
+                break;
+            }
         }
+        if names.is_empty() {
+            return;
+        }
+        for name in &self.named {
+            if lacks(&names, name) {
+                names.push(name.clone());
+            }
+        }
+        self.replace(|list| {
+            let servers_of = |name: Arc<Name>| {
+                let known: Vec<_> = list.of_name(&name.address).cloned().collect();
+                if known.is_empty() { vec![Server::of(name)] } else { known }
+            };
+            names.into_iter().flat_map(servers_of).collect()
+        });
+    }
+
+    /// Waits until the servers of a name are in the list, or until `end`.
+    pub(super) async fn resolve(self: &Arc<Self>, name: &Arc<Name>, end: Instant) -> Result<(), Failure> {
+        match timeout_at(end, self.look_up(name, Duration::ZERO).wait()).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(error)) => Err(Failure::not_sent(&name.address, error)),
+            Err(_) => Err(Failure::not_sent(&name.address, "the lookup of the name did not end in time")),
+        }
+    }
+
+    /// Waits for the lookups that the failures of these servers have started. Returns true if there is a new server
+    /// then.
+    pub(super) async fn have_moved(self: &Arc<Self>, failed: &List, until: Instant) -> bool {
+        let named =
+            failed.servers.iter().filter(|server| server.name.needs_lookup && server.machine.is_some());
+        let lookups = join_all(named.map(|server| self.look_up(&server.name, LOOKUP_AGAIN_AFTER).wait()));
+        let _ = timeout_at(until.min(Instant::now() + LOOKUP_AGAIN_AFTER), lookups).await;
+        self.list().servers.iter().any(|server| failed.index_of(server).is_none())
+    }
+
+    /// Records that a server is being used, so that its name is looked up from time to time.
+    pub(super) fn used(self: &Arc<Self>, server: &Server) {
+        if server.name.needs_lookup {
+            self.look_up(&server.name, LOOKUP_EVERY);
+        }
+    }
+
+    /// Records that a server has failed: the next call starts at another one. Returns that, if there is one.
+    pub(super) fn failed(self: &Arc<Self>, server: &Server) -> Option<Arc<str>> {
+        if server.name.needs_lookup {
+            self.look_up(&server.name, LOOKUP_AGAIN_AFTER);
+        }
+        let list = self.list();
+        let at = list.index_of(server)?;
+        let next = (at + 1) % list.len();
+        let _ = list.preferred.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = list.leader.compare_exchange(at, NO_LEADER, Ordering::Relaxed, Ordering::Relaxed);
+        (next != at).then(|| list.at(list.preferred()).label.clone())
+    }
+
+    /// A failed lookup leaves the servers as they are.
+    fn look_up(self: &Arc<Self>, name: &Arc<Name>, fresh_for: Duration) -> LookupOutcome {
+        name.look_up(&self.lookup, fresh_for, || {
+            let (servers, name) = (Arc::downgrade(self), Arc::downgrade(name));
+            move |machines: &[Machine]| {
+                if let (Some(servers), Some(name)) = (servers.upgrade(), name.upgrade()) {
+                    servers.replace(|list| list.with_machines(&name, machines));
+                }
+            }
+        })
+    }
+
+    /// Replaces the list, unless nothing changes. The same servers stay preferred and the leader.
+    fn replace(&self, change: impl FnOnce(&List) -> Vec<Arc<Server>>) {
+        let mut list = self.list.write().unwrap_or_else(PoisonError::into_inner);
+        let servers = change(&list);
+        if servers.iter().map(Arc::as_ptr).eq(list.servers.iter().map(Arc::as_ptr)) {
+            return;
+        }
+        let after = List::of(servers, 0);
+        after.preferred.store(after.place_of(list.at(list.preferred())).unwrap_or(0), Ordering::Relaxed);
+        let leader = list.leader().and_then(|at| after.index_of(list.at(at)));
+        after.leader.store(leader.unwrap_or(NO_LEADER), Ordering::Relaxed);
+        *list = after;
     }
 }
 
 impl List {
-    fn of(servers: &[Server], preferred: usize) -> Arc<Self> {
-        Arc::new(Self { servers: servers.to_vec(), preferred: preferred.into(), leader: NO_LEADER.into() })
+    fn of(servers: Vec<Arc<Server>>, preferred: usize) -> Arc<Self> {
+        Arc::new(Self { servers, preferred: preferred.into(), leader: NO_LEADER.into() })
     }
 
-    /// All servers, in the order in which they are tried.
-    pub(super) fn all(&self) -> &[Server] {
-        &self.servers
+    pub(super) fn len(&self) -> usize {
+        self.servers.len()
+    }
+
+    /// Addresses in the order in which they are tried. A name appears once.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.by_name().map(|servers| servers[0].name.address.to_string()).collect()
     }
 
     /// Server at this index, modulo the number of servers.
-    pub(super) fn at(&self, index: usize) -> &Server {
+    pub(super) fn at(&self, index: usize) -> &Arc<Server> {
         &self.servers[index % self.servers.len()]
     }
 
@@ -218,8 +257,10 @@ impl List {
     /// writes start at the leader if `prefer_leader` is set.
     pub(super) fn answered(&self, at: usize, kind: Kind, prefer_leader: bool, metadata: &MetadataMap) {
         self.servers[at].answered();
-        let named_leader = metadata.get(LEADER).and_then(|leader| leader.to_str().ok());
-        if let Some(leader) = named_leader.and_then(|leader| self.index_of(leader)) {
+        if prefer_leader
+            && let Some(leader) = metadata.get(LEADER).and_then(|leader| leader.to_str().ok())
+            && let Some(leader) = self.advertising(leader)
+        {
             self.leader.store(leader, Ordering::Relaxed);
         }
         // A write that was sent to the leader doesn't show which server is good for reads.
@@ -228,122 +269,49 @@ impl List {
         }
     }
 
-    /// Records that the server at this index has failed: the next call starts at another one.
-    pub(super) fn failed(&self, at: usize) {
-        let next = (at + 1) % self.servers.len();
-        let _ = self.preferred.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
-        let _ = self.leader.compare_exchange(at, NO_LEADER, Ordering::Relaxed, Ordering::Relaxed);
+    /// Index of this server, or else of the first one with its name.
+    pub(super) fn place_of(&self, server: &Server) -> Option<usize> {
+        let has_name = |other: &Arc<Server>| Arc::ptr_eq(&other.name, &server.name);
+        self.index_of(server).or_else(|| self.servers.iter().position(has_name))
     }
 
-    /// Index of the server with this address.
-    pub(super) fn index_of(&self, address: &str) -> Option<usize> {
-        self.servers.iter().position(|server| &*server.address == address)
+    fn index_of(&self, server: &Server) -> Option<usize> {
+        self.servers.iter().position(|other| std::ptr::eq(&raw const **other, server))
     }
 
-    /// Builds the list of these members, followed by the configured servers that are no members; `None` if
-    /// nothing changes. Servers that were in the list before keep their state and their connections.
-    fn with_members<'a>(
-        &self,
-        members: impl Iterator<Item = &'a str>,
-        named: &[Server],
-        tls: Option<&ClientTlsConfig>,
-    ) -> Option<Self> {
-        let mut servers: Vec<Server> = Vec::new();
-        for address in members {
-            let is_new = servers.iter().all(|server| &*server.address != address);
-            let known = self.index_of(address).map(|index| self.servers[index].clone());
-            // An invalid address can't be used.
-            if let Some(server) = known.or_else(|| Server::new(address, tls).ok()).filter(|_| is_new) {
-                servers.push(server);
+    /// Index of the server that advertises this address. A name with several servers identifies none.
+    fn advertising(&self, address: &str) -> Option<usize> {
+        let mut named = self.of_name(address);
+        if let (Some(server), None) = (named.next(), named.next()) {
+            return self.index_of(server);
+        }
+        let machine = Machine::at(address.parse::<SocketAddr>().ok()?);
+        self.servers.iter().position(|server| server.machine == Some(machine))
+    }
+
+    fn by_name(&self) -> impl Iterator<Item = &[Arc<Server>]> {
+        self.servers.chunk_by(|one, next| Arc::ptr_eq(&one.name, &next.name))
+    }
+
+    fn of_name(&self, address: &str) -> impl Iterator<Item = &Arc<Server>> {
+        self.by_name().find(|servers| &*servers[0].name.address == address).into_iter().flatten()
+    }
+
+    /// The servers, with these machines for a name. Known ones keep their connections and their order, which DNS
+    /// changes with each answer.
+    fn with_machines(&self, name: &Arc<Name>, machines: &[Machine]) -> Vec<Arc<Server>> {
+        let mut after = Vec::new();
+        for servers in self.by_name() {
+            if !Arc::ptr_eq(&servers[0].name, name) {
+                after.extend_from_slice(servers);
+                continue;
             }
-            if servers.len() == SERVERS_MAX {
-                break;
-            }
+            let stays = |server: &&Arc<Server>| server.machine.is_some_and(|known| machines.contains(&known));
+            after.extend(servers.iter().filter(stays).cloned());
+            let new = machines.iter().filter(|found| servers.iter().all(|it| it.machine != Some(**found)));
+            after.extend(new.map(|machine| Server::at(name.clone(), *machine, machines.len() > 1)));
         }
-        if servers.is_empty() {
-            return None;
-        }
-        for server in named {
-            if servers.iter().all(|member| member.address != server.address) {
-                servers.push(server.clone());
-            }
-        }
-        let addresses = |servers: &[Server]| -> Vec<Arc<str>> {
-            servers.iter().map(|server| server.address.clone()).collect()
-        };
-        if addresses(&servers) == addresses(&self.servers) {
-            return None;
-        }
-        let index = |before: usize| {
-            let address = &self.servers[before].address;
-            servers.iter().position(|server| server.address == *address)
-        };
-        let preferred = index(self.preferred()).unwrap_or(0);
-        let leader = self.leader().and_then(index).unwrap_or(NO_LEADER);
-        Some(Self { servers, preferred: AtomicUsize::new(preferred), leader: AtomicUsize::new(leader) })
-    }
-}
-
-impl Server {
-    fn new(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Self> {
-        let wrong = || Error::Config(format!("{address:?} is not an address; use HOST:PORT"));
-        let address = host_and_port(address).ok_or_else(wrong)?;
-        let endpoint = match tls {
-            None => Endpoint::from_shared(format!("http://{address}")).map_err(|_| wrong())?,
-            Some(tls) => Endpoint::from_shared(format!("https://{address}"))
-                .map_err(|_| wrong())?
-                .tls_config(tls.clone())
-                .map_err(|error| {
-                    Error::Config(format!("the certificates for TLS are unusable: {}", innermost(&error)))
-                })?,
-        };
-        let endpoint = endpoint
-            .user_agent(USER_AGENT)
-            .expect("it is a valid header")
-            .connect_timeout(CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-        Ok(Self {
-            address: address.into(),
-            connections: Arc::new(Connections {
-                endpoint,
-                connector: Connector(Arc::new(Endpoint::connect_lazy)),
-                open: Mutex::default(),
-                has_answered: AtomicBool::new(false),
-                uses_tls: tls.is_some(),
-                silence: Mutex::default(),
-            }),
-        })
-    }
-
-    /// Records that the server has answered a call.
-    pub(super) fn answered(&self) {
-        self.connections.has_answered.store(true, Ordering::Relaxed);
-        self.silence().answered(Instant::now());
-    }
-
-    pub(super) fn silence(&self) -> MutexGuard<'_, Silence> {
-        self.connections.silence.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Failure for a call that ended with this status.
-    pub(super) async fn failure(&self, status: &Status, kind: Kind) -> Failure {
-        if !self.connections.has_answered.load(Ordering::Relaxed) {
-            let found = if was_cut_off(status) && !self.connections.uses_tls {
-                wrong_port::without_http2(&self.address).await
-            } else {
-                wrong_port::of_other_service(status, &self.connection()).await
-            };
-            if let Some(port) = found {
-                return Failure::stop(port.error(&self.address));
-            }
-        }
-        Failure::of(status, kind, &self.address)
-    }
-
-    /// Connection for one call or stream. The caller holds it until that has ended.
-    pub(super) fn connection(&self) -> Arc<Channel> {
-        self.connections.take()
+        after
     }
 }
 
@@ -352,20 +320,19 @@ mod tests {
     use super::*;
 
     fn addresses(servers: &Servers) -> Vec<String> {
-        let list = servers.list();
-        list.all().iter().map(|server| server.address.to_string()).collect()
+        servers.list().addresses()
     }
 
     #[tokio::test]
     async fn members_are_replaced_and_configured_servers_stay() {
-        let servers = Servers::new(&["a:1".into(), "b:1".into()], &Tls::default()).unwrap();
+        let servers =
+            Servers::new(&["a:1".into(), "b:1".into()], &Tls::default(), NameLookup::default()).unwrap();
         servers.learn(["b:1", "c:1", "c:1", "non/sense"].into_iter());
         assert_eq!(addresses(&servers), ["b:1", "c:1", "a:1"]);
         let list = servers.list();
-        list.answered(1, Kind::Read, false, &MetadataMap::new());
         let mut leader = MetadataMap::new();
         leader.insert(LEADER, "b:1".parse().unwrap());
-        list.answered(1, Kind::Read, false, &leader);
+        list.answered(1, Kind::Read, true, &leader);
 
         servers.learn(["d:1", "c:1"].into_iter());
         assert_eq!(addresses(&servers), ["d:1", "c:1", "a:1", "b:1"]);
@@ -379,7 +346,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_number_of_learned_servers_is_limited() {
-        let servers = Servers::new(&["named:1".into()], &Tls::default()).unwrap();
+        let servers = Servers::new(&["named:1".into()], &Tls::default(), NameLookup::default()).unwrap();
         let many: Vec<_> = (1..=SERVERS_MAX + 10).map(|port| format!("m:{port}")).collect();
         servers.learn(many.iter().map(String::as_str));
         assert_eq!(addresses(&servers).len(), SERVERS_MAX + 1);

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::{Shared, server::Server};
+
 /// Shortest wait that counts. A shorter one says nothing about the server.
 const WAIT_MIN: Duration = Duration::from_millis(5);
 /// Sum of waits after which a server is left. Overlapping waits count once.
@@ -18,8 +20,7 @@ const SPAN_MIN: Duration = Duration::from_secs(1);
 /// Waits for one server since its last answer.
 #[derive(Debug, Default)]
 pub(super) struct Silence {
-    last_answer: Option<Instant>,
-    /// End of the last wait that was counted.
+    /// Time of the last answer, or end of the last wait that was counted.
     counted_until: Option<Instant>,
     waits: Option<Waits>,
 }
@@ -33,18 +34,13 @@ struct Waits {
 
 impl Silence {
     pub(super) fn answered(&mut self, now: Instant) {
-        self.last_answer = Some(now);
+        self.counted_until = Some(now);
         self.waits = None;
-    }
-
-    /// Start of the silence that an attempt has met, whose answer was due from `due` on.
-    pub(super) fn since(&self, due: Instant) -> Instant {
-        self.last_answer.map_or(due, |answer| answer.max(due))
     }
 
     /// Records an abandoned attempt whose answer was due from `due` on. Returns true if the server should be left.
     pub(super) fn abandoned(&mut self, due: Instant, now: Instant) -> bool {
-        let since = self.since(due).max(self.counted_until.unwrap_or(due));
+        let since = self.counted_until.map_or(due, |counted| counted.max(due));
         let waited = now.saturating_duration_since(since);
         if waited < WAIT_MIN {
             return false;
@@ -55,6 +51,37 @@ impl Silence {
         waits.count += 1;
         let is_hung = waits.sum >= WAITED_MAX || (waits.count >= WAITS_MAX && now - waits.since >= SPAN_MIN);
         self.waits.take_if(|_| is_hung).is_some()
+    }
+}
+
+/// Wait for an answer. It counts against the server if it is dropped before its [`end`](Self::end).
+pub(super) struct Waiting<'a> {
+    shared: &'a Shared,
+    server: &'a Server,
+    /// Time from which the answer is due; `None` once the wait has ended.
+    due: Option<Instant>,
+}
+
+impl<'a> Waiting<'a> {
+    pub(super) fn new(shared: &'a Shared, server: &'a Server, due: Instant) -> Self {
+        Self { shared, server, due: Some(due) }
+    }
+
+    /// Counts the time so far.
+    pub(super) fn count(&self) {
+        if self.due.is_some_and(|due| self.server.silence().abandoned(due, Instant::now())) {
+            self.shared.failed(self.server, &"it has left calls unanswered");
+        }
+    }
+
+    pub(super) fn end(mut self) {
+        self.due = None;
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.count();
     }
 }
 

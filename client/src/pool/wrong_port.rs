@@ -5,11 +5,11 @@ use std::{io, time::Duration};
 use spine_proto::v1;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
     time::timeout,
 };
 use tonic::{Code, Request, Status, transport::Channel};
 
+use super::connections::Machine;
 use crate::{
     address::{self, PORT},
     error::Error,
@@ -55,12 +55,12 @@ impl WrongPort {
 }
 
 /// Finds out what a port speaks, if that isn't HTTP/2 in plain text.
-pub(super) async fn without_http2(address: &str) -> Option<WrongPort> {
+pub(super) async fn without_http2(machine: Machine) -> Option<WrongPort> {
     let (at, settings) = SETTINGS;
-    match answer(address, HTTP2).await? {
+    match answer(machine, HTTP2).await? {
         first if first.starts_with(TLS_ALERT) => Some(WrongPort::Tls),
         first if first.get(at) == Some(&settings) => None,
-        _ => (answer(address, HTTP1).await? == b"HTTP/").then_some(WrongPort::Http),
+        _ => (answer(machine, HTTP1).await? == b"HTTP/").then_some(WrongPort::Http),
     }
 }
 
@@ -80,9 +80,9 @@ pub(super) async fn of_other_service(status: &Status, channel: &Channel) -> Opti
 }
 
 /// Reads up to 5 bytes of the answer; `None` without a connection or after the time limit.
-async fn answer(address: &str, question: &[u8]) -> Option<Vec<u8>> {
+async fn answer(machine: Machine, question: &[u8]) -> Option<Vec<u8>> {
     let asking = async {
-        let mut stream = TcpStream::connect(address).await?;
+        let mut stream = machine.connect().await?;
         stream.write_all(question).await?;
         let mut answer = Vec::new();
         // A port that doesn't understand the request may close the connection.

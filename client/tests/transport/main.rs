@@ -2,7 +2,11 @@
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
 mod cancelled;
+mod ended;
+mod log;
+mod names;
 mod server;
+mod streams;
 
 use std::time::Duration;
 
@@ -22,4 +26,13 @@ fn builder(servers: &[Server]) -> Builder {
 async fn used(client: &Client) -> usize {
     let row = client.within(SOON).kv.get("k").await.unwrap().unwrap();
     usize::try_from(row.version).unwrap()
+}
+
+async fn until(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !is_true().await {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    assert!(tokio::time::timeout(SOON, waiting).await.is_ok(), "not in time: {what}");
 }

@@ -6,11 +6,12 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use futures::{StreamExt, future::join_all, stream, stream::BoxStream};
-use spine_client::proto::{self as v1, kv_server};
-use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+use spine_client::proto::{self as v1, kv_server, watch_server};
+use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::sleep};
 use tonic::{
     Request, Response, Status,
     transport::{self, server::TcpIncoming},
@@ -18,6 +19,11 @@ use tonic::{
 
 type Answer<T> = Result<Response<T>, Status>;
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
+
+/// Servers from this number on say that they are agents.
+pub(crate) const AGENT: u64 = 100;
+/// Watches after this index get events as fast as they take them. Others get one every 20 ms.
+pub(crate) const FLOOD: u64 = 1_000_000;
 
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
@@ -31,6 +37,8 @@ struct State {
     number: u64,
     is_paused: watch::Sender<bool>,
     requests: AtomicUsize,
+    /// Each open watch holds a clone.
+    watches: Arc<()>,
 }
 
 impl Server {
@@ -44,6 +52,7 @@ impl Server {
         let state = Arc::new(State { number, ..State::default() });
         let serving = builder
             .add_service(kv_server::KvServer::from_arc(state.clone()))
+            .add_service(watch_server::WatchServer::from_arc(state.clone()))
             .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
         Self { address, state, task: tokio::spawn(async { serving.await.unwrap() }) }
     }
@@ -51,6 +60,10 @@ impl Server {
     /// Holds all responses and messages, or lets them pass again.
     pub(crate) fn pause(&self, is_paused: bool) {
         self.state.is_paused.send_replace(is_paused);
+    }
+
+    pub(crate) fn open_watches(&self) -> usize {
+        Arc::strong_count(&self.state.watches) - 1
     }
 
     /// Number of requests that have arrived.
@@ -81,7 +94,11 @@ impl kv_server::Kv for State {
     }
 
     async fn put(&self, _: Request<v1::PutRequest>) -> Answer<v1::PutResponse> {
-        self.answer(v1::PutResponse::default()).await
+        let mut answer = self.answer(v1::PutResponse::default()).await?;
+        if self.number >= AGENT {
+            answer.metadata_mut().insert("spine-host", format!("h{}", self.number).parse().unwrap());
+        }
+        Ok(answer)
     }
 
     /// Never answers.
@@ -102,8 +119,9 @@ impl kv_server::Kv for State {
         Err(Status::unimplemented("no test lists"))
     }
 
+    /// Never answers.
     async fn delete(&self, _: Request<v1::DeleteRequest>) -> Answer<v1::DeleteResponse> {
-        Err(Status::unimplemented("no test deletes"))
+        std::future::pending().await
     }
 
     async fn txn(&self, _: Request<v1::TxnRequest>) -> Answer<v1::TxnResponse> {
@@ -112,5 +130,32 @@ impl kv_server::Kv for State {
 
     async fn compact(&self, _: Request<v1::CompactRequest>) -> Answer<v1::CompactResponse> {
         Err(Status::unimplemented("no test compacts"))
+    }
+}
+
+/// Sends an event for each index.
+#[tonic::async_trait]
+impl watch_server::Watch for State {
+    type WatchStream = Messages<v1::WatchResponse>;
+
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Answer<Self::WatchStream> {
+        let from = request.get_ref().from_index.unwrap_or_default();
+        let (is_paused, open) = (self.is_paused.subscribe(), self.watches.clone());
+        let events = stream::iter(from + 1..).then(move |index| {
+            let (mut is_paused, _) = (is_paused.clone(), &open);
+            async move {
+                let mut change = v1::KeyChange::default();
+                if from >= FLOOD {
+                    change.key = vec![0; 32 << 10].into();
+                } else {
+                    sleep(Duration::from_millis(20)).await;
+                }
+                let _ = is_paused.wait_for(|is_paused| !is_paused).await;
+                let event = v1::Event { index, change: Some(v1::event::Change::Key(change)) };
+                v1::WatchResponse { events: vec![event], index, ..Default::default() }
+            }
+        });
+        let first = v1::WatchResponse { index: from, ..Default::default() };
+        self.answer(stream::iter([first]).chain(events).map(Ok).boxed()).await
     }
 }
