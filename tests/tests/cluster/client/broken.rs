@@ -55,14 +55,13 @@ async fn a_watch_resumes_without_a_gap() {
     }
 }
 
-/// HTTP/2's library ends a connection on which too many small messages wait, with a code that gRPC's library
-/// calls `ResourceExhausted`.
+/// With its usual window, HTTP/2's library ends a connection on which so many small messages wait, with
+/// a code that gRPC's library calls `ResourceExhausted`.
 #[tokio::test]
 async fn unread_watches_fail_no_write_and_resume() {
     const PUTS: usize = 2_500;
     let site = Site::start().await;
-    let client =
-        Client::builder(&site.address().to_string()).exactly_once(true).deadline(SOON).build().unwrap();
+    let client = Client::builder(&site.address().to_string()).deadline(SOON).build().unwrap();
     let mut watches = Vec::new();
     for _ in 0..8 {
         watches.push(client.watch.topics([Topic::key("k")]).start().await.unwrap());
