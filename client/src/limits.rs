@@ -31,8 +31,8 @@ pub(crate) const SERVERS_MAX: usize = 64;
 pub(crate) const INSTANCES_MAX: usize = 10_000;
 /// Topics of one watch.
 pub(crate) const TOPICS_MAX: usize = 64;
-/// Changes queued for a balanced channel.
-pub(crate) const CHANGES_MAX: usize = 64;
+/// Instances at which a balanced channel tries a request that it can't send.
+pub(crate) const INSTANCES_TRIED_MAX: usize = 16;
 /// Shortest time between two complete reads of a service, so that nodes that appear in quick succession are
 /// read together.
 pub(crate) const READ_AGAIN_AFTER: Duration = Duration::from_millis(100);

@@ -1,70 +1,38 @@
-//! Load-balanced gRPC to a service by its name: a tonic channel that a resolver updates, and a tower service
-//! that asks the resolver for each request.
+//! Load-balanced gRPC to a service by its name: a tower service that asks the resolver for each request.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
+    error::Error,
+    fmt, io, iter,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use futures::future::BoxFuture;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt;
+use tokio::time::{Instant, timeout_at};
 use tonic::{
-    Code, Status,
+    Code, ConnectError, Status, TimeoutExpired,
     body::Body,
-    transport::{Channel, Endpoint, channel::Change},
+    transport::{Channel, Endpoint},
 };
 use tower::{Service, ServiceExt};
 
-use super::{Pick, Report, Resolver, Targets, host_and_port};
-use crate::limits::CHANGES_MAX;
+use super::{NoTarget, Pick, Resolver, balancer::RequestOutcome, host_and_port, unsent::Unsent};
+use crate::limits::{DURATION_MAX, INSTANCES_TRIED_MAX};
+
+/// Timeout for opening a connection with the default settings. It covers one lost packet.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const GRPC_TIMEOUT: &str = "grpc-timeout";
 
 /// Creates the endpoint of an address, `HOST:PORT`; `None` if the address is invalid.
 type MakeEndpoint = Arc<dyn Fn(&str) -> Option<Endpoint> + Send + Sync>;
+/// Makes the outcome of a request of the time that it took.
+type Outcome = fn(Duration) -> RequestOutcome;
 
 impl Resolver {
-    /// Creates a tonic channel to the service. It has a connection to each healthy instance and sends each
-    /// request to the less busy one of two. It ignores weights, except that instances of weight 0 get no
-    /// requests while other instances have a weight. It also ignores breakers; [`Balanced`] respects both.
-    /// While there is no instance, requests wait for one, so give them a timeout.
-    ///
-    /// The connections have no TLS and tonic's default settings; use [`Resolver::channel_with`] for others.
-    /// Must be called within a tokio runtime. The channel keeps the resolver's watch running.
-    pub fn channel(&self) -> Channel {
-        self.channel_with(plain)
-    }
-
-    /// Creates a channel like [`Resolver::channel`], with endpoints that `endpoint` makes of an address,
-    /// `HOST:PORT`. Addresses for which it returns `None` get no requests.
-    pub fn channel_with(
-        &self,
-        endpoint: impl Fn(&str) -> Option<Endpoint> + Send + Sync + 'static,
-    ) -> Channel {
-        let (channel, changes) = Channel::balance_channel(CHANGES_MAX);
-        let resolver = self.clone();
-        tokio::spawn(async move {
-            let mut sent = SentAddresses::default();
-            let mut targets = resolver.changes();
-            loop {
-                let now = addresses(&targets.borrow_and_update());
-                for change in sent.follow(now, &endpoint) {
-                    if changes.send(change).await.is_err() {
-                        return;
-                    }
-                }
-                // Ends when the channel is dropped. This task holds the resolver, so that one can't end
-                // first.
-                tokio::select! {
-                    () = changes.closed() => return,
-                    changed = targets.changed() => if changed.is_err() { return },
-                }
-            }
-        });
-        channel
-    }
-
     /// Creates a tower service that sends each request to the instance that [`Resolver::pick`] returns, and
     /// reports the outcome. The connections have no TLS; use [`Balanced::with`] for others.
     pub fn balanced(&self) -> Balanced {
@@ -72,46 +40,23 @@ impl Resolver {
     }
 }
 
-fn plain(address: &str) -> Option<Endpoint> {
-    Endpoint::from_shared(format!("http://{address}")).ok()
-}
-
-/// Addresses that get requests: all except those of weight 0, or all if none has a weight.
-fn addresses(targets: &Targets) -> BTreeSet<String> {
-    let weighted = targets.iter().any(|target| target.weight > 0);
-    let shares = targets.iter().filter(|target| target.weight > 0 || !weighted);
-    shares.map(|target| host_and_port(target)).collect()
-}
-
-/// Addresses that were sent to a balanced channel.
-#[derive(Debug, Default)]
-struct SentAddresses(BTreeSet<String>);
-
-impl SentAddresses {
-    fn follow(
-        &mut self,
-        now: BTreeSet<String>,
-        endpoint: &impl Fn(&str) -> Option<Endpoint>,
-    ) -> Vec<Change<String, Endpoint>> {
-        let gone = self.0.difference(&now).cloned().map(Change::Remove);
-        let come = now.difference(&self.0).filter_map(|address| {
-            let endpoint = endpoint(address)?;
-            Some(Change::Insert(address.clone(), endpoint))
-        });
-        let changes = gone.chain(come).collect();
-        self.0 = now;
-        changes
-    }
+pub(super) fn plain(address: &str) -> Option<Endpoint> {
+    Some(Endpoint::from_shared(format!("http://{address}")).ok()?.connect_timeout(CONNECT_TIMEOUT))
 }
 
 /// Tower service for gRPC that respects weights and breakers. It sends each request to the instance that its
 /// resolver picks, over a connection that is kept as long as the instance exists. Clones share the
 /// connections.
 ///
-/// A request counts as failed if the instance can't be reached, if the connection breaks before the first
-/// message of the response, or if the response is the status `UNAVAILABLE` without a message. Later messages
-/// are not examined. If no instance may get the request, nothing is sent, and the response is `UNAVAILABLE`
-/// with the text of [`NoTarget`](super::NoTarget).
+/// | event | the request | the instance's breaker |
+/// |---|---|---|
+/// | there is no connection, so nothing was sent | goes to another instance | counts a failure; if the connection was refused, it pauses for at most 1 s |
+/// | the connection breaks before the first message | fails | counts a failure |
+/// | the response is `UNAVAILABLE` without a message | fails | counts a failure |
+/// | the caller's timeout passes, or it cancels, before a response | ends | counts a failure if the instance has answered nothing for twice the time of the service's slow responses, and for at least 50 ms. The last instance stays in use |
+/// | no instance may get the request | ends as `UNAVAILABLE`, with the text of [`NoTarget`] | |
+///
+/// Messages after the first are not examined. The timeout of a request includes the time to connect.
 ///
 /// ```no_run
 /// # use spine_client::{Client, proto::kv_client::KvClient};
@@ -130,6 +75,13 @@ pub struct Balanced {
     channels: Arc<Mutex<BTreeMap<String, Channel>>>,
 }
 
+/// Treatment of a request while no instance passes its checks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WithoutInstance {
+    Fail,
+    Wait,
+}
+
 impl Balanced {
     /// Creates the service from a resolver. `endpoint` makes the endpoint of an address, `HOST:PORT`. If it
     /// returns `None`, the instance counts as unreachable.
@@ -140,15 +92,98 @@ impl Balanced {
         Self { resolver, endpoint: Arc::new(endpoint), channels: Arc::default() }
     }
 
-    fn channel(&self, address: String) -> Option<Channel> {
+    /// Sends a request within its timeout. Tonic would start that only once there is a connection.
+    pub(super) async fn send(
+        self,
+        request: Request<Body>,
+        mode: WithoutInstance,
+    ) -> Result<Response<Body>, Status> {
+        let deadline =
+            request.headers().get(GRPC_TIMEOUT).and_then(parse_timeout).map(|time| Instant::now() + time);
+        let sent = self.send_to_any(request, mode, deadline);
+        match deadline {
+            Some(deadline) => {
+                let expired = |_| Err(Status::from_error(Box::new(TimeoutExpired(()))));
+                timeout_at(deadline, sent).await.unwrap_or_else(expired)
+            }
+            None => sent.await,
+        }
+    }
+
+    async fn send_to_any(
+        &self,
+        request: Request<Body>,
+        mode: WithoutInstance,
+        deadline: Option<Instant>,
+    ) -> Result<Response<Body>, Status> {
+        let (mut head, mut body) = request.into_parts();
+        let mut pick = self.first_pick(mode).await.map_err(|none| Status::unavailable(none.to_string()))?;
+        let mut tried = Vec::new();
+        loop {
+            if let Some(time) = deadline.and_then(remaining) {
+                head.headers.insert(GRPC_TIMEOUT, time);
+            }
+            let (target, (lent, unsent)) = (pick.target.clone(), Unsent::lend(body));
+            let status = match self.attempt(pick, Request::from_parts(head.clone(), lent)).await {
+                Ok(response) => return Ok(response),
+                Err(status) => status,
+            };
+            let Some(unread) = unsent.take() else { return Err(status) };
+            tracing::debug!(service = self.resolver.service(), instance = target.id, %status, "can't send a request");
+            // The channel may belong to a runtime that has ended.
+            self.channels().remove(&host_and_port(&target));
+            tried.push(target);
+            let other = (tried.len() < INSTANCES_TRIED_MAX).then(|| self.resolver.pick_other(&tried));
+            (pick, body) = (other.flatten().ok_or(status)?, unread);
+        }
+    }
+
+    async fn first_pick(&self, mode: WithoutInstance) -> Result<Pick, NoTarget> {
+        let mut changes = self.resolver.changes();
+        loop {
+            match self.resolver.pick() {
+                Err(NoTarget::NotFound { .. } | NoTarget::NonePasses { .. })
+                    if mode == WithoutInstance::Wait =>
+                {
+                    changes.changed().await.expect("the resolver has the sender");
+                }
+                picked => return picked,
+            }
+        }
+    }
+
+    /// Sends a request to one instance, and reports the outcome.
+    async fn attempt(&self, pick: Pick, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let address = pick.address();
+        let mut pending = PendingRequest(Some(pick));
+        let Some(channel) = self.channel(&address) else {
+            pending.end(|_| RequestOutcome::Failure);
+            return Err(Status::unavailable(format!("{address} is not an address")));
+        };
+        let response = channel.oneshot(request).await.map_err(|error| {
+            pending.end(outcome_of_error(&error));
+            Status::from_error(Box::new(error))
+        })?;
+        if response.status().is_server_error() {
+            pending.end(|_| RequestOutcome::Failure);
+        } else if let Some(outcome) = outcome_of_status(response.headers()) {
+            pending.end(outcome);
+        }
+        Ok(match pending.0.take() {
+            Some(pick) => response.map(|body| with_outcome_report(pick, body)),
+            None => response,
+        })
+    }
+
+    fn channel(&self, address: &str) -> Option<Channel> {
         let mut channels = self.channels();
-        if let Some(channel) = channels.get(&address) {
+        if let Some(channel) = channels.get(address) {
             return Some(channel.clone());
         }
-        let there = addresses(&self.resolver.targets());
+        let there: BTreeSet<_> = self.resolver.targets().iter().map(|target| host_and_port(target)).collect();
         channels.retain(|known, _| there.contains(known));
-        let channel = (self.endpoint)(&address)?.connect_lazy();
-        channels.insert(address, channel.clone());
+        let channel = (self.endpoint)(address)?.connect_lazy();
+        channels.insert(address.to_owned(), channel.clone());
         Some(channel)
     }
 
@@ -158,90 +193,118 @@ impl Balanced {
     }
 }
 
-impl Service<http::Request<Body>> for Balanced {
-    type Response = http::Response<Body>;
+impl Service<Request<Body>> for Balanced {
+    type Response = Response<Body>;
     type Error = Status;
     type Future = BoxFuture<'static, Result<Self::Response, Status>>;
 
-    /// Always ready, because the instance is chosen in `call`.
+    /// Always ready, because the instance is chosen for each request.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let picked = self.resolver.pick().map(|pick| {
-            let channel = self.channel(pick.address());
-            (pick, channel)
-        });
-        Box::pin(async move {
-            let (pick, channel) = picked.map_err(|none| Status::unavailable(none.to_string()))?;
-            let Some(channel) = channel else {
-                let address = pick.address();
-                pick.report(Report::Failure);
-                return Err(Status::unavailable(format!("{address} is not an address")));
-            };
-            send(pick, channel, request).await
-        })
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        Box::pin(self.clone().send(request, WithoutInstance::Fail))
     }
-}
-
-async fn send(
-    pick: Pick,
-    channel: Channel,
-    request: http::Request<Body>,
-) -> Result<http::Response<Body>, Status> {
-    match channel.oneshot(request).await {
-        Ok(answer) if answer.status().is_server_error() => {
-            pick.report(Report::Failure);
-            Ok(answer)
-        }
-        Ok(answer) => Ok(match said_by(answer.headers()) {
-            Some(report) => {
-                pick.report(report);
-                answer
-            }
-            None => answer.map(|body| with_outcome_report(pick, body)),
-        }),
-        Err(error) => {
-            pick.report(Report::Failure);
-            Err(Status::from_error(Box::new(error)))
-        }
-    }
-}
-
-/// Outcome that the headers or trailers of a response report, if they contain a gRPC status.
-fn said_by(headers: &HeaderMap) -> Option<Report> {
-    let status = Status::from_header_map(headers)?;
-    Some(match status.code() {
-        Code::Unavailable => Report::Failure,
-        _ => Report::Success,
-    })
-}
-
-/// Wraps the body of a response whose headers contain no outcome. Its first frame decides the outcome. A body
-/// that is dropped before reports nothing.
-fn with_outcome_report(pick: Pick, body: Body) -> Body {
-    let pick = Arc::new(Mutex::new(Some(pick)));
-    let tell = move |report| {
-        let pick = pick.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(pick) = pick {
-            pick.report(report);
-        }
-    };
-    let tell_of_error = tell.clone();
-    let body = body.map_frame(move |frame| {
-        let said = frame.trailers_ref().and_then(said_by);
-        tell(said.unwrap_or(Report::Success));
-        frame
-    });
-    Body::new(body.map_err(move |error| {
-        tell_of_error(Report::Failure);
-        error
-    }))
 }
 
 impl fmt::Debug for Balanced {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Balanced").field("resolver", &self.resolver).finish_non_exhaustive()
+    }
+}
+
+/// Request without a response yet. If it is dropped, its caller has given it up.
+struct PendingRequest(Option<Pick>);
+
+impl PendingRequest {
+    fn end(&mut self, outcome: Outcome) {
+        if let Some(mut pick) = self.0.take() {
+            pick.end(outcome);
+        }
+    }
+}
+
+impl Drop for PendingRequest {
+    fn drop(&mut self) {
+        self.end(RequestOutcome::Unanswered);
+    }
+}
+
+fn outcome_of_error(error: &(dyn Error + 'static)) -> Outcome {
+    let causes = || iter::successors(Some(error), |&error| error.source());
+    let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    if causes().any(<dyn Error>::is::<TimeoutExpired>) {
+        RequestOutcome::Unanswered
+    } else if causes().filter_map(<dyn Error>::downcast_ref).any(is_refusal) {
+        |_| RequestOutcome::Refused
+    } else if causes().any(<dyn Error>::is::<ConnectError>) {
+        |_| RequestOutcome::Failure
+    } else {
+        |_| RequestOutcome::Broken
+    }
+}
+
+/// Outcome that the headers or trailers of a response report, if they contain a gRPC status.
+fn outcome_of_status(headers: &HeaderMap) -> Option<Outcome> {
+    Some(match Status::from_header_map(headers)?.code() {
+        Code::Unavailable => |_| RequestOutcome::Failure,
+        // A server answers so for a handler that hangs beyond the caller's timeout.
+        Code::Cancelled | Code::DeadlineExceeded => RequestOutcome::Unanswered,
+        _ => RequestOutcome::Success,
+    })
+}
+
+/// Wraps the body of a response whose headers contain no outcome. Its first frame decides the outcome. A body
+/// that is dropped before reports nothing, because a stream may be idle for good reasons.
+fn with_outcome_report(pick: Pick, body: Body) -> Body {
+    let head_took = pick.age();
+    let pick = Arc::new(Mutex::new(pick));
+    let tell = move |outcome: Outcome| {
+        pick.lock().unwrap_or_else(PoisonError::into_inner).end(|_| outcome(head_took));
+    };
+    let tell_of_error = tell.clone();
+    let body = body.map_frame(move |frame| {
+        tell(frame.trailers_ref().and_then(outcome_of_status).unwrap_or(RequestOutcome::Success));
+        frame
+    });
+    Body::new(body.map_err(move |error| {
+        tell_of_error(|_| RequestOutcome::Broken);
+        error
+    }))
+}
+
+/// Reads a timeout of gRPC: up to eight digits, and a unit.
+fn parse_timeout(header: &HeaderValue) -> Option<Duration> {
+    let text = header.to_str().ok()?;
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_hours(1),
+        "M" => Duration::from_mins(1),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    Some(unit.saturating_mul(digits.parse().ok()?).min(DURATION_MAX))
+}
+
+/// Time until a deadline as a timeout of gRPC. `None` if it has too many digits: the first one is near enough then.
+fn remaining(deadline: Instant) -> Option<HeaderValue> {
+    let millis = deadline.saturating_duration_since(Instant::now()).as_micros().div_ceil(1_000);
+    HeaderValue::try_from(format!("{millis}m")).ok().filter(|_| millis < 100_000_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_are_read_and_bounded() {
+        let parse = |text| parse_timeout(&HeaderValue::from_static(text));
+        assert_eq!(parse("1500m"), Some(Duration::from_millis(1_500)));
+        assert_eq!(parse("99999999H"), Some(DURATION_MAX));
+        assert_eq!(["", "m", "5", "-5S", "5x"].map(parse), [None; 5]);
     }
 }

@@ -3,16 +3,28 @@
 //! Instances whose breaker is closed share the requests by weight. An instance of weight 0 gets none, even if
 //! no other one is available; only if no instance has a weight do all of them share evenly. An instance whose
 //! breaker is due for a probe gets the next request, which shows whether it has recovered.
+//!
+//! A request that its caller gives up may mean a hung instance, or an impatient caller. It counts as a failure
+//! only if it has waited twice as long as the slow responses of the service take, and the instance has answered
+//! nothing meanwhile. It never opens the last closed breaker.
 
-use std::{cmp::Ordering, sync::Arc, time::Instant};
+use std::{
+    cmp::Ordering,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use rand::{
     Rng, RngExt,
     distr::{Distribution, weighted::WeightedIndex},
+    seq::IndexedRandom,
 };
 use spine_proto::v1::ResolvedTarget;
 
 use super::breaker::{Breaker, BreakerPolicy, Generation};
+
+/// Shortest wait without a response that may count as a failure. A busy machine causes shorter ones.
+const SILENCE_MIN: Duration = Duration::from_millis(50);
 
 /// Instances with their breakers.
 #[derive(Debug)]
@@ -26,12 +38,17 @@ pub(crate) struct Balancer {
     chances: Option<WeightedIndex<u64>>,
     /// Earliest time at which one of the other instances may be probed.
     probe_at: Option<Instant>,
+    /// Longest recent time to a response of any instance. Each faster response takes an eighth off it.
+    slow_response: Option<Duration>,
 }
 
 #[derive(Debug)]
 struct Candidate {
     target: Arc<ResolvedTarget>,
     breaker: Breaker,
+    /// False for weight 0, if another instance has a weight.
+    has_share: bool,
+    answered_at: Option<Instant>,
 }
 
 /// Reason for which no instance can get a request.
@@ -46,14 +63,28 @@ pub(crate) enum NoCandidate {
 /// Outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestOutcome {
-    Success,
+    /// A response arrived after this time.
+    Success(Duration),
     Failure,
+    /// The instance refused the connection. A probe costs no request then, so it may follow soon.
+    Refused,
+    /// The connection broke, as it does when the instance restarts.
+    Broken,
+    /// The caller's deadline passed, or it cancelled the request, after this time without a response.
+    Unanswered(Duration),
     Unknown,
 }
 
 impl Balancer {
     pub(crate) fn new(policy: BreakerPolicy) -> Self {
-        Self { policy, candidates: Vec::new(), closed: Vec::new(), chances: None, probe_at: None }
+        Self {
+            policy,
+            candidates: Vec::new(),
+            closed: Vec::new(),
+            chances: None,
+            probe_at: None,
+            slow_response: None,
+        }
     }
 
     /// Replaces the instances. One that was there before at the same address keeps its breaker.
@@ -62,9 +93,12 @@ impl Balancer {
         let mut candidates: Vec<Candidate> = targets.into_iter().map(Candidate::new).collect();
         candidates.sort_by(|a, b| order(&a.target, &b.target));
         candidates.dedup_by(|a, b| order(&a.target, &b.target).is_eq());
+        let weighted = candidates.iter().any(|candidate| candidate.target.weight > 0);
         for candidate in &mut candidates {
+            candidate.has_share = candidate.target.weight > 0 || !weighted;
             if let Some(known) = find(&before, &candidate.target) {
                 candidate.breaker = std::mem::take(&mut before[known].breaker);
+                candidate.answered_at = before[known].answered_at;
             }
         }
         self.candidates = candidates;
@@ -88,10 +122,28 @@ impl Balancer {
             (None, 0, Some(probe_at)) => return Err(NoCandidate::Open(probe_at)),
             (None, several, _) => self.closed[rng.random_range(0..several)],
         };
+        Ok(self.enter_closed(at, now))
+    }
+
+    /// Chooses an instance with a closed breaker for a request that couldn't be sent to those in `tried`.
+    pub(crate) fn pick_other(
+        &mut self,
+        tried: &[Arc<ResolvedTarget>],
+        now: Instant,
+        rng: &mut impl Rng,
+    ) -> Option<(Arc<ResolvedTarget>, Generation)> {
+        let tried: Vec<_> = tried.iter().filter_map(|target| find(&self.candidates, target)).collect();
+        let others: Vec<_> = self.closed.iter().copied().filter(|at| !tried.contains(at)).collect();
+        let at =
+            *others.choose_weighted(rng, |&at| u64::from(self.candidates[at].target.weight.max(1))).ok()?;
+        Some(self.enter_closed(at, now))
+    }
+
+    fn enter_closed(&mut self, at: usize, now: Instant) -> (Arc<ResolvedTarget>, Generation) {
         let candidate = &mut self.candidates[at];
         let generation =
             candidate.breaker.enter(now, self.policy).expect("a closed breaker lets all through");
-        Ok((candidate.target.clone(), generation))
+        (candidate.target.clone(), generation)
     }
 
     /// Records the outcome of a request to the instance that was picked for it.
@@ -105,16 +157,42 @@ impl Balancer {
         let Some(at) = find(&self.candidates, target) else {
             return;
         };
-        let breaker = &mut self.candidates[at].breaker;
+        let is_hung =
+            matches!(outcome, RequestOutcome::Unanswered(waited) if self.seems_hung(at, waited, now));
+        if is_hung && self.closed == [at] {
+            // One of the others may have recovered, or may have been skipped by mistake.
+            for candidate in &mut self.candidates {
+                candidate.breaker.end_pause(now);
+            }
+            return self.arrange();
+        }
+        let Candidate { breaker, answered_at, .. } = &mut self.candidates[at];
         let before = (breaker.is_closed(), breaker.probe_at());
+        let briefly = self.policy.with_short_pause();
         match outcome {
-            RequestOutcome::Success => breaker.succeeded(generation),
-            RequestOutcome::Failure => breaker.failed(generation, now, self.policy),
+            RequestOutcome::Success(took) => {
+                *answered_at = Some(now);
+                self.slow_response = Some(took.max(self.slow_response.unwrap_or_default() / 8 * 7));
+                breaker.succeeded(generation);
+            }
+            RequestOutcome::Refused => breaker.failed(generation, now, briefly),
+            RequestOutcome::Broken if breaker.is_closed() => breaker.failed(generation, now, briefly),
+            RequestOutcome::Failure | RequestOutcome::Broken => breaker.failed(generation, now, self.policy),
+            RequestOutcome::Unanswered(_) if is_hung => breaker.failed(generation, now, self.policy),
+            RequestOutcome::Unanswered(_) if breaker.is_closed() => {}
+            // Without a pause, each request of an impatient caller would be a probe of this instance.
+            RequestOutcome::Unanswered(_) => breaker.failed(generation, now, briefly),
             RequestOutcome::Unknown => breaker.abandoned(generation, now),
         }
         if before != (breaker.is_closed(), breaker.probe_at()) {
             self.arrange();
         }
+    }
+
+    /// Returns true if a request that has waited this long for an instance speaks against it.
+    fn seems_hung(&self, at: usize, waited: Duration, now: Instant) -> bool {
+        self.slow_response.is_some_and(|slow| waited >= slow.saturating_mul(2).max(SILENCE_MIN))
+            && self.candidates[at].answered_at.is_none_or(|answered| now.duration_since(answered) >= waited)
     }
 
     /// All instances, ordered by node and id.
@@ -125,7 +203,7 @@ impl Balancer {
     fn probe(&mut self, now: Instant) -> Option<(Arc<ResolvedTarget>, Generation)> {
         let policy = self.policy;
         let found = self.candidates.iter_mut().find_map(|candidate| {
-            let due = candidate.breaker.probe_at().is_some_and(|due| due <= now);
+            let due = candidate.probe_at().is_some_and(|due| due <= now);
             let generation = due.then(|| candidate.breaker.enter(now, policy))??;
             Some((candidate.target.clone(), generation))
         });
@@ -135,22 +213,25 @@ impl Balancer {
 
     /// Recomputes the derived fields after a breaker or the instances have changed.
     fn arrange(&mut self) {
-        let weighted = self.candidates.iter().any(|candidate| candidate.target.weight > 0);
         let closed = |(at, candidate): (usize, &Candidate)| {
-            let shares = candidate.target.weight > 0 || !weighted;
-            (shares && candidate.breaker.is_closed()).then_some(at)
+            (candidate.has_share && candidate.breaker.is_closed()).then_some(at)
         };
         self.closed = self.candidates.iter().enumerate().filter_map(closed).collect();
         let weights = self.closed.iter().map(|&at| u64::from(self.candidates[at].target.weight));
         // `None` if there are no instances, or none with a weight.
         self.chances = WeightedIndex::new(weights).ok();
-        self.probe_at = self.candidates.iter().filter_map(|candidate| candidate.breaker.probe_at()).min();
+        self.probe_at = self.candidates.iter().filter_map(Candidate::probe_at).min();
     }
 }
 
 impl Candidate {
     fn new(target: ResolvedTarget) -> Self {
-        Self { target: Arc::new(target), breaker: Breaker::default() }
+        Self { target: Arc::new(target), breaker: Breaker::default(), has_share: false, answered_at: None }
+    }
+
+    /// Time of the next probe; `None` while requests pass, and for an instance without a share.
+    fn probe_at(&self) -> Option<Instant> {
+        self.breaker.probe_at().filter(|_| self.has_share)
     }
 }
 
@@ -167,7 +248,7 @@ fn find(candidates: &[Candidate], target: &ResolvedTarget) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, time::Duration};
+    use std::collections::BTreeMap;
 
     use rand::{SeedableRng, rngs::StdRng};
 
@@ -236,7 +317,7 @@ mod tests {
         let (probed, generation) = balancer.pick(due, &mut rng).unwrap();
         assert_eq!(probed.id, "a");
         assert_eq!(balancer.pick(due, &mut rng).unwrap().0.id, "b");
-        balancer.ended(&probed, generation, RequestOutcome::Success, due);
+        balancer.ended(&probed, generation, RequestOutcome::Success(Duration::ZERO), due);
         assert!(shares(&mut balancer, 100)["a"] > 90);
     }
 
@@ -252,6 +333,62 @@ mod tests {
         balancer.ended(&probed, generation, RequestOutcome::Unknown, later);
         assert!(balancer.pick(later, &mut rng).is_ok(), "what was given up makes room for the next");
         assert_eq!(of(&[]).pick(now, &mut rng).unwrap_err(), NoCandidate::Empty);
+    }
+
+    /// Ends `times` requests to an instance whose breaker has never opened.
+    fn end(balancer: &mut Balancer, id: &str, outcome: RequestOutcome, now: Instant, times: u32) {
+        for _ in 0..times {
+            balancer.ended(&target(id, 1), Generation::default(), outcome, now);
+        }
+    }
+
+    fn millis(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    #[test]
+    fn an_instance_whose_weight_became_0_gets_no_probe() {
+        let (mut balancer, now) = (of(&[("a", 1)]), Instant::now());
+        fail(&mut balancer, now, 3);
+        balancer.replace([target("a", 0), target("b", 1)]);
+        let due = now + BreakerPolicy::default().pause;
+        assert_eq!(balancer.pick(due, &mut StdRng::seed_from_u64(7)).unwrap().0.id, "b");
+    }
+
+    #[test]
+    fn only_a_long_wait_at_a_silent_instance_counts_and_never_against_the_last_one() {
+        let (mut balancer, start) = (of(&[("a", 1), ("b", 1)]), Instant::now());
+        let unanswered = |waited| RequestOutcome::Unanswered(millis(waited));
+        end(&mut balancer, "a", unanswered(5_000), start, 9);
+        assert_eq!(balancer.closed, [0, 1], "no instance is known to be faster");
+        end(&mut balancer, "a", RequestOutcome::Success(millis(100)), start, 1);
+        let now = start + millis(1_000);
+        end(&mut balancer, "a", unanswered(199), now, 9);
+        assert_eq!(balancer.closed, [0, 1], "the caller is impatient");
+        end(&mut balancer, "a", unanswered(1_001), now, 9);
+        assert_eq!(balancer.closed, [0, 1], "it has answered another request meanwhile");
+        end(&mut balancer, "a", unanswered(200), now, 3);
+        assert_eq!((&*balancer.closed, balancer.probe_at), (&[1][..], Some(now + millis(30_000))));
+        end(&mut balancer, "b", unanswered(200), now, 9);
+        assert_eq!((&*balancer.closed, balancer.probe_at), (&[1][..], Some(now)));
+
+        let mut rng = StdRng::seed_from_u64(7);
+        let (probed, generation) = balancer.pick(now, &mut rng).unwrap();
+        balancer.ended(&probed, generation, unanswered(1), now);
+        assert_eq!(balancer.probe_at, Some(now + millis(1_000)));
+    }
+
+    #[test]
+    fn a_restarting_instance_is_probed_after_a_second() {
+        let (mut balancer, mut now) = (of(&[("a", 1)]), Instant::now());
+        let mut rng = StdRng::seed_from_u64(7);
+        end(&mut balancer, "a", RequestOutcome::Broken, now, 3);
+        for outcome in [RequestOutcome::Refused, RequestOutcome::Broken] {
+            now += millis(1_000);
+            let (probed, generation) = balancer.pick(now, &mut rng).unwrap();
+            balancer.ended(&probed, generation, outcome, now);
+        }
+        assert_eq!(balancer.probe_at, Some(now + millis(30_000)), "a probe that breaks has cost a request");
     }
 
     #[test]

@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 
 use crate::limits::DURATION_MAX;
 
+/// Pause after an outcome that says little about the next request, unless the policy's is shorter.
+const SHORT_PAUSE: Duration = Duration::from_secs(1);
+
 /// Settings of a circuit breaker: when an instance gets no more requests, and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BreakerPolicy {
@@ -26,6 +29,11 @@ impl BreakerPolicy {
     /// End of a pause that starts now.
     fn after_pause(&self, now: Instant) -> Instant {
         now + self.pause.min(DURATION_MAX)
+    }
+
+    /// Returns the same policy with a pause of at most a second.
+    pub(crate) fn with_short_pause(self) -> Self {
+        Self { pause: self.pause.min(SHORT_PAUSE), ..self }
     }
 }
 
@@ -121,6 +129,13 @@ impl Breaker {
     pub(crate) fn abandoned(&mut self, generation: Generation, now: Instant) {
         if generation == self.generation && matches!(self.state, State::Probing(_)) {
             self.change(State::Open(now));
+        }
+    }
+
+    /// Ends the pause of an open breaker.
+    pub(crate) fn end_pause(&mut self, now: Instant) {
+        if let State::Open(until) = &mut self.state {
+            *until = now.min(*until);
         }
     }
 

@@ -22,13 +22,15 @@
 //! An instance that fails three times in a row gets no requests for 30 seconds, whatever its checks say
 //! ([`BreakerPolicy`]). It then gets one request as a probe.
 //!
-//! For gRPC, [`Resolver::channel`] returns a `Channel` whose connections follow the service. [`Balanced`] is
-//! a tower service that sends each request to the instance that `pick` returns.
+//! For gRPC, [`Balanced`] is a tower service that sends each request to the instance that `pick` returns, and
+//! reports the outcome. [`Resolver::channel`] returns the same as a tonic `Channel`.
 
 mod balanced;
 mod balancer;
 mod breaker;
+mod channel;
 mod follow;
+mod unsent;
 mod view;
 
 use std::{
@@ -166,7 +168,7 @@ impl Resolver {
         let mut state = self.shared.state();
         let service = || self.service().to_owned();
         match state.balancer.pick(now, &mut rand::rng()) {
-            Ok((target, generation)) => Ok(Pick { target, generation, shared: Some(self.shared.clone()) }),
+            Ok((target, generation)) => Ok(self.picked(target, generation, now)),
             Err(NoCandidate::Open(probe_at)) => Err(NoTarget::CircuitOpen {
                 service: service(),
                 retry_in: probe_at.saturating_duration_since(now),
@@ -178,6 +180,17 @@ impl Resolver {
                 Err(NoTarget::NonePasses { service: service(), registered: state.registered })
             }
         }
+    }
+
+    /// Chooses another instance for a request that couldn't be sent to those in `tried`.
+    fn pick_other(&self, tried: &[Arc<ResolvedTarget>]) -> Option<Pick> {
+        let now = (self.shared.clock)();
+        let (target, generation) = self.shared.state().balancer.pick_other(tried, now, &mut rand::rng())?;
+        Some(self.picked(target, generation, now))
+    }
+
+    fn picked(&self, target: Arc<ResolvedTarget>, generation: Generation, at: Instant) -> Pick {
+        Pick { target, generation, at, shared: Some(self.shared.clone()) }
     }
 
     /// Instances that may get requests according to their checks. Breakers are ignored.
@@ -209,6 +222,8 @@ impl Resolver {
 pub struct Pick {
     target: Arc<ResolvedTarget>,
     generation: Generation,
+    /// Time of the choice.
+    at: Instant,
     /// `None` once the outcome has been reported.
     shared: Option<Arc<Shared>>,
 }
@@ -236,23 +251,32 @@ impl Pick {
     /// Reports the outcome of the request. A [`Pick`] that is dropped without a report doesn't affect the
     /// breaker.
     pub fn report(mut self, report: Report) {
-        self.end(match report {
-            Report::Success => RequestOutcome::Success,
+        self.end(|took| match report {
+            Report::Success => RequestOutcome::Success(took),
             Report::Failure => RequestOutcome::Failure,
         });
     }
 
-    fn end(&mut self, end: RequestOutcome) {
+    /// Time since the choice; zero once the outcome has been reported.
+    fn age(&self) -> Duration {
+        self.shared
+            .as_ref()
+            .map_or(Duration::ZERO, |shared| (shared.clock)().saturating_duration_since(self.at))
+    }
+
+    /// Records the first outcome, which is made of the time since the choice.
+    fn end(&mut self, outcome: impl FnOnce(Duration) -> RequestOutcome) {
         if let Some(shared) = self.shared.take() {
             let now = (shared.clock)();
-            shared.state().balancer.ended(&self.target, self.generation, end, now);
+            let outcome = outcome(now.saturating_duration_since(self.at));
+            shared.state().balancer.ended(&self.target, self.generation, outcome, now);
         }
     }
 }
 
 impl Drop for Pick {
     fn drop(&mut self) {
-        self.end(RequestOutcome::Unknown);
+        self.end(|_| RequestOutcome::Unknown);
     }
 }
 
