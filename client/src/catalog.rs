@@ -21,6 +21,11 @@ impl Catalog {
         Self(caller)
     }
 
+    /// Returns the same catalog with linearizable reads, also for a stale client.
+    pub(crate) fn consistent(&self) -> Self {
+        Self(Caller { consistency: v1::Consistency::Linearizable, ..self.0.clone() })
+    }
+
     /// Registers a node, an instance or checks: pass a [`Registration`](crate::Registration), or the complete
     /// request message. Repeating the same registration is a heartbeat.
     ///

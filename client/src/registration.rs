@@ -40,10 +40,9 @@ impl Registration {
     /// Creates a registration of `service` at `address`, a host name or an IP address, and `port`. The
     /// instance's id consists of all three, so another address is another instance.
     pub fn new(service: &str, address: &str, port: u16) -> Self {
-        let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
         // All fields are named, so that the compiler asks whether a new one needs a method.
         let service = v1::Service {
-            id: format!("{service}@{host}:{port}"),
+            id: default_id(service, address, port.into()),
             name: service.to_owned(),
             address: address.to_owned(),
             port: port.into(),
@@ -254,6 +253,12 @@ impl Registration {
         self
     }
 
+    /// Returns true if the id is the default one, and lacks the address or the port that tell processes apart.
+    pub(crate) fn has_ambiguous_id(&self) -> bool {
+        let v1::Service { id, name, address, port, .. } = &self.service;
+        (address.is_empty() || *port == 0) && *id == default_id(name, address, *port)
+    }
+
     fn check_of(self, kind: Kind) -> Self {
         let replaces_secrets = matches!(kind, Kind::Http(_));
         self.check(v1::CheckDefinition {
@@ -264,7 +269,15 @@ impl Registration {
     }
 }
 
-fn millis(time: Duration) -> u64 {
+fn default_id(service: &str, address: &str, port: u32) -> String {
+    if address.contains(':') {
+        format!("{service}@[{address}]:{port}")
+    } else {
+        format!("{service}@{address}:{port}")
+    }
+}
+
+pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
