@@ -33,6 +33,7 @@ const OURS: &[(&str, &str)] = &[
     ("cli", "core model registry storage grant identity client replica server consul native xds mirror"),
     ("api", "core registry consul dns native ui"),
     ("node", "core api client storage replica server agent cli"),
+    ("two-services", "client"),
     // The harness sees only what a user sees, so that its models don't depend on the code that they check.
     ("testbed", ""),
     ("jepsen", "client etcd-proto testbed"),

@@ -177,6 +177,7 @@ pub(crate) fn build_all(workspace: &Workspace) -> Stage {
     let mut build = in_root(workspace, ["build", "--workspace", "--bins"]);
     // `--tests` omits targets with `test = false`.
     build.args(["--test", "*", "--example", "sim", "--example", "secure_node"]);
+    build.args(["--example", "front", "--example", "back"]);
     Stage::tool("build", build)
 }
 
