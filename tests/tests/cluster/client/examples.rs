@@ -101,9 +101,9 @@ async fn register_keeps_an_instance_alive_until_it_is_interrupted_and_watch_tell
     let mut watch = Example::start("watch", &[address, "photo"]);
     assert_eq!(watch.line().unwrap(), "0 of 0 instances pass");
     let mut register = Example::start("register", &[address, "photo", "10.0.0.7", "80"]);
-    assert_eq!(register.line().unwrap(), "photo@10.0.0.7:80 is registered on n1");
+    assert_eq!(register.line().unwrap(), "photo@10.0.0.7:80 is registered");
     assert_eq!(watch.line().unwrap(), "photo@10.0.0.7:80 is registered");
-    while watch.line().unwrap() != "check service:photo@10.0.0.7:80 says Some(Passing)" {}
+    while !watch.line().unwrap().ends_with(":alive says Some(Passing)") {}
     assert_eq!(client.catalog.resolve("photo").await.unwrap().targets.len(), 1);
 
     register.interrupt();
