@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use spine_client::Builder;
+use spine_client::{Builder, Client};
 use spine_testbed::process::Process;
 use spine_tests::{
     spine_process::{SpineProcess, free_address},
@@ -91,6 +91,103 @@ fn the_client_of_the_manual_finds_a_service() {
     let caller = NewCrate::new("caller", section.block("toml", 0));
     let snippet = replaced(section.block("rust", 0), "127.0.0.1:8502", &server.grpc_addr().to_string());
     assert_eq!(caller.run(&mut Command::new(caller.build(&snippet))), "ask 10.0.0.7:8001\n");
+}
+
+#[tokio::test]
+async fn the_five_lines_of_the_readme_run_a_service() {
+    let server = SpineProcess::dev();
+    let address = server.grpc_addr().to_string();
+    let client = || Client::builder(&address).deadline(WITHIN).build().unwrap();
+    client().kv.put("photo/quality", "80").await.unwrap();
+    let section = Section::read("README.md", "A service in Rust");
+    assert_eq!(section.block("rust", 0).lines().count(), 5);
+    let photo = NewCrate::new("photo", section.block("toml", 0));
+    let snippet = replaced(section.block("rust", 0), "127.0.0.1:8502", &address);
+    let program = photo.build(&format!(
+        r#"#[tokio::main]
+        async fn main() -> Result<(), Box<dyn std::error::Error>> {{
+            {snippet}
+            Ok(())
+        }}
+
+        async fn work(quality: u8) -> bool {{
+            println!("quality {{quality}}");
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            quality > 0
+        }}"#
+    ));
+    let mut running = Process::new("photo", photo.path("photo.log"));
+    running.start(&mut Command::new(program)).unwrap();
+    wait::until_true("it works", WITHIN, || running.output().contains("quality 80"));
+    // The first connection was idle throughout the build.
+    let client = client();
+    assert_eq!(client.catalog.resolve("photo").await.unwrap().targets.len(), 1);
+
+    client.kv.put("photo/quality", "0").await.unwrap();
+    assert!(running.await_end(WITHIN).unwrap().is_some_and(|end| end.success()), "{}", running.output());
+    assert_eq!(client.catalog.resolve("photo").await.unwrap().registered, 0);
+}
+
+/// With two providers, rustls has no default one, and code that relies on a default panics.
+#[test]
+fn a_server_and_a_client_speak_tls_beside_another_crypto_provider() {
+    let section = Section::read("docs/embedding.md", "A server");
+    let rustls = r#"rustls = { version = "0.23", features = ["aws-lc-rs"] }"#;
+    let both = NewCrate::new("both", &format!("{}{rustls}\n", section.block("toml", 0)));
+    let program = both.build(
+        r#"use spine_node::{Options, OrOff, Server, World, setup::{Founding, Setup}, spine_client::Builder};
+
+        #[tokio::main]
+        async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+            let arguments: Vec<String> = std::env::args().collect();
+            if arguments[3] == "installed" {
+                rustls::crypto::aws_lc_rs::default_provider().install_default().expect("there is none yet");
+            }
+            let options = Options {
+                data_dir: Some("data".into()),
+                peer_addr: Some(OrOff::On(arguments[1].parse()?)),
+                grpc_addr: Some(OrOff::On(arguments[2].parse()?)),
+                http_addr: Some(OrOff::Off),
+                https_addr: Some(OrOff::Off),
+                etcd_addr: Some(OrOff::Off),
+                dns_addr: Some(OrOff::Off),
+                ..Options::default()
+            };
+            let setup = Setup { advertise: Some("127.0.0.1".into()), options, ..Setup::default() };
+            let world = World::real();
+            let server = Server::start(setup.found(&Founding::default(), &world).await?.config()?, world).await?;
+
+            let context = "data/identity/context.env";
+            assert!(std::fs::read_to_string(context)?.contains("SPINE_ADDR=https://"));
+            let client = Builder::from_context(context)?.deadline(std::time::Duration::from_secs(60)).build()?;
+            client.kv.put("provider", arguments[3].clone()).await?;
+            println!("{:?}", client.kv.get("provider").await?.map(|row| row.value));
+            Ok(server.stop().await?)
+        }"#,
+    );
+    let addresses = [free_address(), free_address()].map(|address| address.to_string());
+    for provider in ["compiled", "installed"] {
+        let printed = both.run(Command::new(&program).args(&addresses).arg(provider));
+        assert_eq!(printed, format!("Some(b\"{provider}\")\n"));
+    }
+}
+
+#[test]
+fn the_client_without_its_default_features_puts_a_key() {
+    let server = SpineProcess::dev();
+    let section = Section::read("docs/getting-started.md", "Rust");
+    let fewest = replaced(section.block("toml", 0), r#""URL""#, r#""URL", default-features = false"#);
+    let keys = NewCrate::new("keys", &fewest);
+    let program = keys.build(
+        r#"#[tokio::main]
+        async fn main() -> Result<(), Box<dyn std::error::Error>> {
+            let client = spine_client::Client::connect(&std::env::args().nth(1).unwrap())?;
+            client.kv.put("color", "blue").await?;
+            println!("{:?}", client.kv.get("color").await?.map(|row| row.value));
+            Ok(())
+        }"#,
+    );
+    assert_eq!(keys.run(Command::new(program).arg(server.grpc_addr().to_string())), "Some(b\"blue\")\n");
 }
 
 /// Text of a page from a heading of the second level up to the next one.
