@@ -17,3 +17,4 @@ mod relayed;
 mod resolver;
 mod runtimes;
 mod service;
+mod two_services;
