@@ -1,25 +1,36 @@
 //! Leases that are renewed in the background.
 
 mod renewal;
+mod revocation;
 mod status;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use spine_proto::v1;
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::Instant};
 
 pub(crate) use self::status::LeaseStatus;
-use self::{renewal::RenewalTask, status::LeaseState};
+use self::{
+    renewal::RenewalTask,
+    revocation::{PendingGrant, PendingRevocation},
+    status::LeaseState,
+};
 use crate::{
     error::{Error, Kind, Result},
-    pool::Caller,
+    pool::{Caller, Pool},
     queue::Claims,
     runtime,
 };
 
 /// Shortest time from a renewal until the holder of a lock is told, unless another renewal succeeds.
 const WITHOUT_MARGIN_MIN: Duration = Duration::from_millis(500);
+/// Shortest deadline of a renewal or a release in the background.
+const BACKGROUND_DEADLINE_MIN: Duration = Duration::from_secs(1);
 
 /// Id of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -72,7 +83,7 @@ impl Leases {
     ///
     /// # Errors
     /// [`Error::Config`] outside of a tokio runtime, and those of every write. The call may always be
-    /// repeated: a lease that nobody renews expires.
+    /// repeated: a lease that it doesn't return is revoked in the background, or expires.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease> {
         let holder = Handle::try_current().map_err(|_| {
             Error::Config("a lease needs a tokio runtime that renews it: grant it within one".to_owned())
@@ -84,24 +95,16 @@ impl Leases {
             ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1),
             ..v1::LeaseGrantRequest::default()
         };
-        let sent = Instant::now();
-        // The id is new, so a repeated request finds the lease that the first attempt granted.
-        let granted = self.0.pool.call(Kind::Repeatable, request).await;
-        let ttl_ms = match granted {
-            Ok(v1::LeaseGrantResponse { ttl_ms, .. }) => ttl_ms,
-            Err(Error::Refused(refusal)) if refusal.code == "lease_exists" => {
-                let renewed = self.renew(id).await;
-                renewed
-                    .map_err(|error| error.into_unknown("a lease was granted, and expires by itself"))?
-                    .ttl_ms
-            }
-            Err(error) => return Err(error),
-        };
+        let mut pending = PendingGrant { leases: self, background: &background, id: Some(id) };
+        let granted = self.confirm_grant(id, request).await;
+        pending.id.take_if(|_| granted.as_ref().err().is_none_or(Error::is_not_applied));
+        drop(pending);
+        let (sent, ttl_ms) = granted?;
         let ttl = Duration::from_millis(ttl_ms);
         let status = LeaseStatus::new(sent + held_for(ttl), background);
         let margin = watch::Sender::default();
         let renewal = RenewalTask {
-            leases: self.clone(),
+            leases: self.for_background(),
             id,
             ttl,
             margin: margin.subscribe(),
@@ -110,7 +113,38 @@ impl Leases {
         };
         let renewal = holder.spawn(renewal.run());
         let claims = Claims::default();
-        Ok(Lease(Arc::new(LeaseInner { leases: self.clone(), id, ttl, margin, status, renewal, claims })))
+        let (leases, revocation) = (self.clone(), Mutex::default());
+        Ok(Lease(Arc::new(LeaseInner { leases, id, ttl, margin, status, renewal, revocation, claims })))
+    }
+
+    /// Sends a grant. Returns an instant from which the lease is valid, and its time to live in milliseconds.
+    async fn confirm_grant(&self, id: LeaseId, request: v1::LeaseGrantRequest) -> Result<(Instant, u64)> {
+        let sent = Instant::now();
+        // The id is new, so a repeated request finds the lease that the first attempt granted.
+        match self.0.pool.call(Kind::Repeatable, request).await {
+            Ok(granted) if sent.elapsed() < Duration::from_millis(granted.ttl_ms) / 2 => {
+                return Ok((sent, granted.ttl_ms));
+            }
+            // A hung server has taken so long that the lease might count as lost before its first renewal.
+            Ok(_) => {}
+            Err(Error::Refused(refusal)) if refusal.code == "lease_exists" => {}
+            Err(error) => return Err(error),
+        }
+        let left = self.0.pool.deadline().saturating_sub(sent.elapsed());
+        let sent = Instant::now();
+        let renewed = self.within(left).renew(id).await;
+        Ok((
+            sent,
+            renewed.map_err(|error| error.into_unknown("a lease was granted, and ends by itself"))?.ttl_ms,
+        ))
+    }
+
+    fn within(&self, deadline: Duration) -> Self {
+        Self(Caller { pool: self.0.pool.within(deadline), ..self.0.clone() })
+    }
+
+    fn for_background(&self) -> Self {
+        self.within(background_deadline(&self.0.pool))
     }
 
     /// Grants a lease with all options of the request message, such as the checks that it depends on. It
@@ -192,6 +226,12 @@ fn held_for(ttl: Duration) -> Duration {
     ttl.saturating_sub(ttl / 100)
 }
 
+/// Deadline of the calls that keep or end a lease or a place in the background. A short one that the caller
+/// chose for one call could let all of them fail.
+pub(crate) fn background_deadline(pool: &Pool) -> Duration {
+    pool.deadline().max(BACKGROUND_DEADLINE_MIN)
+}
+
 /// Lease that is renewed in the background. Clones share the lease. When the last clone is dropped, on any
 /// thread, renewal stops and the lease is revoked in the background.
 #[derive(Clone, Debug)]
@@ -206,6 +246,8 @@ struct LeaseInner {
     margin: watch::Sender<Duration>,
     status: LeaseStatus,
     renewal: JoinHandle<()>,
+    /// Last revocation that was started in the background.
+    revocation: Mutex<Option<JoinHandle<()>>>,
     claims: Claims,
 }
 
@@ -237,8 +279,7 @@ impl Lease {
     }
 
     /// Revokes the lease and removes everything attached to it. Clones see it as lost. The call may be
-    /// repeated. If the future is dropped or fails, the lease is revoked in the background when the last
-    /// clone is dropped.
+    /// repeated. If the future is dropped or fails, the revocation continues in the background.
     ///
     /// # Errors
     /// [`Error::Refused`] or [`Error::Unknown`]. The lease then expires by itself at the latest.
@@ -249,6 +290,7 @@ impl Lease {
     pub(crate) async fn end(&self) -> Result<()> {
         self.0.status.advance_to(LeaseState::Ending);
         self.0.renewal.abort();
+        let _pending = PendingRevocation(&self.0);
         self.0.leases.end(self.0.id).await?;
         self.0.status.advance_to(LeaseState::Ended);
         Ok(())
@@ -268,6 +310,10 @@ impl Lease {
         Ok(margin)
     }
 
+    pub(crate) fn ttl(&self) -> Duration {
+        self.0.ttl
+    }
+
     pub(crate) fn status(&self) -> &LeaseStatus {
         &self.0.status
     }
@@ -277,13 +323,21 @@ impl Lease {
     }
 }
 
+impl LeaseInner {
+    fn revoke_in_background(&self) {
+        let mut task = self.revocation.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.status.now() != LeaseState::Ended && task.as_ref().is_none_or(JoinHandle::is_finished) {
+            let revoke =
+                revocation::revoke(self.leases.for_background(), self.id, self.ttl, self.status.clone());
+            *task = Some(self.status.background().spawn(revoke));
+        }
+    }
+}
+
 impl Drop for LeaseInner {
     fn drop(&mut self) {
         self.renewal.abort();
         self.status.advance_to(LeaseState::Ending);
-        if self.status.now() != LeaseState::Ended {
-            let (leases, id) = (self.leases.clone(), self.id);
-            self.status.background().spawn(async move { leases.end(id).await });
-        }
+        self.revoke_in_background();
     }
 }

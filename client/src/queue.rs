@@ -116,7 +116,7 @@ impl QueuePlace {
                 self.stage = Stage::Holding(first.fence);
                 return Ok(Some(Holding::new(self, first)));
             }
-            // Nothing renews the lease any more, and the place ends with it.
+            // The error says that the place may remain. It is released in the background.
             Err(Error::LeaseLost) => return Err(Error::LeaseLost),
             Ok(None) => None,
             Err(error) => Some(error),
@@ -151,7 +151,13 @@ impl QueuePlace {
             let has_entered = self.record.fence.is_some() && !self.record.is_uncertain;
             let left = wait_until.saturating_duration_since(Instant::now());
             let wait = if has_entered { left.min(WAIT_AT_ONCE) } else { Duration::ZERO };
-            match self.requests.ask(kind, wait, answer_until, &mut self.record).await {
+            let asked = tokio::select! {
+                biased;
+                asked = self.requests.ask(kind, wait, answer_until, &mut self.record) => asked,
+                // The next request goes to the server that has answered the read.
+                () = self.requests.seen_first(), if !wait.is_zero() => continue,
+            };
+            match asked {
                 Ok(Some(first)) => {
                     // A holder must have its whole margin to stop.
                     return match timeout_at(answer_until, self.lease.status().outlasts(self.margin)).await {

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    pool::{Caller, READ_ATTEMPT_MIN, jittered},
+    pool::{READ_ATTEMPT_MIN, jittered},
 };
 
 /// Pause between a failed renewal and the next attempt.
@@ -67,10 +67,8 @@ impl RenewalTask {
             // An attempt at one server must leave time for the other servers before a holder is told.
             let told = self.confirmed + self.without_margin();
             let left = if sent < told { told } else { self.ends() }.saturating_duration_since(sent);
-            let caller = &self.leases.0;
-            let deadline = left.max(READ_ATTEMPT_MIN).min(caller.pool.deadline());
-            let leases = Leases(Caller { pool: caller.pool.within(deadline), ..caller.clone() });
-            match leases.renew(self.id).await {
+            let deadline = left.max(READ_ATTEMPT_MIN).min(self.leases.0.pool.deadline());
+            match self.leases.within(deadline).renew(self.id).await {
                 Ok(renewed) => {
                     self.confirmed = sent;
                     self.ttl = Duration::from_millis(renewed.ttl_ms);

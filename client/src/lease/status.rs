@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::{
     runtime::Handle,
     sync::watch,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout},
 };
 
 use super::LeaseLost;
@@ -86,6 +86,14 @@ impl LeaseStatus {
     /// Waits until the lease is lost.
     pub(crate) async fn lost(&self) -> LeaseLost {
         self.runs_out(Duration::ZERO).await
+    }
+
+    /// Waits until a release of the lease's places is needless: it is revoked, or has had `ttl` to expire. The
+    /// cluster may keep a lease that long after this client has become unsure of it.
+    pub(crate) async fn gone(&self, ttl: Duration) {
+        self.lost().await;
+        let mut changes = self.state.subscribe();
+        let _ = timeout(ttl, changes.wait_for(|state| *state >= LeaseState::Ending)).await;
     }
 
     /// Waits until the lease is lost, or no more than `margin` is left of it. Needs no runtime.

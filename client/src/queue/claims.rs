@@ -22,8 +22,8 @@ struct QueueClaims {
     inherited: PlaceRecord,
     /// Number of releases in progress.
     releases: usize,
-    /// End of the search for a place that a late request creates; `None` while nothing searches.
-    search_until: Option<Instant>,
+    /// Start of the search for a place that a late request creates; `None` while nothing searches.
+    search: Option<Instant>,
 }
 
 /// Knowledge of a place, from the requests for it.
@@ -94,17 +94,19 @@ impl Claims {
         self.0.borrow().values().all(|queue| queue.claims.is_empty())
     }
 
-    /// Extends the search for a place that a late request creates. Returns true if the caller must start it.
-    pub(super) fn extend_search(&self, name: &Bytes, until: Instant) -> bool {
-        self.update(name, |queue| queue.search_until.replace(until).is_none())
+    /// Begins a search for a place that a late request creates. It replaces the one before.
+    pub(super) fn begin_search(&self, name: &Bytes, began: Instant) {
+        self.update(name, |queue| queue.search = Some(began));
     }
 
-    /// Ends the search if its time is over. Returns true if it goes on.
-    pub(super) fn continues_search(&self, name: &Bytes) -> bool {
-        self.update(name, |queue| {
-            queue.search_until.take_if(|until| *until <= Instant::now());
-            queue.search_until.is_some()
-        })
+    /// Returns true unless the search that began then was replaced.
+    pub(super) fn is_searching(&self, name: &Bytes, began: Instant) -> bool {
+        self.0.borrow().get(name).is_some_and(|queue| queue.search == Some(began))
+    }
+
+    /// Ends the search that began then.
+    pub(super) fn end_search(&self, name: &Bytes, began: Instant) {
+        self.update(name, |queue| queue.search.take_if(|search| *search == began));
     }
 
     fn start_release(&self, name: &Bytes, queue: &mut QueueClaims) -> PendingRelease {
@@ -121,7 +123,7 @@ impl Claims {
         self.0.send_modify(|all| {
             let queue = all.entry(name.clone()).or_default();
             result = Some(change(queue));
-            if queue.claims.is_empty() && queue.releases == 0 && queue.search_until.is_none() {
+            if queue.claims.is_empty() && queue.releases == 0 && queue.search.is_none() {
                 all.remove(name);
             }
         });

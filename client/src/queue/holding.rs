@@ -5,7 +5,10 @@ use std::time::Duration;
 use spine_proto::v1::{self, event::Change};
 use tokio::{sync::watch, time::sleep};
 
-use super::{QueuePlace, requests::PlaceRequests};
+use super::{
+    QueuePlace,
+    requests::{PlaceRequests, READ_WITHIN},
+};
 use crate::{
     error::Result,
     lease::LeaseLost,
@@ -16,8 +19,6 @@ use crate::{
 
 /// Interval of the signs of life on the watch of a key. A server that misses two is left.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// Deadline for reading the holder and for opening the watch. A hung server takes half of it.
-const READ_WITHIN: Duration = Duration::from_secs(3);
 /// Pause after a read or a watch has failed.
 const READ_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
@@ -35,8 +36,7 @@ impl Holding {
     pub(super) fn new(place: QueuePlace, first: v1::Place) -> Self {
         let loss = watch::Sender::new(None);
         let fence = first.fence;
-        let mut requests = place.requests.clone();
-        requests.pool = requests.pool.within(READ_WITHIN);
+        let requests = place.requests.within(READ_WITHIN);
         let deleted = loss.clone();
         let key_watch = place.lease.status().background().spawn(async move {
             while watch_until_deleted(&requests, &first).await.is_err() {

@@ -9,13 +9,20 @@ use tokio::time::{Instant, sleep};
 use super::claims::{Claims, PendingRelease, PlaceRecord};
 use crate::{
     error::{Error, Failure, Kind, Result, Retry},
-    lease::{Lease, LeaseId, LeaseStatus},
+    lease::{Lease, LeaseId, LeaseStatus, background_deadline},
     pool::{Pool, jittered, longer},
 };
 
-/// Duration of the search for a place that a late request creates, and the interval of its reads.
+/// Duration of the search for a place that a late request creates, and the pauses between its reads.
 const SEARCH_FOR: Duration = Duration::from_mins(10);
-const SEARCH_EVERY: Duration = Duration::from_secs(1);
+const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(1);
+const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Deadline for reading the holder and for opening the watch of its key. A hung server takes half of it.
+pub(super) const READ_WITHIN: Duration = Duration::from_secs(3);
+/// Interval at which a waiting client reads the holder. It is that much longer for each
+/// [`WAITERS_PER_INTERVAL`] that wait, so that a long queue causes no more reads than a short one.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+const WAITERS_PER_INTERVAL: u32 = 100;
 
 /// Kind of a queue.
 #[derive(Clone, Debug)]
@@ -31,13 +38,20 @@ pub(super) struct PlaceRequests {
     pub(super) pool: Pool,
     pub(super) name: Bytes,
     lease: LeaseId,
+    ttl: Duration,
     status: LeaseStatus,
     claims: Claims,
 }
 
 impl PlaceRequests {
     pub(super) fn new(pool: Pool, name: Bytes, lease: &Lease) -> Self {
-        Self { pool, name, lease: lease.id(), status: lease.status().clone(), claims: lease.claims().clone() }
+        let (status, claims) = (lease.status().clone(), lease.claims().clone());
+        Self { pool, name, lease: lease.id(), ttl: lease.ttl(), status, claims }
+    }
+
+    /// Returns the same with another deadline for calls.
+    pub(super) fn within(&self, deadline: Duration) -> Self {
+        Self { pool: self.pool.within(deadline), ..self.clone() }
     }
 
     /// Requests the place at one server, which waits up to `wait` for it to become the first. Returns the
@@ -96,6 +110,21 @@ impl PlaceRequests {
         self.pool.call(Kind::Read, v1::LockHolderRequest { name: self.name.clone(), consistency }).await
     }
 
+    /// Waits until a read shows that the place is the first. A request that waits at a hung server looks like
+    /// one whose turn hasn't come, and its place would hold the lock for nobody.
+    pub(super) async fn seen_first(&self) {
+        let reader = self.within(READ_WITHIN);
+        let mut waiting = 0;
+        loop {
+            sleep(CHECK_EVERY * (1 + waiting / WAITERS_PER_INTERVAL)).await;
+            let Ok(front) = reader.holder().await else { continue };
+            if front.holder.is_some_and(|holder| holder.lease == Bytes::from(self.lease)) {
+                return;
+            }
+            waiting = front.waiting;
+        }
+    }
+
     /// Releases the place. If it is uncertain whether there is one, a request for it returns its number
     /// first: a release without a number could remove a place that is taken later. That request is repeated
     /// without a time limit.
@@ -132,41 +161,70 @@ impl PlaceRequests {
         if release.record == PlaceRecord::default() {
             return;
         }
-        let place = self.clone();
+        let place = self.within(background_deadline(&self.pool));
         self.status.background().spawn(async move {
             tokio::select! {
                 biased;
-                _ = place.status.lost() => {}
+                () = place.status.gone(place.ttl) => {}
                 () = place.complete(release) => {}
             }
         });
     }
 
     async fn complete(&self, mut release: PendingRelease) {
+        self.give_back_patiently(&mut release).await;
+        let has_late_request = release.record.has_late_request;
+        drop(release);
+        if has_late_request {
+            self.search().await;
+        }
+    }
+
+    /// Repeats a release until it is answered. A claim that began earlier could lose its place to it.
+    async fn give_back_patiently(&self, release: &mut PendingRelease) {
         let mut pause = None;
         while self.give_back(&mut release.record).await.is_err_and(|error| error.is_transient()) {
             sleep(jittered(*pause.insert(longer(pause)))).await;
-        }
-        let has_late_request = release.record.has_late_request;
-        drop(release);
-        if has_late_request && self.claims.extend_search(&self.name, Instant::now() + SEARCH_FOR) {
-            self.search().await;
         }
     }
 
     /// Releases a place that a late request creates, once it is the first. It would hold the lock for nobody,
     /// for as long as the lease is renewed.
     async fn search(&self) {
-        while self.claims.continues_search(&self.name) {
-            sleep(SEARCH_EVERY).await;
-            let holder = self.holder().await.ok().and_then(|answer| answer.holder);
+        let began = Instant::now();
+        self.claims.begin_search(&self.name, began);
+        sleep(SEARCH_PAUSE_MIN).await;
+        while began.elapsed() < SEARCH_FOR && self.claims.is_searching(&self.name, began) {
+            let front = self.holder().await.ok();
+            let may_wait = front.as_ref().is_none_or(|front| front.waiting > 0);
+            let holder = front.and_then(|front| front.holder);
             if let Some(place) = holder.filter(|place| place.lease == Bytes::from(self.lease))
                 && let Some(mut release) = self.claims.release_unclaimed(&self.name)
             {
                 release.record.fence = Some(place.fence);
-                // After a failure, the next read finds the place again.
-                let _ = self.release(&mut release.record).await;
+                self.give_back_patiently(&mut release).await;
             }
+            sleep(if may_wait { SEARCH_PAUSE_MIN } else { search_pause(began.elapsed()) }).await;
         }
+        self.claims.end_search(&self.name, began);
+    }
+}
+
+/// Pause of a search of this age while nobody waits. It grows, because a late request becomes less likely, and
+/// a program may search in many queues.
+fn search_pause(age: Duration) -> Duration {
+    (age / 4).clamp(SEARCH_PAUSE_MIN, SEARCH_PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::successors;
+
+    use super::*;
+
+    #[test]
+    fn a_search_in_an_idle_queue_takes_few_reads() {
+        let reads = successors(Some(SEARCH_PAUSE_MIN), |age| Some(*age + search_pause(*age)));
+        assert!(reads.take_while(|age| *age < SEARCH_FOR).count() < 40);
     }
 }

@@ -14,6 +14,7 @@ mod holders;
 mod mesh;
 mod numbered;
 mod relayed;
+mod releases;
 mod resolver;
 mod runtimes;
 mod service;

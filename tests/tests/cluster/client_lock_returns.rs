@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use spine_api::{
     AdminCommand, AdminOutcome, Context, Error, NodeStatus, Registry,
     access::AccessControl,
@@ -12,7 +13,7 @@ use spine_api::{
     local::Local,
     native::{Settings, services},
 };
-use spine_client::{Client, Lease};
+use spine_client::{Client, Lease, Op};
 use spine_core::{Applied, Command, NodeName, Renewal, Renewed, State, TxnOp};
 use spine_fixtures::wait::until_true;
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
@@ -214,4 +215,24 @@ async fn who_waited_in_vain_or_broke_off_takes_nothing_from_the_next_call() {
         assert!(guard.fence() > old);
         guard.release().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn an_unanswered_release_of_a_late_place_takes_nothing_from_the_next_call() {
+    let (registry, client) = served().await;
+    let lease = client.lease.grant(Duration::from_mins(10)).await.unwrap();
+    let deadline = Duration::from_secs(1);
+    // After this cancelled call, the client searches for the place that its request may create.
+    assert!(client.within(deadline).lock("job").lease(&lease).acquire().now_or_never().is_none());
+    client.lock("job").lease(&lease).acquire().await.unwrap().release().await.unwrap();
+
+    registry.hold(true);
+    let late = Op::put_on(format!("job/{}", lease.id()), "", lease.id());
+    client.kv.txn().then(late).commit().await.unwrap();
+    let old = fence(&client).await.unwrap();
+    registry.held(1).await;
+    let mut again = tokio::spawn(client.lock("job").lease(&lease).acquire());
+    assert!(timeout(deadline * 2, &mut again).await.is_err(), "it holds a place whose release may arrive");
+    registry.hold(false);
+    assert!(timeout(SOON, again).await.unwrap().unwrap().unwrap().fence() > old);
 }
