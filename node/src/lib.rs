@@ -24,9 +24,10 @@
 //! | follow changes | [`Read::watch`](spine_api::Read::watch) |
 //!
 //! Nodes find each other over the network of their [`World`]. Each keeps its data in a directory of its own.
-//! A process may run any number of nodes. They share only the threads of sled, which stores the state: seven
-//! of them start with its first use, and stay until the process ends. When a disk fails, sled may panic. Spine
-//! turns that into an error, but the program's panic hook is called first.
+//! A process may run any number of nodes. Each has threads of its own, so a busy program can't hold it up.
+//! They share only the threads of sled, which stores the state: seven of them start with its first use, and
+//! stay until the process ends. When a disk fails, sled may panic. Spine turns that into an error, but the
+//! program's panic hook is called first.
 //!
 //! This crate has no code of its own but the program `spine`. It gathers the crates of a server under one
 //! name. Modules that this page doesn't show are the server's machinery: what earlier releases offered in

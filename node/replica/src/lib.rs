@@ -11,6 +11,7 @@
 pub mod condition;
 pub mod connector;
 pub mod digests;
+mod embedded;
 pub mod forward;
 pub mod leader;
 pub mod limits;
@@ -31,6 +32,15 @@ mod tasks;
 pub mod tls;
 pub mod trace;
 pub mod world;
+
+/// Parts that serve Spine's own crates, and may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::{
+        embedded::{MainRuntime, as_part_of_node, occupancy::predecessors_ended},
+        probe::tls::unverified as unverified_tls,
+    };
+}
 
 use self::renamed::renamed;
 pub use self::{

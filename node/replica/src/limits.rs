@@ -108,3 +108,12 @@ pub const LOGIN_TIME_MAX: Duration = Duration::from_secs(4);
 pub const SHORT_APPLY_STEPS_MAX: u64 = 50_000;
 /// Size of an entry that Raft's thread decodes.
 pub const SHORT_APPLY_BYTES_MAX: usize = 128 << 10;
+
+/// Time after the drop of an embedded node for which a start in the same process waits for its end.
+pub const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Warnings or errors in a row that one statement of an embedded node sends to its program's subscriber.
+pub const WARNING_BURST_MAX: u32 = 30;
+/// The same for a statement of openraft, also at the level info.
+pub const RAFT_EVENT_BURST_MAX: u32 = 3;
+/// Pause between the further events of such a statement.
+pub const EVENT_REPEAT_PAUSE_MIN: Duration = Duration::from_mins(1);

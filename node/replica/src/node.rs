@@ -1,7 +1,7 @@
 //! A node: storage, Raft, state and registry, put together, started and stopped.
 //!
 //! It has no listeners for clients. Those belong to the [`server`](crate), and an embedder needs none.
-//! Several nodes may run in one process; nothing here is global.
+//! Several nodes may run in one process.
 
 mod stop;
 
@@ -23,6 +23,7 @@ use crate::{
         Marks,
         peers::{self, DigestComparer},
     },
+    embedded::MainRuntime,
     forward::{
         link::LeaderConnection,
         service::{ForwardHandler, ForwardService},
@@ -219,7 +220,7 @@ impl NodeSettings {
     }
 }
 
-/// A running node.
+/// A running node. It has threads of its own, so it doesn't depend on the runtime that has started it.
 ///
 /// [`stop`](Self::stop) ends it in order, [`halt`](Self::halt) at once. A node that is dropped ends at once
 /// as well, in the background: its tasks, its threads, and everything that it has open. A caller that still
@@ -248,8 +249,9 @@ pub struct Node {
     marks: Arc<Marks>,
     peer_probes: PeerProbes,
     peer_tls: Option<MemberTls>,
-    /// Lock of the directory. It is dropped last. Everything that may still write there holds a clone.
+    /// Lock of the directory. It is dropped after the parts that write there, which hold clones.
     _lock: Arc<dyn DirLock>,
+    main_runtime: MainRuntime,
 }
 
 /// Background tasks of a node.
@@ -328,7 +330,13 @@ impl Node {
         metrics: Arc<dyn NodeMetrics>,
         wait_status: &WaitStatus,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::open(settings, ceiling, world, metrics, wait_status.clone()).boxed()
+        let wait_status = wait_status.clone();
+        let open = move |world| Self::open(settings, ceiling, world, metrics, wait_status).boxed();
+        async move {
+            let (node, main_runtime) = MainRuntime::start(world, open).await?;
+            Ok(Self { main_runtime, ..node })
+        }
+        .boxed()
     }
 
     async fn open(
@@ -495,6 +503,7 @@ impl Node {
             fatal,
             stop_keeping,
             _lock: opened.lock,
+            main_runtime: MainRuntime::default(),
         })
     }
 

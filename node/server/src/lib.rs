@@ -14,6 +14,7 @@ mod exit;
 mod identity;
 pub mod limits;
 pub mod machine;
+mod outgoing;
 mod own_address;
 pub mod probe;
 pub mod seal;

@@ -58,6 +58,7 @@ use spine_registry::{Context, Registry};
 pub use spine_replica::tls::TlsError;
 use spine_replica::{
     Node, Task, World,
+    internal::MainRuntime,
     leader::ConfiguredGovernance,
     probe::{Guard, NetProber, Probes},
     startup::{StartError, WaitStatus, data_directory::RESTORING},
@@ -193,7 +194,8 @@ fn hide_tls_path(error: &mut TlsError) {
     }
 }
 
-/// A running server.
+/// A running server. It has threads of its own, so it doesn't depend on the runtime that has started it. One
+/// that is dropped ends at once, in the background.
 pub struct Server {
     node: Node,
     process: Arc<ProcessControl>,
@@ -212,12 +214,16 @@ pub struct Server {
     temporary: Option<tempfile::TempDir>,
     _replacing_root: Task,
     _keeping_meta: Task,
+    main_runtime: MainRuntime,
 }
 
 /// Handle to a server that is still starting. A wrong certificate may be the reason why it waits. Clones share
 /// the server.
 #[derive(Clone, Default)]
-pub struct Starting(Arc<OnceLock<Certificates>>);
+pub struct Starting {
+    certificates: Arc<OnceLock<Certificates>>,
+    wait_status: WaitStatus,
+}
 
 impl Starting {
     /// Starts a server, as [`Server::start`] does.
@@ -228,14 +234,23 @@ impl Starting {
     // it is awaited, which would be once for each program and test.
     pub fn start(self, config: Config, world: World) -> BoxFuture<'static, Result<Server, ServeError>> {
         async move {
-            let mut started = Server::begin(config, world, &self).await;
-            match &mut started {
-                Ok(server) => server.certificates.report(),
-                Err(error) => error.hide_path(),
+            match MainRuntime::start(world, |world| Server::begin(config, world, self).boxed()).await {
+                Ok((server, main_runtime)) => {
+                    server.certificates.report();
+                    Ok(Server { main_runtime, ..server })
+                }
+                Err(mut error) => {
+                    error.hide_path();
+                    Err(error)
+                }
             }
-            started
         }
         .boxed()
+    }
+
+    /// Reason why the server waits, as it changes.
+    pub fn wait_status(&self) -> WaitStatus {
+        self.wait_status.clone()
     }
 
     /// Reads the certificates again, as [`Server::reload_certificate`] does.
@@ -243,7 +258,7 @@ impl Starting {
     /// # Errors
     /// As there.
     pub fn reload_certificate(&self, config: &Config) -> Result<(), TlsError> {
-        self.0.get().map_or(Ok(()), |certificates| certificates.reload(config))
+        self.certificates.get().map_or(Ok(()), |certificates| certificates.reload(config))
     }
 }
 
@@ -285,7 +300,7 @@ impl Server {
         Starting::default().start(config, world)
     }
 
-    async fn begin(config: Config, world: World, starting: &Starting) -> Result<Self, ServeError> {
+    async fn begin(config: Config, world: World, starting: Starting) -> Result<Self, ServeError> {
         let mut seal_keys = seal::keys_of(&config, world.rng.clone())?;
         let keeper = identity::open(&config, &world)?;
         let listeners = Listeners::open(&world, &config).await?;
@@ -293,8 +308,7 @@ impl Server {
         let files = definitions::FilesAtStart::read(&config, &data_dir, &world)?;
         let locations = listeners.locations(data_dir);
         let (metrics, exporting) = start_telemetry(&config, &world)?;
-        let wait_status = WaitStatus::default();
-        let _systemd_status = Task::spawn(systemd::waiting(wait_status.clone()));
+        let wait_status = starting.wait_status;
         let routers = PortRouters::default();
         let mut governance = config.governance.for_node(&*world.rng);
         if let Some(identity) = &config.identity {
@@ -305,7 +319,7 @@ impl Server {
         let host = settings.host.clone();
         let (stopping, stop) = watch::channel(false);
         let certificates = Certificates::new(&config, &listeners, &wait_status, &metrics);
-        starting.0.get_or_init(|| certificates.clone());
+        starting.certificates.get_or_init(|| certificates.clone());
         let identity = RunningIdentity::start(keeper, &settings, &world, &certificates)?;
         let dns = Arc::new(dns::Parts::new(&config.dns.recursors, &world, &metrics));
         let (in_process, pipes) = PipeConnector::new(&config);
@@ -388,6 +402,7 @@ impl Server {
             temporary,
             _replacing_root: replacing_root,
             _keeping_meta: keeping_meta,
+            main_runtime: MainRuntime::default(),
         })
     }
 
@@ -426,7 +441,10 @@ impl Server {
             ..v1::InviteRequest::default()
         };
         let administration = self.identity.administration(self.registry());
-        Ok(administration.create_invitation(&Context::new(Dialect::Internal), request).await?.text)
+        let inviting = async move {
+            Ok(administration.create_invitation(&Context::new(Dialect::Internal), request).await?.text)
+        };
+        self.main_runtime.run(inviting.boxed()).await
     }
 
     /// Reads the definition files again, and begins to register what has changed.
@@ -543,8 +561,8 @@ fn start_telemetry(config: &Config, world: &World) -> Result<(Arc<Metrics>, Opti
     let Some(url) = config.otlp_endpoint.clone() else {
         return Ok((Arc::new(metrics), None));
     };
-    let collector = Collector::new(url, config.name.to_string(), world.clock.clone())
-        .map_err(|error| ServeError::Traces(io::Error::other(error)))?;
+    let collector =
+        Collector::new(url, config.name.to_string(), world.clock.clone()).map_err(ServeError::Traces)?;
     let tracer = metrics.tracer.insert(Arc::new(Tracer::new(world.rng.clone())));
     let exporting = Task::spawn(tracer.clone().export(collector));
     Ok((Arc::new(metrics), Some(exporting)))

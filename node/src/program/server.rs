@@ -2,7 +2,7 @@
 
 use std::{mem::ManuallyDrop, time::Duration};
 
-use spine_replica::World;
+use spine_replica::{Task, World};
 use spine_server::{
     Exit,
     config::{Config, ConfigError},
@@ -61,7 +61,8 @@ async fn run(
         Err(error) => return fail(Exit::Error, &error),
     };
     let starting = Starting::default();
-    let mut start = starting.clone().start(config.clone(), World::real());
+    let mut start = starting.clone().start(config.clone(), World::real().on_callers_runtime());
+    let reporting_wait = Task::spawn(systemd::waiting(starting.wait_status()));
     let mut has_missed_reload = false;
     let server = loop {
         tokio::select! {
@@ -77,6 +78,7 @@ async fn run(
             _ = interrupt.recv() => return Exit::Ok,
         }
     };
+    drop(reporting_wait);
     if has_missed_reload {
         let _ = reload(&server, resolve()).await;
     }

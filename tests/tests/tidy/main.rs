@@ -19,6 +19,7 @@ mod install;
 mod links;
 mod metadata;
 mod modules;
+mod providers;
 mod reads;
 mod source;
 mod tree;
@@ -56,6 +57,11 @@ fn the_tables_of_the_core_do_not_import_each_other() {
 #[test]
 fn dialects_read_only_through_views() {
     none(Source::all().iter().flat_map(reads::violations));
+}
+
+#[test]
+fn libraries_leave_the_default_crypto_provider_to_their_program() {
+    none(Source::all().iter().flat_map(providers::violations));
 }
 
 #[test]

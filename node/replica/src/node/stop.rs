@@ -1,6 +1,6 @@
 //! End of a node: in order, or at once.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use spine_storage::log::LogStore;
@@ -35,7 +35,7 @@ pub struct StopLimits {
 
 impl Node {
     /// Stops the node in order: hands leadership over, answers requests in progress, writes a checkpoint if
-    /// that is worth it, and closes the log.
+    /// that is worth it, and closes the log. A stop that is cancelled goes on in the background.
     ///
     /// # Errors
     /// The log could not be closed in order. Acknowledged writes are durable all the same.
@@ -47,8 +47,8 @@ impl Node {
     ///
     /// # Errors
     /// The same as for [`stop`](Self::stop).
-    pub fn stop_within(self, limits: StopLimits) -> BoxFuture<'static, Result<(), StartError>> {
-        self.end(limits).boxed()
+    pub fn stop_within(mut self, limits: StopLimits) -> BoxFuture<'static, Result<(), StartError>> {
+        async move { mem::take(&mut self.main_runtime).end(self.end(limits).boxed()).await }.boxed()
     }
 
     /// Hands leadership over before a stop, if this node leads, and logs the result. A transfer that takes
@@ -95,7 +95,11 @@ impl Node {
     ///
     /// # Errors
     /// The same as for [`stop`](Self::stop).
-    pub async fn halt(self) -> Result<(), StartError> {
+    pub async fn halt(mut self) -> Result<(), StartError> {
+        mem::take(&mut self.main_runtime).end(self.end_at_once().boxed()).await
+    }
+
+    async fn end_at_once(self) -> Result<(), StartError> {
         drop((self.tasks, self.read_tasks));
         self.submitting.end().await;
         self.keeping.end().await;

@@ -26,7 +26,7 @@ mod queue;
 mod redirect;
 mod scheduler;
 mod tcp;
-mod tls;
+pub(crate) mod tls;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

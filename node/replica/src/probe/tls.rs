@@ -68,7 +68,8 @@ fn verified() -> Arc<ClientConfig> {
     connector::trusting(usable)
 }
 
-fn unverified() -> Arc<ClientConfig> {
+/// TLS that accepts any certificate.
+pub fn unverified() -> Arc<ClientConfig> {
     let verifier = Arc::new(AcceptAnyCertificate(ring::default_provider().signature_verification_algorithms));
     let builder = connector::config_builder().dangerous().with_custom_certificate_verifier(verifier);
     Arc::new(builder.with_no_client_auth())

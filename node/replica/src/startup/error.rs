@@ -21,8 +21,8 @@ const SAFE_RECOVERY: &str = "if this server is the whole cluster, restore its da
 pub enum StartError {
     /// Another process, or another node in this process, uses the data directory.
     #[error(
-        "{} is in use by another process, or by a node in this process that is still stopping: stop it, or give this \
-         node its own directory", .0.display()
+        "{} is in use by another process, or by another node in this process: stop it, or give this node \
+         its own directory", .0.display()
     )]
     InUse(PathBuf),
     /// There are checkpoints, but the log that belongs to them is missing.

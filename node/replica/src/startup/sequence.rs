@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     condition::{FlushTimer, PeerStatus, root_key::RootKeyFile},
+    embedded::occupancy::has_running_node,
     members::changes::Members,
     metrics_sink::NodeMetrics,
     node::{NodeSettings, PeerPort},
@@ -35,7 +36,7 @@ use crate::{
     world::{World, net::Listener},
 };
 
-/// Longest wait for a directory that is in use. A node that was dropped or halted may still be writing there.
+/// Longest wait for a directory that is in use. A node that is ending may still be writing there.
 const IN_USE_MAX: Duration = Duration::from_secs(5);
 /// Pause between two attempts to open a directory that is in use.
 const IN_USE_RETRY: Duration = Duration::from_millis(20);
@@ -175,7 +176,7 @@ impl StartSequence<'_> {
         Ok(Some(listener))
     }
 
-    /// Opens the data directory. Waits for a while if it is in use.
+    /// Opens the data directory. Waits for a while if it is in use, unless a node of this process runs there.
     async fn open_directory(
         &self,
         founders: usize,
@@ -190,9 +191,12 @@ impl StartSequence<'_> {
         let joins = self.settings.peers.as_ref().is_some_and(|peers| !peers.join.is_empty());
         let first = if founders > 1 || joins { FirstStart::Together } else { FirstStart::Alone };
         let until = Instant::now() + IN_USE_MAX;
+        let may_get_free = |directory| Instant::now() < until && !has_running_node(directory);
         loop {
             match self.try_open_directory(hooks.clone(), first, tls).await {
-                Err(StartError::InUse(_)) if Instant::now() < until => sleep(IN_USE_RETRY).await,
+                Err(StartError::InUse(_)) if may_get_free(&self.settings.data_dir) => {
+                    sleep(IN_USE_RETRY).await
+                }
                 opened => return opened,
             }
         }

@@ -8,15 +8,21 @@ use std::{io, thread};
 
 use tokio::{runtime::Handle, sync::oneshot};
 
+use crate::embedded::as_part_of_node;
+
 /// Choice of the runtime for openraft's tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaftHome {
-    /// A separate thread with its own runtime.
+    /// A separate thread with its own runtime. The node's other tasks have a separate runtime too, so the
+    /// program that starts the node can't hold it up.
     #[default]
     OwnThread,
     /// The runtime that starts the node. Disk operations run directly on it, because simulated disks don't
     /// block.
     Here,
+    /// A separate thread with its own runtime. The node's other tasks run on the runtime that starts it, which
+    /// must never be blocked.
+    OwnThreadOnly,
 }
 
 impl RaftHome {
@@ -26,7 +32,9 @@ impl RaftHome {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
         match self {
-            Self::OwnThread => tokio::task::spawn_blocking(work).await.map_err(io::Error::other),
+            Self::OwnThread | Self::OwnThreadOnly => {
+                tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
+            }
             Self::Here => Ok(work()),
         }
     }
@@ -35,14 +43,14 @@ impl RaftHome {
     #[expect(clippy::disallowed_methods, reason = "Raft's own thread; `RaftRuntime::end` joins it")]
     pub fn open(self, name: &str) -> io::Result<RaftRuntime> {
         match self {
-            Self::OwnThread => {
+            Self::OwnThread | Self::OwnThreadOnly => {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
                 let handle = runtime.handle().clone();
                 let (leave, left) = oneshot::channel::<()>();
                 // Dropping a `RaftRuntime` drops the sender, which ends the runtime as well.
-                let body = move || {
+                let body = as_part_of_node(move || {
                     let _ = runtime.block_on(left);
-                };
+                });
                 // In a debug build, openraft's frames alone come close to the default of 2 MiB.
                 let thread =
                     thread::Builder::new().name(format!("raft-{name}")).stack_size(8 << 20).spawn(body)?;

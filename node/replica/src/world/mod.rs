@@ -63,4 +63,11 @@ impl World {
             raft_home: RaftHome::OwnThread,
         }
     }
+
+    /// Lets a node use the runtime that starts it, for all but Raft. It is for the program `spine`, and for
+    /// tests that move a node's clock.
+    #[doc(hidden)]
+    pub fn on_callers_runtime(self) -> Self {
+        Self { raft_home: RaftHome::OwnThreadOnly, ..self }
+    }
 }

@@ -1,9 +1,14 @@
 //! Network: listeners and connections. Their streams are trait objects, so that a simulator can pass its own.
 
-use std::{fmt::Debug, io, net::SocketAddr, sync::Arc};
+use std::{fmt::Debug, io, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
 use async_trait::async_trait;
-use tokio::io::{AsyncRead, AsyncWrite};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpListener,
+    runtime::{self, Handle},
+};
 
 /// A connection: an ordered stream of bytes in both directions.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -42,12 +47,12 @@ pub struct OsNet;
 impl Net for OsNet {
     #[expect(clippy::disallowed_methods, reason = "this is World's network")]
     async fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn Listener>> {
-        let listener = tokio::net::TcpListener::bind(address).await?;
+        let listener = TcpListener::bind(address).await?;
         // The agents of a lost server all come at once, and one that finds the queue full waits for a second.
         // The kernel reduces the length to `net.core.somaxconn`.
         #[cfg(target_os = "linux")]
         socket2::SockRef::from(&listener).listen(i32::MAX)?;
-        Ok(Arc::new(OsListener(listener)))
+        Ok(Arc::new(OsListener(Mutex::new((Handle::current().id(), Arc::new(listener))))))
     }
 
     #[expect(clippy::disallowed_methods, reason = "this is World's network")]
@@ -77,13 +82,27 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
 #[cfg(target_os = "linux")]
 const KERNEL_UNSENT_BYTES: u32 = 128 << 10;
 
+/// Socket, and the runtime that is told of its new connections.
 #[derive(Debug)]
-struct OsListener(tokio::net::TcpListener);
+struct OsListener(Mutex<(runtime::Id, Arc<TcpListener>)>);
+
+impl OsListener {
+    /// Moves the socket to the calling runtime. The one that has bound it may be blocked, or have ended.
+    fn on_this_runtime(&self) -> io::Result<Arc<TcpListener>> {
+        let (runtime, listener) = &mut *self.0.lock();
+        let this = Handle::current().id();
+        if *runtime != this {
+            *listener = Arc::new(TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())?);
+            *runtime = this;
+        }
+        Ok(listener.clone())
+    }
+}
 
 #[async_trait]
 impl Listener for OsListener {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
-        let (stream, peer) = self.0.accept().await?;
+        let (stream, peer) = self.on_this_runtime()?.accept().await?;
         stream.set_nodelay(true)?;
         #[cfg(target_os = "linux")]
         // Without the option the connection works all the same.
@@ -92,6 +111,6 @@ impl Listener for OsListener {
     }
 
     fn address(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        self.0.lock().1.local_addr()
     }
 }

@@ -39,7 +39,7 @@ fn until_still(runtime: &Runtime) {
 fn nodes_that_are_dropped_leave_no_task_behind_whoever_still_has_their_registries() {
     let runtime = runtime();
     let (mut cluster, registries) = runtime.block_on(async {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::start_in(&World::real().on_callers_runtime(), |_| {}).await;
         cluster.leader_among(&[0, 1, 2]).await;
         let mut registries = Vec::new();
         for number in 0..3 {
@@ -79,7 +79,6 @@ fn the_directory_of_a_node_that_was_dropped_is_taken_at_once() {
         assert_eq!(read(&*node.registry(), "k4").await.as_deref(), Some("v"));
         node.stop().await.unwrap();
     });
-    until_still(&runtime);
 }
 
 #[tokio::test]

@@ -295,7 +295,7 @@ async fn a_request_that_names_no_deadline_has_the_usual_one() {
     let directory = tempfile::tempdir().unwrap();
     let gate = GatedDisk::default();
     let world = World { files: Arc::new(gate.clone()), ..World::real() };
-    let node = start_in(directory.path(), world).await;
+    let node = start_in(directory.path(), world.on_callers_runtime()).await;
     let registry = node.registry();
     announced(&*registry).await;
     gate.set_shut(true);

@@ -11,7 +11,7 @@ use std::{
 
 use spine_core::snapshot;
 use spine_registry::{NodeStatus, Registry, Role};
-use spine_replica::world::clock::Clock;
+use spine_replica::{internal::as_part_of_node, world::clock::Clock};
 use tokio::{
     runtime::{Builder, Runtime},
     sync::watch,
@@ -52,7 +52,7 @@ impl Schedule {
     pub(crate) fn start(self, stop: watch::Receiver<bool>) -> io::Result<()> {
         let runtime = Arc::new(Builder::new_current_thread().enable_all().build()?);
         let thread = std::thread::Builder::new().name("backup".to_owned());
-        thread.spawn(move || self.run(&runtime, stop))?;
+        thread.spawn(as_part_of_node(move || self.run(&runtime, stop)))?;
         Ok(())
     }
 

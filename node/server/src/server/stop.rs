@@ -11,7 +11,7 @@
 //!
 //! Leadership moves first, so that the clients of this server find a leader at the next one.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use spine_replica::node::StopLimits;
@@ -29,7 +29,8 @@ enum AfterStop {
 impl Server {
     /// Stops the server in order: it hands leadership over, takes no new connections, answers the requests in
     /// flight, ends blocking queries and watches, and writes a checkpoint. Only the checkpoint may take
-    /// longer than the configured time, because the directory is free when this returns.
+    /// longer than the configured time, because the directory is free when this returns. A stop that is
+    /// cancelled goes on in the background.
     ///
     /// # Errors
     /// The log could not be closed in order. Acknowledged writes are durable all the same.
@@ -46,7 +47,11 @@ impl Server {
         self.end(AfterStop::ProcessEnds).boxed()
     }
 
-    async fn end(self, after: AfterStop) -> Result<(), ServeError> {
+    async fn end(mut self, after: AfterStop) -> Result<(), ServeError> {
+        mem::take(&mut self.main_runtime).end(self.stop_in_order(after).boxed()).await
+    }
+
+    async fn stop_in_order(self, after: AfterStop) -> Result<(), ServeError> {
         let began = Instant::now();
         self.node.step_down(self.stop_within * 3 / 10).await;
         self.stopping.send_replace(true);

@@ -1,4 +1,6 @@
 //! Reports the server's status to systemd. Does nothing if systemd didn't start the server.
+//!
+//! Only the program `spine` calls this. An embedded server would speak in its program's name.
 
 use std::{sync::Arc, time::Duration};
 

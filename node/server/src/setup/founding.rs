@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use spine_identity::{FoundingSecret, write_private};
-use spine_replica::World;
+use spine_replica::{World, internal::predecessors_ended};
 
 use super::{Draft, Founding, Prepared, Setup, SetupError};
 use crate::{
@@ -20,6 +20,7 @@ impl Setup {
     /// # Errors
     /// [`SetupError`].
     pub async fn found(self, founding: &Founding, world: &World) -> Result<Prepared, SetupError> {
+        predecessors_ended().await;
         let mut draft = Draft::open(self, world)?;
         let fallback = founding.fallback()?;
         let is_member = draft.has_cluster && !draft.is_new;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use spine_identity::{Error, IdentityDirectory, Invitation, Role, enroll_server, grpc_addresses};
 use spine_proto::v1;
-use spine_replica::World;
+use spine_replica::{World, internal::predecessors_ended};
 
 use super::{Draft, Prepared, Setup, SetupError};
 use crate::config::invalid;
@@ -20,6 +20,7 @@ impl Setup {
     /// [`SetupError`]. The invitation isn't used before the options are known to be valid.
     pub async fn join(self, invitation: Option<Invitation>, world: &World) -> Result<Prepared, SetupError> {
         let invitation = invitation.map(|invitation| invitation.expect_role(Role::Server)).transpose()?;
+        predecessors_ended().await;
         let mut draft = Draft::open(self, world)?;
         // A founder that its cluster has refused still needs an invitation.
         let is_unsettled = !draft.has_cluster && draft.identity.settings.options.join.is_empty();

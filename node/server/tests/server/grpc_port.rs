@@ -36,7 +36,7 @@ async fn server() -> Server {
         ..Options::default()
     };
     let config = Config::resolve(Mode::Dev, options, None).unwrap();
-    Server::start(config, World::real()).await.unwrap()
+    Server::start(config, World::real().on_callers_runtime()).await.unwrap()
 }
 
 async fn connect(server: &Server) -> TcpStream {

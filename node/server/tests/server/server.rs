@@ -31,7 +31,7 @@ fn dev(options: Options) -> Config {
 }
 
 async fn start(config: Config) -> Server {
-    Server::start(config, World::real()).await.unwrap()
+    Server::start(config, World::real().on_callers_runtime()).await.unwrap()
 }
 
 fn http(server: &Server) -> SocketAddr {

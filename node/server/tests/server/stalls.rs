@@ -77,7 +77,7 @@ async fn a_client_that_stops_reading_is_cut_off_and_a_slow_one_is_not() {
         ..Options::default()
     };
     let config = Config::resolve(Mode::Dev, options, None).unwrap();
-    let server = Server::start(config, World::real()).await.unwrap();
+    let server = Server::start(config, World::real().on_callers_runtime()).await.unwrap();
     for number in 0..VALUES {
         node::write(&*server.registry(), &format!("big/{number}"), vec![0; VALUE_BYTES]).await;
     }

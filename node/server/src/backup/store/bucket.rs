@@ -1,5 +1,7 @@
 //! Backups in a bucket of S3 or a compatible service.
 
+mod connections;
+
 use std::{
     env,
     ffi::OsStr,
@@ -17,6 +19,7 @@ use object_store::{
 };
 use tokio::{io::AsyncWriteExt, runtime::Runtime};
 
+use self::connections::Connector;
 use super::BackupStore;
 
 /// Parts of an upload that are sent at the same time. Each has 10 MiB.
@@ -36,9 +39,7 @@ impl Bucket {
     /// Opens a bucket. Credentials, region and endpoint come from the usual environment variables, such as
     /// `AWS_ACCESS_KEY_ID`.
     pub(super) fn open(bucket: &str, prefix: &str, runtime: Arc<Runtime>) -> io::Result<Self> {
-        // This fails if the process has a provider already, which works as well.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+        let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_http_connector(Connector);
         if endpoint(&builder).is_some_and(|url| url.to_ascii_lowercase().starts_with("http://")) {
             if env::var_os("AWS_ALLOW_HTTP").is_some_and(|value| !is_true(&value)) {
                 return Err(io::Error::other("the endpoint of S3 has no TLS, and AWS_ALLOW_HTTP isn't true"));

@@ -1,13 +1,18 @@
 //! OTLP over HTTP, in its JSON encoding.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
+use rustls::RootCertStore;
 use serde_json::{Value, json};
-use spine_replica::world::clock::Clock;
+use spine_replica::{
+    connector::{self, SystemRoots},
+    world::clock::Clock,
+};
 use tokio::time::Instant;
 use url::Url;
 
 use super::FinishedSpan;
+use crate::outgoing;
 
 const ANSWER_TIME: Duration = Duration::from_secs(5);
 /// Numbers of OTLP's enums.
@@ -26,18 +31,18 @@ pub(crate) struct Collector {
 
 impl Collector {
     /// Creates a client. A URL without a path gets the usual one.
-    pub(crate) fn new(mut url: Url, server: String, clock: Arc<dyn Clock>) -> reqwest::Result<Self> {
-        // This fails if the process has a provider already, which works as well.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut client = reqwest::Client::builder().timeout(ANSWER_TIME).no_proxy();
-        if url.scheme() == "http" {
-            // A machine without CAs can still use plain text.
-            client = client.tls_certs_only([]);
+    pub(crate) fn new(mut url: Url, server: String, clock: Arc<dyn Clock>) -> io::Result<Self> {
+        // A machine without CAs can still use plain text.
+        let is_plain = url.scheme() == "http";
+        let roots = if is_plain { RootCertStore::empty() } else { SystemRoots::load().usable };
+        if !is_plain && roots.is_empty() {
+            return Err(io::Error::other("none was found"));
         }
+        let client = outgoing::client_with(connector::trusting(roots)).timeout(ANSWER_TIME).no_proxy();
         if url.path() == "/" {
             url.set_path("/v1/traces");
         }
-        Ok(Self { client: client.build()?, url, server, clock })
+        Ok(Self { client: client.build().map_err(io::Error::other)?, url, server, clock })
     }
 
     pub(super) async fn send(&self, spans: &[FinishedSpan]) -> reqwest::Result<()> {
