@@ -89,6 +89,8 @@ const UNARY_CALLS: [(&str, &str); 2] = [
     ("grpc.unary(method, req)", "crate::unary::answer(&mut grpc, method, req)"),
 ];
 
+const HAS_SERVERS: bool = cfg!(feature = "server");
+
 type BuildResult = Result<(), Box<dyn std::error::Error>>;
 
 fn main() -> BuildResult {
@@ -99,11 +101,15 @@ fn main() -> BuildResult {
     let descriptors = PathBuf::from(env::var("OUT_DIR")?).join("spine_v1.bin");
     fs::write(descriptors, native.encode_to_vec())?;
     generate(native, "spine.v1.rs")?;
-    generate(protox::compile(INTERNAL, ["."])?, "spine.internal.v1.rs")
+    if HAS_SERVERS {
+        generate(protox::compile(INTERNAL, ["."])?, "spine.internal.v1.rs")?;
+    }
+    Ok(())
 }
 
 fn generate(definitions: prost_types::FileDescriptorSet, file: &str) -> BuildResult {
-    let builder = tonic_prost_build::configure().bytes(".").btree_map(".").skip_debug(SECRET);
+    let builder =
+        tonic_prost_build::configure().build_server(HAS_SERVERS).bytes(".").btree_map(".").skip_debug(SECRET);
     let builder =
         HASHABLE.iter().fold(builder, |builder, name| builder.type_attribute(name, "#[derive(Eq, Hash)]"));
     builder.compile_fds(definitions)?;

@@ -14,6 +14,7 @@
 //! back to the state of any server if there is no leader within half of its deadline, and reports that this
 //! state may be outdated.
 
+#[cfg(feature = "json")]
 mod decode;
 mod followed;
 mod source;
@@ -28,6 +29,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::Stream;
+#[cfg(feature = "json")]
 use serde::de::DeserializeOwned;
 use spine_proto::v1;
 use tokio::sync::mpsc;
@@ -89,6 +91,7 @@ impl Kv {
     ///
     /// # Errors
     /// The reason for which there is no first value. `?` converts it into an [`Error`].
+    #[cfg(feature = "json")]
     pub async fn follow_key<T>(&self, key: impl AsRef<[u8]>) -> Result<Followed<T>, Problem>
     where
         T: DeserializeOwned + Send + Sync + 'static,
@@ -121,6 +124,7 @@ impl Kv {
     ///
     /// # Errors
     /// The reason for which there is no first value. `?` converts it into an [`Error`].
+    #[cfg(feature = "json")]
     pub async fn follow_prefix<T>(&self, prefix: impl AsRef<[u8]>) -> Result<Followed<T>, Problem>
     where
         T: DeserializeOwned + Send + Sync + 'static,

@@ -40,6 +40,7 @@ mod proxies;
 mod queries;
 mod queue;
 mod registration;
+#[cfg(feature = "resolver")]
 pub mod resolver;
 mod restore;
 mod rpc;
@@ -58,6 +59,8 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 pub use spine_proto::v1 as proto;
 use tonic::transport::{Channel, Endpoint};
 
+#[cfg(feature = "resolver")]
+pub use self::resolver::{Resolver, ResolverBuilder};
 pub use self::{
     admin::{Admin, SnapshotStream},
     audit::{Audit, AuditStream},
@@ -81,7 +84,6 @@ pub use self::{
     proxies::Proxies,
     queries::Queries,
     registration::{InstanceUpdate, Proxy, Registration},
-    resolver::{Resolver, ResolverBuilder},
     secrets::{SecretValue, Secrets},
     transaction::{CatalogKey, CatalogOp, Transaction, TransactionOutcome},
     txn::{Compare, Op, Txn},
@@ -152,6 +154,7 @@ impl Client {
     }
 
     /// Creates a builder for a resolver, which keeps the instances of a service up to date.
+    #[cfg(feature = "resolver")]
     pub fn resolver(&self, service: impl Into<String>) -> ResolverBuilder {
         ResolverBuilder::new(self.clone(), service.into())
     }

@@ -28,17 +28,22 @@ pub(crate) const NUMBERS_OUT_MAX: u64 = 1_024;
 /// kept in addition.
 pub(crate) const SERVERS_MAX: usize = 64;
 /// Instances of a service that a resolver keeps, in the order of node and id: as many as the servers resolve.
+#[cfg(feature = "resolver")]
 pub(crate) const INSTANCES_MAX: usize = 10_000;
 /// Topics of one watch.
+#[cfg(feature = "resolver")]
 pub(crate) const TOPICS_MAX: usize = 64;
 /// Instances at which a balanced channel tries a request that it can't send.
+#[cfg(feature = "resolver")]
 pub(crate) const INSTANCES_TRIED_MAX: usize = 16;
 /// Shortest time between two complete reads of a service, so that nodes that appear in quick succession are
 /// read together.
+#[cfg(feature = "resolver")]
 pub(crate) const READ_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// Size limit of a file with a token or a context, in bytes. A wrong path may lead to a huge file.
 pub(crate) const TEXT_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Folders within each other in a followed prefix. Each is a level of recursion.
+#[cfg(feature = "json")]
 pub(crate) const FOLDER_DEPTH_MAX: usize = 32;
 /// Attempts to read all pages of a range at one revision, which may be compacted meanwhile.
 pub(crate) const LIST_ATTEMPTS_MAX: usize = 3;

@@ -4,17 +4,27 @@
 //! whichever other providers are enabled. It installs none. `ClientConfig::builder` of rustls must not be used here: it
 //! installs one, or panics if two are enabled.
 
+#[cfg(feature = "tls")]
 use std::{error::Error as StdError, io, time::Duration};
 
+#[cfg(feature = "tls")]
 use rustls::{AlertDescription, CertificateError, Error as TlsError};
-use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+#[cfg(feature = "tls")]
+pub(crate) use tonic::transport::ClientTlsConfig;
+#[cfg(feature = "tls")]
+use tonic::transport::{Certificate, Identity};
 
-use crate::{
-    address::PORT,
-    error::{Error, Result},
-};
+#[cfg(feature = "tls")]
+use crate::address::PORT;
+use crate::error::{Error, Result};
+
+/// Has no values, because a client without the feature never gets a configuration.
+#[cfg(not(feature = "tls"))]
+#[derive(Debug)]
+pub(crate) enum ClientTlsConfig {}
 
 /// Timeout of a handshake. Without one, the connection to a hung server would outlive its client.
+#[cfg(feature = "tls")]
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// TLS settings of a client. Files are given by their content, in PEM form.
@@ -50,6 +60,16 @@ impl Tls {
         is_wanted.then(|| self.config()).transpose()
     }
 
+    #[cfg(not(feature = "tls"))]
+    #[expect(clippy::unused_self, reason = "the same signature as with the feature")]
+    fn config(&self) -> Result<ClientTlsConfig> {
+        Err(Error::Config(
+            "an https:// address or a certificate needs TLS; enable the Cargo feature `tls` of spine-client"
+                .into(),
+        ))
+    }
+
+    #[cfg(feature = "tls")]
     fn config(&self) -> Result<ClientTlsConfig> {
         const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
         let has = |pem: &[u8], wanted: &str| pem.windows(wanted.len()).any(|part| part == wanted.as_bytes());
@@ -83,6 +103,7 @@ pub(crate) const SECURE: &[&str] = &["https://", "grpcs://"];
 pub(crate) const PLAIN: &[&str] = &["http://", "grpc://"];
 
 /// Problem of a TLS connection and the remedy, if `cause` is one.
+#[cfg(feature = "tls")]
 pub(crate) fn describe(cause: &(dyn StdError + 'static)) -> Option<String> {
     let inner = cause.downcast_ref::<io::Error>()?.get_ref()?;
     Some(match inner.downcast_ref::<TlsError>()? {
@@ -112,11 +133,29 @@ pub(crate) fn describe(cause: &(dyn StdError + 'static)) -> Option<String> {
     })
 }
 
+#[cfg(not(feature = "tls"))]
+pub(crate) fn describe(_: &(dyn std::error::Error + 'static)) -> Option<String> {
+    None
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
+    #[cfg(not(feature = "tls"))]
+    fn a_client_without_the_feature_never_falls_back_to_plain_text() {
+        let builder = crate::Client::builder;
+        let (ca, certificate) =
+            (builder("a:1").ca_certificates("x"), builder("a:1").client_certificate("x", "y"));
+        for builder in [builder("https://a:1"), builder("a:1,grpcs://b:1"), ca, certificate] {
+            assert!(matches!(builder.build(), Err(Error::Config(why)) if why.contains("feature `tls`")));
+        }
+        assert!(builder("a:1").build().is_ok());
+    }
+
+    #[test]
+    #[cfg(feature = "tls")]
     fn a_scheme_or_a_ca_decides_whether_tls_is_used() {
         let with_ca = Tls { authorities: Some(b"-----BEGIN CERTIFICATE-----".to_vec()), ..Tls::default() };
         let used = |tls: &Tls, addresses: &str| {

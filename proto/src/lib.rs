@@ -2,6 +2,9 @@
 //!
 //! The definitions in `proto/spine` are the reference. They document the unit, the limits and the errors of
 //! each message and field, and rustdoc shows the same comments here.
+//!
+//! The default feature `server` adds the generated servers and the protocols between Spine's servers. Without
+//! it, the crate has the messages and clients of the native API.
 
 mod secret;
 mod unary;
@@ -24,6 +27,7 @@ impl From<&str> for v1::ObjectLink {
 }
 
 /// Protocols between the servers of one cluster.
+#[cfg(feature = "server")]
 pub mod internal {
     use std::fmt;
 

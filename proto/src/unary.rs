@@ -4,6 +4,9 @@
 //! framing, compression and error handling. The generated code calls the functions here instead (see
 //! `build.rs`). They give tonic the same two types for every method, and leave only the decoding to each.
 
+#[cfg(feature = "server")]
+mod answer;
+
 use bytes::{Buf, Bytes};
 use prost::Message;
 use tonic::{
@@ -11,9 +14,11 @@ use tonic::{
     body::Body,
     client::{self, GrpcService},
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
-    codegen::{Body as HttpBody, BoxFuture, StdError, http},
-    server::{self, UnaryService},
+    codegen::{Body as HttpBody, StdError, http},
 };
+
+#[cfg(feature = "server")]
+pub(crate) use self::answer::answer;
 
 /// Sends a request, and decodes the response.
 pub(crate) async fn call<T, Q, A>(
@@ -34,26 +39,6 @@ where
     Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
 }
 
-/// Decodes a request, and answers it with the result of `method`.
-pub(crate) fn answer<S, B, Q>(
-    server: &mut server::Grpc<AnyCodec>,
-    mut method: S,
-    request: http::Request<B>,
-) -> impl Future<Output = http::Response<Body>>
-where
-    S: UnaryService<Q, Response: Message + 'static, Future: Send + 'static> + Send + 'static,
-    B: HttpBody + Send + 'static,
-    B::Error: Into<StdError> + Send,
-    Q: Message + Default,
-{
-    let method = AnyMethod(Box::new(move |request| {
-        let (metadata, extensions, bytes) = request.into_parts();
-        let response = method.call(Request::from_parts(metadata, extensions, decode(bytes)?));
-        Ok(Box::pin(async { Ok(response.await?.map(boxed)) }))
-    }));
-    server.unary(method, request)
-}
-
 /// Decodes a message. The error is that of tonic's own codec.
 fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
@@ -71,20 +56,6 @@ pub(crate) trait AnyMessage: Send + Sync {
 impl<M: Message> AnyMessage for M {
     fn encode_into(&self, buffer: &mut EncodeBuf<'_>) {
         self.encode_raw(buffer);
-    }
-}
-
-type PendingResponse = BoxFuture<Response<Box<dyn AnyMessage>>, Status>;
-
-/// Handler of any method. It fails at once if the request can't be decoded.
-struct AnyMethod(Box<dyn FnMut(Request<Bytes>) -> Result<PendingResponse, Status> + Send>);
-
-impl UnaryService<Bytes> for AnyMethod {
-    type Response = Box<dyn AnyMessage>;
-    type Future = PendingResponse;
-
-    fn call(&mut self, request: Request<Bytes>) -> PendingResponse {
-        self.0(request).unwrap_or_else(|status| Box::pin(std::future::ready(Err(status))))
     }
 }
 
@@ -125,7 +96,7 @@ impl Decoder for AnyCodec {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "server"))]
 mod tests {
     /// `build.rs` finds the calls by their text, which a new version of tonic may change.
     #[test]

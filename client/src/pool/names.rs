@@ -12,15 +12,16 @@ use std::{
 
 use futures::{FutureExt, future::BoxFuture};
 use tokio::{net::lookup_host, sync::watch, time::Instant};
-use tonic::transport::{ClientTlsConfig, Endpoint};
+use tonic::transport::Endpoint;
 
 use super::connections::{Machine, with_keep_alive};
 use crate::{
     Builder,
     address::host_and_port,
-    error::{Error, Result, innermost},
+    error::{Error, Result},
     limits::ADDRESSES_PER_NAME_MAX,
     runtime,
+    tls::ClientTlsConfig,
 };
 
 /// Name of this library in its requests. An agent hides the servers from releases that send none.
@@ -50,11 +51,17 @@ impl Name {
         let address = host_and_port(written).ok_or_else(wrong)?;
         let endpoint = match tls {
             None => Endpoint::from_shared(format!("http://{address}")).map_err(|_| wrong())?,
+            #[cfg(not(feature = "tls"))]
+            Some(tls) => match *tls {},
+            #[cfg(feature = "tls")]
             Some(tls) => Endpoint::from_shared(format!("https://{address}"))
                 .map_err(|_| wrong())?
                 .tls_config(tls.clone())
                 .map_err(|error| {
-                    Error::Config(format!("the certificates for TLS are unusable: {}", innermost(&error)))
+                    Error::Config(format!(
+                        "the certificates for TLS are unusable: {}",
+                        crate::error::innermost(&error)
+                    ))
                 })?,
         };
         Ok(Arc::new(Self {

@@ -12,7 +12,7 @@ use std::{
 
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
-use tonic::{metadata::MetadataMap, transport::ClientTlsConfig};
+use tonic::metadata::MetadataMap;
 
 use super::{
     connections::{Connector, Machine},
@@ -23,7 +23,7 @@ use super::{
 use crate::{
     error::{Failure, Kind, Result},
     limits::SERVERS_MAX,
-    tls::Tls,
+    tls::{ClientTlsConfig, Tls},
 };
 
 /// Value of `List::leader` while no leader is known.

@@ -17,11 +17,15 @@ pub(crate) fn check(workspace: &Workspace) -> Vec<Stage> {
     let mut clippy = in_root(workspace, ["clippy", "--workspace", "--keep-going"]);
     // `--all-targets` omits targets with `test = false`.
     clippy.args(["--all-targets", "--test", "*", "--", "-D", "warnings"]);
+    // A build of the workspace has all features of the client.
+    let mut fewest = in_root(workspace, ["clippy", "-p", "spine-client", "-p", "spine-proto"]);
+    fewest.args(["--no-default-features", "--", "-D", "warnings"]);
     let mut doc = in_root(workspace, ["doc", "--workspace", "--no-deps"]);
     doc.env("RUSTDOCFLAGS", "-D warnings");
     vec![
         Stage::tool("fmt", in_root(workspace, ["fmt", "--all", "--check"])),
         Stage::tool("clippy", clippy),
+        Stage::tool("clippy of the client's fewest features", fewest),
         Stage::tool("doc", doc),
     ]
 }
