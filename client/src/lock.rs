@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, stream};
-use spine_proto::v1::{self, election_client::ElectionClient};
-use tokio::time::{timeout, timeout_at};
-use tonic::{Request, Status, transport::Channel};
+use spine_proto::v1;
 
 use crate::{
-    error::{Error, Failure, Kind, Result, Retry},
+    error::{Error, Kind, Result},
     lease::{Lease, LeaseLost, Leases},
-    pool::{Caller, MESSAGE_BYTES_MAX, OpenStream, ServerRotation},
+    pool::{Caller, Pace, Received, ResumedStream},
     queue::{Holding, Patience, QueueKind, QueuePlace},
     runtime::anywhere,
 };
@@ -224,13 +222,9 @@ impl Election {
     /// Observes the current leader and each change. If the server fails, the observer continues at another
     /// one.
     pub fn observe(&self) -> Observer {
-        Observer {
-            rotation: ServerRotation::new(self.lock.caller.pool.clone()),
-            caller: self.lock.caller.clone(),
-            name: self.lock.name.clone(),
-            last: None,
-            open: None,
-        }
+        let pace = Pace { begins_at_once: true, silence_max: SILENCE_MAX };
+        let messages = ResumedStream::new(self.lock.caller.pool.clone(), pace);
+        Observer { name: self.lock.name.clone(), last: None, messages }
     }
 }
 
@@ -299,14 +293,10 @@ impl From<&Leadership> for v1::HeldLock {
 /// Observer of an election.
 #[derive(Debug)]
 pub struct Observer {
-    caller: Caller,
     name: Bytes,
     /// Last response that was returned.
     last: Option<v1::LeaderResponse>,
-    /// Selects the server for the next stream.
-    rotation: ServerRotation,
-    /// Open stream, with the address of its server.
-    open: Option<OpenStream<v1::LeaderResponse>>,
+    messages: ResumedStream<v1::LeaderResponse>,
 }
 
 impl Observer {
@@ -316,18 +306,14 @@ impl Observer {
     /// # Errors
     /// Those that a retry can't resolve.
     pub async fn next(&mut self) -> Result<Option<v1::Place>> {
-        anywhere(async {
-            self.open.take_if(|open| open.is_foreign());
-            loop {
-                match self.step().await {
-                    Ok(Some(last)) => return Ok(last.leader),
-                    Ok(None) => {}
-                    Err(failure) if failure.retry == Retry::Safe => self.rotation.pause().await,
-                    Err(failure) => return Err(failure.error),
-                }
+        loop {
+            let request = || v1::ObserveRequest { name: self.name.clone() };
+            let (Received::First(message) | Received::Further(message)) = self.messages.next(request).await?;
+            let last = self.last.replace(message.clone());
+            if last.is_none_or(|last| last.leader != message.leader) {
+                return Ok(message.leader);
             }
-        })
-        .await
+        }
     }
 
     /// Converts the observer into a [`Stream`], which ends with its first error.
@@ -339,65 +325,5 @@ impl Observer {
                 Err(error) => Some((Err(error), None)),
             }
         })
-    }
-
-    /// Receives one message; `None` if it repeats the last one.
-    async fn step(&mut self) -> Result<Option<v1::LeaderResponse>, Failure> {
-        match self.receive().await {
-            Ok(message) => {
-                let last = self.last.replace(message.clone());
-                let is_news = last.is_none_or(|last| last.leader != message.leader);
-                Ok(is_news.then_some(message))
-            }
-            Err(failure) => {
-                self.open = None;
-                if failure.retry == Retry::Safe {
-                    self.rotation.failed();
-                }
-                Err(failure)
-            }
-        }
-    }
-
-    /// Receives the next message, opening a stream if there is none.
-    async fn receive(&mut self) -> Result<v1::LeaderResponse, Failure> {
-        let Some(OpenStream { messages, server, .. }) = &mut self.open else {
-            return self.begin().await;
-        };
-        let received = timeout(SILENCE_MAX, messages.message()).await;
-        let received = received.map_err(|_| Failure::silence(Kind::Read, server))?;
-        message(received, server)
-    }
-
-    /// Opens a stream. A server sends the current leader immediately, so a silent one counts as failed.
-    async fn begin(&mut self) -> Result<v1::LeaderResponse, Failure> {
-        let (connection, server, end) = self.rotation.take();
-        let mut request = Request::new(v1::ObserveRequest { name: self.name.clone() });
-        self.caller.pool.authorize(&mut request);
-        let mut client =
-            ElectionClient::new(Channel::clone(&connection)).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let opening = async {
-            let mut open = client.observe(request).await?.into_inner();
-            let first = open.message().await;
-            Ok((open, first))
-        };
-        let opened = timeout_at(end, opening).await;
-        let opened = opened.map_err(|_| Failure::silence(Kind::Read, &server))?;
-        let (open, first) = opened.map_err(|status: Status| Failure::of(&status, Kind::Read, &server))?;
-        let first = message(first, &server)?;
-        self.open = Some(OpenStream::new(open, server, connection));
-        self.rotation.served();
-        Ok(first)
-    }
-}
-
-fn message(
-    received: Result<Option<v1::LeaderResponse>, Status>,
-    server: &str,
-) -> Result<v1::LeaderResponse, Failure> {
-    match received {
-        Ok(Some(message)) => Ok(message),
-        Ok(None) => Err(Failure::silence(Kind::Read, server)),
-        Err(status) => Err(Failure::of(&status, Kind::Read, server)),
     }
 }

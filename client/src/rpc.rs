@@ -115,6 +115,7 @@ methods! {
     election_client::ElectionClient {
         campaign(v1::CampaignRequest) -> v1::CampaignResponse;
         leader(v1::LeaderRequest) -> v1::LeaderResponse;
+        observe(v1::ObserveRequest) -> Streaming<v1::LeaderResponse>;
         proclaim(v1::ProclaimRequest) -> v1::ProclaimResponse;
     }
     events_client::EventsClient {

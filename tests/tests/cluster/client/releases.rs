@@ -104,3 +104,16 @@ async fn a_waiter_gets_the_lock_although_its_server_hangs() {
         hung.hold(false);
     }
 }
+
+#[tokio::test]
+async fn an_observer_with_a_timeout_of_its_own_leaves_a_hung_server() {
+    let site = Site::start().await;
+    let other = Relay::start(site.address()).unwrap();
+    let client = Client::connect(&format!("{},{}", site.relay.address(), other.address())).unwrap();
+    for hung in [&site.relay, &other] {
+        hung.hold(true);
+        let observe = async || timeout(SHORT / 4, client.election("job").observe().next()).await;
+        until_true("it reads the leader", Duration::from_secs(10), async || observe().await.is_ok()).await;
+        hung.hold(false);
+    }
+}
