@@ -7,11 +7,11 @@ use spine_proto::v1;
 
 use crate::{
     error::{Kind, Result},
-    pool::{Caller, Pace, Received, ResumedStream},
+    pool::{Caller, MessageTiming, Received, ResumedStream},
 };
 
 /// Servers send a message every 10 s.
-const PACE: Pace = Pace { begins_at_once: false, silence_max: Duration::from_secs(25) };
+const TIMING: MessageTiming = MessageTiming { begins_at_once: false, silence_max: Duration::from_secs(25) };
 
 /// Reads the audit trail. This needs the right to read the governance tables.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ impl Audit {
     pub fn follow(&self, filter: v1::AuditFilter, from_index: u64) -> AuditStream {
         AuditStream {
             request: v1::WatchAuditRecordsRequest { filter: Some(filter), from_index },
-            messages: ResumedStream::new(self.0.pool.clone(), PACE),
+            messages: ResumedStream::new(self.0.pool.clone(), TIMING),
         }
     }
 

@@ -68,16 +68,6 @@ impl Authorization {
             Self::File(file) => file.value(end).await,
         }
     }
-
-    /// Present value, from a read on the caller's thread.
-    pub(crate) fn read_now(&self) -> MetadataValue<Ascii> {
-        match self {
-            Self::Fixed(value) => value.clone(),
-            Self::File(file) => {
-                usable_token(&file.path).unwrap_or_else(|| file.newest.borrow().value.clone())
-            }
-        }
-    }
 }
 
 impl TokenFile {

@@ -35,7 +35,7 @@ use spine_proto::v1;
 use tokio::sync::mpsc;
 
 pub use self::followed::{Followed, Problem};
-use self::source::Source;
+use self::source::UpdateSource;
 use crate::{
     error::{Error, Result},
     kv::{KeyRange, Kv, Listing},
@@ -227,7 +227,7 @@ impl fmt::Debug for Updates {
 /// Passes the updates of a range to their reader, at its pace. The task is aborted when the reader is dropped.
 async fn forward(kv: Kv, range: KeyRange, reader: mpsc::Sender<Result<Update>>) {
     let send = async |update| drop(reader.send(update).await);
-    let mut source = match Source::start(&kv, range).await {
+    let mut source = match UpdateSource::start(&kv, range).await {
         Ok((source, listing)) => {
             send(Ok(Update::Listed(listing))).await;
             source

@@ -202,8 +202,8 @@ impl Kv {
     /// discarded automatically; this call discards it at once.
     ///
     /// # Errors
-    /// [`Error::Compacted`](crate::Error::Compacted) if the history before this revision was discarded
-    /// already.
+    /// [`Error::Refused`](crate::Error::Refused) with the code `compacted` if the history before this revision was
+    /// discarded already.
     pub async fn compact(&self, revision: u64) -> Result<u64> {
         let request = v1::CompactRequest { revision };
         let answer: v1::CompactResponse = self.0.pool.call(Kind::Write, request).await?;

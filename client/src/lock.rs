@@ -9,16 +9,15 @@ use spine_proto::v1;
 use crate::{
     error::{Error, Kind, Result},
     lease::{Lease, LeaseLost, Leases},
-    pool::{Caller, Pace, Received, ResumedStream},
+    pool::{Caller, MessageTiming, Received, ResumedStream},
     queue::{Holding, Patience, QueueKind, QueuePlace},
     runtime::anywhere,
 };
 
 /// Time to live of the lease that a lock creates if none is given.
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
-/// Longest silence of an observed stream before another server is asked. Servers send a message at least
-/// every 10 s.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// Servers send the current leader at once, and then a message at least every 10 s.
+const TIMING: MessageTiming = MessageTiming { begins_at_once: true, silence_max: Duration::from_secs(20) };
 
 /// Lock that is not taken yet; see [`crate::Client::lock`].
 #[derive(Clone, Debug)]
@@ -222,9 +221,11 @@ impl Election {
     /// Observes the current leader and each change. If the server fails, the observer continues at another
     /// one.
     pub fn observe(&self) -> Observer {
-        let pace = Pace { begins_at_once: true, silence_max: SILENCE_MAX };
-        let messages = ResumedStream::new(self.lock.caller.pool.clone(), pace);
-        Observer { name: self.lock.name.clone(), last: None, messages }
+        Observer {
+            request: v1::ObserveRequest { name: self.lock.name.clone() },
+            last: None,
+            messages: ResumedStream::new(self.lock.caller.pool.clone(), TIMING),
+        }
     }
 }
 
@@ -293,7 +294,7 @@ impl From<&Leadership> for v1::HeldLock {
 /// Observer of an election.
 #[derive(Debug)]
 pub struct Observer {
-    name: Bytes,
+    request: v1::ObserveRequest,
     /// Last response that was returned.
     last: Option<v1::LeaderResponse>,
     messages: ResumedStream<v1::LeaderResponse>,
@@ -307,10 +308,9 @@ impl Observer {
     /// Those that a retry can't resolve.
     pub async fn next(&mut self) -> Result<Option<v1::Place>> {
         loop {
-            let request = || v1::ObserveRequest { name: self.name.clone() };
-            let (Received::First(message) | Received::Further(message)) = self.messages.next(request).await?;
-            let last = self.last.replace(message.clone());
-            if last.is_none_or(|last| last.leader != message.leader) {
+            let (Received::First(message) | Received::Further(message)) =
+                self.messages.next(|| self.request.clone()).await?;
+            if self.last.replace(message.clone()).is_none_or(|last| last.leader != message.leader) {
                 return Ok(message.leader);
             }
         }

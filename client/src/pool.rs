@@ -49,9 +49,8 @@ pub(crate) use self::{
     connections::{Connector, Traffic},
     download::Download,
     names::{IN_PROCESS, NameLookup},
-    read_ahead::Pace,
+    read_ahead::MessageTiming,
     resumed::{Received, ResumedStream},
-    rotation::{OpenStream, ServerRotation},
     server_instances::RegisteredInstance,
 };
 pub(crate) use crate::limits::MESSAGE_BYTES_MAX;
@@ -176,34 +175,36 @@ impl Pool {
 
     /// Makes a call, retrying it at other servers where that is safe, until the deadline.
     pub(crate) async fn call<T: Rpc>(&self, kind: Kind, request: T) -> Result<T::Response> {
-        let mut call = Call::new(request);
+        let call = Call::new(request);
         let until = Instant::now() + self.deadline;
-        self.attempt(Attempt::new(kind, None, until), &mut call).await?;
+        self.attempt(Attempt::new(kind, None, until), &call).await?;
         Ok(call.into_response())
     }
 
     /// Makes a call that is a single write of the cluster. It gets a number in a request session, which makes
     /// it safe to repeat, if the client uses sessions and doesn't have too many numbers in use.
     pub(crate) async fn call_numbered<T: Rpc>(&self, request: T) -> Result<T::Response> {
-        let mut call = Call::new(request);
-        self.attempt_numbered(&mut call).await?;
+        let call = Call::new(request);
+        self.attempt_numbered(&call).await?;
         Ok(call.into_response())
     }
 
     /// Makes one attempt of a repeatable write that the server may hold for `wait`. After a failure, the next
-    /// attempt goes to another server, and has some of the time before `until`.
+    /// attempt goes to another server, and has some of the time before `until`. `is_retry` is set if an earlier attempt
+    /// got no response.
     pub(crate) async fn call_once<T: Rpc>(
         &self,
         request: T,
         wait: Duration,
         until: Instant,
+        is_retry: bool,
     ) -> Result<T::Response, Failure> {
-        let mut call = Call::new(request);
-        self.attempt_once(wait, until, &mut call).await?;
+        let call = Call::new(request);
+        self.attempt_once(wait, until, is_retry, &call).await?;
         Ok(call.into_response())
     }
 
-    fn attempt_numbered<'a>(&'a self, call: &'a mut dyn Exchange) -> BoxFuture<'a, Result<()>> {
+    fn attempt_numbered<'a>(&'a self, call: &'a dyn Exchange) -> BoxFuture<'a, Result<()>> {
         let until = Instant::now() + self.deadline;
         Box::pin(anywhere(async move {
             let number = match &self.shared.sessions {
@@ -214,15 +215,15 @@ impl Pool {
         }))
     }
 
-    fn attempt<'a>(&'a self, attempt: Attempt, call: &'a mut dyn Exchange) -> BoxFuture<'a, Result<()>> {
+    fn attempt<'a>(&'a self, attempt: Attempt, call: &'a dyn Exchange) -> BoxFuture<'a, Result<()>> {
         Box::pin(anywhere(self.attempt_until_answered(attempt, call)))
     }
 
     /// Opens a request session. This may be repeated, because an unused session ends by itself.
     fn open_session(&self, until: Instant) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
-            let mut call = Call::new(v1::OpenSessionRequest {});
-            self.attempt(Attempt::new(Kind::Read, None, until), &mut call).await?;
+            let call = Call::new(v1::OpenSessionRequest {});
+            self.attempt(Attempt::new(Kind::Read, None, until), &call).await?;
             Ok(call.into_response().session)
         })
     }
@@ -230,13 +231,6 @@ impl Pool {
     /// Completes the last error of a call or a stream.
     pub(crate) fn in_context(&self, error: Error) -> Error {
         error.in_context(self.shared.context.as_deref())
-    }
-
-    /// Adds the credential to the request for a stream that is opened with [`ServerRotation::take`].
-    pub(crate) fn authorize<T>(&self, request: &mut Request<T>) {
-        if let Some(authorization) = &self.shared.authorization {
-            request.metadata_mut().insert("authorization", authorization.read_now());
-        }
     }
 
     /// Deadline of a call.

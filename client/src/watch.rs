@@ -1,6 +1,6 @@
 //! Watches: streams of changes that survive the failure of a server.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{Stream, stream};
 use spine_proto::v1::{self, topic::Topic as WireTopic};
@@ -9,7 +9,7 @@ use crate::{
     IntoBytes,
     error::Result,
     kv::KeyRange,
-    pool::{Caller, Pace, Received, ResumedStream},
+    pool::{Caller, MessageTiming, Received, ResumedStream},
 };
 
 /// Time allowed for the network, in addition to the interval at which the server promises a message.
@@ -128,9 +128,10 @@ impl WatchRequest {
     pub async fn start(self) -> Result<WatchStream> {
         let Self { caller, request, grace } = self;
         let silence_max = Duration::from_millis(request.progress_interval_ms) * 2 + grace;
-        let mut messages = ResumedStream::new(caller.pool, Pace { begins_at_once: true, silence_max });
+        let mut messages =
+            ResumedStream::new(caller.pool, MessageTiming { begins_at_once: true, silence_max });
         let first = messages.first(|| request.clone()).await?;
-        let mut stream = WatchStream { request, delivered_ahead: 0, skip: 0, messages };
+        let mut stream = WatchStream { request, delivered_ahead: 0, messages };
         stream.begin(first);
         Ok(stream)
     }
@@ -155,10 +156,8 @@ pub struct WatchStream {
     /// Request for the rest. All events up to its `from_index` were delivered.
     request: v1::WatchRequest,
     /// Number of delivered events after that index. They are the first ones of an index whose events arrive
-    /// in several messages.
+    /// in several messages. A new stream repeats them.
     delivered_ahead: usize,
-    /// Number of these events that a new stream will repeat.
-    skip: usize,
     messages: ResumedStream<v1::WatchResponse>,
 }
 
@@ -176,15 +175,23 @@ impl WatchStream {
     /// started anew in the meantime.
     pub async fn next(&mut self) -> Result<Batch> {
         loop {
-            match self.messages.next(|| self.request.clone()).await? {
+            let (from, mut skip) = (self.index(), self.delivered_ahead);
+            let trim = move |message: &mut v1::WatchResponse| {
+                let repeated = skip.min(message.events.len());
+                skip -= repeated;
+                message.events.drain(..repeated);
+                repeated == 0 || !message.events.is_empty() || message.index > from
+            };
+            match self.messages.next_trimmed(|| self.request.clone(), trim).await? {
                 Received::First(message) => self.begin(message),
-                Received::Further(message) => {
-                    if let Some(batch) = self.take(message) {
-                        return Ok(batch);
-                    }
-                }
+                Received::Further(message) => return Ok(self.take(message)),
             }
         }
+    }
+
+    /// Time at which the last batch arrived from its server.
+    pub(crate) fn arrived(&self) -> Instant {
+        self.messages.arrived.into_std()
     }
 
     /// Converts the watch into a [`Stream`], which ends with its first error.
@@ -206,24 +213,18 @@ impl WatchStream {
         if !first.cluster_id.is_empty() {
             self.request.cluster_id = first.cluster_id;
         }
-        self.skip = self.delivered_ahead;
     }
 
-    /// Removes events that were delivered before, and updates the position.
-    fn take(&mut self, message: v1::WatchResponse) -> Option<Batch> {
-        let v1::WatchResponse { mut events, index, .. } = message;
-        let repeated = self.skip.min(events.len());
-        self.skip -= repeated;
-        if repeated > 0 {
-            events.drain(..repeated);
-        }
+    /// Updates the position.
+    fn take(&mut self, message: v1::WatchResponse) -> Batch {
+        let v1::WatchResponse { events, index, .. } = message;
         let index = index.max(self.index());
         if index > self.index() {
             self.delivered_ahead = 0;
         }
         self.delivered_ahead += events.iter().filter(|event| event.index > index).count();
         self.request.from_index = Some(index);
-        (repeated == 0 || !events.is_empty()).then_some(Batch { events, index })
+        Batch { events, index }
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{
     Update,
-    source::{SILENCE_MAX, Source, silence},
+    source::{SILENCE_MAX, UpdateSource, silence},
     task_ended,
     value::{Keys, Parsed, ParsedKeys},
 };
@@ -138,14 +138,14 @@ impl From<Problem> for Error {
 
 /// Task that keeps a value up to date.
 struct Updater<T> {
-    source: Source,
+    source: UpdateSource,
     keys: ParsedKeys<T>,
     state: watch::Sender<State<T>>,
 }
 
 impl<T: Send + Sync + 'static> Updater<T> {
     async fn start(kv: &Kv, range: KeyRange, mut keys: ParsedKeys<T>) -> Result<Self, Problem> {
-        let (source, listing) = Source::start(kv, range).await?;
+        let (source, listing) = UpdateSource::start(kv, range).await?;
         let confirmed = Instant::now();
         let parsing = spawn_blocking(move || keys.first(listing).map(|value| (keys, value)));
         let (keys, value) = parsing.await.map_err(|_| task_ended())??;
@@ -157,7 +157,7 @@ impl<T: Send + Sync + 'static> Updater<T> {
     async fn run(mut self) {
         loop {
             let next = self.source.next().await;
-            let arrived = Instant::now();
+            let arrived = self.source.arrived;
             match next {
                 Ok(updates) if updates.is_empty() => self.publish(None, arrived),
                 Ok(updates) => {

@@ -4,10 +4,14 @@
 //! started afterwards could attach to a cluster that was restored in between, where the list's index means
 //! something else.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use spine_proto::v1::{self, event::Change};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    task::unconstrained,
+    time::{sleep, timeout},
+};
 
 use super::Update;
 use crate::{
@@ -23,7 +27,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Source of the updates of a range.
-pub(super) struct Source {
+pub(super) struct UpdateSource {
     /// Reads linearizably, so that a new list is never older than the changes before it.
     caller: Caller,
     range: KeyRange,
@@ -34,9 +38,11 @@ pub(super) struct Source {
     pause: Option<Duration>,
     /// Reason for which the first list is a stale read, until it is reported.
     pub(super) unconfirmed: Option<Error>,
+    /// Arrival of the newest list or batch that was returned.
+    pub(super) arrived: Instant,
 }
 
-impl Source {
+impl UpdateSource {
     /// Reads the first list.
     pub(super) async fn start(kv: &Kv, range: KeyRange) -> Result<(Self, Listing)> {
         let given = kv.caller();
@@ -47,6 +53,7 @@ impl Source {
             requests: Requests::default(),
             pause: None,
             unconfirmed: None,
+            arrived: Instant::now(),
         };
         let may_be_stale = given.consistency == v1::Consistency::Stale;
         let pool = given.pool.within(given.pool.deadline() / if may_be_stale { 2 } else { 1 });
@@ -75,7 +82,14 @@ impl Source {
             match timeout(SILENCE_MAX, watch.next()).await.map_err(|_| silence())? {
                 Ok(batch) => {
                     self.pause = None;
-                    return Ok(self.requests.completed_by(batch));
+                    let mut updates = self.requests.completed_by(batch);
+                    // A slow reader catches up in one step. The watch's task shares this thread, so its buffer limits
+                    // the loop. An error occurs again in the next call.
+                    while let Some(Ok(batch)) = unconstrained(watch.next()).now_or_never() {
+                        updates.extend(self.requests.completed_by(batch));
+                    }
+                    self.arrived = self.arrived.max(watch.arrived());
+                    return Ok(updates);
                 }
                 Err(error) => {
                     self.watch = None;
@@ -100,6 +114,7 @@ impl Source {
         }
         self.requests = Requests { index: listing.index, incomplete: Vec::new() };
         self.watch = Some(watch);
+        self.arrived = Instant::now();
         Ok(listing)
     }
 }

@@ -11,10 +11,14 @@
 //! A retry goes to the next server. After each server was tried once, a pause follows and the next round
 //! starts, until the deadline. The deadline also covers the session and the number that a write needs first.
 //!
+//! While there are other servers to try, an attempt gets half of the remaining time. If a request that may be
+//! repeated has no response after 3 s, the other servers are asked beside it. So a long deadline keeps no call at a
+//! hung server, and a slow call loses no time. A cancelled attempt counts against its server ([`super::silence`]).
+//!
 //! If a rejection follows an attempt without a response, the call ends as unknown, unless the rejection is
 //! the outcome that the cluster remembers under the number ([`Error::after`]).
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
@@ -27,9 +31,8 @@ use crate::{
 
 /// Shortest timeout of an attempt that may be repeated, while there are other servers to try.
 pub(crate) const READ_ATTEMPT_MIN: Duration = Duration::from_millis(500);
-/// Longest timeout of such an attempt in the first round, so that a long deadline doesn't keep a call at a hung
-/// server. A call that needs more time gets it at the last server, or in the next round.
-const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(3);
+/// Time without a response after which a server may be hung, so that the next one is asked.
+const OVERDUE_AFTER: Duration = Duration::from_secs(3);
 /// Shortest timeout of a write without a number, while there are other servers to try. It covers several
 /// elections in a row, because the outcome of such a write is unknown when it times out.
 const WRITE_ATTEMPT_MIN: Duration = Duration::from_secs(2);
@@ -60,40 +63,55 @@ impl Attempt {
         self.number.is_some() || self.kind == Kind::Repeatable
     }
 
+    fn is_repeatable(&self) -> bool {
+        self.kind == Kind::Read || self.may_repeat()
+    }
+
     /// Time at which an attempt that starts now times out. `others` is the number of servers still to be
     /// tried. An attempt that can't be repeated after a timeout gets a larger share of the remaining time.
     fn end(&self, others: usize) -> Instant {
-        if self.kind == Kind::Read || self.may_repeat() {
-            end_of_read(self.until, others, self.pause.is_none())
-        } else {
-            end_of_attempt(self.until, others, WRITE_ATTEMPT_MIN, Duration::MAX)
-        }
+        end_of_attempt(
+            self.until,
+            others,
+            if self.is_repeatable() { READ_ATTEMPT_MIN } else { WRITE_ATTEMPT_MIN },
+        )
     }
 }
 
-/// Time at which an attempt of a read that starts now times out. `others` is the number of servers still to
-/// be tried.
-pub(super) fn end_of_read(until: Instant, others: usize, is_first_round: bool) -> Instant {
-    let most = if is_first_round { FIRST_ATTEMPT_MAX } else { Duration::MAX };
-    end_of_attempt(until, others, READ_ATTEMPT_MIN, most)
+/// Time at which an attempt that starts now times out, if no other can run beside it: that of a stream or a lock.
+/// The first one ends when it is overdue. A retry then gets the half of the deadline that the first one has missed.
+pub(super) fn end_of_sole_attempt(
+    until: Instant,
+    others: usize,
+    deadline: Duration,
+    is_retry: bool,
+) -> Instant {
+    let (now, end) = (Instant::now(), end_of_attempt(until, others, READ_ATTEMPT_MIN));
+    if others == 0 || deadline / 2 <= OVERDUE_AFTER {
+        end
+    } else if is_retry {
+        until.min(now + deadline / 2)
+    } else {
+        end.min(now + OVERDUE_AFTER)
+    }
 }
 
-/// Time at which an attempt that starts now times out. It gets half of the remaining time, from `least` to `most`,
+/// Time at which an attempt that starts now times out. It gets half of the remaining time, and at least `least`,
 /// while there are other servers to try.
-fn end_of_attempt(until: Instant, others: usize, least: Duration, most: Duration) -> Instant {
+fn end_of_attempt(until: Instant, others: usize, least: Duration) -> Instant {
     if others == 0 {
         return until;
     }
     let now = Instant::now();
     let left = until.saturating_duration_since(now);
-    (now + (left / 2).clamp(least, most)).min(until)
+    (now + (left / 2).max(least)).min(until)
 }
 
 impl Pool {
     pub(super) async fn attempt_until_answered(
         &self,
         mut attempt: Attempt,
-        call: &mut dyn Exchange,
+        call: &dyn Exchange,
     ) -> Result<()> {
         let until = attempt.until;
         loop {
@@ -133,18 +151,19 @@ impl Pool {
         &self,
         wait: Duration,
         until: Instant,
-        call: &mut dyn Exchange,
+        is_retry: bool,
+        call: &dyn Exchange,
     ) -> Result<(), Failure> {
         loop {
             let servers = self.shared.servers.list();
             let (at, now) = (servers.preferred(), Instant::now());
             let after_wait = until.saturating_duration_since(now + wait).min(self.deadline);
-            let end = end_of_read(now + after_wait, servers.len() - 1, false) + wait;
-            if !servers.at(at).awaits_lookup() {
+            let end =
+                end_of_sole_attempt(now + after_wait, servers.len() - 1, self.deadline, is_retry) + wait;
+            if self.is_current(&servers, at, end.min(now + OVERDUE_AFTER)).await? {
                 let attempt = Attempt { wait, ..Attempt::new(Kind::Repeatable, None, end) };
                 return self.send(&servers, at, &attempt, end, call).await;
             }
-            self.resolve(&servers, at, end.min(now + FIRST_ATTEMPT_MAX)).await?;
         }
     }
 
@@ -159,7 +178,7 @@ impl Pool {
         &self,
         servers: &mut Arc<List>,
         attempt: &mut Attempt,
-        call: &mut dyn Exchange,
+        call: &dyn Exchange,
     ) -> Result<(), Failure> {
         let leader = servers.leader().filter(|_| attempt.kind == Kind::Write);
         let mut first = leader.unwrap_or_else(|| servers.preferred());
@@ -168,17 +187,22 @@ impl Pool {
         loop {
             let at = (first + tried) % servers.len();
             tried += 1;
-            let end = attempt.end(servers.len() - tried);
-            let failure = if !servers.at(at).awaits_lookup() {
-                let Err(failure) = self.send(servers, at, attempt, end, call).await else { return Ok(()) };
-                failure
-            } else if let Err(failure) = self.resolve(servers, at, end).await {
-                failure
-            } else {
-                let after = self.list();
-                (first, tried) = (after.place_of(servers.at(at)).unwrap_or(after.preferred()), 0);
-                *servers = after;
-                continue;
+            let others = servers.len() - tried;
+            let end = attempt.end(others);
+            // A lookup goes on while the other servers are tried.
+            let lookup_end = if others == 0 { end } else { end.min(Instant::now() + OVERDUE_AFTER) };
+            let failure = match self.is_current(servers, at, lookup_end).await {
+                Ok(true) => match self.send_with_backup(servers, at, others, attempt, call).await {
+                    Ok(()) => return Ok(()),
+                    Err(failure) => failure,
+                },
+                Ok(false) => {
+                    let after = self.list();
+                    (first, tried) = (after.place_of(servers.at(at)).unwrap_or(after.preferred()), 0);
+                    *servers = after;
+                    continue;
+                }
+                Err(failure) => failure,
             };
             let goes_on = match failure.retry {
                 Retry::Safe => true,
@@ -201,13 +225,53 @@ impl Pool {
         }
     }
 
-    /// Looks up the name at this index.
-    async fn resolve(&self, servers: &List, at: usize, end: Instant) -> Result<(), Failure> {
+    /// [`Servers::is_current`](super::Servers::is_current) for the server at this index.
+    async fn is_current(&self, servers: &List, at: usize, end: Instant) -> Result<bool, Failure> {
         let server = servers.at(at);
         let waiting = Waiting::new(&self.shared, server, Instant::now());
-        let resolved = self.shared.servers.resolve(&server.name, end).await;
+        let is_current = self.shared.servers.is_current(server, end).await;
         waiting.end();
-        resolved.inspect_err(|failure| self.shared.failed(server, &failure.error))
+        is_current.inspect_err(|failure| self.shared.failed(server, &failure.error))
+    }
+
+    /// Sends the request to the server at this index. While that is overdue, the `others` after it are asked too, one
+    /// at a time. Only their success counts, because an error of theirs must not end a call that is just slow.
+    async fn send_with_backup(
+        &self,
+        servers: &List,
+        at: usize,
+        others: usize,
+        attempt: &mut Attempt,
+        call: &dyn Exchange,
+    ) -> Result<(), Failure> {
+        let end = attempt.end(others);
+        if others == 0 || !attempt.is_repeatable() || end <= Instant::now() + OVERDUE_AFTER {
+            return self.send(servers, at, attempt, end, call).await;
+        }
+        let mut was_overdue = false;
+        let backup = async {
+            sleep(OVERDUE_AFTER).await;
+            was_overdue = true;
+            for step in 1..=others {
+                let end = if step == others { end } else { end.min(Instant::now() + OVERDUE_AFTER) };
+                let Ok(_) = self.is_current(servers, at + step, end).await else { continue };
+                let current = self.list();
+                let Some(other) = current.place_of(servers.at(at + step)) else { continue };
+                if self.send(&current, other, attempt, end, call).await.is_ok() {
+                    return Ok(());
+                }
+            }
+            pending().await
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = self.send(servers, at, attempt, end, call) => ended,
+            ended = backup => ended,
+        };
+        if was_overdue && attempt.kind != Kind::Read {
+            attempt.doubt = Some(Failure::silence(attempt.kind, &servers.at(at).label).error);
+        }
+        ended
     }
 
     /// Sends the request to the server at this index, and records whether it serves.
@@ -217,10 +281,9 @@ impl Pool {
         at: usize,
         attempt: &Attempt,
         end: Instant,
-        call: &mut dyn Exchange,
+        call: &dyn Exchange,
     ) -> Result<(), Failure> {
         let (shared, server) = (&*self.shared, servers.at(at));
-        shared.servers.used(server);
         let mut request = shared.request((), end).await;
         let now = Instant::now();
         request.set_timeout(end.saturating_duration_since(now));
@@ -228,14 +291,15 @@ impl Pool {
             request.metadata_mut().insert(REQUEST, number.metadata());
         }
         let connection = server.connection(call.traffic());
-        if call.traffic() == Traffic::Transfers {
+        let (channel, mut connection) = (Channel::clone(&connection), Some(connection));
+        if let Some(connection) = connection.take_if(|_| call.traffic() == Traffic::Transfers) {
             // A download goes on using the connection.
-            request.extensions_mut().insert(connection.clone());
+            request.extensions_mut().insert(connection);
         }
         let due = now + attempt.wait;
         let waiting = Waiting::new(shared, server, due);
-        let mut sent = call.send(Channel::clone(&connection), request);
-        let overdue = due + FIRST_ATTEMPT_MAX;
+        let mut sent = call.send(channel, request);
+        let overdue = due + OVERDUE_AFTER;
         let mut answer = timeout_at(end.min(overdue), &mut sent).await;
         if answer.is_err() && overdue < end {
             // This call has to wait on, but new ones needn't join it.

@@ -126,7 +126,7 @@ pub(crate) struct Connector(pub(crate) Arc<dyn Fn(&Endpoint) -> Channel + Send +
 
 impl Connector {
     /// Connects to this machine. The host in the endpoint only names it, for TLS and in requests.
-    pub(super) fn to(machine: Machine) -> Self {
+    pub(super) fn to(machine: MachineAddress) -> Self {
         let connect = tower::service_fn(move |_| async move { machine.connect().await.map(TokioIo::new) });
         Self(Arc::new(move |endpoint| endpoint.connect_with_connector_lazy(connect)))
     }
@@ -140,13 +140,13 @@ impl fmt::Debug for Connector {
 
 /// Socket address of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Machine {
+pub(super) struct MachineAddress {
     pub(super) address: SocketAddr,
     /// Its address in the other version of IP.
     pub(super) fallback: Option<SocketAddr>,
 }
 
-impl Machine {
+impl MachineAddress {
     pub(super) fn at(address: SocketAddr) -> Self {
         Self { address, fallback: None }
     }

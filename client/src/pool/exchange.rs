@@ -2,6 +2,8 @@
 //!
 //! The policy is compiled once for all calls. What is generic is small.
 
+use std::sync::{Mutex, PoisonError};
+
 use futures::future::BoxFuture;
 use tonic::{Request, Status, metadata::MetadataMap, transport::Channel};
 
@@ -9,28 +11,29 @@ use super::Traffic;
 use crate::rpc::Rpc;
 
 /// Call with messages of any type.
-pub(super) trait Exchange: Send {
+pub(super) trait Exchange: Sync {
     fn traffic(&self) -> Traffic;
 
     /// Sends the request to a server, with the metadata and the timeout of `options`. Keeps the response, and
     /// returns its metadata.
-    fn send(&mut self, channel: Channel, options: Request<()>) -> BoxFuture<'_, Result<MetadataMap, Status>>;
+    fn send(&self, channel: Channel, options: Request<()>) -> BoxFuture<'_, Result<MetadataMap, Status>>;
 }
 
-/// Request that may be sent several times, and the response to it.
+/// Request that may be sent several times, also at once, and the response to it.
 pub(super) struct Call<T: Rpc> {
     request: T,
-    response: Option<T::Response>,
+    response: Mutex<Option<T::Response>>,
 }
 
 impl<T: Rpc> Call<T> {
     pub(super) fn new(request: T) -> Self {
-        Self { request, response: None }
+        Self { request, response: Mutex::new(None) }
     }
 
     /// Response to a call that has succeeded.
     pub(super) fn into_response(self) -> T::Response {
-        self.response.expect("a successful call has a response")
+        let response = self.response.into_inner().unwrap_or_else(PoisonError::into_inner);
+        response.expect("a successful call has a response")
     }
 }
 
@@ -39,12 +42,12 @@ impl<T: Rpc> Exchange for Call<T> {
         T::TRAFFIC
     }
 
-    fn send(&mut self, channel: Channel, options: Request<()>) -> BoxFuture<'_, Result<MetadataMap, Status>> {
+    fn send(&self, channel: Channel, options: Request<()>) -> BoxFuture<'_, Result<MetadataMap, Status>> {
         let (metadata, extensions, ()) = options.into_parts();
         let answer = T::send(channel, Request::from_parts(metadata, extensions, self.request.clone()));
         Box::pin(async {
             let (metadata, response, _) = answer.await?.into_parts();
-            self.response = Some(response);
+            *self.response.lock().unwrap_or_else(PoisonError::into_inner) = Some(response);
             Ok(metadata)
         })
     }

@@ -14,7 +14,7 @@ use futures::{FutureExt, future::BoxFuture};
 use tokio::{net::lookup_host, sync::watch, time::Instant};
 use tonic::transport::Endpoint;
 
-use super::connections::{Machine, with_keep_alive};
+use super::connections::{MachineAddress, with_keep_alive};
 use crate::{
     Builder,
     address::host_and_port,
@@ -38,12 +38,18 @@ pub(super) struct Name {
     pub(super) uses_tls: bool,
     /// False for an IP address.
     pub(super) needs_lookup: bool,
-    last_lookup: Mutex<Option<(Instant, LookupOutcome)>>,
+    last_lookup: Mutex<Option<LookupOutcome>>,
 }
 
-/// Outcome of a lookup; `None` while it runs.
+/// Outcome of a lookup, which may still be running.
 #[derive(Clone, Debug)]
-pub(super) struct LookupOutcome(watch::Receiver<Option<Result<(), Arc<io::Error>>>>);
+pub(super) struct LookupOutcome {
+    pub(super) started: Instant,
+    /// Time between the start of the previous lookup and that of this one.
+    pub(super) since_previous: Duration,
+    /// `None` while it runs.
+    ended: watch::Receiver<Option<Result<(), Arc<io::Error>>>>,
+}
 
 impl Name {
     pub(super) fn new(written: &str, tls: Option<&ClientTlsConfig>) -> Result<Arc<Self>> {
@@ -85,19 +91,19 @@ impl Name {
 
     /// Starts a lookup, unless one runs or has started within `fresh_for`. Returns the outcome of the newest.
     /// `found` makes the function that takes its servers.
-    pub(super) fn look_up<F: FnOnce(&[Machine]) + Send + 'static>(
+    pub(super) fn look_up<F: FnOnce(&[MachineAddress]) + Send + 'static>(
         &self,
         lookup: &NameLookup,
         fresh_for: Duration,
         found: impl FnOnce() -> F,
     ) -> LookupOutcome {
         let mut last = self.last_lookup.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((started, outcome)) = &*last
-            && (started.elapsed() < fresh_for || outcome.is_running())
+        if let Some(outcome) = &*last
+            && (outcome.started.elapsed() < fresh_for || outcome.is_running())
         {
             return outcome.clone();
         }
-        let (report, outcome) = watch::channel(None);
+        let (report, ended) = watch::channel(None);
         let (lookup, address, found) = (lookup.clone(), self.address.to_string(), found());
         let looking = async move {
             let machines = machines(lookup.0(address).await?);
@@ -116,23 +122,24 @@ impl Name {
             })),
             Err(error) => drop(report.send(Some(Err(Arc::new(io::Error::other(error)))))),
         }
-        last.insert((Instant::now(), LookupOutcome(outcome))).1.clone()
+        let since_previous = last.as_ref().map_or(Duration::ZERO, |previous| previous.started.elapsed());
+        last.insert(LookupOutcome { started: Instant::now(), since_previous, ended }).clone()
     }
 }
 
 impl LookupOutcome {
-    fn is_running(&self) -> bool {
-        self.0.borrow().is_none() && self.0.has_changed().is_ok()
+    pub(super) fn is_running(&self) -> bool {
+        self.ended.borrow().is_none() && self.ended.has_changed().is_ok()
     }
 
     pub(super) async fn wait(mut self) -> Result<(), Arc<io::Error>> {
-        let ended = self.0.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
+        let ended = self.ended.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
         ended.unwrap_or_else(|| Err(Arc::new(io::Error::other("the lookup of the name was interrupted"))))
     }
 }
 
 /// Servers behind the addresses of a name, in the order in which they are tried.
-fn machines(found: Vec<SocketAddr>) -> Vec<Machine> {
+fn machines(found: Vec<SocketAddr>) -> Vec<MachineAddress> {
     let is_ipv6 = found.first().is_some_and(SocketAddr::is_ipv6);
     let (mut preferred, mut others) = (Vec::new(), Vec::new());
     for address in found {
@@ -141,13 +148,14 @@ fn machines(found: Vec<SocketAddr>) -> Vec<Machine> {
             version.push(address);
         }
     }
-    // Such as `localhost`. As two servers, each would get only a part of a call's time.
+    // One address in each version of IP, as `localhost` has, is one server. As two servers, each would get only a part
+    // of a call's time.
     if let (&[address], &[fallback]) = (&preferred[..], &others[..]) {
-        return vec![Machine { address, fallback: Some(fallback) }];
+        return vec![MachineAddress { address, fallback: Some(fallback) }];
     }
     // The versions of IP alternate, because one of them may have no route.
     let alternating = (0..ADDRESSES_PER_NAME_MAX).flat_map(|at| [preferred.get(at), others.get(at)]);
-    alternating.flatten().copied().map(Machine::at).take(ADDRESSES_PER_NAME_MAX).collect()
+    alternating.flatten().copied().map(MachineAddress::at).take(ADDRESSES_PER_NAME_MAX).collect()
 }
 
 /// Function from `HOST:PORT` to socket addresses. Default: the resolver of the system.

@@ -5,8 +5,9 @@ use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::{
-    Pool, ServerRotation,
-    read_ahead::{Pace, ReadAhead, Step},
+    Pool,
+    read_ahead::{MessageTiming, ReadAhead, StreamEvent},
+    rotation::ServerRotation,
 };
 use crate::{
     error::{Error, Failure, Kind, Result, Retry},
@@ -18,10 +19,12 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct ResumedStream<T> {
     rotation: ServerRotation,
-    pace: Pace,
+    timing: MessageTiming,
     open: Option<ReadAhead<T>>,
     /// Set from the opening of a stream to its first message.
     is_new: bool,
+    /// Arrival of the last message that was returned. It may have waited in the buffer since.
+    pub(crate) arrived: Instant,
 }
 
 /// Message of a [`ResumedStream`].
@@ -32,8 +35,14 @@ pub(crate) enum Received<T> {
 }
 
 impl<T: Message + 'static> ResumedStream<T> {
-    pub(crate) fn new(pool: Pool, pace: Pace) -> Self {
-        Self { rotation: ServerRotation::new(pool), pace, open: None, is_new: false }
+    pub(crate) fn new(pool: Pool, timing: MessageTiming) -> Self {
+        Self {
+            rotation: ServerRotation::new(pool),
+            timing,
+            open: None,
+            is_new: false,
+            arrived: Instant::now(),
+        }
     }
 
     /// Opens the stream within the deadline of a call, and returns its first message.
@@ -43,7 +52,7 @@ impl<T: Message + 'static> ResumedStream<T> {
     {
         let until = Instant::now() + self.rotation.pool.deadline();
         let (Received::First(message) | Received::Further(message)) =
-            anywhere(self.receive(Some(until), request)).await?;
+            anywhere(self.receive(Some(until), request, |_| true)).await?;
         Ok(message)
     }
 
@@ -53,13 +62,32 @@ impl<T: Message + 'static> ResumedStream<T> {
     where
         R: Rpc<Response = Streaming<T>>,
     {
-        anywhere(self.receive(None, request)).await
+        self.next_trimmed(request, |_| true).await
     }
 
-    async fn receive<R>(&mut self, until: Option<Instant>, request: impl Fn() -> R) -> Result<Received<T>>
+    /// Like [`next`](Self::next), for a request that can't leave out all that was returned. Each new stream gets a
+    /// clone of `trim`, which removes the repeats from a further message, and returns false if nothing is left.
+    pub(crate) async fn next_trimmed<R>(
+        &mut self,
+        request: impl Fn() -> R,
+        trim: impl FnMut(&mut T) -> bool + Clone + Send + 'static,
+    ) -> Result<Received<T>>
     where
         R: Rpc<Response = Streaming<T>>,
     {
+        anywhere(self.receive(None, request, trim)).await
+    }
+
+    async fn receive<R>(
+        &mut self,
+        until: Option<Instant>,
+        request: impl Fn() -> R,
+        trim: impl FnMut(&mut T) -> bool + Clone + Send + 'static,
+    ) -> Result<Received<T>>
+    where
+        R: Rpc<Response = Streaming<T>>,
+    {
+        let (mut tried, mut has_moved) = (None, false);
         self.open.take_if(|open| open.task.is_foreign());
         loop {
             self.rotation.pause().await;
@@ -67,39 +95,45 @@ impl<T: Message + 'static> ResumedStream<T> {
                 let end = self.rotation.begin();
                 let end = until.map_or(end, |until| until.min(end));
                 let ServerRotation { pool, server, .. } = &self.rotation;
-                ReadAhead::open(pool.clone(), server.clone(), request(), self.pace, end)
+                ReadAhead::open(pool.clone(), server.clone(), request(), trim.clone(), self.timing, end)
             });
-            match open.next().await {
-                Some(Step::Opened) => {
+            let failure = match open.next().await {
+                Some(StreamEvent::Opened) => {
                     self.is_new = true;
                     self.rotation.served();
+                    continue;
                 }
-                Some(Step::Message(message)) if self.is_new => {
-                    self.is_new = false;
-                    return Ok(Received::First(message));
+                Some(StreamEvent::Message(message, arrived)) => {
+                    self.arrived = arrived;
+                    let is_first = std::mem::take(&mut self.is_new);
+                    return Ok(if is_first { Received::First(message) } else { Received::Further(message) });
                 }
-                Some(Step::Message(message)) => return Ok(Received::Further(message)),
-                Some(Step::Closed) => self.open = None,
-                Some(Step::Failed(failure)) => self.failed(failure, until)?,
-                None => self.failed(Failure::silence(Kind::Read, &self.rotation.server.label), until)?,
+                Some(StreamEvent::Closed) => {
+                    self.open = None;
+                    continue;
+                }
+                Some(StreamEvent::Failed(failure)) => failure,
+                None => Failure::silence(Kind::Read, &self.rotation.server.label),
+            };
+            self.open = None;
+            if failure.retry != Retry::Safe {
+                return Err(failure.error);
             }
+            let pool = self.rotation.pool.clone();
+            let tried = tried.get_or_insert_with(|| pool.shared.servers.list());
+            self.rotation.failed(&failure.error);
+            if let Some(until) = until {
+                let gives_up = !pool.waits()
+                    && self.rotation.all_failed()
+                    && matches!(failure.error, Error::Unreachable(_));
+                if gives_up && !has_moved && pool.shared.servers.have_moved(tried, until).await {
+                    has_moved = true;
+                    self.rotation.reset();
+                } else if gives_up || self.rotation.pauses_beyond(until) {
+                    return Err(pool.in_context(failure.error));
+                }
+            }
+            pool.shared.log.retry(&failure.error);
         }
-    }
-
-    /// Records the end of a stream. Returns the error if no other attempt follows.
-    fn failed(&mut self, failure: Failure, until: Option<Instant>) -> Result<()> {
-        self.open = None;
-        if failure.retry != Retry::Safe {
-            return Err(failure.error);
-        }
-        self.rotation.failed_with(&failure.error);
-        let pool = &self.rotation.pool;
-        let gives_up =
-            !pool.waits() && self.rotation.all_failed() && matches!(failure.error, Error::Unreachable(_));
-        if until.is_some_and(|until| gives_up || self.rotation.pauses_beyond(until)) {
-            return Err(pool.in_context(failure.error));
-        }
-        pool.shared.log.retry(&failure.error);
-        Ok(())
     }
 }

@@ -2,15 +2,14 @@
 //!
 //! A stream is opened at one server after another until one serves it, and again when that server fails. A
 //! round, in which each server is tried once, takes as long as a call may take. As with calls, one attempt
-//! gets at most half of the remaining time while there are other servers to try.
+//! gets at most half of the remaining time while there are other servers to try. The first one gets 3 s at most, and
+//! the next ones then get half of the deadline. An attempt runs in a task, so it goes on if its caller is cancelled.
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep_until};
-use tonic::{Streaming, transport::Channel};
 
-use super::{Pool, Traffic, attempt::end_of_read, jittered, longer, server::Server};
-use crate::runtime::RuntimeMark;
+use super::{Pool, attempt::end_of_sole_attempt, jittered, longer, server::Server};
 
 /// Round in which each server is tried once.
 #[derive(Clone, Copy, Debug)]
@@ -21,31 +20,9 @@ struct Round {
     tried: usize,
 }
 
-/// Stream that a server serves. It counts as a user of its connection.
-#[derive(Debug)]
-pub(crate) struct OpenStream<T> {
-    pub(crate) messages: Streaming<T>,
-    /// Address of the server.
-    pub(crate) server: Arc<str>,
-    _connection: Arc<Channel>,
-    runtime: RuntimeMark,
-}
-
-impl<T> OpenStream<T> {
-    pub(crate) fn new(messages: Streaming<T>, server: Arc<str>, connection: Arc<Channel>) -> Self {
-        Self { messages, server, _connection: connection, runtime: RuntimeMark::current() }
-    }
-
-    /// Returns true if the connection belongs to another runtime than the caller's, which may be idle or gone.
-    /// The stream must be opened again then.
-    pub(crate) fn is_foreign(&self) -> bool {
-        !self.runtime.is_current()
-    }
-}
-
 /// Selects the server for each attempt to open one stream.
 #[derive(Debug)]
-pub(crate) struct ServerRotation {
+pub(super) struct ServerRotation {
     pub(super) pool: Pool,
     /// Server of the current attempt, or of the next one.
     pub(super) server: Arc<Server>,
@@ -59,16 +36,9 @@ pub(crate) struct ServerRotation {
 
 impl ServerRotation {
     /// Starts at the server that answered last.
-    pub(crate) fn new(pool: Pool) -> Self {
+    pub(super) fn new(pool: Pool) -> Self {
         let servers = pool.shared.servers.list();
         Self { server: servers.at(servers.preferred()).clone(), failures: 0, round: None, pause: None, pool }
-    }
-
-    /// Starts an attempt. Returns a connection to the server, which must be held as long as the stream; its
-    /// address; and the time at which the attempt times out.
-    pub(crate) fn take(&mut self) -> (Arc<Channel>, Arc<str>, Instant) {
-        let end = self.begin();
-        (self.server.connection(Traffic::Streams), self.server.label.clone(), end)
     }
 
     /// Starts an attempt at [`server`](Self::server). Returns the time at which it times out.
@@ -79,12 +49,22 @@ impl ServerRotation {
         let under_way = self.round.filter(|round| round.tried < servers.len() && round.ends > now);
         let round = under_way.unwrap_or_else(|| Round { ends: now + self.pool.deadline(), tried: 0 });
         self.round = Some(round);
-        end_of_read(round.ends, servers.len() - 1 - round.tried, self.failures < servers.len())
+        end_of_sole_attempt(
+            round.ends,
+            servers.len() - 1 - round.tried,
+            self.pool.deadline(),
+            self.failures > 0,
+        )
     }
 
     /// Records that the server serves the stream.
-    pub(crate) fn served(&mut self) {
+    pub(super) fn served(&mut self) {
         self.server.answered();
+        self.reset();
+    }
+
+    /// Forgets the failures.
+    pub(super) fn reset(&mut self) {
         self.failures = 0;
         self.round = None;
         self.pause = None;
@@ -92,11 +72,7 @@ impl ServerRotation {
 
     /// Records that the server failed to serve the stream, or stopped doing so. The next attempt uses the
     /// next server, after [`pause`](Self::pause).
-    pub(crate) fn failed(&mut self) {
-        self.failed_with(&"a stream has failed");
-    }
-
-    pub(super) fn failed_with(&mut self, reason: &dyn fmt::Display) {
+    pub(super) fn failed(&mut self, reason: &dyn fmt::Display) {
         self.pool.shared.failed(&self.server, reason);
         let servers = self.pool.shared.servers.list();
         let next = servers.place_of(&self.server).map_or(servers.preferred(), |at| at + 1);
@@ -120,7 +96,7 @@ impl ServerRotation {
     }
 
     /// Waits before the next attempt. The pause grows with each failure, and doesn't start anew if it is cancelled.
-    pub(crate) async fn pause(&self) {
+    pub(super) async fn pause(&self) {
         if let Some((_, end)) = self.pause.filter(|(_, end)| *end > Instant::now()) {
             sleep_until(end).await;
         }

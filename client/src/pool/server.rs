@@ -12,7 +12,7 @@ use tonic::{
 };
 
 use super::{
-    connections::{Connections, Connector, Machine, Traffic},
+    connections::{Connections, Connector, MachineAddress, Traffic},
     names::Name,
     silence::Silence,
     wrong_port,
@@ -26,7 +26,7 @@ pub(super) struct Server {
     /// Text for errors and logs. It has the socket address too, if the name has several.
     pub(super) label: Arc<str>,
     /// `None` before the lookup, and for a server in this process.
-    pub(super) machine: Option<Machine>,
+    pub(super) machine: Option<MachineAddress>,
     connections: Connections,
     /// Set once the server has answered a call, so that it is known to speak gRPC.
     has_answered: AtomicBool,
@@ -39,12 +39,12 @@ impl Server {
     /// Creates the server at an IP address, or the one that stands for those of a name.
     pub(super) fn of(name: Arc<Name>) -> Arc<Self> {
         match name.address.parse() {
-            Ok(address) => Self::at(name, Machine::at(address), false),
+            Ok(address) => Self::at(name, MachineAddress::at(address), false),
             Err(_) => Arc::new(Self::new(name, Connector(Arc::new(Endpoint::connect_lazy)))),
         }
     }
 
-    pub(super) fn at(name: Arc<Name>, machine: Machine, is_one_of_several: bool) -> Arc<Self> {
+    pub(super) fn at(name: Arc<Name>, machine: MachineAddress, is_one_of_several: bool) -> Arc<Self> {
         let mut server = Self { machine: Some(machine), ..Self::new(name, Connector::to(machine)) };
         if is_one_of_several {
             server.label = format!("{} ({})", server.label, machine.address).into();

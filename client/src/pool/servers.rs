@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
 
 use super::{
-    connections::{Connector, Machine},
+    connections::{Connector, MachineAddress},
     names::{LookupOutcome, Name, NameLookup},
     random,
     server::Server,
@@ -34,7 +34,9 @@ const LEADER: &str = "spine-leader";
 const HOST: &str = "spine-host";
 /// Interval between the lookups of a name that is in use.
 const LOOKUP_EVERY: Duration = Duration::from_secs(30);
-/// The same while its servers fail.
+/// Longest wait for a lookup after an idle time, before the known addresses are used.
+const LOOKUP_WITHIN: Duration = Duration::from_secs(2);
+/// Interval between the lookups of a name while its servers fail.
 const LOOKUP_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// List of servers, which can be replaced.
@@ -56,7 +58,7 @@ pub(super) struct Servers {
 struct HostAgent {
     node: String,
     /// Address at which it has answered. The other addresses of its name may be those of other hosts.
-    machine: Option<Machine>,
+    machine: Option<MachineAddress>,
 }
 
 /// Servers at one time, with the state of each. There is at least one, and those of one name stand together.
@@ -114,7 +116,7 @@ impl Servers {
         let list = self.list();
         let Some(agent) = self.agent.get() else { return list };
         let mut servers: Vec<_> = list.of_name(&self.named[0].address).cloned().collect();
-        // Otherwise the agent has moved.
+        // If the name no longer has the agent's address, the agent has moved, and any address may be its new one.
         if servers.iter().any(|server| server.machine == agent.machine) {
             servers.retain(|server| server.machine == agent.machine);
         }
@@ -158,8 +160,27 @@ impl Servers {
         });
     }
 
+    /// Prepares the use of a server, by looking up its name if that is due. Returns false if the server is no longer in
+    /// the list then, so that the caller must choose again.
+    pub(super) async fn is_current(self: &Arc<Self>, server: &Server, end: Instant) -> Result<bool, Failure> {
+        if !server.name.needs_lookup {
+            return Ok(true);
+        }
+        if server.awaits_lookup() {
+            return self.resolve(&server.name, end).await.map(|()| false);
+        }
+        let lookup = self.look_up(&server.name, LOOKUP_EVERY);
+        // After an idle time the address may belong to somebody else, who must not get the token.
+        if lookup.since_previous > LOOKUP_EVERY * 2 && lookup.is_running() {
+            let now = Instant::now();
+            let until = (lookup.started + LOOKUP_WITHIN).min(now + end.saturating_duration_since(now) / 2);
+            let _ = timeout_at(until, lookup.wait()).await;
+        }
+        Ok(self.list().index_of(server).is_some())
+    }
+
     /// Waits until the servers of a name are in the list, or until `end`.
-    pub(super) async fn resolve(self: &Arc<Self>, name: &Arc<Name>, end: Instant) -> Result<(), Failure> {
+    async fn resolve(self: &Arc<Self>, name: &Arc<Name>, end: Instant) -> Result<(), Failure> {
         match timeout_at(end, self.look_up(name, Duration::ZERO).wait()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(Failure::not_sent(&name.address, error)),
@@ -175,13 +196,6 @@ impl Servers {
         let lookups = join_all(named.map(|server| self.look_up(&server.name, LOOKUP_AGAIN_AFTER).wait()));
         let _ = timeout_at(until.min(Instant::now() + LOOKUP_AGAIN_AFTER), lookups).await;
         self.list().servers.iter().any(|server| failed.index_of(server).is_none())
-    }
-
-    /// Records that a server is being used, so that its name is looked up from time to time.
-    pub(super) fn used(self: &Arc<Self>, server: &Server) {
-        if server.name.needs_lookup {
-            self.look_up(&server.name, LOOKUP_EVERY);
-        }
     }
 
     /// Records that a server has failed: the next call starts at another one. Returns that, if there is one.
@@ -201,7 +215,7 @@ impl Servers {
     fn look_up(self: &Arc<Self>, name: &Arc<Name>, fresh_for: Duration) -> LookupOutcome {
         name.look_up(&self.lookup, fresh_for, || {
             let (servers, name) = (Arc::downgrade(self), Arc::downgrade(name));
-            move |machines: &[Machine]| {
+            move |machines: &[MachineAddress]| {
                 if let (Some(servers), Some(name)) = (servers.upgrade(), name.upgrade()) {
                     servers.replace(|list| list.with_machines(&name, machines));
                 }
@@ -285,7 +299,7 @@ impl List {
         if let (Some(server), None) = (named.next(), named.next()) {
             return self.index_of(server);
         }
-        let machine = Machine::at(address.parse::<SocketAddr>().ok()?);
+        let machine = MachineAddress::at(address.parse::<SocketAddr>().ok()?);
         self.servers.iter().position(|server| server.machine == Some(machine))
     }
 
@@ -299,7 +313,7 @@ impl List {
 
     /// The servers, with these machines for a name. Known ones keep their connections and their order, which DNS
     /// changes with each answer.
-    fn with_machines(&self, name: &Arc<Name>, machines: &[Machine]) -> Vec<Arc<Server>> {
+    fn with_machines(&self, name: &Arc<Name>, machines: &[MachineAddress]) -> Vec<Arc<Server>> {
         let mut after = Vec::new();
         for servers in self.by_name() {
             if !Arc::ptr_eq(&servers[0].name, name) {

@@ -9,7 +9,7 @@ use tokio::{
 };
 use tonic::{Code, Request, Status, transport::Channel};
 
-use super::connections::Machine;
+use super::connections::MachineAddress;
 use crate::{
     address::{self, PORT},
     error::Error,
@@ -55,7 +55,7 @@ impl WrongPort {
 }
 
 /// Finds out what a port speaks, if that isn't HTTP/2 in plain text.
-pub(super) async fn without_http2(machine: Machine) -> Option<WrongPort> {
+pub(super) async fn without_http2(machine: MachineAddress) -> Option<WrongPort> {
     let (at, settings) = SETTINGS;
     match answer(machine, HTTP2).await? {
         first if first.starts_with(TLS_ALERT) => Some(WrongPort::Tls),
@@ -80,7 +80,7 @@ pub(super) async fn of_other_service(status: &Status, channel: &Channel) -> Opti
 }
 
 /// Reads up to 5 bytes of the answer; `None` without a connection or after the time limit.
-async fn answer(machine: Machine, question: &[u8]) -> Option<Vec<u8>> {
+async fn answer(machine: MachineAddress, question: &[u8]) -> Option<Vec<u8>> {
     let asking = async {
         let mut stream = machine.connect().await?;
         stream.write_all(question).await?;

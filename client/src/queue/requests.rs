@@ -20,7 +20,8 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Deadline for reading the holder and for opening the watch of its key. A hung server takes half of it.
 pub(super) const READ_WITHIN: Duration = Duration::from_secs(3);
 /// Interval at which a waiting client reads the holder. It is that much longer for each
-/// [`WAITERS_PER_INTERVAL`] that wait, so that a long queue causes no more reads than a short one.
+/// [`WAITERS_PER_INTERVAL`] that wait, so that a queue of any length causes fewer than 50 reads a second. The
+/// first read during each request comes on top, because it follows after this interval.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 const WAITERS_PER_INTERVAL: u32 = 100;
 
@@ -70,13 +71,13 @@ impl PlaceRequests {
         let asked = match kind {
             QueueKind::Lock => {
                 let request = v1::LockAcquireRequest { name, lease, wait_ms, keep_place: true };
-                let asked = self.pool.call_once(request, wait, until).await;
+                let asked = self.pool.call_once(request, wait, until, before.is_uncertain).await;
                 asked.map(|answer| (answer.acquired, answer.place))
             }
             QueueKind::Election(value) => {
                 let request =
                     v1::CampaignRequest { name, lease, value: value.clone(), wait_ms, keep_place: true };
-                let asked = self.pool.call_once(request, wait, until).await;
+                let asked = self.pool.call_once(request, wait, until, before.is_uncertain).await;
                 asked.map(|answer| (answer.elected, answer.place))
             }
         };
@@ -180,7 +181,8 @@ impl PlaceRequests {
         }
     }
 
-    /// Repeats a release until it is answered. A claim that began earlier could lose its place to it.
+    /// Repeats a release until it is answered. Until then no claim may begin, because the release could remove its
+    /// place.
     async fn give_back_patiently(&self, release: &mut PendingRelease) {
         let mut pause = None;
         while self.give_back(&mut release.record).await.is_err_and(|error| error.is_transient()) {

@@ -117,3 +117,23 @@ async fn many_cancelled_calls_do_not_end_their_connection() {
         () = cancelling => {}
     }
 }
+
+#[tokio::test]
+async fn an_observer_whose_waits_are_cancelled_leaves_a_hung_server() {
+    let servers = Server::several(2).await;
+    let client = builder(&servers).deadline(SOON * 10).build().unwrap();
+    servers[used(&client).await].pause(true);
+    let mut observer = client.election("e").observe();
+    until("the observer gets an answer", async || timeout(SHORT, observer.next()).await.is_ok()).await;
+}
+
+#[tokio::test]
+async fn slow_servers_have_half_of_the_deadline() {
+    let servers = Server::several(3).await;
+    for server in &servers {
+        server.delay(Duration::from_millis(4_200));
+    }
+    let client = builder(&servers).deadline(Duration::from_secs(10)).build().unwrap();
+    let (got, watch) = tokio::join!(client.kv.get("k"), client.watch.topics([Topic::Everything]).start());
+    assert_eq!((got.err(), watch.err()), (None, None));
+}

@@ -54,4 +54,5 @@ async fn retries_and_changes_of_server_are_logged() {
     ] {
         assert!(lines.contains(&line), "{line} in {lines:#?}");
     }
+    assert!(lines.iter().all(|line| !line.contains("s3cret")), "{lines:#?}");
 }

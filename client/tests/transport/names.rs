@@ -3,13 +3,13 @@
 use std::{
     future::{pending, ready},
     io,
-    net::{Ipv6Addr, SocketAddr, TcpListener},
+    net::{Ipv6Addr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use spine_client::{Builder, Client, Error, Topic};
-use tokio::time::timeout;
+use tokio::{net::TcpSocket, time::timeout};
 use tonic::transport::{self, Identity, ServerTlsConfig};
 
 use crate::{SOON, Server, server::AGENT, until, used};
@@ -31,8 +31,18 @@ impl Dns {
     }
 }
 
-fn refusing() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+/// Socket that doesn't listen, with its address. No other test gets the port while it exists.
+fn refusing() -> (TcpSocket, SocketAddr) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+    (socket, address)
+}
+
+async fn pass(time: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(time).await;
+    tokio::time::resume();
 }
 
 #[tokio::test]
@@ -65,17 +75,38 @@ async fn a_name_in_use_is_looked_up_from_time_to_time() {
     let dns = Dns::of([servers[0].address]);
     let client = dns.builder(NAME).build().unwrap();
     assert_eq!(used(&client).await, 0);
-    let pass_a_minute = async || {
-        tokio::time::pause();
-        tokio::time::advance(Duration::from_mins(1)).await;
-        tokio::time::resume();
-    };
     dns.0.lock().unwrap().clear();
-    pass_a_minute().await;
+    pass(Duration::from_secs(40)).await;
     assert_eq!(used(&client).await, 0, "a failed lookup changes nothing");
     *dns.0.lock().unwrap() = vec![servers[1].address];
-    pass_a_minute().await;
+    pass(Duration::from_secs(40)).await;
     until("the new address is used", async || used(&client).await == 1).await;
+}
+
+#[tokio::test]
+async fn an_idle_client_sends_nothing_to_a_former_address() {
+    let servers = Server::several(2).await;
+    let dns = Dns::of([servers[0].address]);
+    let client = || dns.builder(NAME).deadline(SOON).build().unwrap();
+    let (calling, watching) = (client(), client());
+    assert_eq!((used(&calling).await, used(&watching).await), (0, 0));
+    *dns.0.lock().unwrap() = vec![servers[1].address];
+    pass(Duration::from_hours(1)).await;
+    assert_eq!(tokio::join!(used(&calling), used(&calling)), (1, 1));
+    watching.watch.topics([Topic::Everything]).start().await.unwrap();
+    assert_eq!(servers[0].requests(), 2);
+}
+
+#[tokio::test]
+async fn a_watch_that_does_not_wait_for_a_server_finds_one_that_has_moved() {
+    let (servers, (_socket, former)) = (Server::several(1).await, refusing());
+    let dns = Dns::of([former]);
+    let client = dns.builder(NAME).deadline(SOON).wait_for_server(false).build().unwrap();
+    let start = || client.watch.topics([Topic::Everything]).start();
+    start().await.unwrap_err();
+    *dns.0.lock().unwrap() = vec![servers[0].address];
+    pass(Duration::from_secs(2)).await;
+    start().await.unwrap();
 }
 
 #[tokio::test]
@@ -119,11 +150,12 @@ async fn tls_checks_the_name_and_installs_no_provider() {
     // tonic's server would install one.
     let has_provider = || rustls::crypto::CryptoProvider::get_default().is_some();
     let client = |dns: &Dns, name| dns.builder(name).ca_certificates(key.cert.pem()).wait_for_server(false);
-    client(&Dns::of([refusing()]), NAME).build().unwrap().kv.get("k").await.unwrap_err();
+    let closed = [refusing(), refusing()];
+    client(&Dns::of([closed[0].1]), NAME).build().unwrap().kv.get("k").await.unwrap_err();
     assert!(!has_provider());
 
     let server = Server::start(7, transport::Server::builder().tls_config(tls).unwrap()).await;
-    let dns = Dns::of([refusing(), server.address, refusing()]);
+    let dns = Dns::of([closed[0].1, server.address, closed[1].1]);
     assert_eq!(used(&client(&dns, NAME).build().unwrap()).await, 7);
     let error = client(&dns, "other.test").deadline(SOON).build().unwrap().kv.get("k").await.unwrap_err();
     let wanted = format!("other.test:8502 ({}): it has no certificate for other.test,", server.address);

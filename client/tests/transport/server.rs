@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::{StreamExt, future::join_all, stream, stream::BoxStream};
-use spine_client::proto::{self as v1, kv_server, watch_server};
+use spine_client::proto::{self as v1, election_server, kv_server, watch_server};
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::sleep};
 use tonic::{
     Request, Response, Status,
@@ -24,6 +24,8 @@ type Messages<T> = BoxStream<'static, Result<T, Status>>;
 pub(crate) const AGENT: u64 = 100;
 /// Watches after this index get events as fast as they take them. Others get one every 20 ms.
 pub(crate) const FLOOD: u64 = 1_000_000;
+/// Watches after this index get numbered events without end, which all belong to the next index.
+pub(crate) const LARGE_INDEX: u64 = 2_000_000;
 
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
@@ -36,6 +38,8 @@ struct State {
     /// Number of the server. It is the version of each key.
     number: u64,
     is_paused: watch::Sender<bool>,
+    /// Time that each answer takes.
+    delay: watch::Sender<Duration>,
     requests: AtomicUsize,
     /// Each open watch holds a clone.
     watches: Arc<()>,
@@ -52,6 +56,7 @@ impl Server {
         let state = Arc::new(State { number, ..State::default() });
         let serving = builder
             .add_service(kv_server::KvServer::from_arc(state.clone()))
+            .add_service(election_server::ElectionServer::from_arc(state.clone()))
             .add_service(watch_server::WatchServer::from_arc(state.clone()))
             .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
         Self { address, state, task: tokio::spawn(async { serving.await.unwrap() }) }
@@ -60,6 +65,10 @@ impl Server {
     /// Holds all responses and messages, or lets them pass again.
     pub(crate) fn pause(&self, is_paused: bool) {
         self.state.is_paused.send_replace(is_paused);
+    }
+
+    pub(crate) fn delay(&self, delay: Duration) {
+        self.state.delay.send_replace(delay);
     }
 
     pub(crate) fn open_watches(&self) -> usize {
@@ -81,6 +90,10 @@ impl Drop for Server {
 impl State {
     async fn answer<T>(&self, message: T) -> Answer<T> {
         self.requests.fetch_add(1, Ordering::Relaxed);
+        let delay = *self.delay.borrow();
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
         self.is_paused.subscribe().wait_for(|is_paused| !is_paused).await.unwrap();
         Ok(Response::new(message))
     }
@@ -116,7 +129,7 @@ impl kv_server::Kv for State {
     }
 
     async fn list(&self, _: Request<v1::ListRequest>) -> Answer<v1::ListResponse> {
-        Err(Status::unimplemented("no test lists"))
+        self.answer(v1::ListResponse::default()).await
     }
 
     /// Never answers.
@@ -144,18 +157,46 @@ impl watch_server::Watch for State {
         let events = stream::iter(from + 1..).then(move |index| {
             let (mut is_paused, _) = (is_paused.clone(), &open);
             async move {
-                let mut change = v1::KeyChange::default();
+                let after = Some(v1::KeyValue { value: index.to_string().into(), ..Default::default() });
+                let mut change = v1::KeyChange { key: "k".into(), before: None, after };
                 if from >= FLOOD {
                     change.key = vec![0; 32 << 10].into();
                 } else {
                     sleep(Duration::from_millis(20)).await;
                 }
                 let _ = is_paused.wait_for(|is_paused| !is_paused).await;
-                let event = v1::Event { index, change: Some(v1::event::Change::Key(change)) };
+                let (of_event, index) = if from == LARGE_INDEX { (from + 1, from) } else { (index, index) };
+                let event = v1::Event { index: of_event, change: Some(v1::event::Change::Key(change)) };
                 v1::WatchResponse { events: vec![event], index, ..Default::default() }
             }
         });
         let first = v1::WatchResponse { index: from, ..Default::default() };
         self.answer(stream::iter([first]).chain(events).map(Ok).boxed()).await
+    }
+}
+
+#[tonic::async_trait]
+impl election_server::Election for State {
+    type ObserveStream = Messages<v1::LeaderResponse>;
+
+    /// Says once that there is no leader.
+    async fn observe(&self, _: Request<v1::ObserveRequest>) -> Answer<Self::ObserveStream> {
+        self.answer(stream::iter([Ok(v1::LeaderResponse::default())]).chain(stream::pending()).boxed()).await
+    }
+
+    async fn campaign(&self, _: Request<v1::CampaignRequest>) -> Answer<v1::CampaignResponse> {
+        Err(Status::unimplemented("tests only observe"))
+    }
+
+    async fn proclaim(&self, _: Request<v1::ProclaimRequest>) -> Answer<v1::ProclaimResponse> {
+        Err(Status::unimplemented("tests only observe"))
+    }
+
+    async fn leader(&self, _: Request<v1::LeaderRequest>) -> Answer<v1::LeaderResponse> {
+        Err(Status::unimplemented("tests only observe"))
+    }
+
+    async fn resign(&self, _: Request<v1::ResignRequest>) -> Answer<v1::ResignResponse> {
+        Err(Status::unimplemented("tests only observe"))
     }
 }
