@@ -1,7 +1,7 @@
 //! Load-balanced gRPC to a service by its name: a tower service that asks the resolver for each request.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     error::Error,
     fmt, io, iter,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -20,7 +20,12 @@ use tonic::{
 };
 use tower::{Service, ServiceExt};
 
-use super::{NoTarget, Pick, Resolver, balancer::RequestOutcome, host_and_port, unsent::Unsent};
+use super::{
+    NoTarget, Pick, Resolver,
+    balancer::{AllOpen, RequestOutcome},
+    host_and_port,
+    unsent::Unsent,
+};
 use crate::limits::{DURATION_MAX, INSTANCES_TRIED_MAX};
 
 /// Timeout for opening a connection with the default settings. It covers one lost packet.
@@ -29,7 +34,7 @@ const GRPC_TIMEOUT: &str = "grpc-timeout";
 
 /// Creates the endpoint of an address, `HOST:PORT`; `None` if the address is invalid.
 type MakeEndpoint = Arc<dyn Fn(&str) -> Option<Endpoint> + Send + Sync>;
-/// Makes the outcome of a request of the time that it took.
+/// Computes a request's outcome from its duration.
 type Outcome = fn(Duration) -> RequestOutcome;
 
 impl Resolver {
@@ -45,15 +50,15 @@ pub(super) fn plain(address: &str) -> Option<Endpoint> {
 }
 
 /// Tower service for gRPC that respects weights and breakers. It sends each request to the instance that its
-/// resolver picks, over a connection that is kept as long as the instance exists. Clones share the
-/// connections.
+/// resolver picks, over a connection that is closed when the instance leaves [`Resolver::targets`] and its
+/// requests have ended. Clones share the connections.
 ///
 /// | event | the request | the instance's breaker |
 /// |---|---|---|
 /// | there is no connection, so nothing was sent | goes to another instance | counts a failure; if the connection was refused, it pauses for at most 1 s |
-/// | the connection breaks before the first message | fails | counts a failure |
+/// | the connection breaks before the first message | fails | counts a failure, and pauses for at most 1 s, unless the request was a probe |
 /// | the response is `UNAVAILABLE` without a message | fails | counts a failure |
-/// | the caller's timeout passes, or it cancels, before a response | ends | counts a failure if the instance has answered nothing for twice the time of the service's slow responses, and for at least 50 ms. The last instance stays in use |
+/// | the caller's timeout passes, or it cancels, before a response; or the server answers `CANCELLED` or `DEADLINE_EXCEEDED` without a message | ends | counts a failure if the instance has answered nothing for twice the time of the service's slow responses, and for at least 50 ms. The last instance stays in use |
 /// | no instance may get the request | ends as `UNAVAILABLE`, with the text of [`NoTarget`] | |
 ///
 /// Messages after the first are not examined. The timeout of a request includes the time to connect.
@@ -71,15 +76,35 @@ pub(super) fn plain(address: &str) -> Option<Endpoint> {
 pub struct Balanced {
     resolver: Resolver,
     endpoint: MakeEndpoint,
-    /// Channels by address. Those of removed instances are dropped when the next channel is created.
-    channels: Arc<Mutex<BTreeMap<String, Channel>>>,
+    channels: Arc<Channels>,
 }
 
-/// Treatment of a request while no instance passes its checks.
+/// Channels by address. The resolver drops those of removed instances.
+#[derive(Default)]
+pub(super) struct Channels(Mutex<BTreeMap<String, Channel>>);
+
+impl Channels {
+    /// Locks the channels. The lock is never held across an `await`.
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Treatment of a request while no instance may get it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WithoutInstance {
     Fail,
+    /// It waits until an instance passes its checks, and is sent even if all breakers are open.
     Wait,
+}
+
+impl WithoutInstance {
+    fn all_open(self) -> AllOpen {
+        match self {
+            Self::Fail => AllOpen::Fail,
+            Self::Wait => AllOpen::GoOn,
+        }
+    }
 }
 
 impl Balanced {
@@ -89,7 +114,9 @@ impl Balanced {
         resolver: Resolver,
         endpoint: impl Fn(&str) -> Option<Endpoint> + Send + Sync + 'static,
     ) -> Self {
-        Self { resolver, endpoint: Arc::new(endpoint), channels: Arc::default() }
+        let channels = Arc::default();
+        resolver.shared.channels().push(Arc::downgrade(&channels));
+        Self { resolver, endpoint: Arc::new(endpoint), channels }
     }
 
     /// Sends a request within its timeout. Tonic would start that only once there is a connection.
@@ -131,9 +158,10 @@ impl Balanced {
             let Some(unread) = unsent.take() else { return Err(status) };
             tracing::debug!(service = self.resolver.service(), instance = target.id, %status, "can't send a request");
             // The channel may belong to a runtime that has ended.
-            self.channels().remove(&host_and_port(&target));
+            self.channels.lock().remove(&host_and_port(&target));
             tried.push(target);
-            let other = (tried.len() < INSTANCES_TRIED_MAX).then(|| self.resolver.pick_other(&tried));
+            let other = (tried.len() < INSTANCES_TRIED_MAX)
+                .then(|| self.resolver.pick_other(&tried, mode.all_open()));
             (pick, body) = (other.flatten().ok_or(status)?, unread);
         }
     }
@@ -146,6 +174,12 @@ impl Balanced {
                     if mode == WithoutInstance::Wait =>
                 {
                     changes.changed().await.expect("the resolver has the sender");
+                }
+                Err(NoTarget::CircuitOpen { .. }) if mode == WithoutInstance::Wait => {
+                    // There is none only if the instances have just been removed.
+                    if let Some(pick) = self.resolver.pick_other(&[], AllOpen::GoOn) {
+                        return Ok(pick);
+                    }
                 }
                 picked => return picked,
             }
@@ -176,20 +210,16 @@ impl Balanced {
     }
 
     fn channel(&self, address: &str) -> Option<Channel> {
-        let mut channels = self.channels();
+        let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(address) {
             return Some(channel.clone());
         }
-        let there: BTreeSet<_> = self.resolver.targets().iter().map(|target| host_and_port(target)).collect();
-        channels.retain(|known, _| there.contains(known));
         let channel = (self.endpoint)(address)?.connect_lazy();
-        channels.insert(address.to_owned(), channel.clone());
+        // The instance may have been removed since it was picked.
+        if self.resolver.targets().iter().any(|target| host_and_port(target) == address) {
+            channels.insert(address.to_owned(), channel.clone());
+        }
         Some(channel)
-    }
-
-    /// Locks the channels. The lock is only held for a look-up, never across an `await`.
-    fn channels(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -60,6 +60,14 @@ pub(crate) enum NoCandidate {
     Open(Instant),
 }
 
+/// Treatment of a request that finds no closed breaker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AllOpen {
+    Fail,
+    /// It is sent anyway, as a probe.
+    GoOn,
+}
+
 /// Outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestOutcome {
@@ -122,28 +130,31 @@ impl Balancer {
             (None, 0, Some(probe_at)) => return Err(NoCandidate::Open(probe_at)),
             (None, several, _) => self.closed[rng.random_range(0..several)],
         };
-        Ok(self.enter_closed(at, now))
+        let Candidate { target, breaker, .. } = &self.candidates[at];
+        Ok((target.clone(), breaker.generation()))
     }
 
-    /// Chooses an instance with a closed breaker for a request that couldn't be sent to those in `tried`.
+    /// Chooses an instance that is not in `tried`, with a closed breaker if there is one.
     pub(crate) fn pick_other(
-        &mut self,
+        &self,
         tried: &[Arc<ResolvedTarget>],
-        now: Instant,
+        all_open: AllOpen,
         rng: &mut impl Rng,
     ) -> Option<(Arc<ResolvedTarget>, Generation)> {
         let tried: Vec<_> = tried.iter().filter_map(|target| find(&self.candidates, target)).collect();
-        let others: Vec<_> = self.closed.iter().copied().filter(|at| !tried.contains(at)).collect();
-        let at =
-            *others.choose_weighted(rng, |&at| u64::from(self.candidates[at].target.weight.max(1))).ok()?;
-        Some(self.enter_closed(at, now))
-    }
-
-    fn enter_closed(&mut self, at: usize, now: Instant) -> (Arc<ResolvedTarget>, Generation) {
-        let candidate = &mut self.candidates[at];
-        let generation =
-            candidate.breaker.enter(now, self.policy).expect("a closed breaker lets all through");
-        (candidate.target.clone(), generation)
+        let mut choose = |is_eligible: fn(&Candidate) -> bool| {
+            let others = self.candidates.iter().enumerate().filter(|(at, _)| !tried.contains(at));
+            let others: Vec<_> = others
+                .map(|(_, other)| other)
+                .filter(|other| other.has_share && is_eligible(other))
+                .collect();
+            let chosen = others.choose_weighted(rng, |other| u64::from(other.target.weight.max(1))).ok()?;
+            Some((chosen.target.clone(), chosen.breaker.generation()))
+        };
+        choose(|other| other.breaker.is_closed()).or_else(|| match all_open {
+            AllOpen::Fail => None,
+            AllOpen::GoOn => choose(|_| true),
+        })
     }
 
     /// Records the outcome of a request to the instance that was picked for it.
@@ -333,6 +344,23 @@ mod tests {
         balancer.ended(&probed, generation, RequestOutcome::Unknown, later);
         assert!(balancer.pick(later, &mut rng).is_ok(), "what was given up makes room for the next");
         assert_eq!(of(&[]).pick(now, &mut rng).unwrap_err(), NoCandidate::Empty);
+    }
+
+    #[test]
+    fn a_request_that_goes_on_prefers_closed_breakers_and_is_a_probe_otherwise() {
+        let mut balancer = of(&[("a", 1_000), ("b", 1), ("idle", 0)]);
+        let (now, mut rng) = (Instant::now(), StdRng::seed_from_u64(7));
+        fail(&mut balancer, now, 3);
+        let tried = [balancer.pick_other(&[], AllOpen::GoOn, &mut rng).unwrap().0];
+        assert_eq!(tried[0].id, "b");
+        assert!(balancer.pick_other(&tried, AllOpen::Fail, &mut rng).is_none());
+        for outcome in [RequestOutcome::Failure, RequestOutcome::Success(Duration::ZERO)] {
+            assert_eq!(balancer.probe_at, Some(now + BreakerPolicy::default().pause));
+            let (probed, generation) = balancer.pick_other(&tried, AllOpen::GoOn, &mut rng).unwrap();
+            assert_eq!(probed.id, "a");
+            balancer.ended(&probed, generation, outcome, now);
+        }
+        assert_eq!(balancer.closed, [0, 1]);
     }
 
     /// Ends `times` requests to an instance whose breaker has never opened.

@@ -86,6 +86,11 @@ impl Breaker {
         }
     }
 
+    /// Period for a request that is sent whatever the state is. While the breaker is open, it counts as a probe.
+    pub(crate) fn generation(&self) -> Generation {
+        self.generation
+    }
+
     /// Lets a request through, if the state permits it.
     pub(crate) fn enter(&mut self, now: Instant, policy: BreakerPolicy) -> Option<Generation> {
         match self.state {

@@ -36,8 +36,8 @@ const HEADER_BYTES: u32 = 16 << 20;
 
 impl Resolver {
     /// Creates a tonic channel to the service, which treats requests as [`Balanced`] does. But while no instance
-    /// passes its checks, a request waits for one, until its timeout. Requests pass through a pipe in memory, which
-    /// [`Resolver::balanced`] saves.
+    /// passes its checks, a request waits for one, until its timeout. And while all breakers are open, requests are
+    /// sent anyway. Requests pass through a pipe in memory, which [`Resolver::balanced`] saves.
     ///
     /// The connections have no TLS; use [`Resolver::channel_with`] for others. Must be called within a tokio
     /// runtime. The channel keeps the resolver's watch running.

@@ -34,8 +34,9 @@ mod unsent;
 mod view;
 
 use std::{
+    collections::BTreeSet,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::{Duration, Instant},
 };
 
@@ -44,7 +45,8 @@ use tokio::{runtime::Handle, sync::watch, task::AbortHandle};
 
 pub use self::{balanced::Balanced, breaker::BreakerPolicy};
 use self::{
-    balancer::{Balancer, NoCandidate, RequestOutcome},
+    balanced::Channels,
+    balancer::{AllOpen, Balancer, NoCandidate, RequestOutcome},
     breaker::Generation,
     follow::Follower,
     view::InstanceFilter,
@@ -129,6 +131,7 @@ impl ResolverBuilder {
                 confirmed,
             }),
             targets: watch::Sender::new(Targets::default()),
+            channels: Mutex::default(),
         });
         shared.publish(read.resolved(&shared.wanted));
         let watch_task = runtime.spawn(follower.run(read, shared.clone())).abort_handle();
@@ -182,10 +185,11 @@ impl Resolver {
         }
     }
 
-    /// Chooses another instance for a request that couldn't be sent to those in `tried`.
-    fn pick_other(&self, tried: &[Arc<ResolvedTarget>]) -> Option<Pick> {
+    /// Chooses an instance that is not in `tried`, with a closed breaker if there is one.
+    fn pick_other(&self, tried: &[Arc<ResolvedTarget>], all_open: AllOpen) -> Option<Pick> {
         let now = (self.shared.clock)();
-        let (target, generation) = self.shared.state().balancer.pick_other(tried, now, &mut rand::rng())?;
+        let (target, generation) =
+            self.shared.state().balancer.pick_other(tried, all_open, &mut rand::rng())?;
         Some(self.picked(target, generation, now))
     }
 
@@ -264,7 +268,7 @@ impl Pick {
             .map_or(Duration::ZERO, |shared| (shared.clock)().saturating_duration_since(self.at))
     }
 
-    /// Records the first outcome, which is made of the time since the choice.
+    /// Records the first outcome. `outcome` computes a request's outcome from its duration.
     fn end(&mut self, outcome: impl FnOnce(Duration) -> RequestOutcome) {
         if let Some(shared) = self.shared.take() {
             let now = (shared.clock)();
@@ -315,6 +319,8 @@ struct Shared {
     /// Only locked for a choice or a change, never across an `await`.
     state: Mutex<ResolverState>,
     targets: watch::Sender<Targets>,
+    /// Channels of each [`Balanced`] service, so that those of a removed instance are closed at once.
+    channels: Mutex<Vec<Weak<Channels>>>,
 }
 
 struct ResolverState {
@@ -347,6 +353,18 @@ impl Shared {
             *before = targets;
             changed
         });
+        let addresses: BTreeSet<_> =
+            self.targets.borrow().iter().map(|target| host_and_port(target)).collect();
+        for channels in self.channels().iter().filter_map(Weak::upgrade) {
+            channels.lock().retain(|address, _| addresses.contains(address));
+        }
+    }
+
+    /// Locks the list of channels, and forgets those of dropped services.
+    fn channels(&self) -> MutexGuard<'_, Vec<Weak<Channels>>> {
+        let mut all = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|channels| channels.strong_count() > 0);
+        all
     }
 }
 

@@ -5,9 +5,9 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures::{
@@ -174,12 +174,44 @@ async fn an_answer_that_fails_behind_its_head_counts_as_a_failure() {
     }
     let status = stub.watch(WatchRequest::default()).await.unwrap_err();
     assert!(status.message().contains("have failed"), "{status}");
+
+    // A channel goes on, because there is no other instance.
+    let mut stub = WatchClient::new(resolver.channel());
+    for _ in 0..5 {
+        let answer = async { stub.watch(WatchRequest::default()).await?.into_inner().message().await };
+        assert_eq!(answer.await.unwrap_err().message(), "it has no disk");
+    }
+    assert!(resolver.pick().is_err());
+}
+
+#[tokio::test]
+async fn the_connection_to_a_removed_instance_is_closed() {
+    let (_api, client) = registry().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let registration = Registration::new("names", "127.0.0.1", listener.local_addr().unwrap().port());
+    client.catalog.register(registration.id("only")).await.unwrap();
+    let (accepted, mut connections) = tokio::sync::mpsc::unbounded_channel();
+    let incoming = TcpListenerStream::new(listener).map(move |socket| {
+        // The server gets a pipe, so that the end of the connection can be seen.
+        let (mut socket, (mut near, far)) = (socket?, tokio::io::duplex(1 << 16));
+        let copy = async move { tokio::io::copy_bidirectional(&mut socket, &mut near).await };
+        accepted.send(tokio::spawn(copy)).unwrap();
+        Ok::<_, std::io::Error>(far)
+    });
+    let serving = Server::builder().add_service(WatchServer::new(Counting::default()));
+    tokio::spawn(serving.serve_with_incoming(incoming));
+    let channel = client.resolver("names").start().await.unwrap().channel();
+    assert!(call(&channel, Patience::Deadline(PATIENCE)).await);
+
+    assert!(client.catalog.deregister(None, "only").await.unwrap());
+    let connection = connections.recv().await.unwrap();
+    assert!(timeout(PATIENCE, connection).await.is_ok(), "it is still open");
 }
 
 /// Backend that counts its calls, and whose handler may hang.
 #[derive(Clone, Default)]
 struct Counting {
-    hangs: bool,
+    hangs: Arc<AtomicBool>,
     calls: Arc<AtomicUsize>,
 }
 
@@ -189,7 +221,7 @@ impl Watch for Counting {
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         self.calls.fetch_add(1, Ordering::Relaxed);
-        if self.hangs {
+        if self.hangs.load(Ordering::Relaxed) {
             std::future::pending::<()>().await;
         }
         let agent = request.metadata().get("user-agent").unwrap().to_str().unwrap();
@@ -200,7 +232,7 @@ impl Watch for Counting {
 
 impl Counting {
     async fn start(registry: &Client, hangs: bool) -> Self {
-        let backend = Self { hangs, ..Self::default() };
+        let backend = Self { hangs: Arc::new(hangs.into()), ..Self::default() };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let serving = Server::builder().add_service(WatchServer::new(backend.clone()));
@@ -267,9 +299,13 @@ async fn a_caller_that_cancels_many_calls_ends_no_other_call_and_ejects_not_all_
 
     // The only instance is slower than this caller likes.
     let (_api, client) = registry().await;
-    Counting::start(&client, true).await;
+    let only = Counting::start(&client, false).await;
     let resolver = client.resolver("names").start().await.unwrap();
-    let (channel, soon) = (resolver.channel(), Duration::from_millis(100));
+    let (channel, began) = (resolver.channel(), Instant::now());
+    // A wait only counts after a response, and if it is twice as long.
+    assert!(call(&channel, Patience::Deadline(PATIENCE)).await);
+    let soon = began.elapsed() * 3 + Duration::from_millis(100);
+    only.hangs.store(true, Ordering::Relaxed);
     join_all(
         [Patience::Cancels(soon), Patience::Deadline(soon)].repeat(5).iter().map(|way| call(&channel, *way)),
     )
