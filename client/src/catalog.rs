@@ -27,7 +27,8 @@ impl Catalog {
     }
 
     /// Registers a node, an instance or checks: pass a [`Registration`](crate::Registration), or the complete
-    /// request message. Repeating the same registration is a heartbeat.
+    /// request message. Repeating the same registration changes nothing. It is a heartbeat only for an instance
+    /// without checks: a TTL check still needs its reports.
     ///
     /// A server before 0.6 refuses a request with fields that it would ignore, such as a proxy.
     pub async fn register(&self, request: impl Into<v1::RegisterRequest>) -> Result<v1::RegisterResponse> {

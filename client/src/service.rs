@@ -25,7 +25,9 @@
 //!
 //! The credential needs only the right to write the service. If it may not read the instance's node, the guard
 //! can't tell a successor from an earlier process that a restore has brought back, and waits until that one
-//! is removed. With such a credential and servers before 0.6, it doesn't notice a successor at all.
+//! is removed. With such a credential and servers before 0.6, it doesn't notice a successor at all. Nor can it
+//! find a copy that a lost response has left on another node: it logs a warning, and the copy expires. A registration
+//! that names its node leaves no copy.
 
 mod instance;
 mod keeper;
@@ -70,7 +72,8 @@ impl Client {
     /// # Errors
     /// [`Error::Config`] outside of a tokio runtime, for a time to live below a second, and for a registration with
     /// [`keep_other_checks`](Registration::keep_other_checks); and those of every write. If the call fails or is
-    /// cancelled, an instance that it may have registered is removed in the background.
+    /// cancelled, an instance that it may have registered is removed in the background. Unless the registration
+    /// names its node, that needs the right to read nodes; without it the instance expires, and a warning is logged.
     pub fn serve(&self, registration: Registration) -> Serve {
         let timing = Timing {
             ttl: Duration::from_secs(15),

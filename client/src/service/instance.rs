@@ -9,7 +9,7 @@ use spine_proto::v1::{
 
 use super::{
     OwnHealth, Timing,
-    run::{Owner, Run},
+    run::{ALIVE, Owner, Run},
 };
 use crate::{
     Client, Registration,
@@ -18,8 +18,6 @@ use crate::{
     registration::millis,
 };
 
-/// Name of the check that shows that the program's runtime runs.
-const ALIVE: &str = "alive";
 /// Name of the check with the program's own status.
 const STATUS: &str = "status";
 const STOPPING: &str = "the program is stopping";
@@ -79,6 +77,11 @@ impl Instance {
         &self.service.id
     }
 
+    /// Node that the program has named. Without one, the server that answers chooses it.
+    pub(super) fn named_node(&self) -> Option<&str> {
+        Some(&*self.request.node).filter(|node| !node.is_empty())
+    }
+
     /// Deadline of each call.
     pub(super) fn deadline(&self) -> Duration {
         self.pool().deadline()
@@ -128,12 +131,14 @@ impl Instance {
 
     /// Deregisters the instance if it belongs to this run.
     pub(super) async fn remove(&self, node: &str) -> Result<()> {
-        let own_check = Key::Check(v1::CheckKey { node: node.to_owned(), id: self.run.check(ALIVE) });
-        let delete = v1::CatalogDelete { key: Some(self.key(node)), guard: None };
-        let ops = [Op::Get(v1::CatalogKey { key: Some(own_check) }), Op::Delete(delete)];
         let is_on_host = self.client.host().is_some_and(|host| host.eq_ignore_ascii_case(node));
         if !is_on_host {
-            match self.transact(Kind::Repeatable, ops).await {
+            let mut removal = self.remove_if_checked(node, ALIVE).await;
+            if removal.as_ref().is_ok_and(is_absent) {
+                // Somebody may have removed just that check.
+                removal = self.remove_if_checked(node, STATUS).await;
+            }
+            match removal {
                 Ok(done) if done.applied || is_absent(&done) => return Ok(()),
                 Ok(_) | Err(Error::Refused(_)) => {}
                 Err(error) => return Err(error),
@@ -149,6 +154,14 @@ impl Instance {
                 .await?;
         }
         Ok(())
+    }
+
+    /// Deregisters the instance in a transaction that requires this run's check with this name.
+    async fn remove_if_checked(&self, node: &str, name: &str) -> Result<v1::TransactResponse> {
+        let own_check = Key::Check(v1::CheckKey { node: node.to_owned(), id: self.run.check(name) });
+        let delete = v1::CatalogDelete { key: Some(self.key(node)), guard: None };
+        let ops = [Op::Get(v1::CatalogKey { key: Some(own_check) }), Op::Delete(delete)];
+        self.transact(Kind::Repeatable, ops).await
     }
 
     /// Reads the instances with this id that belong to this run, are on `node`, or publish the same address.

@@ -1,7 +1,8 @@
 //! Task that makes all calls of a guard, one after another.
 //!
-//! It runs on the background runtime and is never cancelled, so no registration of its own can overtake the
-//! deregistration. It only reports while the program's runtime sends pulses.
+//! It runs on the background runtime and is never cancelled, so the deregistration follows the response to each
+//! registration. One that has timed out isn't waited for: if it takes effect later, its instance is left to expire.
+//! The task only reports while the program's runtime sends pulses.
 
 use std::time::{Duration, Instant};
 
@@ -155,7 +156,11 @@ impl Keeper {
         if reached != Reached::Both {
             let registered = instance.register(health).await;
             self.may_have_copies |= registered.as_ref().is_err_and(|error| !error.is_not_applied());
-            *node = registered?;
+            let former = std::mem::replace(node, registered?);
+            if reached == Reached::One && !former.eq_ignore_ascii_case(node) {
+                let removed = instance.remove(&former).await;
+                self.may_have_copies |= removed.is_err();
+            }
             self.warn(
                 "the instance was missing, and is registered again; use a maintenance to take it out",
                 None,
@@ -186,10 +191,22 @@ impl Keeper {
     /// them, but not those without an address, or with a loopback address.
     async fn remove_copies(&mut self, kept: Option<&str>) -> Result<()> {
         if self.may_have_copies {
-            for listing in self.instance.listings(None).await? {
-                if listing.owner == Owner::ThisRun && kept != Some(&listing.node) {
-                    self.instance.remove(&listing.node).await?;
-                }
+            let mut own = self.instance.listings(None).await?;
+            own.retain(|listing| listing.owner == Owner::ThisRun);
+            for listing in own.iter().filter(|listing| kept != Some(&listing.node)) {
+                self.instance.remove(&listing.node).await?;
+            }
+            // Lists leave out the nodes that the credential may not read.
+            match self.instance.named_node() {
+                _ if !own.is_empty() => {}
+                Some(node) if kept.is_none() => self.instance.remove(node).await?,
+                // A guard that stops after a successor has come finds nothing, either.
+                None if *self.state.borrow() != State::Draining => warn!(
+                    instance = self.instance.id(),
+                    "a call with an unknown outcome may have left a copy of the instance, which is left to expire; \
+                     name the node, or let the credential read nodes"
+                ),
+                Some(_) | None => {}
             }
             self.may_have_copies = false;
         }

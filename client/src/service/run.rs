@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use spine_proto::v1::{self, Status};
 
+/// Name of the check that shows that the program's runtime runs.
+pub(super) const ALIVE: &str = "alive";
 const PREFIX: &str = "serve:";
 const MAINTENANCE_PREFIX: &str = "_service_maintenance:";
 
@@ -47,8 +49,12 @@ impl Run {
         match own.clone().filter_map(|(check, _)| Self::of_check(&check.id)).max() {
             Some(run) if run == *self => Owner::ThisRun,
             Some(run) if run < *self => Owner::EarlierRun,
-            Some(_) | None => {
-                Owner::Other { is_critical: own.clone().any(|(_, status)| status == Status::Critical) }
+            other => {
+                // The other checks of a guard may be critical while its program lives.
+                let alive = other.map(|run| run.check(ALIVE));
+                let mut signs =
+                    own.filter(|(check, _)| alive.as_ref().is_none_or(|alive| check.id == *alive));
+                Owner::Other { is_critical: signs.any(|(_, status)| status == Status::Critical) }
             }
         }
     }
@@ -85,6 +91,19 @@ mod tests {
         assert_eq!(run(1_000).owner(&registered), Owner::ThisRun);
         assert_eq!(run(1_000_000).owner(&registered), Owner::EarlierRun);
         assert_eq!(run(1).owner(&registered), Owner::Other { is_critical: false });
+    }
+
+    #[test]
+    fn only_its_check_alive_makes_a_later_run_critical() {
+        let (alive, status) = (run(2).check(ALIVE), run(2).check("status"));
+        for (health, is_critical) in [(Status::Passing, false), (Status::Critical, true)] {
+            let checks = [
+                (&*alive, "a", health),
+                (&*status, "a", Status::Critical),
+                ("service:a", "a", Status::Critical),
+            ];
+            assert_eq!(run(1).owner(&endpoint(&checks)), Owner::Other { is_critical });
+        }
     }
 
     #[test]

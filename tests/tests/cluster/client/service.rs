@@ -162,6 +162,20 @@ async fn a_predecessor_neither_replaces_nor_removes_its_successor() {
 }
 
 #[tokio::test]
+async fn an_instance_that_has_lost_its_check_alive_is_removed_at_the_end() {
+    let (_registry, _api, client) = served().await;
+    let guard = client.serve(photo()).ttl(Duration::from_hours(1)).drain(Duration::ZERO).await.unwrap();
+    let endpoint = listed(&client).await.remove(0);
+    let mut checks = endpoint.checks.into_iter().filter_map(|check| check.definition);
+    let alive = checks.find(|check| check.name == "alive").unwrap().id;
+    let target = Some(proto::deregister_request::Target::Check(alive));
+    let request = proto::DeregisterRequest { node: endpoint.node.unwrap().name, target };
+    client.catalog.deregister_with(request).await.unwrap();
+    guard.stop().await.unwrap();
+    assert_eq!(listed(&client).await, []);
+}
+
+#[tokio::test]
 async fn replicas_without_an_id_are_all_listed_and_bad_settings_are_refused() {
     let (_registry, _api, client) = served().await;
     let mut guards = Vec::new();
