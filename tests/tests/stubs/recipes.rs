@@ -4,7 +4,8 @@
 //! as if a connection broke. It also does the work of a scenario:
 //! - `work`: increments `counter`, writes keys below `data/`, and takes turns with a lock, which it notes in
 //!   a journal.
-//! - `hold`: holds a lock for as long as it can, and prints `holding` once renewals must have kept it.
+//! - `hold`: deletes the key of a lock that it holds, and waits until it notices that. Then it holds another
+//!   lock for as long as it can, and prints `holding` once renewals must have kept it.
 //!
 //! The key `data/quiet` ends the work. After `data/end`, a program prints its copy, deregisters and exits.
 

@@ -108,6 +108,14 @@ func takeTurns() {
 }
 
 func hold() {
+	check(WithLock(always, channel, []byte("deleted-"+name), func(_ uint64, isHeld func() bool) error {
+		keys := &spinev1.KeyRange{Range: &spinev1.KeyRange_Prefix{Prefix: []byte("deleted-" + name + "/")}}
+		must(Repeat(always, spinev1.NewKVClient(channel).Delete, &spinev1.DeleteRequest{Range: keys}))
+		for isHeld() {
+			time.Sleep(50 * time.Millisecond)
+		}
+		return nil
+	}))
 	check(WithLock(always, channel, []byte(name), func(_ uint64, isHeld func() bool) error {
 		for start := time.Now(); isHeld(); time.Sleep(50 * time.Millisecond) {
 			if time.Since(start) > 10*time.Second {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -216,6 +217,8 @@ func Serve(
 			isRegistered = false
 		case !failure.IsTransient:
 			return err
+		case ctx.Err() == nil: // A wrong address or CA looks like an outage.
+			log.Printf("can't report %s: %v", service.Id, err)
 		}
 	}
 	instance := &spinev1.DeregisterRequest_Instance{Instance: service.Id}
@@ -225,7 +228,8 @@ func Serve(
 
 // List, then watch
 
-// Follow calls see with the keys that have a prefix, and again after changes, until ctx ends.
+// Follow calls see with the keys that have a prefix, and again after changes, until ctx ends. It never shows a part of
+// a transaction.
 func Follow(ctx context.Context, channel grpc.ClientConnInterface, prefix []byte, see func(map[string][]byte)) error {
 	follower := follower{channel: channel, keys: &spinev1.KeyRange{Range: &spinev1.KeyRange_Prefix{Prefix: prefix}}}
 	for {
@@ -242,8 +246,10 @@ func Follow(ctx context.Context, channel grpc.ClientConnInterface, prefix []byte
 			follower.rows = nil
 		} else if !failure.IsTransient {
 			return failure
+		} else if ctx.Err() == nil {
+			log.Printf("can't follow %s: %v", prefix, failure)
 		}
-		if !sleep(ctx, 200*time.Millisecond) {
+		if !sleep(ctx, time.Second) {
 			return ctx.Err()
 		}
 	}
@@ -254,6 +260,7 @@ type follower struct {
 	keys    *spinev1.KeyRange
 	rows    map[string][]byte     // Nil: they must be listed.
 	request *spinev1.WatchRequest // Watch that continues after the rows.
+	unseen  uint64                // Index of the last change that was applied but not shown.
 }
 
 func (f *follower) list(ctx context.Context) *Failure {
@@ -278,7 +285,7 @@ func (f *follower) list(ctx context.Context) *Failure {
 	for rows := map[string][]byte{}; ; {
 		page, err := pages.Recv()
 		if err == io.EOF {
-			f.rows = rows
+			f.rows, f.unseen = rows, 0
 			return nil
 		} else if err != nil {
 			return newFailure(err, pages.Trailer())
@@ -303,6 +310,7 @@ func (f *follower) watch(ctx context.Context, see func(map[string][]byte)) *Fail
 			return newFailure(err, changes.Trailer())
 		}
 		for _, event := range message.Events {
+			f.unseen = event.Index
 			if change := event.GetKey(); change.After != nil {
 				f.rows[string(change.Key)] = change.After.Value
 			} else {
@@ -310,7 +318,8 @@ func (f *follower) watch(ctx context.Context, see func(map[string][]byte)) *Fail
 			}
 		}
 		f.request.FromIndex = &message.Index
-		if len(message.Events) > 0 {
+		if 0 < f.unseen && f.unseen <= message.Index { // A large transaction takes several messages.
+			f.unseen = 0
 			see(f.rows)
 		}
 	}
@@ -323,7 +332,7 @@ func (f *follower) watch(ctx context.Context, see func(map[string][]byte)) *Fail
 func WithLock(
 	ctx context.Context, channel grpc.ClientConnInterface, name []byte, work func(fence uint64, isHeld func() bool) error,
 ) error {
-	leases := spinev1.NewLeaseClient(channel)
+	leases, kv := spinev1.NewLeaseClient(channel), spinev1.NewKVClient(channel)
 	// Counted from before the request, and 2 s shorter than the lease: a step has that time to finish.
 	const safeFor = 8 * time.Second
 	var safeUntil atomic.Value
@@ -341,14 +350,22 @@ func WithLock(
 		// Releases the lock. If this fails, the lease expires.
 		_, _ = Repeat(ctx, leases.Revoke, &spinev1.LeaseRevokeRequest{Id: lease.Id})
 	}()
+	var held atomic.Pointer[spinev1.Place]
 	go func() {
 		for sleep(renewals, time.Second) {
 			sent := time.Now()
-			if _, failure := attempt(renewals, leases.Renew, &spinev1.LeaseRenewRequest{Id: lease.Id}); failure == nil {
-				safeUntil.Store(sent.Add(safeFor))
-			} else if failure.Code == "unknown_lease" {
+			_, failure := attempt(renewals, leases.Renew, &spinev1.LeaseRenewRequest{Id: lease.Id})
+			isLost := failure != nil && failure.Code == "unknown_lease"
+			if place := held.Load(); place != nil && failure == nil { // The lease outlives a deleted key.
+				var read *spinev1.GetResponse
+				read, failure = attempt(renewals, kv.Get, &spinev1.GetRequest{Key: place.Key})
+				isLost = failure == nil && read.Kv.GetCreateRevision() != place.Fence
+			}
+			if isLost {
 				safeUntil.Store(time.Time{})
 				return
+			} else if failure == nil {
+				safeUntil.Store(sent.Add(safeFor))
 			}
 		}
 	}()
@@ -360,6 +377,7 @@ func WithLock(
 			return err
 		}
 		if answer.Acquired {
+			held.Store(answer.Place)
 			return work(answer.Place.Fence, func() bool { return time.Now().Before(safeUntil.Load().(time.Time)) })
 		}
 	}

@@ -102,6 +102,10 @@ def take_turns():
 
 
 def hold():
+    with recipes.lock(channel, f"deleted-{NAME}".encode()) as (_, is_held):
+        recipes.repeat(KVStub(channel).Delete, kv_pb2.DeleteRequest(range={"prefix": f"deleted-{NAME}/".encode()}))
+        while is_held():
+            time.sleep(0.05)
     with recipes.lock(channel, NAME.encode()) as (_, is_held):
         first_end = time.monotonic() + 10
         while is_held():
