@@ -97,8 +97,6 @@ fn the_client_of_the_manual_finds_a_service() {
 async fn the_five_lines_of_the_readme_run_a_service() {
     let server = SpineProcess::dev();
     let address = server.grpc_addr().to_string();
-    let client = || Client::builder(&address).deadline(WITHIN).build().unwrap();
-    client().kv.put("photo/quality", "80").await.unwrap();
     let section = Section::read("README.md", "A service in Rust");
     assert_eq!(section.block("rust", 0).lines().count(), 5);
     let photo = NewCrate::new("photo", section.block("toml", 0));
@@ -118,9 +116,8 @@ async fn the_five_lines_of_the_readme_run_a_service() {
     ));
     let mut running = Process::new("photo", photo.path("photo.log"));
     running.start(&mut Command::new(program)).unwrap();
-    wait::until_true("it works", WITHIN, || running.output().contains("quality 80"));
-    // The first connection was idle throughout the build.
-    let client = client();
+    wait::until_true("it works without the key", WITHIN, || running.output().contains("quality 80"));
+    let client = Client::builder(&address).deadline(WITHIN).build().unwrap();
     assert_eq!(client.catalog.resolve("photo").await.unwrap().targets.len(), 1);
 
     client.kv.put("photo/quality", "0").await.unwrap();
