@@ -68,7 +68,7 @@ func (l *lossy) Invoke(ctx context.Context, method string, request, response any
 }
 
 func serve() {
-	service := &spinev1.Service{Id: name, Name: name, Address: "127.0.0.1", Port: 80}
+	service := &spinev1.Service{Name: name, Address: "127.0.0.1", Port: 80}
 	check(Serve(end, channel, name+"-host", service, func() spinev1.Status { return spinev1.Status_STATUS_PASSING }))
 }
 

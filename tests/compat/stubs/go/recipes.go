@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -9,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"net/netip"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -54,18 +56,40 @@ func Connect(servers []string, ca *x509.CertPool, token string) (*grpc.ClientCon
 		grpc.WithAuthority("server.dc1.spine"),
 	}
 	if token != "" {
-		options = append(options, grpc.WithPerRPCCredentials(bearer(token)))
+		options = append(options, grpc.WithPerRPCCredentials(bearer{token: token, needsTLS: true}))
 	}
 	return grpc.NewClient("spine:///servers", options...)
 }
 
-type bearer string
-
-func (token bearer) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	return map[string]string{"authorization": "Bearer " + string(token)}, nil
+// ConnectAgent makes a channel to the host's agent. The address is a loopback IP address with a port, such as
+// 127.0.0.1:8502, because the token isn't encrypted. It has no health checking: an agent takes the host's changes also
+// without a server.
+func ConnectAgent(address, token string) (*grpc.ClientConn, error) {
+	if at, err := netip.ParseAddrPort(address); err != nil || !at.Addr().IsLoopback() {
+		return nil, fmt.Errorf("%s is no loopback IP address with a port", address)
+	}
+	reconnect := backoff.DefaultConfig
+	reconnect.MaxDelay = 2 * time.Second
+	options := []grpc.DialOption{
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 20 * time.Second}),
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+	}
+	if token != "" {
+		options = append(options, grpc.WithPerRPCCredentials(bearer{token: token}))
+	}
+	return grpc.NewClient(address, options...)
 }
 
-func (bearer) RequireTransportSecurity() bool { return true }
+type bearer struct {
+	token    string
+	needsTLS bool
+}
+
+func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	return map[string]string{"authorization": "Bearer " + b.token}, nil
+}
+
+func (b bearer) RequireTransportSecurity() bool { return b.needsTLS }
 
 // Retry safely
 
@@ -184,16 +208,18 @@ func Increment(ctx context.Context, channel grpc.ClientConnInterface, session *S
 
 // Register and report
 
-// Serve keeps a service registered and reports status(), until ctx ends. The node must not be empty: that means the
-// node of the server that answers, so the instance can be listed twice after a failover.
+// Serve keeps a service registered and reports status(), until ctx ends. With Connect, name the node: an empty one
+// means that of the server that answers, so the instance can be listed twice after a failover. With ConnectAgent, leave
+// the node empty, and give the service no address or the host's.
 func Serve(
 	ctx context.Context, channel grpc.ClientConnInterface, node string, service *spinev1.Service,
 	status func() spinev1.Status,
 ) error {
 	catalog, health := spinev1.NewCatalogClient(channel), spinev1.NewHealthClient(channel)
+	id := cmp.Or(service.Id, service.Name)
 	// If the program dies, the instance is critical after 10 s, and removed a minute later.
 	check := &spinev1.CheckDefinition{
-		Id: "service:" + service.Id, Kind: &spinev1.CheckDefinition_TtlMs{TtlMs: 10_000}, DeregisterAfterMs: 60_000,
+		Id: "service:" + id, Kind: &spinev1.CheckDefinition_TtlMs{TtlMs: 10_000}, DeregisterAfterMs: 60_000,
 	}
 	registration := &spinev1.RegisterRequest{Node: node, Service: service, Checks: []*spinev1.CheckDefinition{check}}
 	// A cancelled registration could take effect after the deregistration.
@@ -218,10 +244,10 @@ func Serve(
 		case !failure.IsTransient:
 			return err
 		case ctx.Err() == nil: // A wrong address or CA looks like an outage.
-			log.Printf("can't report %s: %v", service.Id, err)
+			log.Printf("can't report %s: %v", id, err)
 		}
 	}
-	instance := &spinev1.DeregisterRequest_Instance{Instance: service.Id}
+	instance := &spinev1.DeregisterRequest_Instance{Instance: id}
 	_, err := Repeat(calls, catalog.Deregister, &spinev1.DeregisterRequest{Node: node, Target: instance})
 	return err
 }

@@ -69,7 +69,7 @@ def start(function):
 
 
 def serve():
-    service = catalog_pb2.Service(id=NAME, name=NAME, address="127.0.0.1", port=80)
+    service = catalog_pb2.Service(name=NAME, address="127.0.0.1", port=80)
     recipes.serve(channel, f"{NAME}-host", service, lambda: common_pb2.STATUS_PASSING, end)
 
 
