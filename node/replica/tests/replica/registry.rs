@@ -426,7 +426,7 @@ async fn an_entry_holds_so_much_and_the_rest_comes_in_the_next() {
 #[tokio::test]
 async fn what_is_too_much_at_once_is_refused_and_the_rest_is_done() {
     let directory = tempfile::tempdir().unwrap();
-    let node = start_in(directory.path(), World::real()).await;
+    let node = start_in(directory.path(), World::real().on_callers_runtime()).await;
     let registry = node.registry();
     let context = cx();
 
