@@ -222,7 +222,12 @@ impl<'de> Text<'de> {
 
     fn json<T>(self, read: impl FnOnce(&mut Json<'de>) -> serde_json::Result<T>) -> Result<T, DecodeError> {
         let mut json = Json::from_slice(self.content());
-        read(&mut json).and_then(|value| json.end().map(|()| value)).map_err(de::Error::custom)
+        read(&mut json).and_then(|value| json.end().map(|()| value)).map_err(|error| {
+            DecodeError::Invalid(format!(
+                "{error}; it must be JSON of the type {}",
+                std::any::type_name::<T>()
+            ))
+        })
     }
 }
 
@@ -401,6 +406,12 @@ mod tests {
         assert!(problem(&[("db/port", "-1")]).starts_with("the value of \"app/db/port\" is invalid"));
         assert!(problem(&[("db", "{}")]).starts_with("the value of \"app/db\" is invalid: missing field"));
         assert!(problem(&[("db", "{}"), ("db/port", "1")]).contains("both a key with a value and a folder"));
+    }
+
+    #[test]
+    fn a_problem_names_json_and_the_type() {
+        let problem = key::<bool>(&"k".into(), Some(&"True".into())).unwrap_err().to_string();
+        assert!(problem.ends_with("it must be JSON of the type bool"), "{problem}");
     }
 
     #[test]
