@@ -19,7 +19,8 @@
 //! | a server fails, or the leader changes | reports go to another server, and the instance stays on its node |
 //! | the runtime is stuck, or the program dies | the instance turns critical after [`ttl`](Serve::ttl), and is removed after [`remove_after`](Serve::remove_after) |
 //! | the instance is missing after that, or after a restore | it is registered again at the next report |
-//! | an operator deregisters it | the same, because the program still runs. A maintenance takes it out of the traffic |
+//! | an operator deregisters it | the same, because the program still runs. A maintenance takes it out of the traffic, but ends with a deregistration, also that of [`stop`](ServiceGuard::stop) |
+//! | very many instances die at once | the cluster holds them for a while: it removes none, and may serve them as passing |
 //! | an operator begins a maintenance, or updates weights, tags or metadata | reports don't touch them |
 //! | another process registers the same id | the guard leaves that instance alone ([`State::Replaced`]) |
 //!
@@ -60,6 +61,8 @@ const TTL_MIN: Duration = Duration::from_secs(1);
 /// Time until the first report. It doubles up to the interval. Early reports mend the effect of a predecessor's
 /// registration or deregistration that was still on its way.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
+/// Bytes of a check's output that the cluster keeps.
+const OUTPUT_BYTES_MAX: usize = 4 << 10;
 
 impl Client {
     /// Registers an instance, and returns a guard that keeps it registered and reports its health. See
@@ -70,9 +73,12 @@ impl Client {
     /// reports those with a TTL itself.
     ///
     /// # Errors
-    /// [`Error::Config`] outside of a tokio runtime, for a time to live below a second, and for a registration with
+    /// [`Error::Config`] outside of a tokio runtime, for a time to live below a second, for an address with a
+    /// scheme, a port or a path, and for a registration with
     /// [`keep_other_checks`](Registration::keep_other_checks); and those of every write. If the call fails or is
-    /// cancelled, an instance that it may have registered is removed in the background. Unless the registration
+    /// cancelled, an instance that it may have registered is removed in the background, with the retries of
+    /// [`ServiceGuard::stop`].
+    /// Unless the registration
     /// names its node, that needs the right to read nodes; without it the instance expires, and a warning is logged.
     pub fn serve(&self, registration: Registration) -> Serve {
         let timing = Timing {
@@ -117,7 +123,7 @@ impl Serve {
 
     /// Sets the first status, for a program that isn't ready yet. Default: passing.
     pub fn status(mut self, status: Status, output: impl Into<String>) -> Self {
-        self.health = OwnHealth { status, output: output.into() };
+        self.health = OwnHealth::new(status, &output.into());
         self
     }
 
@@ -177,9 +183,10 @@ impl ServiceGuard {
         &self.id
     }
 
-    /// Sets the program's own status, with a text for people. A change is reported at once, in the background.
+    /// Sets the program's own status, with a text for people, which is cut at 4 KiB. A change is reported at
+    /// once, in the background.
     pub fn set_status(&self, status: Status, output: impl Into<String>) {
-        let health = OwnHealth { status, output: output.into() };
+        let health = OwnHealth::new(status, &output.into());
         self.signals
             .send_if_modified(|signals| std::mem::replace(&mut signals.health, health) != signals.health);
     }
@@ -199,7 +206,8 @@ impl ServiceGuard {
     /// in the background. An instance that another process has registered meanwhile stays.
     ///
     /// # Errors
-    /// Those of every write. The instance then expires like that of a dead program.
+    /// Those of every write. While the process lives, the removal is then retried in the background until the
+    /// instance would have expired, or for an hour if it never does.
     pub async fn stop(mut self) -> Result<()> {
         self.begin_stop();
         (&mut self.keeper).await.unwrap_or_else(|_| Err(keeper_failed()))
@@ -281,6 +289,13 @@ struct OwnHealth {
     output: String,
 }
 
+impl OwnHealth {
+    /// Cuts the output as the cluster would, because a request that is too large is never delivered.
+    fn new(status: Status, output: &str) -> Self {
+        Self { status, output: output[..output.floor_char_boundary(OUTPUT_BYTES_MAX)].to_owned() }
+    }
+}
+
 /// Shows that the runtime of this task runs. Each pulse causes one report.
 async fn pulse(signals: watch::Sender<Signals>, interval: Duration) {
     let mut pause = FIRST_PAUSE;
@@ -293,4 +308,14 @@ async fn pulse(signals: watch::Sender<Signals>, interval: Duration) {
 
 fn keeper_failed() -> Error {
     Error::Unknown("the task that keeps the instance registered has panicked".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_output_is_cut_between_characters() {
+        assert_eq!(OwnHealth::new(Status::Critical, &"€".repeat(1 << 20)).output.len(), 4095);
+    }
 }

@@ -1,6 +1,9 @@
 //! Calls that concern the instance of one guard.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    net::Ipv6Addr,
+    time::{Duration, SystemTime},
+};
 
 use spine_proto::v1::{
     self, ExistingChecks, catalog_key::Key, check_definition::Kind as CheckKind, deregister_request::Target,
@@ -58,6 +61,13 @@ impl Instance {
             ));
         }
         let mut service = request.service.take().unwrap_or_default();
+        if !is_host(&service.address) {
+            return Err(Error::Config(format!(
+                "the address {:?} has a scheme, a port or a path; write only the host name or IP address, and the \
+                 port apart, as in Registration::new({:?}, \"10.0.0.7\", 8080)",
+                service.address, service.name
+            )));
+        }
         if service.id.is_empty() {
             service.id.clone_from(&service.name);
         } else if needs_suffix {
@@ -229,6 +239,28 @@ impl Instance {
     }
 }
 
+/// Returns true if the address has no scheme, port or path. An IPv6 address may have brackets and a zone.
+fn is_host(address: &str) -> bool {
+    let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
+    let (ip, zone) = bare.split_once('%').unwrap_or((bare, ""));
+    !address.contains('/') && !zone.contains(':') && (!ip.contains(':') || ip.parse::<Ipv6Addr>().is_ok())
+}
+
 fn is_absent(response: &v1::TransactResponse) -> bool {
     response.unmet.iter().any(|unmet| matches!(unmet.why, Some(Why::Absent(_))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_has_no_scheme_port_or_path() {
+        for good in ["", "photo.example", "127.0.0.1", "::1", "[::1]", "fe80::1%eth0", "::ffff:10.0.0.7"] {
+            assert!(is_host(good), "{good}");
+        }
+        for bad in ["127.0.0.1:8080", "http://127.0.0.1", "photo/v1", "[::1]:80", "[fe80::1%eth0]:80"] {
+            assert!(!is_host(bad), "{bad}");
+        }
+    }
 }

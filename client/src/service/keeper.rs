@@ -28,6 +28,11 @@ const REPORT_GAP_MIN: Duration = Duration::from_millis(50);
 const REPORT_DEADLINE_MIN: Duration = Duration::from_secs(2);
 /// Shortest time between two warnings of a guard. Those in between are logged at the level `debug`.
 const WARNING_GAP_MIN: Duration = Duration::from_secs(30);
+/// First and longest pause before a failed removal is retried.
+const REMOVAL_PAUSE_MIN: Duration = Duration::from_millis(500);
+const REMOVAL_PAUSE_MAX: Duration = Duration::from_secs(15);
+/// Time for which the removal of an instance that never expires is retried.
+const REMOVAL_TIME_WITHOUT_EXPIRY: Duration = Duration::from_hours(1);
 
 /// Inputs from the program.
 #[derive(Clone, Debug)]
@@ -73,25 +78,53 @@ impl Keeper {
 
     /// Registers the instance, sends the result to `registered`, and keeps the instance until the guard stops.
     pub(super) async fn run(mut self, registered: oneshot::Sender<Result<()>>) -> Result<()> {
-        let ended = match self.register_first().await {
+        let (ended, node) = match self.register_first().await {
             Ok(mut node) => {
                 self.state.send_replace(State::Registered { node: node.clone() });
                 info!(instance = self.instance.id(), node, "registered the instance");
                 let _ = registered.send(Ok(()));
                 self.keep(&mut node).await;
                 self.state.send_replace(State::Draining);
-                self.leave(node).await
+                (self.leave(&node).await, Some(node))
             }
             Err(error) => {
                 let _ = registered.send(Err(error));
-                self.remove_copies(None).await
+                (self.remove_copies(None).await, None)
             }
         };
-        if let Err(error) = &ended {
-            warn!(instance = self.instance.id(), %error, "can't deregister the instance; it is left to expire");
-        }
         self.state.send_replace(State::Stopped);
+        if let Err(error) = &ended {
+            warn!(instance = self.instance.id(), %error, "can't deregister the instance; retrying in the background");
+            tokio::spawn(self.retry_removal(node));
+        }
         ended
+    }
+
+    /// Retries the removal from `node`, and that of copies, until the instance would have expired.
+    async fn retry_removal(mut self, node: Option<String>) {
+        let Timing { ttl, remove_after, .. } = self.timing;
+        let time = if remove_after.is_zero() { REMOVAL_TIME_WITHOUT_EXPIRY } else { ttl + remove_after };
+        let (until, mut pause) = (Instant::now() + time, REMOVAL_PAUSE_MIN);
+        while let Some(left) = until.checked_duration_since(Instant::now()) {
+            sleep(jittered(pause).min(left)).await;
+            pause = (pause * 2).min(REMOVAL_PAUSE_MAX);
+            let removal = async {
+                if let Some(node) = &node {
+                    self.instance.remove(node).await?;
+                }
+                self.remove_copies(None).await
+            };
+            match removal.await {
+                Ok(()) => return,
+                Err(error) => {
+                    debug!(instance = self.instance.id(), %error, "can't deregister the instance yet")
+                }
+            }
+        }
+        warn!(
+            instance = self.instance.id(),
+            "giving up the deregistration; the instance may still be registered"
+        );
     }
 
     /// Registers, and repeats that after an unknown outcome until the client's deadline.
@@ -214,18 +247,18 @@ impl Keeper {
     }
 
     /// Drains and deregisters the instance.
-    async fn leave(&mut self, node: String) -> Result<()> {
-        match self.instance.drain(&node).await {
+    async fn leave(&mut self, node: &str) -> Result<()> {
+        match self.instance.drain(node).await {
             Ok(true) => {
                 sleep(self.timing.drain).await;
-                self.instance.remove(&node).await?;
+                self.instance.remove(node).await?;
                 info!(instance = self.instance.id(), node, "deregistered the instance");
             }
             // It is gone, belongs to a successor, or was moved to another node.
             Ok(false) => self.may_have_copies = true,
             // Callers learn of the end only from the removal, so their time starts there.
             Err(_) => {
-                self.instance.remove(&node).await?;
+                self.instance.remove(node).await?;
                 sleep(self.timing.drain).await;
             }
         }
