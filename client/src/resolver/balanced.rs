@@ -158,11 +158,15 @@ impl Balanced {
             let Some(unread) = unsent.take() else { return Err(status) };
             tracing::debug!(service = self.resolver.service(), instance = target.id, %status, "can't send a request");
             // The channel may belong to a runtime that has ended.
-            self.channels.lock().remove(&host_and_port(&target));
+            let address = host_and_port(&target);
+            self.channels.lock().remove(&address);
+            let text = format!("can't reach {} at {address}: {}", self.resolver.service(), status.message());
+            let mut named = Status::new(status.code(), text);
+            named.set_source(Arc::new(status));
             tried.push(target);
             let other = (tried.len() < INSTANCES_TRIED_MAX)
                 .then(|| self.resolver.pick_other(&tried, mode.all_open()));
-            (pick, body) = (other.flatten().ok_or(status)?, unread);
+            (pick, body) = (other.flatten().ok_or(named)?, unread);
         }
     }
 

@@ -1,11 +1,14 @@
 //! Keeps a service's instances up to date: one complete read, then a watch, and a new read when the watch
 //! can't continue.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures::future::BoxFuture;
 use spine_proto::v1;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     Shared,
@@ -13,18 +16,27 @@ use super::{
 };
 use crate::{
     Client, Topic,
-    error::Result,
+    error::{Error, Result},
     limits::{INSTANCES_MAX, READ_AGAIN_AFTER, TOPICS_MAX},
     pool::{jittered, longer},
 };
 
 /// Longest time between two messages of the watch. Without changes, the server sends an empty one.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+/// Time without a message after which the instances may be outdated.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// Shortest time between two warnings of a resolver.
+const WARNING_GAP_MIN: Duration = Duration::from_secs(30);
+
+pub(super) fn silence() -> Error {
+    Error::Unreachable(format!("the instances were not confirmed for {} s", SILENCE_MAX.as_secs()).into())
+}
 
 /// Task that keeps the instances of a service up to date.
 pub(super) struct Follower {
     client: Client,
     wanted: InstanceFilter,
+    warned_at: Option<Instant>,
 }
 
 /// Result of a complete read, and the index after which a watch continues.
@@ -41,7 +53,7 @@ impl CompleteRead {
 
 impl Follower {
     pub(super) fn new(client: Client, wanted: InstanceFilter) -> Self {
-        Self { client, wanted }
+        Self { client, wanted, warned_at: None }
     }
 
     /// Reads all instances of the service, page by page. Each page shows its own moment. The watch repeats
@@ -71,7 +83,7 @@ impl Follower {
     }
 
     /// Follows the changes, and reads everything again when that ends. Never returns.
-    pub(super) fn run(self, first: CompleteRead, shared: Arc<Shared>) -> BoxFuture<'static, ()> {
+    pub(super) fn run(mut self, first: CompleteRead, shared: Arc<Shared>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut reading = Some(first);
             let mut pause = None;
@@ -83,6 +95,10 @@ impl Follower {
                 // The watch ended for an unknown node, for discarded history, or because another cluster took
                 // over these addresses. The instances known so far are kept.
                 pause = if followed.is_ok() { None } else { Some(longer(pause)) };
+                match followed {
+                    Ok(()) | Err(Error::Compacted { .. }) => {}
+                    Err(error) => self.report(error, &shared),
+                }
                 sleep(jittered(pause.unwrap_or(READ_AGAIN_AFTER))).await;
                 match self.read().await {
                     Ok(read) => {
@@ -90,20 +106,28 @@ impl Follower {
                         shared.publish(read.resolved(&shared.wanted));
                         reading = Some(read);
                     }
-                    Err(_) => pause = Some(longer(pause)),
+                    Err(error) => {
+                        self.report(error, &shared);
+                        pause = Some(longer(pause));
+                    }
                 }
             }
         })
     }
 
     /// Follows the changes after a complete read, until an event doesn't contain enough to update the view.
-    async fn follow(&self, reading: CompleteRead, shared: &Shared) -> Result<()> {
+    async fn follow(&mut self, reading: CompleteRead, shared: &Shared) -> Result<()> {
         let CompleteRead { mut view, index } = reading;
         let watch = self.client.watch.topics(self.topics(&view)).after(index);
         let mut stream = watch.progress_every(PROGRESS_EVERY).start().await?;
         loop {
-            let batch = stream.next().await?;
+            let Ok(batch) = timeout(SILENCE_MAX, stream.next()).await else {
+                self.report(silence(), shared);
+                continue;
+            };
+            let batch = batch?;
             shared.confirmed();
+            shared.state().problem = None;
             let mut changed = false;
             for event in batch.events {
                 match view.apply(event) {
@@ -116,6 +140,14 @@ impl Follower {
                 shared.publish(view.targets(&shared.wanted));
             }
         }
+    }
+
+    fn report(&mut self, error: Error, shared: &Shared) {
+        if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_GAP_MIN) {
+            self.warned_at = Some(Instant::now());
+            tracing::warn!(service = self.wanted.service, %error, "can't follow the service; keeping the known instances");
+        }
+        shared.state().problem = Some(error);
     }
 
     /// Topics to watch: the service, and the nodes of its instances. With too many nodes for single topics,

@@ -15,7 +15,7 @@
 //!
 //! [`ResolverBuilder::start`] reads the service once. After that, a task of the [`Resolver`] follows the
 //! changes, at any server that can be reached. While none can be reached, the resolver returns the last known
-//! instances, and [`Resolver::age`] says how old they are.
+//! instances, and [`Resolver::age`] says how old they are. [`Resolver::problem`] says why.
 //!
 //! [`Resolver::pick`] chooses by weight among the instances whose checks are passing, or also warning with
 //! [`ResolverBuilder::include_warning`]. The caller reports the outcome of the request with [`Pick::report`].
@@ -129,6 +129,7 @@ impl ResolverBuilder {
                 balancer: Balancer::new(self.breaker),
                 registered: 0,
                 confirmed,
+                problem: None,
             }),
             targets: watch::Sender::new(Targets::default()),
             channels: Mutex::default(),
@@ -219,6 +220,13 @@ impl Resolver {
         let confirmed = self.shared.state().confirmed;
         (self.shared.clock)().saturating_duration_since(confirmed)
     }
+
+    /// Returns the reason for which the instances may be outdated, such as an expired credential. `None` means that
+    /// a server has confirmed them within the last 5 s. Problems are also `tracing` warnings, at most one in 30 s.
+    pub fn problem(&self) -> Option<Error> {
+        let problem = self.shared.state().problem.clone();
+        problem.or_else(|| (self.age() > follow::SILENCE_MAX).then(follow::silence))
+    }
 }
 
 /// Instance that was chosen for a request.
@@ -288,8 +296,8 @@ impl Drop for Pick {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NoTarget {
-    /// No such instance is registered. Check the name and the version.
-    #[error("{service} has no instances")]
+    /// No such instance is registered, or the credential may not read it. Check the name and the version.
+    #[error("{service} has no instances, or you may not read the service or its nodes")]
     NotFound {
         /// The service.
         service: String,
@@ -328,6 +336,8 @@ struct ResolverState {
     registered: usize,
     /// Time at which a server last confirmed the instances.
     confirmed: Instant,
+    /// Last error since a watch has worked.
+    problem: Option<Error>,
 }
 
 impl Shared {
