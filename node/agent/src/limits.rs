@@ -38,9 +38,11 @@ pub const AGENT_SERVERS_MAX: usize = 64;
 pub const AGENT_GRPC_CONNECTIONS_MAX: usize = 1_024;
 /// Bytes of the gRPC messages that a host agent reads and answers at the same time. Further ones wait.
 pub const AGENT_GRPC_READ_BYTES_MAX: usize = 32 << 20;
-/// Responses from servers that a host agent holds for gRPC clients which don't read them, with up to 64 KiB each.
-/// Beyond it, the one that has waited longest is ended.
-pub const AGENT_GRPC_UNREAD_MAX: usize = 1_024;
+/// Memory for the responses that gRPC clients of a host agent haven't read. Above it, the unread ones are ended.
+/// The next two pieces of each response, of up to 16 KiB, don't count.
+pub const AGENT_GRPC_UNREAD_BYTES_MAX: usize = 64 << 20;
+/// Time after which a response counts as unread, if its client takes nothing of it.
+pub const AGENT_GRPC_UNREAD_AFTER: Duration = Duration::from_secs(1);
 /// Bytes of a host agent's store above which it takes no further registration.
 pub const AGENT_STORE_BYTES_MAX: usize = 32 << 20;
 /// Removed services and checks that a host agent remembers, so that a restore doesn't bring them back.

@@ -23,13 +23,13 @@ use spine_replica::limits::PING_EVERY;
 use spine_server::limits::PING_ANSWER_TIME_MAX;
 use tonic::{Status, codegen::Service};
 
-use super::unread::{RelayedBody, UnreadResponses};
+use super::unread::{RelayedBody, UnreadBytes};
 use crate::servers::Servers;
 
 /// Bytes of one response that a server may send ahead of the client.
-const STREAM_WINDOW: u32 = 64 << 10;
+pub(super) const STREAM_WINDOW: u32 = 256 << 10;
 /// The same for all responses on one connection: the most that HTTP/2 allows, so that unread ones can't fill it.
-/// [`UnreadResponses`] limits their memory.
+/// [`UnreadBytes`] limits their memory.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// Bytes between HTTP/2 and the socket, in each direction.
 const PIPE_BYTES: usize = 32 << 10;
@@ -42,12 +42,12 @@ type Connecting = Shared<BoxFuture<'static, Result<SendRequest<Body>, String>>>;
 pub(crate) struct Relay {
     servers: Arc<Servers>,
     newest: Arc<Mutex<Option<Connecting>>>,
-    unread: Arc<Mutex<UnreadResponses>>,
+    unread: UnreadBytes,
 }
 
 impl Relay {
     pub(crate) fn new(servers: Arc<Servers>) -> Self {
-        Self { servers, newest: Arc::default(), unread: Arc::default() }
+        Self { servers, newest: Arc::default(), unread: UnreadBytes::default() }
     }
 
     /// Creates a relay with a connection of its own. Both share the limit for unread responses.

@@ -19,7 +19,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use spine_agent::limits::AGENT_GRPC_READ_BYTES_MAX;
+use spine_agent::limits::{AGENT_GRPC_READ_BYTES_MAX, AGENT_GRPC_UNREAD_AFTER};
 use spine_client::{Client, Error, Registration, proto as v1};
 use spine_fixtures::{certificates::Certificates, wait};
 use spine_native::limits::GRPC_MESSAGE_BYTES_MAX;
@@ -208,19 +208,28 @@ async fn an_older_client_learns_no_server_once_it_has_called_for_its_host() {
     assert_eq!(site.local.members.list().await.unwrap()[0].grpc_address, server);
 }
 
-/// Begins reads of the key `large` on a connection that has room for many, and reads none of the responses.
-async fn leave_unread(site: &Site, count: usize) -> (SendRequest<Body>, Vec<Incoming>) {
+/// Begins calls on a connection that has room for many, and reads none of the responses.
+async fn leave_unread(
+    site: &Site,
+    count: usize,
+    path: &str,
+    message: &impl Message,
+) -> (SendRequest<Body>, Vec<Incoming>) {
     let stream = TokioIo::new(TcpStream::connect(site.agent.grpc.unwrap()).await.unwrap());
     let mut builder = http2::Builder::new(TokioExecutor::new());
     let (mut sender, connection) = builder.initial_stream_window_size(1_000).handshake(stream).await.unwrap();
     tokio::spawn(connection);
-    let get = framed(0, &v1::GetRequest { key: "large".into(), ..Default::default() }.encode_to_vec());
     let mut bodies = Vec::new();
     for _ in 0..count {
-        let response = sender.send_request(call("spine.v1.KV/Get", &[], get.clone().into()));
+        let response = sender.send_request(call(path, &[], framed(0, &message.encode_to_vec()).into()));
         bodies.push(response.await.unwrap().into_body());
     }
     (sender, bodies)
+}
+
+async fn leave_gets_unread(site: &Site, count: usize) -> (SendRequest<Body>, Vec<Incoming>) {
+    let get = v1::GetRequest { key: "large".into(), ..Default::default() };
+    leave_unread(site, count, "spine.v1.KV/Get", &get).await
 }
 
 async fn status_of(body: Incoming) -> HeaderValue {
@@ -232,18 +241,40 @@ async fn status_of(body: Incoming) -> HeaderValue {
 async fn unread_responses_delay_no_other() {
     let site = Site::start().await;
     site.local.kv.put("large", vec![7; 300_000]).await.unwrap();
-    let (_connection, mut bodies) = leave_unread(&site, 100).await;
+    let (_connection, mut bodies) = leave_gets_unread(&site, 100).await;
     assert_eq!(status_of(bodies.pop().unwrap()).await, "0");
     assert_eq!(status_of(bodies.remove(0)).await, "0");
 }
 
 #[tokio::test]
-async fn the_oldest_of_too_many_unread_responses_is_ended() {
+async fn many_short_responses_that_wait_all_arrive() {
     let site = Site::start().await;
-    site.local.kv.put("large", vec![7; 40_000]).await.unwrap();
-    let half = spine_agent::limits::AGENT_GRPC_UNREAD_MAX / 2;
-    let (_first, mut older) = leave_unread(&site, half).await;
-    let (_second, mut newer) = leave_unread(&site, half + 50).await;
-    assert_eq!(status_of(older.remove(0)).await, "14", "unavailable");
-    assert_eq!(status_of(newer.remove(0)).await, "0");
+    site.local.kv.put("large", vec![7; 10_000]).await.unwrap();
+    let (_first, older) = leave_gets_unread(&site, 600).await;
+    let (_second, newer) = leave_gets_unread(&site, 600).await;
+    for body in older.into_iter().chain(newer) {
+        assert_eq!(status_of(body).await, "0");
+    }
+}
+
+#[tokio::test]
+async fn unread_streams_of_small_messages_are_ended_above_the_limit() {
+    let site = Site::start().await;
+    let range = v1::KeyRange { range: Some(v1::key_range::Range::Key("small".into())) };
+    let topics = vec![v1::Topic { topic: Some(v1::topic::Topic::Keys(range)) }];
+    let watch = v1::WatchRequest { topics, ..Default::default() };
+    let (mut connection, watches) = leave_unread(&site, 200, "spine.v1.Watch/Watch", &watch).await;
+    // Their payload alone stays far below the limit.
+    const { assert!(200 * 256 * 400 < spine_agent::limits::AGENT_GRPC_UNREAD_BYTES_MAX / 3) };
+    for value in 0..=u8::MAX {
+        let put =
+            v1::PutRequest { key: "small".into(), value: vec![value; 350].into(), ..Default::default() };
+        // On the same connection, which would be closed if nothing moved on it.
+        let put = call("spine.v1.KV/Put", &[], framed(0, &put.encode_to_vec()).into());
+        assert_eq!(status_of(connection.send_request(put).await.unwrap().into_body()).await, "0");
+    }
+    // The client's pause is the subject of the test.
+    tokio::time::sleep(2 * AGENT_GRPC_UNREAD_AFTER).await;
+    let ends = watches.into_iter().map(|body| Box::pin(status_of(body)));
+    assert_eq!(futures::future::select_all(ends).await.0, "14", "unavailable");
 }
