@@ -27,7 +27,7 @@ use spine_native::internal::{decode, encode};
 use spine_proto::v1::{
     self, catalog_client::CatalogClient, set_maintenance_request::Target as MaintenanceTarget,
 };
-use spine_registry::Error;
+use spine_registry::{Error, grpc_status::not_ready};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, metadata::MetadataValue};
 
@@ -47,7 +47,7 @@ use super::{
     offers::{Offers, Row},
     programs::{ProgramWrite, WriteForm, Written},
     servers::{Lane, ServerRequest, X_CONSUL_TOKEN},
-    sync,
+    sync::{self, Interruption},
     tokens::Token,
 };
 
@@ -127,9 +127,14 @@ impl Call {
         let _amending =
             if form == WriteForm::Amendment { Some(self.calls.amending.lock().await) } else { None };
         // Only for checks without an instance does the catalog decide whose they are.
-        let mut catalog =
-            if id.is_none() { self.deciding_catalog().await } else { self.host.known_catalog() };
-        if self.rows(&self.host.store.get().offers, &catalog).concerns(&decoded, form) {
+        let concerns =
+            |catalog: &Catalog| self.rows(&self.host.store.get().offers, catalog).concerns(&decoded, form);
+        let mut catalog = if id.is_none() && form == WriteForm::Native {
+            self.deciding_catalog(concerns).await?
+        } else {
+            self.host.known_catalog()
+        };
+        if concerns(&catalog) {
             catalog = self.newest_catalog().await;
         }
         let stored = self.host.store.get();
@@ -220,7 +225,7 @@ impl Call {
         }
         let InstanceUpdate { id, change, .. } =
             decode::instance_update(request.clone(), self.host.name.clone())?;
-        if !self.has_instance(&id).await {
+        if !self.has_instance(&id).await? {
             return Ok(None);
         }
         self.require_both_apis()?;
@@ -263,7 +268,7 @@ impl Call {
         // With a grant for the native API alone, it can only have registered there.
         let is_removed =
             matches!(row, Row::Service(_)) && offers.is_retired(&row) && !self.excludes(Dialect::Consul);
-        if !offers.owns(&row) && (is_named || !is_removed && !self.deciding_catalog().await.has(&row)) {
+        if !offers.owns(&row) && (is_named || !is_removed && !self.is_listed(&row).await?) {
             return Ok(None);
         }
         self.require_both_apis()?;
@@ -283,7 +288,11 @@ impl Call {
         let CheckUpdate { check, status, output, .. } =
             spine_native::internal::check_update(request, self.host.name.clone())?;
         let is_offered = self.host.store.get().offers.owns(&Row::Check(self.host.reported_check(&check)));
-        let catalog = if is_offered { self.host.known_catalog() } else { self.deciding_catalog().await };
+        let has_check = |catalog: &Catalog| {
+            self.host.store.get().offers.check(&self.host.reported_check(&check), catalog).is_some()
+        };
+        let catalog =
+            if is_offered { self.host.known_catalog() } else { self.deciding_catalog(has_check).await? };
         let meant = self.host.reported_check(&check);
         if self.host.store.get().offers.check(&meant, &catalog).is_none() {
             return Ok(None);
@@ -315,7 +324,7 @@ impl Call {
             return Ok(None);
         }
         if let Some(id) = &instance
-            && !self.has_instance(id).await
+            && !self.has_instance(id).await?
         {
             return Ok(None);
         }
@@ -339,22 +348,42 @@ impl Call {
     }
 
     /// True if the host offers an instance, or the catalog has it on the host's node and isn't about to lose it.
-    async fn has_instance(&self, id: &InstanceId) -> bool {
+    async fn has_instance(&self, id: &InstanceId) -> Result<bool, Status> {
         let (row, stored) = (Row::Service(id.clone()), self.host.store.get());
-        stored.offers.owns(&row) || !stored.offers.is_retired(&row) && self.deciding_catalog().await.has(&row)
+        Ok(stored.offers.owns(&row) || !stored.offers.is_retired(&row) && self.is_listed(&row).await?)
     }
 
-    /// Rows that decide whether one that the agent doesn't own is on the host. They have every change that has
-    /// passed through the agent, unless no server tells. That takes a read only once after a change.
-    async fn deciding_catalog(&self) -> Arc<Catalog> {
+    /// True if the catalog has a row on the host's node.
+    async fn is_listed(&self, row: &Row) -> Result<bool, Status> {
+        Ok(self.deciding_catalog(|catalog| catalog.has(row)).await?.has(row))
+    }
+
+    /// Rows that decide whether a call concerns the host. They have every change that has passed through the
+    /// agent, which takes a read only once after a change.
+    ///
+    /// If no server tells, older rows may keep a call here, where it can be deferred. They never send it to a
+    /// server, which would look for the row on its own node.
+    async fn deciding_catalog(&self, concerns: impl Fn(&Catalog) -> bool) -> Result<Arc<Catalog>, Status> {
         let is_behind = self.host.reads.lock().is_behind();
-        if is_behind
-            && self.host.servers.may_have_leader()
-            && let Ok(Ok((catalog, _))) = timeout(READ_TIME, sync::refresh(&self.host)).await
-        {
-            return catalog;
+        let known = self.host.known_catalog();
+        if !is_behind {
+            return Ok(known);
         }
-        self.host.known_catalog()
+        if concerns(&known) {
+            let has_server = self.host.servers.may_have_leader();
+            return Ok(if has_server { self.catalog_after(Done::default()).await.0 } else { known });
+        }
+        // The error must be ready before the deadline, at which the outcome is called unknown.
+        let time = self.deadline.left().map_or(ANSWER_TIME, |left| left * 9 / 10);
+        match timeout(time, sync::refresh(&self.host)).await {
+            Ok(Ok((catalog, _))) => Ok(catalog),
+            Ok(Err(Interruption::Failed(reason))) if self.host.presence.borrow().is_registered() => {
+                Err(not_ready(&format!("the agent can't read the instances of its host: {reason}")))
+            }
+            // A host that is refused may stay so, and its programs still need the servers.
+            Ok(Err(_)) => Ok(known),
+            Err(_) => Err(Error::Deadline("the agent waited for the instances of its host".into()).into()),
+        }
     }
 
     fn node(&self) -> String {

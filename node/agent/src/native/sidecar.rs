@@ -26,7 +26,7 @@ impl Call {
         request: v1::RegisterSidecarRequest,
     ) -> Handled<v1::RegisterSidecarResponse> {
         let instance = InstanceId::parse(&request.instance_id).map_err(Error::from)?;
-        if !self.is_own_node(&request.node) || !self.has_instance(&instance).await {
+        if !self.is_own_node(&request.node) || !self.has_instance(&instance).await? {
             return Ok(None);
         }
         let upstreams = request.upstreams.into_iter().map(decode::upstream).collect::<Result<_, _>>()?;

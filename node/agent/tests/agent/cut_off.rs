@@ -307,3 +307,19 @@ async fn a_native_call_is_answered_by_its_deadline() {
     let code = headers.get("spine-code");
     assert!(code.is_some_and(|code| code == "outcome_unknown" || code == "deadline"), "{headers:?}");
 }
+
+#[tokio::test]
+async fn a_removal_that_old_rows_would_send_to_a_server_is_not_applied() {
+    let site = Site::start().await;
+    let agent = agent(site.data.path(), "db1", site.link, &["--grpc-addr", "127.0.0.1:0"]).await;
+    put(agent.http.unwrap(), REGISTER, &registration("pg", 1, "primary")).await;
+    // The agent passes it on, and doesn't know what it has changed.
+    let foreign = Registration::new("web", "192.0.2.1", 80).id("web");
+    crate::site::client(agent.grpc.unwrap()).catalog.register(foreign).await.unwrap();
+    site.is_cut.send_replace(true);
+    let target = Some(v1::deregister_request::Target::Instance("web".into()));
+    let message = framed(0, &v1::DeregisterRequest { target, ..Default::default() }.encode_to_vec());
+    let request = call("spine.v1.Catalog/Deregister", &[("grpc-timeout", "900m")], message.into());
+    let (headers, ..) = exchange(agent.grpc.unwrap(), request).await;
+    assert!(headers.get("spine-outcome").is_some_and(|outcome| outcome == "not-applied"), "{headers:?}");
+}
