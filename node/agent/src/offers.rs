@@ -203,7 +203,7 @@ impl Offers {
         if let Some(Offer { content, source: before }) = self.services.get(id) {
             source.is_native = before.is_native;
             // The token of the change may lack the right to the sidecar, which is sent with its service.
-            if content.sidecar.is_some() && before.is_authorized() {
+            if content.sidecar.is_some() && (before.is_authorized() || before.origin == Origin::File) {
                 source.token.clone_from(&before.token);
             }
             if before.origin == Origin::File {

@@ -310,6 +310,17 @@ fn an_update_with_another_token_keeps_the_sidecar() {
 }
 
 #[test]
+fn the_pending_sidecar_of_a_file_never_gets_the_token_of_an_update() {
+    let mut offers = Offers::default();
+    let web =
+        decode("/v1/agent/service/register", r#"{"Name":"web","Port":80,"Connect":{"SidecarService":{}}}"#);
+    let file = Source::new(Origin::File, Some("file".into()), None);
+    offers.apply(&web, &file);
+    let update = Source::new(Origin::Api, Some("operator".into()), None);
+    assert_eq!(offers.amending(&InstanceId::parse("web").unwrap(), update), file);
+}
+
+#[test]
 fn a_pending_check_does_not_travel_under_the_token_of_its_service() {
     let mut offers = Offers::default();
     let source = |token: &str| Source::new(Origin::Api, Some(token.into()), None);
