@@ -104,18 +104,18 @@ fn decode_transaction(
         positions.resize(ops.len(), position);
     }
     for op in wire {
-        ops.push(operation(view, op)?);
+        ops.push(operation(view, &ops, op)?);
     }
     // Not for the level in force, which would drop the details that it lacks. Such a command is refused.
     Ok((CatalogTxn { ops }.for_rules(RULES_KNOWN), LockConditions(positions)))
 }
 
-fn operation(view: &View, wire: v1::TransactOp) -> Decoded<CatalogOp> {
+fn operation(view: &View, earlier: &[CatalogOp], wire: v1::TransactOp) -> Decoded<CatalogOp> {
     Ok(match wire.op {
         Some(WireOp::Keys(op)) => CatalogOp::Keys(txn::op(op)?),
         Some(WireOp::Get(key)) => CatalogOp::Read(row_key(key)?),
         Some(WireOp::Put(v1::CatalogPut { node, row, guard })) => {
-            CatalogOp::Set(put::row(view, &node, row)?, decode::guard(guard)?)
+            CatalogOp::Set(put::row(view, earlier, &node, row)?, decode::guard(guard)?)
         }
         Some(WireOp::Delete(v1::CatalogDelete { key, guard })) => {
             CatalogOp::Remove(row_key(key.unwrap_or_default())?, decode::guard(guard)?)

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use spine_core::{
-    CatalogRow, ExistingChecks, Feature, NodeName, Register, Registration, Rejection, ReplacedBy, Service,
-    ServiceName, Weights,
+    CatalogOp, CatalogRow, ExistingChecks, Feature, NodeName, Register, Registration, Rejection, ReplacedBy,
+    Service, ServiceName, Weights,
     access::{Access, Need, Resource},
 };
 use spine_proto::v1::{self, catalog_put::Row as WireRow, transact_op::Op as WireOp};
@@ -31,29 +31,48 @@ pub(super) fn reads_stored_row(op: &v1::TransactOp) -> bool {
     }
 }
 
-/// Decodes the row of a put.
-pub(super) fn row(view: &View, node: &str, wire: Option<WireRow>) -> Decoded<CatalogRow> {
+/// Decodes the row of a put that follows the `earlier` operations.
+pub(super) fn row(
+    view: &View,
+    earlier: &[CatalogOp],
+    node: &str,
+    wire: Option<WireRow>,
+) -> Decoded<CatalogRow> {
     let node = node_name(node)?;
     match wire {
-        Some(WireRow::NodeDefinition(wire)) => whole_node(view, node, wire),
+        Some(WireRow::NodeDefinition(wire)) => whole_node(view, earlier, node, wire),
         Some(WireRow::Service(wire)) => instance(view, node, wire),
         Some(WireRow::Check(wire)) => check(view, node, wire),
         None => invalid("a put must have a node's definition, a service or a check"),
     }
 }
 
-fn whole_node(view: &View, node: NodeName, wire: v1::NodeDefinition) -> Decoded<CatalogRow> {
-    let (mut definition, details) = decode::node_definition(wire);
-    // As in a registration: without it, the instances that have no address of their own would be lost. A sender
-    // without the right learns nothing here: the transaction refuses its operation.
-    if definition.address.is_empty()
-        && view.would_allow(&Need::named(Access::Write, Resource::Node, node.as_str()))
-    {
-        let put = CatalogRow::DetailedNode(node.clone(), definition.clone(), details.clone());
-        let stored = view.ask(&ReplacedBy(&put.detailed_registration()))?.value;
-        definition.address = stored.node_address.unwrap_or_default();
+/// Refuses to clear an address, which the instances without one of their own would lose. The stored address
+/// can't be filled in: that would undo a write between the read and the transaction.
+fn whole_node(
+    view: &View,
+    earlier: &[CatalogOp],
+    node: NodeName,
+    wire: v1::NodeDefinition,
+) -> Decoded<CatalogRow> {
+    let (definition, details) = decode::node_definition(wire);
+    // A sender without the right learns nothing here: the transaction refuses its operation.
+    let may_clear = definition.address.is_empty()
+        && view.would_allow(&Need::named(Access::Write, Resource::Node, node.as_str()));
+    let row = CatalogRow::DetailedNode(node.clone(), definition, details);
+    if may_clear {
+        let gives_address = |op: &CatalogOp| {
+            matches!(op, CatalogOp::Set(CatalogRow::DetailedNode(name, given, _), _)
+                if name.folded() == node.folded() && !given.address.is_empty())
+        };
+        let stored = view.ask(&ReplacedBy(&row.detailed_registration()))?.value.node_address;
+        if stored.is_some_and(|address| !address.is_empty()) || earlier.iter().any(gives_address) {
+            return invalid(format!(
+                "this put would clear the address of the node {node}; give the address, or use Register, which keeps it"
+            ));
+        }
     }
-    Ok(CatalogRow::DetailedNode(node, definition, details))
+    Ok(row)
 }
 
 fn instance(view: &View, node: NodeName, wire: v1::Service) -> Decoded<CatalogRow> {

@@ -267,11 +267,12 @@ async fn weights_that_the_core_would_ignore_and_too_many_operations_are_refused(
 }
 
 #[tokio::test]
-async fn a_node_that_is_put_without_an_address_keeps_the_stored_one() {
+async fn a_put_that_would_clear_the_address_of_a_node_is_refused() {
     let apis = BothApis::start().await;
     apis.register("a", "web", "web-1", &[]).await;
     let rack = v1::NodeDefinition { meta: [("rack".into(), "7".into())].into(), ..Default::default() };
-    results(apis.client.transaction().then(CatalogOp::put_node("a", rack, None))).await;
-    let listed = &apis.consul_get("/v1/catalog/service/web").await[0];
-    assert_eq!([&listed["Address"], &listed["NodeMeta"]["rack"]], ["192.0.2.1", "7"]);
+    let put = |name: &str| CatalogOp::put_node(name, rack.clone(), None);
+    assert_refused(apis.client.transaction().then(put("a")).commit().await, "would clear the address");
+    assert_refused(writing(&apis.client, "b").then(put("b")).commit().await, "would clear the address");
+    results(writing(&apis.client, "b").then(put("c"))).await;
 }
