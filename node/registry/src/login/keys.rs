@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use tokio::time::Instant;
+use tokio::{runtime::Handle, sync::oneshot, time::Instant};
 use url::Url;
 
 use super::{
@@ -145,6 +145,8 @@ impl KeySet {
 pub(super) struct Keys {
     host: Arc<dyn LoginHost>,
     fetched: Mutex<HashMap<KeyAddress, Arc<Fetched>>>,
+    /// Runtime of the server. That of a request may be an embedding program's, which can be blocked.
+    runtime: Option<Handle>,
 }
 
 /// Keys of one address.
@@ -152,12 +154,12 @@ pub(super) struct Keys {
 struct Fetched {
     newest: Mutex<Option<(Arc<KeySet>, Instant)>>,
     /// Last attempt. The lock is held while one is under way, so that many requests cause a single one.
-    attempt: Arc<tokio::sync::Mutex<Option<(Instant, String)>>>,
+    attempt: tokio::sync::Mutex<Option<(Instant, String)>>,
 }
 
 impl Keys {
     pub(super) fn new(host: Arc<dyn LoginHost>) -> Self {
-        Self { host, fetched: Mutex::default() }
+        Self { host, fetched: Mutex::default(), runtime: Handle::try_current().ok() }
     }
 
     /// Keys of an auth method, without waiting.
@@ -194,27 +196,33 @@ impl Keys {
         config: &JwtConfig,
         id: Option<&str>,
     ) -> Result<Arc<KeySet>, IdentityError> {
-        let address = match &config.source {
-            KeySource::Static(keys) => return Ok(keys.clone()),
-            KeySource::Remote(address) => address,
-        };
+        match &config.source {
+            KeySource::Static(keys) => Ok(keys.clone()),
+            KeySource::Remote(address) => self.fetched_from(address, id).await,
+        }
+    }
+
+    async fn fetched_from(
+        &self,
+        address: &KeyAddress,
+        id: Option<&str>,
+    ) -> Result<Arc<KeySet>, IdentityError> {
         let entry = self.entry(address);
-        let is_enough = |keys: &Arc<KeySet>| keys.has(id);
-        if let Some(keys) = entry.usable(REFRESHED_AFTER).filter(is_enough) {
+        if let Some(keys) = entry.fresh(id) {
             return Ok(keys);
         }
-        let mut attempt = entry.attempt.clone().lock_owned().await;
-        // Another request may have fetched them in the meantime.
-        if let Some(keys) = entry.usable(REFRESHED_AFTER).filter(is_enough) {
-            return Ok(keys);
-        }
-        let is_due = attempt.as_ref().is_none_or(|(at, _)| at.elapsed() >= RETRIED_AFTER);
-        if is_due {
-            let host = self.host.clone();
-            let address = address.clone();
-            let entry = entry.clone();
-            // Other requests wait for this fetch, so it must continue if this request is cancelled.
-            let fetch = tokio::spawn(async move {
+        let (host, address, id) = (self.host.clone(), address.clone(), id.map(str::to_owned));
+        let (mut reply, replied) = oneshot::channel();
+        // Other requests wait for the lock, so a request that is cancelled or blocked must never hold it.
+        self.runtime.clone().unwrap_or_else(Handle::current).spawn(async move {
+            let mut attempt = tokio::select! {
+                biased;
+                attempt = entry.attempt.lock() => attempt,
+                () = reply.closed() => return,
+            };
+            // Another request may have fetched them in the meantime.
+            let is_due = attempt.as_ref().is_none_or(|(at, _)| at.elapsed() >= RETRIED_AFTER);
+            if is_due && entry.fresh(id.as_deref()).is_none() {
                 let error = match Self::fetch(&*host, &address).await {
                     Ok(keys) => {
                         *entry.newest.lock() = Some((Arc::new(keys), Instant::now()));
@@ -226,12 +234,11 @@ impl Keys {
                     }
                 };
                 *attempt = Some((Instant::now(), error));
-                attempt
-            });
-            attempt = fetch.await.map_err(|error| IdentityError::Unavailable(error.to_string()))?;
-        }
-        let error = attempt.as_ref().map(|(_, error)| error.clone()).unwrap_or_default();
-        entry.usable(USED_FOR).ok_or_else(|| unavailable(&address.url, &error))
+            }
+            let error = attempt.as_ref().map(|(_, error)| error.clone()).unwrap_or_default();
+            let _ = reply.send(entry.usable(USED_FOR).ok_or_else(|| unavailable(&address.url, &error)));
+        });
+        replied.await.map_err(|_| IdentityError::Unavailable("the server is stopping".to_owned()))?
     }
 
     fn entry(&self, address: &KeyAddress) -> Arc<Fetched> {
@@ -263,6 +270,11 @@ impl Keys {
 }
 
 impl Fetched {
+    /// Keys that needn't be fetched again for a token with this key id.
+    fn fresh(&self, id: Option<&str>) -> Option<Arc<KeySet>> {
+        self.usable(REFRESHED_AFTER).filter(|keys| keys.has(id))
+    }
+
     fn usable(&self, for_time: Duration) -> Option<Arc<KeySet>> {
         let newest = self.newest.lock();
         let (keys, at) = newest.as_ref()?;
@@ -323,6 +335,46 @@ mod tests {
     use ring::signature::{Ed25519KeyPair, KeyPair};
 
     use super::*;
+
+    /// Issuer whose keys are an empty list.
+    struct EmptyIssuer;
+
+    #[async_trait::async_trait]
+    impl LoginHost for EmptyIssuer {
+        async fn send(&self, _: LoginRequest) -> Result<bytes::Bytes, String> {
+            Ok(r#"{"keys": []}"#.into())
+        }
+
+        fn kubernetes_token(&self) -> Result<Option<Arc<str>>, String> {
+            Ok(None)
+        }
+
+        fn wall(&self) -> spine_core::WallTime {
+            unreachable!("no token is verified")
+        }
+
+        fn random_bits(&self) -> u128 {
+            0
+        }
+    }
+
+    #[test]
+    fn a_request_on_a_blocked_runtime_delays_no_other() {
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let (server, program) = (runtime(), runtime());
+        let keys = server.block_on(async { Keys::new(Arc::new(EmptyIssuer)) });
+        let url = Url::parse("https://idp.example/keys").unwrap();
+        let address = KeyAddress { url, ca: "".into(), is_discovery: false };
+        let mut blocked = Box::pin(keys.fetched_from(&address, None));
+        let entered = program.enter();
+        assert!(
+            blocked.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_pending()
+        );
+        drop(entered);
+        let other =
+            async { tokio::time::timeout(Duration::from_secs(30), keys.fetched_from(&address, None)).await };
+        assert!(matches!(server.block_on(other), Ok(Ok(_))));
+    }
 
     #[test]
     fn a_forged_token_is_checked_once_until_many_others_were() {

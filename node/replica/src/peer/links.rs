@@ -1,7 +1,8 @@
 //! Connections to peers: one for each lane and address, made when it is first used.
 //!
 //! A channel's tasks belong to the runtime on which the channel was first requested. So Raft's lanes are used
-//! from Raft's own runtime, the other lanes from the node's.
+//! from Raft's own runtime, the other lanes from the node's. An embedding program uses
+//! [`Lane::Hello`] too, so that one always belongs to the runtime on which the links were created.
 //!
 //! tonic reopens a connection that breaks. A connection that only falls silent would block its lane until TCP
 //! gives up. That happens if the peer is behind a partition, or the network lost a segment for good. So each
@@ -21,7 +22,7 @@ use std::{
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{runtime::Handle, time::Instant};
 use tonic::transport::{Channel, Endpoint};
 
 use super::{PeerAddresses, tls::PeerTls};
@@ -67,6 +68,7 @@ pub struct Links {
     made: AtomicU64,
     addresses: PeerAddresses,
     tls: Option<Arc<PeerTls>>,
+    runtime: Option<Handle>,
 }
 
 /// A connection to one peer. Clones share it.
@@ -107,6 +109,7 @@ impl Links {
             made: AtomicU64::new(0),
             addresses: PeerAddresses::default(),
             tls: None,
+            runtime: Handle::try_current().ok(),
         }
     }
 
@@ -165,6 +168,7 @@ impl Links {
         if let Some(link) = open.get(&key).filter(|link| link.with_tls == tls.is_some()) {
             return link.clone();
         }
+        let _entered = self.runtime.as_ref().filter(|_| lane == Lane::Hello).map(Handle::enter);
         let link = Link {
             channel: channel(self.net.clone(), self.timing, lane, address.clone(), tls.cloned()),
             lane,
@@ -241,4 +245,21 @@ async fn dial(net: &dyn Net, address: &str) -> io::Result<Box<dyn Stream>> {
     }
     Err(refused
         .unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{host:?} has no address"))))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::runtime::Builder;
+
+    use super::*;
+    use crate::world::net::OsNet;
+
+    #[test]
+    fn a_link_that_the_program_asks_for_runs_on_the_nodes_runtime() {
+        let [node, program] = [(); 2].map(|()| Builder::new_current_thread().enable_all().build().unwrap());
+        let links = node.block_on(async { Links::new(Arc::new(OsNet), Timing::default()) });
+        // It connects only for a request.
+        let _link = program.block_on(async { links.get(Lane::Hello, "127.0.0.1:0") });
+        assert_eq!([&node, &program].map(|runtime| runtime.metrics().num_alive_tasks()), [1, 0]);
+    }
 }
