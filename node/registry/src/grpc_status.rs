@@ -76,7 +76,7 @@ pub fn not_ready(why: &str) -> Status {
     let mut status = Status::unavailable(why);
     let row = RejectionRow {
         code: "not_ready",
-        meaning: "the server starts, or has heard of no leader for some time",
+        meaning: "the server starts, has heard of no leader for some time, or its disk is stuck",
         remedy: "retry, or at another server; if it lasts, see what the server says that it waits for",
         retry: true,
     };
@@ -96,9 +96,9 @@ pub fn report_cut_off(headers: &mut HeaderMap) {
     status.add_header(headers).expect("its text is a valid header");
 }
 
-/// Status of a server that is cut off from its cluster.
+/// Status of a server that is cut off from its cluster, or whose disk is stuck.
 pub fn cut_off() -> Status {
-    not_ready("this server has heard of no leader for some time")
+    not_ready("for some time this server has heard of no leader, or its disk has been stuck")
 }
 
 /// Status for a client that connects without TLS to a port that requires it.

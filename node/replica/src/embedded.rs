@@ -97,7 +97,7 @@ impl MainRuntime {
     }
 }
 
-/// Waits for a task, and passes its panic on. It can't be cancelled, because its caller keeps the runtime.
+/// Waits for a task, and passes its panic on. The task is never aborted, because its caller keeps the runtime.
 async fn output<T>(task: JoinHandle<T>) -> T {
     task.await.unwrap_or_else(|error| panic::resume_unwind(error.into_panic()))
 }

@@ -66,7 +66,7 @@ impl Drop for Occupancy {
     }
 }
 
-/// The program's hold on a node.
+/// Marks the node as dropped when the program drops it.
 #[derive(Debug)]
 pub(super) struct Owner(u64);
 

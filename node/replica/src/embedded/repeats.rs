@@ -21,8 +21,8 @@ use crate::{
     world::clock::Clock,
 };
 
-/// Returns the limited way to the caller's subscriber. `None` without a subscriber: any other value would hide
-/// one that is installed later, and end `tracing`'s output through `log` for the whole program.
+/// Returns a rate-limiting wrapper around the caller's subscriber. `None` without a subscriber: any other value
+/// would hide one that is installed later, and end `tracing`'s output through `log` for the whole program.
 pub(super) fn limit(clock: Arc<dyn Clock>) -> Option<Dispatch> {
     let program = tracing::dispatcher::get_default(Dispatch::clone);
     let exists = !program.is::<NoSubscriber>();

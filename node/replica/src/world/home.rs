@@ -20,8 +20,8 @@ pub enum RaftHome {
     /// The runtime that starts the node. Disk operations run directly on it, because simulated disks don't
     /// block.
     Here,
-    /// A separate thread with its own runtime. The node's other tasks run on the runtime that starts it, which
-    /// must never be blocked.
+    /// Like [`OwnThread`](Self::OwnThread), but only Raft gets a separate runtime. The node's other tasks run on
+    /// the one that starts it, which must never be blocked.
     OwnThreadOnly,
 }
 
