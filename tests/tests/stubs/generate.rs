@@ -15,8 +15,7 @@ use crate::blocks_of_page;
 
 /// Lists with a field `NAME_count`, which clashes with the list's getter in Java. Another name would break
 /// programs. Call the total of a new list `NAME_total`.
-const CLASHING_LISTS: [&str; 6] =
-    ["host_problems", "keys", "locks", "old_agents", "short_sessions", "silent_hosts"];
+const CLASHING_LISTS: [&str; 5] = ["host_problems", "keys", "locks", "old_agents", "silent_hosts"];
 
 /// Program that runs the recipes in Go.
 static GO_PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {

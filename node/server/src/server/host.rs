@@ -136,10 +136,10 @@ impl spine_native::Host for Host {
         let (peer_tls, plain_peers) = peer_tls(self.peer_tls.as_ref());
         let old_agents = OldHostAgents.ask(&state).value;
         let host_problems = HostProblems.ask(&state).value;
-        let (short_sessions, short_sessions_count) = sessions::short(&state);
+        let (short_sessions, short_sessions_total) = sessions::short(&state);
         v1::DiagnoseResponse {
             short_sessions,
-            short_sessions_count,
+            short_sessions_total,
             name: status.name.to_string(),
             id: status.node_id,
             cluster_id: status.cluster_id.to_string(),

@@ -73,8 +73,8 @@ pub(super) fn corrections(facts: &ClusterFacts) -> Vec<Finding> {
 pub(super) fn short_sessions(facts: &ClusterFacts) -> Vec<Finding> {
     // A server of release 0.5.0 reports none.
     let answers = facts.reached().map(|(_, reached)| &reached.answer);
-    let most = answers.max_by_key(|answer| answer.short_sessions_count);
-    let Some(answer) = most.filter(|answer| answer.short_sessions_count > 0) else {
+    let most = answers.max_by_key(|answer| answer.short_sessions_total);
+    let Some(answer) = most.filter(|answer| answer.short_sessions_total > 0) else {
         return Vec::new();
     };
     vec![Finding::warn(
@@ -82,7 +82,7 @@ pub(super) fn short_sessions(facts: &ClusterFacts) -> Vec<Finding> {
         "",
         format!(
             "these last half as long as in Consul, so a program such as Patroni may have two leaders: {}",
-            some_of(&answer.short_sessions, answer.short_sessions_count)
+            some_of(&answer.short_sessions, answer.short_sessions_total)
         ),
         "upgrade all servers, then run `spine upgrade finalize`",
     )]

@@ -595,7 +595,7 @@ fn short_sessions_are_named_if_one_server_reports_them() {
     assert!(feature_level::short_sessions(&facts).is_empty());
     let answer = &mut facts.servers[1].answer.as_mut().unwrap().answer;
     answer.short_sessions = vec!["patroni".to_owned()];
-    answer.short_sessions_count = 3;
+    answer.short_sessions_total = 3;
     let findings = diagnose(&facts);
     let finding = findings.iter().find(|finding| finding.check == "sessions").unwrap();
     assert!(finding.result == Warn && finding.measured.ends_with("patroni and 2 more"), "{finding:?}");
