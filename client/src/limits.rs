@@ -10,7 +10,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Calls and streams that share a connection. Servers process 1,000 on one connection and queue further ones
 /// until another has ended, which streams may never do.
 pub(crate) const CALLS_PER_CONNECTION: usize = 500;
-/// Scans and snapshots that share a connection. An agent buffers for 16 unread ones before the others wait.
+/// Scans and snapshots that share a connection. Each may fill its window while it is unread.
 pub(crate) const TRANSFERS_PER_CONNECTION: usize = 8;
 /// Bytes of a watch or a similar stream that a server may send before the client has decoded them.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;

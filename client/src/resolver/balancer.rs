@@ -186,13 +186,14 @@ impl Balancer {
                 self.slow_response = Some(took.max(self.slow_response.unwrap_or_default() / 8 * 7));
                 breaker.succeeded(generation);
             }
-            RequestOutcome::Refused => breaker.failed(generation, now, briefly),
             RequestOutcome::Broken if breaker.is_closed() => breaker.failed(generation, now, briefly),
             RequestOutcome::Failure | RequestOutcome::Broken => breaker.failed(generation, now, self.policy),
             RequestOutcome::Unanswered(_) if is_hung => breaker.failed(generation, now, self.policy),
             RequestOutcome::Unanswered(_) if breaker.is_closed() => {}
             // Without a pause, each request of an impatient caller would be a probe of this instance.
-            RequestOutcome::Unanswered(_) => breaker.failed(generation, now, briefly),
+            RequestOutcome::Refused | RequestOutcome::Unanswered(_) => {
+                breaker.failed(generation, now, briefly)
+            }
             RequestOutcome::Unknown => breaker.abandoned(generation, now),
         }
         if before != (breaker.is_closed(), breaker.probe_at()) {

@@ -269,10 +269,10 @@ impl Keeper {
         match &state {
             State::Failing(error) => self.warn("can't report the health of the instance", Some(error)),
             State::Stalled => {
-                self.warn("the program's runtime is stuck or gone, so the instance turns critical", None)
+                self.warn("the program's runtime is stuck or gone, so the instance turns critical", None);
             }
             State::Replaced => {
-                self.warn("another process has registered the same id; give each its own", None)
+                self.warn("another process has registered the same id; give each its own", None);
             }
             State::Registered { .. } | State::Draining | State::Stopped => {
                 if std::mem::take(&mut self.owes_recovery_event) {

@@ -140,7 +140,10 @@ async fn without_an_instance_the_answer_says_so() {
     let resolver = client.resolver("names").start().await.unwrap();
     let mut stub = KvClient::new(resolver.balanced());
     let status = name(&mut stub).await.unwrap_err();
-    assert_eq!((status.code(), status.message()), (Code::Unavailable, "names has no instances"));
+    assert_eq!(
+        (status.code(), status.message()),
+        (Code::Unavailable, "names has no instances, or you may not read the service or its nodes")
+    );
 }
 
 /// Backend that begins a response, and then fails.

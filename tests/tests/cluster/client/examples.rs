@@ -135,7 +135,7 @@ async fn balanced_asks_the_instances() {
     let said = Example::start("balanced", &[address, "photo", "2"]).rest();
     assert_eq!(said, ["Serving", "Serving"]);
     let said = Example::start("balanced", &[address, "nobody", "1"]).rest();
-    assert_eq!(said, ["Unavailable: nobody has no instances"]);
+    assert_eq!(said, ["Unavailable: nobody has no instances, or you may not read the service or its nodes"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

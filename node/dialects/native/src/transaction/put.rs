@@ -40,7 +40,7 @@ pub(super) fn row(
 ) -> Decoded<CatalogRow> {
     let node = node_name(node)?;
     match wire {
-        Some(WireRow::NodeDefinition(wire)) => whole_node(view, earlier, node, wire),
+        Some(WireRow::NodeDefinition(wire)) => whole_node(view, earlier, &node, wire),
         Some(WireRow::Service(wire)) => instance(view, node, wire),
         Some(WireRow::Check(wire)) => check(view, node, wire),
         None => invalid("a put must have a node's definition, a service or a check"),
@@ -52,7 +52,7 @@ pub(super) fn row(
 fn whole_node(
     view: &View,
     earlier: &[CatalogOp],
-    node: NodeName,
+    node: &NodeName,
     wire: v1::NodeDefinition,
 ) -> Decoded<CatalogRow> {
     let (definition, details) = decode::node_definition(wire);
