@@ -2,7 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 
+mod blocked;
+mod habits;
+mod hosts;
 mod in_process;
+mod manners;
 mod node_alone;
 mod secure_node;
 
