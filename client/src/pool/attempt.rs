@@ -18,9 +18,17 @@
 //! If a rejection follows an attempt without a response, the call ends as unknown, unless the rejection is
 //! the outcome that the cluster remembers under the number ([`Error::after`]).
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
-use tokio::time::{Instant, sleep, timeout_at};
+use futures::future::{FusedFuture, FutureExt};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::transport::Channel;
 
 use super::{Pool, Traffic, exchange::Exchange, jittered, longer, servers::List, silence::Waiting};
@@ -248,27 +256,40 @@ impl Pool {
         if others == 0 || !attempt.is_repeatable() || end <= Instant::now() + OVERDUE_AFTER {
             return self.send(servers, at, attempt, end, call).await;
         }
-        let mut was_overdue = false;
+        let overdue = Instant::now() + OVERDUE_AFTER;
+        let backup_may_be_applied = AtomicBool::new(false);
         let backup = async {
-            sleep(OVERDUE_AFTER).await;
-            was_overdue = true;
+            sleep_until(overdue).await;
             for step in 1..=others {
                 let end = if step == others { end } else { end.min(Instant::now() + OVERDUE_AFTER) };
                 let Ok(_) = self.is_current(servers, at + step, end).await else { continue };
                 let current = self.list();
                 let Some(other) = current.place_of(servers.at(at + step)) else { continue };
-                if self.send(&current, other, attempt, end, call).await.is_ok() {
-                    return Ok(());
+                let before = backup_may_be_applied.swap(true, Ordering::Relaxed);
+                match self.send(&current, other, attempt, end, call).await {
+                    Ok(()) => return true,
+                    Err(failure) => {
+                        backup_may_be_applied
+                            .store(before || !failure.error.is_not_applied(), Ordering::Relaxed);
+                    }
                 }
             }
-            pending().await
+            false
         };
-        let ended = tokio::select! {
-            biased;
-            ended = self.send(servers, at, attempt, end, call) => ended,
-            ended = backup => ended,
+        let ended = {
+            let mut backup = pin!(backup.fuse());
+            let ended = tokio::select! {
+                biased;
+                ended = self.send(servers, at, attempt, end, call) => ended,
+                true = &mut backup => Ok(()),
+            };
+            // If the second request was applied first, only its response may have the results.
+            let awaits_backup = ended.as_ref().is_err_and(|failure| failure.retry == Retry::IfNumbered)
+                && Instant::now() >= overdue
+                && !backup.is_terminated();
+            if awaits_backup && timeout_at(end, backup).await == Ok(true) { Ok(()) } else { ended }
         };
-        if was_overdue && attempt.kind != Kind::Read {
+        if backup_may_be_applied.into_inner() && attempt.kind != Kind::Read {
             attempt.doubt = Some(Failure::silence(attempt.kind, &servers.at(at).label).error);
         }
         ended

@@ -129,11 +129,11 @@ async fn an_observer_whose_waits_are_cancelled_leaves_a_hung_server() {
 
 #[tokio::test]
 async fn slow_servers_have_half_of_the_deadline() {
-    let servers = Server::several(3).await;
+    let servers = Server::several(6).await;
     for server in &servers {
-        server.delay(Duration::from_millis(4_200));
+        server.delay(Duration::from_millis(5_500));
     }
-    let client = builder(&servers).deadline(Duration::from_secs(10)).build().unwrap();
+    let client = builder(&servers).deadline(Duration::from_secs(20)).build().unwrap();
     let (got, watch) = tokio::join!(client.kv.get("k"), client.watch.topics([Topic::Everything]).start());
     assert_eq!((got.err(), watch.err()), (None, None));
 }
