@@ -139,7 +139,9 @@ async fn copy(
 /// Estimates the memory of a queue that holds a whole window, because `h2` doesn't report it. Its frames are
 /// taken to be like the earlier ones, until there was time for many small ones.
 fn queue_bytes(mean_frame_bytes: usize, stalled: Duration) -> usize {
-    let frame_bytes = if stalled < UNREAD_TIME_MAX { mean_frame_bytes.max(1) } else { SMALL_FRAME_BYTES };
+    // Large frames have filled the window at once.
+    let are_alike = stalled < UNREAD_TIME_MAX || mean_frame_bytes >= PIECE_BYTES / 2;
+    let frame_bytes = if are_alike { mean_frame_bytes.max(1) } else { SMALL_FRAME_BYTES };
     let window = STREAM_WINDOW as usize;
     window + window / frame_bytes * FRAME_OVERHEAD_BYTES
 }
