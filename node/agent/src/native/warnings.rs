@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::limits::AGENT_PLACEMENT_WARNINGS_MAX;
+use crate::limits;
 
 /// Time after which a warning is repeated.
 const PERIOD: Duration = Duration::from_hours(1);
@@ -80,7 +80,7 @@ impl PlacementWarnings {
         let mut period = self.0.lock();
         period.take_if(|(began, _)| now >= *began + PERIOD);
         let (_, logged) = period.get_or_insert_with(|| (now, Logged::new()));
-        logged.len() < AGENT_PLACEMENT_WARNINGS_MAX && logged.insert((cause, id.map(str::to_owned)))
+        logged.len() < limits::AGENT_PLACEMENT_WARNINGS_MAX && logged.insert((cause, id.map(str::to_owned)))
     }
 }
 
@@ -92,7 +92,7 @@ mod tests {
     fn a_period_has_each_warning_once_and_a_limited_number() {
         let (warnings, now) = (PlacementWarnings::default(), Instant::now());
         let admit = |id: usize, at| warnings.admit(Cause::Sidecar, Some(&id.to_string()), at);
-        let most = crate::limits::AGENT_PLACEMENT_WARNINGS_MAX;
+        let most = limits::AGENT_PLACEMENT_WARNINGS_MAX;
         assert!((0..most).all(|id| admit(id, now) && !admit(id, now)));
         assert!(!admit(most, now));
         assert!(admit(0, now + PERIOD));

@@ -18,7 +18,7 @@ use parking_lot::{Condvar, Mutex};
 use spine_storage::lock::{DirLock, DirLocks};
 
 use crate::{
-    limits::PREDECESSOR_WAIT_MAX,
+    limits,
     world::clock::{Clock, OsClock},
 };
 
@@ -82,7 +82,7 @@ impl Owner {
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        self.set(Phase::Dropped(OsClock.monotonic() + PREDECESSOR_WAIT_MAX));
+        self.set(Phase::Dropped(OsClock.monotonic() + limits::PREDECESSOR_WAIT_MAX));
     }
 }
 
@@ -146,7 +146,6 @@ impl DirLock for TrackedLock {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits;
 
     #[tokio::test]
     async fn a_predecessor_that_never_ends_is_awaited_for_a_limited_time() {

@@ -16,10 +16,7 @@ use tracing::{
 };
 use tracing_core::span::Current;
 
-use crate::{
-    limits::{EVENT_REPEAT_PAUSE_MIN, RAFT_EVENT_BURST_MAX, WARNING_BURST_MAX},
-    world::clock::Clock,
-};
+use crate::{limits, world::clock::Clock};
 
 /// Returns a rate-limiting wrapper around the caller's subscriber. `None` without a subscriber: any other value
 /// would hide one that is installed later, and end `tracing`'s output through `log` for the whole program.
@@ -42,9 +39,9 @@ fn burst(metadata: &Metadata<'_>) -> Option<u32> {
     if !metadata.is_event() {
         None
     } else if metadata.target().starts_with("openraft") {
-        (level <= Level::INFO).then_some(RAFT_EVENT_BURST_MAX)
+        (level <= Level::INFO).then_some(limits::RAFT_EVENT_BURST_MAX)
     } else {
-        (level <= Level::WARN).then_some(WARNING_BURST_MAX)
+        (level <= Level::WARN).then_some(limits::WARNING_BURST_MAX)
     }
 }
 
@@ -56,8 +53,8 @@ struct Allowance {
 
 impl Allowance {
     fn take(&mut self, burst: u32, now: Duration) -> bool {
-        let full_at = self.full_at.max(now) + EVENT_REPEAT_PAUSE_MIN;
-        let is_allowed = full_at <= now + EVENT_REPEAT_PAUSE_MIN * burst;
+        let full_at = self.full_at.max(now) + limits::EVENT_REPEAT_PAUSE_MIN;
+        let is_allowed = full_at <= now + limits::EVENT_REPEAT_PAUSE_MIN * burst;
         if is_allowed {
             self.full_at = full_at;
         }
@@ -128,7 +125,6 @@ impl Subscriber for LimitedSubscriber {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits;
 
     #[test]
     fn a_statement_has_a_burst_then_one_event_in_each_pause_and_a_new_burst_after_silence() {
