@@ -310,6 +310,8 @@ fn a_state_is_sent_from_one_release_to_the_other_both_ways() {
     cluster.kill(late);
     for at in (0..SERVERS).filter(|at| *at != late) {
         cluster.set_binary(at, new, &[PATIENT_STOP]);
+        // So that both checkpoints that purge the log are written with that option.
+        restart(&mut cluster, at);
     }
     outrun(&mut cluster, late, &mut keys);
     cluster.set_binary(late, &old, &[]);
