@@ -157,7 +157,8 @@ fn compare(server: &mut TestServer, clients: &mut [FakeClient]) {
     let listed = server.proxies(0, "").unwrap().proxies;
     assert!(
         listed.len() == clients.len() && listed.iter().all(|proxy| proxy.pending.is_empty()),
-        "{listed:#?}"
+        "{listed:#?}\n{:#?}",
+        clients.iter().map(|client| client.log.last()).collect::<Vec<_>>()
     );
     server.replace();
     for pair in clients.chunks(2) {
