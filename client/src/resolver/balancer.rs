@@ -192,7 +192,7 @@ impl Balancer {
             RequestOutcome::Unanswered(_) if breaker.is_closed() => {}
             // Without a pause, each request of an impatient caller would be a probe of this instance.
             RequestOutcome::Refused | RequestOutcome::Unanswered(_) => {
-                breaker.failed(generation, now, briefly)
+                breaker.failed(generation, now, briefly);
             }
             RequestOutcome::Unknown => breaker.abandoned(generation, now),
         }

@@ -117,7 +117,7 @@ impl Keeper {
             match removal.await {
                 Ok(()) => return,
                 Err(error) => {
-                    debug!(instance = self.instance.id(), %error, "can't deregister the instance yet")
+                    debug!(instance = self.instance.id(), %error, "can't deregister the instance yet");
                 }
             }
         }

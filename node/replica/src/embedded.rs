@@ -114,7 +114,7 @@ impl SeparateRuntime {
             .worker_threads(thread::available_parallelism().map_or(1, NonZero::get).clamp(2, WORKERS_MAX))
             .thread_name("spine")
             .on_thread_start(move || {
-                ThreadContext { _occupancy: weak.upgrade(), events: events.clone() }.enter()
+                ThreadContext { _occupancy: weak.upgrade(), events: events.clone() }.enter();
             })
             .on_thread_stop(ThreadContext::leave)
             .enable_all();

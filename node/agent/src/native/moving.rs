@@ -88,7 +88,7 @@ impl Predecessors {
 
     async fn search(host: &Host, relay: &Relay, token: Option<&Token>, service: &Service) -> Option<Self> {
         let warn = |cause, row: &ServerRow| {
-            host.warnings.warn(cause, Some(service.id.as_str()), Some(&row.node), None)
+            host.warnings.warn(cause, Some(service.id.as_str()), Some(&row.node), None);
         };
         let search = async |suffix| {
             let (name, id) = (format!("{}{suffix}", service.name), format!("{}{suffix}", service.id));

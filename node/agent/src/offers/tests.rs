@@ -296,7 +296,7 @@ fn a_sidecar_that_a_registration_leaves_out_gains_no_right_by_it() {
 #[test]
 fn an_update_with_another_token_keeps_the_sidecar() {
     for origin in [Origin::Api, Origin::File] {
-        let source = |origin, token: &str| Source::new(origin, Some(token.into()), Some(Default::default()));
+        let source = |origin, token: &str| Source::new(origin, Some(token.into()), Some(Index::default()));
         let register = |body| decode("/v1/agent/service/register", body);
         let mut offers = Offers::default();
         let first = register(r#"{"Name":"web","Port":80,"Connect":{"SidecarService":{}}}"#);

@@ -87,7 +87,7 @@ impl Drop for Owner {
 }
 
 /// Waits until the nodes that this process has dropped so far have freed their ports and directories, but for each
-/// at most until [`PREDECESSOR_WAIT_MAX`] after its drop.
+/// at most until [`limits::PREDECESSOR_WAIT_MAX`] after its drop.
 pub fn predecessors_ended() -> impl Future<Output = ()> + Send {
     let dropped = |(id, phase): (&u64, &Phase)| match phase {
         Phase::Dropped(until) => Some((*id, *until)),

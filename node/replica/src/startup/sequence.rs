@@ -195,7 +195,7 @@ impl StartSequence<'_> {
         loop {
             match self.try_open_directory(hooks.clone(), first, tls).await {
                 Err(StartError::InUse(_)) if may_get_free(&self.settings.data_dir) => {
-                    sleep(IN_USE_RETRY).await
+                    sleep(IN_USE_RETRY).await;
                 }
                 opened => return opened,
             }

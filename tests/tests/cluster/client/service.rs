@@ -294,7 +294,7 @@ async fn a_credential_for_the_service_alone_suffices_at_a_server_and_at_an_agent
     let operator = with_token(server.grpc_addr(), management);
     let secret = "22222222-2222-4333-8444-555555555555";
     let create = |kind: &str, body: &str| {
-        block_in_place(|| server.put(&format!("/v1/acl/{kind}?token={management}"), body))
+        block_in_place(|| server.put(&format!("/v1/acl/{kind}?token={management}"), body));
     };
     create("policy", r#"{"Name": "photo", "Rules": "service \"photo\" { policy = \"write\" }"}"#);
     create("token", &format!(r#"{{"SecretID": "{secret}", "Policies": [{{"Name": "photo"}}]}}"#));
