@@ -15,6 +15,7 @@ use crate::{
     id::{Index, Revision},
     kv::{Kv, Record},
     limits,
+    state::memory::RowWeight,
     tree::{Stamped, Tree},
 };
 
@@ -28,6 +29,8 @@ pub struct ChangeLog {
     /// Dropped requests that still take memory. Each entry frees some, because freeing all at once can take
     /// as long as thousands of writes.
     leftover: Tree<Index, LoggedRequest>,
+    /// Memory of the events that were too large for the log.
+    skipped_memory: u64,
 }
 
 /// Greatest number of requests that are freed as soon as they are dropped. Each entry frees as many anyway.
@@ -178,6 +181,37 @@ impl LogBounds {
 struct EventTotals {
     events: u64,
     bytes: u64,
+    memory: LogMemory,
+}
+
+/// Memory that events keep in use, in bytes. The rows that a change has written count in their tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogMemory {
+    /// Versions of keys that were replaced or deleted.
+    pub(crate) replaced_keys: u64,
+    /// The events themselves, and the replaced rows of other tables.
+    pub(crate) rest: u64,
+}
+
+impl LogMemory {
+    fn add(&mut self, change: &Change, encoded_bytes: u64) {
+        self.rest += RowWeight::POINTER.of(2, 0);
+        match change {
+            Change::Key(key, delta) => {
+                let replaced = delta.before.as_ref().map(|row| (key.len() + row.value.len()) as u64);
+                self.replaced_keys += replaced.map_or(0, |bytes| RowWeight::PACKED.of(1, bytes));
+            }
+            Change::KeysDeleted(keys) => {
+                self.replaced_keys += RowWeight::PACKED.of(keys.len(), encoded_bytes);
+            }
+            // About half of such an event is the row before it.
+            _ => self.rest += RowWeight::STRUCTURED.of(1, encoded_bytes) / 2,
+        }
+    }
+
+    fn total(self) -> u64 {
+        self.replaced_keys + self.rest
+    }
 }
 
 impl EventTotals {
@@ -188,12 +222,17 @@ impl EventTotals {
         };
         self.events += events;
         self.bytes += bytes;
+        self.memory.add(&event.change, bytes);
     }
 
     fn since(self, before: Self) -> Self {
         Self {
             events: self.events.saturating_sub(before.events),
             bytes: self.bytes.saturating_sub(before.bytes),
+            memory: LogMemory {
+                replaced_keys: self.memory.replaced_keys.saturating_sub(before.memory.replaced_keys),
+                rest: self.memory.rest.saturating_sub(before.memory.rest),
+            },
         }
     }
 
@@ -221,6 +260,16 @@ impl ChangeLog {
     /// Encoded size of the events, in bytes.
     pub fn bytes(&self) -> u64 {
         self.totals().bytes
+    }
+
+    /// Memory that the events keep in use.
+    pub(crate) fn memory(&self) -> LogMemory {
+        self.totals().memory
+    }
+
+    /// The same for all events since the log began.
+    pub(crate) fn memory_passed(&self) -> u64 {
+        self.through().memory.total() + self.skipped_memory
     }
 
     fn totals(&self) -> EventTotals {
@@ -329,6 +378,7 @@ impl ChangeLog {
                 self.requests.insert(first.index, LoggedRequest { events, through });
             } else {
                 // The request is larger than the whole log, so its events and all before them are dropped.
+                self.skipped_memory += through.since(before).memory.total();
                 self.drop_through(first.index, before);
             }
         }

@@ -99,7 +99,7 @@ pub use self::{
     query::*,
     rules::RULES_KNOWN,
     secret::{DataKey, Secret, SecretVersion},
-    state::{Batch, ExtensionBatch, ExtensionCursor, Hold, Restoration, State},
+    state::{Batch, ExtensionBatch, ExtensionCursor, Hold, Restoration, State, StateMemory},
     stored::{ConfigEntry, ConfigKind, DiscoveryChain, PreparedQuery, StoredDone, StoredItem, StoredRow},
     time::{Time, Ttl, WallTime, span},
     timeline::{CountSeries, InstanceCounts},

@@ -24,6 +24,7 @@ mod lost_hosts;
 mod lost_locks;
 mod lost_revocations;
 mod member;
+pub(crate) mod memory;
 mod mirror;
 mod nested_txn;
 mod new_cluster;
@@ -56,6 +57,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     extension::{ExtensionBatch, ExtensionCursor},
     hold::Hold,
+    memory::StateMemory,
     restore_plan::Restoration,
 };
 use self::{

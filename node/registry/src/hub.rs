@@ -25,13 +25,14 @@ use tokio::sync::Notify;
 
 use self::range_index::RangeIndex;
 pub use self::subscription::Subscription;
-use crate::{limits, registry::Error};
+use crate::{limits, memory::Budget, registry::Error};
 
 /// Publishes states and wakes the tasks that wait for changes.
 pub struct Hub {
     newest: RwLock<Arc<State>>,
     waiters: Mutex<Waiters>,
     waiting_max: usize,
+    memory: Budget,
 }
 
 /// Tickets by topic. A ticket has an entry for each topic of its interest.
@@ -108,7 +109,15 @@ impl Hub {
 
     /// Creates a hub with another limit on the number of waiters.
     pub fn with_bound(state: State, waiting_max: usize) -> Self {
-        Self { newest: RwLock::new(Arc::new(state)), waiters: Mutex::default(), waiting_max }
+        let memory = Budget::unlimited();
+        memory.follow(&state);
+        Self { newest: RwLock::new(Arc::new(state)), waiters: Mutex::default(), waiting_max, memory }
+    }
+
+    /// Memory of this server, of which the newest state takes its part. It has no limit until one is set.
+    #[doc(hidden)]
+    pub fn memory(&self) -> &Budget {
+        &self.memory
     }
 
     /// Newest published state.
@@ -119,6 +128,7 @@ impl Hub {
     /// Publishes a state. The waiters whose interest the events touch are woken when the returned value is
     /// dropped.
     pub fn publish(&self, state: State, events: &[Event]) -> Woken {
+        self.memory.follow(&state);
         let state = Arc::new(state);
         let mut woken = Woken::after(&self.newest.read());
         let before = {
@@ -148,6 +158,7 @@ impl Hub {
     /// state are unknown, so all waiters are woken. They continue in the change log of the new state, or
     /// learn that it doesn't go back far enough.
     pub fn replace(&self, state: State) {
+        self.memory.replace(&state);
         let state = Arc::new(state);
         let mut woken = Woken::after(&self.newest.read());
         let before = {

@@ -48,6 +48,8 @@ pub mod local;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod login;
+#[doc(hidden)]
+pub mod memory;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod mesh;

@@ -24,6 +24,9 @@ pub const REQUEST_DEADLINE_MAX: Duration = Duration::from_mins(1);
 /// Requests that wait in blocking queries and watches at the same time, in all APIs together.
 pub const WAITERS_MAX: usize = 100_000;
 
+/// Longest time for which a request waits for memory before it is refused.
+pub const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
+
 /// Longest wait for a lock or an election; a longer one is reduced to it.
 pub const LOCK_WAIT_MAX: Duration = Duration::from_mins(10);
 /// Size limit for the name of a lock or an election, in bytes. The name and a lease id together form a key.

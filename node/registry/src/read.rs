@@ -16,6 +16,7 @@ use crate::{
     access::AccessControl,
     hub::{Hub, Subscription},
     limits,
+    memory::Reservation,
     registry::{Consistency, Context, Error, Registry},
     view::View,
 };
@@ -159,6 +160,8 @@ impl<R: Registry + ?Sized> Read for R {
         let cx = seen.context().clone();
         let mut view = seen;
         let mut awaited = awaits(&view)?;
+        // Kept between the waits, so that a request that has waited isn't refused at a wake-up.
+        let _memory = awaited.as_ref().map(|_| self.hub().memory().try_reserve_waiter()).transpose()?;
         while let Some(interest) = awaited {
             if Instant::now() >= until {
                 return Ok(None);
@@ -203,6 +206,7 @@ impl<R: Registry + ?Sized> Read for R {
             cx: cx.clone(),
             rest: EventsFrom { from: from.next(), interest, limit: limits::WATCH_BATCH_EVENTS },
             needs: Vec::new(),
+            memory: None,
         }
     }
 
@@ -251,6 +255,8 @@ pub struct Cursor<'a> {
     rest: EventsFrom,
     /// Rights without which the cursor fails.
     needs: Vec<Need>,
+    /// Taken at the first wait and kept, so that a running watch isn't refused between two batches.
+    memory: Option<Reservation>,
 }
 
 impl Cursor<'_> {
@@ -272,6 +278,9 @@ impl Cursor<'_> {
     /// # Errors
     /// [`CursorError::Compacted`] if events that it had not returned were discarded.
     pub async fn next(&mut self, idle: Option<Duration>) -> Result<Batch, CursorError> {
+        if self.memory.is_none() {
+            self.memory = Some(self.hub.memory().try_reserve_waiter()?);
+        }
         let quiet = idle.map(|idle| Instant::now() + idle);
         loop {
             let mut ticket = self.hub.enroll(&self.interest())?;

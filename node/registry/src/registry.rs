@@ -81,6 +81,12 @@ pub trait Registry: Send + Sync + 'static {
         own
     }
 
+    /// Memory that the live part of the state may take ([`State::memory`]). The leader refuses growth beyond it.
+    /// `None` if memory limits nothing, as when a quota is given. Local, never waits.
+    fn state_capacity(&self) -> Option<u64> {
+        None
+    }
+
     /// Executes an administrative command.
     async fn admin(&self, cx: &Context, command: AdminCommand) -> Result<AdminOutcome, Error>;
 }

@@ -13,6 +13,7 @@ use spine_core::{
 pub use self::check_secrets::remove_secrets;
 use crate::{
     access::{AccessControl, ReadRights, RightsId},
+    memory::{Budget, HeldState},
     registry::{Context, Error},
 };
 #[cfg(feature = "dialects")]
@@ -199,6 +200,12 @@ impl View {
     /// Wall time of this server, at which credentials may have expired.
     pub fn wall(&self) -> WallTime {
         self.access.wall()
+    }
+
+    /// Counts this view's state as held, for a response that is made from it while the client reads.
+    #[doc(hidden)]
+    pub fn hold(&self, memory: &Budget) -> HeldState {
+        memory.hold(&self.state)
     }
 
     /// Context of the request.

@@ -253,6 +253,12 @@ impl Kv {
         self.history.bytes()
     }
 
+    /// Memory of the indexes by lease and by lock. Each entry has a copy of its key.
+    pub(crate) fn index_memory(&self) -> u64 {
+        let key_bytes = (self.rows.bytes() / self.rows.len().max(1) as u64).min(256);
+        (self.by_lease.len() + self.by_lock.len()) as u64 * (128 + key_bytes)
+    }
+
     pub(crate) fn put(&mut self, w: &mut Writer, open_revision: &mut OpenRevision, put: &Put) -> Outcome {
         match self.store_guarded(w, open_revision, put) {
             Ok(written) => Outcome::Put { revision: self.revision, written },

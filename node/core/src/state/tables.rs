@@ -55,6 +55,12 @@ macro_rules! tables {
                 [$(($name, Rows::count(&$rows)),)*].into_iter()
             }
 
+            /// Number of rows and encoded size of each table.
+            pub(super) fn table_sizes(&self) -> impl Iterator<Item = (TableNumber, usize, u64)> {
+                let $state = self;
+                [$((TableNumber::$table, Rows::count(&$rows), Rows::bytes(&$rows)),)*].into_iter()
+            }
+
             pub(super) fn table_digests(&self) -> TableDigests {
                 let $state = self;
                 let mut digests = TableDigests::default();

@@ -7,6 +7,7 @@ use spine_core::{Key, KeyRange, Revision, Topic};
 use super::{Hub, RangeIndex, Ticket};
 use crate::{
     access::AccessControl,
+    memory::Reservation,
     registry::{Context, Error},
     view::View,
 };
@@ -18,6 +19,7 @@ pub struct Subscription<'a> {
     access: &'a Arc<AccessControl>,
     cx: Context,
     watchers: RangeIndex<()>,
+    _memory: Reservation,
 }
 
 impl<'a> Subscription<'a> {
@@ -27,6 +29,7 @@ impl<'a> Subscription<'a> {
             access,
             cx: cx.clone(),
             watchers: RangeIndex::default(),
+            _memory: hub.memory().try_reserve_waiter()?,
         })
     }
 

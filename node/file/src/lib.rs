@@ -1,0 +1,1 @@
+//! Reads a file whole, within a bound.

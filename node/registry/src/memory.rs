@@ -1,0 +1,25 @@
+//! Memory of a server: one limit, from which everything that clients can make grow takes its part.
+//!
+//! ```text
+//! |<------------------------------------- limit ------------------------------------->|
+//! | reserve: program, Raft, | state: live | state: past |  pool: connections, requests, |
+//! | checkpoints, allocator  |             |             |  watches, responses, caches   |
+//! ```
+//!
+//! [`MemoryLimit`] has the sizes. The pool is what the newest state leaves, so a small state lends its room.
+//! Each [`Use`] takes a [`Reservation`] from the [`Budget`] before it allocates, and waits or is refused if the
+//! pool has no room. The numbers are estimates: nothing here asks the allocator.
+//!
+//! Invariants:
+//! - Raft and renewals are counted, and never refused.
+//! - Each use has a part of the pool that is lent to no other, so no flood of one kind stops the rest.
+//! - A reader whose state has become too expensive to keep is told to end ([`HeldState`]).
+
+mod budget;
+mod held_states;
+mod limit;
+
+pub use self::{
+    budget::{Budget, HeldState, REQUEST_BYTES, Reservation, Use},
+    limit::MemoryLimit,
+};

@@ -1,0 +1,69 @@
+//! Division of a server's memory.
+
+use std::fmt;
+
+const MIB: u64 = 1 << 20;
+
+/// Part of the reserve that doesn't grow with the limit: the program, its threads, and the buffers of the log.
+const FIXED_BYTES: u64 = 64 * MIB;
+
+/// Bytes of memory that a server may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MemoryLimit(pub u64);
+
+impl MemoryLimit {
+    /// Smallest limit within which a server stays under any load. With less, it still runs a small state.
+    pub const LEAST: Self = Self(256 * MIB);
+
+    /// Smallest limit, in whole MiB, whose [`state_capacity`](Self::state_capacity) is `live_bytes`.
+    pub fn for_state(live_bytes: u64) -> Self {
+        Self((2 * (live_bytes + FIXED_BYTES)).next_multiple_of(MIB)).max(Self::LEAST)
+    }
+
+    /// Memory for the live part of the state. With a full state and a full past, a quarter is left for the pool.
+    pub fn state_capacity(self) -> u64 {
+        (self.0 / 2).saturating_sub(FIXED_BYTES).max(self.0 / 8)
+    }
+
+    /// Memory for old versions of keys.
+    pub fn history(self) -> u64 {
+        self.0 / 8
+    }
+
+    /// Memory that a state of this size leaves for everything else that is counted. A state that is too large
+    /// leaves some all the same, so that it can be read and deleted.
+    pub(super) fn pool(self, state_bytes: u64) -> u64 {
+        let reserve = FIXED_BYTES + self.0 / 8;
+        self.0.saturating_sub(reserve + state_bytes).max(self.0 / 8)
+    }
+}
+
+/// The limit as `--memory-limit` takes it.
+impl fmt::Display for MemoryLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}MiB", self.0 / MIB)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_for_a_state_is_the_least_that_holds_it() {
+        for live in [65 * MIB, 150_000_000, 4 << 30] {
+            let limit = MemoryLimit::for_state(live);
+            assert!(limit.state_capacity() >= live);
+            assert!(MemoryLimit(limit.0 - MIB).state_capacity() < live);
+        }
+        assert_eq!(MemoryLimit::for_state(0), MemoryLimit::LEAST);
+    }
+
+    #[test]
+    fn a_full_state_leaves_a_quarter_and_a_larger_one_an_eighth() {
+        for limit in [256, 512, 24 << 10].map(|mib| MemoryLimit(mib * MIB)) {
+            assert_eq!(limit.pool(limit.state_capacity() + limit.history()), limit.0 / 4);
+            assert_eq!(limit.pool(limit.0), limit.0 / 8);
+        }
+    }
+}
