@@ -99,6 +99,25 @@ groups:
         annotations:
           summary: "The state of {{ $labels.cluster }} takes more than 80 % of its quota."
 
+      # Under a quota the capacity is NaN, and only the next alert applies.
+      - alert: SpineStateNearMemory
+        expr: max by (cluster) (spine_state_memory_bytes{job="spine"} / spine_state_capacity_bytes{job="spine"}) > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The state of {{ $labels.cluster }} will soon be refused growth: raise the servers' --memory-limit."
+
+      - alert: SpineServerTooSmall
+        expr: >-
+          spine_state_memory_bytes{job="spine"} / spine_state_fitting_bytes{job="spine"} > 0.8
+          unless spine_state_capacity_bytes{job="spine"} <= spine_state_fitting_bytes{job="spine"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The state may outgrow the memory of {{ $labels.instance }}: raise its --memory-limit."
+
       # Three times the default of --backup-every. Followers report NaN, which `max` ignores.
       - alert: SpineBackupOld
         expr: max by (cluster) (spine_backup_age_seconds{job="spine"}) > 3 * 3600

@@ -175,6 +175,33 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: spine_state_memory_bytes{job="spine", cluster="dc1", instance="n1"}
+        values: 80 81x6
+      - series: spine_state_capacity_bytes{job="spine", cluster="dc1", instance="n1"}
+        values: 100x7
+      - series: spine_state_fitting_bytes{job="spine", cluster="dc1", instance="n1"}
+        values: 100x7
+      - series: spine_state_memory_bytes{job="spine", cluster="dc1", instance="n2"}
+        values: 80 81x6
+      - series: spine_state_capacity_bytes{job="spine", cluster="dc1", instance="n2"}
+        values: 100x7
+      - series: spine_state_fitting_bytes{job="spine", cluster="dc1", instance="n2"}
+        values: 90x7
+    alert_rule_test:
+      - { alertname: SpineStateNearMemory, eval_time: 5m, exp_alerts: [] }
+      - alertname: SpineStateNearMemory
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: dc1 }
+            exp_annotations: { summary: "The state of dc1 will soon be refused growth: raise the servers' --memory-limit." }
+      - alertname: SpineServerTooSmall
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: spine, cluster: dc1, instance: n2 }
+            exp_annotations: { summary: "The state may outgrow the memory of n2: raise its --memory-limit." }
+
+  - interval: 1m
+    input_series:
       - series: spine_backup_age_seconds{job="spine", cluster="dc1", instance="n1"}
         values: NaN NaN
       - series: spine_backup_age_seconds{job="spine", cluster="dc1", instance="n2"}

@@ -47,6 +47,8 @@ storage:
   # Default: the cluster's default class.
   className: ""
 
+# With `limits: { memory: 1Gi }`, a server stays within that memory, and refuses what doesn't fit. Without a limit it
+# takes the memory of its node for its own. docs/sizing.md says how much a state needs.
 resources:
   requests: { cpu: 500m, memory: 512Mi }
 

@@ -26,7 +26,7 @@ use clap::Args;
 use self::finding::Verdict;
 pub(super) use self::{
     cluster_facts::{ClusterFacts, ServerFacts},
-    diagnose::diagnose,
+    diagnose::{diagnose, memory_warnings},
     gather::gather,
 };
 use super::{Connection, Format, Printing, Streams, exit::Failure, print};

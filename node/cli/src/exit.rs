@@ -16,6 +16,7 @@ pub const ADVICE: &[(&str, Option<&str>)] = &[
     ("ca_rotating", None),
     ("etcd", None),
     ("invalid", None),
+    ("memory_full", None),
     ("no_member", Some("spine members lists all")),
     ("quota_exceeded", None),
     ("rules_too_low", None),

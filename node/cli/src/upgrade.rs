@@ -9,7 +9,7 @@ use spine_client::proto as v1;
 use spine_core::Feature;
 
 use super::{
-    Connection, Printing, Streams,
+    Connection, Printing, Streams, doctor,
     exit::Failure,
     facts::{Fact, Report, print_report},
 };
@@ -41,7 +41,20 @@ impl Upgrade {
         match self.command {
             UpgradeCommand::Status => {
                 let status = client.admin.upgrade_status().await?;
-                print_report(streams, self.printing.output, &UpgradeReport::from(status))
+                print_report(streams, self.printing.output, &UpgradeReport::from(status))?;
+                // Upgraded servers refuse growth beyond their memory as soon as they are a majority.
+                match doctor::gather(&self.connection, streams).await {
+                    Ok(facts) => {
+                        for warning in doctor::memory_warnings(&facts) {
+                            writeln!(streams.err, "warning: {warning}")?;
+                        }
+                    }
+                    Err(_) => writeln!(
+                        streams.err,
+                        "warning: the servers' memory wasn't checked: run spine doctor"
+                    )?,
+                }
+                Ok(())
             }
             UpgradeCommand::Finalize => {
                 let rules = client.admin.finalize_upgrade().await?;

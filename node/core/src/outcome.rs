@@ -407,6 +407,18 @@ pub enum Rejection {
     /// A change of an invitation, an identity or the cluster's CA is refused.
     #[error(transparent)]
     Identity(#[from] IdentityRejection),
+    /// The state has reached the size that most servers have memory for. Only a leader refuses with this, so it
+    /// is no entry's result.
+    #[error(
+        "the state takes {used} bytes of memory, and most servers have room for {limit}: delete keys or services, or \
+         raise the servers' --memory-limit"
+    )]
+    MemoryFull {
+        /// Memory of the state without its history, in bytes.
+        used: u64,
+        /// Memory that it may take, in bytes.
+        limit: u64,
+    },
 }
 
 /// Row of the error table in the documentation: explains one kind of rejection.
@@ -511,6 +523,12 @@ impl Rejection {
                 "quota_exceeded",
                 "the state has reached its quota",
                 "deletions still work, and --state-quota-bytes sets the quota",
+                true,
+            ),
+            Self::MemoryFull { .. } => (
+                "memory_full",
+                "the state has reached the size that most servers have memory for",
+                "deletions still work, and --memory-limit sets a server's memory",
                 true,
             ),
             Self::UnknownSession(_) => (

@@ -109,12 +109,21 @@ impl Hub {
 
     /// Creates a hub with another limit on the number of waiters.
     pub fn with_bound(state: State, waiting_max: usize) -> Self {
-        let memory = Budget::unlimited();
+        Self::with_limits(state, waiting_max, Budget::unlimited())
+    }
+
+    /// Creates the hub of a server with this memory.
+    #[doc(hidden)]
+    pub fn with_memory(state: State, memory: Budget) -> Self {
+        Self::with_limits(state, limits::WAITERS_MAX, memory)
+    }
+
+    fn with_limits(state: State, waiting_max: usize, memory: Budget) -> Self {
         memory.follow(&state);
         Self { newest: RwLock::new(Arc::new(state)), waiters: Mutex::default(), waiting_max, memory }
     }
 
-    /// Memory of this server, of which the newest state takes its part. It has no limit until one is set.
+    /// Memory of this server, of which the newest state takes its part.
     #[doc(hidden)]
     pub fn memory(&self) -> &Budget {
         &self.memory

@@ -14,7 +14,7 @@ pub const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 /// with the longest JWT is smaller.
 pub const UNCHECKED_BYTES_MAX: usize = 32 << 10;
 /// Bytes of such larger bodies and messages that a server holds, while they arrive, for all senders together
-/// who may write nothing.
+/// who may write nothing. A server with less than 2 GiB of memory takes fewer.
 pub const STRANGER_BODIES_BYTES_MAX: usize = 32 << 20;
 
 /// Default deadline of a request that does not block.

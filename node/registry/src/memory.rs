@@ -20,6 +20,9 @@ mod held_states;
 mod limit;
 
 pub use self::{
-    budget::{Budget, HeldState, REQUEST_BYTES, Reservation, Use},
+    budget::{Budget, HeldState, REQUEST_BYTES, Reservation, SHORT_MESSAGE_BYTES, UNCOUNTED_BODY_BYTES, Use},
     limit::MemoryLimit,
 };
+
+#[cfg(test)]
+mod tests;

@@ -16,7 +16,6 @@ use crate::{
     access::AccessControl,
     hub::{Hub, Subscription},
     limits,
-    memory::Reservation,
     registry::{Consistency, Context, Error, Registry},
     view::View,
 };
@@ -206,7 +205,6 @@ impl<R: Registry + ?Sized> Read for R {
             cx: cx.clone(),
             rest: EventsFrom { from: from.next(), interest, limit: limits::WATCH_BATCH_EVENTS },
             needs: Vec::new(),
-            memory: None,
         }
     }
 
@@ -255,8 +253,6 @@ pub struct Cursor<'a> {
     rest: EventsFrom,
     /// Rights without which the cursor fails.
     needs: Vec<Need>,
-    /// Taken at the first wait and kept, so that a running watch isn't refused between two batches.
-    memory: Option<Reservation>,
 }
 
 impl Cursor<'_> {
@@ -278,9 +274,6 @@ impl Cursor<'_> {
     /// # Errors
     /// [`CursorError::Compacted`] if events that it had not returned were discarded.
     pub async fn next(&mut self, idle: Option<Duration>) -> Result<Batch, CursorError> {
-        if self.memory.is_none() {
-            self.memory = Some(self.hub.memory().try_reserve_waiter()?);
-        }
         let quiet = idle.map(|idle| Instant::now() + idle);
         loop {
             let mut ticket = self.hub.enroll(&self.interest())?;

@@ -7,7 +7,7 @@
 //!  other servers ─────► PeerStatus::peers ──┘
 //! ```
 //!
-//! The condition has five uses:
+//! The condition has six uses:
 //! - `spine doctor` shows it, as each server sees it.
 //! - A leader whose disk is far slower than those of the other servers [hands leadership over](decide), as
 //!   long as that has no cost. All writes go through the leader's log. They wait for its disk as soon as
@@ -17,6 +17,7 @@
 //! - Secrets are sealed with a new key only once all servers have it. Each server reports the ids of its
 //!   sealing keys.
 //! - Certificates of the mesh are dated by the majority's wall clock if that of this server is far off.
+//! - The state may grow as far as the memory of most voters allows. Each server reports its limit.
 
 mod clocks;
 pub mod decide;
@@ -34,7 +35,10 @@ use std::{
 
 use parking_lot::Mutex;
 use spine_core::{Time, WallTime};
-use spine_registry::seal::{KeyId, MemberSealKeys, SealKeys};
+use spine_registry::{
+    memory::{Budget, MemoryLimit},
+    seal::{KeyId, MemberSealKeys, SealKeys},
+};
 use spine_storage::log::{Flush, LogObserver};
 
 pub use self::flushes::{Flushes, Pace, WINDOW};
@@ -44,7 +48,8 @@ use self::{
 };
 use crate::{
     metrics_sink::NodeMetrics,
-    raft::{ApplyProgress, Timing},
+    raft::{ApplyProgress, Consensus, Timing},
+    startup::identity::Identity,
     world::clock::Clock,
 };
 
@@ -67,6 +72,10 @@ pub struct PeerStatus {
     root_key_request: Mutex<Option<RootKeyRequest>>,
     /// Sealing keys of this server. Not set: it has none.
     seal_keys: OnceLock<SealKeys>,
+    /// Memory of this server.
+    memory: Budget,
+    /// Limits that the other members have reported last. One that is down keeps its limit.
+    peer_memory: Mutex<BTreeMap<u64, MemoryLimit>>,
 }
 
 /// Earlier name of [`PeerStatus`].
@@ -139,7 +148,24 @@ impl PeerStatus {
             root_key_file: OnceLock::new(),
             root_key_request: Mutex::default(),
             seal_keys: OnceLock::new(),
+            memory: Budget::unlimited(),
+            peer_memory: Mutex::default(),
         }
+    }
+
+    /// Sets the memory of this server.
+    pub(crate) fn with_memory(self, memory: Budget) -> Self {
+        Self { memory, ..self }
+    }
+
+    /// Memory that a majority of the voters has. `own` is the node id of this server.
+    pub(crate) fn majority_memory(&self, consensus: &Consensus, own: Identity) -> Option<MemoryLimit> {
+        let roster = consensus.newest_roster(own.cluster)?;
+        let peers = self.peer_memory.lock();
+        let voters = roster.members.iter().filter(|(_, member)| member.votes);
+        let limit =
+            |id: &u64| if *id == own.node { Some(self.memory.limit()) } else { peers.get(id).copied() };
+        MemoryLimit::of_majority(voters.map(|(id, _)| limit(id)))
     }
 
     /// Sets the sealing keys of this server. A second call has no effect.

@@ -15,6 +15,7 @@ mod rules;
 use std::{collections::BTreeMap, time::Duration};
 
 use spine_core::{Command, GovernanceChange, Index, MemberName, MemberStatus, State, Time, WallTime};
+use spine_registry::memory::MemoryLimit;
 
 pub use self::{
     governance::{ConfiguredGovernance, ManagementToken},
@@ -66,10 +67,29 @@ pub struct Policy {
     pub founded_with: u32,
     /// Largest size of the state.
     pub quota: Quota,
+    /// Limits that the operator has given, and that the memory therefore doesn't lower.
+    pub given: GivenLimits,
     /// Times after which a silent member counts as failed.
     pub timing: Timing,
     /// Mode and first management token of a new cluster.
     pub governance: ConfiguredGovernance,
+}
+
+impl Policy {
+    /// Memory that the live part of a state may take, if most voters have `memory`. `None` under a quota.
+    pub(crate) fn state_capacity(&self, state: &State, memory: Option<MemoryLimit>) -> Option<u64> {
+        let has_quota = self.given.quota || Quota(state.quota()) != Quota::default();
+        memory.filter(|_| !has_quota).map(MemoryLimit::state_capacity)
+    }
+}
+
+/// Limits of the state that an operator has given.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GivenLimits {
+    /// The quota.
+    pub quota: bool,
+    /// The bytes of the history.
+    pub history_bytes: bool,
 }
 
 /// View of a leader when it checks which duty is due.
@@ -146,6 +166,11 @@ impl Duties {
             quota: policy.quota,
             governance: policy.governance,
         }
+    }
+
+    /// Sets the memory into which the history must fit.
+    pub fn set_memory(&mut self, memory: MemoryLimit) {
+        self.compaction.set_memory(memory);
     }
 
     /// Records that an entry was made.

@@ -9,7 +9,11 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use futures::{FutureExt, future::BoxFuture};
 use spine_core::{Addresses, Member, NodeName, RULES_KNOWN, etcd, limits};
-use spine_registry::{Registry, hub::Hub};
+use spine_registry::{
+    Registry,
+    hub::Hub,
+    memory::{Budget, MemoryLimit},
+};
 use spine_storage::{
     lock::DirLock,
     log::{LogOptions, LogStore},
@@ -28,7 +32,7 @@ use crate::{
         link::LeaderConnection,
         service::{ForwardHandler, ForwardService},
     },
-    leader::{ConfiguredGovernance, HistoryCeiling, HistoryKept, Policy, Quota, RulesHold},
+    leader::{ConfiguredGovernance, GivenLimits, HistoryCeiling, HistoryKept, Policy, Quota, RulesHold},
     limits::CHECKPOINT_ASKS_MAX,
     members::{
         self,
@@ -124,6 +128,18 @@ pub struct NodeSettings {
     pub log_kept_for_members: u64,
 }
 
+/// Memory of a node, and the limits that depend on it.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct NodeMemory {
+    /// Memory of the node.
+    pub budget: Budget,
+    /// Limits up to which history is kept for clients of etcd's API.
+    pub ceiling: HistoryCeiling,
+    /// Limits that hold whatever the memory is.
+    pub given: GivenLimits,
+}
+
 impl NodeSettings {
     /// Default for the bytes of log that are kept for members that are behind.
     pub const LOG_KEPT_FOR_MEMBERS: u64 = 1 << 30;
@@ -166,14 +182,15 @@ impl NodeSettings {
         replaced
     }
 
-    fn registry_settings(&self, history_ceiling: HistoryCeiling, opened: &OpenedNode) -> RegistrySettings {
+    fn registry_settings(&self, memory: &NodeMemory, opened: &OpenedNode) -> RegistrySettings {
         RegistrySettings {
             name: self.name.clone(),
             datacenter: self.datacenter.clone(),
             identity: opened.identity,
             policy: Policy {
                 history: self.history,
-                history_ceiling: Some(history_ceiling),
+                history_ceiling: Some(memory.ceiling),
+                given: memory.given,
                 serves_etcd: self.addresses.contains_key(etcd::ADDRESS_NAME),
                 rules_hold: self.rules_hold,
                 founded_with: founded_with(opened),
@@ -321,8 +338,6 @@ impl Node {
     ///
     /// # Errors
     /// The same as for [`start`](Self::start).
-    // Boxed, like `stop`, so that this crate holds the machine code: an async function is compiled where it
-    // is awaited, which is once for each program and test.
     pub fn start_with_ceiling(
         settings: NodeSettings,
         ceiling: HistoryCeiling,
@@ -330,8 +345,33 @@ impl Node {
         metrics: Arc<dyn NodeMetrics>,
         wait_status: &WaitStatus,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
+        let given = GivenLimits {
+            quota: settings.quota != Quota::default(),
+            history_bytes: ceiling.bytes != HistoryKept::default().bytes,
+        };
+        let memory =
+            NodeMemory { budget: Budget::new(crate::world::memory::of_embedded_node()), ceiling, given };
+        Self::start_with_memory(settings, memory, world, metrics, wait_status)
+    }
+
+    /// Sets the bytes of memory that this node may use. The default is half of what its process may use.
+    pub fn set_memory_limit(&self, bytes: u64) {
+        self.shared.registry.hub().memory().set_limit(MemoryLimit(bytes));
+    }
+
+    /// Starts a node like [`start_waiting`](Self::start_waiting), with memory that its server shares.
+    #[doc(hidden)]
+    // Boxed, like `stop`, so that this crate holds the machine code: an async function is compiled where it
+    // is awaited, which is once for each program and test.
+    pub fn start_with_memory(
+        settings: NodeSettings,
+        memory: NodeMemory,
+        world: World,
+        metrics: Arc<dyn NodeMetrics>,
+        wait_status: &WaitStatus,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
         let wait_status = wait_status.clone();
-        let open = move |world| Self::open(settings, ceiling, world, metrics, wait_status).boxed();
+        let open = move |world| Self::open(settings, memory, world, metrics, wait_status).boxed();
         async move {
             let (node, main_runtime) = MainRuntime::start(world, open).await?;
             Ok(Self { main_runtime, ..node })
@@ -341,13 +381,14 @@ impl Node {
 
     async fn open(
         settings: NodeSettings,
-        ceiling: HistoryCeiling,
+        memory: NodeMemory,
         world: World,
         metrics: Arc<dyn NodeMetrics>,
         wait_status: WaitStatus,
     ) -> Result<Self, StartError> {
         let fatal = NodeFailure::default();
-        let condition = Arc::new(PeerStatus::new(world.clock.clone(), settings.timing));
+        let condition = PeerStatus::new(world.clock.clone(), settings.timing);
+        let condition = Arc::new(condition.with_memory(memory.budget.clone()));
         let raft_runtime = world.raft_home.open(settings.name.as_str());
         let raft_runtime = raft_runtime.map_err(StartError::io("starting Raft's thread"))?;
         let start = StartSequence {
@@ -368,7 +409,7 @@ impl Node {
         let recorder = settings.report_release(&prepared.opened, &world, &condition);
         let transition = prepared.tls_transition.take();
         let begun =
-            Self::begin((prepared, raft_runtime), &settings, ceiling, world, metrics, condition, fatal);
+            Self::begin((prepared, raft_runtime), &settings, memory, world, metrics, condition, fatal);
         let mut node = Box::pin(begun).await?;
         let replacing = replaced.map(|replaced| node.replace_member(replaced));
         let recording = recorder.map(|recorder| {
@@ -391,7 +432,7 @@ impl Node {
     async fn begin(
         (prepared, raft_runtime): (PreparedNode, RaftRuntime),
         settings: &NodeSettings,
-        ceiling: HistoryCeiling,
+        memory: NodeMemory,
         world: World,
         metrics: Arc<dyn NodeMetrics>,
         condition: Arc<PeerStatus>,
@@ -400,11 +441,11 @@ impl Node {
         let PreparedNode { opened, links, services, gate, .. } = prepared;
         let boot_number = opened.boots.current().number;
         let first_voters = first_voters(&opened, settings.peer());
-        let registry_settings = settings.registry_settings(ceiling, &opened);
+        let registry_settings = settings.registry_settings(&memory, &opened);
         let marks = Arc::new(Marks::default());
         let OpenedNode { identity, log, loaded, .. } = opened;
 
-        let hub = Arc::new(Hub::new(loaded.applied.state.clone()));
+        let hub = Arc::new(Hub::with_memory(loaded.applied.state.clone(), memory.budget));
         let (hand_over_state, received) = mpsc::channel(STATES_RECEIVED_MAX);
         let consensus = Consensus::start(ConsensusParts {
             identity,

@@ -179,6 +179,7 @@ impl NodeRegistry {
         let (writes, incoming) = mpsc::channel(SUBMIT_SHARES);
         let submitter = Submitter {
             node,
+            identity: settings.identity,
             queue: RequestQueue::new(incoming),
             consensus: consensus.clone(),
             hub: hub.clone(),
@@ -188,6 +189,7 @@ impl NodeRegistry {
             admission: Admission {
                 authorizer: Arc::new(GovernanceAuthorizer(access.clone())),
                 request_bytes_max,
+                state_capacity: None,
             },
             forwarder: Forwarder {
                 leader_client: leader_client.clone(),
@@ -549,6 +551,11 @@ impl Registry for NodeRegistry {
 
     fn agreed_wall(&self, own: WallTime) -> WallTime {
         self.condition.agreed_wall(own)
+    }
+
+    fn state_capacity(&self) -> Option<u64> {
+        let memory = self.condition.majority_memory(&self.consensus, self.settings.identity);
+        self.settings.policy.state_capacity(&self.hub.newest(), memory)
     }
 
     async fn admin(&self, cx: &Context, command: AdminCommand) -> Result<AdminOutcome, Error> {

@@ -13,6 +13,7 @@ mod dns;
 mod etcd;
 mod governance;
 mod history;
+mod memory;
 mod node_meta;
 mod options;
 mod shown;
@@ -29,10 +30,11 @@ use std::{
 };
 
 use spine_core::{Command, NodeName, Ttl};
+use spine_registry::memory::MemoryLimit;
 pub use spine_replica::Malformed;
 use spine_replica::{
     World,
-    leader::{HistoryCeiling, HistoryKept, Quota, RulesHold},
+    leader::{GivenLimits, HistoryCeiling, HistoryKept, Quota, RulesHold},
     log_directory::LogDirectory,
     peer::PeerTlsSettings,
     raft::{Peer, Timing},
@@ -157,6 +159,10 @@ pub struct Config {
     pub rules_hold: RulesHold,
     /// Size limit of the state that this server enforces while it leads.
     pub quota: Quota,
+    /// Memory that this server may use. `None`: it follows that of the process.
+    pub memory_limit: Option<MemoryLimit>,
+    /// Limits of the state that hold whatever the memory is.
+    pub given_limits: GivenLimits,
     /// Backups that this server writes while it leads. `None`: no backups.
     pub backups: Option<Backups>,
     /// Requests that need a credential, and the first credential.
@@ -327,6 +333,11 @@ impl Config {
             history_ceiling,
             rules_hold: rules_hold(options.rules_hold),
             quota: quota(options.state_quota_bytes)?,
+            memory_limit: memory::resolve(options.memory_limit)?,
+            given_limits: GivenLimits {
+                quota: options.state_quota_bytes.is_some(),
+                history_bytes: options.history_bytes.is_some(),
+            },
             backups,
             governance,
             client_limits,

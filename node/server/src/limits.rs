@@ -13,7 +13,7 @@ pub const BODY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Time for which a client may take nothing of the responses that wait for it. Then its connection is closed.
 pub const UNREAD_TIME_MAX: Duration = Duration::from_secs(30);
 /// Bytes of the responses that wait for all clients together, not counting the longest one. Beyond it, the
-/// client with the most such bytes loses its slowest connection.
+/// client with the most such bytes loses its slowest connection. A server with little memory has room for fewer.
 pub const UNSENT_BYTES_MAX: usize = 512 << 20;
 /// Bytes of responses that may wait on each connection besides. No connection is closed to make room for
 /// them, or because of them.
@@ -46,6 +46,10 @@ pub const CLIENTS_KNOWN_MAX: usize = 65_536;
 /// Connections that an address gets on the HTTP ports beyond its limit. They serve only the requests that are
 /// never refused, such as the renewal of a host's lease.
 pub const RESERVE_CONNECTIONS_MAX: u32 = 16;
+/// Connections of all addresses together that are accepted for the same requests, although the server's memory
+/// has no room for them.
+pub const RENEWAL_CONNECTIONS_MAX: usize = 256;
+
 /// Time for such a connection to send its first request.
 pub const RESERVE_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Blocking queries of a host agent that an address may have in progress besides its limits for requests. An

@@ -1,7 +1,5 @@
 //! Facts about this machine and this process. Facts that the system doesn't provide are left out.
 
-pub(crate) mod memory;
-
 use std::{collections::BTreeMap, fs, io, os::unix::fs::FileExt, path::Path, time::Duration};
 
 use rustix::fs::{StatVfs, statvfs};

@@ -29,6 +29,7 @@ mod identity;
 mod in_process;
 mod listen;
 mod login;
+mod memory;
 mod metrics_port;
 mod node_meta;
 mod ops;
@@ -54,6 +55,7 @@ use std::{
 use futures::{FutureExt, future::BoxFuture};
 use spine_core::{Dialect, State, access::AccessSettings};
 use spine_proto::v1;
+use spine_registry::memory::Budget;
 use spine_registry::{Context, Registry};
 pub use spine_replica::tls::TlsError;
 use spine_replica::{
@@ -68,7 +70,7 @@ use tokio::sync::{mpsc, watch};
 pub use self::socket::SocketError;
 use self::{
     certificates::Certificates,
-    clients::ClientConnections,
+    clients::{ClientConnections, ClientMemory},
     dns::ConnectionLimits,
     identity::RunningIdentity,
     in_process::{PipeConnector, PipeListener},
@@ -214,6 +216,7 @@ pub struct Server {
     temporary: Option<tempfile::TempDir>,
     _replacing_root: Task,
     _keeping_meta: Task,
+    _following_memory: Option<Task>,
     main_runtime: MainRuntime,
 }
 
@@ -223,9 +226,15 @@ pub struct Server {
 pub struct Starting {
     certificates: Arc<OnceLock<Certificates>>,
     wait_status: WaitStatus,
+    owns_process: bool,
 }
 
 impl Starting {
+    /// Creates the handle for a server that has its process to itself, and so may use all its memory.
+    pub fn alone_in_process() -> Self {
+        Self { owns_process: true, ..Self::default() }
+    }
+
     /// Starts a server, as [`Server::start`] does.
     ///
     /// # Errors
@@ -308,6 +317,7 @@ impl Server {
         let files = definitions::FilesAtStart::read(&config, &data_dir, &world)?;
         let locations = listeners.locations(data_dir);
         let (metrics, exporting) = start_telemetry(&config, &world)?;
+        let (memory, following_memory) = memory::start(&config, starting.owns_process);
         let wait_status = starting.wait_status;
         let routers = PortRouters::default();
         let mut governance = config.governance.for_node(&*world.rng);
@@ -326,18 +336,18 @@ impl Server {
         let enrollment = &identity.enrollment;
         let described = settings::starting(&config, &locations, &settings);
         let ports = Ports { listeners, pipes, routers: &routers, dns: &dns, enrollment, described };
-        let ports = ports.serve(&wait_status, &config, &metrics, &stop);
+        let ports = ports.serve(&wait_status, &config, &memory.budget, &metrics, &stop);
 
         identity.find_cluster(&mut settings, &certificates, &wait_status).await?;
         if let Some(keeper) = identity.keeper() {
             seal_keys = seal::read_keys(&keeper.seal_keys(), world.rng.clone())?;
         }
-        let ceiling = config.history_ceiling;
         let node =
-            Node::start_with_ceiling(settings, ceiling, world.clone(), metrics.clone(), &wait_status).await?;
+            Node::start_with_memory(settings, memory, world.clone(), metrics.clone(), &wait_status).await?;
         identity.enrollment.set_member();
         node.condition().set_seal_keys(seal_keys);
         let registry = node.registry();
+        memory::warn_if_too_small(registry.hub().memory(), registry.hub().newest().memory().live);
         let hint = peer_address_hint(&config);
         wait_until_ready(&node, &*registry, &wait_status, hint.as_deref()).await?;
         report_mode(governance, config.identity.is_some(), &registry.hub().newest());
@@ -402,6 +412,7 @@ impl Server {
             temporary,
             _replacing_root: replacing_root,
             _keeping_meta: keeping_meta,
+            _following_memory: following_memory,
             main_runtime: MainRuntime::default(),
         })
     }
@@ -516,6 +527,7 @@ impl Ports<'_> {
         self,
         wait_status: &WaitStatus,
         config: &Config,
+        memory: &Budget,
         metrics: &Arc<Metrics>,
         stop: &watch::Receiver<bool>,
     ) -> Vec<port::RunningPort> {
@@ -523,7 +535,8 @@ impl Ports<'_> {
         let http = routers.http(wait_status, described);
         let grpc = routers.grpc(wait_status, enrollment);
         let clients = ClientConnections::new(config.client_limits.connections);
-        let unsent = Arc::new(UnsentResponses::new(UNSENT_BYTES_MAX));
+        let unsent = Arc::new(UnsentResponses::within(UNSENT_BYTES_MAX, memory.clone()));
+        let memory = ClientMemory::new(memory.clone());
         let ports = [
             ("http", listeners.http, Protocol::Http1, &http),
             ("https", listeners.https, Protocol::Http1, &http),
@@ -542,13 +555,17 @@ impl Ports<'_> {
                 connections_max: config.connections_max,
                 clients: clients.clone(),
                 unsent: unsent.clone(),
+                memory: memory.clone(),
                 metrics: metrics.clone(),
             };
             Some(port.serve(stop.clone()))
         });
         let dns = listeners.dns.map(|listener| {
-            let limits =
-                ConnectionLimits { connections_max: config.connections_max, clients: clients.clone() };
+            let limits = ConnectionLimits {
+                connections_max: config.connections_max,
+                clients: clients.clone(),
+                memory: memory.clone(),
+            };
             dns::serve(listener, dns.clone(), limits, stop)
         });
         ports.chain(dns).collect()

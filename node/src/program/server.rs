@@ -60,7 +60,7 @@ async fn run(
         Ok(signals) => signals,
         Err(error) => return fail(Exit::Error, &error),
     };
-    let starting = Starting::default();
+    let starting = Starting::alone_in_process();
     let mut start = starting.clone().start(config.clone(), World::real().on_callers_runtime());
     let reporting_wait = Task::spawn(systemd::waiting(starting.wait_status()));
     let mut has_missed_reload = false;

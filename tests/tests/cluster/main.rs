@@ -7,6 +7,7 @@ mod client_locks;
 mod cluster_start;
 mod dialect_rows;
 mod lock_command;
+mod memory_limit;
 mod node_crash;
 mod operations;
 mod quota;

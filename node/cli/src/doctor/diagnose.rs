@@ -10,6 +10,7 @@ mod feature_level;
 mod login;
 mod machine;
 mod members;
+mod memory;
 mod mirror;
 mod network;
 mod protection;
@@ -18,7 +19,7 @@ mod state;
 pub(super) use self::machine::untrusted;
 use super::{
     cluster_facts::{ClusterFacts, Diagnosis},
-    finding::Finding,
+    finding::{Finding, Verdict},
     obstacle::{Cause, Obstacle},
 };
 
@@ -38,6 +39,7 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         machine::disk_space,
         machine::disk_kind,
         state::quota,
+        memory::room,
         machine::open_files,
         feature_level::versions,
         feature_level::corrections,
@@ -55,6 +57,16 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         mirror::copies,
     ];
     checks.iter().flat_map(|check| check(facts)).collect()
+}
+
+/// Problems with the servers' memory, each as a line with its remedy.
+pub(crate) fn memory_warnings(facts: &ClusterFacts) -> Vec<String> {
+    let problems = memory::room(facts).into_iter().filter(|finding| finding.result >= Verdict::Warn);
+    let line = |Finding { server, measured, remedy, .. }| match server.as_str() {
+        "" => format!("{measured}; {remedy}"),
+        server => format!("{server}: {measured}; {remedy}"),
+    };
+    problems.map(line).collect()
 }
 
 impl ClusterFacts {

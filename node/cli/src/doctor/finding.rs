@@ -14,7 +14,7 @@ pub(crate) struct Finding {
     /// Measured values.
     pub(super) measured: String,
     /// Advice. Empty if there is no problem, or if another finding has it.
-    pub(super) remedy: &'static str,
+    pub(super) remedy: String,
 }
 
 /// Result of a check.
@@ -34,7 +34,13 @@ pub(crate) enum Verdict {
 impl Finding {
     /// Creates a finding without a problem, for all servers.
     pub(super) fn ok(check: &'static str, measured: impl Into<String>) -> Self {
-        Self { check, server: String::new(), result: Verdict::Ok, measured: measured.into(), remedy: "" }
+        Self {
+            check,
+            server: String::new(),
+            result: Verdict::Ok,
+            measured: measured.into(),
+            remedy: String::new(),
+        }
     }
 
     /// Creates a warning.
@@ -42,9 +48,14 @@ impl Finding {
         check: &'static str,
         server: &str,
         measured: impl Into<String>,
-        remedy: &'static str,
+        remedy: impl Into<String>,
     ) -> Self {
-        Self { server: server.to_owned(), result: Verdict::Warn, remedy, ..Self::ok(check, measured) }
+        Self {
+            server: server.to_owned(),
+            result: Verdict::Warn,
+            remedy: remedy.into(),
+            ..Self::ok(check, measured)
+        }
     }
 
     /// Creates a finding that says why something couldn't be measured.
@@ -52,7 +63,7 @@ impl Finding {
         check: &'static str,
         server: &str,
         measured: impl Into<String>,
-        remedy: &'static str,
+        remedy: impl Into<String>,
     ) -> Self {
         Self { result: Verdict::Unknown, ..Self::warn(check, server, measured, remedy) }
     }
@@ -67,7 +78,7 @@ impl Finding {
         check: &'static str,
         server: &str,
         measured: impl Into<String>,
-        remedy: &'static str,
+        remedy: impl Into<String>,
     ) -> Self {
         Self { result: Verdict::Fail, ..Self::warn(check, server, measured, remedy) }
     }

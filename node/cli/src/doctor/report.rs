@@ -84,7 +84,7 @@ struct Paragraph<'a> {
     result: Verdict,
     servers: Vec<&'a str>,
     text: String,
-    remedy: &'static str,
+    remedy: &'a str,
 }
 
 impl Paragraph<'_> {
@@ -98,7 +98,7 @@ fn paragraphs<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<Paragr
     for Finding { check, server, result, measured, remedy } in findings {
         let server = Some(server.as_str()).filter(|server| !server.is_empty());
         let is_equal = |other: &&mut Paragraph<'a>| {
-            (other.check, other.result, &other.text, other.remedy) == (*check, *result, measured, *remedy)
+            (other.check, other.result, &other.text, other.remedy) == (*check, *result, measured, &**remedy)
         };
         match all.iter_mut().find(is_equal) {
             Some(equal) => equal.servers.extend(server),

@@ -4,6 +4,7 @@ mod changes;
 mod delayed_place;
 mod deletion;
 mod import;
+mod listing;
 mod load;
 mod mvcc;
 mod past;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     changes::{KeyChange, KeyChanges},
     deletion::DeletedKeys,
+    listing::KeyListing,
     mvcc::{Kv, Page},
     range::KeyRange,
     selection::{RangeRead, ReadContent, Selection, SortField, SortOrder},

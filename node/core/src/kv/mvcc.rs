@@ -193,28 +193,7 @@ impl Kv {
     /// Names of the keys with a prefix. With a separator, each name is cut after the first separator after
     /// the prefix.
     pub fn names(&self, prefix: &Key, separator: Option<&[u8]>) -> Vec<Key> {
-        let range = KeyRange::prefix(prefix.clone());
-        let Some(separator) = separator.filter(|separator| !separator.is_empty()) else {
-            return self.records(&range).map(Record::to_key).collect();
-        };
-        let mut names = Vec::new();
-        let mut rest = range.clone();
-        while let Some(key) = self.records(&rest).next().map(Record::to_key) {
-            let past = &key[prefix.len()..];
-            let found = past.windows(separator.len()).position(|window| window == separator);
-            // Skips all keys with the same cut name.
-            let (name, next) = match found {
-                Some(at) => {
-                    let name = key.slice(..prefix.len() + at + separator.len());
-                    (name.clone(), KeyRange::prefix(name).end)
-                }
-                None => (key.clone(), KeyRange::one(key).end),
-            };
-            names.push(name);
-            let Some(next) = next else { break };
-            rest.start = next;
-        }
-        names
+        self.listing(prefix, separator.map(Bytes::copy_from_slice)).names().collect()
     }
 
     /// Keys that end with a lease, in byte order.
@@ -251,6 +230,12 @@ impl Kv {
     /// Encoded size of the old versions and tombstones, in bytes.
     pub fn history_bytes(&self) -> u64 {
         self.history.bytes()
+    }
+
+    /// Number of old versions, with those of the deletions that aren't archived yet.
+    pub(crate) fn old_versions(&self) -> u64 {
+        (self.history.len() + self.deletions.iter().map(|(_, deletion)| deletion.rows.len()).sum::<usize>())
+            as u64
     }
 
     /// Memory of the indexes by lease and by lock. Each entry has a copy of its key.

@@ -203,6 +203,14 @@ impl Selection {
         self.remaining
     }
 
+    /// Bytes of memory that it has besides the store.
+    pub fn memory(&self) -> usize {
+        match &self.source {
+            RowSource::Copied(rows) => rows.len() * size_of::<Record>(),
+            RowSource::Store { .. } => 0,
+        }
+    }
+
     /// Passes the next rows to `take`, until they end or it returns false.
     pub fn take_rows(&mut self, mut take: impl FnMut(&Key, &KvRow) -> bool) {
         if self.remaining == 0 {

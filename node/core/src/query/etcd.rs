@@ -9,7 +9,8 @@ use crate::{
     etcd::{EtcdCluster, KeyOp, NestedTxn, TxnResult},
     event::Topic,
     id::{Key, LeaseId, Revision},
-    kv::{KeyChanges, RangeRead, Selection},
+    kv::{KeyChanges, Kv, RangeRead, ReadContent, Selection},
+    limits,
     outcome::Rejection,
     state::State,
     time::{Time, Ttl},
@@ -55,6 +56,37 @@ impl Query for NestedTxn {
     fn restrict(&self, result: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         require_reads(self, reader).map(|()| result)
     }
+}
+
+/// Greatest number of rows that a transaction without writes may return, found without reading them.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct RowsOfTxn<'a>(pub &'a NestedTxn);
+
+impl Query for RowsOfTxn<'_> {
+    type Value = u64;
+
+    fn ask(&self, state: &State) -> Answer<u64> {
+        answer(state, rows_at_most(self.0, state.kv()).min(limits::READ_TXN_ROWS_MAX as u64))
+    }
+
+    fn restrict(&self, rows: u64, reader: &Reader<'_>) -> Result<u64, Need> {
+        require_reads(self.0, reader).map(|()| rows)
+    }
+}
+
+fn rows_at_most(txn: &NestedTxn, kv: &Kv) -> u64 {
+    let rows = |op: &KeyOp| match op {
+        KeyOp::Read(read) if read.content == ReadContent::Count => 0,
+        KeyOp::Read(read) if read.range.single_key().is_some() => 1,
+        KeyOp::Read(read) => {
+            let deleted_since = if read.revision.is_some() { kv.old_versions() } else { 0 };
+            (kv.count(&read.range) + deleted_since).min(read.limit.unwrap_or(u64::MAX))
+        }
+        KeyOp::Txn(inner) => rows_at_most(inner, kv),
+        KeyOp::Put(_) | KeyOp::Delete(_) => 0,
+    };
+    txn.then.iter().map(rows).sum::<u64>().max(txn.otherwise.iter().map(rows).sum())
 }
 
 fn require_reads(txn: &NestedTxn, reader: &Reader<'_>) -> Result<(), Need> {

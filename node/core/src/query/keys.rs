@@ -9,7 +9,7 @@ use crate::{
     access::{Access, Need, Reader, Resource},
     event::Topic,
     id::{Key, Revision},
-    kv::{KeyRange, Kv, KvRow, Page},
+    kv::{KeyListing, KeyRange, KvRow, Page},
     outcome::Rejection,
     state::State,
 };
@@ -193,34 +193,17 @@ impl Query for KeyNames {
     }
 }
 
-/// Like [`KeyNames`], and a reader also sees the folders that lead to a key which it may read, as in Consul.
+/// Like [`KeyNames`], with the rows, which are read while they are sent. A reader also sees the folders that lead
+/// to a key which it may read, as in Consul.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct KeysAndFolders(pub KeyNames);
 
-/// Answer of [`KeysAndFolders`].
-#[doc(hidden)]
-#[derive(Clone, Debug)]
-pub struct FolderListing {
-    /// Names of keys and folders.
-    pub names: Vec<Key>,
-    /// All keys, to look into the folders.
-    keys: Kv,
-}
-
-impl FolderListing {
-    /// True if a listed key is locked, or ends with a lease.
-    pub fn has_held_key(&self) -> bool {
-        self.names.iter().filter_map(|name| self.keys.record(name)).any(|record| record.head().is_held())
-    }
-}
-
 impl Query for KeysAndFolders {
-    type Value = FolderListing;
+    type Value = KeyListing;
 
-    fn ask(&self, state: &State) -> Answer<FolderListing> {
-        let names = self.0.ask(state).value;
-        self.head(state).with(FolderListing { names, keys: state.kv().clone() })
+    fn ask(&self, state: &State) -> Answer<KeyListing> {
+        self.head(state).with(state.kv().listing(&self.0.prefix, self.0.separator.clone()))
     }
 
     fn head(&self, state: &State) -> Answer<()> {
@@ -228,19 +211,12 @@ impl Query for KeysAndFolders {
     }
 
     fn is_large(&self, state: &State) -> bool {
-        self.0.is_large(state)
+        ListKeys { range: KeyRange::prefix(self.0.prefix.clone()), limit: None }.is_large(state)
     }
 
-    fn restrict(&self, listing: FolderListing, reader: &Reader<'_>) -> Result<FolderListing, Need> {
-        let FolderListing { mut names, keys } = listing;
-        let KeyNames { prefix, separator } = &self.0;
-        let separator = separator.as_ref().filter(|separator| !separator.is_empty());
-        let is_folder = |name: &Key| separator.is_some_and(|end| name[prefix.len()..].ends_with(end));
-        let leads_on = |name: &Key| {
-            keys.records(&KeyRange::prefix(name.clone())).any(|row| reader.may_read_key(&row.to_key()))
-        };
-        names.retain(|name| reader.sees(reader.may_read_key(name) || is_folder(name) && leads_on(name)));
-        Ok(FolderListing { names, keys })
+    fn restrict(&self, mut listing: KeyListing, reader: &Reader<'_>) -> Result<KeyListing, Need> {
+        listing.retain(|key| reader.may_read_key(key), |is_readable| reader.sees(is_readable));
+        Ok(listing)
     }
 }
 

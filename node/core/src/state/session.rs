@@ -72,6 +72,11 @@ impl State {
         needs
     }
 
+    /// True if a request with this id was applied, so that repeating it changes nothing.
+    pub fn has_applied(&self, id: &RequestId) -> bool {
+        matches!(self.sessions.recall(id), Ok(Some(_)) | Err(Rejection::AnsweredBefore { .. }))
+    }
+
     /// Looks up a request in its session.
     pub(super) fn recall(&self, request: &Request) -> Result<Recalled, Rejection> {
         let Some(id) = &request.id else {

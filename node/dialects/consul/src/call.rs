@@ -21,6 +21,7 @@ use super::{
     Dialect, Settings,
     error::Failure,
     filter::{Fields, Filter},
+    list::{JsonList, Piece, Shape},
     params::Params,
     reply::Reply,
     wire::Encoding,
@@ -137,7 +138,37 @@ impl Call {
 
     /// Response with a value as JSON, and another status code.
     pub(crate) fn json_with(&self, status: StatusCode, value: &impl Serialize) -> Reply {
-        Reply::json(status, value, self.params.is_pretty())
+        Reply::json(status, value, self.params.is_pretty(), self.registry().hub().memory())
+    }
+
+    /// Response with a list or a map of any length. `write` adds a row to it, and gets the datacenter's name.
+    pub(crate) fn json_rows<T: Send + 'static>(
+        &self,
+        shape: Shape,
+        rows: Vec<T>,
+        write: impl Fn(&T, &str, &mut Piece) + Send + 'static,
+    ) -> Reply {
+        // A row may have a short list of its own, such as the checks of an instance.
+        let rows_bytes = 2 * rows.capacity() * size_of::<T>();
+        let (mut rows, datacenter) = (rows.into_iter(), self.settings().datacenter.clone());
+        self.json_pieces(shape, rows_bytes, move |piece| {
+            while piece.has_room()
+                && let Some(row) = rows.next()
+            {
+                write(&row, &datacenter, piece);
+            }
+            rows.len() > 0
+        })
+    }
+
+    /// The same with rows that `next_rows` writes until a piece is full. It returns true if more may follow.
+    pub(crate) fn json_pieces(
+        &self,
+        shape: Shape,
+        rows_bytes: usize,
+        next_rows: impl FnMut(&mut Piece) -> bool + Send + 'static,
+    ) -> Reply {
+        Reply::list(JsonList::new(shape, self.params.is_pretty(), rows_bytes, Box::new(next_rows)))
     }
 }
 
@@ -148,6 +179,11 @@ impl ElementFilter {
     /// Returns true if an element is kept.
     pub(crate) fn holds(&self, element: &impl Serialize) -> bool {
         self.0.as_ref().is_none_or(|filter| filter.holds(element))
+    }
+
+    /// Does the same with an element that is made only if there is a filter.
+    pub(crate) fn holds_for<T: Serialize>(&self, element: impl FnOnce() -> T) -> bool {
+        self.0.as_ref().is_none_or(|filter| filter.holds(&element()))
     }
 }
 

@@ -19,6 +19,7 @@ use super::{
     coordinate::near::{self, Origin},
     error::Failure,
     filter::{CATALOG_SERVICE, NODE, SERVICE},
+    list::Shape,
     wire::{CatalogServiceWire, InOrder, NodeWire, ServiceWire},
 };
 
@@ -106,10 +107,10 @@ pub(crate) async fn nodes(call: Call) -> HandlerResult {
     let origin = near.clone();
     let list = move |call: &Call, mut nodes: Vec<Arc<Node>>| {
         near::sort(origin.as_ref(), &mut nodes, |node| (node, None));
-        let nodes = nodes.iter().filter(|node| meta.fits(node));
-        let nodes: Vec<_> =
-            nodes.map(|node| NodeWire::of(node, call.datacenter())).filter(|node| keep.holds(node)).collect();
-        call.json(&nodes)
+        nodes.retain(|node| meta.fits(node) && keep.holds_for(|| NodeWire::of(node, call.datacenter())));
+        call.json_rows(Shape::List, nodes, |node, datacenter, piece| {
+            piece.push(&NodeWire::of(node, datacenter))
+        })
     };
     call.respond_near(near, Nodes, list).await
 }
@@ -160,13 +161,14 @@ where
     let origin = near.clone();
     let list = move |call: &Call, mut endpoints: Vec<Endpoint>| {
         near::sort(origin.as_ref(), &mut endpoints, |row| (&row.node, Some(&row.instance)));
-        let instances: Vec<_> = endpoints
-            .iter()
-            .filter(|endpoint| meta.fits(&endpoint.node) && tags.fit(&endpoint.instance.service))
-            .map(|endpoint| CatalogServiceWire::of(&endpoint.node, &endpoint.instance, call.datacenter()))
-            .filter(|instance| keep.holds(instance))
-            .collect();
-        call.json(&instances)
+        endpoints.retain(|Endpoint { node, instance, .. }| {
+            meta.fits(node)
+                && tags.fit(&instance.service)
+                && keep.holds_for(|| CatalogServiceWire::of(node, instance, call.datacenter()))
+        });
+        call.json_rows(Shape::List, endpoints, |Endpoint { node, instance, .. }, datacenter, piece| {
+            piece.push(&CatalogServiceWire::of(node, instance, datacenter));
+        })
     };
     call.respond_near(near, query(name), list).await
 }

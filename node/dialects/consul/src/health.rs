@@ -11,6 +11,7 @@ use super::{
     coordinate::near::{self, Origin},
     error::Failure,
     filter::{CHECK, ENDPOINT},
+    list::Shape,
     reply::Reply,
     wire::{CheckWire, EndpointWire},
 };
@@ -19,7 +20,7 @@ use super::{
 pub(crate) async fn node(call: Call) -> HandlerResult {
     let node = NodeName::parse(&call.name_or(Failure::MissingNodeName)?)?;
     let keep = call.filter(&CHECK)?;
-    let list = move |call: &Call, checks: Vec<CheckView>| list(call, &keep, &checks);
+    let list = move |call: &Call, checks: Vec<CheckView>| list(call, &keep, checks);
     call.respond(NodeChecks(node), list).await
 }
 
@@ -50,15 +51,14 @@ pub(crate) async fn state(call: Call) -> HandlerResult {
 fn sorted_list(keep: ElementFilter, near: Option<Origin>) -> impl FnOnce(&Call, Vec<CheckView>) -> Reply {
     move |call, mut checks| {
         near::sort(near.as_ref(), &mut checks, |view| (&view.node, view.instance.as_deref()));
-        list(call, &keep, &checks)
+        list(call, &keep, checks)
     }
 }
 
-fn list(call: &Call, keep: &ElementFilter, checks: &[CheckView]) -> Reply {
+fn list(call: &Call, keep: &ElementFilter, mut checks: Vec<CheckView>) -> Reply {
     let meta = NodeMeta::of(call);
-    let fitting = checks.iter().filter(|view| meta.fits(&view.node));
-    let checks: Vec<_> = fitting.map(CheckWire::of_view).filter(|check| keep.holds(check)).collect();
-    call.json(&checks)
+    checks.retain(|view| meta.fits(&view.node) && keep.holds_for(|| CheckWire::of_view(view)));
+    call.json_rows(Shape::List, checks, |view, _, piece| piece.push(&CheckWire::of_view(view)))
 }
 
 /// Lists the instances of a service with their nodes and checks.
@@ -84,17 +84,15 @@ where
     let origin = near.clone();
     let list = move |call: &Call, mut endpoints: Vec<Endpoint>| {
         near::sort(origin.as_ref(), &mut endpoints, |row| (&row.node, Some(&row.instance)));
-        let wanted = |endpoint: &&Endpoint| {
+        endpoints.retain(|endpoint| {
             meta.fits(&endpoint.node)
                 && tags.fit(&endpoint.instance.service)
                 && (!passing || endpoint.status() == Status::Passing)
-        };
-        let fitting = endpoints.iter().filter(wanted);
-        let endpoints: Vec<_> = fitting
-            .map(|endpoint| EndpointWire::of(endpoint, call.datacenter()))
-            .filter(|it| keep.holds(it))
-            .collect();
-        call.json(&endpoints)
+                && keep.holds_for(|| EndpointWire::of(endpoint, call.datacenter()))
+        });
+        call.json_rows(Shape::List, endpoints, |endpoint, datacenter, piece| {
+            piece.push(&EndpointWire::of(endpoint, datacenter));
+        })
     };
     call.respond_near(near, query(name), list).await
 }

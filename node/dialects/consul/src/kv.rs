@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use spine_core::{
-    Command, Delete, FolderListing, GetKey, Guard, Index, Key, KeyNames, KeyRange, KeysAndFolders, KvRow,
-    LeaseId, ListKeys, Locking, Outcome, Page, Put, Rejection, Repeat, Txn, TxnOp,
+    Command, Delete, GetKey, Guard, Index, Key, KeyNames, KeyRange, KeysAndFolders, KvRow, LeaseId, Locking,
+    Outcome, Put, Rejection, Repeat, Txn, TxnOp, kv::KeyListing,
 };
 
 use super::{
@@ -14,6 +14,7 @@ use super::{
     call::{Call, HandlerResult},
     error::Failure,
     host::LOCKED,
+    list::{Piece, Shape},
     reply::Reply,
     session,
     wire::{Encoding, KvWire, key_text},
@@ -56,16 +57,14 @@ fn raw(value: Bytes) -> Reply {
 }
 
 async fn below(call: Call, prefix: Key) -> HandlerResult {
-    let query = ListKeys { range: KeyRange::prefix(prefix), limit: None };
-    let show = |call: &Call, page: Page| {
-        let rows = page.rows.iter();
-        let rows: Vec<_> = rows.map(|(key, row)| KvWire::of(key, row, call.encoding)).collect();
-        if rows.is_empty() {
+    let show = |call: &Call, listing: KeyListing| {
+        if listing.is_empty() {
             return Reply::empty(StatusCode::NOT_FOUND);
         }
-        marked(call.json(&rows), page.rows.iter().any(|(_, row)| row.is_held()))
+        let encoding = call.encoding;
+        list(call, listing, move |key, row, piece| piece.push(&KvWire::of(key, row, encoding)))
     };
-    call.respond(query, show).await
+    call.respond(KeysAndFolders(KeyNames { prefix, separator: None }), show).await
 }
 
 async fn names(call: Call, prefix: Key) -> HandlerResult {
@@ -73,14 +72,28 @@ async fn names(call: Call, prefix: Key) -> HandlerResult {
     let separator = call.params.text("separator").or_else(|| call.params.text("seperator"));
     let separator = separator.map(|separator| Bytes::from(separator.to_owned()));
     let everything = prefix.is_empty();
-    let show = move |call: &Call, listing: FolderListing| {
-        let names: Vec<_> = listing.names.iter().map(key_text).collect();
-        if names.is_empty() && !everything {
+    let show = move |call: &Call, listing: KeyListing| {
+        if listing.is_empty() && !everything {
             return Reply::empty(StatusCode::NOT_FOUND);
         }
-        marked(call.json(&names), listing.has_held_key())
+        list(call, listing, |name, _, piece| piece.push(&key_text(name)))
     };
     call.respond(KeysAndFolders(KeyNames { prefix, separator }), show).await
+}
+
+fn list(
+    call: &Call,
+    mut listing: KeyListing,
+    write: impl Fn(&Key, &KvRow, &mut Piece) + Send + 'static,
+) -> Reply {
+    let is_locked = listing.has_held_key();
+    let reply = call.json_pieces(Shape::List, listing.memory(), move |piece| {
+        listing.take_rows(|key, row| {
+            write(key, row, piece);
+            piece.has_room()
+        })
+    });
+    marked(reply, is_locked)
 }
 
 /// Stores a value.

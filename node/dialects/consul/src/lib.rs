@@ -30,6 +30,7 @@ pub mod host;
 mod host_dns;
 mod kv;
 pub mod limits;
+mod list;
 mod metrics;
 #[doc(hidden)]
 pub mod offer;
@@ -187,11 +188,11 @@ impl ConsulService {
 
     fn with_encoding(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encoding) -> Self {
         Self(Arc::new(Dialect {
+            answers: SharedResponses::new(registry.hub().memory()),
             registry,
             settings,
             root_encoding,
             cache: Cache::default(),
-            answers: SharedResponses::default(),
             sending: Arc::new(Semaphore::new(spine_registry::workers::half_of_the_processors())),
             drawn: AtomicU64::new(0),
             leases: LeaseIdGenerator::default(),

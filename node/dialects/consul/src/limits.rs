@@ -24,6 +24,14 @@ pub const BODY_DRAINED_TIMES: usize = 8;
 pub const MULTIPLEXED_BODY_BYTES_MAX: usize = 32 << 10;
 /// Size in bytes above which a response is compressed if the client accepts it.
 pub const GZIP_BYTES_MIN: usize = 1 << 10;
+/// Size in bytes up to which a list is one body with a length. A longer one is encoded while it is sent, unless
+/// blocking queries share it.
+pub const WHOLE_LIST_BYTES_MAX: usize = 8 << 20;
+
+/// Size in bytes up to which another response is made without a look at the server's memory. It is above the
+/// response to any write, which must not be refused once it is applied.
+pub const UNCOUNTED_RESPONSE_BYTES_MAX: usize = 8 << 20;
+
 /// Default wait of a blocking query.
 pub const WAIT_DEFAULT: Duration = Duration::from_mins(5);
 /// Longest wait of a blocking query; a longer one is reduced to it.
@@ -31,8 +39,8 @@ pub const WAIT_MAX: Duration = Duration::from_mins(10);
 /// Responses that the Consul API keeps for equal requests. They are kept in two generations, and the older
 /// one is dropped as a whole. So half of this must cover the services that a large fleet watches.
 pub const SHARED_ANSWERS_MAX: usize = 16_384;
-/// Size limit of these responses in bytes, not counting the two longest. Responses that are being sent stay
-/// in memory until that ends.
+/// Size limit of these responses in bytes, not counting the longest. A server with less than 2 GiB of memory
+/// keeps fewer. Responses that are being sent stay in memory until that ends.
 pub const SHARED_BYTES_MAX: usize = 64 << 20;
 /// Reads with `?cached` that the Consul API remembers.
 pub const CACHED_READS_MAX: usize = 4_096;

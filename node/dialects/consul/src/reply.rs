@@ -1,4 +1,4 @@
-//! HTTP responses: a status, headers, and a body. Nearly all bodies are completely in memory, so that their
+//! HTTP responses: a status, headers, and a body. Most bodies are completely in memory, so that their
 //! length is known.
 
 use std::{
@@ -15,12 +15,19 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use parking_lot::Mutex;
 use serde::Serialize;
 use spine_model::Ignored;
+use spine_registry::{
+    Error,
+    memory::{Budget, HeldState, Reservation, Use},
+};
 use tokio::sync::Semaphore;
 
-use crate::limits;
+use crate::{Dialect, limits, list::JsonList};
 
 /// Size of the pieces in which a long body is sent. Each takes about 20 µs.
-const PIECE_BYTES: usize = 64 << 10;
+pub(crate) const PIECE_BYTES: usize = 64 << 10;
+
+const JSON: &str = "application/json";
+const ACCEPT_ENCODING: HeaderValue = HeaderValue::from_static("Accept-Encoding");
 
 /// Response header: fields of the request that are unknown or have no effect.
 const IGNORED_FIELDS: HeaderName = HeaderName::from_static("x-spine-ignored-fields");
@@ -47,12 +54,22 @@ pub(crate) struct Reply {
     body: Bytes,
     /// Body that is made while it is sent, instead of the other one. It can be sent once.
     stream: Option<Arc<Mutex<Body>>>,
+    /// Work that is left to [`encoded`](Self::encoded).
+    pending: Option<Pending>,
+}
+
+#[derive(Clone, Debug)]
+enum Pending {
+    /// List that becomes the body.
+    List(Arc<Mutex<JsonList>>),
+    /// There was no memory for the body. It is no response yet, so that no equal request gets it later.
+    Refusal(Box<Error>),
 }
 
 impl Reply {
     /// Response without a body.
     pub(crate) fn empty(status: StatusCode) -> Self {
-        Self { status, headers: HeaderMap::new(), body: Bytes::new(), stream: None }
+        Self { status, headers: HeaderMap::new(), body: Bytes::new(), stream: None, pending: None }
     }
 
     /// Plain text response.
@@ -62,7 +79,7 @@ impl Reply {
 
     /// Response with a body of this content type.
     pub(crate) fn bytes(status: StatusCode, content_type: &'static str, body: Bytes) -> Self {
-        let reply = Self { status, headers: HeaderMap::new(), body, stream: None };
+        let reply = Self { body, ..Self::empty(status) };
         reply.with(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
@@ -77,20 +94,58 @@ impl Reply {
         reply.with(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
-    /// JSON response, indented if `pretty` is set.
-    pub(crate) fn json(status: StatusCode, value: &impl Serialize, pretty: bool) -> Self {
-        let mut body = Vec::new();
-        let written = if pretty {
-            let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
-            value.serialize(&mut serde_json::Serializer::with_formatter(&mut body, formatter))
-        } else {
-            serde_json::to_writer(&mut body, value)
-        };
-        written.expect("the wire types have string keys and write to memory");
-        if pretty {
-            body.push(b'\n');
+    /// JSON response, indented if `pretty` is set. A long one needs memory.
+    pub(crate) fn json(status: StatusCode, value: &impl Serialize, pretty: bool, memory: &Budget) -> Self {
+        let mut body = CountedBuffer { bytes: Vec::new(), memory, reserved: None, refusal: None };
+        if write_json(&mut body, value, pretty).is_err() {
+            let refusal = body.refusal.expect("the wire types have string keys, so only the buffer fails");
+            return Self { pending: Some(Pending::Refusal(refusal.into())), ..Self::empty(status) };
         }
-        Self::bytes(status, "application/json", body.into())
+        body.bytes.extend(pretty.then_some(b'\n'));
+        Self::bytes(status, JSON, body.bytes.into())
+    }
+
+    /// Response with a JSON list that isn't encoded yet.
+    pub(crate) fn list(list: JsonList) -> Self {
+        Self {
+            pending: Some(Pending::List(Arc::new(Mutex::new(list)))),
+            ..Self::bytes(StatusCode::OK, JSON, Bytes::new())
+        }
+    }
+
+    /// Encodes a list, and compresses a long body if the client accepts gzip. A list of more than `whole_bytes_max`
+    /// bytes becomes a stream, which keeps the state that `hold` counts.
+    ///
+    /// # Errors
+    /// [`Error::Overloaded`] if there is no memory for the body.
+    pub(crate) fn encoded(
+        mut self,
+        dialect: &Dialect,
+        is_gzip_accepted: bool,
+        whole_bytes_max: usize,
+        hold: impl FnOnce(&Budget) -> HeldState,
+    ) -> Result<Self, Error> {
+        let list = match self.pending.take() {
+            None => return Ok(self.packed(is_gzip_accepted)),
+            Some(Pending::Refusal(refusal)) => return Err(*refusal),
+            Some(Pending::List(list)) => list,
+        };
+        let mut list = Arc::into_inner(list).expect("only encoded responses are shared").into_inner();
+        let memory = dialect.registry.hub().memory();
+        let whole = list.whole(is_gzip_accepted, whole_bytes_max, memory);
+        if list.is_packed() {
+            self.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        }
+        if let Some(body) = whole {
+            return Ok(Self { body, ..self });
+        }
+        let pieces = list.send(hold(memory), memory, dialect.sending.clone())?;
+        Ok(Self::stream(JSON, pieces).with_all(self.headers).with(header::VARY, ACCEPT_ENCODING))
+    }
+
+    /// True if the body is made while it is sent, so that only one client can get it.
+    pub(crate) fn is_stream(&self) -> bool {
+        self.stream.is_some()
     }
 
     /// Adds a header.
@@ -117,7 +172,7 @@ impl Reply {
     }
 
     /// Compresses the body if it is long, not compressed yet, and the client accepts gzip.
-    pub(crate) fn packed(mut self, is_gzip_accepted: bool) -> Self {
+    fn packed(mut self, is_gzip_accepted: bool) -> Self {
         let is_packed = self.headers.contains_key(header::CONTENT_ENCODING);
         if is_packed || self.len() <= limits::GZIP_BYTES_MIN || !is_gzip_accepted {
             return self;
@@ -146,8 +201,52 @@ impl Reply {
         *response.status_mut() = self.status;
         *response.headers_mut() = self.headers;
         response.headers_mut().insert(header::CONTENT_LENGTH, length);
-        response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+        response.headers_mut().insert(header::VARY, ACCEPT_ENCODING);
         response
+    }
+}
+
+/// Writes a value as JSON, indented as Consul does if `pretty` is set.
+pub(crate) fn write_json(to: impl Write, value: &impl Serialize, pretty: bool) -> serde_json::Result<()> {
+    if !pretty {
+        return serde_json::to_writer(to, value);
+    }
+    let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
+    value.serialize(&mut serde_json::Serializer::with_formatter(to, formatter))
+}
+
+/// Buffer that reserves its memory before it grows beyond [`limits::UNCOUNTED_RESPONSE_BYTES_MAX`].
+struct CountedBuffer<'a> {
+    bytes: Vec<u8>,
+    memory: &'a Budget,
+    reserved: Option<Reservation>,
+    refusal: Option<Error>,
+}
+
+impl CountedBuffer<'_> {
+    #[cold]
+    fn grow(&mut self, needed: usize) -> io::Result<()> {
+        if needed > limits::UNCOUNTED_RESPONSE_BYTES_MAX {
+            let reserved = self.reserved.get_or_insert_with(|| self.memory.count(Use::Responses, 0));
+            // The old buffer is copied into one of twice its size, of which only the written part takes memory.
+            self.refusal = reserved.try_resize(2 * needed as u64).err();
+        }
+        if self.refusal.is_some() { Err(io::ErrorKind::OutOfMemory.into()) } else { Ok(()) }
+    }
+}
+
+impl Write for CountedBuffer<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let needed = self.bytes.len() + bytes.len();
+        if needed > self.bytes.capacity() {
+            self.grow(needed)?;
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

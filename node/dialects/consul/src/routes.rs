@@ -11,8 +11,10 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt;
 use spine_registry::{
+    Context, Read,
     access::{BodyMeter, Demand, precheck},
     client_address,
+    memory::Budget,
     registry::Consistency,
 };
 
@@ -181,16 +183,19 @@ pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<
     let question = agent::rights::RightsQuestion::of(&parts);
     let result = handle(dialect.clone(), parts, body).await;
     let statement = question.and_then(|question| question.answer(&*dialect.registry, &result));
-    let mut reply = match result {
-        Ok(reply) => reply,
-        Err(failure) => forbidden::explained(failure, &*dialect.registry).reply(),
+    let reply = result.unwrap_or_else(|failure| forbidden::explained(failure, &*dialect.registry).reply());
+    // A list that isn't encoded yet was read a moment ago.
+    let hold = |memory: &Budget| {
+        dialect.registry.newest_view(&Context::new(spine_core::Dialect::Consul)).hold(memory)
     };
+    let reply = reply.encoded(&dialect, is_gzip_accepted, limits::WHOLE_LIST_BYTES_MAX, hold);
+    let mut reply = reply.unwrap_or_else(|refusal| Failure::from(refusal).reply());
     if let Some(statement) = statement {
         reply = reply.with(crate::host::RIGHTS, statement);
     }
     let policy = forbidden::default_policy(&*dialect.registry);
     let reply = reply.with(DEFAULT_ACL_POLICY, HeaderValue::from_static(policy));
-    reply.packed(is_gzip_accepted).into_response(&dialect.sending)
+    reply.into_response(&dialect.sending)
 }
 
 const DEFAULT_ACL_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
@@ -237,7 +242,8 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
         return Box::pin(snapshot::restore(call, body)).await;
     }
     let meter = || BodyMeter::new(call.dialect.registry.clone(), call.context(Consistency::Stale));
-    call.body = read_body(body, &call.headers, limit, meter).await?;
+    let _meter;
+    (call.body, _meter) = read_body(body, &call.headers, limit, meter).await?;
     let ignored = call.ignored.clone();
     let reply = if call.body.len() > limits::UNCHECKED_BYTES_MAX || call.params.text("filter").is_some() {
         Box::pin(handle_costly(call, route, &parts.method, *handler)).await?
@@ -352,13 +358,13 @@ pub(crate) fn check_realm(datacenter: &str, params: &Params) -> Result<(), Failu
 /// because a client that is still sending would not read the error.
 ///
 /// A client that sends `Expect` gets the error before it sends the body, and so does one that announces a
-/// body far above the limit.
+/// body far above the limit. The meter counts the body until it is dropped.
 async fn read_body(
     mut body: Body,
     headers: &HeaderMap,
     limit: usize,
     new_meter: impl Fn() -> BodyMeter,
-) -> Result<Bytes, Failure> {
+) -> Result<(Bytes, Option<BodyMeter>), Failure> {
     let too_large = |size: u64| Failure::BodyTooLarge { size, limit: limit as u64 };
     // The body itself doesn't know its length any more.
     let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok());
@@ -371,6 +377,15 @@ async fn read_body(
     let mut size = 0;
     // Most requests have no body, and need none.
     let mut meter = None;
+    if let Ok(length) = usize::try_from(length)
+        && (limits::UNCHECKED_BYTES_MAX + 1..=limit).contains(&length)
+        && let Err(refusal) = Box::pin(meter.insert(new_meter()).wait_for_room(length)).await
+    {
+        if !expects_answer {
+            drain(body).await;
+        }
+        return Err(refusal.into());
+    }
     let until = tokio::time::Instant::now() + limits::BODY_TIME_MAX;
     loop {
         let frame = match tokio::time::timeout_at(until, body.frame()).await {
@@ -391,7 +406,13 @@ async fn read_body(
     if size > limit {
         return Err(too_large(size as u64));
     }
-    Ok(kept.freeze())
+    Ok((kept.freeze(), meter))
+}
+
+/// Reads a body and drops it, because a client that is still sending would not read the error.
+async fn drain(mut body: Body) {
+    let draining = async { while let Some(Ok(_)) = body.frame().await {} };
+    let _ = tokio::time::timeout(limits::BODY_TIME_MAX, draining).await;
 }
 
 async fn to_ui(_call: Call) -> HandlerResult {
@@ -407,7 +428,7 @@ mod tests {
 
     fn meter() -> BodyMeter {
         let registry = spine_registry::local::Local::new(spine_core::NodeName::parse("n1").unwrap());
-        BodyMeter::new(Arc::new(registry), spine_registry::Context::new(spine_core::Dialect::Consul))
+        BodyMeter::new(Arc::new(registry), Context::new(spine_core::Dialect::Consul))
     }
 
     fn path_of(path: &str) -> Option<(&'static str, &str)> {
@@ -433,7 +454,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_body_that_does_not_arrive_times_out() {
         let body = Body::from_stream(futures::stream::pending::<Result<Bytes, std::io::Error>>());
-        let failure = read_body(body, &HeaderMap::new(), 10, meter).await.unwrap_err();
+        let failure = read_body(body, &HeaderMap::new(), 10, meter).await.err().unwrap();
         assert_eq!(failure.to_string(), "Request body could not be read: it took too long");
     }
 
@@ -441,7 +462,7 @@ mod tests {
     async fn an_endless_body_is_not_read_completely() {
         let chunk = || Ok::<_, std::io::Error>(Bytes::from_static(b"1234567"));
         let body = Body::from_stream(futures::stream::repeat_with(chunk));
-        let failure = read_body(body, &HeaderMap::new(), 10, meter).await.unwrap_err();
+        let failure = read_body(body, &HeaderMap::new(), 10, meter).await.err().unwrap();
         assert_eq!(failure.to_string(), "Request body(84 bytes) too large, max size: 10 bytes");
     }
 
@@ -451,11 +472,11 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("11"));
-        let failure = read_body(unsent, &headers, 10, meter).await.unwrap_err();
+        let failure = read_body(unsent, &headers, 10, meter).await.err().unwrap();
         assert_eq!(failure.to_string(), "Request body(11 bytes) too large, max size: 10 bytes");
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("10"));
         let sent = read_body(Body::from("1234567890"), &headers, 10, meter).await;
-        assert_eq!(sent.unwrap(), "1234567890");
+        assert_eq!(sent.unwrap().0, "1234567890");
     }
 
     #[test]

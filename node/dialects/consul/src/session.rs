@@ -4,7 +4,6 @@ pub(crate) mod lifetime;
 
 use std::sync::Arc;
 
-use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use spine_core::{
@@ -18,7 +17,7 @@ use super::{
     call::{Call, HandlerResult},
     duration::GoDuration,
     error::Failure,
-    reply::Reply,
+    list::Shape,
     wire::session_text,
 };
 
@@ -249,9 +248,12 @@ pub(crate) async fn list(call: Call) -> HandlerResult {
 
 async fn listed(call: &Call, query: AllLeases) -> HandlerResult {
     let found = call.query(&WithTtlTexts(query)).await?;
-    let (leases, texts) = &found.value;
-    let sessions: Vec<_> = leases.iter().filter_map(|view| SessionWire::of(view, texts)).collect();
-    let reply: Reply = call.json_with(StatusCode::OK, &sessions);
+    let (leases, texts) = found.value;
+    let reply = call.json_rows(Shape::List, leases, move |view, _, piece| {
+        if let Some(session) = SessionWire::of(view, &texts) {
+            piece.push(&session);
+        }
+    });
     Ok(reply.with_all(found.headers))
 }
 

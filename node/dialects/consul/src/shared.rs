@@ -5,6 +5,8 @@
 //! send the same copy. Two requests are equal if they have the same [`ResponseKey`]. A response is valid as
 //! long as the index of its query doesn't change.
 //!
+//! A list that is too long to be kept isn't shared: each request encodes it while its client reads.
+//!
 //! A long response is created on a separate thread, so that short requests, and above all writes, don't wait
 //! for it. The number of such threads is limited, so that at least half of the processors remain free.
 
@@ -24,6 +26,7 @@ use spine_registry::{
     access::RightsId,
     compiling,
     internal::filter::FilterThreads,
+    memory::{Budget, HeldState, Reservation, Use},
     read::Read,
     registry::{Consistency, Error},
     view::View,
@@ -60,6 +63,9 @@ struct ResponseKey {
 /// Time after which the young generation becomes the old one, although it isn't full. Otherwise responses that
 /// nobody asks for again would pile up for hours. Most blocking queries ask again within this time.
 const GENERATION_AGE: Duration = limits::WAIT_DEFAULT;
+
+/// Shared responses take at most one in this many parts of a server's memory.
+const MEMORY_PARTS: u64 = 32;
 
 /// Parameters that don't affect the content. The token does only through its rights.
 const READ_PARAMETERS: [&str; 7] = ["index", "wait", "token", "stale", "consistent", "max_stale", "cached"];
@@ -101,7 +107,8 @@ struct SharedResponse {
     holds_at: AtomicU64,
     /// [`View::outputs_changed`] of the view in which the result was first seen.
     outputs: u64,
-    reply: OnceCell<Reply>,
+    /// `None` in the cell: the response is a stream.
+    reply: OnceCell<Option<Reply>>,
 }
 
 impl SharedResponse {
@@ -141,7 +148,7 @@ pub(super) struct SharedResponses {
 
 /// Responses in two generations. When the young generation is full or has reached its age, it replaces the
 /// old one, which drops the responses that were not used since.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct RecentResponses {
     young: HashMap<ResponseKey, Arc<SharedResponse>>,
     old: HashMap<ResponseKey, Arc<SharedResponse>>,
@@ -149,19 +156,21 @@ struct RecentResponses {
     bytes: usize,
     /// Time at which the young generation got its first response.
     began: Option<Instant>,
+    /// Size of the old generation in bytes.
+    old_bytes: usize,
+    memory: Budget,
+    counted: Reservation,
 }
 
-impl Default for SharedResponses {
-    fn default() -> Self {
+impl SharedResponses {
+    pub(super) fn new(memory: &Budget) -> Self {
         Self {
-            recent: Mutex::default(),
+            recent: Mutex::new(RecentResponses::new(memory)),
             making: Arc::new(Semaphore::new(half_of_the_processors())),
             filters: FilterThreads::default(),
         }
     }
-}
 
-impl SharedResponses {
     /// Returns the result of a query in this view, and its head for the view's sender. Changes of check
     /// outputs don't change the index immediately. So a request that doesn't block sets `newest` to get the
     /// latest outputs, and a blocking one accepts older ones.
@@ -201,6 +210,18 @@ impl SharedResponses {
 }
 
 impl RecentResponses {
+    fn new(memory: &Budget) -> Self {
+        Self {
+            young: HashMap::new(),
+            old: HashMap::new(),
+            bytes: 0,
+            began: None,
+            old_bytes: 0,
+            memory: memory.clone(),
+            counted: memory.count(Use::Caches, 0),
+        }
+    }
+
     fn get(&mut self, key: &ResponseKey) -> Option<Arc<SharedResponse>> {
         if let Some(shared) = self.young.get(key) {
             return Some(shared.clone());
@@ -228,7 +249,7 @@ impl RecentResponses {
     }
 
     fn insert(&mut self, key: ResponseKey, shared: Arc<SharedResponse>) {
-        let bytes = key.bytes() + shared.reply.get().map_or(0, Reply::len);
+        let bytes = key.bytes() + shared.reply.get().and_then(Option::as_ref).map_or(0, Reply::len);
         self.young.insert(key, shared);
         self.grow(bytes);
     }
@@ -236,11 +257,18 @@ impl RecentResponses {
     /// Counts bytes that were added to the young generation, and starts a new generation when it is due.
     fn grow(&mut self, bytes: usize) {
         self.bytes += bytes;
-        let is_full =
-            self.bytes > limits::SHARED_BYTES_MAX / 2 || self.young.len() >= limits::SHARED_ANSWERS_MAX / 2;
+        let part = usize::try_from(self.memory.limit().0 / MEMORY_PARTS).unwrap_or(usize::MAX);
+        let is_full = self.bytes > limits::SHARED_BYTES_MAX.min(part) / 2
+            || self.young.len() >= limits::SHARED_ANSWERS_MAX / 2;
         if is_full || self.began.get_or_insert_with(Instant::now).elapsed() >= GENERATION_AGE {
-            *self = Self { old: std::mem::take(&mut self.young), ..Self::default() };
+            (self.old, self.old_bytes) = (std::mem::take(&mut self.young), std::mem::take(&mut self.bytes));
+            self.began = None;
         }
+        if self.old_bytes > part {
+            // The requests that wait for such a long response have it already.
+            (self.old, self.old_bytes) = (HashMap::new(), 0);
+        }
+        self.counted.resize((self.bytes + self.old_bytes) as u64);
     }
 }
 
@@ -287,32 +315,69 @@ impl Call {
         let (shared, head) = find(&requested.view)?;
         let was_woken = first_index.get().is_some_and(|first| *first < head.index);
         let headers = requested.headers(head.index, &self.registry().status());
+        let (call, view) = (self, requested.view);
+        // Many watchers wait for the same change, and each of them would encode the list again.
+        let whole_bytes_max = if newest { limits::WHOLE_LIST_BYTES_MAX } else { usize::MAX };
+        let held = view.is_large(&query).then(|| view.hold(dialect.registry.hub().memory()));
+        let mut own = Some(OwnResponse { call, view, held, query, encode, was_woken });
+        let mut own_stream = None;
         let made = shared.reply.get_or_try_init(async || {
-            let view = requested.view;
-            let is_large = view.is_large(&query);
-            let filter = self.params.filter.as_deref();
-            let queues = filter.and_then(|filter| answers.filters.queues(filter, is_large));
-            let make = move || -> Result<Reply, Error> {
-                let answer = view.ask(&query)?;
-                let restriction = self.restriction(answer.is_restricted);
-                let reply = encode(&self, answer.value);
-                if let Some(Err(error)) = self.params.filter.as_deref().map(RequestFilter::check_completed) {
-                    return Ok(Failure::bad_request(error.to_string()).reply());
-                }
-                Ok(reply.packed(accepts_gzip(&self.headers)).with_all(restriction))
-            };
-            let reply = if let Some(queues) = queues {
-                let queue = if was_woken { &queues.woken } else { &queues.asked };
-                queue.run(make).await??
-            } else if is_large {
-                answers.make(Box::new(make)).await?
-            } else {
-                make()?
-            };
+            let reply = own.take().expect("it is made once").make(whole_bytes_max).await?;
+            if reply.is_stream() {
+                own_stream = Some(reply);
+                return Ok(None);
+            }
             answers.recent.lock().grow(reply.len());
-            Ok::<_, Error>(reply)
+            Ok::<_, Error>(Some(reply))
         });
-        Ok(made.await?.clone().with_all(headers))
+        let reply = match (made.await?.clone().or(own_stream), own) {
+            (Some(reply), _) => reply,
+            (None, own) => own.expect("another request has made the stream").make(0).await?,
+        };
+        Ok(reply.with_all(headers))
+    }
+}
+
+/// Everything from which a request makes its response, if it finds none to share.
+struct OwnResponse<Q, E> {
+    call: Call,
+    view: View,
+    /// Set for a large response, which may wait long for its turn.
+    held: Option<HeldState>,
+    query: Q,
+    encode: E,
+    was_woken: bool,
+}
+
+impl<Q: Query + 'static, E: FnOnce(&Call, Q::Value) -> Reply + Send + 'static> OwnResponse<Q, E> {
+    /// Makes the response, on another thread if that takes long.
+    async fn make(self, whole_bytes_max: usize) -> Result<Reply, Error> {
+        let dialect = self.call.dialect.clone();
+        let (is_large, was_woken) = (self.held.is_some(), self.was_woken);
+        let filter = self.call.params.filter.as_deref();
+        let queues = filter.and_then(|filter| dialect.answers.filters.queues(filter, is_large));
+        let make = move || self.make_now(whole_bytes_max);
+        match queues {
+            Some(queues) if was_woken => queues.woken.run(make).await?,
+            Some(queues) => queues.asked.run(make).await?,
+            None if is_large => dialect.answers.make(Box::new(make)).await,
+            None => make(),
+        }
+    }
+
+    fn make_now(self, whole_bytes_max: usize) -> Result<Reply, Error> {
+        let Self { call, view, held, query, encode, .. } = self;
+        held.as_ref().map_or(Ok(()), HeldState::check)?;
+        let answer = view.ask(&query)?;
+        let restriction = call.restriction(answer.is_restricted);
+        let reply = encode(&call, answer.value);
+        if let Some(Err(error)) = call.params.filter.as_deref().map(RequestFilter::check_completed) {
+            return Ok(Failure::bad_request(error.to_string()).reply());
+        }
+        let hold = |memory: &Budget| held.unwrap_or_else(|| view.hold(memory));
+        Ok(reply
+            .encoded(&call.dialect, accepts_gzip(&call.headers), whole_bytes_max, hold)?
+            .with_all(restriction))
     }
 }
 
@@ -348,7 +413,7 @@ mod tests {
 
     #[test]
     fn requests_woken_by_the_same_change_share_a_response() {
-        let mut recent = RecentResponses::default();
+        let mut recent = RecentResponses::new(&Budget::unlimited());
         let first = recent.put(&key(1), found(5, 5, 0), None);
         let again = recent.put(&key(1), found(5, 7, 1), None);
         assert!(Arc::ptr_eq(&first, &again));
@@ -377,7 +442,7 @@ mod tests {
             local.newest_view(&cx)
         };
         let (older, newer) = (view_after_put().await, view_after_put().await);
-        let answers = SharedResponses::default();
+        let answers = SharedResponses::new(&Budget::unlimited());
         for view in [&newer, &older, &newer] {
             let found = answers.find(&key(1), &GetKey("k".into()), view, true);
             assert_eq!(found.expect("no rights are needed").1.index, view.index());
@@ -386,7 +451,7 @@ mod tests {
 
     #[test]
     fn the_number_of_shared_responses_is_limited() {
-        let mut recent = RecentResponses::default();
+        let mut recent = RecentResponses::new(&Budget::unlimited());
         for number in 0..3 * limits::SHARED_ANSWERS_MAX {
             recent.put(&key(number), found(1, 1, 0), None);
             recent.get(&key(0)).expect("asked for again and again");
@@ -397,7 +462,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn responses_that_nobody_asks_for_again_do_not_pile_up() {
-        let mut recent = RecentResponses::default();
+        let mut recent = RecentResponses::new(&Budget::unlimited());
         for number in 0..100 {
             recent.put(&key(number), found(1, 1, 0), None);
             recent.get(&key(0)).expect("asked for again and again");
@@ -408,7 +473,7 @@ mod tests {
 
     #[test]
     fn the_size_of_shared_responses_is_limited() {
-        let mut recent = RecentResponses::default();
+        let mut recent = RecentResponses::new(&Budget::unlimited());
         recent.put(&key(1), found(1, 1, 0), None);
         recent.grow(limits::SHARED_BYTES_MAX / 2 - key(1).bytes());
         assert!(recent.young.contains_key(&key(1)));
@@ -421,7 +486,7 @@ mod tests {
     /// Runs on a single thread, which would wait forever if it created the response itself.
     #[tokio::test]
     async fn a_long_response_is_created_on_another_thread() {
-        let answers = SharedResponses::default();
+        let answers = SharedResponses::new(&Budget::unlimited());
         let (tell, told) = std::sync::mpsc::channel();
         let make = answers.make(Box::new(move || {
             told.recv().expect("told to go on");

@@ -16,6 +16,7 @@ use spine_registry::{
     Consistency, Context, Error, Read, Registry, View,
     access::{Demand, precheck},
     caller::Caller,
+    memory::{Budget, HeldState},
     registry::Credential,
     workers::{Effort, Workers, return_to_task},
 };
@@ -53,7 +54,20 @@ pub(crate) struct Api {
     member_id: OnceLock<u64>,
 }
 
+/// Runs the work for a long response until it ends, or its state has become too expensive to keep.
+pub(crate) async fn unless_evicted<T>(held: &HeldState, work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        biased;
+        evicted = held.evicted() => Err(evicted.into()),
+        done = work => done,
+    }
+}
+
 impl Api {
+    pub(crate) fn memory(&self) -> &Budget {
+        self.registry.hub().memory()
+    }
+
     pub(crate) fn new(registry: Arc<dyn Registry>, host: Arc<dyn Host>, settings: Settings) -> Self {
         let status = registry.status();
         Self {
@@ -210,13 +224,17 @@ impl Call {
     /// Answers a query, on another thread if that takes long. Returns the revision of the store as well.
     pub(crate) async fn read<Q: Query + 'static>(&self, query: Q) -> Result<(Q::Value, Revision)> {
         let view = self.consistent_view().await?;
-        let revision = view.revision();
-        let answer = if view.is_large(&query) {
-            self.api.workers.make(Effort::Costly, move || view.ask(&query)).await
-        } else {
-            view.ask(&query)
-        };
-        Ok((answer?.value, revision))
+        Ok((self.ask(&view, query).await?, view.revision()))
+    }
+
+    /// Answers a query in a view, on another thread if that takes long.
+    pub(crate) async fn ask<Q: Query + 'static>(&self, view: &View, query: Q) -> Result<Q::Value> {
+        if !view.is_large(&query) {
+            return Ok(view.ask(&query)?.value);
+        }
+        let (held, view) = (view.hold(self.api.memory()), view.clone());
+        let asking = self.api.workers.make(Effort::Costly, move || view.ask(&query));
+        unless_evicted(&held, async { Ok(asking.await?.value) }).await
     }
 
     /// Waits for a condition that wakes no waiter, for as long as a call may take.

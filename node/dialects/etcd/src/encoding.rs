@@ -25,6 +25,14 @@ impl Encoding {
         }
     }
 
+    /// Memory that encoding a whole message of this size takes. JSON goes through a tree of values.
+    pub(crate) fn memory(&self, bytes: usize) -> u64 {
+        match self {
+            Self::Protobuf => bytes as u64,
+            Self::Json(_) => 8 * bytes as u64,
+        }
+    }
+
     /// Bytes that precede a message of this size. Fails if the message is too long.
     pub(crate) fn prefix(&self, bytes: usize) -> Result<Vec<u8>> {
         match self {

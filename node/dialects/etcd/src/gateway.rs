@@ -104,9 +104,9 @@ struct JsonReader {
 
 impl JsonReader {
     /// Reads a whole body.
-    async fn whole(mut self) -> Result<Bytes> {
+    async fn whole(mut self) -> Result<(Bytes, BodyMeter)> {
         while self.read_on(limits::JSON_BYTES_MAX).await? {}
-        Ok(self.buffer.into())
+        Ok((self.buffer.into(), self.meter))
     }
 
     /// Reads the next of several values.

@@ -18,7 +18,10 @@ const SEED: &[u8] = b"key";
 pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
     call.require_operator()?;
     let api = call.api.clone();
-    let mut view = call.newest();
+    // A server that has just restarted may not have its keys yet.
+    let call = call.serializable(true);
+    let mut view = call.consistent_view().await?;
+    let _held = view.hold(api.memory());
     let compacted = view.ask(&StoreStatus)?.value.compacted;
     let revision = decode::revision(request.revision).unwrap_or(view.revision());
     let mut response = pb::HashKvResponse {
@@ -35,7 +38,7 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
     }
 
     let read = RangeRead { revision: Some(revision), ..RangeRead::of(KeyRange::all()) };
-    let mut pieces = RangePieces::read(call, true, read).await?;
+    let mut pieces = RangePieces::select(&call, &view, read).await?;
     let encode = |mut piece: pb::RangeResponse| (piece.header.take(), piece.encode_to_vec());
     while let Some(((header, bytes), rest)) = pieces.next_in_turn(&api, encode).await {
         pieces = rest;

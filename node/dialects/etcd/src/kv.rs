@@ -2,17 +2,21 @@
 
 use prost::Message;
 use spine_core::{
-    Command, Guard, Outcome, Put, Repeat,
+    Command, Guard, Outcome, Put, Repeat, RowsOfTxn,
     etcd::{KeyOp, KeyOpResult, KeyPut, LeaseChoice, NestedTxn, TxnResult},
     kv::{RangeRead, Selection, SortOrder},
     limits::VALUE_BYTES_MAX,
 };
 use spine_etcd_proto::etcdserverpb::{self as pb, response_op::Response};
-use spine_registry::{Error, workers::Effort};
+use spine_registry::{
+    Error, View,
+    memory::{HeldState, Reservation, Use},
+    workers::Effort,
+};
 use tonic::Status;
 
 use crate::{
-    call::{Api, Call},
+    call::{Api, Call, unless_evicted},
     decode, encode,
     encoding::Encoding,
     messages::{Outbox, Responses},
@@ -23,6 +27,10 @@ use crate::{
 const PIECE_BYTES: usize = 512 << 10;
 /// Approximate size of a row besides its key and value.
 const ROW_BYTES: usize = 32;
+/// Memory of a piece that is being made.
+const LONG_RANGE_BYTES: u64 = 2 * PIECE_BYTES as u64;
+/// Memory of a row in the result of a transaction and in its response, without its key and value.
+const TXN_ROW_BYTES: u64 = 400;
 
 /// Response to a range in pieces. Protobuf merges them if they follow each other.
 #[derive(Clone)]
@@ -32,14 +40,39 @@ pub(crate) struct RangePieces {
     header: Option<pb::ResponseHeader>,
 }
 
+/// Pieces after the first, with the memory that they keep in use.
+struct LongRange {
+    pieces: RangePieces,
+    held: HeldState,
+    _reserved: Reservation,
+}
+
 impl RangePieces {
-    pub(crate) async fn read(call: Call, is_local: bool, read: RangeRead) -> Result<Self> {
+    /// Selects the rows of a range in a view.
+    pub(crate) async fn select(call: &Call, view: &View, read: RangeRead) -> Result<Self> {
+        Ok(Self { selection: call.ask(view, read).await??, header: call.header_at(view.revision()) })
+    }
+
+    /// Reads a range. Returns its first piece, and the others if there are any.
+    async fn read(
+        call: Call,
+        is_local: bool,
+        read: RangeRead,
+    ) -> Result<(pb::RangeResponse, Option<LongRange>)> {
         if !is_local {
             call.require_voter()?;
         }
         let call = call.serializable(is_local);
-        let (selection, revision) = call.read(read).await?;
-        Ok(Self { selection: selection?, header: call.header_at(revision) })
+        let view = call.consistent_view().await?;
+        let mut pieces = Self::select(&call, &view, read).await?;
+        let first = pieces.next().expect("there is a piece with the header");
+        let memory = call.api.memory();
+        if pieces.header.is_none() {
+            return Ok((first, None));
+        }
+        let bytes = pieces.selection.memory() as u64 + LONG_RANGE_BYTES;
+        let reserved = memory.try_reserve(Use::Responses, bytes)?;
+        Ok((first, Some(LongRange { pieces, held: view.hold(memory), _reserved: reserved })))
     }
 
     /// Reads and encodes the next piece on another thread. Returns it with the remaining ones.
@@ -79,11 +112,10 @@ impl Iterator for RangePieces {
 pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Responses> {
     let is_local = decode::is_local(&request, || call.newest().revision());
     let (api, encoding) = (call.api.clone(), call.encoding.clone());
-    let mut pieces = RangePieces::read(call, is_local, decode::range(request)?).await?;
-    let mut first = pieces.next().expect("there is a piece with the header");
-    if first.header.is_some() {
+    let (mut first, rest) = RangePieces::read(call, is_local, decode::range(request)?).await?;
+    let Some(LongRange { pieces, held, _reserved: reserved }) = rest else {
         return api.respond(encoding, first).await;
-    }
+    };
     // The header leads the message, as it does in a short one.
     first.header = pieces.header;
     let headless = |piece| pb::RangeResponse { header: None, ..piece };
@@ -95,18 +127,22 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Respo
             Ok(([prefix, encoding.range_piece(&first)?].concat(), pieces))
         })
     };
-    let (opening, mut pieces) = opening.await?;
-    Ok(Responses::written(move |mut out| async move {
-        out.send_piece_in_time(opening).await?;
-        loop {
-            let encoding = encoding.clone();
-            let encode = move |piece| encoding.range_piece(&headless(piece));
-            let Some((bytes, rest)) = pieces.next_in_turn(&api, encode).await else {
-                return Ok(());
-            };
-            pieces = rest;
-            out.send_piece_in_time(bytes?).await?;
-        }
+    let (opening, mut pieces) = unless_evicted(&held, opening).await?;
+    Ok(Responses::written(api.memory().clone(), move |mut out| async move {
+        let _reserved = reserved;
+        let sending = async move {
+            out.send_piece_in_time(opening).await?;
+            loop {
+                let encoding = encoding.clone();
+                let encode = move |piece| encoding.range_piece(&headless(piece));
+                let Some((bytes, rest)) = pieces.next_in_turn(&api, encode).await else {
+                    return Ok(());
+                };
+                pieces = rest;
+                out.send_piece_in_time(bytes?).await?;
+            }
+        };
+        unless_evicted(&held, sending).await
     }))
 }
 
@@ -122,16 +158,22 @@ pub(crate) async fn range_stream(call: Call, request: pb::RangeRequest, mut out:
         return Err(Status::unimplemented("RangeStream does not support revision filters").into());
     }
     let api = call.api.clone();
-    let mut pieces = RangePieces::read(call, is_local, read).await?;
+    let (first, rest) = RangePieces::read(call, is_local, read).await?;
     let encode = |piece| Encoding::Protobuf.whole(&pb::RangeStreamResponse { range_response: Some(piece) });
     // Most ranges have one piece, which doesn't wait for the long ones.
-    let first = encode(pieces.next().expect("there is a piece with the header"))?;
-    out.send_piece_in_time(first.into()).await?;
-    while let Some((bytes, rest)) = pieces.next_in_turn(&api, encode).await {
-        pieces = rest;
-        out.send_piece_in_time(bytes?.into()).await?;
-    }
-    Ok(())
+    let first = encode(first)?.into();
+    let Some(LongRange { mut pieces, held, _reserved }) = rest else {
+        return out.send_piece_in_time(first).await;
+    };
+    let sending = async {
+        out.send_piece_in_time(first).await?;
+        while let Some((bytes, rest)) = pieces.next_in_turn(&api, encode).await {
+            pieces = rest;
+            out.send_piece_in_time(bytes?.into()).await?;
+        }
+        Ok(())
+    };
+    unless_evicted(&held, sending).await
 }
 
 pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse> {
@@ -166,23 +208,45 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Responses
     let call = call.serializable(is_local);
     let txn = decode::txn(request)?;
     let api = call.api.clone();
-    let result = if txn.is_read_only() {
-        let view = call.consistent_view().await?;
-        if view.is_large(&txn) {
-            // One turn for all steps, so that no rows wait between them.
-            return api
-                .workers
-                .make(Effort::Costly, move || txn_response(&call, &view.ask(&txn)?.value?))
-                .await;
-        }
-        view.ask(&txn)?.value?
-    } else {
-        execute(&call, txn).await?
-    };
+    if txn.is_read_only() {
+        return read_txn(call, txn).await;
+    }
+    let result = execute(&call, txn).await?;
     if call.encoding.is_long(result_bytes(&result)) {
         return api.workers.make(Effort::Costly, move || txn_response(&call, &result)).await;
     }
     txn_response(&call, &result)
+}
+
+/// Answers a transaction without writes. Its response is one message, so its rows and then its bytes are counted
+/// before they are made.
+async fn read_txn(call: Call, txn: NestedTxn) -> Result<Responses> {
+    let api = call.api.clone();
+    let view = call.consistent_view().await?;
+    let memory = api.memory();
+    if !view.is_large(&txn) {
+        let result = view.ask(&txn)?.value?;
+        drop(view);
+        let bytes = result_bytes(&result);
+        if !call.encoding.is_long(bytes) {
+            return txn_response(&call, &result);
+        }
+        let _reserved = memory.reserve(Use::Responses, call.encoding.memory(bytes)).await?;
+        return api.workers.make(Effort::Costly, move || txn_response(&call, &result)).await;
+    }
+    let held = view.hold(memory);
+    let rows_bytes = TXN_ROW_BYTES * view.ask(&RowsOfTxn(&txn))?.value;
+    let responding = async {
+        let mut reserved = memory.reserve(Use::Responses, rows_bytes).await?;
+        // One turn for all steps, so that no rows wait between them.
+        let respond = move || {
+            let result = view.ask(&txn)?.value?;
+            reserved.try_resize(rows_bytes + call.encoding.memory(result_bytes(&result)))?;
+            txn_response(&call, &result)
+        };
+        api.workers.make(Effort::Costly, respond).await
+    };
+    unless_evicted(&held, responding).await
 }
 
 fn txn_response(call: &Call, result: &TxnResult) -> Result<Responses> {

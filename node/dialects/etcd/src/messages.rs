@@ -9,7 +9,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream::BoxStream};
 use prost::Message;
 use spine_core::etcd::EtcdRejection;
-use spine_registry::{access::BodyMeter, limits::UNCHECKED_BYTES_MAX};
+use spine_registry::{
+    access::BodyMeter,
+    limits::UNCHECKED_BYTES_MAX,
+    memory::{Budget, Reservation, SHORT_MESSAGE_BYTES, Use},
+};
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tonic::Status;
 
@@ -80,6 +84,15 @@ impl<S> Deframer<S> {
             return Err(Status::unimplemented("compressed messages are not supported").into());
         }
         check_length(length, self.bytes_max)?;
+        if let Some(meter) = &mut self.meter {
+            if length <= UNCHECKED_BYTES_MAX {
+                meter.release();
+            }
+            // A prefix alone takes no room: it costs its sender nothing.
+            if self.buffer.len() > UNCHECKED_BYTES_MAX {
+                meter.take_room(length)?;
+            }
+        }
         if self.buffer.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
@@ -132,10 +145,16 @@ impl Requests {
 
     /// The only request of a call, in another encoding.
     pub(crate) fn converted(
-        message: impl Future<Output = Result<Bytes>> + Send + 'static,
+        message: impl Future<Output = Result<(Bytes, BodyMeter)>> + Send + 'static,
         convert: impl FnOnce(Bytes) -> Result<Bytes> + Send + 'static,
     ) -> Self {
-        Self { messages: message.into_stream().boxed(), convert: Some(Box::new(convert)) }
+        // The stream keeps the meter until the call is answered.
+        let mut kept = None;
+        let messages = message.into_stream().map_ok(move |(message, meter)| {
+            kept.replace(meter);
+            message
+        });
+        Self { messages: messages.boxed(), convert: Some(Box::new(convert)) }
     }
 
     /// Decodes the requests of a stream.
@@ -228,8 +247,11 @@ pub(crate) enum Responses {
     /// All bytes, until they are taken.
     Complete(Option<Bytes>),
     /// Bytes that a task writes. The task ends when this is dropped.
-    Written(mpsc::Receiver<Bytes>, JoinHandle<Result<()>>),
+    Written(mpsc::Receiver<QueuedPiece>, JoinHandle<Result<()>>),
 }
+
+/// Piece that the connection hasn't taken yet, with its memory if it is long.
+type QueuedPiece = (Bytes, Option<Reservation>);
 
 impl Responses {
     pub(crate) fn one(encoding: &Encoding, message: &impl Message) -> Result<Self> {
@@ -237,13 +259,13 @@ impl Responses {
     }
 
     /// Starts a task that writes the responses.
-    pub(crate) fn written<F>(write: impl FnOnce(Outbox) -> F) -> Self
+    pub(crate) fn written<F>(memory: Budget, write: impl FnOnce(Outbox) -> F) -> Self
     where
         F: Future<Output = Result<()>> + Send + 'static,
     {
         let (sender, pieces) = mpsc::channel(1);
         let collected = Vec::new();
-        Self::Written(pieces, tokio::spawn(write(Outbox { sender, collected })))
+        Self::Written(pieces, tokio::spawn(write(Outbox { sender, collected, memory })))
     }
 }
 
@@ -255,7 +277,7 @@ impl Stream for Responses {
             Self::Complete(bytes) => return Poll::Ready(bytes.take().map(Ok)),
             Self::Written(pieces, task) => (pieces, task),
         };
-        if let Some(piece) = ready!(pieces.poll_recv(cx)) {
+        if let Some((piece, _memory)) = ready!(pieces.poll_recv(cx)) {
             return Poll::Ready(Some(Ok(piece)));
         }
         let ended =
@@ -275,8 +297,9 @@ impl Drop for Responses {
 
 /// Writing end of a call's responses. It collects small messages, and waits while the client doesn't read.
 pub(crate) struct Outbox {
-    sender: mpsc::Sender<Bytes>,
+    sender: mpsc::Sender<QueuedPiece>,
     collected: Vec<u8>,
+    memory: Budget,
 }
 
 impl Outbox {
@@ -296,7 +319,10 @@ impl Outbox {
 
     pub(crate) async fn flush(&mut self) -> Result<()> {
         if !self.collected.is_empty() {
-            let sent = self.sender.send(std::mem::take(&mut self.collected).into()).await;
+            let piece = std::mem::take(&mut self.collected);
+            let bytes = piece.len() as u64;
+            let counted = (bytes > SHORT_MESSAGE_BYTES).then(|| self.memory.count(Use::Responses, bytes));
+            let sent = self.sender.send((piece.into(), counted)).await;
             sent.map_err(|_| Status::cancelled("the client is gone"))?;
         }
         Ok(())

@@ -77,14 +77,16 @@ macro_rules! handler {
     (lasting $handle:path) => {
         (Shape::ServerStream, |call, requests: Requests| {
             Box::pin(requests.handle_only(call, |call, request| async move {
-                Ok(Responses::written(|out| $handle(call, request, out)))
+                Ok(Responses::written(call.api.memory().clone(), |out| $handle(call, request, out)))
             }))
         })
     };
     (stream $handle:path) => {
         (Shape::ServerStream, |call, requests: Requests| {
             Box::pin(requests.handle_only(call, |call: Call, request| async move {
-                Ok(Responses::written(|out| interruptible(call.clone(), $handle(call, request, out))))
+                Ok(Responses::written(call.api.memory().clone(), |out| {
+                    interruptible(call.clone(), $handle(call, request, out))
+                }))
             }))
         })
     };
@@ -92,7 +94,9 @@ macro_rules! handler {
         (Shape::Bidirectional, |call: Call, requests: Requests| {
             Box::pin(async {
                 let requests = requests.stream(call.clone());
-                Ok(Responses::written(|out| interruptible(call.clone(), $handle(call, requests, out))))
+                Ok(Responses::written(call.api.memory().clone(), |out| {
+                    interruptible(call.clone(), $handle(call, requests, out))
+                }))
             })
         })
     };

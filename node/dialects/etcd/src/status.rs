@@ -66,7 +66,9 @@ impl From<Rejection> for CallError {
     fn from(rejection: Rejection) -> Self {
         Self(match rejection {
             Rejection::Etcd(rejection) => return rejection.into(),
-            Rejection::QuotaExceeded { .. } => return EtcdRejection::NoSpace.into(),
+            Rejection::QuotaExceeded { .. } | Rejection::MemoryFull { .. } => {
+                return EtcdRejection::NoSpace.into();
+            }
             Rejection::Forbidden(refusal) => return refusal.reason.into(),
             Rejection::UnknownLease(_) => etcd(Code::NotFound, "requested lease not found"),
             Rejection::LeaseExists(_) => etcd(Code::FailedPrecondition, "lease already exists"),

@@ -19,12 +19,22 @@
 
 mod watcher;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use futures::FutureExt;
-use spine_core::{ChangesFrom, Index, Key, Rejection, Revision, kv::KeyChanges};
+use spine_core::{
+    ChangesFrom, Index, Key, Rejection, Revision,
+    kv::{KeyChange, KeyChanges},
+};
 use spine_etcd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
-use spine_registry::{Context, Read, View, hub::Subscription};
+use spine_registry::{
+    Context, Read, View,
+    hub::Subscription,
+    memory::{Reservation, SHORT_MESSAGE_BYTES, Use},
+};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use self::watcher::{SharedEvent, Watcher};
@@ -39,6 +49,11 @@ use crate::{
 const NO_WATCHER: u64 = (-1_i64).cast_unsigned();
 /// Requests that are handled before the watchers get their turn.
 const REQUESTS_PER_TURN: usize = 256;
+
+/// Memory of a change that is being delivered, without its key and values.
+const CHANGE_BYTES: u64 = 512;
+/// Number of changes that are read without a look at the memory: those of both groups in an ordinary turn.
+const UNCOUNTED_CHANGES: u64 = 4 * spine_core::limits::CHANGES_READ_MAX as u64;
 
 /// Changes for a group, unless they are compacted.
 type Batch = std::result::Result<KeyChanges, Rejection>;
@@ -66,6 +81,9 @@ struct WatchStream<'a> {
     next_id: u64,
     /// True if the client waits for a progress notice.
     owes_progress: bool,
+    watchers_memory: Reservation,
+    /// Memory of the changes that are being delivered.
+    changes_memory: Reservation,
 }
 
 pub(crate) async fn watch(
@@ -114,6 +132,8 @@ impl<'a> WatchStream<'a> {
             rights_checked: view.governance_revision(),
             next_id: 0,
             owes_progress: false,
+            watchers_memory: call.api.memory().count(Use::Watches, 0),
+            changes_memory: call.api.memory().count(Use::Responses, 0),
         })
     }
 
@@ -185,7 +205,9 @@ impl<'a> WatchStream<'a> {
             _ => return Err("mvcc: duplicate watch ID provided on the WatchStream".into()),
         };
         let room = self.call.api.watchers.try_acquire_many(watcher.weight());
-        room.map_err(|_| reason(status::too_many_requests()))?.forget();
+        let room = room.map_err(|_| reason(status::too_many_requests()))?;
+        self.watchers_memory.try_resize(self.watchers_memory.bytes() + watcher.memory()).map_err(reason)?;
+        room.forget();
         self.call.api.counters.watchers.inc();
         let present = self.subscription.add(id, &watcher.range);
         watcher.next = watcher.start.unwrap_or(present.next());
@@ -223,6 +245,7 @@ impl<'a> WatchStream<'a> {
         let api = &self.call.api;
         self.subscription.remove(id, &watcher.range);
         api.watchers.add_permits(watcher.weight() as usize);
+        self.watchers_memory.resize(self.watchers_memory.bytes() - watcher.memory());
         api.counters.watchers.dec();
         api.counters.slow_watchers.dec_by(self.behind.remove(&id).into());
         true
@@ -237,12 +260,24 @@ impl<'a> WatchStream<'a> {
         self.newest = view.revision();
         let refusals = self.remove_forbidden(&view);
         let oldest = self.behind.iter().map(|id| self.watchers[id].next).min();
-        let live = self.read(&view, Group::Live, Some(self.read_through.next()))?;
-        let behind = self.read(&view, Group::Behind, oldest)?;
+        let room = UNCOUNTED_CHANGES + self.changes_memory.bytes() / CHANGE_BYTES;
+        let wanted = AtomicU64::new(0);
+        let has_room = || wanted.fetch_add(1, Ordering::Relaxed) < room;
+        let live = self.read(&view, Group::Live, Some(self.read_through.next()), &has_room)?;
+        let behind = self.read(&view, Group::Behind, oldest, &has_room)?;
         // Sending may take long, and the view would keep everything in memory that is overwritten meanwhile.
         drop(view);
         for refusal in refusals {
             self.out.push(&refusal).await?;
+        }
+        let wanted = wanted.into_inner();
+        if wanted > room {
+            // A revision is sent whole, and one deletion may have any number of keys. The next turn reads it again.
+            drop((live, behind));
+            self.changes_memory.resize(0);
+            self.changes_memory =
+                self.call.api.memory().reserve(Use::Responses, wanted * CHANGE_BYTES).await?;
+            return Ok(());
         }
         if let Some(batch) = live {
             self.read_through = self.deliver(Group::Live, batch).await?;
@@ -257,6 +292,7 @@ impl<'a> WatchStream<'a> {
                 !is_live
             });
         }
+        self.changes_memory.resize(0);
         Ok(())
     }
 
@@ -279,8 +315,15 @@ impl<'a> WatchStream<'a> {
         refusals
     }
 
-    /// Reads the next changes for a group. `None` if it has no revision to read.
-    fn read(&self, view: &View, group: Group, from: Option<Revision>) -> Result<Option<Batch>> {
+    /// Reads the next changes for a group. `None` if it has no revision to read. `has_room` is asked for each
+    /// change, and those for which it says no are missing.
+    fn read(
+        &self,
+        view: &View,
+        group: Group,
+        from: Option<Revision>,
+        has_room: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Option<Batch>> {
         let Some(from) = from.filter(|from| *from <= self.newest) else {
             return Ok(None);
         };
@@ -293,7 +336,7 @@ impl<'a> WatchStream<'a> {
         let is_wanted = &|key: &Key| {
             let mut is_wanted = false;
             self.subscription.watchers_of(key, |id| is_wanted = is_wanted || self.group_of(id) == group);
-            is_wanted
+            is_wanted && has_room()
         };
         Ok(Some(view.ask(&ChangesFrom { from, is_wanted })?.value))
     }
@@ -312,6 +355,13 @@ impl<'a> WatchStream<'a> {
                 touched.extend((self.group_of(id) == group).then_some(id));
             });
         }
+        let with_previous = touched.iter().any(|id| self.watchers[id].gets_previous());
+        let bytes = changes.iter().map(|change| encoded_bytes(change, with_previous)).sum::<u64>();
+        // The events are encoded once, and copied into a response.
+        let _reserved = match bytes {
+            ..=SHORT_MESSAGE_BYTES => None,
+            _ => Some(self.call.api.memory().reserve(Use::Responses, 2 * bytes).await?),
+        };
         let counters = &self.call.api.counters;
         let count = (changes.len() as u64).cast_signed();
         counters.pending_events.inc_by(count);
@@ -377,6 +427,12 @@ impl Drop for WatchStream<'_> {
             self.remove(id);
         }
     }
+}
+
+/// Bytes of the keys and values in the event of a change.
+fn encoded_bytes(change: &KeyChange, with_previous: bool) -> u64 {
+    let rows = change.after.iter().chain(change.before.iter().filter(|_| with_previous));
+    (change.key.len() + rows.map(|row| change.key.len() + row.value.len()).sum::<usize>()) as u64
 }
 
 /// Reason for the end of a watcher, in the form in which gRPC for Go prints an error.

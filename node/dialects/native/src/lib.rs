@@ -41,6 +41,7 @@ mod secrets;
 mod session;
 mod transaction;
 mod txn;
+mod unbuffered;
 mod unread;
 mod warning;
 mod watch;

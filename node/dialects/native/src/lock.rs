@@ -154,7 +154,10 @@ impl Election for Api {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let (cx, request) = self.open(request);
         let observer = Observer::begin(self, cx, &request.name).await?;
-        Ok(Response::new(Box::pin(stream::unfold(Some(observer), next_message))))
+        Ok(super::unbuffered::response(
+            self.registry.hub().memory(),
+            stream::unfold(Some(observer), next_message),
+        ))
     }
 
     async fn resign(

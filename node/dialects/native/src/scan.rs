@@ -51,6 +51,7 @@ impl Scan {
     pub(super) fn pages(self) -> Pages {
         Box::pin(stream::unfold(Some(self), |scan| async {
             let mut scan = scan?;
+            scan.registry.hub().memory().wait_to_send(limits::PAGE_BYTES_MAX as u64).await;
             match scan.next_page() {
                 Ok((page, more)) => Some((Ok(page), more.then_some(scan))),
                 Err(error) => Some((Err(error.into()), None)),

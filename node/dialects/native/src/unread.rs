@@ -22,6 +22,7 @@ use spine_core::{
 };
 use spine_registry::{
     access::{BodyMeter, Demand, precheck},
+    memory::UNCOUNTED_BODY_BYTES,
     registry::{Context, Error, Registry},
 };
 use tokio::time::{Instant, timeout_at};
@@ -74,9 +75,10 @@ pub(super) fn guarded(routes: Routes, api: Api) -> Routes {
 }
 
 async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
-    let sender = UncheckedSender::of(&request, api.registry.clone());
+    // It counts the message until the request is answered.
+    let mut sender = UncheckedSender::of(&request, api.registry.clone());
     let (head, body) = request.into_parts();
-    let (body, bytes) = read_ahead(in_time(body, sender)).await;
+    let (body, bytes) = read_ahead(in_time(body), &mut sender).await;
     let handling = next.run(Request::from_parts(head, body));
     let mut response = if bytes > limits::UNCHECKED_BYTES_MAX {
         api.workers.begin(handling).await.unwrap_or_else(|full| Status::from(full).into_http())
@@ -88,19 +90,26 @@ async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response
         add_metadata(&mut metadata, row, NOT_APPLIED);
         response.headers_mut().extend(metadata.into_headers());
     }
-    response
+    super::unbuffered::use_own_body(response)
 }
 
 /// Receives the message of a request, so that the library decodes it without waiting. Returns the body with
 /// the number of bytes that it has ready.
-async fn read_ahead(body: Body) -> (Body, usize) {
+///
+/// The body fails if the message is large and the sender lacks what its method demands, because decoding it
+/// would take long, or if there is no memory for it.
+async fn read_ahead(body: Body, sender: &mut UncheckedSender) -> (Body, usize) {
+    let failed = |error| (Body::from_stream(stream::iter([Err::<Bytes, axum::Error>(error)])), 0);
     let mut rest = body.into_data_stream().fuse();
     let mut received = Vec::new();
     while received.len() < awaited_bytes(&received) {
         match rest.next().await {
             Some(Ok(piece)) => received.extend_from_slice(&piece),
-            Some(Err(error)) => return (Body::from_stream(stream::iter([Err::<Bytes, _>(error)])), 0),
+            Some(Err(error)) => return failed(error),
             None => break,
+        }
+        if let Err(refusal) = sender.count(received.len(), awaited_bytes(&received)).await {
+            return failed(axum::Error::new(Status::from(refusal)));
         }
     }
     // The library would decode further messages, only to drop them.
@@ -157,22 +166,12 @@ fn demand(path: &str) -> Demand {
 
 /// Wraps a body so that it fails if it isn't complete in time. The connection's pings show whether the client
 /// is alive, but an incomplete call counts towards the limit of concurrent calls.
-///
-/// It also fails when it becomes large and the sender lacks what its method demands, because decoding it
-/// would take long. The large messages that strangers may send share a budget.
-fn in_time(body: Body, sender: UncheckedSender) -> Body {
+fn in_time(body: Body) -> Body {
     let until = Instant::now() + limits::BODY_TIME_MAX;
-    let frames = stream::unfold(Some((BodyStream::new(body), sender)), move |rest| async move {
-        let (mut frames, mut sender) = rest?;
+    let frames = stream::unfold(Some(BodyStream::new(body)), move |frames| async move {
+        let mut frames = frames?;
         match timeout_at(until, frames.next()).await {
-            Ok(Some(frame)) => {
-                let data = frame.as_ref().ok().and_then(|frame| frame.data_ref());
-                if let Err(refusal) = sender.count(data.map_or(0, Bytes::len)).await {
-                    return Some((Err(axum::Error::new(Status::from(refusal))), None));
-                }
-                Some((frame, Some((frames, sender))))
-            }
-            Ok(None) => None,
+            Ok(frame) => Some((frame?, Some(frames))),
             Err(_) => Some((Err(axum::Error::new(too_slow())), None)),
         }
     });
@@ -185,8 +184,9 @@ struct UncheckedSender {
     authorization: Option<HeaderValue>,
     peer: Option<SocketAddr>,
     demand: Demand,
-    received_bytes: usize,
-    /// Set once the message is large, and the sender has what its method demands.
+    /// True once the message is large, and the sender has what its method demands.
+    is_checked: bool,
+    /// Set once the message is long enough to count.
     meter: Option<Box<BodyMeter>>,
 }
 
@@ -198,29 +198,37 @@ impl UncheckedSender {
             authorization: request.headers().get(AUTHORIZATION).cloned(),
             peer: connection.and_then(TcpConnectInfo::remote_addr),
             demand: demand(request.uri().path()),
-            received_bytes: 0,
+            is_checked: false,
             meter: None,
         }
     }
 
-    /// Counts a piece of the message. Checks the sender when it exceeds the size that anybody may send.
-    async fn count(&mut self, bytes: usize) -> Result<(), Error> {
-        self.received_bytes += bytes;
-        if self.meter.is_none() && self.received_bytes > limits::UNCHECKED_BYTES_MAX {
-            self.meter = Some(Box::pin(self.precheck()).await?.into());
+    /// Counts the bytes of a message that have arrived, of `awaited` in all. Checks the sender when they exceed
+    /// the size that anybody may send.
+    async fn count(&mut self, received: usize, awaited: usize) -> Result<(), Error> {
+        if received <= UNCOUNTED_BODY_BYTES {
+            return Ok(());
         }
-        self.meter.as_mut().map_or(Ok(()), |meter| meter.hold(self.received_bytes))
+        let is_large = received > limits::UNCHECKED_BYTES_MAX;
+        if is_large && !std::mem::replace(&mut self.is_checked, true) {
+            Box::pin(precheck(&*self.registry, &self.context(), &self.demand)).await?;
+        }
+        let meter =
+            self.meter.take().unwrap_or_else(|| BodyMeter::new(self.registry.clone(), self.context()).into());
+        let meter = self.meter.insert(meter);
+        if is_large {
+            meter.take_room(awaited)?;
+        }
+        meter.hold(received)
     }
 
-    async fn precheck(&self) -> Result<BodyMeter, Error> {
+    fn context(&self) -> Context {
         let headers = self.authorization.clone().map(|line| (AUTHORIZATION, line));
-        let cx = Context {
+        Context {
             credential: credential_of(&headers.into_iter().collect()),
             peer: self.peer.map(|address| address.to_string().into()),
             ..Context::new(Dialect::Native)
-        };
-        precheck(&*self.registry, &cx, &self.demand).await?;
-        Ok(BodyMeter::new(self.registry.clone(), cx))
+        }
     }
 }
 

@@ -8,16 +8,22 @@ use prost::Message;
 use spine_core::{Event, Index, Interest, Rejection};
 use spine_proto::v1::{self, watch_server::Watch};
 use spine_registry::{
+    memory::{Reservation, Use},
     read::Read,
     registry::{Context, Error, Registry},
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, decode, encode, status, unless_cut_off};
+use super::{Api, decode, encode, status, unbuffered, unless_cut_off};
 use crate::limits;
 
 /// Default interval of messages without events.
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(10);
+
+/// Memory of an event that was read from the log. Its rows are those of the state.
+const EVENT_BYTES: u64 = 512;
+/// Number of events that are a part of what every watch counts for.
+const UNCOUNTED_EVENTS: usize = 8;
 
 #[tonic::async_trait]
 impl Watch for Api {
@@ -26,7 +32,7 @@ impl Watch for Api {
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (cx, request) = self.open(request);
         let sender = EventSender::begin(self, cx, request).await?;
-        Ok(Response::new(Box::pin(stream::unfold(Some(sender), next_message))))
+        Ok(unbuffered::response(self.registry.hub().memory(), stream::unfold(Some(sender), next_message)))
     }
 }
 
@@ -46,6 +52,9 @@ struct EventSender {
     through: Index,
     /// Set until the first message is sent, which contains the start index.
     opening: bool,
+    _waiter: Reservation,
+    /// Memory of the last batch, if it has many events.
+    batch_memory: Option<Reservation>,
 }
 
 async fn next_message(
@@ -84,6 +93,8 @@ impl EventSender {
             pending: Vec::new(),
             through: position,
             opening: true,
+            _waiter: api.registry.hub().memory().try_reserve_waiter()?,
+            batch_memory: None,
         })
     }
 
@@ -97,17 +108,35 @@ impl EventSender {
             });
         }
         if self.pending.is_empty() {
-            let interest = self.interest.clone();
-            let mut cursor = self.registry.events(&self.cx, interest, self.position);
-            if self.all_keys {
-                cursor = cursor.requiring_all_keys();
-            }
-            let batch = cursor.next(Some(self.idle)).await?;
-            self.through = batch.through;
-            self.pending = batch.events;
-            self.pending.reverse();
+            self.batch_memory = None;
         }
+        while self.pending.is_empty() && !self.fetch().await? {}
         Ok(self.message())
+    }
+
+    /// Reads the next batch into `pending`. Returns false if it had to wait for memory instead.
+    async fn fetch(&mut self) -> Result<bool, Status> {
+        let mut cursor = self.registry.events(&self.cx, self.interest.clone(), self.position);
+        if self.all_keys {
+            cursor = cursor.requiring_all_keys();
+        }
+        let batch = cursor.next(Some(self.idle)).await?;
+        let memory = self.registry.hub().memory();
+        let needed = EVENT_BYTES * batch.events.len() as u64;
+        if batch.events.len() > UNCOUNTED_EVENTS {
+            let reserved = self.batch_memory.get_or_insert_with(|| memory.count(Use::Responses, 0));
+            if reserved.try_resize(needed).is_err() {
+                // One deletion may have thousands of events, and wakes all its watchers at once.
+                drop(batch);
+                self.batch_memory = None;
+                self.batch_memory = Some(memory.reserve(Use::Responses, needed).await?);
+                return Ok(false);
+            }
+        }
+        self.through = batch.through;
+        self.pending = batch.events;
+        self.pending.reverse();
+        Ok(true)
     }
 
     /// Takes pending events for one message, up to its size limit, but at least one.
@@ -122,6 +151,13 @@ impl EventSender {
             }
             events.push(encoded);
             self.pending.pop();
+        }
+        if let Some(next) = self.pending.last().map(|event| event.index) {
+            // Later requests are read again, because their events would keep values that the log has dropped.
+            self.pending.retain(|event| event.index == next);
+            self.through = next;
+        } else {
+            self.pending = Vec::new();
         }
         self.position = match self.pending.last() {
             None => self.through,

@@ -135,9 +135,14 @@ async fn submit(State(site): State<Site>, request: Request) -> Response {
     let form = Visit::new(site.clone(), &request).read_form(&request.headers, body).await;
     // The form is carried out on the state after its arrival.
     let mut visit = Visit::new(site, &request);
-    if let Err(page) = async { visit.take_form(&form?).await }.await {
-        return page.respond(&visit);
-    }
+    let taken = async {
+        let (form, meter) = form?;
+        visit.take_form(&form).await.map(|()| meter)
+    };
+    let _meter = match taken.await {
+        Ok(meter) => meter,
+        Err(page) => return page.respond(&visit),
+    };
     actions::run(&visit).await.unwrap_or_else(|error| Page::from(error).respond(&visit))
 }
 

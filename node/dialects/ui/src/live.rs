@@ -53,11 +53,12 @@ pub(super) async fn events(State(site): State<Site>, request: Request) -> Respon
 }
 
 impl Subscription {
-    /// Waits until the browser's page may be outdated. `None` if the server stops, or the credential is no
-    /// longer valid.
+    /// Waits until the browser's page may be outdated. `None` if the server stops or has no memory for the wait,
+    /// or if the credential is no longer valid.
     async fn changed(&mut self) -> Option<Index> {
         // A greater index comes from before the cluster's data were replaced.
         let mut is_outdated = self.seen > self.registry.newest_view(&self.cx).index();
+        let _waiter = self.registry.hub().memory().try_reserve_waiter().ok()?;
         let mut cursor = self.registry.events(&self.cx, self.interest(), self.seen);
         while !is_outdated {
             let has_events = match cursor.next(Some(EVENT_GAP)).await {

@@ -58,11 +58,15 @@ impl Visit {
         }
     }
 
-    /// Reads the body of a form. It keeps no view while it waits.
+    /// Reads the body of a form. It keeps no view while it waits. The meter counts the form until it is dropped.
     ///
     /// # Errors
     /// The page for a form that another site has sent, that is too large, or for which there is no room.
-    pub(super) async fn read_form(self, headers: &HeaderMap, body: Body) -> Result<Vec<u8>, Box<Page>> {
+    pub(super) async fn read_form(
+        self,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Result<(Vec<u8>, BodyMeter), Box<Page>> {
         if is_from_other_site(headers) {
             let text = "Another site has sent this form. Nothing was changed.";
             return Err(Page::problem(StatusCode::FORBIDDEN, text).into());
@@ -89,7 +93,7 @@ impl Visit {
                 meter.hold(form.len() + piece.len()).map_err(Page::from)?;
                 form.extend_from_slice(&piece);
             }
-            Ok(form)
+            Ok((form, meter))
         };
         timeout(limits::BODY_TIME_MAX, reading).await.map_err(|_| incomplete())?
     }

@@ -67,6 +67,9 @@ pub fn add_services(routes: Routes, registry: Arc<dyn Registry>, observer: Arc<d
         .add_service(ProxiesServer::new(server).max_decoding_message_size(limit))
 }
 
+/// Memory of a stream: its subscriptions, and the buffer of its longest response.
+const STREAM_BYTES: u64 = 64 << 10;
+
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
 #[derive(Clone)]
@@ -90,6 +93,8 @@ impl Server {
             return self.refuse(error, None, requests).await;
         }
         let row = self.proxies.add()?;
+        let mut memory = self.registry.hub().memory().try_reserve_waiter()?;
+        memory.try_resize(STREAM_BYTES)?;
         let first =
             timeout(limits::XDS_SILENCE_MAX, requests.message()).await.map_err(|_| StreamError::Silent)??;
         let first = first.ok_or_else(|| Status::invalid_argument("the stream has no request"))?;
@@ -111,7 +116,7 @@ impl Server {
             let response = connection.next().await?;
             Ok(response.map(|response| (response.into(), connection)))
         });
-        Ok(Response::new(responses.boxed()))
+        Ok(Response::new(responses.inspect(move |_| _ = &memory).boxed()))
     }
 
     /// Returns a view in which the client may have its configuration.

@@ -17,10 +17,15 @@ use crate::{limits, registry::Error};
 
 /// Memory of a request in progress, without its body and its response.
 pub const REQUEST_BYTES: u64 = 12 << 10;
+/// Size up to which a body is a part of that.
+pub const UNCOUNTED_BODY_BYTES: usize = 1 << 10;
 /// Memory of a request that waits for a change.
 const WAITER_BYTES: u64 = 16 << 10;
 /// Room that a use of large pieces has in any pool: enough for the largest request, and for a value's response.
 const LARGE_PIECE_BYTES: u64 = 8 << 20;
+
+/// Size up to which a message is sent without a look at the pool.
+pub const SHORT_MESSAGE_BYTES: u64 = 16 << 10;
 
 /// Purpose of a reservation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +83,12 @@ impl Use {
             Self::Bodies | Self::Responses | Self::Unsent => (pool / 16).max(LARGE_PIECE_BYTES),
         }
     }
+
+    /// A use gets one in this many parts of what the others leave. Those that can wait leave half, or they
+    /// would take the room of the responses that they are about to send.
+    fn parts_of_the_rest(self) -> u64 {
+        if matches!(self, Self::Bodies | Self::Responses) { 2 } else { 1 }
+    }
 }
 
 /// Memory of one server. Clones share it.
@@ -127,7 +138,7 @@ impl Account {
         let pool = self.limit.pool(self.state_bytes);
         let others = Use::ALL.into_iter().filter(|other| *other != of);
         let taken: u64 = others.map(|other| self.used(other).max(other.own_bytes(pool))).sum();
-        pool.saturating_sub(taken).max(of.own_bytes(pool))
+        (pool.saturating_sub(taken) / of.parts_of_the_rest()).max(of.own_bytes(pool))
     }
 
     fn take(&mut self, by: Use, bytes: u64) -> Result<(), Error> {
@@ -148,8 +159,13 @@ impl Account {
 impl Budget {
     /// Creates a budget that refuses nothing until it gets a limit.
     pub fn unlimited() -> Self {
+        Self::new(MemoryLimit(1 << 60))
+    }
+
+    /// Creates the budget of a server that has no state yet.
+    pub fn new(limit: MemoryLimit) -> Self {
         let account = Account {
-            limit: MemoryLimit(1 << 60),
+            limit,
             state_bytes: 0,
             freed: 0,
             freed_before_replacement: 0,
@@ -208,7 +224,7 @@ impl Budget {
                 let mut released = pin!(self.0.released.notified());
                 released.as_mut().enable();
                 match self.try_reserve(by, bytes) {
-                    Err(_) if self.could_fit(bytes) => released.await,
+                    Err(_) if self.could_fit(by, bytes) => released.await,
                     decided => return decided,
                 }
             }
@@ -216,9 +232,18 @@ impl Budget {
         timeout(limits::MEMORY_WAIT_MAX, waiting).await.unwrap_or_else(|_| self.try_reserve(by, bytes))
     }
 
-    fn could_fit(&self, bytes: u64) -> bool {
+    fn could_fit(&self, by: Use, bytes: u64) -> bool {
         let account = self.0.account.lock();
-        bytes <= account.limit.pool(account.state_bytes)
+        let pool = account.limit.pool(account.state_bytes);
+        bytes <= (pool / by.parts_of_the_rest()).max(by.own_bytes(pool))
+    }
+
+    /// Waits until a message of this size can wait for its client without a connection being closed for it, but
+    /// at most [`limits::MEMORY_WAIT_MAX`]: clients that don't read must not silence the others.
+    pub async fn wait_to_send(&self, bytes: u64) {
+        if bytes > SHORT_MESSAGE_BYTES {
+            drop(self.reserve(Use::Unsent, bytes).await);
+        }
     }
 
     /// Reserves the memory of a request that is about to wait for a change.
@@ -351,6 +376,18 @@ impl HeldState {
     /// of its own for this, because nothing polls the response to a client that has stopped reading.
     pub async fn evicted(&self) -> Error {
         self.evicted.wait().await;
+        self.refusal()
+    }
+
+    /// Checks that the reader may go on, before a step that doesn't wait.
+    ///
+    /// # Errors
+    /// That of [`evicted`](Self::evicted).
+    pub fn check(&self) -> Result<(), Error> {
+        if self.evicted.initialized() { Err(self.refusal()) } else { Ok(()) }
+    }
+
+    fn refusal(&self) -> Error {
         Error::Overloaded {
             what: "bytes of changed data kept for slow readers within this server's --memory-limit".into(),
             limit: self.budget.allowance(Use::OldStates),

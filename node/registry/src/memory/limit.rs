@@ -1,6 +1,6 @@
 //! Division of a server's memory.
 
-use std::fmt;
+use std::{cmp::Reverse, fmt};
 
 const MIB: u64 = 1 << 20;
 
@@ -18,6 +18,14 @@ impl MemoryLimit {
     /// Smallest limit, in whole MiB, whose [`state_capacity`](Self::state_capacity) is `live_bytes`.
     pub fn for_state(live_bytes: u64) -> Self {
         Self((2 * (live_bytes + FIXED_BYTES)).next_multiple_of(MIB)).max(Self::LEAST)
+    }
+
+    /// Largest limit that a majority of these voters has. `None` stands for a voter that hasn't reported its
+    /// limit, and counts as large, so that one small server lowers nothing.
+    pub fn of_majority(voters: impl IntoIterator<Item = Option<Self>>) -> Option<Self> {
+        let mut limits: Vec<_> = voters.into_iter().collect();
+        limits.sort_by_key(|limit| Reverse(limit.unwrap_or(Self(u64::MAX))));
+        *limits.get(limits.len() / 2)?
     }
 
     /// Memory for the live part of the state. With a full state and a full past, a quarter is left for the pool.
@@ -57,6 +65,19 @@ mod tests {
             assert!(MemoryLimit(limit.0 - MIB).state_capacity() < live);
         }
         assert_eq!(MemoryLimit::for_state(0), MemoryLimit::LEAST);
+    }
+
+    #[test]
+    fn a_minority_of_the_voters_neither_lowers_nor_raises_the_limit() {
+        let of = |limits: &[u64]| {
+            let voters = limits.iter().map(|limit| (*limit > 0).then_some(MemoryLimit(*limit)));
+            MemoryLimit::of_majority(voters).map_or(0, |limit| limit.0)
+        };
+        assert_eq!(
+            [of(&[5]), of(&[9, 5]), of(&[1, 5, 5]), of(&[9, 5, 5]), of(&[1, 2, 8, 9])],
+            [5, 5, 5, 5, 2]
+        );
+        assert_eq!([of(&[]), of(&[1, 0, 0]), of(&[1, 0, 5]), of(&[5, 0])], [0, 0, 5, 5]);
     }
 
     #[test]

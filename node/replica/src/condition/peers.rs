@@ -10,7 +10,7 @@ use spine_proto::internal::v1::{
     condition_client::ConditionClient,
     condition_server::{Condition as ConditionApi, ConditionServer},
 };
-use spine_registry::seal::KeyId;
+use spine_registry::{memory::MemoryLimit, seal::KeyId};
 use tonic::{Request, Response, Status};
 
 use super::{Answer, Pace, PeerStatus, ReleaseRun, root_key::RootKeyRequest};
@@ -59,6 +59,7 @@ impl ConditionApi for ConditionService {
             seal_keys: Some(proto::SealKeys {
                 ids: condition.seal_keys().ids().map(ToString::to_string).collect(),
             }),
+            memory_limit: Some(condition.memory.limit().0),
         }))
     }
 }
@@ -89,6 +90,7 @@ impl ConditionPoller {
             return;
         };
         self.condition.peers.lock().retain(|id, _| roster.member(*id).is_some());
+        self.condition.peer_memory.lock().retain(|id, _| roster.member(*id).is_some());
         self.condition.peer_clocks.lock().set_members(roster.others(self.me.identity.node).map(|(id, _)| id));
         let mut answers: FuturesUnordered<_> = roster
             .others(self.me.identity.node)
@@ -123,6 +125,10 @@ impl ConditionPoller {
         };
         let answer = self.links.call(Lane::Hello, &address, ANSWER_WITHIN, ask).await;
         let answer = answer.map_err(|error| error.to_string())?;
+        match answer.memory_limit {
+            Some(limit) => self.condition.peer_memory.lock().insert(id, MemoryLimit(limit)),
+            None => self.condition.peer_memory.lock().remove(&id),
+        };
         let seal_keys = answer.seal_keys.as_ref();
         let seal_keys = seal_keys.map(|keys| keys.ids.iter().map(|id| KeyId::from_text(id)).collect());
         let wall = WallTime(answer.wall_ms);

@@ -5,6 +5,8 @@
 //! too many bytes, the older half of the revisions is removed, again and again until there are few enough.
 //! History is removed by a log entry, so on all servers alike. The entries after it delete the rows.
 //!
+//! Unless the bytes are given, old versions also take no more than their part of the servers' memory.
+//!
 //! In a cluster that serves etcd's API, the default limits spare what [its clients](clients) may need. The
 //! [`HistoryCeiling`] and the quota spare nothing.
 //!
@@ -18,6 +20,7 @@ mod clients;
 use std::time::Duration;
 
 use spine_core::{Revision, State, Time, limits};
+use spine_registry::memory::MemoryLimit;
 
 use self::{ages::RevisionAges, clients::ClientNeeds};
 use super::{Policy, Quota};
@@ -85,6 +88,9 @@ pub(super) struct Compaction {
     next_warning: Duration,
     /// `None` if the age has no limit.
     ages: Option<RevisionAges>,
+    are_bytes_given: bool,
+    /// Memory that old versions may take.
+    memory_max: u64,
 }
 
 impl Compaction {
@@ -99,6 +105,14 @@ impl Compaction {
             tight: false,
             next_warning: now,
             ages: kept.age.map(RevisionAges::new),
+            are_bytes_given: policy.given.history_bytes,
+            memory_max: u64::MAX,
+        }
+    }
+
+    pub(super) fn set_memory(&mut self, memory: MemoryLimit) {
+        if !self.are_bytes_given {
+            self.memory_max = memory.history().max(HISTORY_BYTES_MIN);
         }
     }
 
@@ -137,15 +151,17 @@ impl Compaction {
     fn by_bytes(&mut self, state: &State, time: Time, now: Duration) -> Option<u64> {
         let kv = state.kv();
         let bytes = kv.history_bytes();
+        // The estimate visits every table, and this runs with each entry. No version takes ten times its bytes.
+        let exceeds_memory = bytes > self.memory_max / 10 && state.memory().history > self.memory_max;
         // Old versions count until they are deleted.
-        if bytes <= self.kept.bytes.min(self.ceiling.bytes) || !kv.is_swept() {
+        if (bytes <= self.kept.bytes.min(self.ceiling.bytes) && !exceeds_memory) || !kv.is_swept() {
             return None;
         }
         let oldest = kv.compacted().0;
         let middle = middle_revision(oldest, state.revision().0, 0)?;
         let needed = self.clients.oldest_needed(state, time);
-        let limit = self.ceiling_bytes(state);
-        if bytes <= limit {
+        let limit = self.ceiling_bytes(state).min(self.memory_max);
+        if bytes <= limit && !exceeds_memory {
             return Some(middle.min(needed)).filter(|floor| *floor > oldest);
         }
         if middle > needed && now >= self.next_warning {
@@ -153,7 +169,7 @@ impl Compaction {
             tracing::warn!(
                 limit,
                 "old versions of keys exceed their limit in bytes: some are removed that clients of etcd's API may \
-                 still need; raise --history-bytes if the memory allows it"
+                 still need; raise --memory-limit, or --history-bytes if that is given"
             );
         }
         Some(middle)

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | content, size, feature level in force | on the leader; before that also on the server that received the request, so that an invalid one costs no call and needs no leader |
 //! | author and rights, and the owner of a request session | only on the leader |
+//! | that most servers have memory for a state that grows | only on the leader |
 //! | that a client names no server's request session | on the server that received the request, which alone knows who chose the number |
 //! | pause near the quota | on the server that received the request. The leader answers all requests of a call together, so a pause there would also delay those that never wait |
 
@@ -22,7 +23,10 @@ use super::{
     ask::{Pending, put_back},
     requester::Requester,
 };
-use crate::leader::Quota;
+use crate::{leader::Quota, limits::ENTRIES_IN_FLIGHT_MAX};
+
+/// Memory by which a large entry makes the state grow.
+const ENTRY_GROWTH_BYTES: u64 = 4 << 20;
 
 /// Decides who the author of a write is, and whether the write is allowed.
 pub(super) trait Authorizer: Debug + Send + Sync {
@@ -90,6 +94,8 @@ pub(super) struct Admission {
     pub(super) authorizer: Arc<dyn Authorizer>,
     /// Largest size of a request in bytes.
     pub(super) request_bytes_max: u64,
+    /// Memory that the live part of the state may take. `None`: any.
+    pub(super) state_capacity: Option<u64>,
 }
 
 impl Admission {
@@ -104,9 +110,10 @@ impl Admission {
     ) -> Vec<Pending<Q, A>> {
         let mut admitted = Vec::with_capacity(batch.len());
         let mut entry_work = EntryWork::default();
+        let full = self.fullness(state);
         let mut batch = batch.into_iter();
         while let Some(mut pending) = batch.next() {
-            match self.check(&pending, state) {
+            match self.check(&pending, state, full.as_ref()) {
                 Ok((authorization, work)) if entry_work.admit(work) => {
                     pending.content.set_authorization(authorization);
                     admitted.push(pending);
@@ -125,10 +132,25 @@ impl Admission {
         admitted
     }
 
+    /// Refusal of growth, if the state has no room for it.
+    fn fullness(&self, state: &State) -> Option<Rejection> {
+        let limit = self.state_capacity?;
+        let used = state.memory().live;
+        (used >= limit).then_some(Rejection::MemoryFull { used, limit })
+    }
+
+    /// Number of entries that may be in flight. The state that admits an entry doesn't have those before it,
+    /// so the last room is filled with few at a time.
+    pub(super) fn entries_in_flight_max(&self, state: &State) -> usize {
+        let room = self.state_capacity.map_or(u64::MAX, |limit| limit.saturating_sub(state.memory().live));
+        usize::try_from(room / ENTRY_GROWTH_BYTES).unwrap_or(usize::MAX).clamp(2, ENTRIES_IN_FLIGHT_MAX)
+    }
+
     fn check<Q: Authorized, A>(
         &self,
         Pending { content, client }: &Pending<Q, A>,
         state: &State,
+        full: Option<&Rejection>,
     ) -> Result<(Authorization, Work), Rejection> {
         check_size(client.envelope.content_bytes, self.request_bytes_max)?;
         let write = content.write();
@@ -138,6 +160,12 @@ impl Admission {
         }
         let authorization =
             self.authorizer.authorize(&client.envelope.requester, write, content.id(), state)?;
+        if let (Some(full), Write::Command(command)) = (full, write)
+            && grows(command, state)
+            && !content.id().is_some_and(|id| state.has_applied(&id))
+        {
+            return Err(full.clone());
+        }
         let work = match write {
             Write::Command(command) => state.check_work(command)?,
             // The number of renewals in an entry bounds their work.
@@ -182,11 +210,12 @@ pub(super) fn check_size(bytes: u64, limit: u64) -> Result<(), Rejection> {
 
 /// Time that a command has to wait because it makes the state grow, and that is near its quota.
 pub(super) fn growth_pause(command: &Command, state: &State) -> Duration {
-    if command.grows(state.rules()) && !state.is_exempt_from_quota(command) {
-        Quota(state.quota()).pause(state.bytes())
-    } else {
-        Duration::ZERO
-    }
+    if grows(command, state) { Quota(state.quota()).pause(state.bytes()) } else { Duration::ZERO }
+}
+
+/// True for a command that a full state refuses.
+fn grows(command: &Command, state: &State) -> bool {
+    command.grows(state.rules()) && !state.is_exempt_from_quota(command)
 }
 
 #[cfg(test)]
@@ -225,7 +254,7 @@ mod tests {
     }
 
     fn admission() -> Admission {
-        Admission { authorizer: Arc::new(Named), request_bytes_max: BYTES_MAX }
+        Admission { authorizer: Arc::new(Named), request_bytes_max: BYTES_MAX, state_capacity: None }
     }
 
     fn pending<Q, A>(

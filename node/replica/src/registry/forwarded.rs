@@ -12,6 +12,9 @@ use tokio::time::Instant;
 use super::{NodeRegistry, PendingAnswer, admission::Authorized, ask::Envelope};
 use crate::{limits, raft::ReadError, trace::TracedWrite};
 
+/// Feature level from which all servers know [`Rejection::MemoryFull`].
+const MEMORY_FULL_LEVEL: u32 = 9;
+
 impl NodeRegistry {
     /// Submits all requests in their order, and answers each.
     pub(crate) async fn propose_forwarded(&self, requests: Vec<proto::Forwarded>) -> Vec<proto::Answer> {
@@ -98,6 +101,12 @@ impl NodeRegistry {
 
     fn refusal(&self, error: Error) -> Answered {
         match error {
+            // A follower of release 0.5.0 can't read the newer rejection.
+            Error::Refused(Rejection::MemoryFull { used, limit })
+                if self.hub.newest().rules() < MEMORY_FULL_LEVEL =>
+            {
+                Answered::Refused(codec::encode_row(&Rejection::QuotaExceeded { used, limit }).into())
+            }
             Error::Refused(rejection) => Answered::Refused(codec::encode_row(&rejection).into()),
             Error::NoLeader | Error::ShuttingDown => {
                 Answered::NotLeader(proto::NotLeader { leader_id: self.leader_id() })

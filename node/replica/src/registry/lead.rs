@@ -27,9 +27,11 @@ use crate::{
         root_key::{RootKeyRequest, agreed},
     },
     forward::session::Session,
+    leader::Policy,
     leader::{self, Duties, Duty, LastContacts, View},
     limits::ENTRIES_IN_FLIGHT_MAX,
     raft::{Consensus, Leader, Phase, ProposeError},
+    startup::identity::Identity,
     world::clock::Clock,
 };
 
@@ -96,8 +98,11 @@ pub(super) struct LeaderWriter {
     /// Id of this node, and the term in which it leads.
     node: u64,
     term: u64,
+    identity: Identity,
+    policy: Policy,
     admission: Admission,
     in_flight: usize,
+    in_flight_max: usize,
     /// Time at which an entry last landed, or the first of those in flight was proposed.
     progressed_at: Duration,
     /// Receives the session for this node's own requests while that is being opened.
@@ -110,7 +115,7 @@ pub(super) struct LeaderWriter {
 impl LeaderWriter {
     /// Begins to lead in `term`, at the cluster time `time`.
     pub(super) fn begin(submitter: &Submitter, term: u64, time: OutageClock) -> Self {
-        let Submitter { node, policy, .. } = *submitter;
+        let Submitter { node, identity, policy, .. } = *submitter;
         let (landed_sender, landed_entries) = mpsc::unbounded_channel();
         let now = submitter.clock.monotonic();
         Self {
@@ -129,7 +134,10 @@ impl LeaderWriter {
             node,
             term,
             admission: submitter.admission.clone(),
+            identity,
+            policy,
             in_flight: 0,
+            in_flight_max: ENTRIES_IN_FLIGHT_MAX,
             progressed_at: now,
             opening: None,
             landed_sender,
@@ -147,6 +155,7 @@ impl LeaderWriter {
         leader_watch: &mut watch::Receiver<Option<Leader>>,
         numbering: &mut RequestNumbering,
     ) -> StopReason {
+        self.refresh_memory();
         if self.hub.newest().index() == Index(0) {
             // A new cluster gets its feature level before anything else.
             self.do_duties(&batcher).await;
@@ -189,7 +198,7 @@ impl LeaderWriter {
 
     /// Returns whether another entry may be proposed now.
     fn has_room(&self, batcher: &Batcher<'_>) -> bool {
-        self.in_flight < ENTRIES_IN_FLIGHT_MAX && !batcher.is_paused()
+        self.in_flight < self.in_flight_max && !batcher.is_paused()
     }
 
     /// Proposes entries while there are commands, and room for more entries in flight.
@@ -207,7 +216,10 @@ impl LeaderWriter {
             if batch.is_empty() {
                 break;
             }
-            let mut admitted = self.admission.admit(batch, &self.hub.newest(), &mut batcher.queue.commands);
+            let state = self.hub.newest();
+            self.in_flight_max = self.admission.entries_in_flight_max(&state);
+            let mut admitted = self.admission.admit(batch, &state, &mut batcher.queue.commands);
+            drop(state);
             if admitted.is_empty() {
                 continue;
             }
@@ -317,6 +329,14 @@ impl LeaderWriter {
         self.members = self.consensus.member_names();
         self.releases = self.condition.releases(self.node);
         self.root_key = self.requested_root_key();
+        self.refresh_memory();
+    }
+
+    /// Updates the limits that follow from the memory of the servers.
+    fn refresh_memory(&mut self) {
+        let memory = self.condition.majority_memory(&self.consensus, self.identity);
+        self.admission.state_capacity = self.policy.state_capacity(&self.hub.newest(), memory);
+        self.duties.set_memory(memory.unwrap_or_else(|| self.hub.memory().limit()));
     }
 
     /// Root key that most voters request. `None` while the voters change, because then there are two

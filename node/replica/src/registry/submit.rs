@@ -20,6 +20,7 @@ use crate::{
     condition::PeerStatus,
     leader::Policy,
     raft::{Consensus, Leader},
+    startup::identity::Identity,
     world::clock::Clock,
 };
 
@@ -48,6 +49,7 @@ pub(super) struct Submitter {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) condition: Arc<PeerStatus>,
     pub(super) policy: Policy,
+    pub(super) identity: Identity,
     pub(super) admission: Admission,
     pub(super) forwarder: Forwarder,
 }

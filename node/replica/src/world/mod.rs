@@ -5,6 +5,8 @@
 
 pub mod clock;
 pub mod home;
+#[doc(hidden)]
+pub mod memory;
 pub mod net;
 pub mod rng;
 

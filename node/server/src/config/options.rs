@@ -456,8 +456,14 @@ options! {
     #[serde(default, deserialize_with = "parse_string")]
     pub log_engine: Option<LogEngine>,
 
+    /// Memory that this server may use, at least 256MiB. It refuses what doesn't fit [default: the limit of its
+    /// container or unit, or else the machine's memory]
+    #[arg(long, env = "SPINE_MEMORY_LIMIT", value_name = "SIZE", value_parser = size, help_heading = STORAGE)]
+    #[serde(default, deserialize_with = "size_in_file")]
+    pub memory_limit: Option<u64>,
+
     /// Size of the state in bytes, history included, above which this server rejects writes that make it
-    /// grow, while it leads; from 16MiB to 4GiB [default: 4GiB]
+    /// grow, while it leads; from 16MiB to 4GiB [default: what the memory of most servers holds, up to 4GiB]
     #[arg(
         long,
         env = "SPINE_STATE_QUOTA_BYTES",

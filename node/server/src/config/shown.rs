@@ -43,6 +43,8 @@ impl Config {
             history_ceiling,
             rules_hold,
             quota: Quota(quota),
+            memory_limit,
+            given_limits,
             backups,
             governance,
             seal_keys,
@@ -92,9 +94,16 @@ impl Config {
             ("history-revisions", revisions.to_string()),
             ("history-age", age.map_or_else(|| "off".to_owned(), |age: Duration| format!("{age:?}"))),
             ("history-bytes", bytes.to_string()),
-            ("history-bytes-for-etcd", history_ceiling.bytes.to_string()),
+            (
+                "history-bytes-for-etcd",
+                or_by_memory(given_limits.history_bytes.then_some(history_ceiling.bytes)),
+            ),
             ("rules-hold", held(*rules_hold)),
             ("state-quota-bytes", quota.to_string()),
+            (
+                "memory-limit",
+                memory_limit.map_or_else(|| "that of the process".to_owned(), |limit| limit.to_string()),
+            ),
             ("backups", backup_schedule(backups.as_ref())),
             ("seal-key", is_set(!seal_keys.is_empty())),
             ("old-seal-key", is_set(seal_keys.len() > 1)),
@@ -115,6 +124,10 @@ impl Config {
             .chain(governed(governance));
         rows.map(|(option, value)| (option.to_owned(), value)).collect()
     }
+}
+
+fn or_by_memory(given: Option<u64>) -> String {
+    given.map_or_else(|| "by the memory".to_owned(), |bytes| bytes.to_string())
 }
 
 /// Limits for connections and clients.

@@ -360,8 +360,12 @@ impl<N: OwnNode> Registrar<N> {
         if may_pass(&error) {
             return Err(RegistrationError::Unavailable(reason));
         }
-        let is_full =
-            matches!(error, Error::Refused(Rejection::QuotaExceeded { .. } | Rejection::TooMany { .. }));
+        let is_full = matches!(
+            error,
+            Error::Refused(
+                Rejection::QuotaExceeded { .. } | Rejection::MemoryFull { .. } | Rejection::TooMany { .. }
+            )
+        );
         Ok(Some(Refusal { reason, is_full }))
     }
 

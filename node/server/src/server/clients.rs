@@ -11,6 +11,7 @@
 //! only.
 
 mod connections;
+mod memory;
 mod requests;
 mod usage;
 
@@ -25,6 +26,7 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
 pub(super) use self::{
     connections::{Admission, ClientConnection, ClientConnections},
+    memory::{ClientMemory, ConnectionMemory},
     requests::ClientRequests,
 };
 

@@ -28,7 +28,7 @@ use self::recursor::Recursors;
 use super::{
     ServeError,
     bind::{self, PortListener},
-    clients::ClientConnections,
+    clients::{ClientConnections, ClientMemory},
     datagram::DatagramSocket,
     port::RunningPort,
 };
@@ -98,6 +98,7 @@ pub(super) struct Parts {
 
 /// Limits of the port's connections.
 pub(super) struct ConnectionLimits {
+    pub(super) memory: ClientMemory,
     pub(super) connections_max: usize,
     pub(super) clients: ClientConnections,
 }

@@ -137,7 +137,14 @@ impl spine_native::Host for Host {
         let old_agents = OldHostAgents.ask(&state).value;
         let host_problems = HostProblems.ask(&state).value;
         let (short_sessions, short_sessions_total) = sessions::short(&state);
+        let limit = self.registry.hub().memory().limit();
         v1::DiagnoseResponse {
+            memory: Some(v1::ServerMemory {
+                limit: limit.0,
+                state: state.memory().live,
+                state_fitting: limit.state_capacity(),
+                state_capacity: self.registry.state_capacity(),
+            }),
             short_sessions,
             short_sessions_total,
             name: status.name.to_string(),
@@ -197,6 +204,7 @@ impl spine_native::Host for Host {
         let status = self.registry.status();
         let state = self.registry.hub().newest();
         let rows = state.counts().into_iter();
+        self.metrics.observe_registry(&*self.registry);
         v1::DebugResponse {
             name: status.name.to_string(),
             metrics: self.metrics.text(&status, self.registry.hub().waiting()),

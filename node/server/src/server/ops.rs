@@ -60,7 +60,7 @@ impl ServerHandles {
 
     pub(super) fn metrics_text(&self) -> String {
         let hub = self.registry.hub();
-        self.metrics.hold(hub.newest().hold());
+        self.metrics.observe_registry(&*self.registry);
         self.metrics.text(&self.registry.status(), hub.waiting())
     }
 }
@@ -93,7 +93,7 @@ impl spine_consul::Host for ServerHandles {
 
     fn metric_values(&self) -> Vec<spine_consul::Metric> {
         let hub = self.registry.hub();
-        self.metrics.hold(hub.newest().hold());
+        self.metrics.observe_registry(&*self.registry);
         self.metrics.values(&self.registry.status(), hub.waiting())
     }
 

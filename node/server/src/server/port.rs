@@ -30,11 +30,11 @@ use tower_http::timeout::TimeoutBody;
 
 use super::{
     authority::AnyAuthority,
-    clients::{Admission, ClientConnection, ClientConnections},
+    clients::{Admission, ClientConnection, ClientConnections, ClientMemory, ConnectionMemory},
     corked::Corked,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
     refusals::RefusalLog,
-    router::{PortRouter, PortService, tls_required},
+    router::{PortRouter, PortService, no_memory, tls_required},
     unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
 };
 use crate::{
@@ -68,6 +68,7 @@ pub(super) struct BoundPort {
     pub(super) connections_max: usize,
     pub(super) clients: ClientConnections,
     pub(super) unsent: Arc<UnsentResponses>,
+    pub(super) memory: ClientMemory,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -75,6 +76,7 @@ pub(super) struct BoundPort {
 struct Client {
     router: PortRouter,
     counted: Arc<ClientConnection>,
+    memory: Arc<ConnectionMemory>,
     refusals: Arc<RefusalLog>,
     metrics: Arc<Metrics>,
 }
@@ -129,6 +131,10 @@ impl BoundPort {
                 self.metrics.client_refused("connections");
                 continue;
             };
+            let Some(memory) = self.memory.open().map(Arc::new) else {
+                self.metrics.client_refused("memory");
+                continue;
+            };
             let open = self.metrics.connection(self.name);
             let peer = accepted.peer;
             let metrics = self.metrics.clone();
@@ -137,6 +143,7 @@ impl BoundPort {
             let client = Client {
                 router: self.router.clone(),
                 counted: counted.clone(),
+                memory: memory.clone(),
                 refusals: refusals.clone(),
                 metrics: metrics.clone(),
             };
@@ -152,6 +159,7 @@ impl BoundPort {
                         tracing::info!(%peer, "closed a connection: {reason}");
                     },
                     () = counted.wastes_reserve() => metrics.client_refused("connections"),
+                    () = memory.wastes_its_place() => metrics.client_refused("memory"),
                 }
             });
         }
@@ -223,7 +231,7 @@ async fn connection(
     watcher: hyper_util::server::graceful::Watcher,
     backlog: Arc<Backlog>,
 ) {
-    let Client { router, counted, refusals, metrics } = client;
+    let Client { router, counted, memory, refusals, metrics } = client;
     let peer = accepted.peer;
     let stream = tokio::select! {
         biased;
@@ -269,18 +277,24 @@ async fn connection(
         // Clients of etcd's gateway, such as etcd3gw, take each chunk of a watch for one message.
         let reads_chunks = etcd.is_some() && request.version() < Version::HTTP_2;
         let admission = counted.admit(request.uri().path());
-        let response = if let Admission::Refuse(excess) = admission {
-            metrics.client_refused(excess.name);
-            Either::Left(future::ok(excess.http_response()))
-        } else {
-            Either::Right(answer(router, request, protocol, peer, etcd.clone()))
+        let reserved = memory.begin_request(request.uri().path());
+        let response = match (admission, &reserved) {
+            (Admission::Refuse(excess), _) => {
+                metrics.client_refused(excess.name);
+                Either::Left(future::ok(excess.http_response()))
+            }
+            (_, Err(refusal)) => {
+                metrics.client_refused("memory");
+                Either::Left(future::ok(no_memory(protocol, &request.map(Body::new), refusal)))
+            }
+            (_, Ok(_)) => Either::Right(answer(router, request, protocol, peer, etcd.clone())),
         };
-        let counted = counted.clone();
+        let (counted, is_beyond) = (counted.clone(), memory.is_beyond());
         response.map_ok(move |mut response| {
-            if counted.closes_after(admission, response.status()) {
+            if counted.closes_after(admission, response.status()) || is_beyond {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            let counted = CountedBody::around(response, backlog);
+            let counted = CountedBody::around(response, backlog).map(|body| body.keeping(reserved.ok()));
             if reads_chunks { counted.map(CountedBody::with_whole_chunks) } else { counted }
         })
     });

@@ -7,6 +7,7 @@
 mod backups;
 mod etcd;
 mod labelled;
+mod memory;
 mod process;
 mod registration;
 mod series;
@@ -114,6 +115,7 @@ pub struct Metrics {
     probe_contradictions: Counter,
     xds: Arc<XdsMetrics>,
     etcd: EtcdMetrics,
+    budget: memory::MemoryMetrics,
     memory: Position,
     cpu: Counter<f64, AtomicU64>,
     open_fds: Position,
@@ -178,6 +180,7 @@ impl Metrics {
             probe_contradictions: Counter::default(),
             xds: XdsMetrics::new().into(),
             etcd: EtcdMetrics::new(),
+            budget: memory::MemoryMetrics::default(),
             memory: Gauge::default(),
             cpu: Counter::default(),
             open_fds: Gauge::default(),
@@ -206,6 +209,7 @@ impl Metrics {
         all.add("spine_state_bytes", &self.state_bytes);
         all.add("spine_state_quota_bytes", &self.quota_bytes);
         all.add("spine_state_quota_alarm", &self.quota_alarm);
+        self.budget.register(&mut all);
         all.add("spine_held_instances", &self.held);
         all.add("spine_log_flush_duration_seconds", &self.flush);
         all.add("spine_log_flushed_entries_total", &self.flushed_entries);
@@ -259,6 +263,12 @@ impl Metrics {
     pub fn hold(&self, hold: Option<Hold>) {
         let suspects = hold.map_or(0, |hold| hold.suspects);
         self.held.set(i64::try_from(suspects).unwrap_or(i64::MAX));
+    }
+
+    /// Copies the values that only the registry has.
+    pub(crate) fn observe_registry(&self, registry: &dyn spine_registry::Registry) {
+        self.hold(registry.hub().newest().hold());
+        self.budget.observe(registry);
     }
 
     /// Returns all metrics as text, with the current values of `status` and `waiters`.
@@ -491,6 +501,7 @@ pub(crate) mod tests {
         );
         metrics.flushed(Duration::from_millis(1), 3, 300);
         metrics.forbidden(Reason::NoRule, false);
+        metrics.observe_registry(&spine_registry::local::Local::new(status().name));
         let text = metrics.text(&status(), 5);
         let shown: BTreeSet<_> = text
             .lines()

@@ -61,6 +61,12 @@ fn server(number: u64) -> ServerFacts {
         ready: true,
         state_bytes: 1 << 20,
         state_bytes_max: 8 << 30,
+        memory: Some(v1::ServerMemory {
+            limit: 512 << 20,
+            state: 1 << 20,
+            state_fitting: 192 << 20,
+            state_capacity: Some(192 << 20),
+        }),
         log: Some(v1::LogPace {
             writes: 100,
             median_us: 2_000,
@@ -455,6 +461,15 @@ fn each_fault_of_a_server_is_found() {
     assert_eq!(problems_after(answer(|answer| answer.state_bytes = 15 << 29)), one("quota", Warn));
     let full = problems_after(answer(|answer| answer.state_bytes = 8 << 30));
     assert_eq!(full, one("quota", Fail));
+    let memory = |state_mib: u64, capacity_mib: Option<u64>| {
+        problems_after(answer(move |answer| {
+            let memory = answer.memory.as_mut().unwrap();
+            (memory.state, memory.state_capacity) = (state_mib << 20, capacity_mib.map(|mib| mib << 20));
+        }))
+    };
+    assert_eq!(memory(150, Some(192)), []);
+    assert_eq!(memory(160, Some(192)), one("memory", Warn));
+    assert_eq!(memory(192, Some(192)), one("memory", Fail));
     let files = |open, limit| answer(move |answer| answer.open_files = Some(v1::OpenFiles { open, limit }));
     assert_eq!(problems_after(files(90, 1_024)), one("open files", Warn));
     assert_eq!(problems_after(files(900_000, 1 << 20)), one("open files", Warn));

@@ -13,8 +13,9 @@ use crate::{
     call::{Call, HandlerResult},
     error::Failure,
     filter::CHECK,
+    list::Shape,
     reply::Reply,
-    wire::{CheckWire, InOrder},
+    wire::CheckWire,
 };
 
 /// Registers a check of the node or of one of its services.
@@ -126,10 +127,11 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
     // The sort is stable, so this server's own check wins if an ID is on two nodes.
     found.value.sort_by(|a, b| a.check.definition.id.cmp(&b.check.definition.id));
     found.value.dedup_by(|a, b| a.check.definition.id == b.check.definition.id);
-    let own = found.value.iter().filter(|view| !is_clusters_check(&view.check.definition.id));
-    let checks = own
-        .map(|view| (view.check.definition.id.as_str(), CheckWire::of_view(view)))
-        .filter(|(_, check)| keep.holds(check))
-        .collect();
-    Ok(call.json(&InOrder(checks)).with_all(found.headers))
+    found.value.retain(|view| {
+        !is_clusters_check(&view.check.definition.id) && keep.holds_for(|| CheckWire::of_view(view))
+    });
+    let reply = call.json_rows(Shape::Map, found.value, |view, _, piece| {
+        piece.push_entry(view.check.definition.id.as_str(), &CheckWire::of_view(view));
+    });
+    Ok(reply.with_all(found.headers))
 }

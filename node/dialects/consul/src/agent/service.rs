@@ -21,8 +21,9 @@ use crate::{
     call::{Call, HandlerResult},
     error::Failure,
     filter::SERVICE,
+    list::Shape,
     reply::Reply,
-    wire::{AgentServiceWire, InOrder},
+    wire::AgentServiceWire,
 };
 
 /// Registers a service with its checks and its sidecar, or renews an existing registration.
@@ -115,15 +116,15 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
     let mut instances: Vec<Arc<Instance>> = found.value.map(|node| node.instances).unwrap_or_default();
     instances.extend(call.registered_here().await?.into_iter().map(|endpoint| endpoint.instance));
     instances.sort_by(|a, b| a.service.id.cmp(&b.service.id));
-    let registered_here = instances.iter().filter(|instance| !is_clusters_service(&instance.service.id));
-    let services = registered_here
-        .map(|instance| {
-            (instance.service.id.as_str(), AgentServiceWire::with_empty_fields(instance, call.datacenter()))
-        })
-        .filter(|(_, service)| keep.holds(service))
-        .map(|(id, service)| (id, service.shortened()))
-        .collect();
-    Ok(call.json(&InOrder(services)).with_all(found.headers))
+    instances.retain(|instance| {
+        !is_clusters_service(&instance.service.id)
+            && keep.holds_for(|| AgentServiceWire::with_empty_fields(instance, call.datacenter()))
+    });
+    let reply = call.json_rows(Shape::Map, instances, |instance, datacenter, piece| {
+        let service = AgentServiceWire::with_empty_fields(instance, datacenter).shortened();
+        piece.push_entry(instance.service.id.as_str(), &service);
+    });
+    Ok(reply.with_all(found.headers))
 }
 
 const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");

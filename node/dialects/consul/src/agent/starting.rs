@@ -9,7 +9,7 @@ use axum::{extract::Request, response::Response};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use spine_core::{MemberView, access::Mode};
-use spine_registry::registry::Error;
+use spine_registry::{memory::Budget, registry::Error};
 use tokio::sync::Semaphore;
 
 use super::{listeners::Listeners, server};
@@ -52,7 +52,8 @@ impl StartingServer {
             _ => return Err(Error::NoLeader.into()),
         };
         check_realm(&self.datacenter, &params)?;
-        Ok(Reply::json(StatusCode::OK, &value, params.is_pretty()))
+        // None of these responses is long.
+        Ok(Reply::json(StatusCode::OK, &value, params.is_pretty(), &Budget::unlimited()))
     }
 
     fn description(&self) -> Value {

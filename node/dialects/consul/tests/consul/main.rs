@@ -3,6 +3,7 @@
 mod any_server;
 mod bounds;
 mod certificates;
+mod memory;
 mod partial_writes;
 mod scripts;
 mod snapshots;

@@ -73,6 +73,16 @@ impl Watcher {
         u32::try_from(1 + bytes / KEY_BYTES_PER_WEIGHT).expect("the size of a request is limited")
     }
 
+    /// Its memory in bytes, with its places in the indexes of its stream and of the hub.
+    pub(super) fn memory(&self) -> u64 {
+        2 * KEY_BYTES_PER_WEIGHT as u64 * u64::from(self.weight())
+    }
+
+    /// True if it gets the previous values.
+    pub(super) fn gets_previous(&self) -> bool {
+        self.gets_previous
+    }
+
     /// True if a progress notice with this revision doesn't lead the client back.
     pub(super) fn has_started(&self, revision: Revision) -> bool {
         self.start.is_none_or(|start| start <= revision) && self.next <= revision.next()

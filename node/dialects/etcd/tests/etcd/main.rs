@@ -4,6 +4,7 @@
 
 mod hashes;
 mod limits;
+mod memory;
 mod passwords;
 mod ranges;
 mod scripts;

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use spine_core::{Topic as Interest, limits::LOG_EVENTS_MAX};
 use spine_proto::v1::{self, event::Change, topic::Topic};
-use spine_registry::{Error, Read, Registry};
+use spine_registry::{
+    Error, Read, Registry,
+    memory::{MemoryLimit, Use},
+};
 use tonic::{Code, Status};
 
 use super::served::{TestServer, prefix, put};
@@ -212,4 +215,24 @@ async fn a_server_that_is_cut_off_ends_its_watches() {
     };
     assert_eq!(ended.code(), Code::Unavailable);
     assert_eq!(ended.metadata().get("spine-code").unwrap(), "not_ready");
+}
+
+#[tokio::test]
+async fn without_memory_new_watches_and_long_messages_are_refused_and_a_running_watch_goes_on() {
+    let served = TestServer::start().await;
+    let memory = served.registry.hub().memory();
+    memory.set_limit(MemoryLimit::LEAST);
+    let request = || watch_of(Topic::Keys(prefix("")), None);
+    let mut running = served.watch().watch(request()).await.unwrap().into_inner();
+    let _taken = [Use::Watches, Use::Bodies].map(|by| memory.count(by, memory.allowance(by)));
+    let long = v1::PutRequest { value: vec![0; 100_000].into(), ..put("a", "") };
+    for refusal in [served.watch().watch(request()).await.err(), served.kv().put(long).await.err()] {
+        let refusal = refusal.unwrap();
+        assert_eq!(refusal.code(), Code::ResourceExhausted);
+        assert!(refusal.message().contains("--memory-limit"), "{refusal}");
+    }
+    for value in ["1", "2"] {
+        served.kv().put(put("a", value)).await.unwrap();
+        while running.message().await.unwrap().unwrap().events.is_empty() {}
+    }
 }

@@ -48,10 +48,14 @@ pub(super) async fn serve(
             port.metrics.client_refused("connections");
             continue;
         };
+        let Some(memory) = limits.memory.open_without_renewals() else {
+            port.metrics.client_refused("memory");
+            continue;
+        };
         let port = port.clone();
         let stop = stop.clone();
         connections.spawn(async move {
-            let _open = (port.metrics.connection("dns"), counted);
+            let _open = (port.metrics.connection("dns"), counted, memory);
             answer_all(&port, stream, client, stop).await;
         });
     }

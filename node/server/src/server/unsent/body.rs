@@ -10,6 +10,7 @@ use axum::{body::Body, response::Response};
 use bytes::{Buf, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use spine_consul::WholeBody;
+use spine_registry::memory::Reservation;
 
 use super::{Backlog, ledger::Transfer};
 
@@ -27,6 +28,8 @@ pub struct CountedBody {
     rest: Option<(Bytes, Arc<Transfer>)>,
     /// Length above which a frame is sent in several pieces.
     piece_bytes: usize,
+    /// Memory of the request, which lasts as long as its response.
+    _request: Option<Reservation>,
 }
 
 /// Part of a response that hyper hasn't sent yet.
@@ -48,7 +51,19 @@ impl CountedBody {
     pub fn around(mut response: Response, backlog: Arc<Backlog>) -> Response<Self> {
         let whole = response.extensions_mut().remove();
         let whole = whole.map(|WholeBody(buffer)| Transfer::begin(&backlog, &buffer));
-        response.map(|body| Self { body, backlog, whole, rest: None, piece_bytes: PIECE_BYTES })
+        response.map(|body| Self {
+            body,
+            backlog,
+            whole,
+            rest: None,
+            piece_bytes: PIECE_BYTES,
+            _request: None,
+        })
+    }
+
+    /// Keeps the memory of the request until the body is sent.
+    pub(crate) fn keeping(self, request: Option<Reservation>) -> Self {
+        Self { _request: request, ..self }
     }
 
     /// Keeps each frame of a stream in one piece, which HTTP/1 sends as one chunk.

@@ -14,6 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use spine_registry::memory::{Budget, Reservation, Use};
 
 use super::Backlog;
 
@@ -23,11 +24,13 @@ const BUFFER_BYTES_MIN: usize = 4 << 10;
 /// Unsent responses of a server or an agent.
 pub struct UnsentResponses {
     bytes_max: usize,
+    memory: Budget,
     ledger: Mutex<Ledger>,
 }
 
-#[derive(Default)]
 struct Ledger {
+    /// Has the size of `all`.
+    counted: Reservation,
     /// Transfers in the order in which they last moved.
     transfers: BTreeMap<u64, (BufferId, Arc<Backlog>)>,
     next_position: u64,
@@ -63,8 +66,23 @@ pub(super) struct Transfer {
 impl UnsentResponses {
     /// Creates a ledger with room for this many bytes.
     pub fn new(bytes_max: usize) -> Self {
-        let ledger = Mutex::default();
-        Self { bytes_max, ledger }
+        Self::within(bytes_max, Budget::unlimited())
+    }
+
+    /// Creates a ledger with room for this many bytes, or for fewer if the memory leaves no more.
+    pub(crate) fn within(bytes_max: usize, memory: Budget) -> Self {
+        let ledger = Ledger {
+            counted: memory.count(Use::Unsent, 0),
+            transfers: BTreeMap::new(),
+            next_position: 0,
+            all: Buffers::default(),
+            by_client: BTreeMap::new(),
+        };
+        Self { bytes_max, memory, ledger: Mutex::new(ledger) }
+    }
+
+    fn room(&self) -> usize {
+        usize::try_from(self.memory.allowance(Use::Unsent)).unwrap_or(usize::MAX).min(self.bytes_max)
     }
 }
 
@@ -76,9 +94,11 @@ impl Transfer {
         let position = ledger.append(id, backlog.clone());
         ledger.all.add(id);
         ledger.by_client.entry(backlog.client).or_default().add(id);
-        while ledger.counted_bytes() > backlog.server.bytes_max {
+        let room = backlog.server.room();
+        while ledger.counted_bytes() > room {
             ledger.close_one();
         }
+        ledger.update_budget();
         Arc::new(Self {
             _buffer: buffer.clone(),
             backlog: backlog.clone(),
@@ -97,11 +117,17 @@ impl Transfer {
 
 impl Drop for Transfer {
     fn drop(&mut self) {
-        self.backlog.server.ledger.lock().remove(*self.position.get_mut());
+        let mut ledger = self.backlog.server.ledger.lock();
+        ledger.remove(*self.position.get_mut());
+        ledger.update_budget();
     }
 }
 
 impl Ledger {
+    fn update_budget(&mut self) {
+        self.counted.resize(self.all.bytes as u64);
+    }
+
     fn append(&mut self, id: BufferId, backlog: Arc<Backlog>) -> u64 {
         self.next_position += 1;
         self.transfers.insert(self.next_position, (id, backlog));

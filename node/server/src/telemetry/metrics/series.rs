@@ -45,6 +45,15 @@ pub const SERIES: &[Row] = &[
         "spine_state_quota_alarm",
         "1 while nine tenths of the quota are used: writes that make the state grow are slowed down",
     ),
+    row("spine_memory_limit_bytes", "Memory that this server may use"),
+    row("spine_memory_used_bytes", "Estimated memory that clients use besides the state, by its use"),
+    row("spine_state_memory_bytes", "Estimated memory of the state without its history and its change log"),
+    row("spine_state_past_memory_bytes", "Estimated memory of the history and the change log"),
+    row("spine_state_fitting_bytes", "Largest spine_state_memory_bytes that this server has memory for"),
+    row(
+        "spine_state_capacity_bytes",
+        "Largest spine_state_memory_bytes that most voters have memory for, beyond which growth is refused; NaN if a quota is given",
+    ),
     row(
         "spine_held_instances",
         "Instances that turned critical together with many others and are held; 0: there is no mass failure",

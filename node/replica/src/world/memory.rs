@@ -2,9 +2,21 @@
 
 use std::{fs, path::Path};
 
-/// Bytes of memory that this process may use. `None` if the system doesn't tell.
-pub(crate) fn limit() -> Option<u64> {
-    limit_in(&|path| fs::read_to_string(path).ok())
+use spine_registry::memory::MemoryLimit;
+
+/// Memory that is assumed if the system doesn't tell.
+const ASSUMED: MemoryLimit = MemoryLimit(2 << 30);
+
+/// Memory that this process may use. It changes when its container is resized.
+pub fn of_process() -> MemoryLimit {
+    limit_in(&|path| fs::read_to_string(path).ok()).map_or(ASSUMED, MemoryLimit)
+}
+
+/// Memory of a node that runs within another program: half of the process's, and no less than a server needs
+/// if the process has that much.
+pub fn of_embedded_node() -> MemoryLimit {
+    let process = of_process();
+    MemoryLimit(process.0 / 2).max(MemoryLimit::LEAST).min(process)
 }
 
 /// Least of the machine's memory and the limits of the process's control groups. `read` reads a file.

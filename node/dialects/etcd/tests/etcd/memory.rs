@@ -1,0 +1,74 @@
+//! Requests and responses at a server with little memory.
+
+use spine_etcd_proto::etcdserverpb::{self as pb, request_op::Request};
+use spine_registry::{
+    Registry,
+    memory::{MemoryLimit, Reservation, Use},
+};
+use tonic::Code;
+
+use crate::{
+    ranges::{everything, filled},
+    server::{TestServer, put},
+    watches::Watches,
+};
+
+/// Leaves no room for a use.
+fn fill(server: &TestServer, by: Use) -> Reservation {
+    let memory = server.local.hub().memory();
+    memory.set_limit(MemoryLimit::LEAST);
+    memory.count(by, memory.allowance(by) - memory.used(by))
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_requests_and_responses_are_refused_while_there_is_no_room() {
+    let server = filled().await;
+    let read = pb::RequestOp { request: Some(Request::RequestRange(everything())) };
+    let txn = pb::TxnRequest { success: vec![read], ..Default::default() };
+    let codes = async || {
+        let (range, txn) = (server.kv().range(everything()).await, server.kv().txn(txn.clone()).await);
+        let (long, short) =
+            (server.kv().put(put("a", 100_000)).await, server.kv().put(put("a", 10_000)).await);
+        [range.err(), txn.err(), long.err(), short.err()].map(|error| error.map_or(Code::Ok, |it| it.code()))
+    };
+    let taken = (fill(&server, Use::Responses), fill(&server, Use::Bodies));
+    let refused = Code::ResourceExhausted;
+    assert_eq!(codes().await, [refused, refused, refused, Code::Ok]);
+    drop(taken);
+    assert_eq!(codes().await, [Code::Ok; 4]);
+}
+
+#[tokio::test]
+async fn a_range_whose_state_must_go_ends_with_an_error() {
+    let server = filled().await;
+    let mut stream = server.kv().range_stream(everything()).await.unwrap().into_inner();
+    stream.message().await.unwrap().unwrap();
+    server.local.hub().memory().evict_readers();
+    let error = loop {
+        match stream.message().await {
+            Ok(piece) => assert_eq!(piece.unwrap().range_response.unwrap().header, None),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.code(), Code::ResourceExhausted);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_deletion_waits_for_room_and_then_reaches_its_watcher_whole() {
+    let server = TestServer::new().await;
+    for number in 0..3_000 {
+        server.put(format!("{number:04}"), 1).await;
+    }
+    let mut watches = Watches::open(&server).await;
+    let all = pb::WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+    watches.create(all.clone());
+    assert!(!watches.next().await.unwrap().canceled);
+    let taken = (fill(&server, Use::Responses), fill(&server, Use::Watches));
+    watches.create(all);
+    assert!(watches.next().await.unwrap().cancel_reason.contains("too many requests"));
+    let delete = pb::DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
+    server.kv().delete_range(delete).await.unwrap();
+    assert_eq!(watches.next().await, None);
+    drop(taken);
+    assert_eq!(watches.next().await.unwrap().events.len(), 3_000);
+}

@@ -1,0 +1,70 @@
+//! Streams whose messages take no memory once they are sent.
+//!
+//! The gRPC library encodes all messages of a stream in one buffer, which keeps the size of the largest one for
+//! as long as the stream lasts. A watch lasts for days, and a server has thousands. So the library gets an empty
+//! stream, and the real one replaces its body on the way out.
+
+use std::{
+    convert::Infallible,
+    sync::{Arc, Mutex},
+};
+
+use axum::body::Body;
+use bytes::BufMut;
+use futures::{
+    Stream, StreamExt,
+    stream::{self, BoxStream},
+};
+use http::HeaderMap;
+use http_body::Frame;
+use http_body_util::StreamBody;
+use prost::Message;
+use spine_registry::memory::Budget;
+use tonic::{Response, Status};
+
+/// Extension of a response: its real body. Extensions must be `Clone`.
+#[derive(Clone)]
+struct OwnBody(Arc<Mutex<Body>>);
+
+/// Response with these messages. A long one waits for room before it is encoded.
+pub(super) fn response<M: Message + 'static>(
+    memory: &Budget,
+    messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
+) -> Response<BoxStream<'static, Result<M, Status>>> {
+    let frames = stream::unfold(Some((messages.boxed(), memory.clone())), async |rest| {
+        let (mut messages, memory) = rest?;
+        let status = match messages.next().await {
+            Some(Ok(message)) => {
+                let length = message.encoded_len();
+                memory.wait_to_send(length as u64).await;
+                return Some((Frame::data(framed(&message, length).into()), Some((messages, memory))));
+            }
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        let mut trailers = HeaderMap::new();
+        status.add_header(&mut trailers).expect("its text is percent-encoded");
+        Some((Frame::trailers(trailers), None))
+    });
+    let body = Body::new(StreamBody::new(frames.map(Ok::<Frame<bytes::Bytes>, Infallible>)));
+    let mut response = Response::new(stream::empty().boxed());
+    response.extensions_mut().insert(OwnBody(Arc::new(Mutex::new(body))));
+    response
+}
+
+/// Gives a [`response`] its real body.
+pub(super) fn use_own_body(mut response: axum::response::Response) -> axum::response::Response {
+    if let Some(OwnBody(own)) = response.extensions_mut().remove() {
+        std::mem::swap(response.body_mut(), &mut own.lock().expect("nobody else locks it"));
+    }
+    response
+}
+
+/// A message after the flag for no compression and its length.
+fn framed(message: &impl Message, length: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(length + 5);
+    bytes.put_u8(0);
+    bytes.put_u32(u32::try_from(length).expect("messages of streams are bounded far below 4 GiB"));
+    message.encode(&mut bytes).expect("a vector grows");
+    bytes
+}

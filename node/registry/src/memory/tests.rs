@@ -1,0 +1,86 @@
+use futures::FutureExt;
+use spine_core::{Command, Dialect, Guard, NodeName, Put, Repeat};
+use tokio::time::Instant;
+
+use super::*;
+use crate::{Context, Read, Registry, limits, local::Local};
+
+const MIB: u64 = 1 << 20;
+
+/// Takes all that a use can get.
+fn fill(budget: &Budget, by: Use) -> Vec<Reservation> {
+    std::iter::from_fn(|| budget.try_reserve(by, MIB / 16).ok()).collect()
+}
+
+async fn put(local: &Local, key: String) {
+    let value = vec![7; 512 << 10].into();
+    let put =
+        Put { key: key.into(), value, flags: 0, lease: None, guard: Guard::Always, repeat: Repeat::Write };
+    local.propose(&Context::new(Dialect::Internal), Command::Put(put)).await.unwrap().result.unwrap();
+}
+
+#[test]
+fn whichever_use_floods_first_it_gets_much_the_others_get_some_and_all_fit() {
+    let limit = MemoryLimit(512 * MIB);
+    for first in 0..Use::ALL.len() {
+        let budget = Budget::new(limit);
+        let order = Use::ALL.into_iter().cycle().skip(first).take(Use::ALL.len());
+        let taken: Vec<_> = order.map(|by| fill(&budget, by)).collect();
+        let bytes: Vec<_> = taken.iter().map(|all| all.iter().map(Reservation::bytes).sum::<u64>()).collect();
+        let pool = limit.pool(0);
+        assert!(bytes[0] > pool / 3 && bytes.iter().all(|bytes| *bytes >= pool / 32), "{bytes:?}");
+        assert!(bytes.iter().sum::<u64>() <= pool, "{bytes:?}");
+        drop(taken);
+        assert_eq!(Use::ALL.map(|by| budget.used(by)), [0; Use::ALL.len()]);
+    }
+}
+
+#[test]
+fn requests_that_wait_for_a_change_leave_room_for_others() {
+    let budget = Budget::new(MemoryLimit::LEAST);
+    let watch =
+        || Some((budget.try_reserve(Use::Requests, REQUEST_BYTES).ok()?, budget.try_reserve_waiter().ok()?));
+    let watches: Vec<_> = std::iter::from_fn(watch).collect();
+    assert!(watches.len() > 5_000 && budget.try_reserve_waiter().is_err());
+    budget.try_reserve(Use::Requests, 100 * REQUEST_BYTES).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reservation_waits_for_room_for_a_limited_time() {
+    let budget = Budget::new(MemoryLimit::LEAST);
+    let taken = fill(&budget, Use::Bodies);
+    let began = Instant::now();
+    let refusal = budget.reserve(Use::Bodies, MIB).await.unwrap_err().to_string();
+    assert!(refusal.contains("bodies for this server's --memory-limit"), "{refusal}");
+    assert_eq!(began.elapsed(), limits::MEMORY_WAIT_MAX);
+    budget.reserve(Use::Bodies, 256 * MIB).now_or_never().expect("it could never fit").unwrap_err();
+    let (reserved, ()) = tokio::join!(budget.reserve(Use::Bodies, MIB), async { drop(taken) });
+    assert_eq!((reserved.unwrap().bytes(), began.elapsed()), (MIB, limits::MEMORY_WAIT_MAX));
+}
+
+#[tokio::test]
+async fn a_reader_is_evicted_for_what_was_overwritten_and_not_for_the_size_of_its_state() {
+    let local = Local::new(NodeName::parse("n1").unwrap());
+    let (budget, cx) = (local.hub().memory(), Context::new(Dialect::Internal));
+    budget.set_limit(MemoryLimit::LEAST);
+    let write_all = async || {
+        for number in 0..128 {
+            put(&local, number.to_string()).await;
+        }
+        local.propose(&cx, Command::Compact(local.newest_view(&cx).revision())).await.unwrap();
+    };
+    write_all().await;
+    let (reader, checkpoint) = (local.newest_view(&cx).hold(budget), budget.keep(&local.hub().newest()));
+    put(&local, "other".into()).await;
+    reader.check().unwrap();
+    assert!(budget.used(Use::OldStates) < MIB);
+    for _ in 0..3 {
+        write_all().await;
+    }
+    reader.check().unwrap_err();
+    checkpoint.check().unwrap();
+    drop(reader);
+    assert!(budget.used(Use::OldStates) >= 64 * MIB);
+    drop(checkpoint);
+    assert_eq!(budget.used(Use::OldStates), 0);
+}
