@@ -14,7 +14,7 @@ use spine_testbed::{
 };
 use spine_tests::{spine_process::binary, wait};
 
-use crate::site::{Port, SERVER_NAMES};
+use crate::{routes::Port, site::SERVER_NAMES};
 
 /// Time limit for a start, or for the loss of a leader, on a loaded machine.
 const SOON: Duration = Duration::from_mins(2);

@@ -27,6 +27,7 @@
 mod founded;
 mod messages;
 mod outage;
+mod routes;
 mod script;
 mod site;
 mod stranger;
@@ -41,10 +42,10 @@ use spine_tests::{namespace, rounds::seeds};
 use tokio::runtime::Runtime;
 
 use crate::{
+    routes::{ROUTES, Route},
     script::{Observation, SCRIPTS},
     site::{SERVER_NAMES, Site},
     stranger::Stranger,
-    surface::{ROUTES, Route},
     verdict::Verdict,
     words::{Facts, GRAMMAR},
 };

@@ -8,10 +8,7 @@ use prost_reflect::{
 };
 use serde_json::{Map, Value};
 
-use crate::{
-    wire::path_of,
-    words::{GRAMMAR, Words},
-};
+use crate::words::{GRAMMAR, Words};
 
 /// Depth below which messages contain no further ones. etcd's transactions contain themselves.
 const DEPTH_MAX: usize = 5;
@@ -34,6 +31,11 @@ pub(crate) static METHODS: LazyLock<Vec<MethodDescriptor>> = LazyLock::new(|| {
     }
     methods
 });
+
+/// Name of a method of gRPC, as `PACKAGE.SERVICE/METHOD`.
+pub(crate) fn path_of(method: &MethodDescriptor) -> String {
+    format!("{}/{}", method.parent_service().full_name(), method.name())
+}
 
 /// Finds a method by `PACKAGE.SERVICE/METHOD`.
 pub(crate) fn method(path: &str) -> MethodDescriptor {

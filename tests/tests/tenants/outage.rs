@@ -8,10 +8,10 @@ use tokio::task::block_in_place;
 
 use crate::{
     begin_round,
+    routes::{ROUTES, Route},
     script::{self, SCRIPTS},
     site::Site,
     stranger::Stranger,
-    surface::{ROUTES, Route},
     verdict::Verdict,
     weighted_routes,
 };

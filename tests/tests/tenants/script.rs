@@ -15,7 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     messages,
-    site::{Port, SERVER_NAMES, Site},
+    routes::Port,
+    site::{SERVER_NAMES, Site},
     wire::{Answer, Content, Request},
     words::{Facts, Words, read_toml},
 };

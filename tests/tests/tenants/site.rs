@@ -10,7 +10,6 @@ use std::{
 };
 
 use axum::{Router, extract::Request};
-use prost_reflect::MethodDescriptor;
 use spine_testbed::process::Process;
 use spine_tests::{
     cluster::{Cluster, SERVERS},
@@ -19,7 +18,7 @@ use spine_tests::{
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use crate::{founded::Founded, words::Facts};
+use crate::{founded::Founded, routes::Port, words::Facts};
 
 /// Names of the servers.
 pub(crate) const SERVER_NAMES: [&str; SERVERS] = ["n1", "n2", "n3"];
@@ -30,21 +29,6 @@ const PROBE_ALLOW: &str = "--probe-allow=127.0.0.1/32";
 /// Option for long timeouts between the servers. An election or a lost server on a loaded machine would
 /// change B's answers.
 const PATIENT: &str = "--peer-round-trip=300ms";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Port {
-    Http,
-    Grpc,
-    Etcd,
-    Dns,
-}
-
-impl Port {
-    pub(crate) fn of(method: &MethodDescriptor) -> Self {
-        let is_of_etcd = method.parent_service().package_name().ends_with("pb");
-        if is_of_etcd { Self::Etcd } else { Self::Grpc }
-    }
-}
 
 enum Servers {
     /// Servers of `spine serve`, with their addresses for DNS.

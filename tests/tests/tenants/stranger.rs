@@ -14,8 +14,8 @@ use tokio::{task::JoinHandle, time::timeout};
 
 use crate::{
     messages,
+    routes::{Form, Route},
     site::{SERVER_NAMES, Site},
-    surface::{Form, Route},
     wire::{Answer, Content, Request},
     words::{Facts, GRAMMAR, Words},
 };

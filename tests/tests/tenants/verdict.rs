@@ -12,9 +12,9 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use memchr::memmem;
 
 use crate::{
+    routes::{ROUTES, Route},
     script::{Observation, SCRIPTS},
     stranger::Exchange,
-    surface::{ROUTES, Route},
     words::GRAMMAR,
 };
 

@@ -32,6 +32,8 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 
+use crate::messages::path_of;
+
 type Failure = Box<dyn Error + Send + Sync>;
 
 #[derive(Clone)]
@@ -113,11 +115,6 @@ impl Request {
             Content::Dns { kind, name } => ask_dns(stream, kind, name, answer).await,
         }
     }
-}
-
-/// Name of a method of gRPC, as `PACKAGE.SERVICE/METHOD`.
-pub(crate) fn path_of(method: &MethodDescriptor) -> String {
-    format!("{}/{}", method.parent_service().full_name(), method.name())
 }
 
 async fn read_http(response: Response<Incoming>, answer: &Mutex<Answer>) -> Result<(), Failure> {
