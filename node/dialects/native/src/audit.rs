@@ -125,7 +125,8 @@ impl RecordSender {
             }
             let awaits = |view: &View| {
                 let head = view.head(&self.rest)?;
-                Ok((head.index < self.rest.from).then_some(head.interest))
+                // An answer's index is at least 1, also that of an empty trail.
+                Ok((head.index < self.rest.from.max(Index(2))).then_some(head.interest))
             };
             if self.registry.view_when(view, until, &awaits).await?.is_none() {
                 return Ok(self.message(Vec::new()));
