@@ -9,6 +9,7 @@
 //! | `cargo x compat` | unmodified third-party clients, both tutorials and the demo, against the built binary |
 //! | `cargo x upgrade` | clusters of earlier releases, built from the history, upgraded under load |
 //! | `cargo x faults` | kills, partitions and power cuts (root: namespaces, loop devices) |
+//! | `cargo x memory` | full servers under a watchdog of their memory, on the release build; `tests/tests/memory/main.rs` has its variables |
 //! | `cargo x jepsen ARGUMENT…` | a command of the harness in `jepsen/`, such as `matrix`, on the release build (root) |
 //! | `cargo x sim` | seeds of the node's simulation, and the proof that a seed repeats |
 //! | `cargo x sim [--release] [--life] --seed N [--trace]`, `--seeds A..B` | one seed, or many; `tests/src/sim/options.rs` has all options |
@@ -89,6 +90,11 @@ const COMMANDS: &[Command] = &[
         name: "faults",
         purpose: "kills, partitions and power cuts (root)",
         plan: |workspace| stages::faults(workspace).into(),
+    },
+    Command {
+        name: "memory",
+        purpose: "full servers under a watchdog of their memory, on the release build",
+        plan: |workspace| stages::memory(workspace).into(),
     },
     Command {
         name: "sim",

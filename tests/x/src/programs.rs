@@ -2,7 +2,7 @@
 //! in CI.
 
 use Lane::{Alone, Clients1, Clients2, Clients3, Faults1, Faults2, Simulation};
-use Suite::{Compat, Faults, Outside, Sim, Test, Upgrade};
+use Suite::{Compat, Faults, Memory, Outside, Sim, Test, Upgrade};
 
 /// A test program.
 pub(crate) struct Program {
@@ -28,6 +28,8 @@ pub(crate) enum Suite {
     Upgrade,
     /// Tests that kill servers, cut the power of disks and slow them down.
     Faults,
+    /// Full servers under a watchdog of their memory.
+    Memory,
     /// The simulation.
     Sim,
 }
@@ -80,6 +82,7 @@ const PROGRAMS: &[Program] = &[
     program("starved", Faults, None),
     program("nemesis", Faults, None),
     program("outage", Faults, None),
+    Program { part_in_ci: &["--skip", "each_filling"], ..program("memory", Memory, Some(Alone)) },
     Program { part_in_ci: &["three_servers"], ..program("sim_repeats", Sim, Some(Simulation)) },
 ];
 
@@ -98,7 +101,7 @@ pub(crate) fn left_out() -> Vec<String> {
         let names = names.collect::<Vec<_>>().join(", ");
         (!names.is_empty()).then(|| format!("  cargo x {:8} {names}", suite.command()))
     };
-    [Test, Outside, Compat, Upgrade, Faults, Sim].into_iter().filter_map(line).collect()
+    [Test, Outside, Compat, Upgrade, Faults, Memory, Sim].into_iter().filter_map(line).collect()
 }
 
 impl Suite {
@@ -118,6 +121,7 @@ impl Suite {
             Compat => "compat",
             Upgrade => "upgrade",
             Faults => "faults",
+            Memory => "memory",
             Sim => "sim",
         }
     }

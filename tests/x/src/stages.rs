@@ -121,6 +121,15 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
     stages
 }
 
+/// Full servers under a watchdog of their memory. The test builds the release binary, unless `SPINE_BIN` names
+/// another.
+pub(crate) fn memory(workspace: &Workspace) -> Stage {
+    let mut run = in_root(workspace, ["test", "--release", "--workspace"]);
+    run.args(Suite::Memory.programs().iter().flat_map(|test| ["--test", test]));
+    run.args(["--", "--nocapture", "--skip", "short_case"]);
+    Stage::tests("memory", run)
+}
+
 /// The simulation, and the proof that it repeats.
 ///
 /// It isn't optimized: that would take longer to build than the seeds take to run.
