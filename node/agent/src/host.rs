@@ -19,7 +19,7 @@ use super::{
     reads::ReadOrder,
     renewal::RenewalState,
     reports::CheckResults,
-    servers::{Answer, Lane, NoAnswer, ServerRequest, Servers, X_CONSUL_TOKEN},
+    servers::{Answer, Lane, NoAnswer, Reply, ServerRequest, Servers, X_CONSUL_TOKEN},
     store::Store,
     sync::Pauses,
     tokens::{Token, TokenHash, Tokens},
@@ -103,11 +103,20 @@ impl Host {
         self.send(&request).await
     }
 
-    /// Sends any request.
+    /// Sends a request whose response the agent needs whole.
     pub(super) async fn send(&self, request: &ServerRequest) -> Result<Answer, NoAnswer> {
         let answer = self.servers.send(request).await?;
         self.forget_if_ended(request, &answer);
         Ok(answer)
+    }
+
+    /// Sends a request whose response is for a program.
+    pub(super) async fn pass(&self, request: &ServerRequest) -> Result<Reply, NoAnswer> {
+        let reply = self.servers.pass(request).await?;
+        if let Reply::Whole(answer) = &reply {
+            self.forget_if_ended(request, answer);
+        }
+        Ok(reply)
     }
 
     /// Forgets the rights and the kept responses of a request's credential, if the answer shows its end.
@@ -138,6 +147,7 @@ impl ServerRequest {
             within: ANSWER_TIME,
             lane: Lane::Agent,
             is_repeatable: true,
+            suspect_for: Duration::ZERO,
         }
     }
 

@@ -19,8 +19,10 @@
 //! `corrections` applies the host's own changes. `statements` learns who may do that. `joining` uses an
 //! invitation, and `renewal` keeps the identity that it gave valid.
 //!
-//! `offers`, `read`, `kept` and `corrections` decide and change nothing outside. Everything runs on one thread,
-//! except for writes to the disk.
+//! `room` bounds the bodies that are held whole: those of requests in `upload`, those of responses in `servers`.
+//!
+//! `offers`, `read`, `kept`, `suspicion` and `corrections` decide and change nothing outside. Everything runs on one
+//! thread, except for writes to the disk.
 //!
 //! The crate depends on `spine-server` for options, definition files and ports, on `spine-replica` for probes
 //! and connections, on both dialects for their conversions, and on `spine-identity`. It starts no replica.
@@ -51,14 +53,17 @@ mod read;
 mod reads;
 mod renewal;
 mod reports;
+mod room;
 mod script;
 mod servers;
 #[doc(hidden)]
 pub mod simulated;
 mod statements;
 mod store;
+mod suspicion;
 mod sync;
 mod tokens;
+mod upload;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 

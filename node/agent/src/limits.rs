@@ -15,14 +15,29 @@ pub const AGENT_SHARED_REQUESTS_MAX: usize = 512;
 pub const AGENT_SHARED_REQUEST_BYTES_MAX: usize = spine_consul::limits::MULTIPLEXED_BODY_BYTES_MAX;
 /// Bytes of a server's list of the members.
 pub const AGENT_SERVER_LIST_BYTES_MAX: usize = 1 << 20;
-/// Bytes of a server's response that a host agent passes on. Snapshots are passed on in pieces, so they may
-/// be larger.
+/// Bytes of a response that a host agent parses itself, such as the rows of its host. All of them together take
+/// less than twice as much. Responses to programs may have any size.
 pub const AGENT_ANSWER_BYTES_MAX: usize = 64 << 20;
+/// Bytes of the responses to programs that a host agent holds whole, each of up to [`AGENT_KEPT_BYTES_MAX`].
+/// Further ones are passed on in pieces, and aren't kept.
+pub const AGENT_HELD_BYTES_MAX: usize = 24 << 20;
+/// Time for which a server may send nothing of a response that is passed on in pieces. Then the response is cut.
+pub const AGENT_ANSWER_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Bytes of one response that a server may send ahead of its reader on the multiplexed connection.
+pub const AGENT_SHARED_WINDOW_BYTES: u32 = 128 << 10;
 /// The same as [`spine_server::limits::UNSENT_BYTES_MAX`] for the port of a host agent.
-pub const AGENT_UNSENT_BYTES_MAX: usize = 2 * AGENT_ANSWER_BYTES_MAX;
+pub const AGENT_UNSENT_BYTES_MAX: usize = 48 << 20;
 /// Bytes of a request that a host agent reads completely, so that it can send it to another server. Larger
 /// ones are passed on in pieces.
 pub const AGENT_REQUEST_BYTES_MAX: usize = 2 << 20;
+/// Bytes of all request bodies that a host agent holds. Further ones wait before they are read.
+pub const AGENT_REQUESTS_BYTES_MAX: usize = 16 << 20;
+/// Time for which such a request waits. Then it is refused with 429.
+pub const AGENT_REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Bytes of a request's or a response's body that counts in none of these sums, and so never waits.
+pub const AGENT_UNCOUNTED_BODY_BYTES_MAX: usize = 32 << 10;
+/// Bytes in which a host agent remembers which reads had long responses, and which lists were short.
+pub const AGENT_SIZES_BYTES_MAX: usize = 1 << 20;
 /// Bytes of the responses that a host agent keeps for the time when no server can be reached.
 pub const AGENT_KEPT_BYTES_MAX: usize = 4 << 20;
 /// Concurrent probes of a host agent.
@@ -40,7 +55,7 @@ pub const AGENT_GRPC_CONNECTIONS_MAX: usize = 1_024;
 pub const AGENT_GRPC_READ_BYTES_MAX: usize = 32 << 20;
 /// Memory for the responses that gRPC clients of a host agent haven't read. Above it, the unread ones are ended.
 /// The next two pieces of each response, of up to 16 KiB, don't count.
-pub const AGENT_GRPC_UNREAD_BYTES_MAX: usize = 64 << 20;
+pub const AGENT_GRPC_UNREAD_BYTES_MAX: usize = 32 << 20;
 /// Time after which a response counts as unread, if its client takes nothing of it.
 pub const AGENT_GRPC_UNREAD_AFTER: Duration = Duration::from_secs(1);
 /// Bytes of a host agent's store above which it takes no further registration.

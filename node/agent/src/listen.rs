@@ -15,7 +15,7 @@ use spine_server::{
 };
 use tokio::{task::JoinSet, time::sleep};
 
-use super::proxy::Proxy;
+use super::{proxy::Proxy, upload::ShortReads};
 use crate::limits::AGENT_UNSENT_BYTES_MAX;
 
 /// Pause after a failed accept. The usual cause is a lack of file descriptors.
@@ -68,7 +68,7 @@ pub(super) async fn serve(listener: Arc<dyn Listener>, proxy: Arc<Proxy>) {
 }
 
 async fn connection(stream: Box<dyn Stream>, proxy: Arc<Proxy>, backlog: Arc<Backlog>) {
-    let socket = WatchedSocket::new(stream, backlog.clone());
+    let socket = WatchedSocket::new(Box::new(ShortReads(stream)), backlog.clone());
     let service = service_fn(move |request| {
         let proxy = proxy.clone();
         let backlog = backlog.clone();

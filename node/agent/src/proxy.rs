@@ -1,6 +1,7 @@
 //! Answers the programs of the host with the help of the servers.
 //!
 //! - Clients that wait for the same change share one request to a server.
+//! - A long response passes in pieces, to one client, and isn't kept.
 //! - While no server can be reached, or there is no leader, reads get the last response, with its age and
 //!   with the host's own changes. One that shows a lock is repeated only for `?stale`.
 //! - Changes of the host's services go through `programs`. Only a server answers other writes. If its
@@ -8,7 +9,7 @@
 //! - A probe is no program of the host: anybody who may register a check can send one. It only reads, and
 //!   gets no default token.
 
-use std::{collections::HashMap, pin::Pin, sync::Arc};
+use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -16,7 +17,6 @@ use futures::{FutureExt, future::WeakShared};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts,
 };
-use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use spine_consul::{
@@ -26,8 +26,7 @@ use spine_consul::{
 };
 use spine_model::Ignored;
 use spine_replica::probe::USER_AGENT;
-use spine_server::limits::BODY_PAUSE_MAX;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     control,
@@ -36,9 +35,11 @@ use super::{
     kept::{INDEX, index_of},
     programs::{OwnRefusal, ProgramWrite, WriteError, WriteForm, Written},
     read::{Question, Read},
-    servers::{Answer, Lane, NoAnswer, ServerRequest, X_CONSUL_TOKEN, X_SPINE_OUTCOME, collected},
+    servers::{Answer, Lane, LongAnswer, NoAnswer, Reply, ServerRequest, X_CONSUL_TOKEN, X_SPINE_OUTCOME},
     statements::NO_RIGHTS,
+    suspicion::{Size, Sizes},
     tokens::{Token, TokenKind},
+    upload::Uploads,
 };
 use crate::limits::AGENT_REQUEST_BYTES_MAX;
 
@@ -59,8 +60,16 @@ const OF_CONNECTION: [HeaderName; 9] = [
 /// Response header: the agent has kept the change, and no server has it yet.
 const DEFERRED: HeaderName = HeaderName::from_static("x-spine-deferred");
 
-type Outcome = Result<Answer, NoAnswer>;
-type Answering = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+type Outcome = Result<Reply, NoAnswer>;
+type Answering = Pin<Box<dyn Future<Output = Result<SharedReply, NoAnswer>> + Send>>;
+
+/// Response for which several clients have waited.
+#[derive(Clone)]
+enum SharedReply {
+    Whole(Answer),
+    /// The first client takes it. On one stream, the slowest client would set the pace of all.
+    Long(Arc<Mutex<Option<Box<LongAnswer>>>>),
+}
 
 /// Kept response, as a client gets it.
 struct LastAnswer {
@@ -74,11 +83,13 @@ pub(super) struct Proxy {
     host: Arc<Host>,
     /// Requests for which clients wait, by question and target. Each ends when its last client leaves.
     shared: Mutex<HashMap<(Question, String), WeakShared<Answering>>>,
+    sizes: Mutex<Sizes>,
+    uploads: Uploads,
 }
 
 impl Proxy {
     pub(super) fn new(host: Arc<Host>) -> Self {
-        Self { host, shared: Mutex::default() }
+        Self { host, shared: Mutex::default(), sizes: Sizes::new().into(), uploads: Uploads::new() }
     }
 
     /// Answers a request.
@@ -107,10 +118,9 @@ impl Proxy {
                 return self.stream(&parts, body).await;
             }
         }
-        let body = Limited::new(body, AGENT_REQUEST_BYTES_MAX).collect();
-        let body = match timeout(BODY_PAUSE_MAX, body).await {
-            Ok(Ok(body)) => body.to_bytes(),
-            Ok(Err(_)) | Err(_) => return refusal(StatusCode::BAD_REQUEST, "Request body could not be read"),
+        let body = match self.uploads.read(body).await {
+            Ok(body) => body,
+            Err(error) => return refusal(error.status(), &error.to_string()),
         };
         let token = Token::of(&parts.uri, &parts.headers);
         if let Some(call) = local {
@@ -144,15 +154,18 @@ impl Proxy {
         if acts_on_node(&parts) {
             self.host.await_presence().await;
         }
-        let outcome = self.host.send(&request).await;
-        let is_done = |answer: &Answer| answer.status.is_success() && !answer.body.starts_with(b"false");
+        let outcome = self.host.pass(&request).await;
+        let is_done = |reply: &Reply| {
+            reply.status().is_success()
+                && !matches!(reply, Reply::Whole(answer) if answer.body.starts_with(b"false"))
+        };
         let question = Read::of(&parts.uri, &parts.headers).question;
         let acquired = outcome.as_ref().is_ok_and(is_done).then(|| question.acquired_keys(&request.body));
         for key in acquired.into_iter().flatten() {
             // An earlier response would tell the holder that its lock is free.
             self.host.memory.forget(|kept| kept.shows_key(&key));
         }
-        response(outcome)
+        passed_on(outcome)
     }
 
     async fn get(self: Arc<Self>, parts: &Parts) -> Response<Body> {
@@ -166,14 +179,17 @@ impl Proxy {
         }
         let headers = self.headers(parts);
         let outcome = self.read(Read::of(&parts.uri, &parts.headers), headers).await;
-        let is_from_server = outcome.as_ref().is_ok_and(|answer| !answer.headers.contains_key(header::AGE));
+        let is_from_server = outcome.as_ref().is_ok_and(|reply| match reply {
+            Reply::Whole(answer) => !answer.headers.contains_key(header::AGE),
+            Reply::Long(_) => true,
+        });
         if is_about_host
             && !is_from_server
             && let Some(response) = host.answer_offline(parts).await
         {
             return response;
         }
-        response(outcome)
+        passed_on(outcome)
     }
 
     fn add_default_token(&self, request: &mut Parts) {
@@ -196,28 +212,43 @@ impl Proxy {
                 answering
             } else {
                 shared.retain(|_, answering| answering.upgrade().is_some());
-                let answering: Answering = Box::pin(self.clone().read_alone(read, headers));
+                let reading = self.clone().read_alone(read.clone(), headers.clone());
+                let answering: Answering = Box::pin(reading.map(|outcome| outcome.map(SharedReply::from)));
                 let answering = answering.shared();
                 let weak = answering.downgrade().expect("it hasn't been polled yet");
                 shared.insert(key, weak);
                 answering
             }
         };
-        answering.await
+        let long = match answering.await? {
+            SharedReply::Whole(answer) => return Ok(Reply::Whole(answer)),
+            SharedReply::Long(long) => long.lock().take(),
+        };
+        match long {
+            Some(long) => Ok(Reply::Long(long)),
+            None => self.read_alone(read.without_waiting(), headers).await,
+        }
     }
 
     /// Reads from a server. If there is none, the last response serves, after the time for which the client
     /// waits.
     async fn read_alone(self: Arc<Self>, read: Read, headers: HeaderMap) -> Outcome {
         let until = Instant::now() + read.wait.unwrap_or_default();
-        let mut request = read.request(headers);
+        let mut request = self.sizes.lock().judge(&read, read.request(headers), Instant::now());
         let mut has_waited = false;
         loop {
             let asks = !self.host.servers.are_lost() || self.last_answer(&read).is_none();
             let failure = if asks {
-                match self.host.send(&request).await.and_then(Answer::unpacked) {
-                    Ok(answer) if !answer.has_no_leader() => return Ok(self.keep(&read, answer)),
-                    failure => Some(failure),
+                match self.host.pass(&request).await {
+                    Ok(Reply::Whole(answer)) if answer.has_no_leader() => Some(Ok(answer)),
+                    Ok(reply) => return Ok(self.keep(&read, reply)),
+                    Err(error @ NoAnswer::Withheld(_)) => {
+                        if self.last_answer(&read).is_none() || !self.is_cut_off().await {
+                            return Err(error);
+                        }
+                        Some(Err(error))
+                    }
+                    Err(error) => Some(Err(error)),
                 }
             } else {
                 None
@@ -225,9 +256,9 @@ impl Proxy {
             let now = Instant::now();
             match (self.last_answer(&read), failure) {
                 (Some(last), _) if now >= until || last.is_news(read.seen, has_waited) => {
-                    return Ok(last.answer);
+                    return Ok(Reply::Whole(last.answer));
                 }
-                (None, Some(failure)) => return failure,
+                (None, Some(failure)) => return failure.map(Reply::Whole),
                 _ => {}
             }
             sleep_until(until.min(now + RETRY_DELAY)).await;
@@ -237,19 +268,37 @@ impl Proxy {
         }
     }
 
-    /// Keeps a server's response, and returns it for the client.
-    fn keep(&self, read: &Read, answer: Answer) -> Answer {
+    /// True if no server answers a harmless request. Then the host has lost its network, and a kept response
+    /// serves as in any outage.
+    async fn is_cut_off(&self) -> bool {
+        let ping = ServerRequest { within: RETRY_DELAY, ..ServerRequest::own(Method::GET, "/readyz", "") };
+        Box::pin(self.host.servers.send(&ping)).await.is_err()
+    }
+
+    /// Keeps a server's response if it is whole, and returns it for the client.
+    fn keep(&self, read: &Read, reply: Reply) -> Reply {
         let host = &*self.host;
+        let Reply::Whole(answer) = reply else {
+            self.sizes.lock().record(&read.question, Size::Long);
+            // The kept one is outdated.
+            host.memory.forget(|question| *question == read.question);
+            return reply;
+        };
+        if matches!(answer.status, StatusCode::OK | StatusCode::NOT_FOUND) {
+            self.sizes.lock().record(&read.question, Size::Short(Instant::now()));
+        }
         if answer.status == StatusCode::FORBIDDEN {
             host.memory.forget(|question| *question == read.question);
         } else if read.may_be_old {
             host.memory.keep_answer(&read.question, &answer);
         }
         if host.servers.may_have_leader() {
-            return answer;
+            return Reply::Whole(answer);
         }
         // A server without a leader doesn't have the host's last changes either.
-        corrected(&answer, &read.question, &host.name, &host.store.get().offers).unwrap_or(answer)
+        Reply::Whole(
+            corrected(&answer, &read.question, &host.name, &host.store.get().offers).unwrap_or(answer),
+        )
     }
 
     fn last_answer(&self, read: &Read) -> Option<LastAnswer> {
@@ -270,18 +319,16 @@ impl Proxy {
     /// Passes on a request and its response in pieces.
     async fn stream(&self, parts: &Parts, body: Incoming) -> Response<Body> {
         let request = self.request(parts, Bytes::new());
-        match self.host.servers.stream(&request, Body::new(body)).await {
-            Ok(refused) if refused.status() == StatusCode::FORBIDDEN => {
-                let refusal = collected(refused).await.map_err(NoAnswer::Unknown);
-                response(refusal.inspect(|refusal| self.host.forget_if_ended(&request, refusal)))
-            }
-            Ok(answer) => {
-                let (mut parts, body) = answer.into_parts();
-                remove_all(&mut parts.headers, &OF_CONNECTION);
-                Response::from_parts(parts, Body::new(body))
-            }
-            Err(error) => response(Err(error)),
+        let has_body = !body.is_end_stream();
+        let passing = Box::pin(self.host.servers.stream(&request, Body::new(body)));
+        let outcome = match if has_body { self.uploads.pass(passing).await } else { Ok(passing.await) } {
+            Ok(outcome) => outcome,
+            Err(error) => return refusal(error.status(), &error.to_string()),
+        };
+        if let Ok(Reply::Whole(answer)) = &outcome {
+            self.host.forget_if_ended(&request, answer);
         }
+        passed_on(outcome)
     }
 
     fn request(&self, parts: &Parts, body: Bytes) -> ServerRequest {
@@ -293,6 +340,8 @@ impl Proxy {
             within: ANSWER_TIME,
             lane: Lane::Programs,
             is_repeatable: parts.method.is_safe(),
+            // A server builds the response to `HEAD` too, and the agent never learns its size.
+            suspect_for: if parts.method.is_safe() { Duration::MAX } else { Duration::ZERO },
         }
     }
 
@@ -354,7 +403,32 @@ impl LastAnswer {
     }
 }
 
-pub(super) fn response(outcome: Outcome) -> Response<Body> {
+impl From<Reply> for SharedReply {
+    fn from(reply: Reply) -> Self {
+        match reply {
+            Reply::Whole(answer) => Self::Whole(answer),
+            Reply::Long(long) => Self::Long(Arc::new(Mutex::new(Some(long)))),
+        }
+    }
+}
+
+/// Response with a server's reply. If a long one breaks off, so does the client's connection.
+fn passed_on(outcome: Outcome) -> Response<Body> {
+    let mut long = match outcome {
+        Ok(Reply::Long(long)) => long,
+        Ok(Reply::Whole(answer)) => return response(Ok(answer)),
+        Err(error) => return response(Err(error)),
+    };
+    let (status, mut headers) = (long.status, std::mem::take(&mut long.headers));
+    remove_all(&mut headers, &OF_CONNECTION);
+    headers.extend(long.length.map(|length| (header::CONTENT_LENGTH, HeaderValue::from(length))));
+    let mut response = Response::new(long.into_body());
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
+    response
+}
+
+pub(super) fn response(outcome: Result<Answer, NoAnswer>) -> Response<Body> {
     let error = match outcome {
         // Clients take such a status to mean that nothing was written.
         Ok(answer) if answer.status.is_client_error() && answer.headers.contains_key(X_SPINE_OUTCOME) => {
@@ -453,7 +527,9 @@ mod tests {
             ("/v1/kv/a?index=7", "plain"),
         ] {
             let read = Read::of(&target.parse().unwrap(), &HeaderMap::new());
-            let answer = proxy.clone().read(read, HeaderMap::new()).await.unwrap();
+            let Ok(Reply::Whole(answer)) = proxy.clone().read(read, HeaderMap::new()).await else {
+                panic!("no whole response to {target}");
+            };
             assert_eq!((&*answer.text(), answer.headers.get(header::CONTENT_ENCODING)), (body, None));
         }
     }

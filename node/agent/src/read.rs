@@ -76,8 +76,12 @@ impl Question {
 
     /// True if the response has this key, once that exists.
     pub(super) fn shows_key(&self, key: &[u8]) -> bool {
-        let is_list = self.values("recurse").chain(self.values("keys")).next().is_some();
-        self.key().is_some_and(|own| if is_list { key.starts_with(&own) } else { key == own })
+        self.key().is_some_and(|own| if self.lists_keys() { key.starts_with(&own) } else { key == own })
+    }
+
+    /// True if a read of a key means all keys with that prefix.
+    pub(super) fn lists_keys(&self) -> bool {
+        self.values("recurse").chain(self.values("keys")).next().is_some()
     }
 
     /// Decoded key or prefix in the path.
@@ -175,7 +179,13 @@ impl Read {
             within: self.answered_within(),
             lane: Lane::Programs,
             is_repeatable: true,
+            suspect_for: Duration::ZERO,
         }
+    }
+
+    /// The same read for a client whose wait is over.
+    pub(super) fn without_waiting(self) -> Self {
+        Self { target: self.target_with(Duration::ZERO), wait: Some(Duration::ZERO), ..self }
     }
 
     /// Path and query of the same read, for a client that waits only so long.

@@ -1,8 +1,9 @@
 //! The pool of servers, for HTTP, DNS, gRPC, checks and the lease.
 //!
 //! A request goes to the first healthy server in this host's order. If that one can't be reached, the next
-//! one gets it. A request that may have reached a server is sent again only if it is repeatable. `watchdog`
-//! finds out which servers are healthy, and learns the members from them. `search` finds the first one.
+//! one gets it. A request that may have reached a server is sent again only if it is repeatable. If it
+//! may also have [caused that server's loss](crate::suspicion), no other server gets it. `watchdog` finds out
+//! which servers are healthy, and learns the members from them. `search` finds the first one.
 
 mod address;
 mod beats;
@@ -11,6 +12,7 @@ mod dialer;
 mod grpc_link;
 mod multiplexed;
 mod patience;
+mod reply;
 mod search;
 #[cfg(test)]
 pub(super) mod tests;
@@ -18,17 +20,14 @@ mod tls;
 mod watchdog;
 
 use std::{
-    io::Read,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
 use axum::body::Body;
 use bytes::Bytes;
-use flate2::read::GzDecoder;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use hyper::body::Incoming;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spine_consul::host::{RIGHTS, ServerEntry, Statement};
@@ -38,15 +37,18 @@ use tokio::{
     time::Instant,
 };
 
-use self::connection::Server;
 pub(super) use self::{
     address::{ServerAddress, with_port},
-    connection::collected,
     dialer::Dialer,
+    multiplexed::CONNECTION_WINDOW,
+    reply::{LongAnswer, Reply},
     tls::{ClientTls, TlsSettings},
 };
+use self::{
+    connection::{Failure, FailureKind, Server},
+    reply::Intake,
+};
 use super::disk;
-use crate::limits::AGENT_ANSWER_BYTES_MAX;
 
 pub(super) const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 /// Response header of a write that may have been applied.
@@ -58,7 +60,7 @@ const FILE: &str = "servers.json";
 const QUICK_FAILURE: Duration = Duration::from_millis(200);
 /// Text of a server without a leader.
 const NO_LEADER: &[u8] = b"No cluster leader";
-/// Error for a response above [`AGENT_ANSWER_BYTES_MAX`].
+/// Error for a response that the agent needs whole, and has no room for.
 const TOO_LARGE: &str = "the response is too large for a host agent; ask a server";
 
 /// Servers of the cluster.
@@ -81,6 +83,8 @@ pub(super) struct Servers {
     list: Mutex<Vec<PoolEntry>>,
     /// Asks the watchdog to look at once.
     recheck: Notify,
+    for_agent: Intake,
+    for_programs: Intake,
 }
 
 #[derive(Clone)]
@@ -124,6 +128,8 @@ pub(super) struct ServerRequest {
     pub(super) lane: Lane,
     /// True if it does no harm that two servers execute it.
     pub(super) is_repeatable: bool,
+    /// Time after sending within which a server's loss may be due to this request. No other server gets it then.
+    pub(super) suspect_for: Duration,
 }
 
 /// Sender of a request. The agent has streams and connections of its own, which programs can't use up.
@@ -131,6 +137,9 @@ pub(super) struct ServerRequest {
 pub(super) enum Lane {
     Agent,
     Programs,
+    /// Reads of programs whose last response was long. They stay off the multiplexed connection, because a server
+    /// closes a connection on which too much is unread.
+    LongReads,
 }
 
 /// Complete response of a server.
@@ -185,21 +194,6 @@ impl Answer {
         matches!(self.status, StatusCode::NOT_FOUND | StatusCode::NOT_IMPLEMENTED)
     }
 
-    /// The same response without compression.
-    pub(super) fn unpacked(mut self) -> Result<Self, NoAnswer> {
-        if self.headers.remove(header::CONTENT_ENCODING).is_none() {
-            return Ok(self);
-        }
-        let mut body = Vec::new();
-        let read = GzDecoder::new(&*self.body).take(AGENT_ANSWER_BYTES_MAX as u64 + 1).read_to_end(&mut body);
-        match read {
-            Ok(bytes) if bytes > AGENT_ANSWER_BYTES_MAX => Err(NoAnswer::Unreachable(TOO_LARGE.to_owned())),
-            // Kept responses are counted by their length, so they must have no spare room.
-            Ok(_) => Ok(Self { body: body.into_boxed_slice().into(), ..self }),
-            Err(error) => Err(NoAnswer::Unreachable(format!("the response can't be read: {error}"))),
-        }
-    }
-
     pub(super) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
@@ -214,18 +208,24 @@ pub(super) enum NoAnswer {
     /// A server may have received the request, and may have executed it.
     #[error("outcome unknown: {0}")]
     Unknown(String),
+    /// A server was lost while it had this read, and the others weren't asked.
+    #[error(
+        "a server was lost during this read, which may be too large for its memory, so the agent has asked no \
+         other server; check the servers, and try again or read a smaller part: {0}"
+    )]
+    Withheld(String),
 }
 
 impl NoAnswer {
     /// True if a server has refused the agent's certificate, or the agent that of a server.
     pub(super) fn concerns_certificate(&self) -> bool {
-        let (Self::Unknown(reason) | Self::Unreachable(reason)) = self;
+        let (Self::Unknown(reason) | Self::Unreachable(reason) | Self::Withheld(reason)) = self;
         // TLS errors reach the agent as text, inside the errors of the connection.
         ["certificate", "Certificate", "UnknownCA"].iter().any(|word| reason.contains(word))
     }
 
     pub(super) fn into_reason(self) -> String {
-        let (Self::Unknown(reason) | Self::Unreachable(reason)) = self;
+        let (Self::Unknown(reason) | Self::Unreachable(reason) | Self::Withheld(reason)) = self;
         reason
     }
 }
@@ -260,6 +260,8 @@ impl Servers {
             announced: Mutex::default(),
             list: Mutex::default(),
             recheck: Notify::new(),
+            for_agent: Intake::for_agent(),
+            for_programs: Intake::for_programs(),
         };
         servers.rank();
         servers
@@ -342,8 +344,25 @@ impl Servers {
         Some(std::mem::replace(&mut known.health, health))
     }
 
+    fn has_health(&self, server: &Arc<Server>, health: Health) -> bool {
+        self.list.lock().iter().any(|known| Arc::ptr_eq(&known.server, server) && known.health == health)
+    }
+
     /// Sends a request and reads the whole response.
     pub(super) async fn send(&self, request: &ServerRequest) -> Result<Answer, NoAnswer> {
+        match self.try_in_order(request, &self.for_agent).await? {
+            Reply::Whole(answer) => Ok(answer),
+            Reply::Long(_) if request.method.is_safe() => Err(NoAnswer::Unreachable(TOO_LARGE.to_owned())),
+            Reply::Long(_) => Err(NoAnswer::Unknown(TOO_LARGE.to_owned())),
+        }
+    }
+
+    /// Sends a request whose response is for a program. That may have any size, and is never compressed.
+    pub(super) async fn pass(&self, request: &ServerRequest) -> Result<Reply, NoAnswer> {
+        self.try_in_order(request, &self.for_programs).await
+    }
+
+    async fn try_in_order(&self, request: &ServerRequest, intake: &Intake) -> Result<Reply, NoAnswer> {
         let is_read = request.method.is_safe();
         let mut reasons = Vec::new();
         let mut may_have_arrived = false;
@@ -352,28 +371,38 @@ impl Servers {
         while !servers.is_empty() {
             let server = servers.remove(0);
             let began = Instant::now();
-            match server.exchange(&self.dialer, request).await {
-                Ok(answer) if answer.has_no_leader() => {
+            match server.exchange(&self.dialer, request, intake).await {
+                Ok(Reply::Whole(answer)) if answer.has_no_leader() => {
                     // A server that is cut off from the others finds no leader, while they may have one.
                     self.set_health(&server, Health::NotReady);
                     self.recheck.notify_one();
                     if !self.may_have_leader() && !may_have_arrived {
-                        return Ok(answer);
+                        return Ok(Reply::Whole(answer));
                     }
                     // Not in the server's words: clients take those to mean that nothing was written.
                     reasons.push(format!("{} has no leader", server.address));
-                    leaderless = Some(answer);
+                    leaderless = Some(Reply::Whole(answer));
                 }
-                Ok(answer) => {
+                Ok(reply) => {
                     if self.are_lost() {
                         self.recheck.notify_one();
                     }
-                    return if may_have_arrived { answer.of_repetition(&reasons) } else { Ok(answer) };
+                    return match reply {
+                        Reply::Whole(answer) if may_have_arrived => {
+                            answer.of_repetition(&reasons).map(Reply::Whole)
+                        }
+                        reply => Ok(reply),
+                    };
                 }
-                Err(NoAnswer::Unreachable(reason)) => reasons.push(reason),
-                Err(NoAnswer::Unknown(reason)) => {
+                Err(failure) if failure.kind == FailureKind::Unsent => reasons.push(failure.reason),
+                Err(failure)
+                    if began.elapsed() < request.suspect_for && self.may_be_dead(&server, &failure) =>
+                {
+                    return Box::pin(self.confine(&server, request, intake, failure)).await;
+                }
+                Err(failure) => {
                     may_have_arrived |= !is_read;
-                    reasons.push(reason);
+                    reasons.push(failure.reason);
                     if !request.is_repeatable {
                         servers.clear();
                     }
@@ -383,10 +412,7 @@ impl Servers {
             // The watchdog may have found meanwhile that others are silent, too. The client waits for one
             // only.
             let has_waited = began.elapsed() > QUICK_FAILURE;
-            let known = self.list.lock().clone();
-            let is_silent = |server: &Arc<Server>| {
-                known.iter().any(|it| Arc::ptr_eq(&it.server, server) && it.health == Health::Silent)
-            };
+            let is_silent = |server: &Arc<Server>| self.has_health(server, Health::Silent);
             servers.sort_by_key(is_silent);
             if has_waited && servers.first().is_some_and(is_silent) {
                 break;
@@ -400,15 +426,50 @@ impl Servers {
         }
     }
 
-    /// Sends a request with a body that can be read once, and returns the response without reading its body.
-    /// For snapshots, which may be larger than the memory of an agent.
-    pub(super) async fn stream(
+    /// False if the watchdog has left the server although it answers: it has no leader, or is no member any more.
+    fn may_be_dead(&self, server: &Arc<Server>, failure: &Failure) -> bool {
+        failure.kind != FailureKind::Abandoned || self.has_health(server, Health::Silent)
+    }
+
+    /// Ends a read of which a server may have died. If only the connection was broken, the same server answers
+    /// on a new one, and asking it again endangers no other.
+    async fn confine(
         &self,
+        server: &Server,
         request: &ServerRequest,
-        body: Body,
-    ) -> Result<Response<Incoming>, NoAnswer> {
+        intake: &Intake,
+        failure: Failure,
+    ) -> Result<Reply, NoAnswer> {
+        self.recheck.notify_one();
+        if failure.kind == FailureKind::Broken {
+            server.close_idle();
+            match server.exchange(&self.dialer, request, intake).await {
+                // Whoever gets this response asks another server.
+                Ok(Reply::Whole(answer)) if answer.has_no_leader() => {}
+                Ok(reply) => return Ok(reply),
+                Err(_) => {}
+            }
+        }
+        let path = request.target.split('?').next();
+        tracing::warn!(
+            path,
+            reason = failure.reason,
+            "a server was lost during a read that no other one gets"
+        );
+        Err(NoAnswer::Withheld(failure.reason))
+    }
+
+    /// Sends a request with a body that can be read once, to one server and without a timeout. Only a refusal of
+    /// the credential is read whole. For snapshots, which may be larger than the memory of an agent.
+    pub(super) async fn stream(&self, request: &ServerRequest, body: Body) -> Result<Reply, NoAnswer> {
         let server = self.in_order().into_iter().next();
         let server = server.ok_or_else(|| NoAnswer::Unreachable("no server is known".to_owned()))?;
-        Ok(server.attempt(&self.dialer, request, body).await?.0)
+        let (response, _) = server.attempt(&self.dialer, request, body, &AtomicBool::new(false)).await?;
+        if response.status() == StatusCode::FORBIDDEN {
+            let refusal = self.for_programs.read(response, server.begin_request()).await;
+            return refusal
+                .map_err(|error| NoAnswer::Unknown(format!("the response can't be read: {error}")));
+        }
+        Ok(Reply::Long(LongAnswer::new(response, server.begin_request(), false).into()))
     }
 }

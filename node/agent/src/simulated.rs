@@ -3,10 +3,11 @@
 //! Its connections, its watchdog, its lease and its query for the host's rows are those of the real agent,
 //! and so is the code that makes its other requests. Its caller plays the programs and the probes.
 
-use std::{error::Error, sync::Arc};
+use std::{error::Error, io, sync::Arc};
 
 use clap::{Args, Command, FromArgMatches};
-use http::{HeaderMap, Uri};
+use flate2::read::MultiGzDecoder;
+use http::{HeaderMap, Uri, header::CONTENT_ENCODING};
 use spine_consul::{HOST, offer::ServiceOffer};
 use spine_core::{CheckId, Status};
 use spine_replica::World;
@@ -104,7 +105,10 @@ impl Response {
     /// # Errors
     /// It can't be unpacked.
     pub fn text(self) -> Outcome<String> {
-        Ok(self.0.unpacked()?.text())
+        if !self.0.headers.contains_key(CONTENT_ENCODING) {
+            return Ok(self.0.text());
+        }
+        Ok(io::read_to_string(MultiGzDecoder::new(&*self.0.body))?.trim().to_owned())
     }
 }
 

@@ -24,13 +24,11 @@ use spine_server::limits::PING_ANSWER_TIME_MAX;
 use tonic::{Status, codegen::Service};
 
 use super::unread::{RelayedBody, UnreadBytes};
-use crate::servers::Servers;
+use crate::servers::{CONNECTION_WINDOW, Servers};
 
-/// Bytes of one response that a server may send ahead of the client.
-pub(super) const STREAM_WINDOW: u32 = 256 << 10;
-/// The same for all responses on one connection: the most that HTTP/2 allows, so that unread ones can't fill it.
-/// [`UnreadBytes`] limits their memory.
-const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
+/// Bytes of one response that a server may send ahead of the client. In a burst, the server encodes so much for
+/// each watch before the agent has read any of it, so this sets the memory of both.
+pub(super) const STREAM_WINDOW: u32 = 64 << 10;
 /// Bytes between HTTP/2 and the socket, in each direction.
 const PIPE_BYTES: usize = 32 << 10;
 

@@ -35,7 +35,7 @@ use super::relay::{STREAM_WINDOW, server_lost};
 use crate::limits::{AGENT_GRPC_UNREAD_AFTER, AGENT_GRPC_UNREAD_BYTES_MAX};
 
 /// Length at which a buffer is full.
-const BUFFER_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: usize = 16 << 10;
 /// Largest piece that leaves a buffer.
 const PIECE_BYTES: usize = 16 << 10;
 /// Memory of a frame in the queue, without its payload.

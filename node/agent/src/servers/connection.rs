@@ -2,36 +2,41 @@
 
 use std::{
     pin::pin,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
 use axum::body::Body;
 use http::{HeaderValue, Request, Response, header};
-use http_body_util::{BodyExt, Limited};
 use hyper::{
-    body::{Body as _, Incoming},
+    body::Incoming,
     client::conn::{http1::SendRequest, http2},
 };
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use spine_replica::world::net::Stream;
+use spine_replica::{limits::HEAD_BYTES_MAX, world::net::Stream};
 use tokio::sync::Notify;
 
 use super::{
-    Answer, Dialer, Lane, NoAnswer, ServerAddress, ServerRequest, TOO_LARGE, dialer::NEEDS_CERTIFICATE,
-    multiplexed::Multiplexed, patience::fair_timeout,
+    Answer, Dialer, Lane, NoAnswer, ServerAddress, ServerRequest, TOO_LARGE,
+    dialer::NEEDS_CERTIFICATE,
+    multiplexed::{Multiplexed, Slot},
+    patience::fair_timeout,
+    reply::{Intake, Reply},
 };
-use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
+use crate::limits::AGENT_IDLE_CONNECTIONS_MAX;
 
 /// Server with its open connections.
 pub(super) struct Server {
     pub(super) address: ServerAddress,
     pub(super) multiplexed: Multiplexed,
-    /// Connections of HTTP/1.1 that aren't used, for each [`Lane`].
+    /// Connections of HTTP/1.1 that aren't used: those of the agent, and those of its programs.
     idle: [Mutex<Vec<SendRequest<Body>>>; 2],
     /// Requests that wait for it.
-    open: AtomicUsize,
+    open: Arc<AtomicUsize>,
     /// Ends those requests.
     pub(super) went_silent: Notify,
     /// Time for which the watchdog has last waited in vain. Zero once the server has answered again.
@@ -39,12 +44,34 @@ pub(super) struct Server {
 }
 
 /// Counts as an open request until it is dropped.
-pub(super) struct OpenRequest<'a>(&'a AtomicUsize);
+pub(super) struct OpenRequest {
+    count: Arc<AtomicUsize>,
+    /// Its place on the multiplexed connection.
+    slot: Option<Slot>,
+}
 
-impl Drop for OpenRequest<'_> {
+impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.count.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+/// Exchange that has brought no response.
+pub(super) struct Failure {
+    pub(super) kind: FailureKind,
+    pub(super) reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    /// The server hasn't received the request.
+    Unsent,
+    /// The connection broke after the request was sent.
+    Broken,
+    /// The time of the request is over.
+    Late,
+    /// The watchdog has given the server up.
+    Abandoned,
 }
 
 impl Server {
@@ -53,15 +80,15 @@ impl Server {
             address,
             multiplexed: Multiplexed::new(),
             idle: Default::default(),
-            open: 0.into(),
+            open: Arc::default(),
             went_silent: Notify::new(),
             unanswered: Mutex::default(),
         }
     }
 
-    pub(super) fn begin_request(&self) -> OpenRequest<'_> {
+    pub(super) fn begin_request(&self) -> OpenRequest {
         self.open.fetch_add(1, Ordering::Relaxed);
-        OpenRequest(&self.open)
+        OpenRequest { count: self.open.clone(), slot: None }
     }
 
     pub(super) fn has_open_requests(&self) -> bool {
@@ -81,37 +108,64 @@ impl Server {
         self.close_idle();
     }
 
-    fn close_idle(&self) {
+    pub(super) fn close_idle(&self) {
         for idle in &self.idle {
             idle.lock().clear();
         }
     }
 
-    /// Sends a request and reads the whole response.
+    /// Sends a request, and reads as much of the response as `intake` takes.
     pub(super) async fn exchange(
         &self,
         dialer: &Dialer,
         request: &ServerRequest,
-    ) -> Result<Answer, NoAnswer> {
-        let _open = self.begin_request();
+        intake: &Intake,
+    ) -> Result<Reply, Failure> {
+        let is_sent = AtomicBool::new(false);
+        let unreadable =
+            |error| NoAnswer::Unknown(format!("{}: the response can't be read: {error}", self.address));
         let exchange = pin!(async {
-            if let Some(_slot) = self.multiplexed.slot_for(request)
-                && let Some(response) = self.attempt_multiplexed(dialer, request).await?
+            let mut open = self.begin_request();
+            open.slot = self.multiplexed.slot_for(request);
+            if open.slot.is_some()
+                && let Some(response) = self.attempt_multiplexed(dialer, request, &is_sent).await?
             {
-                return collected(response).await.map_err(NoAnswer::Unknown);
+                return Box::pin(intake.read(response, open)).await.map_err(unreadable);
             }
+            open.slot = None;
             // Boxed, because each blocking query would otherwise keep room for a handshake.
-            let attempt = Box::pin(self.attempt(dialer, request, request.body.clone().into()));
+            let attempt = Box::pin(self.attempt(dialer, request, request.body.clone().into(), &is_sent));
             let (response, connection) = attempt.await?;
-            let answer = collected(response).await.map_err(NoAnswer::Unknown)?;
-            self.keep(request.lane, connection);
-            Ok(answer)
+            let reply = Box::pin(intake.read(response, open)).await.map_err(unreadable)?;
+            if matches!(reply, Reply::Whole(_)) {
+                self.keep(request.lane, connection);
+            }
+            Ok(reply)
         });
-        let silent = || Err(NoAnswer::Unknown(format!("{} doesn't answer", self.address)));
-        tokio::select! {
-            answer = fair_timeout(request.within, exchange) => answer.unwrap_or_else(silent),
+        let kind = tokio::select! {
+            outcome = fair_timeout(request.within, exchange) => match outcome {
+                Some(Ok(reply)) => return Ok(reply),
+                Some(Err(NoAnswer::Unknown(reason))) => return Err(Failure { kind: FailureKind::Broken, reason }),
+                Some(Err(error)) => return Err(Failure { kind: FailureKind::Unsent, reason: error.into_reason() }),
+                None => FailureKind::Late,
+            },
             // A write that can't be repeated waits, because its outcome would be unknown otherwise.
-            () = self.went_silent.notified(), if request.is_repeatable => silent(),
+            () = self.went_silent.notified(), if request.is_repeatable => FailureKind::Abandoned,
+        };
+        let kind = if is_sent.load(Ordering::Relaxed) { kind } else { FailureKind::Unsent };
+        Err(Failure { kind, reason: format!("{} doesn't answer", self.address) })
+    }
+
+    /// Sends a request of the agent to this server alone, and reads the whole response.
+    pub(super) async fn ask(
+        &self,
+        dialer: &Dialer,
+        request: &ServerRequest,
+        intake: &Intake,
+    ) -> Result<Answer, String> {
+        match self.exchange(dialer, request, intake).await.map_err(|failure| failure.reason)? {
+            Reply::Whole(answer) => Ok(answer),
+            Reply::Long(_) => Err(format!("{}: {TOO_LARGE}", self.address)),
         }
     }
 
@@ -121,11 +175,12 @@ impl Server {
         &self,
         dialer: &Dialer,
         request: &ServerRequest,
+        is_sent: &AtomicBool,
     ) -> Result<Option<Response<Incoming>>, NoAnswer> {
-        match self.multiplexed.open(dialer, &self.address).await.map_err(NoAnswer::Unreachable)? {
-            Some(connection) => self.send_over(connection, request).await,
-            None => Ok(None),
-        }
+        let connection = self.multiplexed.open(dialer, &self.address).await.map_err(NoAnswer::Unreachable)?;
+        let Some(connection) = connection else { return Ok(None) };
+        is_sent.store(true, Ordering::Relaxed);
+        self.send_over(connection, request).await
     }
 
     /// `None` if the connection was closed before the request was sent.
@@ -148,16 +203,20 @@ impl Server {
         dialer: &Dialer,
         request: &ServerRequest,
         body: Body,
+        is_sent: &AtomicBool,
     ) -> Result<(Response<Incoming>, SendRequest<Body>), NoAnswer> {
         let mut message = self.message(request, &request.target, body)?;
         while let Some(mut connection) = self.idle_connection(request.lane) {
+            is_sent.store(true, Ordering::Relaxed);
             match connection.try_send_request(message).await {
                 Ok(response) => return Ok((response, connection)),
                 Err(mut error) => message = error.take_message().ok_or_else(|| self.lost(error.error()))?,
             }
         }
+        is_sent.store(false, Ordering::Relaxed);
         let stream = dialer.dial(&self.address).await.map_err(NoAnswer::Unreachable)?;
         let mut connection = handshake(stream).await.map_err(NoAnswer::Unreachable)?;
+        is_sent.store(true, Ordering::Relaxed);
         let response = connection.send_request(message).await.map_err(|error| self.lost(&error))?;
         Ok((response, connection))
     }
@@ -177,14 +236,21 @@ impl Server {
         Ok(message)
     }
 
+    fn idle_of(&self, lane: Lane) -> &Mutex<Vec<SendRequest<Body>>> {
+        match lane {
+            Lane::Agent => &self.idle[0],
+            Lane::Programs | Lane::LongReads => &self.idle[1],
+        }
+    }
+
     /// Takes an open connection that isn't used.
     fn idle_connection(&self, lane: Lane) -> Option<SendRequest<Body>> {
-        let mut idle = self.idle[lane as usize].lock();
+        let mut idle = self.idle_of(lane).lock();
         std::iter::from_fn(|| idle.pop()).find(SendRequest::is_ready)
     }
 
     fn keep(&self, lane: Lane, connection: SendRequest<Body>) {
-        let mut idle = self.idle[lane as usize].lock();
+        let mut idle = self.idle_of(lane).lock();
         idle.retain(|connection| !connection.is_closed());
         if idle.len() < AGENT_IDLE_CONNECTIONS_MAX {
             idle.push(connection);
@@ -193,7 +259,7 @@ impl Server {
 
     #[cfg(test)]
     pub(super) fn idle_connections(&self, lane: Lane) -> usize {
-        self.idle[lane as usize].lock().len()
+        self.idle_of(lane).lock().len()
     }
 }
 
@@ -210,7 +276,9 @@ fn with_cause(error: &hyper::Error) -> String {
 }
 
 async fn handshake(stream: Box<dyn Stream>) -> Result<SendRequest<Body>, String> {
-    let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+    let (sender, connection) = hyper::client::conn::http1::Builder::new()
+        .max_buf_size(HEAD_BYTES_MAX as usize)
+        .handshake(TokioIo::new(stream))
         .await
         .map_err(|error| error.to_string())?;
     tokio::spawn(drive(connection));
@@ -222,18 +290,4 @@ pub(super) async fn drive(connection: impl Future<Output = hyper::Result<()>>) {
     if let Err(error) = connection.await {
         tracing::debug!(%error, "a connection to a server ended");
     }
-}
-
-/// Reads the whole body of a response.
-pub(crate) async fn collected(response: Response<Incoming>) -> Result<Answer, String> {
-    let (parts, body) = response.into_parts();
-    if body.size_hint().lower() > AGENT_ANSWER_BYTES_MAX as u64 {
-        return Err(TOO_LARGE.to_owned());
-    }
-    let body = Limited::new(body, AGENT_ANSWER_BYTES_MAX).collect().await;
-    Ok(Answer {
-        status: parts.status,
-        headers: parts.headers,
-        body: body.map_err(|error| format!("the response can't be read: {error}"))?.to_bytes(),
-    })
 }

@@ -2,8 +2,10 @@
 //!
 //! Requests that would endanger the others use HTTP/1.1, each on a connection of its own: large ones, and
 //! those of programs that have too many open. So do all requests to a server that doesn't offer HTTP/2.
+//!
+//! A response that a program doesn't read fills the window of its own stream, and never that of the connection.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use axum::body::Body;
 use futures::{
@@ -16,7 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use spine_replica::limits::HEAD_BYTES_MAX;
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
 };
 
@@ -25,16 +27,19 @@ use super::{
     dialer::{CONNECT_TIME_MAX, HANDSHAKE_TIME},
     patience::fair_timeout,
 };
-use crate::limits::{AGENT_SHARED_REQUEST_BYTES_MAX, AGENT_SHARED_REQUESTS_MAX};
+use crate::limits::{AGENT_SHARED_REQUEST_BYTES_MAX, AGENT_SHARED_REQUESTS_MAX, AGENT_SHARED_WINDOW_BYTES};
 
 /// Time after which a server that has declined HTTP/2 is asked again. It may have been upgraded.
 const DECLINED_TIME: Duration = Duration::from_mins(1);
+/// Window of a connection that unread responses can't fill: the most that HTTP/2 allows. The windows of the
+/// streams bound the memory.
+pub(crate) const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 /// Multiplexed connection to one server. It is opened when a request needs it.
 pub(super) struct Multiplexed {
     newest: Mutex<Option<Attempt>>,
     /// Permits for the requests of programs.
-    programs: Semaphore,
+    programs: Arc<Semaphore>,
 }
 
 /// Attempt to connect. It runs in a task, so it outlasts the requests that stop waiting for it.
@@ -50,17 +55,17 @@ struct Attempt {
 }
 
 /// Room for one request on the connection.
-pub(super) struct Slot<'a> {
-    _permit: Option<SemaphorePermit<'a>>,
+pub(super) struct Slot {
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Multiplexed {
     pub(super) fn new() -> Self {
-        Self { newest: Mutex::default(), programs: Semaphore::new(AGENT_SHARED_REQUESTS_MAX) }
+        Self { newest: Mutex::default(), programs: Semaphore::new(AGENT_SHARED_REQUESTS_MAX).into() }
     }
 
     /// `None` if the request needs a connection of its own.
-    pub(super) fn slot_for(&self, request: &ServerRequest) -> Option<Slot<'_>> {
+    pub(super) fn slot_for(&self, request: &ServerRequest) -> Option<Slot> {
         let headers = request.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         let bytes = request.target.len() + headers.sum::<usize>() + request.body.len();
         // A request that breaks a rule of HTTP/2 could end the connection, so only the usual ones get on it.
@@ -71,7 +76,8 @@ impl Multiplexed {
         }
         let permit = match request.lane {
             Lane::Agent => None,
-            Lane::Programs => Some(self.programs.try_acquire().ok()?),
+            Lane::Programs => Some(self.programs.clone().try_acquire_owned().ok()?),
+            Lane::LongReads => return None,
         };
         Some(Slot { _permit: permit })
     }
@@ -154,7 +160,10 @@ impl Attempt {
 async fn connect(dialer: &Dialer, address: &ServerAddress) -> Result<Option<SendRequest<Body>>, String> {
     let Some(stream) = dialer.negotiate(address).await? else { return Ok(None) };
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.max_header_list_size(HEAD_BYTES_MAX);
+    builder
+        .max_header_list_size(HEAD_BYTES_MAX)
+        .initial_stream_window_size(AGENT_SHARED_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW);
     let handshake = builder.handshake(TokioIo::new(stream)).await;
     let (sender, connection) = handshake.map_err(|error| format!("{address}: {error}"))?;
     tokio::spawn(super::connection::drive(connection));

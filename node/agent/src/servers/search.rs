@@ -53,12 +53,12 @@ impl Servers {
         addresses.retain(|address| !self.is_own(address));
         let request = &ServerRequest::own(Method::GET, "/readyz", "");
         let ask = async |address: ServerAddress| match Server::new(address.clone())
-            .exchange(&self.dialer, request)
+            .ask(&self.dialer, request, &self.for_agent)
             .await
         {
             Ok(answer) if answer.status.is_success() => Ok(address),
             Ok(answer) => Err(format!("{address}: {}", answer.status)),
-            Err(error) => Err(error.into_reason()),
+            Err(reason) => Err(reason),
         };
         let mut reasons = Vec::new();
         for outcome in join_all(addresses.into_iter().map(ask)).await {

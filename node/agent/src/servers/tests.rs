@@ -1,4 +1,7 @@
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{
+    io::Read,
+    sync::atomic::{AtomicUsize, Ordering},
+};
 
 use futures::future::join_all;
 use spine_replica::world::net::{Net, OsNet, Stream};
@@ -164,18 +167,20 @@ async fn a_response_that_is_too_large_is_not_read() {
     assert!(error.to_string().contains("too large for a host agent"), "{error}");
 }
 
-#[test]
-fn a_response_is_unpacked_only_up_to_the_same_limit() {
-    let unpacked = |body: Vec<u8>| {
-        let headers = HeaderMap::from_iter([(header::CONTENT_ENCODING, "gzip".parse().unwrap())]);
-        Answer { status: StatusCode::OK, headers, body: body.into() }.unpacked().map(|it| it.body.len())
-    };
-    let zeros = |bytes: usize| gzip(std::io::repeat(0).take(bytes as u64));
-    assert_eq!(unpacked(zeros(9)), Ok(9));
-    assert_eq!(unpacked(zeros(AGENT_ANSWER_BYTES_MAX + 1)), Err(NoAnswer::Unreachable(TOO_LARGE.into())));
-    let mut cut_off = zeros(9);
-    cut_off.pop();
-    assert!(unpacked(cut_off).is_err());
+#[tokio::test]
+async fn a_suspect_read_is_repeated_only_at_the_server_that_had_it() {
+    let suspect = ServerRequest { suspect_for: Duration::MAX, ..request(Method::GET) };
+    let (dying, other) = (MockServer::start("").await, MockServer::start(OK).await);
+    let outcome = servers(vec![dying.address, other.address.clone()]).send(&suspect).await;
+    assert!(matches!(outcome, Err(NoAnswer::Withheld(_))), "{outcome:?}");
+
+    // Only its first connection breaks.
+    let asked = Arc::new(AtomicUsize::new(0));
+    let alive = MockServer::answering(move |_| {
+        if asked.fetch_add(1, Ordering::Relaxed) == 0 { Vec::new() } else { OK.into() }
+    });
+    assert!(servers(vec![alive.await.address, other.address]).send(&suspect).await.is_ok());
+    assert_eq!([dying.requests, other.requests].map(|count| count.load(Ordering::Relaxed)), [2, 0]);
 }
 
 #[tokio::test]

@@ -188,10 +188,8 @@ impl Servers {
         let (began, within) = (Instant::now(), self.dialer.allowed(PING_TIME));
         let get = async |path| {
             let request = ServerRequest { within, ..ServerRequest::own(Method::GET, path, "") };
-            server.exchange(&self.dialer, &request).await.map_err(|error| {
-                self.call_silent(server, began.elapsed());
-                error.into_reason()
-            })
+            let answer = server.ask(&self.dialer, &request, &self.for_agent).await;
+            answer.inspect_err(|_| self.call_silent(server, began.elapsed()))
         };
         let mut answer = get(path::SERVERS).await?;
         if answer.is_unknown_route() {

@@ -263,9 +263,9 @@ async fn unread_streams_of_small_messages_are_ended_above_the_limit() {
     let range = v1::KeyRange { range: Some(v1::key_range::Range::Key("small".into())) };
     let topics = vec![v1::Topic { topic: Some(v1::topic::Topic::Keys(range)) }];
     let watch = v1::WatchRequest { topics, ..Default::default() };
-    let (mut connection, watches) = leave_unread(&site, 200, "spine.v1.Watch/Watch", &watch).await;
-    // Their payload alone stays far below the limit.
-    const { assert!(200 * 256 * 400 < spine_agent::limits::AGENT_GRPC_UNREAD_BYTES_MAX / 3) };
+    let (mut connection, watches) = leave_unread(&site, 320, "spine.v1.Watch/Watch", &watch).await;
+    // Their payload alone stays below the limit.
+    const { assert!(320 * 256 * 400 < spine_agent::limits::AGENT_GRPC_UNREAD_BYTES_MAX) };
     for value in 0..=u8::MAX {
         let put =
             v1::PutRequest { key: "small".into(), value: vec![value; 350].into(), ..Default::default() };

@@ -1,148 +1,105 @@
-//! Programs that don't read the responses of their host's agent. The network is in memory, so that time can
-//! be paused.
+//! Programs that don't read the responses of their host's agent.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use std::{future::pending, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::time::Duration;
 
-use async_trait::async_trait;
-use clap::{Args, Command, FromArgMatches};
-use spine_agent::Agent;
-use spine_replica::{
-    World,
-    world::net::{Listener, Net, Stream},
-};
-use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex},
-    sync::{Mutex, mpsc},
-    time::timeout,
-};
+use futures::future::join_all;
+use http::Response;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use spine_agent::limits;
+use spine_server::limits::UNREAD_TIME_MAX;
 
-const MIB: usize = 1 << 20;
-const SOCKET_BYTES: usize = 64 << 10;
+use crate::mock_cluster::{MIB, MockCluster, Transport, let_pass};
 
-type Connection = (DuplexStream, SocketAddr);
-
-/// Network with the agent's port and a mock server.
-#[derive(Clone, Debug)]
-struct MemoryNet(Arc<Mutex<mpsc::Receiver<Connection>>>);
-
-#[async_trait]
-impl Net for MemoryNet {
-    async fn listen(&self, _: SocketAddr) -> io::Result<Arc<dyn Listener>> {
-        Ok(Arc::new(self.clone()))
-    }
-
-    async fn connect(&self, _: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        let (near, far) = duplex(SOCKET_BYTES);
-        tokio::spawn(mock_server(far));
-        Ok(Box::new(near))
-    }
-
-    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        Ok(vec![SocketAddr::new(host.parse().unwrap(), port)])
-    }
-}
-
-#[async_trait]
-impl Listener for MemoryNet {
-    async fn accept(&self) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
-        let (stream, peer) = self.0.lock().await.recv().await.unwrap();
-        Ok((Box::new(stream), peer))
-    }
-
-    fn address(&self) -> io::Result<SocketAddr> {
-        Ok(([127, 0, 0, 1], 8500).into())
-    }
-}
-
-/// Answers `GET /v1/kv/N` with N bytes, and no other request.
-async fn mock_server(stream: DuplexStream) -> io::Result<()> {
-    let mut lines = BufReader::new(stream).lines();
-    while let Some(line) = lines.next_line().await? {
-        if let Some(rest) = line.strip_prefix("GET /v1/kv/") {
-            let bytes = rest.split([' ', '?']).next().unwrap().parse().unwrap();
-            let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {bytes}\r\n\r\n");
-            lines.get_mut().write_all(head.as_bytes()).await?;
-            lines.get_mut().write_all(&vec![0; bytes]).await?;
+async fn arrives_whole(response: Response<Incoming>) -> bool {
+    let mut body = response.into_body();
+    while let Some(frame) = body.frame().await {
+        if frame.is_err() {
+            return false;
         }
     }
-    Ok(())
+    true
 }
 
-struct Host {
-    port: mpsc::Sender<Connection>,
-    _agent: Agent,
-}
-
-impl Host {
-    async fn start() -> Self {
-        let data = tempfile::tempdir().unwrap();
-        let line = "agent --name web7 --join 127.0.0.1 --advertise-addr 127.0.0.1 --dns-addr off --data-dir";
-        let line = line.split(' ').chain(data.path().to_str());
-        let matches = spine_agent::Options::augment_args(Command::new("agent")).get_matches_from(line);
-        let options = spine_agent::Options::from_arg_matches(&matches).unwrap();
-        let (port, connections) = mpsc::channel(1);
-        let mut world = World::real();
-        world.net = Arc::new(MemoryNet(Arc::new(Mutex::new(connections))));
-        Self { port, _agent: Agent::start(options.resolve().unwrap(), world).await.unwrap() }
-    }
-
-    /// Asks for a body of this size from the address 127.0.0.`client`, and reads the first byte of the
-    /// response.
-    async fn ask(&self, client: u8, bytes: usize) -> UnreadResponse {
-        let (mut stream, far) = duplex(SOCKET_BYTES);
-        self.port.send((far, ([127, 0, 0, client], 1).into())).await.unwrap();
-        let request = format!("GET /v1/kv/{bytes} HTTP/1.1\r\nhost: spine\r\nconnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.unwrap();
-        stream.read_u8().await.unwrap();
-        UnreadResponse { stream, bytes }
-    }
-}
-
-struct UnreadResponse {
-    stream: DuplexStream,
+async fn leave_unread(
+    cluster: &MockCluster,
+    count: usize,
     bytes: usize,
-}
-
-impl UnreadResponse {
-    async fn arrives_whole(mut self) -> bool {
-        let mut received = Vec::new();
-        self.stream.read_to_end(&mut received).await.unwrap() > self.bytes
-    }
-}
-
-/// Moves the paused clock. Unlike `advance`, it lets the agent do everything that is due on the way.
-async fn let_pass(time: Duration) {
-    timeout(time, pending::<()>()).await.unwrap_err();
+    form: &str,
+) -> Vec<Response<Incoming>> {
+    join_all((0..count).map(async |number| cluster.get(bytes, &format!("{form}&n={number}")).await.unwrap()))
+        .await
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_program_that_stops_reading_is_cut_off() {
-    let host = Host::start().await;
-    let (early, late) = (host.ask(1, MIB).await, host.ask(1, 2 * MIB).await);
-    let_pass(spine_server::limits::UNREAD_TIME_MAX.saturating_sub(Duration::from_secs(1))).await;
-    assert!(early.arrives_whole().await);
-    let_pass(Duration::from_secs(2)).await;
-    assert!(!late.arrives_whole().await);
+    for bytes in [MIB, 2 * limits::AGENT_KEPT_BYTES_MAX] {
+        let cluster = MockCluster::start(Transport::Plain).await;
+        let (early, late) = (cluster.get(bytes, "").await.unwrap(), cluster.get(bytes, "").await.unwrap());
+        let_pass(UNREAD_TIME_MAX.saturating_sub(Duration::from_secs(1))).await;
+        assert!(arrives_whole(early).await);
+        let_pass(Duration::from_secs(2)).await;
+        assert!(!arrives_whole(late).await);
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_client_with_the_most_unsent_bytes_loses_its_slowest_connection() {
-    assert_eq!(spine_agent::limits::AGENT_UNSENT_BYTES_MAX, 128 * MIB);
-    let host = Host::start().await;
-    // The longest response counts neither for the agent nor for its client. The last one exceeds the limit.
-    let mut responses = Vec::new();
-    for (client, count, mib) in [(1, 1, 60), (2, 3, 16), (3, 3, 18), (4, 2, 16)] {
-        for _ in 0..count {
-            responses.push((client, host.ask(client, mib * MIB).await));
+async fn responses_beyond_the_room_pass_in_pieces() {
+    let bytes = limits::AGENT_KEPT_BYTES_MAX;
+    let count = 3 * limits::AGENT_HELD_BYTES_MAX / bytes;
+    for form in ["", "chunked"] {
+        let cluster = MockCluster::start(Transport::Plain).await;
+        let responses = leave_unread(&cluster, count, bytes, form).await;
+        let_pass(Duration::from_secs(1)).await;
+        assert!(cluster.counts().sent_bytes < limits::AGENT_HELD_BYTES_MAX + count * MIB / 2);
+        assert!(join_all(responses.into_iter().map(arrives_whole)).await.iter().all(|is_whole| *is_whole));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_programs_delay_nothing_on_the_shared_connection() {
+    let cluster = MockCluster::start(Transport::Multiplexed).await;
+    let_pass(Duration::from_secs(5)).await;
+    let before = cluster.counts();
+    let mut slow = leave_unread(&cluster, 60, 64 * MIB, "").await;
+    let_pass(Duration::from_secs(1)).await;
+    assert!(cluster.counts().sent_bytes < slow.len() * 3 * limits::AGENT_SHARED_WINDOW_BYTES as usize);
+    // Far longer than a server may pause.
+    for _ in 0..3 {
+        let_pass(UNREAD_TIME_MAX * 2 / 3).await;
+        for response in &mut slow {
+            for _ in 0..8 {
+                response.body_mut().frame().await.unwrap().unwrap();
+            }
+        }
+        assert!(arrives_whole(cluster.get(MIB, "").await.unwrap()).await);
+    }
+    assert!(cluster.counts().renewals >= before.renewals + 6);
+    assert_eq!(cluster.counts().connections, before.connections);
+    assert!(arrives_whole(slow.remove(0)).await);
+
+    // Now the agent knows that this response is long.
+    cluster.get(64 * MIB, "n=0").await.unwrap();
+    assert_eq!(cluster.counts().connections, before.connections + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn programs_are_cut_off_early_if_their_buffers_take_too_much() {
+    let cluster = MockCluster::start(Transport::Plain).await;
+    // Beside the bytes that are its own, each connection holds a piece of at least this size.
+    let count = limits::AGENT_UNSENT_BYTES_MAX / (32 << 10) + 10;
+    let mut responses = leave_unread(&cluster, count, 2 * limits::AGENT_KEPT_BYTES_MAX, "").await;
+    let_pass(Duration::from_secs(1)).await;
+    let mut closed = 0;
+    for response in &mut responses {
+        for _ in 0..10 {
+            if response.body_mut().frame().await.unwrap().is_err() {
+                closed += 1;
+                break;
+            }
         }
     }
-    let mut closed = Vec::new();
-    for (number, (client, response)) in responses.into_iter().enumerate() {
-        if !response.arrives_whole().await {
-            closed.push((number, client));
-        }
-    }
-    assert_eq!(closed, [(4, 3)]);
+    assert!((1..count).contains(&closed), "{closed} of {count}");
 }

@@ -40,6 +40,8 @@ struct Mock {
     /// Time by which each handshake, response and beat is late.
     delay: Duration,
     refuses_connections: bool,
+    /// True if it answers each request with 429.
+    is_full: bool,
     beats: BeatMode,
     connections: JoinSet<Option<()>>,
     handshakes: usize,
@@ -104,6 +106,9 @@ async fn serve(mock: SharedMock, acceptor: TlsAcceptor, stream: DuplexStream) ->
 
 async fn respond(mock: SharedMock, request: Request<Incoming>) -> http::Result<Response<Body>> {
     lag(&mock).await;
+    if mock.lock().is_full {
+        return Response::builder().status(StatusCode::TOO_MANY_REQUESTS).body(Body::empty());
+    }
     if !request.headers().contains_key(FOLLOW) {
         mock.lock().pings += 1;
         return Ok(Response::new(LIST.into()));
@@ -266,4 +271,15 @@ async fn a_server_with_only_http_1_is_used_also_while_it_accepts_no_new_connecti
         // The agent offers HTTP/2 again after a minute.
         sleep(2 * MINUTE).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_answers_429_stays_in_use_and_no_other_gets_its_requests() {
+    let pool = Pool::new(3, MULTIPLEXED);
+    pool.mocks[0].lock().is_full = true;
+    tokio::spawn(pool.servers.clone().watch());
+    sleep(MINUTE).await;
+    let answer = pool.servers.send(&ServerRequest::own(Method::GET, "/", "")).await.unwrap();
+    assert_eq!(answer.status, StatusCode::TOO_MANY_REQUESTS);
+    assert_eq!(pool.handshakes(), [1; 3]);
 }

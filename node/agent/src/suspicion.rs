@@ -1,0 +1,139 @@
+//! Decides whether a read may be the cause of its server's loss. Nothing here blocks.
+//!
+//! A server can die of a long list. Two such deaths end a cluster of three, so no number of repetitions is safe,
+//! and the agent can't see why a server was lost. It judges by the size that the response may have:
+//!
+//! | read | last response to it | goes to another server |
+//! |---|---|---|
+//! | any | long | no |
+//! | of a table | short, and just before | yes |
+//! | of a table | older, or none | only a blocking query that had been waiting |
+//! | of one key, service or node | not long | yes |
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{
+    cache::Cache,
+    host::ANSWER_TIME,
+    read::{Question, Read},
+    servers::{Lane, ServerRequest},
+};
+use crate::limits;
+
+/// Paths that list a whole table, beside those of keys.
+const TABLES: &[&str] = &[
+    "/v1/acl/policies",
+    "/v1/acl/roles",
+    "/v1/acl/tokens",
+    "/v1/catalog/nodes",
+    "/v1/coordinate/nodes",
+    "/v1/health/state/",
+    "/v1/internal/ui/",
+    "/v1/session/list",
+    "/v1/spine/audit",
+    "/v1/spine/secrets",
+];
+/// Time for which a short list is taken to stay short. It covers the pause of a watch between two queries.
+const SHORT_FOR: Duration = Duration::from_secs(2);
+/// Bytes that an entry takes beside its texts.
+const ENTRY_BYTES: usize = 256;
+
+/// Size of the last response to each question for which it matters.
+pub(super) struct Sizes(Cache<Question, Size>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Size {
+    /// It had arrived whole at this time.
+    Short(Instant),
+    /// It was passed on in pieces.
+    Long,
+}
+
+impl Sizes {
+    pub(super) fn new() -> Self {
+        Self(Cache::new(limits::AGENT_SIZES_BYTES_MAX))
+    }
+
+    pub(super) fn record(&mut self, question: &Question, size: Size) {
+        if size == Size::Long || lists_table(question) {
+            self.0.insert(question.clone(), size, ENTRY_BYTES + 2 * question.content.len());
+        } else {
+            self.0.remove(question);
+        }
+    }
+
+    /// Sets the lane of a read's request, and the time for which it is suspect.
+    pub(super) fn judge(&mut self, read: &Read, request: ServerRequest, now: Instant) -> ServerRequest {
+        let suspect_for = match self.0.get(&read.question).copied() {
+            Some(Size::Long) => {
+                return ServerRequest { lane: Lane::LongReads, suspect_for: Duration::MAX, ..request };
+            }
+            Some(Size::Short(at)) if now <= at + SHORT_FOR => Duration::ZERO,
+            _ if !lists_table(&read.question) => Duration::ZERO,
+            // After this time it was waiting, so its client has read the list as it was then.
+            _ if read.wait.is_some() => ANSWER_TIME,
+            _ => Duration::MAX,
+        };
+        ServerRequest { suspect_for, ..request }
+    }
+}
+
+fn lists_table(question: &Question) -> bool {
+    question.is_below(TABLES) || question.is_below(&["/v1/kv", "/hex/v1/kv"]) && question.lists_keys()
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderMap;
+
+    use super::*;
+
+    fn read(target: &str) -> Read {
+        Read::of(&target.parse().unwrap(), &HeaderMap::new())
+    }
+
+    fn suspect_for(sizes: &mut Sizes, read: &Read, now: Instant) -> Duration {
+        sizes.judge(read, read.request(HeaderMap::new()), now).suspect_for
+    }
+
+    #[test]
+    fn a_read_is_suspect_if_its_response_may_be_long() {
+        let before = Instant::now();
+        let now = before + 2 * SHORT_FOR;
+        let (never, always) = (Duration::ZERO, Duration::MAX);
+        for (target, last, expected) in [
+            ("/v1/kv/a", None, never),
+            ("/v1/health/service/web", None, never),
+            ("/v1/health/service/web?index=7", Some(Size::Long), always),
+            ("/v1/kv/?recurse", None, always),
+            ("/hex/v1/kv/?keys", None, always),
+            ("/v1/health/state/any", None, always),
+            ("/v1/kv/?recurse", Some(Size::Short(now)), never),
+            ("/v1/kv/?recurse", Some(Size::Short(before)), always),
+            ("/v1/kv/?recurse&index=7", None, ANSWER_TIME),
+            ("/v1/kv/?recurse&index=7", Some(Size::Short(now)), never),
+            ("/v1/kv/?recurse&index=7", Some(Size::Long), always),
+        ] {
+            let (mut sizes, read) = (Sizes::new(), read(target));
+            if let Some(last) = last {
+                sizes.record(&read.question, Size::Long);
+                sizes.record(&read.question, last);
+            }
+            assert_eq!(suspect_for(&mut sizes, &read, now), expected, "{target} {last:?}");
+        }
+    }
+
+    #[test]
+    fn a_list_is_suspect_again_once_its_size_is_forgotten() {
+        let (mut sizes, now) = (Sizes::new(), Instant::now());
+        let list = |number: usize| read(&format!("/v1/kv/{number}?recurse"));
+        let last = limits::AGENT_SIZES_BYTES_MAX / ENTRY_BYTES;
+        for number in 0..=last {
+            sizes.record(&list(number).question, Size::Short(now));
+        }
+        let found = [0, last].map(|number| suspect_for(&mut sizes, &list(number), now));
+        assert_eq!(found, [Duration::MAX, Duration::ZERO]);
+    }
+}
