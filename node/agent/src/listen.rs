@@ -11,7 +11,10 @@ use spine_replica::{
 use spine_server::{
     config::{HostPort, defaults},
     limits::{HEAD_TIME_MAX, HEADERS_MAX},
-    server::unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
+    server::{
+        large_head::ExplainedSocket,
+        unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
+    },
 };
 use tokio::{task::JoinSet, time::sleep};
 
@@ -68,7 +71,7 @@ pub(super) async fn serve(listener: Arc<dyn Listener>, proxy: Arc<Proxy>) {
 }
 
 async fn connection(stream: Box<dyn Stream>, proxy: Arc<Proxy>, backlog: Arc<Backlog>) {
-    let socket = WatchedSocket::new(Box::new(ShortReads(stream)), backlog.clone());
+    let socket = ExplainedSocket::new(WatchedSocket::new(Box::new(ShortReads(stream)), backlog.clone()));
     let service = service_fn(move |request| {
         let proxy = proxy.clone();
         let backlog = backlog.clone();

@@ -27,6 +27,8 @@ mod first_credentials;
 mod host;
 mod identity;
 mod in_process;
+#[doc(hidden)]
+pub mod large_head;
 mod listen;
 mod login;
 mod memory;

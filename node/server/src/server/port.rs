@@ -32,6 +32,7 @@ use super::{
     authority::AnyAuthority,
     clients::{Admission, ClientConnection, ClientConnections, ClientMemory, ConnectionMemory},
     corked::Corked,
+    large_head::ExplainedSocket,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
     refusals::RefusalLog,
     router::{PortRouter, PortService, no_memory, tls_required},
@@ -251,7 +252,7 @@ async fn connection(
             return;
         }
     };
-    let stream = Box::new(WatchedSocket::new(stream, backlog.clone()));
+    let stream = Box::new(ExplainedSocket::new(WatchedSocket::new(stream, backlog.clone())));
     let stream: Box<dyn Stream> = match protocol {
         // For HTTP/1.1, the timeout for the request's head starts with the connection.
         Protocol::Http1 if !is_multiplexed => stream,

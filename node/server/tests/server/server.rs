@@ -152,6 +152,10 @@ async fn a_head_too_large_is_refused() {
         // A server that refuses the head may have closed the connection already.
         let _ = stream.write_all(head.as_bytes()).await;
         let answer = read(&mut stream).await;
+        assert!(
+            !answer.contains(" 431 ") || answer.contains("64 KiB together, in at most 100 headers"),
+            "{answer}"
+        );
         answer.lines().next().unwrap_or_default().to_owned()
     };
     // The request has two header lines already.
