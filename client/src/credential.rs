@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
@@ -13,7 +14,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::{
     error::{Error, Result},
-    runtime, text_file,
+    runtime,
 };
 
 /// Interval between two reads of a token file.
@@ -123,7 +124,7 @@ fn usable_token(path: &Path) -> Option<MetadataValue<Ascii>> {
 /// [`Error::Config`] if the file can't be read, or is no text in UTF-8.
 pub fn read_token_file(path: &Path) -> Result<String> {
     let file = path.display();
-    let text = text_file::read(path)
+    let text = spine_file::read_text(path, SMALL_FILE_BYTES_MAX)
         .map_err(|error| Error::Config(format!("can't read the token file {file}: {error}")))?;
     Ok(text.trim().to_owned())
 }
@@ -140,17 +141,16 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::limits;
 
     #[test]
     fn a_token_file_has_a_size_limit() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let mut token = "a".repeat(usize::try_from(limits::TEXT_FILE_BYTES_MAX).unwrap());
+        let mut token = "a".repeat(usize::try_from(SMALL_FILE_BYTES_MAX).unwrap());
         fs::write(&file, &token).unwrap();
         assert!(read_token_file(file.path()).is_ok());
         token.push('a');
         fs::write(&file, &token).unwrap();
-        assert!(read_token_file(file.path()).unwrap_err().to_string().contains("larger than 1024 KiB"));
+        assert!(read_token_file(file.path()).unwrap_err().to_string().contains("limit of 1 MiB"));
     }
 
     /// Value for the first call after the interval between two reads.

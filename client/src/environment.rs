@@ -2,9 +2,10 @@
 
 use std::{
     ffi::OsString,
-    fs,
     path::{Path, PathBuf},
 };
+
+use spine_file::limits::DOCUMENT_BYTES_MAX;
 
 use crate::{
     Builder, Client, Context, context,
@@ -122,7 +123,8 @@ impl Builder {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>> {
-    fs::read(path).map_err(|error| Error::Config(format!("can't read {}: {error}", path.display())))
+    spine_file::read(path, DOCUMENT_BYTES_MAX)
+        .map_err(|error| Error::Config(format!("can't read {}: {error}", path.display())))
 }
 
 /// Reads a private key, unless other users can read it as well.
@@ -131,7 +133,7 @@ fn read_key(path: &Path) -> Result<Vec<u8>> {
     #[cfg(unix)]
     {
         use std::os::unix::fs::PermissionsExt;
-        let mode = fs::metadata(path).map_or(0, |file| file.permissions().mode() & 0o777);
+        let mode = std::fs::metadata(path).map_or(0, |file| file.permissions().mode() & 0o777);
         if mode & 0o077 != 0 {
             let path = path.display();
             return Err(Error::Config(format!(
@@ -148,6 +150,8 @@ fn incomplete(given: &str, path: &Path, missing: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn built(variables: &[(&str, &str)]) -> std::result::Result<String, String> {

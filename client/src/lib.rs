@@ -48,7 +48,6 @@ mod runtime;
 mod secrets;
 pub mod service;
 mod session;
-mod text_file;
 mod tls;
 mod transaction;
 mod txn;

@@ -40,8 +40,6 @@ pub(crate) const INSTANCES_TRIED_MAX: usize = 16;
 /// read together.
 #[cfg(feature = "resolver")]
 pub(crate) const READ_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// Size limit of a file with a token or a context, in bytes. A wrong path may lead to a huge file.
-pub(crate) const TEXT_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Folders within each other in a followed prefix. Each is a level of recursion.
 #[cfg(feature = "json")]
 pub(crate) const FOLDER_DEPTH_MAX: usize = 32;

@@ -5,18 +5,17 @@ use std::{
     path::{self, Path},
 };
 
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
+
 use super::{Context, unusable};
-use crate::{
-    error::{Error, Result},
-    text_file,
-};
+use crate::error::{Error, Result};
 
 /// Reads the file of a context, or the one in a directory. Unknown keys are ignored, because a later release
 /// may have written them.
 pub(super) fn read(name: &str, path: &Path) -> Result<Context> {
     let path = if path.is_dir() { path.join(Context::FILE) } else { path.to_owned() };
     let file = path::absolute(&path).map_err(|error| unusable(&path, &error))?;
-    let text = text_file::read(&file).map_err(|error| unusable(&file, &error))?;
+    let text = spine_file::read_text(&file, SMALL_FILE_BYTES_MAX).map_err(|error| unusable(&file, &error))?;
     let damaged = |problem: &str| Error::Config(format!("{}: {problem}", file.display()));
     let mut values = BTreeMap::new();
     for (number, line) in (1_u32..).zip(text.lines().map(str::trim)) {

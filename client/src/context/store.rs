@@ -7,11 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
+
 use super::{Context, file, unusable};
-use crate::{
-    error::{Error, Result},
-    text_file,
-};
+use crate::error::{Error, Result};
 
 /// Length limit of a context's name.
 const NAME_BYTES_MAX: usize = 64;
@@ -79,7 +78,7 @@ impl Store {
     pub(super) fn current(&self) -> Result<Option<String>> {
         use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
         let file = self.current_file();
-        match text_file::read(&file) {
+        match spine_file::read_text(&file, SMALL_FILE_BYTES_MAX) {
             Ok(text) => {
                 Ok(Some(text.trim().to_owned()).filter(|name| !name.is_empty() && name != Context::NONE))
             }

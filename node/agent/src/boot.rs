@@ -3,10 +3,9 @@
 //! No program outlives a reboot, so the sessions that depend on the host's lease have no holders any more. If
 //! the machine is back before its lease ends, a session without a time to live would keep its locks for ever.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
+
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 
 use super::disk;
 
@@ -26,8 +25,10 @@ pub(super) struct Boot {
 impl Boot {
     pub(super) fn read(directory: &Path) -> Self {
         let path = directory.join(FILE);
-        let recorded = fs::read_to_string(&path).ok();
-        let unrecorded = fs::read_to_string(KERNEL_FILE).ok().filter(|id| recorded.as_ref() != Some(id));
+        let recorded = spine_file::read_text(&path, SMALL_FILE_BYTES_MAX).ok();
+        let unrecorded = spine_file::read_text(KERNEL_FILE, SMALL_FILE_BYTES_MAX)
+            .ok()
+            .filter(|id| recorded.as_ref() != Some(id));
         Self { path, unrecorded, follows_another: recorded.is_some() }
     }
 

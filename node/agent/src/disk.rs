@@ -8,6 +8,7 @@ use std::{
 };
 
 use serde::de::DeserializeOwned;
+use spine_file::limits::SAVED_FILE_BYTES_MAX;
 use spine_identity::internal::PrivateDraft;
 
 /// Creates the directory, and keeps other agents out of it until the result is dropped.
@@ -44,7 +45,7 @@ pub(super) fn replace_now(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Reads a file. `None` if there is none. The error quotes nothing, because the file may hold tokens.
 pub(super) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    let content = match fs::read(path) {
+    let content = match spine_file::read(path, SAVED_FILE_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         content => content?,
     };

@@ -1,7 +1,7 @@
 //! The host's node in the catalog: its id on disk, its registration, and the lease that the agent renews.
 
 use std::{
-    fs, io,
+    io,
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::Arc,
@@ -11,6 +11,7 @@ use std::{
 use http::StatusCode;
 use spine_consul::host::{HostRegistration, LeaseRenewal, path};
 use spine_core::Ttl;
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_model::duration::GoDuration;
 use spine_replica::world::rng::Rng;
 use tokio::time::{Instant, sleep_until};
@@ -40,7 +41,7 @@ pub(super) fn has_node_id(directory: &Path) -> bool {
 /// Reads the id of this host's node, or makes one on the first start.
 pub(super) fn node_id(directory: &Path, rng: &dyn Rng) -> io::Result<String> {
     let path = directory.join(ID_FILE);
-    match fs::read_to_string(&path) {
+    match spine_file::read_text(&path, SMALL_FILE_BYTES_MAX) {
         Ok(id) if !id.trim().is_empty() => return Ok(id.trim().to_owned()),
         // A start of release 0.4.0 that was cut off may have left an empty file.
         Ok(_) => {}
@@ -305,6 +306,8 @@ pub(super) fn own_address(servers: &[SocketAddr]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use spine_replica::World;
 
     use super::*;

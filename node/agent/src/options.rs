@@ -12,6 +12,7 @@ use std::{
 
 use clap::builder::BoolishValueParser;
 use spine_core::NodeName;
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_identity::Invitation;
 use spine_server::{
     config::{HostPort, Listen, LogFormat, LogLevel, OrOff, Secret, Span, defaults},
@@ -271,7 +272,12 @@ impl AgentCredential {
     pub(super) fn token(&self) -> io::Result<Token> {
         match self {
             Self::Token(token) => Ok(token.clone()),
-            Self::File(path) => Ok(encoding::read(path)?.trim().into()),
+            Self::File(path) => match encoding::read_within(path, SMALL_FILE_BYTES_MAX) {
+                Ok(text) => Ok(text.trim().into()),
+                // A path that doesn't exist may be the token itself.
+                Err(error) if !path.exists() => Err(error),
+                Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+            },
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Renews the identity of a host that has joined with an invitation: its certificate, the CAs and the
 //! addresses of the servers. The same call brings its token back after a restore.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_identity::{Error, IdentityDirectory};
 use spine_replica::world::clock::Clock;
 use tokio::{
@@ -86,7 +87,8 @@ impl Renewer {
     }
 
     fn time_left(&self) -> Duration {
-        let certificate = fs::read_to_string(self.directory.certificate_file()).unwrap_or_default();
+        let certificate = spine_file::read_text(self.directory.certificate_file(), SMALL_FILE_BYTES_MAX)
+            .unwrap_or_default();
         let due = spine_identity::renewal_time(&certificate)
             .and_then(|due| u64::try_from(due.unix_timestamp_nanos() / 1_000_000).ok());
         time_until(due.unwrap_or_default(), self.clock.wall().0)

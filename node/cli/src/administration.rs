@@ -1,7 +1,7 @@
 //! Commands that administer access control, prepared queries, intentions and maintenance.
 
 mod definitions;
-mod files;
+pub(crate) mod files;
 mod habits;
 mod intention;
 mod maint;

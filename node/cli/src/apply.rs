@@ -37,7 +37,7 @@ use self::{
     plan::{Action, Plan, Step},
     record::SetName,
 };
-use crate::{Connection, Format, Printing, Streams, exit::Failure, print};
+use crate::{Connection, Format, Printing, Streams, exit::Failure, limits::PRINTED_ERRORS_MAX, print};
 
 /// Make the cluster match files.
 #[derive(Args, Debug)]
@@ -189,10 +189,16 @@ pub(super) fn refuse(streams: &mut Streams<'_>, problems: Vec<String>) -> Result
     let summary = match &problems[..] {
         [] => return Ok(()),
         [only] => format!("{only}; nothing was written"),
+        many if many.len() > PRINTED_ERRORS_MAX => {
+            format!(
+                "{} errors, of which the first {PRINTED_ERRORS_MAX} are shown; nothing was written",
+                many.len()
+            )
+        }
         several => format!("{} errors; nothing was written", several.len()),
     };
     if problems.len() > 1 {
-        for problem in problems {
+        for problem in problems.into_iter().take(PRINTED_ERRORS_MAX) {
             // A closed pipe must not hide the exit code.
             let _ = writeln!(streams.err, "error: {problem}");
         }

@@ -14,7 +14,8 @@ use self::record::RecordRow;
 use super::{
     Connection, Format, Printing, Streams,
     exit::Failure,
-    print::{self, Row},
+    limits::HELD_BYTES_MAX,
+    print::{self, ListPrinter, Row},
 };
 
 /// Show who changed what, when, and with which credential: one record for each change in the modes writes and
@@ -100,26 +101,38 @@ impl Audit {
 
     /// Prints the records that exist. Returns the index after them.
     async fn list(&self, client: &Client, streams: &mut Streams<'_>) -> Result<u64, Failure> {
-        let mut from = self.wanted.from_index;
-        let mut rows = Vec::new();
-        loop {
+        let format = self.printing.output;
+        let mut table = (format == Format::Table).then(|| ListPrinter::new::<RecordRow>(streams, format));
+        let mut next = Some(self.wanted.from_index);
+        let mut end = 0;
+        if let Some(table) = &mut table {
+            // The columns need the widths of all records. Those that aren't held are read a second time.
+            let (mut held, mut bytes, mut unmeasured) = (Vec::new(), 0, next);
+            while let Some(from) = unmeasured {
+                let page = client.audit.page(self.wanted.filter(), from).await?;
+                unmeasured = page.more.then_some(page.next_index);
+                let rows: Vec<_> = page.records.into_iter().map(RecordRow::from).collect();
+                table.measure(&rows);
+                if bytes < HELD_BYTES_MAX {
+                    bytes += size_of_val(&*rows) + serde_json::to_vec(&rows).map_or(0, |json| json.len());
+                    held.extend(rows);
+                    (next, end) = (unmeasured, page.next_index);
+                }
+            }
+            table.print(streams, &held)?;
+        }
+        while let Some(from) = next {
             let page = client.audit.page(self.wanted.filter(), from).await?;
-            from = page.next_index;
-            let found = page.records.into_iter().map(RecordRow::from);
-            match self.printing.output {
-                Format::Table => rows.extend(found),
-                // Printed page by page, because an export may be long.
-                format => found.into_iter().try_for_each(|row| print_record(streams, format, &row))?,
-            }
-            if !page.more {
-                break;
+            (next, end) = (page.more.then_some(page.next_index), page.next_index);
+            let rows: Vec<_> = page.records.into_iter().map(RecordRow::from).collect();
+            match &mut table {
+                Some(table) => table.print(streams, &rows)?,
+                None => rows.iter().try_for_each(|row| print_record(streams, format, row))?,
             }
         }
-        if self.printing.output == Format::Table {
-            print::rows(streams, Format::Table, &rows)?;
-        }
+        table.map_or(Ok(()), |table| table.finish(streams))?;
         streams.out.flush()?;
-        Ok(from)
+        Ok(end)
     }
 
     async fn follow(&self, client: &Client, streams: &mut Streams<'_>, from: u64) -> Result<(), Failure> {

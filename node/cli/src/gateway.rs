@@ -1,7 +1,6 @@
 //! `spine gateway`: stores routes as an `ingress-gateway` config entry, and runs Envoy as that gateway.
 
 use std::{
-    fs,
     net::{Ipv4Addr, SocketAddr},
     num::NonZeroU32,
     path::{self, PathBuf},
@@ -12,6 +11,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use spine_client::Client;
 use spine_core::ServiceName;
+use spine_file::limits::DOCUMENT_BYTES_MAX;
 use spine_xds::Identity;
 
 use super::{Connection, Streams, connect::envoy::EnvoyOptions, exit::Failure};
@@ -133,7 +133,7 @@ impl Gateway {
         let keys = if keys.contains("://") {
             json!({"Remote": {"URI": keys}})
         } else {
-            let document = fs::read(keys)
+            let document = spine_file::read(keys, DOCUMENT_BYTES_MAX)
                 .map_err(|error| Failure::Usage(format!("--jwks: can't read {keys}: {error}")))?;
             json!({"Local": {"JWKS": BASE64_STANDARD.encode(document)}})
         };

@@ -5,8 +5,6 @@ mod online;
 mod restrictions;
 
 use std::{
-    fs,
-    io::Read,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -14,7 +12,8 @@ use std::{
 use clap::{Args, Subcommand};
 use spine_client::Context;
 use spine_core::access::Reason;
-use spine_grant::{Contents, GrantToken, IssueError, NewGrant, PublicKey, SigningKey, limits};
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
+use spine_grant::{Contents, GrantToken, IssueError, NewGrant, PublicKey, SigningKey};
 use spine_replica::world::clock::{Clock, OsClock};
 
 pub(super) use self::restrictions::{Rights, lifetime, time};
@@ -177,15 +176,10 @@ impl HeldGrant {
     fn read(self, streams: &mut Streams<'_>) -> Result<GrantToken, Failure> {
         let text = match (self.grant, self.file) {
             (Some(token), _) if token.as_str() != "-" => return Ok(token),
-            (_, Some(file)) => fs::read_to_string(&file)
+            (_, Some(file)) => spine_file::read_text(&file, SMALL_FILE_BYTES_MAX)
                 .map_err(|error| Failure::Other(format!("can't read {}: {error}", file.display())))?,
-            (_, None) => {
-                let mut text = String::new();
-                // A text that is cut here is still too long for a grant, also if it ends with a line feed.
-                let bytes_max = limits::GRANT_TEXT_BYTES_MAX as u64 + 2;
-                streams.input.take(bytes_max).read_to_string(&mut text)?;
-                text
-            }
+            (_, None) => spine_file::read_text_from(&mut *streams.input, SMALL_FILE_BYTES_MAX)
+                .map_err(|error| Failure::Other(format!("can't read the standard input: {error}")))?,
         };
         Ok(text.trim().to_owned().into())
     }

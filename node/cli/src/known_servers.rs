@@ -11,6 +11,7 @@ use std::{
 
 use futures::future::select_ok;
 use spine_client::Client;
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use tokio::{net::TcpStream, time::timeout};
 
 /// Age limit of a cache file. After this time, another cluster may use the same addresses.
@@ -42,12 +43,12 @@ impl KnownServers {
     /// Addresses of the cluster's other servers, if any are known.
     pub(super) fn others(&self) -> Option<String> {
         age(&self.file).filter(|age| *age < AGE_MAX)?;
-        fs::read_to_string(&self.file).ok().filter(|others| !others.is_empty())
+        spine_file::read_text(&self.file, SMALL_FILE_BYTES_MAX).ok().filter(|others| !others.is_empty())
     }
 
     /// True if the addresses were those of a host's agent, and a write to this node is one for that agent.
     pub(super) fn needs_agent(&self, node: &str) -> bool {
-        let host = fs::read_to_string(self.host_file());
+        let host = spine_file::read_text(self.host_file(), SMALL_FILE_BYTES_MAX);
         host.is_ok_and(|host| node.is_empty() || node.eq_ignore_ascii_case(&host))
     }
 

@@ -1,10 +1,10 @@
 //! `spine kv`: reads and writes keys.
 
-use std::{
-    fs,
-    io::Read,
-    path::{Path, PathBuf},
-};
+mod import;
+mod listing;
+mod transfer;
+
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -12,18 +12,16 @@ use spine_client::{
     Client, Guard, KeyRange,
     proto::{self as v1, PutOutcome},
 };
+use spine_file::limits::DOCUMENT_BYTES_MAX;
 
+use self::listing::Listing;
 use super::{
     Connection, Format, Printing, Streams,
+    administration::files::read_input,
     exit::Failure,
     print,
     rows::{KeyName, KeyRow},
-    transfer,
 };
-
-/// Limit for a value from the standard input, above the cluster's limit. It ends the read from an endless
-/// pipe.
-const VALUE_BYTES_MAX: u64 = 16 << 20;
 
 /// Read and write keys.
 #[derive(Args, Debug)]
@@ -187,7 +185,7 @@ impl Kv {
             KvCommand::Compact { revision } => compact(&client, streams, format, revision).await,
             KvCommand::List { prefix, keys_only } => list(&client, streams, format, prefix, keys_only).await,
             KvCommand::Export { prefix } => transfer::export(&client, streams, prefix).await,
-            KvCommand::Import { file } => transfer::import(&client, streams, &file).await,
+            KvCommand::Import { file } => import::import(&client, streams, &file).await,
         }
     }
 }
@@ -200,12 +198,12 @@ fn value_to_put(
     file: Option<&Path>,
 ) -> Result<Vec<u8>, Failure> {
     if let Some(file) = file {
-        return fs::read(file)
+        return spine_file::read(file, DOCUMENT_BYTES_MAX)
             .map_err(|error| Failure::Other(format!("can't read {}: {error}", file.display())));
     }
     let value = value.unwrap_or_default();
     if value == "-" {
-        return read_input(streams);
+        return read_input(streams, DOCUMENT_BYTES_MAX);
     }
     if let Some(file) = value.strip_prefix('@').filter(|file| Path::new(file).is_file()) {
         writeln!(
@@ -214,12 +212,6 @@ fn value_to_put(
         )?;
     }
     Ok(value.into_bytes())
-}
-
-fn read_input(streams: &mut Streams<'_>) -> Result<Vec<u8>, Failure> {
-    let mut value = Vec::new();
-    streams.input.take(VALUE_BYTES_MAX).read_to_end(&mut value)?;
-    Ok(value)
 }
 
 async fn get(
@@ -346,12 +338,10 @@ async fn list(
     prefix: String,
     keys_only: bool,
 ) -> Result<(), Failure> {
-    let range = KeyRange::Prefix(prefix.into());
+    let listing = Listing::begin(client, streams, prefix, keys_only).await?;
     if keys_only {
-        let names = client.kv.keys(range).await?;
-        let rows: Vec<_> = names.into_iter().map(KeyName::from).collect();
-        return Ok(print::rows(streams, format, &rows)?);
+        listing.print::<KeyName>(streams, format).await
+    } else {
+        listing.print::<KeyRow>(streams, format).await
     }
-    let rows: Vec<_> = client.kv.list(range).await?.into_iter().map(KeyRow::from).collect();
-    Ok(print::rows(streams, format, &rows)?)
 }

@@ -36,6 +36,8 @@ mod items;
 mod known_servers;
 mod kv;
 mod lease;
+#[doc(hidden)]
+pub mod limits;
 mod lock;
 mod login;
 mod manual;
@@ -52,7 +54,6 @@ mod service;
 mod snapshot;
 mod split;
 mod tls;
-mod transfer;
 mod upgrade;
 mod validate;
 mod watch;

@@ -2,6 +2,7 @@
 
 pub(crate) mod colour;
 pub(crate) mod escape;
+mod list;
 mod table;
 
 use std::io;
@@ -9,7 +10,7 @@ use std::io;
 use serde::Serialize;
 use unicode_width::UnicodeWidthStr;
 
-use self::table::Table;
+pub(crate) use self::list::{JsonList, ListPrinter};
 use super::{Format, Streams};
 
 /// Separator between two columns.
@@ -34,10 +35,10 @@ pub(super) trait Row: Serialize {
 
 /// Prints rows: a table with aligned columns, or a list for programs.
 pub(super) fn rows<R: Row>(streams: &mut Streams<'_>, format: Format, rows: &[R]) -> io::Result<()> {
-    match format {
-        Format::Json | Format::Yaml => data(streams, format, &rows),
-        Format::Table => table(streams, &Table::new(rows, streams.width)),
-    }
+    let mut printer = ListPrinter::new::<R>(streams, format);
+    printer.measure(rows);
+    printer.print(streams, rows)?;
+    printer.finish(streams)
 }
 
 /// Prints one more row of a table whose end isn't known yet, without alignment.
@@ -63,17 +64,6 @@ pub(super) fn data<T: Serialize + ?Sized>(
 pub(super) fn json<T: Serialize + ?Sized>(streams: &mut Streams<'_>, value: &T) -> io::Result<()> {
     // Commands that can print raw bytes have no escaper in a pipe.
     writeln!(streams.out, "{}", escape::escaped(&serde_json::to_string_pretty(value)?))
-}
-
-fn table(streams: &mut Streams<'_>, table: &Table) -> io::Result<()> {
-    for row in table.rows(colour::is_wanted(streams)) {
-        writeln!(streams.out, "{row}")?;
-    }
-    if !table.left_out.is_empty() {
-        let note = format!("note: no room for {}; `| cat` shows all columns", table.left_out.join(", "));
-        writeln!(streams.err, "{}", wrap(&note, streams.width.unwrap_or(usize::MAX)).join("\n"))?;
-    }
-    Ok(())
 }
 
 /// Breaks a text between its words. A word is never cut, because it may be an address or an id.

@@ -52,6 +52,11 @@ pub(super) fn spinner(streams: &Streams<'_>, what: &'static str) -> ProgressBar 
     spinner
 }
 
+/// Line that counts steps of an unknown number. It is drawn only when it advances.
+pub(super) fn counter(streams: &Streams<'_>, what: &'static str) -> ProgressBar {
+    styled(streams, None, "{spinner} {prefix}: {human_pos} ({elapsed})").with_prefix(what)
+}
+
 /// Shows a [`spinner`] while some work runs.
 pub(super) fn during<F: Future>(
     streams: &Streams<'_>,

@@ -10,6 +10,7 @@ use std::{
 
 use clap::Args;
 use serde::Serialize;
+use spine_file::limits::DOCUMENT_BYTES_MAX;
 use spine_replica::{
     World,
     peer::Links,
@@ -128,7 +129,7 @@ fn survivor(world: &World, path: &Path) -> Result<Survivor, Failure> {
     if path.is_dir() {
         return inspect(world, path).map(|inspected| inspected.survivor().clone());
     }
-    let text = fs::read_to_string(path)
+    let text = spine_file::read_text(path, DOCUMENT_BYTES_MAX)
         .map_err(|error| Failure::NotFound(format!("can't read {}: {error}", path.display())))?;
     serde_json::from_str(&text).map_err(|error| {
         Failure::Other(format!(

@@ -1,11 +1,7 @@
 //! `spine secret`: reads and writes encrypted values for services.
 
-#![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
-
 use std::{
-    fs::File,
-    io::Read,
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -13,16 +9,14 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use spine_client::proto as v1;
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 
 use super::{
     Connection, Format, Printing, Streams,
+    administration::files::read_input,
     exit::Failure,
     print::{self, Row},
 };
-
-/// Limit for a value from a file or the standard input, above the cluster's limit. It ends the read from an
-/// endless pipe.
-const VALUE_BYTES_MAX: u64 = 1 << 20;
 
 /// Read and write secrets: encrypted values with numbered versions.
 #[derive(Args, Debug)]
@@ -140,24 +134,19 @@ impl Secret {
 impl Put {
     /// Value to store.
     fn value(&self, streams: &mut Streams<'_>) -> Result<Vec<u8>, Failure> {
-        let mut value = Vec::new();
-        if let Some(file) = &self.file {
+        let value = if let Some(file) = &self.file {
             let unreadable = |error| Failure::Other(format!("can't read {}: {error}", file.display()));
-            read_file(file, &mut value).map_err(unreadable)?;
+            spine_file::read(file, SMALL_FILE_BYTES_MAX).map_err(unreadable)?
         } else if self.value == "-" {
-            streams.input.take(VALUE_BYTES_MAX).read_to_end(&mut value)?;
+            read_input(streams, SMALL_FILE_BYTES_MAX)?
         } else {
-            value = self.value.clone().into_bytes();
-        }
+            self.value.clone().into_bytes()
+        };
         if value.is_empty() {
             return Err(Failure::Usage("the value is empty: nothing was written".to_owned()));
         }
         Ok(value)
     }
-}
-
-fn read_file(path: &Path, value: &mut Vec<u8>) -> std::io::Result<usize> {
-    File::open(path)?.take(VALUE_BYTES_MAX).read_to_end(value)
 }
 
 fn stored(streams: &mut Streams<'_>, format: Format, name: &str, version: u64) -> Result<(), Failure> {

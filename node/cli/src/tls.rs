@@ -11,6 +11,7 @@ use std::{
 use clap::{Args, Subcommand};
 use rustls::pki_types::ServerName;
 use serde::Serialize;
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_replica::{
     tls::server_name,
     world::clock::{Clock, OsClock},
@@ -114,7 +115,7 @@ impl Init {
     fn make(&self) -> Result<Vec<MadeFile>, Failure> {
         let now = OsClock.wall();
         let key = self.dir.join("ca.key");
-        let (is_new, authority) = match fs::read_to_string(&key) {
+        let (is_new, authority) = match spine_file::read_text(&key, SMALL_FILE_BYTES_MAX) {
             Ok(text) => {
                 let authority = Authority::read(&text, now);
                 let unusable = |_| Failure::Other(format!("{} holds no private key of a CA", key.display()));

@@ -2,10 +2,12 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read, Write},
+    io::{self, Write},
     os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
+
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 
 use crate::key::{MalformedKey, PublicKey, SigningKey};
 
@@ -13,8 +15,6 @@ use crate::key::{MalformedKey, PublicKey, SigningKey};
 pub const SIGNING_KEY_FILE: &str = "root.key";
 /// Name of the file with the public key.
 pub const PUBLIC_KEY_FILE: &str = "root.pub";
-/// Greatest size of a file that is read. A key has a few lines.
-const FILE_BYTES_MAX: u64 = 16 << 10;
 
 /// Error with the file of a key.
 #[derive(Debug, thiserror::Error)]
@@ -99,14 +99,11 @@ impl PublicKey {
 }
 
 /// Reads a file. Returns its text and its mode.
-#[expect(clippy::disallowed_methods, reason = "a file of the user's, not of the node's")]
 fn read(path: &Path) -> Result<(String, u32), KeyFileError> {
     let reading = || {
-        let file = File::open(path)?;
+        let file = spine_file::open(path, SMALL_FILE_BYTES_MAX)?.into_inner();
         let mode = file.metadata()?.permissions().mode() & 0o777;
-        let mut text = String::new();
-        file.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
-        Ok((text, mode))
+        Ok((spine_file::read_text_from(file, SMALL_FILE_BYTES_MAX)?, mode))
     };
     reading().map_err(|source| KeyFileError::Unreadable { path: path.to_owned(), source })
 }

@@ -1,19 +1,14 @@
 //! Files of one identity. Only their owner may read them, and each is replaced as a whole.
 
-#![expect(clippy::disallowed_methods, reason = "these files exist before the node does")]
-
 use std::{
-    fs::File,
-    io::{self, Read},
+    io,
     path::{Path, PathBuf},
 };
 
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_grant::SigningKey;
 
 use crate::{Enrolled, Error, IdentityKey, random, trimmed, write_private};
-
-/// Size limit of a file. A wrong path may lead to a huge one.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Directory with the identity of a server, a host or an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,7 +137,6 @@ impl IdentityDirectory {
 }
 
 pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
-    let mut text = String::new();
-    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
-    read.map(|_| text).map_err(|source| Error::File { path: path.to_owned(), source })
+    spine_file::read_text(path, SMALL_FILE_BYTES_MAX)
+        .map_err(|source| Error::File { path: path.to_owned(), source })
 }

@@ -2,7 +2,7 @@
 //! content, also after a crash.
 
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{DirBuilder, File},
     io::{self, Write},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
@@ -62,7 +62,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Error> {
 /// # Errors
 /// As there.
 pub fn update_private(path: &Path, content: &str) -> Result<bool, Error> {
-    if fs::read(path).is_ok_and(|old| old == content.as_bytes()) {
+    if spine_file::read(path, content.len() as u64).is_ok_and(|old| old == content.as_bytes()) {
         return Ok(false);
     }
     write_private(path, content.as_bytes()).map(|()| true)

@@ -12,6 +12,7 @@ use crate::hcl::{Lexer, SyntaxError, Token};
 
 /// Nesting of values. A service with a check and its headers has five levels.
 const DEPTH_MAX: usize = 32;
+const TOO_DEEP: &str = "the values are nested too deeply: the limit is 32 levels";
 
 /// Value in a file or a body.
 #[derive(Clone, Debug)]
@@ -74,7 +75,9 @@ pub fn parse_any(text: &str) -> Result<Node, String> {
 fn json_value(text: &str) -> (Option<Node>, Option<String>) {
     let mut parser = Parser { lexer: Lexer::without_interpolations(text), has_null: true, error: None };
     let value = parser.read().and_then(|first| parser.value(first, 0));
-    let error = serde_json::from_str::<Value>(text).err().map(|error| error.to_string());
+    // Serde's own error about nesting names no limit.
+    let is_too_deep = parser.error.is_some_and(|error| error.text == TOO_DEEP);
+    let error = json::validate(text).err().filter(|_| !is_too_deep).map(|error| error.to_string());
     (value, error.or(parser.error.map(|error| error.to_string())))
 }
 
@@ -101,8 +104,10 @@ fn hcl(text: &str) -> Document {
         Some(error) => (false, error.line),
         None => (true, root.count()),
     };
-    let (interpolated, plain) = (read(Lexer::new(text)), read(Lexer::without_interpolations(text)));
-    let (root, error) = if progress(&plain) > progress(&interpolated) { plain } else { interpolated };
+    let interpolated = read(Lexer::new(text));
+    let plain = text.contains("${").then(|| read(Lexer::without_interpolations(text)));
+    let (root, error) =
+        plain.filter(|plain| progress(plain) > progress(&interpolated)).unwrap_or(interpolated);
     Document { root, error: error.map(|error| error.to_string()) }
 }
 
@@ -137,6 +142,8 @@ impl Parser<'_> {
                 next = self.read();
             }
         }
+        // Most objects are small, and their spare room would be most of a file's memory.
+        object.members.shrink_to_fit();
         object
     }
 
@@ -162,7 +169,7 @@ impl Parser<'_> {
     /// Labels must be on the `line` of the name. Otherwise a forgotten `=` would swallow the next block.
     fn block(&mut self, first: Token, line: usize, depth: usize) -> Option<Node> {
         match first {
-            _ if depth > DEPTH_MAX => self.fail("the values are nested too deeply"),
+            _ if depth > DEPTH_MAX => self.fail(TOO_DEEP),
             Token::Sign('{') => self.value(first, depth),
             Token::Word(key) | Token::Text(key) if self.lexer.line() == line => {
                 let next = self.read()?;
@@ -177,7 +184,7 @@ impl Parser<'_> {
 
     fn value(&mut self, first: Token, depth: usize) -> Option<Node> {
         let scalar = match first {
-            _ if depth > DEPTH_MAX => return self.fail("the values are nested too deeply"),
+            _ if depth > DEPTH_MAX => return self.fail(TOO_DEEP),
             Token::Sign('{') => return Some(Node::Object(self.object(&Token::Sign('}'), depth))),
             Token::Sign('[') => return Some(Node::List(self.list(depth))),
             Token::Sign(_) | Token::End => return self.fail("expected a value"),
@@ -200,6 +207,7 @@ impl Parser<'_> {
                 Some(_) => self.fail("expected ',' or ']' in a list"),
             };
         }
+        list.shrink_to_fit();
         list
     }
 }
@@ -353,5 +361,7 @@ mod tests {
         for deep in [format!("a = {}", "[".repeat(100_000)), "a ".repeat(100_000), "a {".repeat(100_000)] {
             assert!(parse(&deep).unwrap_err().contains("nested too deeply"));
         }
+        let error = super::parse_any(&"[".repeat(100_000)).unwrap_err();
+        assert!(error.ends_with(&format!("the limit is {} levels", super::DEPTH_MAX)), "{error}");
     }
 }

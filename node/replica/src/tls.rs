@@ -5,7 +5,7 @@
 mod pem;
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     str::FromStr,
     sync::Arc,
@@ -21,6 +21,7 @@ use rustls::{
     },
     server::{ClientCertVerifierBuilder, WebPkiClientVerifier},
 };
+use spine_file::limits::DOCUMENT_BYTES_MAX;
 
 use self::pem::{is_encrypted, with_line_ends};
 use crate::{
@@ -261,7 +262,7 @@ impl PemFile {
     }
 
     fn bytes(&self) -> Result<Vec<u8>, TlsError> {
-        fs::read(&self.path).map_err(|source| TlsError::Unreadable {
+        spine_file::read(&self.path, DOCUMENT_BYTES_MAX).map_err(|source| TlsError::Unreadable {
             option: self.option,
             path: self.path.clone(),
             source,

@@ -206,7 +206,7 @@ impl DefinitionFiles {
         for path in skipped {
             merger.warn(skipped_warning(&path));
         }
-        Ok(files.into_iter().map(SourceFile::read).collect())
+        Ok(SourceFile::read_all(files))
     }
 }
 

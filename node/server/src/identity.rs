@@ -28,6 +28,7 @@ use spine_core::{
     access::SecretHash,
     identity::{IdentityRole, KeyHash, Newcomer},
 };
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_identity::{
     ClusterAuthority, Error, FoundingSecret, IdentityDirectory, InvitationSecret, Role, key_hash,
     write_private,
@@ -113,7 +114,7 @@ impl ServerIdentity {
         let file = self.directory.ca_file();
         let is_whole =
             |roots: Vec<u8>| [false, true].iter().any(|it| authority.roots(*it).as_bytes() == roots);
-        if fs::read(&file).is_ok_and(is_whole) {
+        if spine_file::read(&file, SMALL_FILE_BYTES_MAX).is_ok_and(is_whole) {
             return Ok(());
         }
         tracing::warn!(file = %file.display(), "the file lacks the cluster's CA, and is written again");

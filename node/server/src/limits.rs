@@ -59,3 +59,11 @@ pub const HOST_QUERIES_MAX: u32 = 4;
 pub const LOGIN_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Requests that a server traces in a second: this number without a `traceparent`, and as many with one.
 pub const TRACES_PER_SECOND_MAX: usize = 100;
+/// Size of a definition file: more than 10,000 services with a check each. Parsing takes a multiple of it.
+pub const DEFINITION_FILE_BYTES_MAX: u64 = 8 << 20;
+/// Size of all definition files of a host together.
+pub const DEFINITIONS_BYTES_MAX: u64 = 16 << 20;
+/// Errors of a definition file that are named. Further ones are counted.
+pub const DEFINITION_ERRORS_MAX: usize = 20;
+/// Settings without effect that a warning names. Further ones are counted.
+pub const IGNORED_SETTINGS_MAX: usize = 200;

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fs, io, os::unix::fs::FileExt, path::Path, time::Duration};
 
 use rustix::fs::{StatVfs, statvfs};
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_replica::world::clock::Clock;
 
 /// The file system of a directory.
@@ -97,7 +98,7 @@ pub fn threads() -> BTreeMap<String, u32> {
     let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     for task in tasks {
         // The thread has ended in the meantime.
-        let Ok(stat) = fs::read_to_string(task.path().join("stat")) else {
+        let Ok(stat) = spine_file::read_text(task.path().join("stat"), SMALL_FILE_BYTES_MAX) else {
             continue;
         };
         if let Some(thread) = thread(&stat) {

@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_registry::seal::{KEY_BYTES, SealKeys, SecretKey};
 use spine_replica::{
     owner_only::{self, ReadableByOthers},
@@ -59,7 +60,7 @@ pub fn read_keys(paths: &[PathBuf], rng: Arc<dyn Rng>) -> Result<SealKeys, SealK
 fn read_key(path: &Path) -> Result<SecretKey, SealKeyError> {
     let unreadable = |source| SealKeyError::Unreadable { path: path.to_owned(), source };
     owner_only::check(path).map_err(unreadable)??;
-    let bytes = std::fs::read(path).map_err(unreadable)?;
+    let bytes = spine_file::read(path, SMALL_FILE_BYTES_MAX).map_err(unreadable)?;
     let length = bytes.len();
     let key = <[u8; KEY_BYTES]>::try_from(bytes);
     key.map(SecretKey::from).map_err(|_| SealKeyError::Length { path: path.to_owned(), length })

@@ -34,6 +34,7 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 
 use self::{
     db::{sync, sync_tree},
@@ -118,7 +119,7 @@ impl SledEngine {
 
     /// Returns the current generations. `None` if `current` can't be read, empty if there was never one.
     fn kept(&self) -> Result<Option<Vec<KeptGeneration>>, CheckpointError> {
-        match fs::read(self.dir.join(CURRENT)) {
+        match spine_file::read(self.dir.join(CURRENT), SMALL_FILE_BYTES_MAX) {
             Ok(text) => Ok(decode_current(&text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Some(Vec::new())),
             Err(error) => Err(CheckpointError::io("read the name of the current checkpoint")(error)),

@@ -19,7 +19,7 @@ use spine_node::cli::{self, ClientCommand, Streams};
 
 use crate::support::process::ServerProcess;
 
-const TOKEN: &str = "a1a1a1a1-0000-4000-8000-000000000001";
+pub(crate) const TOKEN: &str = "a1a1a1a1-0000-4000-8000-000000000001";
 
 #[derive(Parser)]
 struct Program {
@@ -28,7 +28,7 @@ struct Program {
 }
 
 /// Server, and a directory of files that is `.` in commands.
-struct Site {
+pub(crate) struct Site {
     server: ServerProcess,
     address: String,
     root: tempfile::TempDir,
@@ -40,7 +40,7 @@ struct WatchedOutput<F>(String, F);
 impl<F: FnMut(&str)> Write for WatchedOutput<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.push_str(&String::from_utf8_lossy(bytes));
-        if let Some(lines) = self.0.strip_suffix('\n') {
+        if let Some((lines, _)) = self.0.rsplit_once('\n').filter(|_| bytes.contains(&b'\n')) {
             self.1(lines.rsplit('\n').next().unwrap());
         }
         Ok(bytes.len())
@@ -52,7 +52,7 @@ impl<F: FnMut(&str)> Write for WatchedOutput<F> {
 }
 
 impl Site {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let (root, host) = (tempfile::tempdir().unwrap(), own_host());
         fs::create_dir(root.path().join("data")).unwrap();
         let variables = [("SPINE_INITIAL_MANAGEMENT_TOKEN", TOKEN)];
@@ -62,7 +62,7 @@ impl Site {
         Self { server, address: format!("{host}:8502"), root }
     }
 
-    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+    pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         let path = self.root.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content).unwrap();
@@ -73,11 +73,17 @@ impl Site {
     }
 
     /// Runs a command. Returns its output, its errors, and its exit code unless that is 0.
-    fn spine(&self, line: &str) -> String {
+    pub(crate) fn spine(&self, line: &str) -> String {
         self.run(line, TOKEN, b"", |_| {})
     }
 
-    fn run(&self, line: &str, token: &str, mut input: &[u8], on_line: impl FnMut(&str) + Send) -> String {
+    pub(crate) fn run(
+        &self,
+        line: &str,
+        token: &str,
+        mut input: &[u8],
+        on_line: impl FnMut(&str) + Send,
+    ) -> String {
         let root = format!("{}/", self.root.path().display());
         let line = format!("spine {line} --addr {} --token {token} --timeout 60s", self.address);
         let program = Program::try_parse_from(line.split(' ').map(|word| word.replace("./", &root))).unwrap();

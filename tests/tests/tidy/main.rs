@@ -23,6 +23,7 @@ mod providers;
 mod reads;
 mod source;
 mod tree;
+mod whole_files;
 
 use metadata::Metadata;
 use source::Source;
@@ -57,6 +58,11 @@ fn the_tables_of_the_core_do_not_import_each_other() {
 #[test]
 fn dialects_read_only_through_views() {
     none(Source::all().iter().flat_map(reads::violations));
+}
+
+#[test]
+fn nothing_is_read_without_a_bound() {
+    none(Source::all().iter().flat_map(whole_files::violations));
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! Files that people write for the commands, and files that get a secret.
 
 use std::{
-    fs::{self, File},
-    io::{self, Read},
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -13,14 +12,20 @@ use spine_server::definitions::encoding;
 use crate::{Streams, exit::Failure};
 
 /// Reads a text in UTF-8 or UTF-16, without its byte order mark. `-` is the standard input.
-#[expect(clippy::disallowed_methods, reason = "a file of the user's")]
 pub(super) fn read_text(path: &Path, streams: &mut Streams<'_>) -> Result<String, Failure> {
+    let bytes_max = BODY_BYTES_MAX as u64;
     let text = if path == Path::new("-") {
-        text(&mut *streams.input)
+        encoding::decode(read_input(streams, bytes_max)?)
     } else {
-        File::open(path).and_then(|mut file| text(&mut file))
+        encoding::read_within(path, bytes_max)
     };
     text.map_err(|error| Failure::Other(format!("can't read {}: {error}", path.display())))
+}
+
+/// Reads the standard input to its end.
+pub(crate) fn read_input(streams: &mut Streams<'_>, bytes_max: u64) -> Result<Vec<u8>, Failure> {
+    spine_file::read_from(&mut *streams.input, bytes_max)
+        .map_err(|error| Failure::Other(format!("can't read the standard input: {error}")))
 }
 
 /// Text of an argument, or of the file that it names as `@FILE` or `-`.
@@ -29,14 +34,6 @@ pub(super) fn text_or_file(argument: String, streams: &mut Streams<'_>) -> Resul
         Some(path) => read_text(Path::new(path), streams),
         None => Ok(argument),
     }
-}
-
-fn text(source: &mut dyn Read) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    if source.take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > BODY_BYTES_MAX {
-        return Err(io::Error::other(format!("it is larger than {} KiB", BODY_BYTES_MAX >> 10)));
-    }
-    encoding::decode(bytes)
 }
 
 /// File that only its owner can read. It is opened before the secret is made, so that a wrong path doesn't

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use similar::{Algorithm, DiffOp, DiffTag};
+use similar::{DiffOp, DiffTag, TextDiff};
 use spine_core::health::without_password;
 
 use super::plan::Step;
+use crate::limits::DIFF_TIME_MAX;
 
 /// Fields whose values aren't shown, in lower case: the secrets of auth methods, prepared queries,
 /// certificates, JWT providers and checks.
@@ -111,7 +112,7 @@ fn changed_lines(old: &str, new: &str) -> Vec<String> {
     let changes = if old.len().max(new.len()) > COMPARED_MAX {
         vec![DiffOp::Replace { old_index: 0, old_len: old.len(), new_index: 0, new_len: new.len() }]
     } else {
-        similar::capture_diff_slices(Algorithm::Myers, &old, &new)
+        TextDiff::configure().timeout(DIFF_TIME_MAX).diff_slices(&old, &new).ops().to_vec()
     };
     let shown = |sign, line: &str| format!("{sign}   {}", line.trim_end_matches('\n').replace('\t', "    "));
     let mut lines = Vec::new();

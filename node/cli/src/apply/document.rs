@@ -48,7 +48,7 @@ pub(super) fn parse(file: &str, text: &str, problems: &mut Vec<String>) -> Vec<D
         Err(error) => errors.push(error),
     }
     found.retain(|(_, object)| check_repetitions(object).map_err(|error| errors.push(error)).is_ok());
-    problems.extend(errors.iter().map(|error| format!("{file}: {error}")));
+    problems.extend(errors.into_iter().map(|error| format!("{file}: {error}")));
     let document = |(kind, object)| Document { file: file.to_owned(), kind, object, attachment: None };
     found.into_iter().map(document).collect()
 }

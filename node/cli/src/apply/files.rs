@@ -2,18 +2,15 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
-    io::{self, Read},
+    fs, io,
     path::{Path, PathBuf},
 };
 
+use spine_file::limits::DOCUMENT_BYTES_MAX;
 use spine_server::definitions::encoding;
 
 use super::document::{self, Document};
 use crate::{Streams, exit::Failure};
-
-/// Size limit of a file. It ends the read from an endless pipe.
-const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Content of the files.
 #[derive(Default)]
@@ -43,7 +40,8 @@ pub(crate) fn read(paths: &[PathBuf], streams: &mut Streams<'_>) -> Result<Files
     for path in paths {
         let mut sources = Vec::new();
         if path == Path::new("-") {
-            let bytes = bounded(&mut *streams.input).map_err(|error| unreadable(path, &error))?;
+            let bytes = spine_file::read_from(&mut *streams.input, DOCUMENT_BYTES_MAX)
+                .map_err(|error| unreadable(path, &error))?;
             sources.push(Source::parse(path, None, bytes, &mut attached));
         } else {
             visit(path, true, &mut BTreeSet::new(), &mut sources, &mut attached)?;
@@ -103,7 +101,8 @@ fn visit(
     }
     let extension = path.extension().unwrap_or_default();
     if is_argument || extension.eq_ignore_ascii_case("hcl") || extension.eq_ignore_ascii_case("json") {
-        sources.push(Source::parse(path, Some(real), content(path).map_err(failed)?, attached));
+        let bytes = spine_file::read(path, DOCUMENT_BYTES_MAX).map_err(failed)?;
+        sources.push(Source::parse(path, Some(real), bytes, attached));
     } else {
         sources.push(Source { real: Some(real), shown: shown(path), documents: None, problems: Vec::new() });
     }
@@ -129,24 +128,12 @@ impl Source {
             let file = path.with_file_name(name);
             attached.extend(fs::canonicalize(&file).ok().filter(|file| Some(file) != real.as_ref()));
             let failed = |error| format!("{shown}: line {line}: can't read {}: {error}", file.display());
-            document.attachment = content(&file).map_err(|error| problems.push(failed(error))).ok();
+            let content = spine_file::read(&file, DOCUMENT_BYTES_MAX);
+            document.attachment = content.map_err(|error| problems.push(failed(error))).ok();
             document.attachment.is_some()
         });
         Self { real, shown, documents: Some(documents), problems }
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "a file of the user's")]
-fn content(path: &Path) -> io::Result<Vec<u8>> {
-    bounded(File::open(path)?)
-}
-
-fn bounded(source: impl Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    if source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("it has more than {} MiB", FILE_BYTES_MAX >> 20)));
-    }
-    Ok(bytes)
 }
 
 fn shown(path: &Path) -> String {

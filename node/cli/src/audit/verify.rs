@@ -4,7 +4,7 @@
 
 use std::{
     fs::File,
-    io::{BufRead, BufReader},
+    io::BufReader,
     path::{Path, PathBuf},
 };
 
@@ -15,6 +15,7 @@ use spine_core::{
     Index,
     audit::{BrokenLink, ChainVerifier, ReadableRecord},
 };
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 
 use super::record::RecordRow;
 use crate::{
@@ -109,9 +110,11 @@ fn broken(link: BrokenLink) -> Failure {
 
 fn read(path: &Path, verification: &mut Verification) -> Result<(), Failure> {
     let unreadable = |error| Failure::Other(format!("can't read {}: {error}", path.display()));
-    let file = File::open(path).map_err(unreadable)?;
-    for (number, line) in BufReader::new(file).lines().enumerate() {
-        let record = serde_json::from_str(&line.map_err(unreadable)?).map_err(|error| {
+    // An export may have any number of records, so the bound is that of a line.
+    let mut file = BufReader::new(File::open(path).map_err(unreadable)?);
+    let lines = std::iter::from_fn(|| spine_file::read_line(&mut file, SMALL_FILE_BYTES_MAX).transpose());
+    for (number, line) in lines.enumerate() {
+        let record = serde_json::from_slice(line.map_err(unreadable)?.trim_ascii_end()).map_err(|error| {
             let place = format!("{}:{}", path.display(), number + 1);
             Failure::Other(format!("{place}: this line is no audit record, or was changed: {error}"))
         })?;

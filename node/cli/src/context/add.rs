@@ -7,6 +7,7 @@ use std::{
 
 use clap::Args;
 use spine_client::{Client, Context, TlsFiles};
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_identity::{Enrolled, Error, IdentityDirectory, Invitation, Role, write_private};
 
 use crate::{Streams, exit::Failure};
@@ -103,7 +104,8 @@ impl Add {
         let hash = hex::encode(invitation.secret.hash());
         let enrolled = if directory.path().join(Context::FILE).exists() {
             let is_same_name = |old: &Enrolled| self.name.as_ref().is_none_or(|name| *name == old.name);
-            let is_same_invitation = fs::read_to_string(&hash_file).is_ok_and(|old| old == hash);
+            let is_same_invitation =
+                spine_file::read_text(&hash_file, SMALL_FILE_BYTES_MAX).is_ok_and(|old| old == hash);
             if !(is_same_invitation && directory.enrolled()?.as_ref().is_some_and(is_same_name)) {
                 return Err(exists(&self.context));
             }
@@ -154,7 +156,7 @@ impl Settings {
             ("SPINE_AUTHORITY", absolute(&self.authority)?),
         ])?;
         let file = directory.path().join(Context::FILE);
-        if file.exists() && fs::read(&file)? != text.as_bytes() {
+        if file.exists() && spine_file::read(&file, SMALL_FILE_BYTES_MAX)? != text.as_bytes() {
             return Err(exists(name));
         }
         if let Some(token) = &self.token {

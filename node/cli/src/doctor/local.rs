@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_replica::world::{
     clock::OsClock,
     net::{Net, OsNet},
@@ -73,7 +74,7 @@ pub(super) async fn collect(directory: &Path) -> DirectoryFacts {
         directory: inspect(directory).map_err(|error| format!("{}: {error}", directory.display())),
         // `None` stands for no limit.
         files_max: Some(open_limit.unwrap_or(u64::MAX)),
-        swap: fs::read_to_string("/proc/meminfo").ok().and_then(|text| swap(&text)),
+        swap: spine_file::read_text("/proc/meminfo", SMALL_FILE_BYTES_MAX).ok().and_then(|text| swap(&text)),
         taken,
     }
 }

@@ -12,6 +12,7 @@ use rustix::{
         Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, test_kill_process_group, waitid,
     },
 };
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use tokio::time::{sleep, timeout};
 
 /// Interval at which processes that are to end are looked for.
@@ -136,7 +137,7 @@ fn running_processes() -> Option<Vec<Process>> {
 
 /// Reads a process; `None` if it has ended.
 fn read_process(number: i32) -> Option<Process> {
-    let stat = fs::read(format!("/proc/{number}/stat")).ok()?;
+    let stat = spine_file::read(format!("/proc/{number}/stat"), SMALL_FILE_BYTES_MAX).ok()?;
     let stat = String::from_utf8_lossy(&stat);
     // The fields follow the name, which may contain anything. proc_pid_stat(5) numbers them from 3 on.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
@@ -151,7 +152,7 @@ fn read_process(number: i32) -> Option<Process> {
 
 /// True if this process ignores SIGHUP, as under `nohup`. False on a system without `/proc`.
 pub(super) fn ignores_hangups() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let status = spine_file::read_text("/proc/self/status", SMALL_FILE_BYTES_MAX).unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     // The lowest bit of the mask is signal 1.
     ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)

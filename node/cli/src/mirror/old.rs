@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use spine_file::limits::DOCUMENT_BYTES_MAX;
 use spine_mirror::{OldRegistry, TlsPem};
 
 use crate::exit::Failure;
@@ -122,7 +123,8 @@ impl OldOptions {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|error| Failure::Usage(format!("can't read {}: {error}", path.display())))
+    spine_file::read(path, DOCUMENT_BYTES_MAX)
+        .map_err(|error| Failure::Usage(format!("can't read {}: {error}", path.display())))
 }
 
 /// Reads a file, or all files of a directory.

@@ -18,9 +18,12 @@ const TEXT_WIDTH_MIN: usize = 20;
 /// Indentation of a cell below its row.
 const BELOW: &str = "    ";
 
-/// Table whose layout is decided.
+/// Layout of a table. It keeps no rows: all are measured, then it is fitted, and then each is formatted.
 pub(super) struct Table {
     columns: Vec<Column>,
+    optional: &'static [&'static str],
+    aligned_width_max: usize,
+    terminal: Option<usize>,
     /// Width of the terminal, if the last column is wrapped to it.
     wrapped_at: Option<usize>,
     /// Names of the columns that are left out although they have content.
@@ -29,41 +32,57 @@ pub(super) struct Table {
 
 struct Column {
     name: &'static str,
-    /// The name, and then the text for each row.
-    cells: Vec<String>,
+    /// Position among the cells of a row.
+    cell: usize,
     width: usize,
+    /// Width of the longest word, if the table wraps.
+    word_width: usize,
+    has_content: bool,
     is_cut: bool,
 }
 
 impl Table {
-    /// Lays rows out for a terminal of this width, or for a pipe.
-    pub(super) fn new<R: Row>(rows: &[R], terminal: Option<usize>) -> Self {
-        let column = |name: &&'static str| Column {
+    /// Begins a layout for a terminal of this width, or for a pipe.
+    pub(super) fn new<R: Row>(terminal: Option<usize>) -> Self {
+        let column = |(cell, name): (usize, &&'static str)| Column {
             name,
-            cells: vec![(*name).to_owned()],
+            cell,
             width: name.width(),
+            word_width: word_width(name),
+            has_content: false,
             is_cut: terminal.is_some() && R::FREE_TEXT == Some(*name),
         };
-        let mut columns: Vec<_> = R::HEADER.iter().map(column).collect();
-        for row in rows {
-            for (column, cell) in columns.iter_mut().zip(row.cells()) {
-                let cell = sanitize(&cell);
-                column.width = column.width.max(cell.width().min(R::ALIGNED_WIDTH_MAX));
-                column.cells.push(cell);
-            }
+        Self {
+            columns: R::HEADER.iter().enumerate().map(column).collect(),
+            optional: R::OPTIONAL,
+            aligned_width_max: R::ALIGNED_WIDTH_MAX,
+            terminal,
+            wrapped_at: terminal.filter(|_| R::WRAPS),
+            left_out: Vec::new(),
         }
-        let mut table = Self { columns, wrapped_at: terminal.filter(|_| R::WRAPS), left_out: Vec::new() };
-        if let Some(terminal) = terminal {
-            table.fit(R::OPTIONAL, terminal);
-        }
-        table
     }
 
-    fn fit(&mut self, optional: &[&str], terminal: usize) {
+    /// Widens the columns for a row.
+    pub(super) fn measure(&mut self, cells: &[String]) {
+        for (column, cell) in self.columns.iter_mut().zip(cells) {
+            let cell = sanitize(cell);
+            column.width = column.width.max(cell.width().min(self.aligned_width_max));
+            column.has_content |= cell != "-";
+            if self.wrapped_at.is_some() {
+                column.word_width = column.word_width.max(word_width(&cell));
+            }
+        }
+    }
+
+    /// Narrows the table to its terminal.
+    pub(super) fn fit(&mut self) {
+        let Some(terminal) = self.terminal else {
+            return;
+        };
         // A column without content goes first, however important it is otherwise.
         for with_content in [false, true] {
-            for name in optional {
-                let is_next = |column: &Column| column.name == *name && column.has_content() == with_content;
+            for name in self.optional {
+                let is_next = |column: &Column| column.name == *name && column.has_content == with_content;
                 if self.least_width() > terminal
                     && let Some(at) = self.columns.iter().position(is_next)
                 {
@@ -85,8 +104,7 @@ impl Table {
             if column.is_cut {
                 column.width.min(TEXT_WIDTH_MIN)
             } else if at == last && self.wrapped_at.is_some() {
-                let words = column.cells.iter().flat_map(|cell| cell.split(' '));
-                column.width.min(words.map(UnicodeWidthStr::width).fold(TEXT_WIDTH_MIN, usize::max))
+                column.width.min(column.word_width.max(TEXT_WIDTH_MIN))
             } else {
                 column.width
             }
@@ -94,18 +112,22 @@ impl Table {
         widths.sum::<usize>() + last * BETWEEN.len()
     }
 
-    /// Text of the header and of each row. That of a wrapped row has several lines.
-    pub(super) fn rows(&self, is_coloured: bool) -> impl Iterator<Item = String> {
-        let count = self.columns.first().map_or(0, |column| column.cells.len());
-        (0..count).map(move |row| self.row(row, is_coloured))
+    /// Text of the header.
+    pub(super) fn header(&self, is_coloured: bool) -> String {
+        self.line(|column| column.name.to_owned(), is_coloured)
     }
 
-    fn row(&self, row: usize, is_coloured: bool) -> String {
+    /// Text of a row. That of a wrapped row has several lines.
+    pub(super) fn row(&self, cells: &[String], is_coloured: bool) -> String {
+        self.line(|column| cells.get(column.cell).map(|cell| sanitize(cell)).unwrap_or_default(), is_coloured)
+    }
+
+    fn line(&self, text_of: impl Fn(&Column) -> String, is_coloured: bool) -> String {
         let mut parts = Vec::new();
         // Counted apart, because colours have bytes and no width.
         let mut used = 0;
         for (at, column) in self.columns.iter().enumerate() {
-            let whole = column.cells.get(row).map_or("", String::as_str);
+            let whole = &*text_of(column);
             let cell = if column.is_cut { cut(whole, column.width) } else { whole.into() };
             let style = if is_coloured { colour::of_cell(column.name, whole) } else { Style::new() };
             let is_last = at + 1 == self.columns.len();
@@ -122,10 +144,8 @@ impl Table {
     }
 }
 
-impl Column {
-    fn has_content(&self) -> bool {
-        self.cells.iter().skip(1).any(|cell| cell != "-")
-    }
+fn word_width(cell: &str) -> usize {
+    cell.split(' ').map(UnicodeWidthStr::width).max().unwrap_or(0)
 }
 
 /// Completes a row with a last cell that is too long for the rest of the line, which begins at `used`.

@@ -1,7 +1,8 @@
 //! Memory that this process may use: that of the machine, or less in a container or a unit of systemd.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_registry::memory::MemoryLimit;
 
 /// Memory that is assumed if the system doesn't tell.
@@ -9,7 +10,7 @@ const ASSUMED: MemoryLimit = MemoryLimit(2 << 30);
 
 /// Memory that this process may use. It changes when its container is resized.
 pub fn of_process() -> MemoryLimit {
-    limit_in(&|path| fs::read_to_string(path).ok()).map_or(ASSUMED, MemoryLimit)
+    limit_in(&|path| spine_file::read_text(path, SMALL_FILE_BYTES_MAX).ok()).map_or(ASSUMED, MemoryLimit)
 }
 
 /// Memory of a node that runs within another program: half of the process's, and no less than a server needs

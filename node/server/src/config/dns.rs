@@ -1,7 +1,6 @@
 //! Options of DNS.
 
 use std::{
-    fs,
     net::{IpAddr, SocketAddr},
     path::Path,
     str::FromStr,
@@ -10,6 +9,7 @@ use std::{
 
 use serde::Deserialize;
 use spine_dns::{Domain, ServiceTtls};
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_replica::owner_only;
 
 use super::{
@@ -95,7 +95,7 @@ fn read_token(path: &Path) -> Result<Secret, ConfigError> {
     let unreadable = |error| wrong(format!("can't read {}: {error}", shown_path(path).display()));
     let checked = owner_only::check(path).map_err(unreadable)?;
     checked.map_err(|error| wrong(error.to_string()))?;
-    let text = fs::read_to_string(path).map_err(unreadable)?;
+    let text = spine_file::read_text(path, SMALL_FILE_BYTES_MAX).map_err(unreadable)?;
     match text.trim() {
         "" => Err(wrong(format!("{} is empty", path.display()))),
         token => Ok(token.parse().expect("a secret has any form")),
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn only_its_owner_may_read_the_token() {
-        use std::os::unix::fs::PermissionsExt;
+        use std::{fs, os::unix::fs::PermissionsExt};
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), "secret\n").unwrap();
         let options = || Options { dns_token_file: Some(file.path().into()), ..Options::default() };

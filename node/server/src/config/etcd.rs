@@ -1,8 +1,9 @@
 //! Options of etcd's API.
 
-use std::{fs, io, path::Path, time::Duration};
+use std::{io, path::Path, time::Duration};
 
 use spine_etcd::{Settings, TokenSettings};
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_replica::owner_only;
 
 use super::{
@@ -67,5 +68,5 @@ fn settings(options: &Options) -> Result<Settings, ConfigError> {
 
 fn read_key(path: &Path) -> io::Result<Vec<u8>> {
     owner_only::check(path)?.map_err(io::Error::other)?;
-    fs::read(path)
+    spine_file::read(path, SMALL_FILE_BYTES_MAX)
 }

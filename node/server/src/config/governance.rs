@@ -9,6 +9,7 @@ use std::{
 
 use serde::Deserialize;
 use spine_core::access::Mode;
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_grant::{KeyFileError, PublicKey};
 use spine_registry::access::hash_secret;
 use spine_replica::{
@@ -134,7 +135,7 @@ fn read_secret(path: &Path) -> Result<Secret, ConfigError> {
     let unreadable = |error| wrong(format!("can't read {}: {error}", shown_path(path).display()));
     let checked = owner_only::check(path).map_err(unreadable)?;
     checked.map_err(|error| wrong(error.to_string()))?;
-    let text = crate::definitions::encoding::read(path).map_err(unreadable)?;
+    let text = crate::definitions::encoding::read_within(path, SMALL_FILE_BYTES_MAX).map_err(unreadable)?;
     Ok(Secret(text.trim().into()))
 }
 

@@ -5,12 +5,13 @@ use std::{fs, path::Path};
 
 use spine_consul::{DiskSpace, Machine, Memory, OperatingSystem, Processor};
 use spine_core::WallTime;
+use spine_file::limits::DOCUMENT_BYTES_MAX;
 
 use crate::machine::Disk;
 
 /// Describes this machine, and the file system of a directory.
 pub(super) fn describe(data_dir: &Path, now: WallTime) -> Machine {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    let read = |path: &str| spine_file::read_text(path, DOCUMENT_BYTES_MAX).unwrap_or_default();
     Machine {
         memory: memory(&read("/proc/meminfo")),
         processors: processors(&read("/proc/cpuinfo")),

@@ -2,11 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, fs, io,
+    fmt, io,
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
+use spine_file::limits::SAVED_FILE_BYTES_MAX;
 use spine_identity::write_private;
 
 const FILE_NAME: &str = "definition-files.json";
@@ -44,7 +45,7 @@ impl Memory {
     /// Reads the memory. `None` if there is none yet.
     pub(super) fn load(data_dir: &Path) -> Result<Option<Self>, MemoryError> {
         let path = data_dir.join(FILE_NAME);
-        match fs::read(&path) {
+        match spine_file::read(&path, SAVED_FILE_BYTES_MAX) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|_| MemoryError::Damaged(path)),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 Ok(None)

@@ -1,8 +1,8 @@
 //! Choice of the reading of each file, and the sum of all files.
 
 use std::{
-    collections::BTreeMap,
-    io,
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -10,9 +10,10 @@ use super::{
     DefinitionError, Definitions, FileOptions,
     content::Content,
     memory::{GoodText, Memory, MemoryError},
-    release_0_4,
-    settings::extend_unique,
-    strict,
+    release_0_4, strict,
+};
+use crate::limits::{
+    DEFINITION_ERRORS_MAX, DEFINITION_FILE_BYTES_MAX, DEFINITIONS_BYTES_MAX, IGNORED_SETTINGS_MAX,
 };
 
 /// File as it is now.
@@ -22,8 +23,22 @@ pub(super) struct SourceFile {
 }
 
 impl SourceFile {
-    pub(super) fn read(path: PathBuf) -> Self {
-        Self { text: super::encoding::read(&path), path }
+    /// Reads files, and returns them in the given order. If they are too large together, the largest are
+    /// refused, so that a stray dump doesn't displace a definition.
+    pub(super) fn read_all(paths: Vec<PathBuf>) -> Vec<Self> {
+        let mut paths: Vec<_> = paths.into_iter().enumerate().collect();
+        paths.sort_by_cached_key(|(_, path)| fs::metadata(path).map_or(0, |metadata| metadata.len()));
+        let mut left = DEFINITIONS_BYTES_MAX;
+        let mut read = |path: &Path| {
+            let bytes = spine_file::read(path, DEFINITION_FILE_BYTES_MAX)?;
+            left = left.checked_sub(bytes.len() as u64).ok_or_else(|| {
+                spine_file::too_large("with it, the definition files are", DEFINITIONS_BYTES_MAX)
+            })?;
+            super::encoding::decode(bytes)
+        };
+        let files: BTreeMap<_, _> =
+            paths.into_iter().map(|(at, path)| (at, Self { text: read(&path), path })).collect();
+        files.into_values().collect()
     }
 }
 
@@ -120,13 +135,15 @@ impl<'a> Merger<'a> {
                 }
                 self.add_good(path, reading);
             } else {
-                let problem = reading.content.errors.join("; ");
+                let problem = first_of(&reading.content.errors, DEFINITION_ERRORS_MAX, "; ");
                 wrong.push((path.clone(), reading.content, DefinitionError::Invalid { path, problem }));
             }
         }
         for (path, readable, error) in wrong {
             if self.add_last_good(&path) {
                 self.warn(format!("{error}. The last good form of the file stays in use"));
+            } else if matches!(error, DefinitionError::Unreadable { .. }) {
+                self.warn(format!("{error}. The file is left out"));
             } else {
                 self.warn(format!("{error}. The file is used as far as it can be read"));
                 self.add(path, readable);
@@ -158,7 +175,7 @@ impl<'a> Merger<'a> {
             result.checks.extend(content.checks);
             result.scripts.extend(content.scripts);
             result.settings.merge(content.settings);
-            extend_unique(&mut ignored, content.ignored);
+            ignored.extend(content.ignored);
             result.warnings.extend(content.warnings.iter().map(|text| format!("{}: {text}", path.display())));
         }
         for check in &result.checks {
@@ -173,10 +190,12 @@ impl<'a> Merger<'a> {
                 ));
             }
         }
+        let mut seen = BTreeSet::new();
+        ignored.retain(|name| seen.insert(name.clone()));
         if !ignored.is_empty() {
             result.warnings.push(format!(
                 "these settings of the definition files have no effect: {}",
-                ignored.join(", ")
+                first_of(&ignored, IGNORED_SETTINGS_MAX, ", ")
             ));
         }
         // The only check of a service may have moved into a file that is wrong.
@@ -261,6 +280,14 @@ impl<'a> Merger<'a> {
             content.add_placeholder(service);
         }
         self.contents.insert(path, content);
+    }
+}
+
+/// Joins the first texts, and counts the others.
+fn first_of(texts: &[String], count_max: usize, between: &str) -> String {
+    match texts.split_at_checked(count_max) {
+        Some((first, rest @ [_, ..])) => format!("{}{between}and {} more", first.join(between), rest.len()),
+        _ => texts.join(between),
     }
 }
 

@@ -9,7 +9,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     path::{Path, PathBuf},
 };
 
@@ -17,6 +16,7 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use spine_consul::offer::CheckOffer;
 use spine_core::{CheckId, InstanceId, Rejection, Service, access::Reason};
+use spine_file::limits::SAVED_FILE_BYTES_MAX;
 use spine_model::catalog::{AgentService, DetailedCheck, Sidecar};
 use spine_registry::Error;
 
@@ -120,7 +120,7 @@ struct Refusal {
 impl<N: OwnNode> Registrar<N> {
     /// Begins with the definitions of a start. Nothing is sent before [`settle`](Self::settle).
     pub(crate) fn new(node: N, data_dir: &Path, definitions: &Definitions, is_upgrade: bool) -> Self {
-        let stored = fs::read(data_dir.join(FILE_NAME)).ok();
+        let stored = spine_file::read(data_dir.join(FILE_NAME), SAVED_FILE_BYTES_MAX).ok();
         let stored: Option<Vec<_>> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let is_adoption_due = is_upgrade && stored.is_none() && definitions.is_complete;
         let owned: BTreeMap<RowId, Option<String>> = stored.into_iter().flatten().collect();

@@ -5,8 +5,9 @@
 
 mod hcl;
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 use spine_model::names::folded;
 
@@ -18,6 +19,13 @@ use super::{
 /// Reads a file. `None` if release 0.4.0 didn't start with it.
 pub(super) fn read(file: &Path, text: &str) -> Option<Content> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    // A stray dump is not worth parsing: as a `Value` it takes up to 30 times its size.
+    let defines =
+        |name: &String| ["service", "services", "check", "checks"].contains(&&*name.to_ascii_lowercase());
+    if is_json(file) && !serde_json::from_str::<BTreeMap<String, IgnoredAny>>(text).ok()?.keys().any(defines)
+    {
+        return Some(Content::default());
+    }
     let root: Map<String, Value> =
         if is_json(file) { serde_json::from_str(text).ok()? } else { hcl::parse(text)? };
     let mut entries = Vec::new();

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use serde::de::DeserializeOwned;
 use spine_model::{
     names::{folded, shown},
-    syntax::Member,
+    syntax::{Member, Node},
 };
 
 use super::{block::NO_BLOCK, content::Content};
@@ -65,7 +65,7 @@ impl ClientSettings {
     }
 }
 
-pub(super) fn extend_unique(list: &mut Vec<String>, more: impl IntoIterator<Item = String>) {
+fn extend_unique(list: &mut Vec<String>, more: impl IntoIterator<Item = String>) {
     for item in more {
         if !list.contains(&item) {
             list.push(item);
@@ -80,7 +80,7 @@ pub(super) fn read(member: &Member, content: &mut Content) {
 
 /// `parent` names the blocks around the member, each with a dot after it.
 fn read_below(parent: &str, member: &Member, content: &mut Content) {
-    if member.value.to_value().is_null() {
+    if matches!(&member.value, Node::Scalar(value) if value.is_null()) {
         return;
     }
     let name = format!("{parent}{}", shown(&member.key));

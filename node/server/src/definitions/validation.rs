@@ -54,7 +54,7 @@ impl Validation {
     }
 
     fn add_definitions(&mut self, paths: &[&PathBuf], scripts: Option<Duration>) {
-        let files: Vec<_> = self.list(paths).into_iter().map(SourceFile::read).collect();
+        let files = SourceFile::read_all(self.list(paths));
         for SourceFile { path, text } in &files {
             if let Ok(text) = text
                 && let Some(old) = release_0_4::read(path, text)

@@ -14,6 +14,7 @@ use spine_core::{
     access::{Mode, SecretHash},
     identity::{Identity, IdentityChange, IdentityRejection, IdentityRole, Newcomer},
 };
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_identity::{HostCertificate, InvitationSecret, verify_proof};
 use spine_proto::v1::{self, enrollment_server::EnrollmentServer};
 use spine_registry::{Context, Error, Registry};
@@ -197,8 +198,11 @@ impl Call<'_> {
         match self.newcomer.role {
             IdentityRole::Server => {
                 response.authority = authority.expose();
-                let keys =
-                    self.keeper.seal_keys().into_iter().map(|file| std::fs::read(file).map(Into::into));
+                let keys = self
+                    .keeper
+                    .seal_keys()
+                    .into_iter()
+                    .map(|file| spine_file::read(file, SMALL_FILE_BYTES_MAX).map(Into::into));
                 let unreadable =
                     |error| Error::NoSealKey(format!("this server can't read its key: {error}").into());
                 response.seal_keys = keys.collect::<Result<_, _>>().map_err(unreadable)?;

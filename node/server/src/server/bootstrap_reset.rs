@@ -2,12 +2,14 @@
 
 use std::{fs, path::Path};
 
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
+
 /// Name of the file in the data directory. It is that of Consul.
 const FILE: &str = "acl-bootstrap-reset";
 
 /// Number in the file, if there is one.
 pub(super) fn read(data_dir: &Path) -> Option<u64> {
-    let text = fs::read_to_string(data_dir.join(FILE)).ok()?;
+    let text = spine_file::read_text(data_dir.join(FILE), SMALL_FILE_BYTES_MAX).ok()?;
     let index = text.trim().parse().ok();
     if index.is_none() {
         tracing::warn!("{FILE} in the data directory doesn't contain a number");

@@ -5,7 +5,6 @@
 
 use std::{
     fmt::Display,
-    fs,
     future::ready,
     io,
     path::PathBuf,
@@ -30,6 +29,7 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 use spine_core::WallTime;
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_registry::{
     Registry,
     login::{Identities, LoginHost, LoginRequest},
@@ -204,7 +204,9 @@ impl LoginHost for LoginClient {
         let Some(path) = &self.kubernetes_token else {
             return Ok(None);
         };
-        let read = |path: &PathBuf| -> io::Result<Arc<str>> { Ok(fs::read_to_string(path)?.trim().into()) };
+        let read = |path: &PathBuf| -> io::Result<Arc<str>> {
+            Ok(spine_file::read_text(path, SMALL_FILE_BYTES_MAX)?.trim().into())
+        };
         let token =
             read(path).map_err(|error| format!("can't read {}: {error}", shown_path(path).display()))?;
         Ok(Some(token))
@@ -227,6 +229,8 @@ pub(super) fn accept(registry: &dyn Registry, datacenter: &str, client: LoginCli
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use std::net::SocketAddr;
 
     use rustls::{ServerConfig, pki_types::PrivateKeyDer};

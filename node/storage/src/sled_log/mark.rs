@@ -9,6 +9,8 @@
 
 use std::{fs, io, os::unix::fs::FileExt, path::Path};
 
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
+
 use crate::sled::db;
 
 /// Name of the file.
@@ -67,7 +69,7 @@ impl MarkFile {
     /// Opens the existing file and reads its content. The content is `None` if it is invalid.
     pub(super) fn open(dir: &Path) -> io::Result<(Self, Option<MarkContent>)> {
         let path = dir.join(NAME);
-        let noted = MarkContent::decode(&fs::read(&path)?);
+        let noted = MarkContent::decode(&spine_file::read(&path, SMALL_FILE_BYTES_MAX)?);
         let file = fs::File::options().write(true).open(&path)?;
         Ok((Self(file), noted))
     }

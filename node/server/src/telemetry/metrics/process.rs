@@ -2,6 +2,8 @@
 
 use std::{fs, time::Duration};
 
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
+
 /// Resource usage of this process.
 pub(super) struct Usage {
     pub(super) resident_bytes: u64,
@@ -11,7 +13,7 @@ pub(super) struct Usage {
 
 /// Reads the usage on Linux. Returns `None` on other systems.
 pub(super) fn usage() -> Option<Usage> {
-    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let statm = spine_file::read_text("/proc/self/statm", SMALL_FILE_BYTES_MAX).ok()?;
     let resident_pages: u64 = statm.split_whitespace().nth(1)?.parse().ok()?;
     let page = u64::try_from(rustix::param::page_size()).ok()?;
     let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
