@@ -12,6 +12,7 @@ mod instance_update;
 mod keys_restore;
 mod operation;
 mod partial;
+mod restore_step;
 mod row;
 mod secret;
 
@@ -30,6 +31,7 @@ pub use self::{
     keys_restore::{KeysRestore, RestoredKey},
     operation::Operation,
     partial::{PartialRegistration, UnstatedFields},
+    restore_step::RestoreStep,
     secret::{EncryptedValue, NewDataKey, ResealedKey, SecretDelete, SecretPut, SecretUpdate},
 };
 use crate::{
@@ -230,6 +232,8 @@ pub enum Command {
     PartialRegistration(Box<PartialRegistration>),
     /// Change the weights, tags or metadata of an instance.
     InstanceUpdate(Box<InstanceUpdate>),
+    /// Execute a command of a restore, even if the cluster is full.
+    RestoreStep(Box<RestoreStep>),
 }
 
 /// Store a value under a key.

@@ -162,6 +162,8 @@ pub enum Feature {
     ExtensionsStored,
     /// Registrations that keep the fields that they don't state, and updates of single fields of an instance.
     PartialWrites,
+    /// The steps of a restore aren't refused when the cluster is full.
+    RestoreSteps,
 }
 
 impl Feature {
@@ -239,6 +241,7 @@ impl Feature {
             | Self::DoubledRenewals
             | Self::ExtensionsStored
             | Self::PartialWrites
+            | Self::RestoreSteps
             | Self::NewInstancesGetAMinute
             | Self::ShortHeartbeatsCount
             | Self::QueuesHaveLockDelays

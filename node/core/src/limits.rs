@@ -155,6 +155,9 @@ pub const HOLD_LIMIT_DEFAULT: Ttl = Ttl::seconds(600);
 pub const HOLD_MAX: Ttl = Ttl::seconds(24 * 3600);
 /// Longest time that the settings of the autopilot may contain.
 pub const AUTOPILOT_TIME_MAX: Ttl = Ttl::seconds(24 * 3600);
+/// Memory by which the result of a restore may exceed the cluster's capacity, in bytes. A full cluster is
+/// beyond it by the last entries that it accepted, and its own snapshot must fit.
+pub const RESTORE_EXCESS_BYTES_MAX: u64 = 16 << 20;
 /// Greatest number of keys that one command restores from a snapshot.
 pub const RESTORED_KEYS_MAX: usize = bound(1_000, 3);
 /// Greatest number of servers in a cluster.

@@ -220,6 +220,19 @@ impl Proof {
         self.rows.push(chunk, |row| self.computed.add(row))
     }
 
+    /// Adds the next chunk, and calls `take` for each row that ends in it.
+    ///
+    /// # Errors
+    /// A row can't be decoded, or `take` refuses it.
+    #[doc(hidden)]
+    pub fn push_rows(
+        &mut self,
+        chunk: &[u8],
+        mut take: impl FnMut(&[u8]) -> Result<(), DecodeError>,
+    ) -> Result<(), RestoreError> {
+        self.rows.push(chunk, |row| self.computed.add(row).and_then(|()| take(row)))
+    }
+
     /// Header that matches the rows so far, for tests that change rows. `None` if no state has these rows.
     #[doc(hidden)]
     pub fn computed_header(&self) -> Option<Header> {

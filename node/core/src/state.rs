@@ -34,7 +34,8 @@ mod register;
 mod removal;
 mod renew;
 mod report;
-mod restore_plan;
+#[doc(hidden)]
+pub mod restore_plan;
 mod rows;
 mod secret;
 mod session;
@@ -66,7 +67,7 @@ use self::{
 };
 pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
 use crate::{
-    access::{Governance, Need, Needs, SecretHash, UserLogin},
+    access::{Governance, Need, Needs, RequestAuthor, SecretHash, UserLogin},
     audit::AuditTrail,
     catalog::{Catalog, HostTombstones, Instance},
     change_log::{ChangeLog, LogBounds},
@@ -216,8 +217,8 @@ impl State {
         let mut batch = Batch::default();
         for request in &entry.requests {
             // The event of a config entry doesn't have its former content. No other command changes one.
-            let former_config =
-                matches!(request.command, Command::ConfigEntry(_)).then(|| self.stored.config.clone());
+            let former_config = matches!(request.command.unmarked(), Command::ConfigEntry(_))
+                .then(|| self.stored.config.clone());
             let (applied, events) = self.apply_request(request, entry.wall);
             self.extend_timeline(request, entry.wall, &events, former_config.as_ref());
             batch.applied.push(applied);
@@ -280,7 +281,7 @@ impl State {
         (applied, w.events)
     }
 
-    /// Calls the function that executes the command. `needs` are those of the command, if they are known
+    /// Checks a request and executes its command. `needs` are those of the command, if they are known
     /// already.
     fn dispatch(
         &mut self,
@@ -301,6 +302,15 @@ impl State {
             self.check_quota()
                 .or_else(|full| self.is_exempt_from_quota(command).then_some(()).ok_or(full))?;
         }
+        self.execute(w, author, command)
+    }
+
+    fn execute(
+        &mut self,
+        w: &mut Writer,
+        author: &RequestAuthor,
+        command: &Command,
+    ) -> Result<Outcome, Rejection> {
         match command {
             Command::Put(put) => self.put(w, put),
             Command::Delete(delete) => Ok(self.kv.delete(w, delete)),
@@ -346,6 +356,7 @@ impl State {
             Command::NestedTxn(txn) => self.nested_txn(w, txn).map(Outcome::NestedTxn),
             Command::Etcd(update) => self.update_etcd(w, update),
             Command::Identity(change) => self.change_identity(w, author, change),
+            Command::RestoreStep(step) => self.execute(w, author, step.command()),
         }
     }
 

@@ -98,6 +98,7 @@ impl Command {
             Self::AutopilotSet(update) => check_autopilot(&update.settings),
             Self::Mirror(update) => check_mirror(update),
             Self::KeysRestore(restore) => check_keys_restore(restore),
+            Self::RestoreStep(step) => step.command().check(),
             Self::NestedTxn(txn) => txn.check(),
             Self::Etcd(update) => update.check(),
             Self::Identity(change) => change.check(),

@@ -142,6 +142,10 @@ cases! { f:
             .map(|n| RestoredKey { key: f.scattered(n), value: bytes(2_000), flags: 0, lock_index: 0 })
             .collect(),
     }))],
+    RestoreStep => [f.many("most checks", |n| {
+        let register = register(CROWDED, f.instances + n, limits::CHECKS_PER_REGISTRATION_MAX);
+        Command::Register(register.into()).into_restore_step()
+    })],
     Mirror => [copies(f)],
     Operation => [f.many("record", |_| Command::Operation(Operation::RotateSeal))],
     Identity => identity_changes(f),

@@ -11,7 +11,7 @@ use crate::{
 /// All addresses at which a command registers instances. The address of a node counts, because it is that of
 /// the instances without one of their own. So do the further addresses, such as `wan`.
 pub fn registered_addresses(command: &Command, state: &State) -> Vec<Arc<str>> {
-    match command {
+    match command.unmarked() {
         Command::Register(register) => of_registration(register, state),
         Command::Registration(registration) => of_registration(&registration.register, state),
         Command::PartialRegistration(partial) if partial.unstated.node_address => {

@@ -152,6 +152,10 @@ impl<'a> Needs<'a> {
             Command::Governance(_) | Command::AuditKeep(_) | Command::KeysRestore(_) => {
                 self.add(Need::unnamed(Access::Write, Resource::Governance));
             }
+            Command::RestoreStep(step) => {
+                self.add(Need::unnamed(Access::Write, Resource::Governance));
+                return self.command(step.command());
+            }
             Command::Identity(change) => {
                 self.add(Need::unnamed(Access::Write, Resource::Governance));
                 if change.needs_operator() {

@@ -70,6 +70,7 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         | Command::Txn(_)
         | Command::NestedTxn(_)
         | Command::KeysRestore(_)
+        | Command::RestoreStep(_)
         | Command::Register(_)
         | Command::Registration(_)
         | Command::PartialRegistration(_)

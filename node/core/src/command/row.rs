@@ -111,6 +111,11 @@ impl Command {
             Self::Identity(change) => {
                 ("identity", Feature::Identities, Growth::of(change.host().is_some()), None)
             }
+            Self::RestoreStep(step) => {
+                let CommandRow { name, feature, .. } = step.command().row();
+                let feature = std::cmp::max_by_key(feature, Feature::RestoreSteps, |feature| feature.level());
+                (name, feature, Never, None)
+            }
         };
         CommandRow { name, feature, growth, repeatable }
     }

@@ -1,24 +1,43 @@
 //! Plan for restoring a saved state into a running cluster: the commands that change what differs.
+//!
+//! ```text
+//! rows of a snapshot -> Survey -> RowStore, such as a file -> SavedState --+
+//!                                                                          +-> Planner -> a step
+//!                                                       the newest state --+
+//! ```
+//!
+//! Neither the saved state nor the whole plan is in memory, and no state is held from one step to the next.
 
-use super::{State, member};
-use crate::{
-    catalog::{Instance, Node},
-    command::{
-        CheckDefinition, Command, Deregister, ExistingChecks, Guard, KeysRestore, Register, Registration,
-        RestoredKey, Scope, Target,
-    },
-    feature::Feature,
-    health::Check,
-    id::{Key, NodeName},
-    identity::IdentityChange,
-    kv::KeyRange,
-    limits,
-    outcome::Rejection,
-    stored::{ConfigUpdate, PreparedQueryUpdate},
+mod catalog;
+mod keys;
+mod planner;
+mod room;
+mod saved;
+
+pub use self::{
+    planner::Planner,
+    room::is_for_lack_of_room,
+    saved::{RowStore, SavedState, Survey},
 };
+use super::State;
+use crate::{codec::DecodeError, command::Command, outcome::Rejection};
 
-/// Bytes of the values after which a command takes no further key.
-const KEY_BYTES_PER_COMMAND: usize = 1 << 20;
+/// Reason for which a restore can't be planned.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PlanError {
+    /// The cluster can't take the saved state.
+    #[error(transparent)]
+    Refused(#[from] Rejection),
+    /// The [`RowStore`] has failed.
+    #[error("the saved rows can't be read: {0}")]
+    Unreadable(String),
+}
+
+impl From<DecodeError> for PlanError {
+    fn from(error: DecodeError) -> Self {
+        Self::Unreadable(error.to_string())
+    }
+}
 
 /// Commands that restore a saved state. Those of one step may be executed in any order, and at the same time.
 /// Each may be repeated.
@@ -47,285 +66,26 @@ impl State {
     /// operators are revoked, as by every restore.
     ///
     /// # Errors
-    /// The feature level in force doesn't support a command, or the saved keys and services need more than
+    /// The feature level in force doesn't support a command, or the result needs more than
     /// the quota. Config entries beyond the limits on work need feature level 8.
     pub fn restoration(&self, saved: &Self) -> Result<Restoration, Rejection> {
-        let used = saved.kv.rows.bytes() + saved.catalog.instances.bytes() + saved.health.checks.bytes();
-        let limit = self.quota();
-        if used > limit {
-            return Err(Rejection::QuotaExceeded { used, limit });
-        }
-        let leases = self.leases.iter().map(|(id, _)| Command::LeaseRevoke(id));
-        let invitations = self.identities().invitations().filter(|row| row.ends_with_restore());
-        let revocations = invitations.map(|row| IdentityChange::RevokeInvitation(row.id.clone()));
-        let mut steps = vec![
-            leases.chain(revocations.map(|change| Command::Identity(change.into()))).collect(),
-            self.keys_to_restore(saved),
-            self.rows_to_remove(saved),
-            self.hosts_to_register(saved),
-            self.rows_to_register(saved),
-        ];
-        steps.extend(self.queries_to_restore(saved));
-        steps.extend(self.config_to_restore(saved));
-        let restoration = Restoration { steps };
-        let rejected = restoration.commands().find_map(|command| self.admits(command).err());
-        rejected.map_or(Ok(()), Err)?;
-        Ok(restoration)
-    }
-
-    /// Commands for the intervals of keys in which something differs. Together the intervals have all keys.
-    fn keys_to_restore(&self, saved: &Self) -> Vec<Command> {
-        let mut commands = Vec::new();
-        let mut start = Key::new();
-        // The deadline that ends a delayed place isn't restored.
-        let rows = saved.kv.rows(&KeyRange::all());
-        let mut rows = rows.filter(|(_, row)| row.lease.is_none() && !row.is_delayed_place()).peekable();
-        loop {
-            let mut keys = Vec::new();
-            let mut bytes = 0;
-            while bytes < KEY_BYTES_PER_COMMAND && keys.len() < limits::RESTORED_KEYS_MAX {
-                let Some((key, row)) = rows.next() else { break };
-                bytes += key.len() + row.value.len();
-                keys.push(RestoredKey {
-                    key,
-                    value: row.value.clone(),
-                    flags: row.flags,
-                    lock_index: row.lock_index,
-                });
-            }
-            let end = rows.peek().map(|(key, _)| key.clone());
-            let is_last = end.is_none();
-            let next = end.clone().unwrap_or_default();
-            let range = KeyRange { start: std::mem::replace(&mut start, next), end };
-            if !self.has_keys(&range, &keys) {
-                commands.push(Command::KeysRestore(KeysRestore { range, keys }));
-            }
-            if is_last {
-                return commands;
-            }
-        }
-    }
-
-    /// True if an interval has exactly these keys, and none of them is locked or ends with a lease.
-    fn has_keys(&self, range: &KeyRange, keys: &[RestoredKey]) -> bool {
-        let is_same = |((key, row), restored): ((Key, std::sync::Arc<crate::KvRow>), &RestoredKey)| {
-            key == restored.key
-                && row.value == restored.value
-                && row.flags == restored.flags
-                && row.lock_index >= restored.lock_index
-                && row.lease.is_none()
-                && row.lock.is_none()
-        };
-        self.kv.count(range) == keys.len() as u64 && self.kv.rows(range).zip(keys).all(is_same)
-    }
-
-    /// Removals of nodes, instances and checks that the saved state doesn't have.
-    fn rows_to_remove(&self, saved: &Self) -> Vec<Command> {
-        let scope = if self.has(Feature::AgentsOwnTheirRows) { Scope::Host } else { Scope::Node };
-        let remove =
-            |node: &NodeName, target| Command::Deregister(Deregister { node: node.clone(), target, scope });
-        let mut commands = Vec::new();
-        for node in self.catalog.nodes() {
-            let is_alive = self.has_living_agent(&node.name);
-            let stays = self.members.contains(&node.name) || is_alive;
-            if saved.catalog.node(&node.name).is_none() && !stays {
-                commands.push(remove(&node.name, Target::Node));
-                continue;
-            }
-            let instances = self.catalog.on_node(&node.name).filter(|instance| {
-                saved.catalog.instance(&instance.key()).is_none() && !is_clusters_instance(instance)
-            });
-            commands.extend(
-                instances.map(|instance| remove(&node.name, Target::Instance(instance.service.id.clone()))),
-            );
-            let checks = self.health.on_node(&node.name).filter(|check| {
-                // The others go with their instance.
-                let is_target_saved =
-                    check.instance_key().is_none_or(|key| saved.catalog.instance(&key).is_some());
-                let stays = is_clusters_check(check) || (check.details.host_lease && is_alive);
-                saved.health.check(&check.key()).is_none() && is_target_saved && !stays
-            });
-            commands
-                .extend(checks.map(|check| remove(&node.name, Target::Check(check.definition.id.clone()))));
-        }
-        commands
-    }
-
-    /// Nodes of the saved state, without those whose id a living host has under another name now.
-    fn nodes_to_restore<'a>(&self, saved: &'a Self) -> impl Iterator<Item = &'a std::sync::Arc<Node>> {
-        saved.catalog.nodes().filter(|node| {
-            let owner = self.catalog.node_with_id(&node.definition.id);
-            owner.is_none_or(|owner| {
-                owner.name == self.resolve_node(&node.name) || !self.has_living_agent(&owner.name)
-            })
+        self.plan_at_once(saved).map_err(|error| match error {
+            PlanError::Refused(rejection) => rejection,
+            PlanError::Unreadable(_) => Rejection::invalid(error.to_string()),
         })
     }
 
-    /// True if a server or a living agent decides about the row of a node.
-    fn has_owner(&self, node: &NodeName) -> bool {
-        self.members.contains(node) || self.has_living_agent(&self.resolve_node(node))
-    }
-
-    fn has_same_node(&self, node: &Node) -> bool {
-        let present = self.catalog.node(&node.name);
-        present
-            .is_some_and(|present| present.definition == node.definition && present.details == node.details)
-    }
-
-    /// Registrations of the saved hosts with their leases. A lease ends unless an agent renews it. One that
-    /// has ended here stays so.
-    fn hosts_to_register(&self, saved: &Self) -> Vec<Command> {
-        let nodes = self.nodes_to_restore(saved).filter(|node| {
-            let is_present = self.has_same_node(node) && self.host_lease(&node.name).is_some();
-            !is_present && !self.has_owner(&node.name)
-        });
-        let register = |node: &std::sync::Arc<Node>| {
-            let mut lease = saved.host_lease(&node.name)?.clone();
-            lease.definition = lease.definition.into_restored_lease();
-            Some(self.registration(node, true, None, vec![&lease]))
-        };
-        nodes.filter_map(register).collect()
-    }
-
-    /// Registrations of everything else in the saved catalog that differs here.
-    fn rows_to_register(&self, saved: &Self) -> Vec<Command> {
-        let mut commands = Vec::new();
-        for node in self.nodes_to_restore(saved) {
-            let writes_node = !self.has_owner(&node.name) && saved.host_lease(&node.name).is_none();
-            let has_node = !writes_node || self.has_same_node(node);
-            let checks: Vec<_> = saved.health.of(&node.name, None).collect();
-            let instances = saved.catalog.on_node(&node.name);
-            let mut instances = instances.filter(|instance| !is_clusters_instance(instance)).peekable();
-            // A former server's node is only needed for what clients registered there.
-            let was_server = checks.iter().any(|check| is_clusters_check(check));
-            if was_server && !self.members.contains(&node.name) && instances.peek().is_none() {
-                continue;
-            }
-            let checks = self.differing(checks.into_iter());
-            if !has_node || !checks.is_empty() {
-                commands.push(self.registration(node, writes_node, None, checks));
-            }
-            for instance in instances {
-                let checks = saved.health.of(&node.name, Some(&instance.service.id));
-                let checks = self.differing(checks);
-                let is_same = self.catalog.instance(&instance.key()).is_some_and(|present| {
-                    // No registration takes this mark away.
-                    let mut details = instance.details.clone();
-                    details.is_from_server_file |= present.details.is_from_server_file;
-                    present.service == instance.service && present.details == details
-                });
-                if !is_same || !checks.is_empty() {
-                    let mut command = self.registration(node, writes_node, Some(instance), checks);
-                    let heartbeat = saved.heartbeats.get(&instance.key()).map(|heartbeat| heartbeat.ttl);
-                    if let Command::Register(register) = &mut command {
-                        register.heartbeat = heartbeat;
-                    } else if let Command::Registration(registration) = &mut command {
-                        registration.register.heartbeat = heartbeat;
-                    }
-                    commands.push(command);
-                }
-            }
+    fn plan_at_once(&self, saved: &Self) -> Result<Restoration, PlanError> {
+        let mut saved = Survey::new(self, None).of_state(saved)?;
+        self.check_room_for(&mut saved, None, false)?;
+        let (mut planner, mut steps) = (Planner::for_one_state(self, &saved), Vec::new());
+        while let Some(step) = planner.next_step(self, &mut saved)? {
+            step.iter().try_for_each(|command| self.admits(command))?;
+            steps.push(step);
         }
-        commands
+        steps.retain(|step| !step.is_empty());
+        Ok(Restoration { steps })
     }
-
-    /// Saved checks that are missing or different here. A check that a report created comes back with the
-    /// next report.
-    fn differing<'a>(&self, checks: impl Iterator<Item = &'a std::sync::Arc<Check>>) -> Vec<&'a Check> {
-        let differs = |check: &&Check| {
-            let present = self.health.check(&check.key());
-            present
-                .is_none_or(|present| content(present) != content(check) || present.details != check.details)
-        };
-        checks
-            .map(|check| &**check)
-            .filter(|check| !check.implicit && !check.details.host_lease && !is_clusters_check(check))
-            .filter(differs)
-            .collect()
-    }
-
-    fn registration(
-        &self,
-        node: &Node,
-        writes_node: bool,
-        instance: Option<&std::sync::Arc<Instance>>,
-        checks: Vec<&Check>,
-    ) -> Command {
-        let register = Register {
-            node: node.name.clone(),
-            node_update: writes_node.then(|| node.definition.clone()),
-            service: instance.map(|instance| instance.service.clone()),
-            checks: Vec::new(),
-            existing: ExistingChecks::Overwrite,
-            heartbeat: None,
-        };
-        let mut registration = Registration::from(register);
-        registration.node = node.details.clone();
-        if let Some(instance) = instance {
-            registration.service = instance.details.clone();
-        }
-        let checks = checks.into_iter().map(|check| {
-            let definition = CheckDefinition {
-                status: Some(check.status),
-                output: check.output.clone(),
-                ..check.definition.clone()
-            };
-            (definition, check.details.clone())
-        });
-        registration.with_checks(checks.collect::<Vec<_>>()).into_command(self.rules())
-    }
-}
-
-impl State {
-    /// Removals and changes of prepared queries. Those that end with a session are left out.
-    fn queries_to_restore(&self, saved: &Self) -> [Vec<Command>; 2] {
-        let command = |update| Command::PreparedQuery(Box::new(update));
-        let wanted = |id| {
-            let row = saved.stored.queries.rows.get(id)?;
-            row.content.session.is_none().then_some(&row.content)
-        };
-        let present = &self.stored.queries.rows;
-        let saved_rows = &saved.stored.queries.rows;
-        // A name must be free before another query can have it.
-        let stays = |id| {
-            let names = present.get(id).zip(wanted(id));
-            names.is_some_and(|(row, wanted)| row.content.name == wanted.name)
-        };
-        let removed = present.iter().filter(|(id, _)| !stays(id));
-        let removed = removed.map(|(id, _)| command(PreparedQueryUpdate::Remove(id.clone())));
-        let changed = saved_rows.iter().filter_map(|(id, _)| {
-            let query = wanted(id)?;
-            if !stays(id) {
-                return Some(command(PreparedQueryUpdate::Create(query.clone())));
-            }
-            let differs = present.get(id).is_none_or(|row| row.content != *query);
-            differs.then(|| command(PreparedQueryUpdate::Replace(query.clone())))
-        });
-        [removed.collect(), changed.collect()]
-    }
-
-    /// Commands for the config entries.
-    fn config_to_restore(&self, saved: &Self) -> Vec<Vec<Command>> {
-        let steps = self.stored.config.restoration(&saved.stored.config, self.has(Feature::ConfigRestore));
-        let command = |change| Command::ConfigEntry(Box::new(ConfigUpdate { change, guard: Guard::Always }));
-        let commands = |step: Vec<_>| step.into_iter().map(command).collect();
-        steps.into_iter().map(commands).collect()
-    }
-}
-
-/// Definition and status of a check. Outputs are left out, because most of them differ in each run.
-fn content(check: &Check) -> CheckDefinition {
-    CheckDefinition { status: Some(check.status), output: "".into(), ..check.definition.clone() }
-}
-
-/// True for the service that each server registers on its node.
-fn is_clusters_instance(instance: &Instance) -> bool {
-    instance.service.id.as_str() == member::SERVER_INSTANCE
-}
-
-/// True for the check that shows whether a server is alive.
-fn is_clusters_check(check: &Check) -> bool {
-    check.definition.id.as_str() == member::NODE_CHECK && !check.details.host_lease
 }
 
 #[cfg(test)]
@@ -333,11 +93,17 @@ mod tests {
     use super::*;
     use crate::{
         command::{
-            CheckKind, Delete, Entry, LeaseGrant, Locking, Member, NodeDefinition, Put, Repeat, Request,
-            Service, Status, Thresholds, Txn, TxnOp, Weights,
+            CheckDefinition, CheckKind, Delete, Deregister, Entry, ExistingChecks, Guard, LeaseGrant,
+            Locking, Member, NodeDefinition, Put, Register, Repeat, Request, Scope, Service, Status, Target,
+            Thresholds, Txn, TxnOp, Weights,
         },
-        id::{CheckId, InstanceId, LeaseId, ServiceName},
-        stored::{ChainPart, ConfigChange, ConfigEntry, ConfigKind, PreparedQuery, ServiceSplit},
+        id::{CheckId, InstanceId, LeaseId, NodeName, ServiceName},
+        kv::KeyRange,
+        limits,
+        stored::{
+            ChainPart, ConfigChange, ConfigEntry, ConfigKind, ConfigUpdate, PreparedQuery,
+            PreparedQueryUpdate, ServiceSplit,
+        },
         time::{Time, Ttl, WallTime},
     };
 

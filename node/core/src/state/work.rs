@@ -55,7 +55,7 @@ impl State {
     /// sessions of its node for the next pulse to end, and may begin or end a hold. No command is refused for
     /// it.
     pub fn side_work(&self, command: &Command) -> Work {
-        let node = match command {
+        let node = match command.unmarked() {
             Command::Register(register) => &register.node,
             Command::Deregister(Deregister { node, .. }) | Command::CheckUpdate(CheckUpdate { node, .. }) => {
                 node
@@ -111,6 +111,7 @@ impl<'a> WorkCounter<'a> {
     fn command(&mut self, command: &Command) -> Result<(), Rejection> {
         let state = self.state;
         let steps = match command {
+            Command::RestoreStep(step) => return self.command(step.command()),
             Command::Txn(txn) => return self.txn(txn),
             Command::NestedTxn(txn) => return self.nested_txn(txn),
             Command::CatalogTxn(txn) => return self.catalog_txn(txn),

@@ -18,6 +18,7 @@ mod lost_locks;
 mod model;
 mod regex_bounds;
 mod restore;
+mod restore_steps;
 mod revocation;
 mod scripts;
 mod timeline;

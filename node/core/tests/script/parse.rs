@@ -151,6 +151,10 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "identity" => Command::Identity(Box::new(super::identity::change(args)?)),
         "quota_set" => Command::QuotaSet(pos(args)?.parse()?),
         "keys_restore" => Command::KeysRestore(keys_restore(args)?),
+        "restore_step" => {
+            let name = pos(args)?.to_owned();
+            command(&name, args)?.into_restore_step()
+        }
         "autopilot_set" => Command::AutopilotSet(autopilot(args)?),
         other => return Err(format!("no command {other:?}").into()),
     })

@@ -126,6 +126,7 @@ generators! {
     EventFire: 1, Client, "event_fire (a|b)";
     AutopilotSet: 1, Client, "autopilot_set replaces-lost=yes";
     KeysRestore: 1, Client, "keys_restore prefix=b/ 'b/1:x'";
+    RestoreStep: 1, Client, "restore_step (keys_restore prefix=b/ 'b/1:x'|register <register>( <check>)?)";
     Ca: 1, Client, "ca (leaf-ttl 7200s|retire)";
     Mirror: 1, Client, "mirror (start shared by=<lease> overwrite=yes|copy \"put <key> value=3\" by=<lease>|skip-revision 9 by=<lease>|end)";
     NestedTxn: 4, Client, "nested_txn( \"<plain op>\"){1,2}";

@@ -221,6 +221,7 @@ impl Model {
             | Command::Identity(_)
             | Command::PartialRegistration(_)
             | Command::InstanceUpdate(_)
+            | Command::RestoreStep(_)
             | Command::KeysRestore(_) => {
                 unreachable!("the steps have no such command")
             }

@@ -1,0 +1,162 @@
+//! A restore in steps: it fits or is refused at once, and needs no more memory than the larger of two states.
+
+use spine_core::{
+    Command, Entry, Guard, InstanceId, KeyRange, NodeName, Put, RULES_KNOWN, Rejection, Repeat, Request,
+    State, Time, WallTime,
+    access::{Access, Need, Resource, needs},
+    codec, limits,
+    state::restore_plan::{PlanError, Planner, Survey, is_for_lack_of_room},
+};
+
+use crate::script::requests_of;
+
+const MIB: u64 = 1 << 20;
+
+fn command(line: &str) -> Command {
+    requests_of(line).expect("a command").remove(0).command
+}
+
+fn try_apply(state: &mut State, command: Command) -> Result<usize, Rejection> {
+    let entry = Entry { time: Time(1), wall: WallTime(1), requests: vec![Request::internal(command)] };
+    let mut batch = state.apply(&entry);
+    batch.applied.remove(0).result.map(|_| batch.events.len())
+}
+
+fn state_with(level: u32, commands: impl IntoIterator<Item = Command>) -> State {
+    let mut state = State::new();
+    for command in [Command::RulesRaise(level)].into_iter().chain(commands) {
+        try_apply(&mut state, command).expect("it is accepted");
+    }
+    state
+}
+
+fn keys(prefix: &str, count: usize, bytes: usize) -> impl Iterator<Item = Command> {
+    (0..count).map(move |n| {
+        let (key, value) = (format!("{prefix}/{n}").into(), vec![7; bytes].into());
+        Command::Put(Put { key, value, flags: 0, lease: None, guard: Guard::Always, repeat: Repeat::Skip })
+    })
+}
+
+/// Instances on one node. Their checks sort in the opposite order.
+fn instances(node: &str, count: usize, tag_bytes: usize) -> impl Iterator<Item = Command> {
+    let model =
+        command(&format!("register {node} node-address=h service=web 'c@web:ttl:60s,status=passing'"));
+    let Command::Register(model) = model else { unreachable!("it is one") };
+    (0..count).map(move |n| {
+        let (mut register, id) = (model.clone(), InstanceId::parse(&format!("i{n:05}")).expect("an id"));
+        register.checks[0].id = spine_core::CheckId::parse(&format!("c{:05}", 99_999 - n)).expect("an id");
+        register.checks[0].service = Some(id.clone());
+        let service = register.service.as_mut().expect("it has one");
+        (service.id, service.tags) = (id, vec!["t".repeat(tag_bytes).into()]);
+        Command::Register(register)
+    })
+}
+
+/// Restores, and returns the most live memory on the way.
+fn restore(state: &mut State, saved: &State, capacity: Option<u64>) -> Result<u64, Rejection> {
+    let mut rows = Survey::new(state, capacity).of_state(saved).expect("valid rows");
+    let mut planner = Planner::begin(state, &mut rows, capacity).map_err(|error| match error {
+        PlanError::Refused(rejection) => rejection,
+        PlanError::Unreadable(why) => panic!("{why}"),
+    })?;
+    let mut peak = state.memory().live;
+    while let Some(step) = planner.next_step(state, &mut rows).expect("valid rows") {
+        assert!(step.iter().map(codec::encoded_len).sum::<u64>() < 4 * MIB);
+        for command in step.into_iter().rev() {
+            assert!(state.rules() < RULES_KNOWN || !command.grows(state.rules()), "{command:?}");
+            let events = try_apply(state, command).expect("a restore that has begun isn't refused");
+            assert!(events < 1_500, "{events}");
+            peak = peak.max(state.memory().live);
+        }
+    }
+    assert_eq!(content(state), content(saved));
+    Ok(peak)
+}
+
+fn content(state: &State) -> u64 {
+    let keys: Vec<_> = state.kv().rows(&KeyRange::all()).map(|(key, row)| (key, row.value.clone())).collect();
+    let nodes: Vec<_> = state.catalog().nodes().map(|node| (&node.name, &node.definition)).collect();
+    let instances: Vec<_> = state.catalog().instances().map(|row| (&row.node, &row.service)).collect();
+    let checks = state.health().checks().map(|check| (check.key(), check.instance_key(), check.status));
+    codec::content_hash(&(keys, nodes, instances, checks.collect::<Vec<_>>()))
+}
+
+#[test]
+fn no_state_on_the_way_is_larger_than_the_first_and_the_last() {
+    let states: Vec<_> = [
+        keys("a", 40, 150_000).collect::<Vec<_>>(),
+        keys("z", 3_000, 1_500).collect(),
+        instances("a", 1_200, 1_000).collect(),
+        instances("z", 1_200, 1_000).collect(),
+        instances("z", 1_200, 1).chain(keys("a", 30, 150_000)).collect(),
+    ]
+    .into_iter()
+    .map(|commands| state_with(RULES_KNOWN, commands))
+    .collect();
+    for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (2, 3), (3, 2), (3, 4), (4, 3)] {
+        let mut state = states[from].clone();
+        let peak = restore(&mut state, &states[to], None).unwrap();
+        let larger = states[from].memory().live.max(state.memory().live);
+        assert!(peak <= larger + MIB, "from {from} to {to}: {peak} of {larger}");
+    }
+}
+
+#[test]
+fn a_full_cluster_takes_its_own_snapshot_and_no_larger_one() {
+    let saved = state_with(RULES_KNOWN, keys("a", 60, 400_000));
+    let capacity = saved.memory().live - limits::RESTORE_EXCESS_BYTES_MAX / 2;
+    let small = || state_with(RULES_KNOWN, keys("b", 1, 1));
+    for mut state in [small(), state_with(RULES_KNOWN, keys("b", 60, 400_000))] {
+        assert!(restore(&mut state, &saved, Some(capacity)).is_ok());
+    }
+    let capacity = saved.memory().live - limits::RESTORE_EXCESS_BYTES_MAX - MIB;
+    assert!(is_for_lack_of_room(&restore(&mut small(), &saved, Some(capacity)).unwrap_err()));
+    // A state that is too large already doesn't get worse.
+    assert!(restore(&mut state_with(RULES_KNOWN, keys("b", 61, 400_000)), &saved, Some(MIB)).is_ok());
+}
+
+#[test]
+fn a_used_up_quota_stops_no_step_and_an_older_level_refuses_at_once() {
+    for level in [RULES_KNOWN - 1, RULES_KNOWN] {
+        let full = |prefix| {
+            let mut state = state_with(level, [Command::QuotaSet(limits::STATE_QUOTA_MIN)]);
+            assert!(keys(prefix, 99, 500_000).any(|put| try_apply(&mut state, put).is_err()));
+            state
+        };
+        let restored = restore(&mut full("a"), &full("b"), None);
+        assert_eq!(restored.is_ok(), level == RULES_KNOWN, "{restored:?}");
+    }
+    let (mut present, saved) = (state_with(8, keys("a", 3, 400_000)), state_with(8, keys("b", 1, 1)));
+    assert!(is_for_lack_of_room(&restore(&mut present, &saved, Some(MIB)).unwrap_err()));
+}
+
+#[test]
+fn an_instance_with_more_checks_than_one_registration_is_restored() {
+    let check = |n| command(&format!("register n node-address=h service=web 'c{n}@web:ttl:60s'"));
+    let saved = state_with(RULES_KNOWN, (0..=limits::CHECKS_PER_REGISTRATION_MAX).map(check));
+    restore(&mut state_with(RULES_KNOWN, []), &saved, None).unwrap();
+}
+
+#[test]
+fn what_clients_register_meanwhile_stays() {
+    let (mut state, saved) = (state_with(RULES_KNOWN, instances("old", 1, 1)), State::new());
+    let mut rows = Survey::new(&state, None).of_state(&saved).unwrap();
+    let mut planner = Planner::begin(&state, &mut rows, None).unwrap();
+    let mut step = Some(instances("new", 1, 1).collect::<Vec<_>>());
+    while let Some(commands) = step {
+        for command in commands {
+            try_apply(&mut state, command).unwrap();
+        }
+        step = planner.next_step(&state, &mut rows).unwrap();
+    }
+    let nodes: Vec<_> = state.catalog().instances().map(|row| row.node.clone()).collect();
+    assert_eq!(nodes, [NodeName::parse("new").unwrap()]);
+}
+
+#[test]
+fn a_step_needs_the_right_to_governance_beside_those_of_its_command() {
+    let (state, plain) = (state_with(RULES_KNOWN, []), command("register n node-address=h service=web"));
+    let governance = Need::unnamed(Access::Write, Resource::Governance);
+    let expected = [vec![governance], needs(&plain, &state)].concat();
+    assert_eq!(needs(&plain.into_restore_step(), &state), expected);
+}
