@@ -158,6 +158,10 @@ impl Registry for FailFast {
         self.0.agreed_wall(own)
     }
 
+    fn state_capacity(&self) -> Option<u64> {
+        self.0.state_capacity()
+    }
+
     async fn admin(&self, cx: &Context, command: AdminCommand) -> Result<AdminOutcome, Error> {
         self.0.admin(cx, command).await
     }

@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 
 use self::range_index::RangeIndex;
 pub use self::subscription::Subscription;
-use crate::{limits, memory::Budget, registry::Error};
+use crate::{limits, memory::Budget, registry::Error, spool::Spools};
 
 /// Publishes states and wakes the tasks that wait for changes.
 pub struct Hub {
@@ -33,6 +33,7 @@ pub struct Hub {
     waiters: Mutex<Waiters>,
     waiting_max: usize,
     memory: Budget,
+    spools: Spools,
 }
 
 /// Tickets by topic. A ticket has an entry for each topic of its interest.
@@ -120,13 +121,25 @@ impl Hub {
 
     fn with_limits(state: State, waiting_max: usize, memory: Budget) -> Self {
         memory.follow(&state);
-        Self { newest: RwLock::new(Arc::new(state)), waiters: Mutex::default(), waiting_max, memory }
+        Self {
+            newest: RwLock::new(Arc::new(state)),
+            waiters: Mutex::default(),
+            waiting_max,
+            memory,
+            spools: Spools::default(),
+        }
     }
 
     /// Memory of this server, of which the newest state takes its part.
     #[doc(hidden)]
     pub fn memory(&self) -> &Budget {
         &self.memory
+    }
+
+    /// Place of this server for the file of a restore.
+    #[doc(hidden)]
+    pub fn spools(&self) -> &Spools {
+        &self.spools
     }
 
     /// Newest published state.

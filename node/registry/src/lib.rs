@@ -75,6 +75,8 @@ pub mod shares;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod snapshot_file;
+#[doc(hidden)]
+pub mod spool;
 pub mod upgrade;
 pub mod view;
 #[cfg(feature = "dialects")]

@@ -55,6 +55,13 @@ pub const SNAPSHOTS_SENT_MAX: usize = 4;
 pub const RESTORED_FILE_QUOTAS: u64 = 2;
 /// Longest time for which a command of a restore is repeated while there is no leader.
 pub const RESTORE_RETRIES_TIME_MAX: Duration = Duration::from_secs(30);
+/// Longest time for which such a command is repeated while a server is overloaded, or while a cluster below
+/// feature level 9 is full.
+pub const RESTORE_ROOM_WAIT_MAX: Duration = Duration::from_mins(10);
+/// Longest time for which a restore waits while the leader removes no old versions of keys.
+pub const RESTORE_HISTORY_WAIT_MAX: Duration = Duration::from_secs(3);
+/// Longest time for which a restore waits for the end of a checkpoint or a reader that keeps replaced rows.
+pub const RESTORE_OLD_STATES_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Longest time for which a client may read nothing of a snapshot before it is disconnected.
 pub const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Size in bytes to which the state in a snapshot's archive may unpack. Beside the largest quota it has room

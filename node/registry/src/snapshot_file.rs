@@ -436,35 +436,80 @@ pub fn read(input: impl Read, progress: &mut dyn FnMut(u64)) -> Result<LoadedSna
 /// # Errors
 /// [`SnapshotReadError`].
 pub fn read_within(
-    mut input: impl Read,
+    input: impl Read,
     bytes_max: u64,
     progress: &mut dyn FnMut(u64),
 ) -> Result<LoadedSnapshot, SnapshotReadError> {
+    let Scanned { head, header, totals, content } = scan(input, bytes_max, progress, snapshot::Restore::new)?;
+    Ok(LoadedSnapshot { head, header, totals, state: content })
+}
+
+/// Receiver of the chunks of a state.
+pub(crate) trait ChunkSink {
+    type Content;
+
+    fn push(&mut self, chunk: &[u8]) -> Result<(), snapshot::RestoreError>;
+
+    /// Verifies the chunks against their header, after the last one.
+    fn finish(self) -> Result<Self::Content, snapshot::RestoreError>;
+}
+
+/// File that was read to its end, with what a [`ChunkSink`] has made of it.
+pub(crate) struct Scanned<T> {
+    head: Head,
+    header: snapshot::Header,
+    totals: Totals,
+    pub(crate) content: T,
+}
+
+/// Reads a file like [`read_within`], and passes its chunks to the sink that `begin` makes.
+pub(crate) fn scan<S: ChunkSink>(
+    mut input: impl Read,
+    bytes_max: u64,
+    progress: &mut dyn FnMut(u64),
+    begin: impl FnOnce(snapshot::Header) -> Result<S, snapshot::RestoreError>,
+) -> Result<Scanned<S::Content>, SnapshotReadError> {
     let mut beginning = Vec::new();
     let length = archive::GZIP_MAGIC.len() as u64;
     input.by_ref().take(length).read_to_end(&mut beginning).map_err(FileError::Io)?;
     let input = Read::chain(&beginning[..], input);
     if beginning == archive::GZIP_MAGIC {
-        archive::read(input, bytes_max, progress)
+        archive::read(input, bytes_max, progress, |file, progress| scan_plain(file, progress, begin))
     } else {
-        read_plain(input, progress)
+        scan_plain(input, progress, begin)
     }
 }
 
-fn read_plain(input: impl Read, progress: &mut dyn FnMut(u64)) -> Result<LoadedSnapshot, SnapshotReadError> {
+fn scan_plain<S: ChunkSink>(
+    input: impl Read,
+    progress: &mut dyn FnMut(u64),
+    begin: impl FnOnce(snapshot::Header) -> Result<S, snapshot::RestoreError>,
+) -> Result<Scanned<S::Content>, SnapshotReadError> {
     let mut reader = Reader::new(input)?;
     let header = snapshot::Header::decode(&reader.head().state)?;
-    let mut restore = snapshot::Restore::new(header)?;
+    let mut sink = begin(header)?;
     let totals = loop {
         match reader.read_on()? {
-            Next::Chunk(chunk) => restore.push(&chunk)?,
+            Next::Chunk(chunk) => sink.push(&chunk)?,
             Next::End(totals) => break totals,
         }
         progress(reader.offset());
     };
-    let state = restore.finish()?;
-    state.check_references().map_err(snapshot::RestoreError::Row)?;
-    Ok(LoadedSnapshot { head: reader.head().clone(), header, totals, state })
+    Ok(Scanned { head: reader.head().clone(), header, totals, content: sink.finish()? })
+}
+
+impl ChunkSink for snapshot::Restore {
+    type Content = State;
+
+    fn push(&mut self, chunk: &[u8]) -> Result<(), snapshot::RestoreError> {
+        self.push(chunk)
+    }
+
+    fn finish(self) -> Result<State, snapshot::RestoreError> {
+        let state = self.finish()?;
+        state.check_references()?;
+        Ok(state)
+    }
 }
 
 #[cfg(test)]

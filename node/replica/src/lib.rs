@@ -27,6 +27,7 @@ pub mod probe;
 pub mod raft;
 pub mod registry;
 mod renamed;
+mod spool;
 pub mod startup;
 mod tasks;
 pub mod tls;

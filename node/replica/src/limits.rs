@@ -117,3 +117,5 @@ pub const WARNING_BURST_MAX: u32 = 30;
 pub const RAFT_EVENT_BURST_MAX: u32 = 3;
 /// Pause between the further events of such a statement.
 pub const EVENT_REPEAT_PAUSE_MIN: Duration = Duration::from_mins(1);
+/// Space that the spool of a restore leaves on the disk, beside what the restore itself will write, in bytes.
+pub const SPOOL_FREE_BYTES_MIN: u64 = 128 << 20;

@@ -446,6 +446,7 @@ impl Node {
         let OpenedNode { identity, log, loaded, .. } = opened;
 
         let hub = Arc::new(Hub::with_memory(loaded.applied.state.clone(), memory.budget));
+        hub.spools().keep_in(crate::spool::in_directory(world.files.clone(), settings.data_dir.clone()));
         let (hand_over_state, received) = mpsc::channel(STATES_RECEIVED_MAX);
         let consensus = Consensus::start(ConsensusParts {
             identity,

@@ -11,7 +11,7 @@ use futures::{SinkExt, channel::mpsc};
 use http::StatusCode;
 use spine_core::{Answer, Feature, Index, StateSnapshot, WholeState};
 use spine_registry::{
-    internal::snapshot_upload::{SnapshotUploads, UploadError},
+    internal::snapshot_upload::{self, UploadError},
     read::Read,
     registry::{Consistency, Error},
     snapshot_file::{ArchiveMeta, ArchiveWriter, Head, Writer},
@@ -42,15 +42,11 @@ pub(crate) static ROUTES: &[Route] = route_table! {
 /// Limits for snapshots in progress.
 pub(super) struct SnapshotPermits {
     sending: Arc<Semaphore>,
-    restoring: SnapshotUploads,
 }
 
 impl Default for SnapshotPermits {
     fn default() -> Self {
-        Self {
-            sending: Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT_MAX)),
-            restoring: SnapshotUploads::default(),
-        }
+        Self { sending: Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT_MAX)) }
     }
 }
 
@@ -78,6 +74,7 @@ async fn save(call: Call) -> HandlerResult {
     // Taken after the rights are checked, so that no stranger holds one.
     let permit =
         permit(&call.dialect.snapshots.sending, "snapshots in progress", limits::SNAPSHOTS_SENT_MAX)?;
+    let held = requested.view.hold(call.registry().hub().memory());
     let header = state.header();
     let status = call.registry().status();
     let head = Head {
@@ -93,9 +90,14 @@ async fn save(call: Call) -> HandlerResult {
     // The task ends with the snapshot, with the connection, or after a timeout. Nothing waits for it.
     tokio::spawn(async move {
         let _permit = permit;
-        // A client that stops reading or loses its right gets a broken response, so that it doesn't take the
-        // file for complete.
-        if let Err(error) = send(&call, state.into(), &head, form, &mut parts).await {
+        let sent = tokio::select! {
+            biased;
+            error = held.evicted() => Err(io::Error::other(error)),
+            sent = send(&call, state.into(), &head, form, &mut parts) => sent,
+        };
+        // A client that is too slow or loses its right gets a broken response, so that it doesn't take the file
+        // for complete.
+        if let Err(error) = sent {
             // The channel may be full, but each sender has one guaranteed slot, and a clone is a new sender.
             let _ = parts.clone().try_send(Err(error));
         }
@@ -182,7 +184,7 @@ async fn send_part(parts: &mut Parts, part: Vec<u8>) -> io::Result<()> {
 /// Restores a snapshot file. Nothing is changed unless the whole file is valid.
 pub(super) async fn restore(call: Call, body: Body) -> HandlerResult {
     let cx = call.context(Consistency::Linearizable);
-    let restored = call.dialect.snapshots.restoring.restore(call.registry(), &cx, body.into_data_stream());
+    let restored = snapshot_upload::restore(call.dialect.registry.clone(), &cx, body.into_data_stream());
     restored.await.map_err(|error| match error {
         UploadError::Broken(why) => Failure::BodyBroken(why),
         UploadError::TooLarge { size, limit } => Failure::BodyTooLarge { size, limit },

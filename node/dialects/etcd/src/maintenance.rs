@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use spine_core::{
-    Command, WholeState,
+    Command, StateSnapshot, WholeState,
     etcd::{Alarm, AlarmKind, EtcdUpdate},
 };
 use spine_etcd_proto::etcdserverpb::{
@@ -93,10 +93,21 @@ pub(crate) async fn defragment(call: Call, _: pb::DefragmentRequest) -> Result<p
 /// Sends the state of this server as a snapshot file of Spine, and then its SHA-256. It needs no leader, as
 /// in etcd.
 pub(crate) async fn snapshot(call: Call, _: pb::SnapshotRequest, mut out: Outbox) -> Result<()> {
-    const IN_MEMORY: &str = "a vector takes every chunk";
-    let (state, revision) = call.clone().serializable(true).read(WholeState).await?;
+    let view = call.clone().serializable(true).consistent_view().await?;
+    let state = view.ask(&WholeState)?.value;
     // Taken after the rights are checked, so that no stranger holds one.
     let _room = call.api.snapshots.try_acquire().map_err(|_| status::too_many_requests())?;
+    let held = view.hold(call.api.registry.hub().memory());
+    tokio::select! {
+        biased;
+        error = held.evicted() => Err(error.into()),
+        sent = send_snapshot(&call, &state, &mut out) => sent,
+    }
+}
+
+async fn send_snapshot(call: &Call, state: &StateSnapshot, out: &mut Outbox) -> Result<()> {
+    const IN_MEMORY: &str = "a vector takes every chunk";
+    let revision = state.header().revision;
     let node = call.api.registry.status();
     let head = Head {
         state: state.header().encode().into(),

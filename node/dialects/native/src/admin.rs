@@ -12,6 +12,7 @@ use spine_core::{
 };
 use spine_proto::v1::{self, admin_server::Admin, save_snapshot_response::Part};
 use spine_registry::{
+    memory::HeldState,
     read::Read,
     registry::{AdminCommand, AdminOutcome, Context, Error, Registry},
     upgrade::UpgradeStatus,
@@ -76,8 +77,14 @@ impl Administration {
             time_ms: header.time.0,
             state_bytes: state.bytes(),
         };
-        let sender =
-            SnapshotSender { state, registry: self.api.registry.clone(), cx: cx.clone(), _permit: permit };
+        let held = view.hold(self.api.registry.hub().memory());
+        let sender = SnapshotSender {
+            state,
+            held,
+            registry: self.api.registry.clone(),
+            cx: cx.clone(),
+            _permit: permit,
+        };
         Ok((sender, start))
     }
 }
@@ -156,6 +163,7 @@ async fn upgrade(api: &Api, cx: &Context, command: AdminCommand) -> Result<Upgra
 /// Snapshot that is being sent.
 struct SnapshotSender {
     state: StateSnapshot,
+    held: HeldState,
     registry: Arc<dyn Registry>,
     cx: Context,
     _permit: OwnedSemaphorePermit,
@@ -163,10 +171,15 @@ struct SnapshotSender {
 
 impl SnapshotSender {
     async fn run(self, start: v1::SnapshotStart, mut parts: Parts) {
-        let status = match self.send_all(start, &mut parts).await {
+        let sent = tokio::select! {
+            biased;
+            error = self.held.evicted() => Err(SendError::Ended(error)),
+            sent = self.send_all(start, &mut parts) => sent,
+        };
+        let status = match sent {
             Ok(()) | Err(SendError::Disconnected) => return,
             Err(SendError::TimedOut) => status::slow_reader(limits::SNAPSHOT_PAUSE_MAX),
-            Err(SendError::Forbidden(error)) => error.into(),
+            Err(SendError::Ended(error)) => error.into(),
         };
         // The channel may be full, but each sender has one guaranteed slot, and a clone is a new sender.
         let _ = parts.clone().try_send(Err(status));
@@ -177,7 +190,7 @@ impl SnapshotSender {
         let mut chunks = 0;
         let mut bytes = 0;
         for data in self.state.chunks() {
-            self.registry.newest_view(&self.cx).ask(&WholeState).map_err(SendError::Forbidden)?;
+            self.registry.newest_view(&self.cx).ask(&WholeState).map_err(SendError::Ended)?;
             chunks += 1;
             bytes += data.len() as u64;
             let crc32c = crc32c::crc32c(&data);
@@ -194,8 +207,8 @@ enum SendError {
     Disconnected,
     /// The client has stopped reading.
     TimedOut,
-    /// The client has lost its right.
-    Forbidden(Error),
+    /// The client has lost its right, or its state keeps too much memory.
+    Ended(Error),
 }
 
 async fn send(parts: &mut Parts, part: Part) -> Result<(), SendError> {

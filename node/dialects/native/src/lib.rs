@@ -72,7 +72,7 @@ use spine_registry::{
     cut_off::FailFast,
     draw::LeaseIdGenerator,
     grpc_status as status,
-    internal::{filter::FilterThreads, snapshot_upload::SnapshotUploads},
+    internal::filter::FilterThreads,
     mesh::{ConfigDecoder, ca::Leaves},
     objects::ObjectHost,
     overview::Upkeep,
@@ -169,7 +169,6 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
         leaves: Arc::default(),
         workers: Arc::default(),
         filters: Arc::default(),
-        uploads: Arc::default(),
     };
     let administration = v1::admin_server::AdminServer::new(admin::Administration::new(api.clone()));
     macro_rules! bounded {
@@ -258,7 +257,6 @@ struct Api {
     leaves: Arc<Leaves>,
     workers: Arc<Workers>,
     filters: Arc<FilterThreads>,
-    uploads: Arc<SnapshotUploads>,
 }
 
 impl Api {

@@ -3,7 +3,10 @@
 use futures::TryStreamExt;
 use spine_core::Rejection;
 use spine_proto::v1::{self, restore_server::Restore};
-use spine_registry::{Error, internal::snapshot_upload::UploadError};
+use spine_registry::{
+    Error,
+    internal::snapshot_upload::{self, UploadError},
+};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Api;
@@ -18,7 +21,7 @@ impl Restore for Api {
         // The client's timeout is for the whole file. The check of its right must not wait that long for a leader.
         let cx = cx.with_default_deadline();
         let file = pieces.map_ok(|piece| piece.data).map_err(|status| status.message().to_owned());
-        self.uploads.restore(&*self.registry, &cx, file).await.map_err(refusal)?;
+        snapshot_upload::restore(self.registry.clone(), &cx, file).await.map_err(refusal)?;
         Ok(Response::new(v1::RestoreSnapshotResponse {}))
     }
 }

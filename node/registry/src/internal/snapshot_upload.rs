@@ -1,4 +1,7 @@
-//! Restoring a snapshot file that a client sends. The file is read while it arrives.
+//! Restoring a snapshot file that a client sends.
+//!
+//! The file is unpacked and verified while it arrives, and the rows that the restore takes go into a
+//! [spool](crate::spool). The restore reads them from there.
 
 use std::{
     fmt::Display,
@@ -8,23 +11,23 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures::{Stream, StreamExt};
-use spine_core::access::{Access, Need, Resource};
-use tokio::{
-    sync::{Semaphore, mpsc},
-    time::timeout,
+use spine_core::{
+    access::{Access, Need, Resource},
+    snapshot::{Proof, RestoreError},
+    state::restore_plan::{PlanError, RowStore, SavedState, Survey},
 };
+use tokio::{sync::mpsc, time::timeout};
 
 use crate::{
     Context, Error, Read as _, Registry, limits, restore,
-    snapshot_file::{self, LoadedSnapshot, SnapshotReadError},
+    snapshot_file::{self, ChunkSink, SnapshotReadError},
+    spool::Spool,
 };
 
 /// Pieces of a file that wait to be read.
 const PIECES_AHEAD: usize = 4;
-
-/// Restores the files that the clients of one API send, one at a time.
-#[derive(Debug)]
-pub struct SnapshotUploads(Semaphore);
+/// Bytes that are read from the spool at once. Rows of the catalog are read from several places in turn.
+const READ_BYTES: usize = 4 << 10;
 
 /// Reason for which a file wasn't restored. Only [`Error::Unknown`] may have changed anything.
 #[derive(Debug, thiserror::Error)]
@@ -48,38 +51,37 @@ pub enum UploadError {
     Registry(#[from] Error),
 }
 
-impl Default for SnapshotUploads {
-    fn default() -> Self {
-        Self(Semaphore::new(1))
-    }
+/// Restores a file. Nothing is read for a sender without the right, and nothing is changed unless the whole file
+/// is valid and fits. Once the file has arrived, the restore goes on even if the future is dropped.
+pub async fn restore<E: Display>(
+    registry: Arc<dyn Registry>,
+    cx: &Context,
+    file: impl Stream<Item = Result<Bytes, E>> + Unpin,
+) -> Result<(), UploadError> {
+    registry.consistent_view(cx).await?.require(Need::unnamed(Access::Write, Resource::Governance))?;
+    let spool = registry.hub().spools().take()?;
+    let survey = Survey::new(&registry.hub().newest(), registry.state_capacity());
+    let saved =
+        read(file, limits::RESTORED_FILE_QUOTAS * registry.status().state_quota, survey, spool).await?;
+    let cx = cx.clone();
+    // A client that disconnects must leave no mixture. The task ends with the restore, or with the server.
+    let restoring = tokio::spawn(async move { restore::restore_rows(&*registry, &cx, saved).await });
+    let ended = |_| Error::ShuttingDown.after_write(restore::PARTLY_RESTORED);
+    Ok(restoring.await.map_err(ended)??)
 }
 
-impl SnapshotUploads {
-    /// Restores a file. Nothing is read for a sender without the right, and nothing is changed unless the whole
-    /// file is valid.
-    pub async fn restore<E: Display>(
-        &self,
-        registry: &dyn Registry,
-        cx: &Context,
-        file: impl Stream<Item = Result<Bytes, E>> + Unpin,
-    ) -> Result<(), UploadError> {
-        registry.consistent_view(cx).await?.require(Need::unnamed(Access::Write, Resource::Governance))?;
-        let overloaded = |_| Error::Overloaded { what: "restores in progress".into(), limit: 1 };
-        let _permit = self.0.try_acquire().map_err(overloaded)?;
-        let saved = read(file, limits::RESTORED_FILE_QUOTAS * registry.status().state_quota).await?;
-        Ok(restore::restore(registry, cx, Arc::new(saved.state)).await?)
-    }
-}
-
-/// Reads a snapshot file, and verifies it. `bytes_max` bounds the file, and what it unpacks to.
+/// Reads a snapshot file into a spool, and verifies it. `bytes_max` bounds the file, and what it unpacks to.
 async fn read<E: Display>(
     mut file: impl Stream<Item = Result<Bytes, E>> + Unpin,
     bytes_max: u64,
-) -> Result<LoadedSnapshot, UploadError> {
+    survey: Survey,
+    spool: Spool,
+) -> Result<SavedState, UploadError> {
     let (pieces, received) = mpsc::channel(PIECES_AHEAD);
     let loading = tokio::task::spawn_blocking(move || {
         let input = PiecesReader { received, piece: Bytes::new() };
-        snapshot_file::read_within(input, bytes_max, &mut |_| {})
+        let begin = |header| Ok(Spooling { proof: Proof::new(header)?, survey, spool: Ok(spool) });
+        snapshot_file::scan(input, bytes_max, &mut |_| {}, begin)
     });
     let mut size = 0;
     let received = loop {
@@ -100,7 +102,64 @@ async fn read<E: Display>(
     drop(pieces);
     let loaded = loading.await.map_err(|_| Error::ShuttingDown)?;
     received?;
-    Ok(loaded?)
+    Ok(loaded?.content?)
+}
+
+/// Verifies chunks, and writes the rows that a restore takes into a spool.
+struct Spooling {
+    proof: Proof,
+    survey: Survey,
+    /// After a failed write, its error. The file is then gone, and its space is free again.
+    spool: Result<Spool, Error>,
+}
+
+impl ChunkSink for Spooling {
+    type Content = Result<SavedState, Error>;
+
+    fn push(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        let mut picked = Vec::new();
+        self.proof.push_rows(chunk, |row| self.survey.add(row, &mut picked))?;
+        if let Ok(spool) = &mut self.spool
+            && let Err(error) = spool.append(&picked)
+        {
+            self.spool = Err(error);
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> Result<Self::Content, RestoreError> {
+        self.proof.finish()?;
+        let rows = |spool| Box::new(SpooledRows { spool, buffer: Vec::new(), buffered_at: 0 });
+        Ok(self.spool.map(|spool| self.survey.finish(rows(spool))))
+    }
+}
+
+/// Rows in a spool, with the bytes that were read last.
+struct SpooledRows {
+    spool: Spool,
+    buffer: Vec<u8>,
+    buffered_at: u64,
+}
+
+impl SpooledRows {
+    fn buffered(&self, offset: u64, length: usize) -> Option<&[u8]> {
+        let at = usize::try_from(offset.checked_sub(self.buffered_at)?).ok()?;
+        self.buffer.get(at..at + length)
+    }
+}
+
+impl RowStore for SpooledRows {
+    fn read_at(&mut self, buffer: &mut [u8], offset: u64) -> Result<(), PlanError> {
+        if self.buffered(offset, buffer.len()).is_none() {
+            let mut bytes = vec![0; buffer.len().max(READ_BYTES)];
+            let read = self.spool.read_at(&mut bytes, offset);
+            bytes.truncate(read.map_err(|error| PlanError::Unreadable(error.to_string()))?);
+            (self.buffer, self.buffered_at) = (bytes, offset);
+        }
+        let bytes = self.buffered(offset, buffer.len());
+        buffer.copy_from_slice(bytes.ok_or_else(|| PlanError::Unreadable("their file ends early".into()))?);
+        Ok(())
+    }
 }
 
 /// Pieces as a file.
@@ -125,11 +184,15 @@ impl Read for PiecesReader {
 
 #[cfg(test)]
 mod tests {
+    use spine_core::State;
+
     use super::*;
+    use crate::spool::Spools;
 
     async fn refusal(body: Vec<u8>, quota: u64) -> String {
         let file = futures::stream::iter([Ok::<_, io::Error>(Bytes::from(body))]);
-        let read = read(file, limits::RESTORED_FILE_QUOTAS * quota).await;
+        let (survey, spool) = (Survey::new(&State::new(), None), Spools::default().take().unwrap());
+        let read = read(file, limits::RESTORED_FILE_QUOTAS * quota, survey, spool).await;
         read.err().expect("no snapshot").to_string()
     }
 

@@ -20,9 +20,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use spine_core::{Index, WallTime};
 
-use super::{
-    ETCD_BEGINNING, FRAME_HEADER_BYTES, FileError, Head, LoadedSnapshot, MAGIC, SnapshotReadError, Writer,
-};
+use super::{ETCD_BEGINNING, FRAME_HEADER_BYTES, FileError, Head, MAGIC, Scanned, SnapshotReadError, Writer};
 use crate::limits::ARCHIVE_EXTRA_BYTES_MAX;
 
 /// First bytes of a file that is compressed with gzip.
@@ -192,15 +190,16 @@ impl TarWriter {
 }
 
 /// Reads an archive whose `state.bin` has at most `bytes_max`. Offsets, sizes and progress count the bytes of
-/// the archive.
-pub(super) fn read(
+/// the archive. `read_file` reads the snapshot file in it.
+pub(super) fn read<T>(
     input: impl Read,
     bytes_max: u64,
     progress: &mut dyn FnMut(u64),
-) -> Result<LoadedSnapshot, SnapshotReadError> {
+    read_file: impl FnOnce(&mut dyn Read, &mut dyn FnMut(u64)) -> Result<Scanned<T>, SnapshotReadError>,
+) -> Result<Scanned<T>, SnapshotReadError> {
     let position = Position::default();
     let input = BufReader::new(Counted { input, position: &position });
-    let unpacked = unpack(input, bytes_max, &mut |_| progress(position.offset.get()));
+    let unpacked = unpack(input, bytes_max, &mut |_| progress(position.offset.get()), read_file);
     let offset = position.offset.get();
     match unpacked {
         Ok(mut loaded) => {
@@ -220,11 +219,12 @@ pub(super) fn read(
     }
 }
 
-fn unpack(
+fn unpack<T>(
     input: impl BufRead,
     bytes_max: u64,
     progress: &mut dyn FnMut(u64),
-) -> Result<LoadedSnapshot, SnapshotReadError> {
+    read_file: impl FnOnce(&mut dyn Read, &mut dyn FnMut(u64)) -> Result<Scanned<T>, SnapshotReadError>,
+) -> Result<Scanned<T>, SnapshotReadError> {
     let mut gzip = GzDecoder::new(input);
     let mut beginning = Vec::new();
     gzip.by_ref().take(ETCD_BEGINNING.len() as u64).read_to_end(&mut beginning).map_err(FileError::Io)?;
@@ -250,7 +250,7 @@ fn unpack(
     }
     let mut records = Records { input: state, sha256: Sha256::new(), left: 0 };
     records.exactly::<STATE_HEADER_BYTES>().map_err(FileError::Io)?;
-    let loaded = super::read_plain(&mut records, progress)?;
+    let loaded = read_file(&mut records, progress)?;
     let sums = [(Sha256::digest(&meta), META), (records.sha256.finalize(), STATE)];
 
     let listed = extra(next_file(&mut files, SUMS)?)?;

@@ -98,6 +98,7 @@ impl Schedule {
 
     fn write(&self, node: &NodeStatus, store: &dyn BackupStore) -> io::Result<Written> {
         let state = self.registry.hub().newest();
+        let _held = self.registry.hub().memory().keep(&state);
         let name =
             BackupName::new(&node.cluster_id, state.index().0, Duration::from_millis(self.clock.wall().0));
         let head = Head {

@@ -13,9 +13,10 @@ use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use sha2::{Digest, Sha256};
-use spine_core::{Command, Dialect, Feature, NodeName, limits::STATE_QUOTA_MIN};
+use spine_core::{Command, Dialect, Feature, NodeName, RULES_KNOWN, limits::STATE_QUOTA_MIN};
 use spine_fixtures::consul::settings;
-use spine_registry::{Context, Registry, limits, local::Local, snapshot_file};
+use spine_registry::{Context, Registry, limits, local::Local, memory::MemoryLimit, snapshot_file};
+use tokio::time::{Instant, sleep, timeout};
 use tower::ServiceExt;
 
 const LEVEL: u32 = Feature::SnapshotsInArchives.level();
@@ -47,6 +48,33 @@ impl Server {
 
     async fn save(&self) -> Bytes {
         self.ok("GET", "/v1/snapshot", b"").await
+    }
+
+    /// Writes 10 MB, and leaves no old versions.
+    async fn fill(&self, byte: u8) {
+        for key in 10..30 {
+            self.ok("PUT", &format!("/v1/kv/{key}"), &vec![byte; 500_000]).await;
+            self.compact().await;
+        }
+    }
+
+    async fn compact(&self) {
+        let compact = Command::Compact(self.0.hub().newest().revision());
+        // It is refused if there is nothing to remove.
+        let _ = self.0.propose(&Context::new(Dialect::Internal), compact).await;
+    }
+
+    /// Server whose 10 MB differ from those of the returned file.
+    async fn overwritten(level: u32) -> (Self, Bytes) {
+        let server = Self::at_level(level).await;
+        server.fill(1).await;
+        let file = server.save().await;
+        server.fill(2).await;
+        (server, file)
+    }
+
+    async fn is_restored(&self) -> bool {
+        self.ok("GET", "/v1/kv/29?raw", b"").await[0] == 1
     }
 }
 
@@ -188,4 +216,85 @@ async fn an_archive_that_unpacks_to_too_much_is_refused() {
         assert!(refusal(&gzipped(&tarred(&files))).contains("longer than any can be"));
     }
     assert!(refusal(&gzipped(&[tarred(&files), filler].concat())).contains("longer than any can be"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_waits_for_the_removal_of_history_but_not_for_ever_and_outlives_its_client() {
+    let (server, file) = Server::overwritten(RULES_KNOWN).await;
+    server.0.hub().memory().set_limit(MemoryLimit(16 << 20));
+    let restoring = server.send("PUT", "/v1/snapshot", &file);
+    assert!(timeout(limits::RESTORE_HISTORY_WAIT_MAX / 2, restoring).await.is_err());
+    assert!(server.0.hub().newest().memory().history < 6 << 20);
+    assert_eq!(server.send("PUT", "/v1/snapshot", b"").await.0, StatusCode::TOO_MANY_REQUESTS);
+    // The clock is paused, so this takes no time.
+    sleep(5 * limits::RESTORE_HISTORY_WAIT_MAX).await;
+    assert!(server.is_restored().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_waits_for_a_checkpoint_that_keeps_replaced_values_but_not_for_ever() {
+    let server = Server::at_level(RULES_KNOWN).await;
+    let file = server.save().await;
+    server.fill(1).await;
+    let (hub, began) = (server.0.hub(), Instant::now());
+    hub.memory().set_limit(MemoryLimit(128 << 20));
+    let _held = hub.memory().keep(&hub.newest());
+    // The change log has the last values as well, until others push them out.
+    for byte in 2..10 {
+        server.fill(byte).await;
+    }
+    server.ok("PUT", "/v1/snapshot", &file).await;
+    assert!(began.elapsed() >= limits::RESTORE_OLD_STATES_WAIT_MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn at_an_older_level_a_restore_waits_for_room_in_the_quota() {
+    let (server, file) = Server::overwritten(RULES_KNOWN - 1).await;
+    server.apply(Command::QuotaSet(STATE_QUOTA_MIN)).await;
+    let compacting = async {
+        sleep(limits::RESTORE_ROOM_WAIT_MAX / 100).await;
+        assert!(!server.is_restored().await);
+        server.compact().await;
+    };
+    tokio::join!(server.ok("PUT", "/v1/snapshot", &file), compacting);
+    assert!(server.is_restored().await);
+
+    server.fill(2).await;
+    let began = Instant::now();
+    let (_, why) = server.send("PUT", "/v1/snapshot", &file).await;
+    assert!(String::from_utf8_lossy(&why).contains("partly restored"), "{why:?}");
+    assert!(began.elapsed() >= limits::RESTORE_ROOM_WAIT_MAX);
+}
+
+#[tokio::test]
+async fn a_full_disk_refuses_a_restore_before_any_change() {
+    struct Full;
+    impl spine_registry::spool::SpoolFile for Full {
+        fn append(&mut self, _: &[u8]) -> io::Result<()> {
+            Err(io::ErrorKind::StorageFull.into())
+        }
+
+        fn read_at(&self, _: &mut [u8], _: u64) -> io::Result<usize> {
+            Ok(0)
+        }
+    }
+    let server = Server::at_level(RULES_KNOWN).await;
+    let file = server.save().await;
+    server.ok("PUT", "/v1/kv/a", b"later").await;
+    server.0.hub().spools().keep_in(Box::new(|| Box::new(Full)));
+    let (status, why) = server.send("PUT", "/v1/snapshot", &file).await;
+    assert!(String::from_utf8_lossy(&why).contains("make room on its disk"), "{status} {why:?}");
+    server.ok("GET", "/v1/kv/a", b"").await;
+}
+
+#[tokio::test]
+async fn a_snapshot_whose_reader_is_evicted_ends_with_an_error() {
+    let server = Server::at_level(RULES_KNOWN).await;
+    server.ok("PUT", "/v1/kv/a", &vec![1; 500_000]).await;
+    let request = Request::builder().uri("/v1/snapshot").body(Body::empty()).unwrap();
+    let mut body =
+        spine_consul::router(server.0.clone(), settings()).oneshot(request).await.unwrap().into_body();
+    body.frame().await.unwrap().unwrap();
+    server.0.hub().memory().evict_readers();
+    assert!(body.collect().await.is_err());
 }
