@@ -21,7 +21,7 @@ use super::{
 
 /// Bytes of entries in memory beyond which committed ones are dropped. Only a member that lags needs them,
 /// and the system's page cache has them too.
-const COMMITTED_TAIL_BYTES: usize = 1024 * 1024;
+pub(crate) const COMMITTED_TAIL_BYTES: usize = 1024 * 1024;
 
 /// Flushed part of the log, as an engine records it.
 pub(crate) trait FlushedLog: fmt::Debug + Send {

@@ -50,7 +50,7 @@ use self::{
 use super::{
     log::{
         Done, IDENTITY_BYTES_MAX, LogEntry, LogError, LogHooks, LogOptions, LogState, LogStore, Write,
-        queue::{LogQueue, LogView},
+        queue::{COMMITTED_TAIL_BYTES, LogQueue, LogView},
         reading::{LogRead, ReadStep},
         tail::Tail,
     },
@@ -58,8 +58,8 @@ use super::{
 };
 use crate::files::{Files, OsFiles};
 
-/// Size of sled's page cache in bytes.
-const CACHE_BYTES: u64 = 64 * 1024 * 1024;
+/// Size of sled's page cache in bytes. The newest entries are read from the tail, and older ones only once.
+const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Maximum bytes that are written to sled between two flushes. sled writes about three times as much, because
 /// it rewrites whole pages. That is still less than one of its segments, and it reuses a segment only after
@@ -132,7 +132,11 @@ impl SledLogDirectory {
         if !self.exists()? {
             return Err(LogError::Absent(self.dir.display().to_string()));
         }
-        let found = recovery::recover(&self.dir, &self.sled_dir(), self.options.tail_bytes)?;
+        let found = recovery::recover(
+            &self.dir,
+            &self.sled_dir(),
+            self.options.tail_bytes.min(COMMITTED_TAIL_BYTES),
+        )?;
         self.run(found.trees, found.mark, found.identity, found.state, found.tail, found.lengths)
     }
 
