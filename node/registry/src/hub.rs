@@ -8,6 +8,7 @@
 //! returns a [`Woken`], which wakes the waiters when it is dropped. In between, the publisher can respond to
 //! the writers.
 
+mod pause;
 mod range_index;
 mod subscription;
 
@@ -24,12 +25,16 @@ use spine_core::{Change, Event, GovernanceRowId, Index, Revision, ServiceName, S
 use tokio::sync::Notify;
 
 use self::range_index::RangeIndex;
-pub use self::subscription::Subscription;
+pub use self::{pause::Pause, subscription::Subscription};
 use crate::{limits, memory::Budget, registry::Error, spool::Spools};
+
+/// Message for a reader of a hub whose [`Pause::replace`] has failed.
+const STATE_LOST: &str = "this server has lost its state, because a received snapshot couldn't be loaded";
 
 /// Publishes states and wakes the tasks that wait for changes.
 pub struct Hub {
-    newest: RwLock<Arc<State>>,
+    /// `None` only within a [`Pause`], and after one that has failed.
+    newest: RwLock<Option<Arc<State>>>,
     waiters: Mutex<Waiters>,
     waiting_max: usize,
     memory: Budget,
@@ -122,7 +127,7 @@ impl Hub {
     fn with_limits(state: State, waiting_max: usize, memory: Budget) -> Self {
         memory.follow(&state);
         Self {
-            newest: RwLock::new(Arc::new(state)),
+            newest: RwLock::new(Some(Arc::new(state))),
             waiters: Mutex::default(),
             waiting_max,
             memory,
@@ -144,7 +149,7 @@ impl Hub {
 
     /// Newest published state.
     pub fn newest(&self) -> Arc<State> {
-        self.newest.read().clone()
+        self.newest.read().clone().expect(STATE_LOST)
     }
 
     /// Publishes a state. The waiters whose interest the events touch are woken when the returned value is
@@ -152,11 +157,11 @@ impl Hub {
     pub fn publish(&self, state: State, events: &[Event]) -> Woken {
         self.memory.follow(&state);
         let state = Arc::new(state);
-        let mut woken = Woken::after(&self.newest.read());
+        let mut woken = Woken::after(&self.newest());
         let before = {
             // Locked until the marks are set; see `Ticket::quiet_through`.
             let waiters = self.waiters.lock();
-            let before = std::mem::replace(&mut *self.newest.write(), state.clone());
+            let before = self.newest.write().replace(state.clone()).expect(STATE_LOST);
             if state.has_skipped_since(&before) {
                 let first = before.index().next();
                 waiters.all().for_each(|mark| woken.touch(mark, first));
@@ -182,10 +187,10 @@ impl Hub {
     pub fn replace(&self, state: State) {
         self.memory.replace(&state);
         let state = Arc::new(state);
-        let mut woken = Woken::after(&self.newest.read());
+        let mut woken = Woken::after(&self.newest());
         let before = {
             let waiters = self.waiters.lock();
-            let before = std::mem::replace(&mut *self.newest.write(), state);
+            let before = self.newest.write().replace(state).expect(STATE_LOST);
             let first = before.index().next();
             waiters.all().for_each(|mark| woken.touch(mark, first));
             before

@@ -95,6 +95,14 @@ pub const PEER_STREAM_WINDOW: u32 = 8 << 20;
 pub const PEER_CONNECTION_WINDOW: u32 = 16 << 20;
 /// Bytes of one message from a peer: an entry of the greatest size, or about a megabyte of smaller ones.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 5 << 20;
+/// Bytes of a leader's messages with entries that a follower has taken from the connection and not answered.
+pub const PEER_UNANSWERED_BYTES_MAX: usize = 8 << 20;
+/// Bytes of committed entries that wait in memory to be applied. Further ones are read again from the log.
+pub const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
+/// Bytes of entries that are applied in a second while old states take more memory than they may.
+pub const BRAKED_BYTES_PER_SECOND_MAX: usize = 8 << 20;
+/// Time for which a received snapshot waits until readers have dropped a state that must be freed first.
+pub const OLD_STATE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Bytes of a server's introduction: a list of founders, twice.
 pub const HELLO_BYTES_MAX: usize = 64 << 10;
 /// Refused credentials, each with a reason, of which a server remembers when it last logged them.

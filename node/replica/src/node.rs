@@ -44,7 +44,7 @@ use crate::{
     peer::{Links, PeerTlsSettings, Port},
     probe::peers::PeerProbes,
     raft::{
-        Applied, Consensus, ConsensusParts, Leader, NodeBoot, Peer, Timing, TransferError,
+        Applied, Consensus, ConsensusParts, Leader, NodeBoot, Peer, SpoolDirectory, Timing, TransferError,
         checkpoint_writer::{CheckpointWriter, NewestCheckpoint},
         roster::Roster,
     },
@@ -445,6 +445,7 @@ impl Node {
         let marks = Arc::new(Marks::default());
         let OpenedNode { identity, log, loaded, .. } = opened;
 
+        let newest = NewestCheckpoint::of(&loaded);
         let hub = Arc::new(Hub::with_memory(loaded.applied.state.clone(), memory.budget));
         hub.spools().keep_in(crate::spool::in_directory(world.files.clone(), settings.data_dir.clone()));
         let (hand_over_state, received) = mpsc::channel(STATES_RECEIVED_MAX);
@@ -455,13 +456,19 @@ impl Node {
             links: links.clone(),
             gate: gate.clone(),
             log: log.clone(),
-            applied: loaded.applied.clone(),
+            // Moved, because a clone would keep all rows in memory that the replay of the log replaces.
+            applied: loaded.applied,
             marks: marks.clone(),
             hub: hub.clone(),
             home: world.raft_home,
             runtime: raft_runtime.handle().clone(),
             rng: world.rng.clone(),
             received: hand_over_state,
+            spool_directory: SpoolDirectory {
+                files: world.files.clone(),
+                path: settings.data_dir.clone(),
+                lock: Arc::downgrade(&opened.lock),
+            },
             metrics: metrics.clone(),
         });
         let consensus = match consensus.await {
@@ -503,12 +510,13 @@ impl Node {
             checkpoints: opened.checkpoints,
             identity,
             log: log.clone(),
-            newest: NewestCheckpoint::of(&loaded),
+            newest,
             requests,
             received,
             kept_for_members: settings.log_kept_for_members,
             clock: world.clock.clone(),
             metrics,
+            memory: registry.hub().memory().clone(),
             home: world.raft_home,
         };
         let (stop_keeping, stop) = oneshot::channel();

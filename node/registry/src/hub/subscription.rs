@@ -39,7 +39,7 @@ impl<'a> Subscription<'a> {
         self.watchers.insert(range, watcher, ());
         let mut waiters = hub.waiters.lock();
         waiters.by_range.insert(range, *id, mark.clone());
-        hub.newest.read().revision()
+        hub.newest().revision()
     }
 
     /// Removes the interval of a watcher.

@@ -303,6 +303,11 @@ impl Budget {
         self.follow(newest);
     }
 
+    /// Returns true if any [`HeldState`] exists.
+    pub(crate) fn holds_states(&self) -> bool {
+        !self.0.account.lock().held.is_empty()
+    }
+
     /// Tells all readers to end that hold a state, so that it can be freed.
     pub fn evict_readers(&self) {
         self.0.account.lock().of_readers.evict_down_to(0, i64::MAX / 2);

@@ -35,6 +35,10 @@ impl HeldStates {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.states.is_empty()
+    }
+
     /// Memory that only these states keep in use, when the count of freed bytes is `freed`.
     pub(super) fn bytes(&self, freed: i64) -> u64 {
         let since = |(oldest, _): (&HeldKey, _)| u64::try_from(freed - oldest.freed_before).unwrap_or(0);

@@ -10,7 +10,10 @@ use openraft::{
     storage::{ApplyResponder, EntryResponder},
 };
 use spine_core::{Command, Entry, Event, Index, State};
-use spine_registry::hub::{Hub, Woken};
+use spine_registry::{
+    hub::{Hub, Woken},
+    memory::Budget,
+};
 use tokio::{runtime::Handle, sync::watch, time::Instant};
 
 use super::{
@@ -103,6 +106,11 @@ impl Applier {
         self.progress.clone()
     }
 
+    /// Memory of this server.
+    pub(super) fn memory(&self) -> &Budget {
+        self.hub.memory()
+    }
+
     /// Applies the first of `entries` as far as their work is known to fit into `steps_left`, and subtracts
     /// it. Watchers are woken on `main`, because there may be thousands.
     ///
@@ -181,6 +189,35 @@ impl Applier {
         self.hub.replace(self.next.state.clone());
         self.applied.send_replace((*self.next).clone());
         self.metrics.installed();
+    }
+
+    /// Frees the state, and then replaces it by the one that `load` returns. All readers block meanwhile. With
+    /// `spares_readers`, it returns false and changes nothing while one of them holds a state.
+    pub(super) fn replace_in_place(
+        &mut self,
+        spares_readers: bool,
+        load: impl FnOnce() -> io::Result<Applied>,
+    ) -> io::Result<bool> {
+        let mut result = Ok(());
+        // Some readers ask the hub while they borrow from this channel, so it is locked first.
+        let is_replaced = self.applied.send_if_modified(|published| {
+            let pause = self.hub.pause();
+            if pause.is_state_held() {
+                if spares_readers {
+                    return false;
+                }
+                tracing::warn!("a request still holds the old state, so the snapshot is loaded beside it");
+            }
+            (self.next.state, published.state) = (State::new(), State::new());
+            result = pause.replace(|| {
+                *published = load()?;
+                *self.next = published.clone();
+                self.metrics.installed();
+                Ok(published.state.clone())
+            });
+            result.is_ok()
+        });
+        result.map(|()| is_replaced)
     }
 
     fn unpublished(&self) -> Unpublished {

@@ -6,7 +6,7 @@
 //! [`snapshot::Proof`] does so without a second state in memory. Then openraft is informed, and the log is
 //! purged up to the *older* of the two generations that are kept.
 
-use std::sync::Arc;
+use std::{cell::OnceCell, io, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message;
@@ -157,24 +157,42 @@ impl Checkpoints {
         stream_bytes: u64,
         progress: Progress<'_>,
     ) -> Result<Generation, CheckpointError> {
-        let state = &applied.state;
-        let of = snapshot::Header::of(state);
+        let (of, mut chunks) =
+            (snapshot::Header::of(&applied.state), snapshot::chunks(&applied.state).map(Ok));
+        self.write_chunks(identity, &applied.meta(), of, &mut chunks, stream_bytes, progress)
+    }
+
+    /// Writes a checkpoint from the chunks of a snapshot with the header `of`, and verifies it.
+    pub(super) fn write_chunks(
+        &self,
+        identity: &Identity,
+        at: &SnapshotMeta,
+        of: snapshot::Header,
+        chunks: &mut dyn Iterator<Item = io::Result<Vec<u8>>>,
+        stream_bytes: u64,
+        progress: Progress<'_>,
+    ) -> Result<Generation, CheckpointError> {
         let meta = Meta {
             identity: identity.encode(),
-            position: applied.position.as_ref().map(wire::position_message),
-            membership: Some(wire::stored_membership_message(&applied.membership)),
+            position: at.last_log_id.as_ref().map(wire::position_message),
+            membership: Some(wire::stored_membership_message(&at.last_membership)),
             state: of.encode().into(),
             stream_bytes,
         };
         let header = Header {
-            log_index: applied.position.map_or(0, |position| position.index),
+            log_index: at.last_log_id.map_or(0, |position| position.index),
             meta: meta.encode_to_vec().into(),
         };
+        let unreadable = OnceCell::new();
+        let chunks = chunks.map_while(|chunk| chunk.map_err(|error| unreadable.set(error)).ok());
         let mut chunks = (0_u64..)
-            .zip(snapshot::chunks(state).flat_map(pieces))
+            .zip(chunks.flat_map(pieces))
             .map(|(number, value)| Chunk { key: Bytes::copy_from_slice(&number.to_be_bytes()), value })
             .inspect(count_bytes(Step::Written, progress));
         self.engine.write(&header, &mut chunks, &mut |found, chunks| {
+            if let Some(error) = unreadable.get() {
+                return Err(format!("its source can't be read: {error}"));
+            }
             if *found != header {
                 return Err("its header differs from what was written".to_owned());
             }

@@ -2,14 +2,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use spine_core::State;
-use spine_storage::log::LogStore;
+use spine_core::{State, snapshot};
+use spine_registry::memory::Budget;
+use spine_storage::{
+    checkpoint::{CheckpointError, Generation},
+    log::LogStore,
+};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
     Applied, Consensus,
     checkpoint::{Checkpoints, LOGGED_AT_STOP, Loaded},
     checkpoint_schedule::CheckpointSchedule,
+    snapshot::Spool,
+    types::SnapshotMeta,
 };
 use crate::{
     metrics_sink::NodeMetrics,
@@ -27,10 +33,13 @@ pub type CheckpointRequest = oneshot::Sender<Result<u64, Arc<str>>>;
 
 /// State received from another node, to be written as a checkpoint.
 pub struct ReceivedState {
-    /// State, with its position in the log.
-    pub applied: Applied,
-    /// Channel for the result, sent once the state is durable or has failed to become so.
-    pub done: oneshot::Sender<Result<(), Arc<str>>>,
+    pub(super) meta: SnapshotMeta,
+    pub(super) header: snapshot::Header,
+    /// Chunks of the state, not verified yet.
+    pub(super) spool: Spool,
+    /// Channel for the result, sent once the state is durable or has failed to become so. The state can be
+    /// loaded from these checkpoints then.
+    pub(super) done: oneshot::Sender<Result<Checkpoints, Arc<str>>>,
 }
 
 /// Position of the newest checkpoint in the log.
@@ -78,6 +87,8 @@ pub struct CheckpointWriter {
     pub clock: Arc<dyn Clock>,
     /// Metrics of the checkpoints.
     pub metrics: Arc<dyn NodeMetrics>,
+    /// Counts the state that is being written.
+    pub memory: Budget,
     /// Runs blocking disk operations.
     pub home: RaftHome,
 }
@@ -96,10 +107,7 @@ impl CheckpointWriter {
                 Some(done) = self.requests.recv() => {
                     let _ = done.send(self.write().await);
                 }
-                Some(ReceivedState { applied, done }) = self.received.recv() => {
-                    let stream_bytes = self.log.state().stream_bytes;
-                    let _ = done.send(self.write_timed(applied, stream_bytes).await.map(drop));
-                }
+                Some(received) = self.received.recv() => self.write_received(received).await,
                 _ = due_check.tick() => {
                     self.consensus.drop_expired_snapshots();
                     let state_bytes = self.consensus.applied().borrow().state.bytes();
@@ -134,18 +142,51 @@ impl CheckpointWriter {
         }
         // A state keeps all rows in memory that have changed since. openraft only needs the position.
         let without_state = Box::new(Applied { state: State::new(), ..applied.clone() });
-        let covered = Box::pin(self.write_timed(applied, stream_bytes)).await?;
+        let (identity, held) = (self.identity, self.memory.keep(&applied.state));
+        let write = move |checkpoints: &Checkpoints| {
+            let _held = held;
+            checkpoints.write(&identity, &applied, stream_bytes)
+        };
+        let covered = Box::pin(self.write_timed(position, stream_bytes, write)).await?;
         let reported = self.consensus.checkpointed(&without_state, covered, self.exceeds_log_limit());
         reported.await.map_err(|error| Arc::from(error.to_string()))?;
         Ok(position)
     }
 
-    /// Writes a checkpoint of `applied`, and records its duration. Returns the last log index that may be
-    /// purged then.
-    async fn write_timed(&mut self, applied: Applied, stream_bytes: u64) -> Result<Option<u64>, Arc<str>> {
-        let position = applied.position.map_or(0, |position| position.index);
+    /// Writes a received state as the newest checkpoint.
+    async fn write_received(&mut self, ReceivedState { meta, header, spool, done }: ReceivedState) {
+        let position = meta.last_log_id.map_or(0, |position| position.index);
+        // Another leader may have sent entries during the transfer. Then openraft ignores the snapshot, and the
+        // log after it may be purged already.
+        let result = if self.consensus.applied().borrow().reaches(position) {
+            Ok(None)
+        } else {
+            let (identity, stream_bytes) = (self.identity, self.log.state().stream_bytes);
+            let write = move |checkpoints: &Checkpoints| {
+                checkpoints.write_chunks(
+                    &identity,
+                    &meta,
+                    header,
+                    &mut spool.chunks(),
+                    stream_bytes,
+                    &|_, _| {},
+                )
+            };
+            self.write_timed(position, stream_bytes, write).await
+        };
+        let _ = done.send(result.map(|_| self.checkpoints.clone()));
+    }
+
+    /// Has `write` write the checkpoint at `position`, and records its duration. Returns the last log index that
+    /// may be purged then.
+    async fn write_timed(
+        &mut self,
+        position: u64,
+        stream_bytes: u64,
+        write: impl FnOnce(&Checkpoints) -> Result<Generation, CheckpointError> + Send + 'static,
+    ) -> Result<Option<u64>, Arc<str>> {
         let began = self.clock.monotonic();
-        let result = self.write_checkpoint(applied, stream_bytes).await;
+        let result = self.write_checkpoint(position, stream_bytes, write).await;
         let took = self.clock.monotonic().saturating_sub(began);
         match &result {
             Ok(_) => {
@@ -162,17 +203,13 @@ impl CheckpointWriter {
 
     async fn write_checkpoint(
         &mut self,
-        applied: Applied,
+        position: u64,
         stream_bytes: u64,
+        write: impl FnOnce(&Checkpoints) -> Result<Generation, CheckpointError> + Send + 'static,
     ) -> Result<Option<u64>, Arc<str>> {
         let why = |error: &dyn std::fmt::Display| Arc::from(error.to_string());
-        let position = applied.position.map_or(0, |position| position.index);
         let checkpoints = self.checkpoints.clone();
-        let identity = self.identity;
-        let write = move || {
-            let generation = checkpoints.write(&identity, &applied, stream_bytes)?;
-            Ok::<_, spine_storage::checkpoint::CheckpointError>((generation, checkpoints.log_covered()?))
-        };
+        let write = move || Ok::<_, CheckpointError>((write(&checkpoints)?, checkpoints.log_covered()?));
         let written = self.home.blocking(write).await.map_err(|error| why(&error))?;
         let (generation, covered) = written.map_err(|error| why(&error))?;
         tracing::debug!(generation = generation.0, position, covered, "checkpoint verified");

@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::{Stream, StreamExt, future, stream};
+use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use openraft::{
     OptionalSend, RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
@@ -22,6 +22,7 @@ use spine_storage::log::{LogEntry as StoredEntry, LogError, LogStore, Write};
 use tokio::sync::oneshot;
 
 use super::{
+    read_ahead::ReadAhead,
     read_index::Submitted,
     types::{LogId, RaftEntry, RaftVote, Types},
     wire,
@@ -39,13 +40,24 @@ pub(super) struct RaftLog {
     /// it has refused it.
     appended_end: Arc<Mutex<u64>>,
     submitted: Arc<Submitted>,
+    read_ahead: Arc<ReadAhead>,
     home: RaftHome,
 }
 
 impl RaftLog {
     /// Creates the interface for `store`.
     pub(super) fn new(store: Arc<dyn LogStore>, submitted: Arc<Submitted>, home: RaftHome) -> Self {
-        Self { store, appended_end: Arc::default(), submitted, home }
+        Self { store, appended_end: Arc::default(), submitted, read_ahead: Arc::default(), home }
+    }
+
+    /// Entries that were read to be applied.
+    pub(super) fn read_ahead(&self) -> &ReadAhead {
+        &self.read_ahead
+    }
+
+    /// Index of the last purged entry.
+    pub(super) fn purged(&self) -> Option<u64> {
+        self.store.state().purged.map(|purged| purged.index)
     }
 
     async fn submit(&self, write: Write, done: impl FnOnce(Result<(), LogError>) + Send + 'static) {
@@ -81,14 +93,14 @@ impl RaftLog {
         }
     }
 
-    /// Reads the existing entries of `range`: about `bytes_max` bytes at most, but at least one entry if
+    /// Reads the existing entries of `range`: about [`READ_BYTES`] at most, but at least one entry if
     /// there is one.
-    async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
-        let entries = if let Some(entries) = self.store.read_recent(range.clone(), bytes_max) {
+    pub(super) async fn read(&self, range: Range<u64>) -> io::Result<Vec<RaftEntry>> {
+        let entries = if let Some(entries) = self.store.read_recent(range.clone(), READ_BYTES) {
             entries
         } else {
             let store = self.store.clone();
-            let read = self.home.blocking(move || store.read(range, bytes_max));
+            let read = self.home.blocking(move || store.read(range, READ_BYTES));
             read.await?.map_err(io::Error::other)?
         };
         entries.into_iter().map(|entry| wire::decode_entry(entry).map_err(io::Error::other)).collect()
@@ -129,7 +141,7 @@ impl RaftLog {
             if range.is_empty() {
                 return None;
             }
-            let chunk = log.read(range.clone(), READ_BYTES).await;
+            let chunk = log.read(range.clone()).await;
             let next = match chunk.as_ref().map(|entries| entries.last()) {
                 Ok(Some(last)) => last.log_id.index + 1..range.end,
                 // An empty chunk or an error is the last item.
@@ -148,6 +160,7 @@ impl RaftLog {
 }
 
 impl RaftLogReader<Types> for RaftLog {
+    /// openraft collects these entries, and passes them to the state machine.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -155,22 +168,26 @@ impl RaftLogReader<Types> for RaftLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
+        let read_ahead = self.read_ahead.clone();
         match self.clamp(&range) {
-            Ok(range) => self.stream(range).left_stream(),
+            Ok(range) => self.stream(range).map_ok(move |entry| read_ahead.admit(entry)).left_stream(),
             Err(error) => stream::once(future::ready(Err(error))).right_stream(),
         }
     }
 
+    /// openraft calls this at a start, to replay entries and to find memberships. It drops the entries of one
+    /// call before the next.
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<RaftEntry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let stream = self.stream(self.clamp(&range)?);
-        stream.collect::<Vec<_>>().await.into_iter().collect()
+        let read_ahead = ReadAhead::default();
+        self.stream(self.clamp(&range)?).map_ok(|entry| read_ahead.admit(entry)).try_collect().await
     }
 
+    /// Entries for followers. Only these always have their commands.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
-        self.read(start..end, READ_BYTES).await
+        self.read(start..end).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {

@@ -13,6 +13,7 @@
 
 mod append;
 mod applier;
+mod apply_brake;
 mod apply_progress;
 pub mod checkpoint;
 mod checkpoint_schedule;
@@ -26,6 +27,7 @@ mod log_store;
 mod membership;
 mod network;
 mod pace;
+mod read_ahead;
 mod read_index;
 pub mod recovery;
 pub mod roster;
@@ -73,6 +75,7 @@ pub use self::{
     leadership::{Leader, TransferError},
     membership::{Change, ChangeError, MemberState, MembersView, Phase},
     server::{RaftHandler, RaftService},
+    snapshot::SpoolDirectory,
     state_machine::Applied,
     timing::Timing,
     types::Peer,
@@ -118,6 +121,8 @@ pub struct ConsensusParts {
     pub rng: Arc<dyn Rng>,
     /// Queue of states received from other nodes, to be written as checkpoints.
     pub received: mpsc::Sender<checkpoint_writer::ReceivedState>,
+    /// Directory in which such states are kept while they arrive.
+    pub spool_directory: SpoolDirectory,
     /// Metrics of the node.
     pub metrics: Arc<dyn NodeMetrics>,
 }
@@ -219,23 +224,24 @@ impl Consensus {
             runtime,
             rng,
             received,
+            spool_directory,
             metrics,
             boot_number,
             links,
         } = parts;
         let timing = links.timing();
         let (checkpointed, checkpoint_receiver) = watch::channel(checkpoint::snapshot_meta(&applied));
-        let offers = Arc::new(SnapshotOffers::default());
+        let offers = Arc::new(SnapshotOffers::new(hub.memory().clone()));
         let contact = Arc::new(LeaderContact::new(timing));
         let submitted = Arc::new(Submitted::default());
         let applier = Applier::new(applied, marks, hub, contact.clone(), metrics.clone());
         let applied = applier.applied();
         let apply_progress = applier.progress();
-        let machine = StateMachine::new(applier, checkpoint_receiver, offers.clone(), log.clone());
+        let log = RaftLog::new(log, submitted.clone(), home);
+        let machine = StateMachine::new(applier, checkpoint_receiver, offers.clone(), log.clone(), home);
         let (leader_sender, leader) = watch::channel(None);
         let (end_sender, end_reason) = watch::channel(None);
         let (raft_sender, raft) = oneshot::channel();
-        let log = RaftLog::new(log, submitted.clone(), home);
         let peer_clients = PeerClientFactory(Arc::new(Network {
             metrics: metrics.clone(),
             links: links.clone(),
@@ -276,7 +282,9 @@ impl Consensus {
         let raft_task = DeterministicRng::<TokioRuntime>::scope(rng.bits(), raft_task);
         let raft_task = Task::on(&runtime, raft_task);
         let raft = raft.await.map_err(|_| StartError::Raft("it panicked".to_owned()))??;
-        let snapshot_receiver = Arc::new(SnapshotReceiver::new(received, metrics.clone()));
+        offers.open();
+        let snapshot_receiver =
+            Arc::new(SnapshotReceiver::new(received, spool_directory, home, metrics.clone()));
         let service = server::service(server::ServiceContext {
             raft: raft.clone(),
             identity,

@@ -281,7 +281,9 @@ impl NetSnapshot<Types> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let state = *snapshot.snapshot.0;
+        let SnapshotData::Offered(state) = snapshot.snapshot else {
+            return Err(self.unreachable(Status::unavailable("this server is starting").into()).into());
+        };
         let offers = self.network.offers.clone();
         let sending = snapshot::send(self.clone(), vote, snapshot.meta, state, offers);
         // A `JoinSet`, because it aborts its tasks when it is dropped.

@@ -22,7 +22,7 @@ use prost::Message;
 use spine_proto::internal::v1::{self as proto, raft_server};
 use tokio::{
     runtime::Handle,
-    sync::{mpsc, oneshot},
+    sync::{Semaphore, mpsc, oneshot},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, codec::CompressionEncoding};
@@ -40,7 +40,7 @@ use super::{
     wire::Malformed,
 };
 use crate::{
-    limits::PEER_MESSAGE_BYTES_MAX,
+    limits::{PEER_MESSAGE_BYTES_MAX, PEER_UNANSWERED_BYTES_MAX},
     metrics_sink::{NodeMetrics, RaftEvent},
     startup::identity::Identity,
     world::rng::Rng,
@@ -63,7 +63,7 @@ pub(super) struct ServiceContext {
     pub(super) metrics: Arc<dyn NodeMetrics>,
     /// Receiver of snapshots.
     pub(super) snapshot_receiver: Arc<SnapshotReceiver>,
-    /// Main runtime of the node, on which snapshots are decoded.
+    /// Main runtime of the node, on which snapshots are received.
     pub(super) main: Handle,
 }
 
@@ -131,12 +131,12 @@ impl RaftHandler {
 
     /// Passes append requests to openraft and returns its responses.
     fn append_stream(self, requests: Streaming<proto::AppendRequest>) -> AppendResponses {
-        let pending = Arc::new(PendingRequests::default());
+        let pending = Arc::new(PendingRequests::new());
         let taken = pending.clone();
         let server = self.clone();
         let requests = requests
             .enumerate()
-            .map(move |(number, message)| server.decode_append(&taken, number == 0, message))
+            .then(move |(number, message)| server.clone().take_append(taken.clone(), number == 0, message))
             // The first error ends the stream, and is sent as the last response.
             .scan(pending.clone(), |pending, request| {
                 future::ready(request.map_err(|status| *pending.failure.lock() = Some(status)).ok())
@@ -145,8 +145,8 @@ impl RaftHandler {
         let open = OpenAppendStream(self.0.contact.clone());
         let answers = self.0.raft.stream_append(requests).map(move |answer| {
             let answer = answer.map_err(ended)?;
-            let said = answered.times.lock().pop_front();
-            if let (Ok(_), Some((term, time_ms))) = (&answer, said) {
+            let said = answered.pop();
+            if let (Ok(_), Some(PendingRequest { term, time_ms, .. })) = (&answer, said) {
                 open.contact().record_leader(term, time_ms);
             }
             let commit_may_wait = open.contact().commit_may_wait();
@@ -172,21 +172,23 @@ impl RaftHandler {
         requests.enumerate().map(confirm).boxed()
     }
 
-    fn decode_append(
-        &self,
-        pending: &PendingRequests,
+    /// Decodes an append request, and waits until there is room for it.
+    async fn take_append(
+        self,
+        pending: Arc<PendingRequests>,
         first: bool,
         message: Result<proto::AppendRequest, Status>,
     ) -> Result<AppendEntriesRequest<Types>, Status> {
         let message = message?;
-        self.0.metrics.raft(RaftEvent::Received(message.encoded_len()));
+        let bytes = message.encoded_len();
+        self.0.metrics.raft(RaftEvent::Received(bytes));
         if first {
             self.admit(message.header.as_ref())?;
         }
         let time_ms = message.cluster_time_ms;
         let request = rpc::message_append(message).map_err(malformed)?;
         let term = request.vote.leader_id.term;
-        pending.times.lock().push_back((term, time_ms));
+        pending.push(PendingRequest { term, time_ms, bytes }).await;
         Ok(request)
     }
 }
@@ -196,13 +198,41 @@ const SNAPSHOT_ANSWERS: usize = 4;
 
 type AppendResponses = BoxStream<'static, Result<proto::AppendResponse, Status>>;
 
-/// Append requests of a stream that have no response yet. openraft accepts a limited number of them.
-#[derive(Debug, Default)]
+/// Append requests of a stream that have no response yet. openraft limits their number, but not their bytes.
+#[derive(Debug)]
 struct PendingRequests {
-    /// Term and cluster time of the leader, for each request.
-    times: Mutex<VecDeque<(u64, u64)>>,
+    requests: Mutex<VecDeque<PendingRequest>>,
+    /// Bytes that further requests may have.
+    room: Semaphore,
     /// Error that ended the stream.
     failure: Mutex<Option<Status>>,
+}
+
+#[derive(Debug)]
+struct PendingRequest {
+    /// Term of the leader.
+    term: u64,
+    /// Cluster time of the leader.
+    time_ms: u64,
+    bytes: usize,
+}
+
+impl PendingRequests {
+    fn new() -> Self {
+        let room = Semaphore::new(PEER_UNANSWERED_BYTES_MAX);
+        Self { requests: Mutex::default(), room, failure: Mutex::default() }
+    }
+
+    async fn push(&self, mut request: PendingRequest) {
+        request.bytes = request.bytes.min(PEER_UNANSWERED_BYTES_MAX);
+        let bytes = u32::try_from(request.bytes).expect("the limit is a few megabytes");
+        self.room.acquire_many(bytes).await.expect("the semaphore is never closed").forget();
+        self.requests.lock().push_back(request);
+    }
+
+    fn pop(&self) -> Option<PendingRequest> {
+        self.requests.lock().pop_front().inspect(|request| self.room.add_permits(request.bytes))
+    }
 }
 
 #[tonic::async_trait]
@@ -297,4 +327,23 @@ pub(super) fn malformed(error: Malformed) -> Status {
 /// Status for a request after Raft has ended.
 pub(super) fn ended(error: impl std::error::Error) -> Status {
     Status::unavailable(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::limits;
+
+    #[tokio::test]
+    async fn a_request_beyond_the_unanswered_bytes_waits_for_a_response() {
+        let pending = PendingRequests::new();
+        let push = |bytes| pending.push(PendingRequest { term: 1, time_ms: 0, bytes });
+        push(limits::PEER_UNANSWERED_BYTES_MAX).await;
+        let mut next = Box::pin(push(1));
+        assert!(next.as_mut().now_or_never().is_none());
+        pending.pop().unwrap();
+        assert!(next.now_or_never().is_some());
+    }
 }

@@ -17,16 +17,19 @@ use openraft::{
     type_config::alias::SnapshotOf,
 };
 use spine_core::{Entry, RULES_KNOWN, State, codec};
-use spine_storage::log::{LogStore, Position};
+use spine_storage::log::Position;
 use tokio::{runtime::Handle, sync::watch};
 
 use super::{
     applier::{Applier, CommittedEntries},
-    snapshot::{ExistingSnapshot, SnapshotData, SnapshotOffers},
+    apply_brake::ApplyBrake,
+    log_store::RaftLog,
+    read_ahead::command_bytes,
+    snapshot::{self, ExistingSnapshot, SnapshotData, SnapshotOffers},
     types::{LogId, Membership, Peer, SnapshotMeta, StoredMembership, Types},
     wire,
 };
-use crate::{limits::SHORT_APPLY_STEPS_MAX, startup::StartError};
+use crate::{limits::SHORT_APPLY_STEPS_MAX, startup::StartError, world::RaftHome};
 
 /// Maximum number of entries that are applied between two publications.
 const BATCH_ENTRIES: usize = 64;
@@ -66,7 +69,7 @@ impl Applied {
         Ok(Self { position: id, membership: Arc::new(StoredMembership::new(id, membership)), state })
     }
 
-    fn meta(&self) -> SnapshotMeta {
+    pub(super) fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.position, last_membership: (*self.membership).clone() }
     }
 }
@@ -77,11 +80,13 @@ pub(super) struct StateMachine {
     applier: Option<Applier>,
     /// Steps of work that this task may still do before it lets Raft's other tasks run.
     steps_left: u64,
+    brake: ApplyBrake,
     main: Handle,
     applied: watch::Receiver<Applied>,
     checkpointed: watch::Receiver<Option<SnapshotMeta>>,
     offers: Arc<SnapshotOffers>,
-    log: Arc<dyn LogStore>,
+    log: RaftLog,
+    home: RaftHome,
 }
 
 impl StateMachine {
@@ -91,17 +96,45 @@ impl StateMachine {
         applier: Applier,
         checkpointed: watch::Receiver<Option<SnapshotMeta>>,
         offers: Arc<SnapshotOffers>,
-        log: Arc<dyn LogStore>,
+        log: RaftLog,
+        home: RaftHome,
     ) -> Self {
         Self {
             applied: applier.applied(),
+            brake: ApplyBrake::new(applier.memory().clone()),
             applier: Some(applier),
             steps_left: SHORT_APPLY_STEPS_MAX,
             main: Handle::current(),
             checkpointed,
             offers,
             log,
+            home,
         }
+    }
+
+    /// Applies entries of which some may lack their commands: see [`super::read_ahead`].
+    async fn apply_read_ahead(&mut self, mut entries: CommittedEntries) -> io::Result<()> {
+        let bytes = bytes_of(&entries);
+        let first_lacking = |entries: &CommittedEntries| {
+            entries.iter().position(|(entry, _)| command_bytes(entry) == Some(0))
+        };
+        while let Some(first) = first_lacking(&entries) {
+            let from = entries[first].0.log_id.index;
+            let read = self.log.read(from..from + (entries.len() - first) as u64).await?;
+            if read.first().is_none_or(|entry| entry.log_id != entries[first].0.log_id) {
+                return Err(io::Error::other(format!("the log has lost the committed entry {from}")));
+            }
+            let rest = entries.split_off(first + read.len());
+            for ((entry, _), whole) in entries.range_mut(first..).zip(read) {
+                *entry = whole;
+            }
+            self.apply_batch(std::mem::replace(&mut entries, rest)).await?;
+        }
+        if !entries.is_empty() {
+            self.apply_batch(entries).await?;
+        }
+        self.log.read_ahead().release(bytes);
+        Ok(())
     }
 
     async fn apply_batch(&mut self, mut entries: CommittedEntries) -> io::Result<()> {
@@ -109,15 +142,19 @@ impl StateMachine {
             tokio::task::yield_now().await;
             self.steps_left = SHORT_APPLY_STEPS_MAX;
         }
+        let bytes = bytes_of(&entries);
         let applier = self.applier.as_mut().ok_or_else(ended)?;
         let apply = || applier.apply_short(&mut entries, &mut self.steps_left, &self.main);
         // openraft would notice a panic only with the next entry.
         let decoded = catch_unwind(AssertUnwindSafe(apply)).map_err(|_| ended())??;
-        if entries.is_empty() {
-            return Ok(());
+        if !entries.is_empty() {
+            self.on_main(
+                |mut applier| async move { applier.apply_all(entries, decoded).await.map(|()| applier) },
+            )
+            .await?;
         }
-        self.on_main(|mut applier| async move { applier.apply_all(entries, decoded).await.map(|()| applier) })
-            .await
+        self.brake.after(bytes).await;
+        Ok(())
     }
 
     /// Lends the applier to a task on the main runtime.
@@ -134,6 +171,10 @@ impl StateMachine {
         self.applier = Some(returned.map_err(|_| ended())??);
         Ok(())
     }
+}
+
+fn bytes_of(entries: &CommittedEntries) -> usize {
+    entries.iter().filter_map(|(entry, _)| command_bytes(entry)).sum()
 }
 
 fn ended() -> io::Error {
@@ -155,7 +196,7 @@ impl RaftStateMachine<Types> for StateMachine {
     {
         let mut batches = entries.ready_chunks(BATCH_ENTRIES);
         while let Some(batch) = batches.next().await {
-            self.apply_batch(batch.into_iter().collect::<io::Result<_>>()?).await?;
+            self.apply_read_ahead(batch.into_iter().collect::<io::Result<_>>()?).await?;
         }
         Ok(())
     }
@@ -163,31 +204,25 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<ExistingSnapshot> {
         let checkpointed = self.checkpointed.borrow().clone();
         match checkpointed {
-            Some(meta) => Some(ExistingSnapshot {
-                meta,
-                data: SnapshotData(self.applied.borrow().state.clone().into()),
-            }),
+            Some(meta) => Some(ExistingSnapshot(meta)),
             None if force => Some(self.get_snapshot_builder().await),
             None => None,
         }
     }
 
     async fn get_snapshot_builder(&mut self) -> ExistingSnapshot {
-        let applied = self.applied.borrow();
-        ExistingSnapshot { meta: applied.meta(), data: SnapshotData(applied.state.clone().into()) }
+        ExistingSnapshot(self.applied.borrow().meta())
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
-        // The state is already durable: see `SnapshotReceiver`.
-        let applied = Applied {
-            position: meta.last_log_id,
-            membership: Arc::new(meta.last_membership.clone()),
-            state: *snapshot.0,
+        let SnapshotData::Received(checkpoints) = snapshot else {
+            return Err(io::Error::other("a snapshot must be durable before it is installed"));
         };
-        // Freeing the old state may take seconds.
-        self.on_main(|mut applier| async move {
-            applier.replace(applied);
-            Ok(applier)
+        let (position, home, offers) = (meta.last_log_id, self.home, self.offers.clone());
+        self.on_main(|applier| async move {
+            // This node may have led until a moment ago.
+            offers.withdraw();
+            snapshot::install(applier, checkpoints, position, home).await
         })
         .await
     }
@@ -197,9 +232,12 @@ impl RaftStateMachine<Types> for StateMachine {
         if newest.position.is_none() {
             return Ok(None);
         }
-        let purged = self.log.state().purged.map(|purged| purged.index);
-        let applied = self.offers.offer(&newest, purged);
-        Ok(Some(openraft::Snapshot { meta: applied.meta(), snapshot: SnapshotData(applied.state.into()) }))
+        Ok(Some(match self.offers.offer(&newest, self.log.purged()) {
+            Some(kept) => {
+                openraft::Snapshot { meta: kept.applied.meta(), snapshot: SnapshotData::Offered(kept) }
+            }
+            None => openraft::Snapshot { meta: newest.meta(), snapshot: SnapshotData::Omitted },
+        }))
     }
 }
 

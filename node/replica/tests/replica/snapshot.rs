@@ -5,26 +5,30 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock, Weak},
     task::{Context, Poll, ready},
     time::Duration,
 };
 
 use async_trait::async_trait;
+use spine_core::Member;
 use spine_fixtures::{
     cluster::{Cluster, patient_timing},
     node::{cx, write},
     stall::Stall,
 };
-use spine_registry::AdminCommand;
+use spine_registry::{AdminCommand, memory::MemoryLimit};
 use spine_replica::{
-    World,
+    World, limits,
     startup::StartError,
     world::net::{Listener, Net, Stream},
 };
+use spine_storage::checkpoint::{
+    CheckpointError, Chunk, Engine, Generation, Header, LoadedGeneration, Verifier,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 /// One node is down while the others write, and purge their logs after checkpoints. It returns with
@@ -79,6 +83,8 @@ async fn leave_behind(cluster: &mut Cluster) -> (usize, usize) {
     let away = (leader + 1) % 3;
     write(&*cluster.registry(leader), "before", "all are there").await;
     cluster.until_equal(&[0, 1, 2]).await;
+    // The log may not have recorded yet that these entries are committed.
+    cluster.checkpoint(away).await;
     let position = cluster.node(away).applied().borrow().position;
     let known = position.expect("it has applied something").index;
     cluster.halt(away).await;
@@ -212,6 +218,155 @@ async fn a_state_that_is_durable_and_not_installed_is_begun_with() {
     write(&*cluster.registry(leader), "after", "all are there again").await;
     cluster.until_equal(&[0, 1, 2]).await;
     assert_eq!(cluster.installed(away), 0, "entries were enough");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_with_room_for_two_states_keeps_the_old_one_while_it_loads() {
+    assert!(!catch_up(MemoryLimit::LEAST, Reader::Evictable).await.was_old_state_freed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_without_room_for_two_states_frees_the_old_one_first() {
+    assert!(catch_up(MemoryLimit(1 << 10), Reader::Evictable).await.was_old_state_freed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_never_drops_the_old_state_only_delays_the_new_one() {
+    let caught_up = catch_up(MemoryLimit(1 << 10), Reader::Endless).await;
+    assert!(caught_up.took >= limits::OLD_STATE_WAIT_MAX);
+}
+
+/// Reader that holds a follower's old state.
+#[derive(Clone, Copy, PartialEq)]
+enum Reader {
+    Evictable,
+    Endless,
+}
+
+struct CaughtUp {
+    /// True if nothing held the old state when the new one began to be loaded.
+    was_old_state_freed: bool,
+    /// Time from the durable checkpoint to the new state.
+    took: Duration,
+}
+
+/// Lets a follower with a memory limit catch up by a snapshot. Checks that readers only see whole states, and
+/// that waiters are woken.
+async fn catch_up(limit: MemoryLimit, reader: Reader) -> CaughtUp {
+    let mut cluster = Cluster::start_with(|settings| {
+        settings.log_kept_for_members = 0;
+        settings.timing = patient_timing();
+    })
+    .await;
+    cluster.until_state(0, |state| state.members().count() == 3).await;
+    let (leader, away) = leave_behind(&mut cluster).await;
+    let (stall, witness) = (Arc::new(Stall::default()), Arc::new(LoadWitness::default()));
+    cluster.revive_in(away, witness.observe(stall.world())).await;
+    timeout(Duration::from_mins(1), stall.reached()).await.expect("it is sent a state, and writes it");
+
+    let registry = cluster.registry(away);
+    let (hub, memory) = (registry.hub(), registry.hub().memory());
+    let mut waiter = hub.enroll(&[]).expect("there is room");
+    memory.set_limit(limit);
+    let old = hub.newest();
+    let (old_digest, held) = (old.digest(), memory.hold(&old));
+    witness
+        .old_row
+        .set(Arc::downgrade(old.members().next().expect("it has members")))
+        .expect("it is set once");
+    let holding = tokio::spawn(async move {
+        held.evicted().await;
+        if reader == Reader::Endless {
+            std::future::pending::<()>().await;
+        }
+        drop((old, held));
+    });
+    let polling = tokio::spawn({
+        let registry = registry.clone();
+        async move {
+            while registry.hub().newest().digest() == old_digest {
+                tokio::task::yield_now().await;
+            }
+            registry.hub().newest().kv().len()
+        }
+    });
+    let began = Instant::now();
+    stall.end();
+    let keys = timeout(Duration::from_mins(1), polling).await.expect("it gets the state").expect("no panic");
+    let took = began.elapsed();
+    assert!(keys > 12, "the first state after the old one has {keys} keys");
+    timeout(Duration::from_mins(1), waiter.touched()).await.expect("it is woken").expect("the hub is open");
+
+    holding.abort();
+    write(&*cluster.registry(leader), "after", "all are there again").await;
+    cluster.until_equal(&[0, 1, 2]).await;
+    assert_eq!(cluster.installed(away), 1);
+    cluster.stop().await;
+    CaughtUp { was_old_state_freed: *witness.was_freed.get().expect("it has loaded a checkpoint"), took }
+}
+
+/// Notes whether a row of the old state still exists when a checkpoint is loaded.
+#[derive(Debug, Default)]
+struct LoadWitness {
+    old_row: OnceLock<Weak<Member>>,
+    was_freed: OnceLock<bool>,
+}
+
+impl LoadWitness {
+    fn observe(self: &Arc<Self>, world: World) -> World {
+        let (open, witness) = (world.engine.clone(), self.clone());
+        World { engine: Arc::new(move |path| Ok(Arc::new(Witnessed(open(path)?, witness.clone())))), ..world }
+    }
+}
+
+#[derive(Debug)]
+struct Witnessed(Arc<dyn Engine>, Arc<LoadWitness>);
+
+impl Engine for Witnessed {
+    fn write(
+        &self,
+        header: &Header,
+        chunks: &mut dyn Iterator<Item = Chunk>,
+        verify: &mut Verifier<'_>,
+    ) -> Result<Generation, CheckpointError> {
+        self.0.write(header, chunks, verify)
+    }
+
+    fn newest_verified(
+        &self,
+        verify: &mut Verifier<'_>,
+    ) -> Result<Option<LoadedGeneration>, CheckpointError> {
+        if let Some(row) = self.1.old_row.get() {
+            self.1.was_freed.get_or_init(|| row.strong_count() == 0);
+        }
+        self.0.newest_verified(verify)
+    }
+
+    fn log_index_kept(&self) -> Result<Option<u64>, CheckpointError> {
+        self.0.log_index_kept()
+    }
+}
+
+/// A follower first gets more entries than may wait in memory, and then replays them at a start.
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_beyond_the_read_ahead_are_applied_all_the_same() {
+    const VALUE_BYTES: usize = 500 << 10;
+    let mut cluster = Cluster::start_with(|settings| settings.timing = patient_timing()).await;
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    let away = (leader + 1) % 3;
+    cluster.until_equal(&[0, 1, 2]).await;
+    cluster.halt(away).await;
+    for number in 0..2 * limits::READ_AHEAD_BYTES_MAX / VALUE_BYTES {
+        write(&*cluster.registry(leader), &format!("large/{number}"), noise(VALUE_BYTES)).await;
+        write(&*cluster.registry(leader), "small", number.to_string()).await;
+    }
+    for _ in 0..2 {
+        cluster.revive(away).await;
+        cluster.until_equal(&[0, 1, 2]).await;
+        cluster.halt(away).await;
+    }
+    assert_eq!(cluster.installed(away), 0);
     cluster.stop().await;
 }
 

@@ -1,28 +1,28 @@
-//! Receives a snapshot from a leader. It is decoded and built on the node's main runtime, so Raft's thread
-//! only forwards its bytes.
+//! Receives a snapshot from a leader. It is decompressed on the node's main runtime, so Raft's thread only
+//! forwards its bytes.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, io, pin::pin, sync::Arc, time::Duration};
 
 use openraft::raft::{AppendEntriesRequest, AppendError};
-use spine_core::{State, snapshot};
+use spine_core::snapshot;
 use spine_proto::internal::v1::{self as proto, snapshot_answer::Answer, snapshot_part::Part};
 use tokio::{
-    sync::{Mutex, MutexGuard, mpsc, oneshot},
+    sync::{Mutex, mpsc, oneshot},
     time::{Instant, MissedTickBehavior, interval, timeout},
 };
 use tonic::{Status, Streaming};
 
-use super::SnapshotData;
+use super::{SnapshotData, Spool, SpoolDirectory};
 use crate::{
     metrics_sink::NodeMetrics,
     raft::{
         checkpoint_writer::ReceivedState,
         rpc,
         server::{RaftHandler, ended, malformed},
-        state_machine::Applied,
         types::{RaftVote, SnapshotMeta, Types},
         wire::{Malformed, message_stored_membership},
     },
+    world::RaftHome,
 };
 
 /// Time after which a silent sender counts as disconnected.
@@ -34,9 +34,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Receiver of snapshots. Keeps a partly received one, and has a complete one written as a checkpoint.
 pub(in crate::raft) struct SnapshotReceiver {
-    /// Locked during a transfer, so that only one runs at a time. A second sender waits until the first has
-    /// finished or is silent.
+    /// Locked from the start of a transfer until its state is installed, so that the newest checkpoint is the
+    /// one to install. A second sender waits until the first has finished or is silent.
     partial: Mutex<Option<PartialSnapshot>>,
+    directory: SpoolDirectory,
+    home: RaftHome,
     /// Queue of states to be written as checkpoints.
     writer: mpsc::Sender<ReceivedState>,
     metrics: Arc<dyn NodeMetrics>,
@@ -52,10 +54,8 @@ impl fmt::Debug for SnapshotReceiver {
 struct PartialSnapshot {
     meta: SnapshotMeta,
     header: snapshot::Header,
-    restore: snapshot::Restore,
+    spool: Spool,
     chunks: u64,
-    /// Uncompressed bytes of these chunks.
-    bytes: u64,
     touched: Instant,
 }
 
@@ -69,8 +69,13 @@ struct Announced {
 type SnapshotAnswers = mpsc::Sender<Result<proto::SnapshotAnswer, Status>>;
 
 impl SnapshotReceiver {
-    pub(in crate::raft) fn new(writer: mpsc::Sender<ReceivedState>, metrics: Arc<dyn NodeMetrics>) -> Self {
-        Self { partial: Mutex::new(None), writer, metrics }
+    pub(in crate::raft) fn new(
+        writer: mpsc::Sender<ReceivedState>,
+        directory: SpoolDirectory,
+        home: RaftHome,
+        metrics: Arc<dyn NodeMetrics>,
+    ) -> Self {
+        Self { partial: Mutex::new(None), directory, home, writer, metrics }
     }
 
     /// Receives and installs a snapshot, and reports the progress to the sender.
@@ -101,58 +106,97 @@ impl SnapshotReceiver {
         };
         server.admit(start.header.as_ref())?;
         let announced = Announced::of(start)?;
-        if let Some(vote) = prepare(server, &announced).await? {
-            return Ok(vote);
-        }
         let mut partial = timeout(SENDER_TIMEOUT, self.partial.lock())
             .await
             .map_err(|_| Status::unavailable("this server is receiving another snapshot"))?;
+        if let Some(vote) = prepare(server, &announced).await? {
+            return Ok(vote);
+        }
         self.metrics.install_begun();
-        let (state, bytes) = collect(&mut partial, &announced, parts, answers).await?;
-        // Nobody can go on with it any more, and it is large.
-        drop(partial);
-        let Announced { vote, meta, .. } = announced;
-        self.write(&meta, &state, answers).await?;
-        tracing::info!(index = %state.index(), bytes, "a snapshot has come and is durable");
-        let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData(state.into()) };
-        let install = Box::pin(server.raft().install_full_snapshot(vote, snapshot));
-        let installed = server.scoped(install).await;
-        let response = installed.map_err(ended)?;
-        Ok(crate::raft::wire::vote_message(&response.vote))
-    }
-
-    /// Has the state written as a checkpoint, and sends progress reports meanwhile.
-    async fn write(
-        &self,
-        meta: &SnapshotMeta,
-        state: &State,
-        answers: &SnapshotAnswers,
-    ) -> Result<(), Status> {
-        let (done, mut written) = oneshot::channel();
-        let received = ReceivedState {
-            applied: Applied {
-                position: meta.last_log_id,
-                membership: Arc::new(meta.last_membership.clone()),
-                state: state.clone(),
-            },
-            done,
-        };
-        let gone = || Status::unavailable("this server is stopping");
-        self.writer.send(received).await.map_err(|_| gone())?;
+        let spool = self.collect(&mut partial, &announced, parts, answers).await?;
+        let mut installing = pin!(self.install(server, announced, spool));
         let mut progress = interval(PROGRESS_INTERVAL);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
-                result = &mut written => {
-                    let result = result.map_err(|_| gone())?;
-                    return result.map_err(|reason| Status::internal(&*reason));
-                }
+                result = &mut installing => return result,
                 _ = progress.tick() => {
                     let _ = answers.try_send(Ok(answer_message(Answer::Received(0))));
                 }
             }
         }
+    }
+
+    /// Receives the chunks. Resumes a partly received snapshot if it is the same one.
+    async fn collect(
+        &self,
+        partial: &mut Option<PartialSnapshot>,
+        announced: &Announced,
+        parts: &mut Streaming<proto::SnapshotPart>,
+        answers: &SnapshotAnswers,
+    ) -> Result<Spool, Status> {
+        let Announced { meta, header, .. } = announced;
+        partial.take_if(|partial| partial.meta != *meta || partial.header != *header);
+        let begun = if let Some(begun) = partial.take() {
+            begun
+        } else {
+            header.check_known().map_err(|error| Status::failed_precondition(error.to_string()))?;
+            let directory = self.directory.clone();
+            let spool = self.on_disk(move || directory.create()).await?;
+            PartialSnapshot { meta: meta.clone(), header: *header, spool, chunks: 0, touched: Instant::now() }
+        };
+        report_progress(answers, partial.insert(begun).chunks).await?;
+        let mut reported_at = Instant::now();
+        loop {
+            let part = next(parts).await?;
+            // Only an interruption leaves it for the next attempt.
+            let mut begun = partial.take().expect("each round puts it back");
+            let chunk = match part {
+                Part::Start(_) => return Err(malformed(Malformed("second start of a snapshot"))),
+                Part::End(chunks) if chunks == begun.chunks => return Ok(begun.spool),
+                Part::End(_) => return Err(malformed(Malformed("number of chunks"))),
+                Part::Chunk(chunk) => chunk,
+            };
+            let chunks = begun.chunks + u64::from(!chunk.is_empty());
+            let spool = begun.spool;
+            begun.spool = self.on_disk(move || spool.append(&chunk)).await?;
+            *partial = Some(PartialSnapshot { chunks, touched: Instant::now(), ..begun });
+            if reported_at.elapsed() >= PROGRESS_INTERVAL {
+                reported_at = Instant::now();
+                report_progress(answers, chunks).await?;
+            }
+        }
+    }
+
+    async fn on_disk(
+        &self,
+        work: impl FnOnce() -> io::Result<Spool> + Send + 'static,
+    ) -> Result<Spool, Status> {
+        let done = self.home.blocking(work).await.flatten();
+        done.map_err(|error| Status::internal(format!("the snapshot can't be written to the disk: {error}")))
+    }
+
+    /// Has the chunks written as a checkpoint, and then has openraft install that.
+    async fn install(
+        &self,
+        server: &RaftHandler,
+        announced: Announced,
+        spool: Spool,
+    ) -> Result<proto::Vote, Status> {
+        let Announced { vote, meta, header } = announced;
+        let (bytes, (done, written)) = (spool.bytes(), oneshot::channel());
+        let gone = || Status::unavailable("this server is stopping");
+        self.writer
+            .send(ReceivedState { meta: meta.clone(), header, spool, done })
+            .await
+            .map_err(|_| gone())?;
+        let checkpoints = written.await.map_err(|_| gone())?.map_err(|reason| Status::internal(&*reason))?;
+        tracing::info!(index = %header.index, bytes, "a snapshot has come and is durable");
+        let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData::Received(checkpoints) };
+        let install = Box::pin(server.raft().install_full_snapshot(vote, snapshot));
+        let response = server.scoped(install).await.map_err(ended)?;
+        Ok(crate::raft::wire::vote_message(&response.vote))
     }
 
     /// Drops a partly received snapshot if its transfer wasn't resumed in time. To be called regularly.
@@ -198,67 +242,6 @@ async fn prepare(server: &RaftHandler, announced: &Announced) -> Result<Option<p
         Ok(_) => Some(crate::raft::wire::vote_message(&announced.vote)),
         Err(AppendError::HigherVote(vote)) => Some(crate::raft::wire::vote_message(&vote)),
     })
-}
-
-/// Receives the chunks. Resumes a partly received snapshot if it is the same one. Returns the state, and the
-/// bytes of its chunks.
-async fn collect(
-    partial: &mut MutexGuard<'_, Option<PartialSnapshot>>,
-    announced: &Announced,
-    parts: &mut Streaming<proto::SnapshotPart>,
-    answers: &SnapshotAnswers,
-) -> Result<(State, u64), Status> {
-    let same =
-        |partial: &PartialSnapshot| partial.meta == announced.meta && partial.header == announced.header;
-    if !partial.as_ref().is_some_and(same) {
-        **partial = Some(PartialSnapshot::begin(announced)?);
-    }
-    let begun = partial.as_mut().expect("it is there now");
-    report_progress(answers, begun.chunks).await?;
-    let mut reported_at = Instant::now();
-    loop {
-        match next(parts).await? {
-            Part::Start(_) => return Err(malformed(Malformed("second start of a snapshot"))),
-            Part::Chunk(chunk) => {
-                if let Err(error) = begun.restore.push(&chunk) {
-                    **partial = None;
-                    return Err(Status::data_loss(error.to_string()));
-                }
-                begun.chunks += u64::from(!chunk.is_empty());
-                begun.bytes += chunk.len() as u64;
-                begun.touched = Instant::now();
-                if reported_at.elapsed() >= PROGRESS_INTERVAL {
-                    reported_at = Instant::now();
-                    report_progress(answers, begun.chunks).await?;
-                }
-            }
-            Part::End(chunks) => {
-                let whole = partial.take().expect("it was there until now");
-                if chunks != whole.chunks {
-                    return Err(malformed(Malformed("number of chunks")));
-                }
-                let bytes = whole.bytes;
-                let state = whole.restore.finish();
-                return state
-                    .map(|state| (state, bytes))
-                    .map_err(|error| Status::data_loss(error.to_string()));
-            }
-        }
-    }
-}
-
-impl PartialSnapshot {
-    fn begin(announced: &Announced) -> Result<Self, Status> {
-        let restore = snapshot::Restore::new(announced.header);
-        Ok(Self {
-            meta: announced.meta.clone(),
-            header: announced.header,
-            restore: restore.map_err(|error| Status::failed_precondition(error.to_string()))?,
-            chunks: 0,
-            bytes: 0,
-            touched: Instant::now(),
-        })
-    }
 }
 
 async fn next(parts: &mut Streaming<proto::SnapshotPart>) -> Result<Part, Status> {

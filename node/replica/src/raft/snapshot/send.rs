@@ -9,7 +9,7 @@ use spine_proto::internal::v1::{self as proto, snapshot_answer::Answer, snapshot
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::codec::CompressionEncoding;
 
-use super::SnapshotOffers;
+use super::{KeptState, SnapshotOffers};
 use crate::{
     peer::Lane,
     raft::{
@@ -29,14 +29,15 @@ const PARTS_QUEUED_MAX: usize = 4;
 
 type Parts = mpsc::Sender<proto::SnapshotPart>;
 
-/// Sends `state`, and waits until the follower has installed it. Returns the follower's vote.
+/// Sends a state, and waits until the follower has installed it. Returns the follower's vote.
 pub(in crate::raft) async fn send(
     peer_client: PeerClient,
     vote: RaftVote,
     meta: SnapshotMeta,
-    state: State,
+    kept: Arc<KeptState>,
     offers: Arc<SnapshotOffers>,
 ) -> Result<RaftVote, PeerCallError> {
+    let state = &kept.applied.state;
     let (link, client) = peer_client.client(Lane::Snapshot);
     let mut client = client.send_compressed(CompressionEncoding::Gzip);
     let start = proto::SnapshotStart {
@@ -44,7 +45,7 @@ pub(in crate::raft) async fn send(
         vote: Some(vote_message(&vote)),
         last_log_id: meta.last_log_id.as_ref().map(position_message),
         last_membership: Some(stored_membership_message(&meta.last_membership)),
-        state_header: snapshot::Header::of(&state).encode().into(),
+        state_header: snapshot::Header::of(state).encode().into(),
     };
     let (mut parts, sent) = mpsc::channel(PARTS_QUEUED_MAX);
     let _ = parts.send(part(Part::Start(start))).await;
@@ -58,12 +59,14 @@ pub(in crate::raft) async fn send(
         match answer(first)? {
             Answer::Done(vote) => rpc::required_vote(Some(vote)).map_err(PeerCallError::from),
             Answer::Received(chunks) => {
+                offers.in_use();
                 tracing::info!(to = peer_client.peer.name, index = %state.index(), chunks, "a snapshot is sent");
-                exchange(&state, chunks, parts, answers, &offers).await
+                exchange(state, chunks, parts, answers, &offers).await
             }
         }
     }
     .await;
+    offers.transfer_ended(&kept, result.is_ok());
     if result.is_err() {
         peer_client.network.links.discard(&link);
     }
