@@ -204,9 +204,28 @@ impl LogMemory {
             Change::KeysDeleted(keys) => {
                 self.replaced_keys += RowWeight::PACKED.of(keys.len(), encoded_bytes);
             }
-            // About half of such an event is the row before it.
+            Change::Node(_, delta) => {
+                self.add_row(delta, encoded_bytes, |row, bytes| {
+                    RowWeight::CATALOG.of(1, bytes) + row.lists_memory()
+                });
+            }
+            Change::Instance(_, delta) => {
+                self.add_row(delta, encoded_bytes, |row, bytes| {
+                    RowWeight::CATALOG.of(1, bytes) + row.lists_memory()
+                });
+            }
+            Change::Check(_, _, delta) => {
+                self.add_row(delta, encoded_bytes, |_, bytes| RowWeight::CHECK.of(1, bytes))
+            }
             _ => self.rest += RowWeight::STRUCTURED.of(1, encoded_bytes) / 2,
         }
+    }
+
+    /// Adds an event of the catalog, and the row before it. `memory` gets that row and its encoded size.
+    fn add_row<T>(&mut self, delta: &Delta<T>, encoded_bytes: u64, memory: impl Fn(&T, u64) -> u64) {
+        let row_bytes = if delta.after.is_some() { encoded_bytes / 2 } else { encoded_bytes };
+        self.rest +=
+            size_of::<Event>() as u64 + delta.before.as_ref().map_or(0, |row| memory(row, row_bytes));
     }
 
     fn total(self) -> u64 {

@@ -135,6 +135,8 @@ pub struct Catalog {
     by_node_id: Tree<Arc<str>, Arc<Node>>,
     pub(crate) by_address: AddressIndex,
     pub(crate) groups: Groups,
+    /// Memory of the lists and maps in all rows.
+    pub(crate) lists_memory: u64,
 }
 
 impl Catalog {

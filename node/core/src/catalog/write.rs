@@ -119,6 +119,7 @@ impl Catalog {
 
     /// Removes an instance from the derived indexes.
     fn forget_instance(&mut self, instance: &Instance) {
+        self.lists_memory -= instance.lists_memory();
         self.by_address.remove_instance(instance);
         self.groups.remove(&instance.service);
         self.by_service.remove(&(instance.service.name.folded(), instance.key()));
@@ -132,12 +133,14 @@ impl Catalog {
 
     /// Removes a node from the derived indexes.
     fn forget_node(&mut self, node: &Node) {
+        self.lists_memory -= node.lists_memory();
         self.by_address.remove_node(node);
         self.by_node_id.remove(&node.definition.id);
         self.by_name.remove(&(node.name.folded(), node.create_index, node.name.clone()));
     }
 
     pub(crate) fn load_node(&mut self, node: Arc<Node>) {
+        self.lists_memory += node.lists_memory();
         self.by_address.add_node(&node);
         if !node.definition.id.is_empty() {
             self.by_node_id.insert(node.definition.id.clone(), node.clone());
@@ -151,6 +154,7 @@ impl Catalog {
     }
 
     fn store_instance(&mut self, instance: Arc<Instance>) {
+        self.lists_memory += instance.lists_memory();
         self.by_address.add_instance(&instance);
         self.groups.add(&instance.service);
         if let Some(service) = instance.proxied_service() {

@@ -3,7 +3,14 @@
 //! It follows from the numbers and the encoded sizes of the rows, so it costs the same for any state, and all
 //! servers agree on it. It isn't part of any rule: no entry's result depends on it, and a release may change it.
 
+use std::sync::Arc;
+
 use super::{State, tables::TableNumber};
+use crate::{
+    catalog::{Instance, Node},
+    event::{Change, Delta, Event},
+    id::Index,
+};
 
 /// Memory of a state, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,7 +42,11 @@ pub(crate) struct RowWeight {
 impl RowWeight {
     /// Version of a key: one allocation, which the allocator rounds up.
     pub(crate) const PACKED: Self = Self { eighths: 9, per_row: 72 };
-    /// Row with texts and lists, each of which is an allocation.
+    /// Node or instance, with its entries in the indexes. Its lists count besides.
+    pub(crate) const CATALOG: Self = Self { eighths: 12, per_row: 450 };
+    /// Check, with its entries in the indexes.
+    pub(crate) const CHECK: Self = Self { eighths: 12, per_row: 800 };
+    /// Other row with texts and lists, each of which is an allocation.
     pub(crate) const STRUCTURED: Self = Self { eighths: 24, per_row: 400 };
     /// Row of numbers, and of names that it shares with others.
     const PLAIN: Self = Self { eighths: 12, per_row: 96 };
@@ -66,10 +77,9 @@ impl TableNumber {
             Self::Revisions => Counted::History(RowWeight::POINTER),
             Self::KeyTombstones | Self::TopicTombstones => Counted::Live(RowWeight::TOMBSTONE),
             Self::Events | Self::Deletions | Self::DeletedKeys => Counted::Elsewhere,
-            Self::Nodes
-            | Self::Instances
-            | Self::Checks
-            | Self::Leases
+            Self::Nodes | Self::Instances => Counted::Live(RowWeight::CATALOG),
+            Self::Checks => Counted::Live(RowWeight::CHECK),
+            Self::Leases
             | Self::Members
             | Self::Policies
             | Self::Roles
@@ -86,10 +96,38 @@ impl TableNumber {
     }
 }
 
+impl Node {
+    /// Memory of its maps besides their encoded size. Short texts take many times their bytes.
+    pub(crate) fn lists_memory(&self) -> u64 {
+        map_memory(self.definition.meta.len()) + map_memory(self.definition.tagged_addresses.len())
+    }
+}
+
+impl Instance {
+    /// The same for its tags, maps, ports and upstreams.
+    pub(crate) fn lists_memory(&self) -> u64 {
+        let Self { service, details, .. } = self;
+        let proxy =
+            details.proxy.as_ref().map_or(0, |proxy| UPSTREAM_BYTES * (1 + proxy.upstreams.len() as u64));
+        let texts = TEXT_BYTES * (service.tags.len() + 2 * details.ports.len()) as u64;
+        proxy + texts + map_memory(service.meta.len()) + map_memory(service.tagged_addresses.len())
+    }
+}
+
+/// Memory of a short text: its pointer, and an allocation with two counters.
+const TEXT_BYTES: u64 = 48;
+/// Memory of an upstream, with its entry in the index of calls.
+const UPSTREAM_BYTES: u64 = 400;
+
+/// Memory of a map from texts to texts. Its first node has room for eleven entries.
+fn map_memory(entries: usize) -> u64 {
+    if entries == 0 { 0 } else { 300 + (2 * TEXT_BYTES + 16) * entries as u64 }
+}
+
 impl State {
     /// Estimates the memory that this state takes.
     pub fn memory(&self) -> StateMemory {
-        let (mut live, mut history) = (self.kv.index_memory(), 0);
+        let (mut live, mut history) = (self.kv.index_memory() + self.catalog.lists_memory, 0);
         for (table, rows, bytes) in self.table_sizes() {
             match table.counted() {
                 Counted::Live(weight) => live += weight.of(rows, bytes),
@@ -100,6 +138,22 @@ impl State {
         // The history and the log both have the versions that were replaced last, and share them.
         let log = self.changes.memory();
         StateMemory { live, past: history.max(log.replaced_keys) + log.rest, history }
+    }
+
+    /// Loads an event of the change log. Like a new one, it shares the row after it with the catalog.
+    pub(super) fn load_event(&mut self, position: (Index, u32), mut event: Event) {
+        fn share<T: PartialEq>(delta: &mut Delta<Arc<T>>, present: Option<&Arc<T>>) {
+            if delta.after.as_ref() == present {
+                delta.after = present.cloned();
+            }
+        }
+        match &mut event.change {
+            Change::Node(name, delta) => share(delta, self.catalog.node(name)),
+            Change::Instance(key, delta) => share(delta, self.catalog.instance(key)),
+            Change::Check(key, _, delta) => share(delta, self.health.check(key)),
+            _ => {}
+        }
+        self.changes.load(position, &event, &self.kv);
     }
 
     /// Memory of everything that has become past since this state was loaded. Less the present `past`, it is

@@ -140,7 +140,7 @@ tables! { state:
     TopicTombstones = 15, None, None, state.touched.gone.by_key,
         |topic, index| state.touched.gone.insert(topic, index);
     Events = 16, None, Some("events"), state.changes,
-        |at, event| state.changes.load(at, &event, &state.kv);
+        |at, event| state.load_event(at, event);
     Liveness = 18, Some(9), None, state.liveness;
     LeaseTerms = 19, Some(5), None, state.leases.terms, |id, row| state.leases.load_terms(id, row);
     Fences = 20, Some(0), None, state.kv.fences;

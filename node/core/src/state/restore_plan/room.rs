@@ -111,6 +111,11 @@ impl SavedSize {
         self.registrations += usize::from(matches!(table, TableNumber::Nodes | TableNumber::Instances));
     }
 
+    /// Adds memory that the encoded size of a row doesn't show.
+    pub(super) fn add_memory(&mut self, bytes: u64) {
+        self.memory += bytes;
+    }
+
     /// True if the rows so far are too many, whatever the cluster has.
     pub(super) fn is_hopeless(&self) -> bool {
         self.memory > self.memory_max
@@ -146,7 +151,9 @@ impl State {
         for node in self.catalog.nodes().filter(|node| self.has_owner(&node.name)) {
             if !saved.has(TableNumber::Nodes, &node.name)? {
                 // The node stays with its lease, which has about the same size.
-                memory += 2 * RowWeight::STRUCTURED.of(1, codec::encoded_len(node));
+                let bytes = codec::encoded_len(node);
+                memory +=
+                    RowWeight::CATALOG.of(1, bytes) + node.lists_memory() + RowWeight::CHECK.of(1, bytes);
             }
         }
         let trail = self.trail_after_restore(&saved.size);

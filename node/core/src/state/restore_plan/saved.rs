@@ -131,11 +131,13 @@ impl Survey {
                 let (name, node): (NodeName, Node) = codec::decode_row(body)?;
                 let own = own_lookup(table, &name, &node.name)?;
                 self.nodes.insert(own);
+                self.size.add_memory(node.lists_memory());
                 vec![own]
             }
             TableNumber::Instances => {
                 let (key, instance): (InstanceKey, Instance) = codec::decode_row(body)?;
                 self.require_node(&key.node, "an instance without its node")?;
+                self.size.add_memory(instance.lists_memory());
                 let mut lookups = vec![own_lookup(table, &key, &instance.key())?];
                 if !is_clusters_instance(&instance) && self.last_clients_node.as_ref() != Some(&key.node) {
                     lookups.push(hash(CLIENTS_INSTANCE_ON, &key.node));
