@@ -39,7 +39,7 @@ use super::{
     statements::NO_RIGHTS,
     suspicion::{Size, Sizes},
     tokens::{Token, TokenKind},
-    upload::Uploads,
+    upload::{Upload, Uploads},
 };
 use crate::limits::AGENT_REQUEST_BYTES_MAX;
 
@@ -107,19 +107,20 @@ impl Proxy {
             return refusal(StatusCode::SERVICE_UNAVAILABLE, &text);
         }
         let local = control::call(&parts);
-        if local.is_none() {
-            if parts.method == Method::GET && !is_streamed(&parts) {
-                return self.get(&parts).await;
-            }
-            // The agent must see every change of its host, also one that comes in chunks.
-            let size = body.size_hint().exact();
-            let is_long = size.map_or(!acts_on_node(&parts), |size| size > AGENT_REQUEST_BYTES_MAX as u64);
-            if is_streamed(&parts) || is_long {
-                return self.stream(&parts, body).await;
-            }
+        if local.is_none() && parts.method == Method::GET && !is_streamed(&parts) {
+            return self.get(&parts).await;
         }
-        let body = match self.uploads.read(body).await {
-            Ok(body) => body,
+        let size = body.size_hint().exact();
+        let is_long = size.is_some_and(|size| size > AGENT_REQUEST_BYTES_MAX as u64);
+        let upload = match size {
+            _ if local.is_none() && (is_long || is_streamed(&parts)) => Ok(Upload::Long(Body::new(body))),
+            // The agent must see every change of its host, also one that comes in chunks.
+            None if local.is_none() && !acts_on_node(&parts) => Upload::of_chunks(body).await,
+            None | Some(_) => self.uploads.read(body).await.map(Upload::Whole),
+        };
+        let body = match upload {
+            Ok(Upload::Whole(body)) => body,
+            Ok(Upload::Long(body)) => return self.stream(&parts, body).await,
             Err(error) => return refusal(error.status(), &error.to_string()),
         };
         let token = Token::of(&parts.uri, &parts.headers);
@@ -268,21 +269,27 @@ impl Proxy {
         }
     }
 
-    /// True if no server answers a harmless request. Then the host has lost its network, and a kept response
-    /// serves as in any outage.
+    /// True if the best server that is left doesn't answer, or has no leader. Then a kept response serves as in
+    /// any outage.
     async fn is_cut_off(&self) -> bool {
         let ping = ServerRequest { within: RETRY_DELAY, ..ServerRequest::own(Method::GET, "/readyz", "") };
-        Box::pin(self.host.servers.send(&ping)).await.is_err()
+        !Box::pin(self.host.servers.send(&ping)).await.is_ok_and(|answer| answer.status.is_success())
     }
 
     /// Keeps a server's response if it is whole, and returns it for the client.
-    fn keep(&self, read: &Read, reply: Reply) -> Reply {
+    fn keep(self: &Arc<Self>, read: &Read, reply: Reply) -> Reply {
         let host = &*self.host;
-        let Reply::Whole(answer) = reply else {
-            self.sizes.lock().record(&read.question, Size::Long);
-            // The kept one is outdated.
-            host.memory.forget(|question| *question == read.question);
-            return reply;
+        let answer = match reply {
+            Reply::Whole(answer) => answer,
+            Reply::Long(mut long) => {
+                let (proxy, question) = (self.clone(), read.question.clone());
+                long.when_oversized(move || {
+                    proxy.sizes.lock().record(&question, Size::Long);
+                    // No later response would replace the kept one.
+                    proxy.host.memory.forget(|kept| *kept == question);
+                });
+                return Reply::Long(long);
+            }
         };
         if matches!(answer.status, StatusCode::OK | StatusCode::NOT_FOUND) {
             self.sizes.lock().record(&read.question, Size::Short(Instant::now()));
@@ -317,10 +324,10 @@ impl Proxy {
     }
 
     /// Passes on a request and its response in pieces.
-    async fn stream(&self, parts: &Parts, body: Incoming) -> Response<Body> {
+    async fn stream(&self, parts: &Parts, body: Body) -> Response<Body> {
         let request = self.request(parts, Bytes::new());
         let has_body = !body.is_end_stream();
-        let passing = Box::pin(self.host.servers.stream(&request, Body::new(body)));
+        let passing = Box::pin(self.host.servers.stream(&request, body));
         let outcome = match if has_body { self.uploads.pass(passing).await } else { Ok(passing.await) } {
             Ok(outcome) => outcome,
             Err(error) => return refusal(error.status(), &error.to_string()),
@@ -499,7 +506,7 @@ pub(super) fn refusal(status: StatusCode, text: &str) -> Response<Body> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use futures::future::join_all;
 
@@ -531,6 +538,28 @@ mod tests {
                 panic!("no whole response to {target}");
             };
             assert_eq!((&*answer.text(), answer.headers.get(header::CONTENT_ENCODING)), (body, None));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_kept_list_replaces_a_withheld_one_only_in_an_outage() {
+        const NOT_READY: &str = "HTTP/1.1 503 X\r\ncontent-length: 0\r\n\r\n";
+        for (readiness, is_served) in [(OK, false), (NOT_READY, true)] {
+            let has_listed = Arc::new(AtomicBool::new(false));
+            let server = MockServer::answering(move |head| {
+                if head.contains("/readyz") {
+                    readiness.into()
+                } else if has_listed.swap(true, Ordering::Relaxed) {
+                    Vec::new()
+                } else {
+                    ok_with("x-consul-index: 7\r\n", b"[]")
+                }
+            });
+            let (proxy, _place) = proxy_for(&server.await).await;
+            let read = Read::of(&"/v1/catalog/nodes".parse().unwrap(), &HeaderMap::new());
+            assert!(proxy.clone().read(read.clone(), HeaderMap::new()).await.is_ok());
+            *proxy.sizes.lock() = Sizes::new();
+            assert_eq!(proxy.read(read, HeaderMap::new()).await.is_ok(), is_served, "{readiness}");
         }
     }
 

@@ -137,7 +137,7 @@ pub(super) struct ServerRequest {
 pub(super) enum Lane {
     Agent,
     Programs,
-    /// Reads of programs whose last response was long. They stay off the multiplexed connection, because a server
+    /// Reads of programs whose response may be long. They stay off the multiplexed connection, because a server
     /// closes a connection on which too much is unread.
     LongReads,
 }
@@ -208,10 +208,10 @@ pub(super) enum NoAnswer {
     /// A server may have received the request, and may have executed it.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// A server was lost while it had this read, and the others weren't asked.
+    /// A server has received this read and given no response, and the others weren't asked.
     #[error(
-        "a server was lost during this read, which may be too large for its memory, so the agent has asked no \
-         other server; check the servers, and try again or read a smaller part: {0}"
+        "a server gave no response to this read, which may be too large for its memory, so the agent has asked \
+         no other server; check the servers, and try again or read a smaller part: {0}"
     )]
     Withheld(String),
 }
@@ -454,13 +454,14 @@ impl Servers {
         tracing::warn!(
             path,
             reason = failure.reason,
-            "a server was lost during a read that no other one gets"
+            "a server gave no response to a read that no other one gets"
         );
         Err(NoAnswer::Withheld(failure.reason))
     }
 
-    /// Sends a request with a body that can be read once, to one server and without a timeout. Only a refusal of
-    /// the credential is read whole. For snapshots, which may be larger than the memory of an agent.
+    /// Sends a request with a body that can be read once, to one server: a snapshot, or another long upload. The
+    /// head of the response may take any time. Its body is cut if the server [pauses](LongAnswer::into_body) too
+    /// long. Only a refusal of the credential is read whole.
     pub(super) async fn stream(&self, request: &ServerRequest, body: Body) -> Result<Reply, NoAnswer> {
         let server = self.in_order().into_iter().next();
         let server = server.ok_or_else(|| NoAnswer::Unreachable("no server is known".to_owned()))?;

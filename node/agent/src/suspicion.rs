@@ -6,7 +6,7 @@
 //! | read | last response to it | goes to another server |
 //! |---|---|---|
 //! | any | long | no |
-//! | of a table | short, and just before | yes |
+//! | of a table | short, within 15 minutes | yes |
 //! | of a table | older, or none | only a blocking query that had been waiting |
 //! | of one key, service or node | not long | yes |
 
@@ -35,8 +35,8 @@ const TABLES: &[&str] = &[
     "/v1/spine/audit",
     "/v1/spine/secrets",
 ];
-/// Time for which a short list is taken to stay short. It covers the pause of a watch between two queries.
-const SHORT_FOR: Duration = Duration::from_secs(2);
+/// Time for which a short list is taken to stay short. It covers the interval of a program that polls.
+const SHORT_FOR: Duration = Duration::from_mins(15);
 /// Bytes that an entry takes beside its texts.
 const ENTRY_BYTES: usize = 256;
 
@@ -47,7 +47,7 @@ pub(super) struct Sizes(Cache<Question, Size>);
 pub(super) enum Size {
     /// It had arrived whole at this time.
     Short(Instant),
-    /// It was passed on in pieces.
+    /// It exceeded [`limits::AGENT_KEPT_BYTES_MAX`].
     Long,
 }
 
@@ -66,17 +66,22 @@ impl Sizes {
 
     /// Sets the lane of a read's request, and the time for which it is suspect.
     pub(super) fn judge(&mut self, read: &Read, request: ServerRequest, now: Instant) -> ServerRequest {
-        let suspect_for = match self.0.get(&read.question).copied() {
-            Some(Size::Long) => {
-                return ServerRequest { lane: Lane::LongReads, suspect_for: Duration::MAX, ..request };
+        let may_be_long = match self.0.get(&read.question).copied() {
+            Some(Size::Long) => true,
+            Some(Size::Short(at)) if now <= at + SHORT_FOR => false,
+            _ if !lists_table(&read.question) => false,
+            // After this time it was waiting, so its client has read the list as it was then. It stays on the
+            // multiplexed connection, because it would occupy one of its own for minutes.
+            _ if read.wait.is_some_and(|wait| !wait.is_zero()) => {
+                return ServerRequest { suspect_for: ANSWER_TIME, ..request };
             }
-            Some(Size::Short(at)) if now <= at + SHORT_FOR => Duration::ZERO,
-            _ if !lists_table(&read.question) => Duration::ZERO,
-            // After this time it was waiting, so its client has read the list as it was then.
-            _ if read.wait.is_some() => ANSWER_TIME,
-            _ => Duration::MAX,
+            _ => true,
         };
-        ServerRequest { suspect_for, ..request }
+        if may_be_long {
+            ServerRequest { lane: Lane::LongReads, suspect_for: Duration::MAX, ..request }
+        } else {
+            ServerRequest { suspect_for: Duration::ZERO, ..request }
+        }
     }
 }
 
@@ -111,6 +116,7 @@ mod tests {
             ("/hex/v1/kv/?keys", None, always),
             ("/v1/health/state/any", None, always),
             ("/v1/kv/?recurse", Some(Size::Short(now)), never),
+            ("/v1/kv/?recurse", Some(Size::Short(before + SHORT_FOR)), never),
             ("/v1/kv/?recurse", Some(Size::Short(before)), always),
             ("/v1/kv/?recurse&index=7", None, ANSWER_TIME),
             ("/v1/kv/?recurse&index=7", Some(Size::Short(now)), never),
@@ -122,6 +128,8 @@ mod tests {
                 sizes.record(&read.question, last);
             }
             assert_eq!(suspect_for(&mut sizes, &read, now), expected, "{target} {last:?}");
+            let lane = sizes.judge(&read, read.request(HeaderMap::new()), now).lane;
+            assert_eq!(matches!(lane, Lane::LongReads), expected == always, "{target} {last:?}");
         }
     }
 

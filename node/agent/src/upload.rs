@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
+use axum::body::Body;
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use http::StatusCode;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
@@ -33,6 +35,13 @@ const READ_BYTES: usize = 8 << 10;
 /// Room for the bodies of all requests.
 pub(super) struct Uploads(Room);
 
+/// Body of a request, as far as the agent reads it.
+pub(super) enum Upload {
+    Whole(Bytes),
+    /// It is passed on in pieces.
+    Long(Body),
+}
+
 /// Reason why no server has got a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum UploadError {
@@ -44,6 +53,24 @@ pub(super) enum UploadError {
         AGENT_REQUESTS_BYTES_MAX >> 20
     )]
     NoRoom,
+}
+
+impl Upload {
+    /// Reads as much of a body in chunks as needs no room. So a short one never waits behind large ones.
+    pub(super) async fn of_chunks(mut body: Incoming) -> Result<Self, UploadError> {
+        let deadline = Instant::now() + BODY_PAUSE_MAX;
+        let mut beginning = Vec::new();
+        while beginning.len() <= AGENT_UNCOUNTED_BODY_BYTES_MAX {
+            match timeout_at(deadline, body.frame()).await {
+                Ok(Some(Ok(frame))) => beginning.extend_from_slice(&frame.into_data().unwrap_or_default()),
+                Ok(None) => return Ok(Self::Whole(beginning.into())),
+                Ok(Some(Err(_))) | Err(_) => return Err(UploadError::Unreadable),
+            }
+        }
+        beginning.shrink_to_fit();
+        let pieces = stream::iter([Ok(Bytes::from(beginning))]).chain(Body::new(body).into_data_stream());
+        Ok(Self::Long(Body::from_stream(pieces)))
+    }
 }
 
 impl UploadError {

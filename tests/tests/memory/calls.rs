@@ -30,6 +30,7 @@ struct Table {
     setup: Vec<String>,
     endless: BTreeSet<String>,
     varying: BTreeSet<String>,
+    whole_messages: BTreeSet<String>,
     left_out: BTreeSet<String>,
     facts: Facts,
     requests: BTreeMap<String, Vec<String>>,
@@ -144,6 +145,13 @@ impl Call {
         TABLE.endless.contains(&self.route.name)
     }
 
+    /// True if the response is one message, which may be too large for a server.
+    pub(crate) fn needs_whole_message(&self) -> bool {
+        let name = &self.route.name;
+        TABLE.whole_messages.contains(name)
+            || matches!(self.route.form, Form::Gateway(..)) && name.starts_with("etcdserverpb.KV/")
+    }
+
     /// True if overwrites don't change the number of rows in the response.
     pub(crate) fn has_steady_rows(&self) -> bool {
         !self.is_endless() && !TABLE.varying.contains(&self.route.name)
@@ -178,6 +186,7 @@ fn each_method_that_lists_or_streams_is_called() {
     assert!(missing.is_empty(), "calls.toml needs a request for each of {missing:#?}");
 
     let named = called.into_iter().chain(&TABLE.endless).chain(&TABLE.varying).chain(&TABLE.left_out);
+    let named = named.chain(&TABLE.whole_messages);
     let unknown: Vec<_> = named.filter(|name| ROUTES.iter().all(|route| route.name != **name)).collect();
     assert!(unknown.is_empty(), "calls.toml names routes that don't exist: {unknown:#?}");
 

@@ -22,6 +22,7 @@
 //! - No process is killed, or ends by itself.
 //! - After each step, the cluster has every acknowledged write.
 //! - Leases that are renewed live, and no renewal is refused for memory.
+//! - A request that is sent alone is neither cut nor refused for load, except for `whole_messages` in `calls.toml`.
 //! - A response is whole, a refusal in its dialect's form, or a broken transport. It is never a shorter list.
 //!
 //! | variable | meaning |

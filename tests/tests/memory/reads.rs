@@ -38,6 +38,9 @@ const LISTEN_FOR: Duration = Duration::from_millis(300);
 /// Pause of a slow client between two pieces, and of the writer beside a crowd between two transactions.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// Attempts of a lone call. One may meet a leader election, or the remains of an earlier step.
+const LONE_ATTEMPTS: usize = 3;
+
 /// The response that each call got alone.
 pub(crate) type LoneAnswers = BTreeMap<String, Answer>;
 
@@ -61,10 +64,13 @@ pub(crate) fn alone(site: &mut Site) {
         for (call, request, to) in requests {
             site.journal.begin_activity(format!("{call}, alone"));
             let began = Instant::now();
-            let answer =
-                site.run(in_time(async { read_out(request.open(to).await, call.is_endless()).await }));
+            let answer = site.run(send_alone(call, &request, to));
             judge(site, call, &answer, None);
-            if answer.bytes >= MIB || answer.may_pass() && call.expected != Expected::Anything {
+            if is_turned_away(call, &answer) && call.needs_whole_message() {
+                eprintln!("   {call} needs one whole message, which doesn't fit: {answer}");
+            } else if is_turned_away(call, &answer) {
+                site.journal.fail(format!("{call} fails without any other load: {answer}"));
+            } else if answer.bytes >= MIB || answer.may_pass() {
                 eprintln!("   {call}: {answer} in {:.1?}", began.elapsed());
             }
             answers.insert(call.to_string(), answer);
@@ -147,6 +153,25 @@ pub(crate) fn hold_old_states(site: &mut Site) {
         judge(site, call, answer, site.lone_answers.get(&call.to_string()));
     }
     eprintln!("   clients that read on: {}", tally(&answers));
+}
+
+async fn send_alone(call: &Call, request: &Request, to: SocketAddr) -> Answer {
+    let mut attempts = 0;
+    loop {
+        let answer = in_time(async { read_out(request.open(to).await, call.is_endless()).await }).await;
+        attempts += 1;
+        if attempts == LONE_ATTEMPTS || !is_turned_away(call, &answer) || call.needs_whole_message() {
+            return answer;
+        }
+        sleep(10 * PAUSE).await;
+    }
+}
+
+/// True if a response is cut, or is a refusal for load.
+fn is_turned_away(call: &Call, answer: &Answer) -> bool {
+    // Consul's API and DNS also have these for a request that names nothing.
+    let is_ambiguous = matches!(answer.status, Status::Http(400 | 500) | Status::Dns(_));
+    answer.may_pass() && !(is_ambiguous && call.expected == Expected::Anything)
 }
 
 fn is_long(site: &Site, call: &Call) -> bool {

@@ -19,7 +19,7 @@ use tokio::{runtime::Runtime, time::sleep};
 
 use crate::{
     journal::Journal,
-    leases::Leases,
+    leases::{AGENT_TTL_SECONDS, Leases},
     ledger::{Ledger, RowKind},
     plan::{CLIENT_LIMIT, Filling, MIB, Plan},
     reads::LoneAnswers,
@@ -134,6 +134,7 @@ impl Site {
         for (name, port) in [("http", Port::Http), ("grpc", Port::Grpc), ("dns", Port::Dns)] {
             command.arg(format!("--{name}-addr={}", self.agent.address(port)));
         }
+        command.arg(format!("--lease={AGENT_TTL_SECONDS}s"));
         let data = self.file("agent");
         self.agent_process.start(command.arg("--data-dir").arg(data)).unwrap();
         self.watchdog.watch("agent", self.agent_process.id().unwrap(), CLIENT_LIMIT, false);

@@ -66,6 +66,10 @@ struct Pieces {
     body: Incoming,
     is_multiplexed: bool,
     unpacker: Option<Box<Unpacker>>,
+    /// Bytes so far, after unpacking.
+    bytes: usize,
+    /// See [`LongAnswer::when_oversized`].
+    on_oversize: Option<Box<dyn FnOnce() + Send + Sync>>,
     _open: OpenRequest,
 }
 
@@ -142,7 +146,24 @@ impl LongAnswer {
             headers: head.headers,
             length: body.size_hint().exact().filter(|_| !is_packed),
             beginning: Vec::new(),
-            rest: Pieces { body, is_multiplexed: head.version == Version::HTTP_2, unpacker, _open: open },
+            rest: Pieces {
+                body,
+                is_multiplexed: head.version == Version::HTTP_2,
+                unpacker,
+                bytes: 0,
+                on_oversize: None,
+                _open: open,
+            },
+        }
+    }
+
+    /// Calls a function as soon as the body is known to exceed [`AGENT_KEPT_BYTES_MAX`]. That may be never: a
+    /// shorter one also passes in pieces if it is slow, or finds no room.
+    pub(crate) fn when_oversized(&mut self, notify: impl FnOnce() + Send + Sync + 'static) {
+        if self.length.unwrap_or(self.rest.bytes as u64) > AGENT_KEPT_BYTES_MAX as u64 {
+            notify();
+        } else {
+            self.rest.on_oversize = Some(Box::new(notify));
         }
     }
 
@@ -163,6 +184,17 @@ impl LongAnswer {
 impl Pieces {
     /// `None` at the end of a complete body.
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
+        let piece = self.receive().await?;
+        self.bytes = self.bytes.saturating_add(piece.as_ref().map_or(0, Bytes::len));
+        if self.bytes > AGENT_KEPT_BYTES_MAX
+            && let Some(notify) = self.on_oversize.take()
+        {
+            notify();
+        }
+        Ok(piece)
+    }
+
+    async fn receive(&mut self) -> io::Result<Option<Bytes>> {
         loop {
             if let Some(unpacker) = &mut self.unpacker
                 && let Some(piece) = unpacker.next()?

@@ -67,6 +67,35 @@ async fn a_response_that_breaks_off_is_an_error_and_is_not_kept() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_kept_response_outlasts_one_that_finds_no_room() {
+    for form in ["stale", "chunked&stale"] {
+        let cluster = MockCluster::start(Transport::Plain).await;
+        assert_eq!(status(&cluster, MIB, form).await, 200);
+        let mut unread = Vec::new();
+        for _ in 0..limits::AGENT_HELD_BYTES_MAX / MIB {
+            unread.push(cluster.get(MIB, "consistent").await.unwrap());
+        }
+        assert_eq!(status(&cluster, MIB, form).await, 200);
+        drop(unread);
+        cluster.kill_all();
+        assert_eq!(status(&cluster, MIB, form).await, 200, "{form}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_program_that_polls_a_short_list_outlasts_the_loss_of_its_server() {
+    let cluster = MockCluster::start(Transport::Plain).await;
+    assert_eq!(status(&cluster, 200, "recurse&consistent").await, 200);
+    let_pass(Duration::from_secs(10)).await;
+    // The index makes the mock hold the read until it is killed.
+    let (found, ()) = tokio::join!(status(&cluster, 200, "recurse&consistent&index=7"), async {
+        let_pass(Duration::from_secs(1)).await;
+        cluster.kill_one().await;
+    });
+    assert_eq!(found, 200);
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_watcher_of_a_long_list_gets_it_at_its_own_pace() {
     let cluster = MockCluster::start(Transport::Multiplexed).await;
     let began = Instant::now();
@@ -129,7 +158,10 @@ async fn large_requests_wait_for_room_and_short_ones_pass() {
         assert!(cluster.counts().received_bytes < limits::AGENT_REQUESTS_BYTES_MAX + MIB);
         let short = put(content(limits::AGENT_UNCOUNTED_BODY_BYTES_MAX).into()).await;
         assert_eq!(short, (200, PUT_TIME.as_secs()));
-        let in_chunks = put(Body::from_stream(stream::iter([io::Result::Ok(content(MIB))]))).await;
+        let chunked = |bytes| Body::from_stream(stream::iter([io::Result::Ok(content(bytes))]));
+        let (short, in_chunks) =
+            tokio::join!(put(chunked(limits::AGENT_UNCOUNTED_BODY_BYTES_MAX)), put(chunked(MIB)));
+        assert_eq!(short, (200, PUT_TIME.as_secs()));
         assert!(in_chunks.0 == 200 && in_chunks.1 > PUT_TIME.as_secs(), "{in_chunks:?}");
     };
     let (mut outcomes, ()) = tokio::join!(large, others);

@@ -14,7 +14,7 @@ use serde::{
     Deserializer,
     de::{self, SeqAccess, Visitor},
 };
-use spine_client::{Client, proto as v1};
+use spine_client::{Client, Error, proto as v1};
 use spine_file::Bounded;
 use spine_model::encoding;
 use tempfile::SpooledTempFile;
@@ -54,7 +54,7 @@ pub(super) async fn import(client: &Client, streams: &mut Streams<'_>, from: &st
         let key = String::from_utf8_lossy(&request.key).into_owned();
         if let Err(error) = client.kv.put_with(request).await {
             drop(bar);
-            writeln!(streams.err, "{done} of {count} keys are imported; {key:?} is not")?;
+            writeln!(streams.err, "{done} of {count} keys are imported; {key:?} {}", fate(&error))?;
             return Err(error.into());
         }
         done += 1;
@@ -70,6 +70,11 @@ pub(super) async fn import(client: &Client, streams: &mut Streams<'_>, from: &st
     }
     let keys = if done == 1 { "key" } else { "keys" };
     Ok(writeln!(streams.out, "{done} {keys} imported")?)
+}
+
+/// End of the sentence about a key whose write has brought this error.
+fn fate(error: &Error) -> &'static str {
+    if error.is_not_applied() { "is not" } else { "may or may not be" }
 }
 
 fn validate(streams: &mut Streams<'_>, from: &str) -> Result<Validated, Failure> {
@@ -193,5 +198,16 @@ impl Read for Copying<'_> {
             ))
         })?;
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_with_an_unknown_outcome_may_be_imported() {
+        assert_eq!(fate(&Error::Unknown("no response".into())), "may or may not be");
+        assert_eq!(fate(&Error::NoLeader), "is not");
     }
 }
