@@ -220,6 +220,15 @@ impl Proof {
         self.rows.push(chunk, |row| self.computed.add(row))
     }
 
+    /// Adds the next chunk, and decodes each row. It is slower than [`push`](Self::push), which only hashes most
+    /// rows, and is meant for rows that another process has encoded.
+    ///
+    /// # Errors
+    /// A row can't be decoded.
+    pub fn push_decoding(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.push_rows(chunk, |row| State::decode_into(None, row))
+    }
+
     /// Adds the next chunk, and calls `take` for each row that ends in it.
     ///
     /// # Errors
@@ -246,5 +255,22 @@ impl Proof {
     pub fn finish(self) -> Result<(), RestoreError> {
         self.rows.finish()?;
         if self.computed.header() == Some(self.header) { Ok(()) } else { Err(RestoreError::DigestDiffers) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_decoding_proof_finds_a_row_that_cannot_be_loaded() {
+        let state = State::new();
+        let proof = || Proof::new(Header::of(&state)).unwrap();
+        let mut stream: Vec<u8> = chunks(&state).flatten().collect();
+        assert_eq!(proof().push_decoding(&stream), Ok(()));
+        // A row of table 16, the events, without key and value. No digest includes that table.
+        stream.extend([1, 0, 0, 0, 16]);
+        assert_eq!(proof().push(&stream), Ok(()));
+        assert!(matches!(proof().push_decoding(&stream), Err(RestoreError::Row(_))));
     }
 }

@@ -60,7 +60,7 @@ pub const RESTORE_RETRIES_TIME_MAX: Duration = Duration::from_secs(30);
 pub const RESTORE_ROOM_WAIT_MAX: Duration = Duration::from_mins(10);
 /// Longest time for which a restore waits while the leader removes no old versions of keys.
 pub const RESTORE_HISTORY_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Longest time for which a restore waits for the end of a checkpoint or a reader that keeps replaced rows.
+/// Longest time for which a restore waits for the end of a checkpoint that keeps replaced rows.
 pub const RESTORE_OLD_STATES_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Longest time for which a client may read nothing of a snapshot before it is disconnected.
 pub const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(30);

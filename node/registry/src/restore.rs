@@ -29,6 +29,8 @@ const COMMANDS_AT_ONCE: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Interval at which a waiting restore looks whether memory was freed.
 const PACE_CHECK_EVERY: Duration = Duration::from_millis(10);
+/// Time in which readers can finish before a restore that waits for old states evicts them.
+const READERS_GRACE: Duration = Duration::from_secs(1);
 /// Memory of a step, with its copies on their way into the log.
 const STEP_MEMORY_BYTES: u64 = 8 << 20;
 
@@ -71,13 +73,14 @@ async fn execute_plan(
     while let Some((rest, step)) = plan.next_step(hub.newest()).await? {
         plan = rest;
         for commands in step.chunks(COMMANDS_AT_ONCE) {
-            for pace in &mut paces {
-                pace.wait(hub).await;
-            }
             // All are awaited, because one that is dropped may still be applied.
             let results = join_all(commands.iter().map(|command| execute(registry, cx, command))).await;
             *has_written |= results.iter().any(|result| matches!(result, Ok(()) | Err(Error::Unknown(_))));
             results.into_iter().collect::<Result<(), _>>()?;
+            // A wait between the planning of keys and their commands would miss the locks acquired meanwhile.
+            for pace in &mut paces {
+                pace.wait(hub).await;
+            }
         }
     }
     Ok(())
@@ -116,6 +119,8 @@ struct Pace {
     allowed: u64,
     /// Longest wait while that memory doesn't shrink.
     patience: Duration,
+    /// Set if slow readers may be the cause of a wait.
+    evicts_readers: bool,
 }
 
 impl Pace {
@@ -126,6 +131,7 @@ impl Pace {
             // The leader begins only above its limit.
             allowed: with_room(hub.memory().limit().history()),
             patience: limits::RESTORE_HISTORY_WAIT_MAX,
+            evicts_readers: false,
         }
     }
 
@@ -135,21 +141,26 @@ impl Pace {
             measure: |hub| hub.memory().used(Use::OldStates),
             allowed: hub.memory().limit().history() / 4,
             patience: limits::RESTORE_OLD_STATES_WAIT_MAX,
+            evicts_readers: true,
         }
     }
 
     async fn wait(&mut self, hub: &Hub) {
         let (mut least, mut since) = (u64::MAX, Instant::now());
+        let mut eviction = self.evicts_readers.then_some(since + READERS_GRACE);
         loop {
             let used = (self.measure)(hub);
             if used <= self.allowed {
                 return;
             }
+            if eviction.take_if(|due| *due <= Instant::now()).is_some() {
+                hub.memory().evict_readers();
+            }
             if used < least {
                 (least, since) = (used, Instant::now());
             } else if since.elapsed() >= self.patience {
-                // The leader may have more memory or other options, and a backup may hang. The bound grows by a
-                // factor, so there are few such waits.
+                // The leader may have more memory or other options, and a checkpoint may hang. The bound grows
+                // by a factor, so there are few such waits.
                 self.allowed = with_room(used);
                 return;
             }
@@ -192,7 +203,7 @@ async fn execute(registry: &dyn Registry, cx: &Context, command: &Command) -> Re
 
 #[cfg(test)]
 mod tests {
-    use spine_core::{Dialect, NodeName};
+    use spine_core::{Dialect, Guard, NodeName, Put, Repeat};
 
     use super::*;
     use crate::local::Local;
@@ -205,5 +216,23 @@ mod tests {
         let executed = execute(&local, &Context::new(Dialect::Consul), &Command::HoldRelease).await;
         assert_eq!(executed, Err(Error::NoLeader));
         assert!(began.elapsed() >= limits::RESTORE_RETRIES_TIME_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restore_evicts_a_slow_reader_instead_of_waiting_for_it() {
+        let local = Local::new(NodeName::parse("n1").unwrap());
+        let (key, value) = ("k".into(), "v".into());
+        let put = Put { key, value, flags: 0, lease: None, guard: Guard::Always, repeat: Repeat::Skip };
+        execute(&local, &Context::new(Dialect::Consul), &Command::Put(put)).await.unwrap();
+        let (hub, began) = (local.hub(), Instant::now());
+        let mut pace = Pace { allowed: 0, ..Pace::of_old_states(hub) };
+        let (held, rows) = (hub.memory().hold(&hub.newest()), hub.memory().count(Use::OldStates, 1));
+        let reader = async move {
+            held.evicted().await;
+            drop((held, rows));
+        };
+        let both = futures::future::join(pace.wait(hub), reader);
+        tokio::time::timeout(limits::RESTORE_OLD_STATES_WAIT_MAX / 2, both).await.unwrap();
+        assert!(began.elapsed() >= READERS_GRACE);
     }
 }

@@ -101,6 +101,10 @@ pub const PEER_UNANSWERED_BYTES_MAX: usize = 8 << 20;
 pub const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
 /// Bytes of entries that are applied in a second while old states take more memory than they may.
 pub const BRAKED_BYTES_PER_SECOND_MAX: usize = 8 << 20;
+/// The same when they take much more.
+pub const BRAKED_BYTES_PER_SECOND_MIN: usize = 512 << 10;
+/// Time that all waiting entries may take at a rate below [`BRAKED_BYTES_PER_SECOND_MAX`].
+pub const BRAKED_BACKLOG_TIME_MAX: Duration = Duration::from_millis(250);
 /// Time for which a received snapshot waits until readers have dropped a state that must be freed first.
 pub const OLD_STATE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Bytes of a server's introduction: a list of founders, twice.
@@ -125,5 +129,7 @@ pub const WARNING_BURST_MAX: u32 = 30;
 pub const RAFT_EVENT_BURST_MAX: u32 = 3;
 /// Pause between the further events of such a statement.
 pub const EVENT_REPEAT_PAUSE_MIN: Duration = Duration::from_mins(1);
-/// Space that the spool of a restore leaves on the disk, beside what the restore itself will write, in bytes.
+/// Space that a spool leaves on the disk, beside the further copies of its content, in bytes.
 pub const SPOOL_FREE_BYTES_MIN: u64 = 128 << 20;
+/// Bytes of a spool between two flushes. Pages that aren't flushed count against the memory limit of a container.
+pub const SPOOL_UNFLUSHED_BYTES_MAX: u64 = 4 << 20;

@@ -20,6 +20,7 @@ pub mod draft;
 mod names;
 pub(crate) mod schedule;
 mod series;
+mod source;
 mod store;
 
 use std::{

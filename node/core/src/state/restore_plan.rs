@@ -186,11 +186,15 @@ mod tests {
 
     /// Executes a restore. Returns the number of its commands.
     fn restore(state: &mut State, saved: &State) -> usize {
-        let restoration = state.restoration(saved).unwrap();
-        for command in restoration.commands() {
-            apply(state, command.clone());
+        let mut rows = Survey::new(state, None).of_state(saved).unwrap();
+        let (mut planner, mut count) = (Planner::begin(state, &mut rows, None).unwrap(), 0);
+        while let Some(step) = planner.next_step(state, &mut rows).unwrap() {
+            count += step.len();
+            for command in step {
+                apply(state, command);
+            }
         }
-        restoration.commands().count()
+        count
     }
 
     fn keys(state: &State) -> Vec<(String, String, u64)> {
@@ -236,7 +240,12 @@ mod tests {
         apply(&mut state, register("m", "new", Status::Passing));
         let (index, revision) = (state.index(), state.revision());
 
+        let mut at_once = state.clone();
+        for command in state.restoration(&saved).unwrap().commands() {
+            apply(&mut at_once, command.clone());
+        }
         assert!(restore(&mut state, &saved) > 0);
+        assert_eq!((keys(&at_once), services(&at_once)), (keys(&state), services(&state)));
         let key = |key: &str, lock_index| (key.to_owned(), "old".to_owned(), lock_index);
         // The lock of `a` was acquired once more since the snapshot, and nobody holds it now.
         assert_eq!(keys(&state), [key("a", 2), key("b", 0), key("c", 0), key("d", 0)]);
@@ -247,6 +256,29 @@ mod tests {
         assert_eq!(state.members().count(), 1);
         // What is equal isn't written again.
         assert_eq!(restore(&mut state, &saved), 0);
+    }
+
+    #[test]
+    fn keys_and_locks_of_leases_that_begin_during_a_restore_stay() {
+        let (mut state, mut saved) = (cluster(), cluster());
+        for key in ["a", "b", "d", "f"] {
+            apply(&mut saved, put(key, "old", None));
+            apply(&mut state, put(key, "newer", None));
+        }
+        let mut rows = Survey::new(&state, None).of_state(&saved).unwrap();
+        let mut planner = Planner::begin(&state, &mut rows, None).unwrap();
+        let grant = Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl: Ttl::seconds(60) });
+        let leased = |key| put(key, "mine", Some(1));
+        let mut step = Some(vec![grant, lock("b", 1), leased("c"), put("e", "x", None), leased("z")]);
+        while let Some(commands) = step {
+            for command in commands {
+                apply(&mut state, command);
+            }
+            step = planner.next_step(&state, &mut rows).unwrap();
+        }
+        let left: Vec<_> = keys(&state).into_iter().map(|(key, value, _)| format!("{key}={value}")).collect();
+        assert_eq!(left, ["a=old", "b=newer", "c=mine", "d=old", "f=old", "z=mine"]);
+        assert_eq!(state.kv.locks(), 1);
     }
 
     #[test]

@@ -79,10 +79,14 @@ macro_rules! tables {
 
             /// Loads a row of [`State::rows`]. The rows must come in the same order.
             pub(crate) fn load(&mut self, row: &[u8]) -> Result<(), DecodeError> {
-                let $state = self;
+                Self::decode_into(Some(self), row)
+            }
+
+            /// Decodes a row, and loads it into `target` if there is one.
+            pub(crate) fn decode_into(target: Option<&mut Self>, row: &[u8]) -> Result<(), DecodeError> {
                 let (table, body) = TableNumber::split(row)?;
                 match table {
-                    $(TableNumber::$table => load_row!(body, $rows $(, |$key, $value| $load)?),)*
+                    $(TableNumber::$table => load_row!(body, target, $state, $rows $(, |$key, $value| $load)?),)*
                 }
                 Ok(())
             }
@@ -90,15 +94,19 @@ macro_rules! tables {
     };
 }
 
-/// Decodes a row and stores it in its table, or passes it to a function.
+/// Decodes a row and stores it in its table, or passes it to a function. Without a target, it is dropped.
 macro_rules! load_row {
-    ($body:ident, $table:expr) => {{
+    ($body:ident, $target:ident, $state:ident, $table:expr) => {{
         let (key, value) = codec::decode_borrowed($body)?;
-        $table.put(key, value);
+        if let Some($state) = $target {
+            $table.put(key, value);
+        }
     }};
-    ($body:ident, $table:expr, |$key:pat_param, $value:pat_param| $load:expr) => {{
+    ($body:ident, $target:ident, $state:ident, $table:expr, |$key:pat_param, $value:pat_param| $load:expr) => {{
         let ($key, $value) = codec::decode_borrowed($body)?;
-        $load;
+        if let Some($state) = $target {
+            $load;
+        }
     }};
 }
 

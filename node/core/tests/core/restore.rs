@@ -6,7 +6,7 @@ use spine_core::{
     limits::RESTORE_PASSES_MAX,
 };
 
-use crate::script::requests_of;
+use crate::script::{requests_of, restore::steps};
 
 /// Changes in the language of the scripts. Many are refused, so what is stored is valid.
 const CHANGE: &str = concat!(
@@ -40,7 +40,7 @@ fn entries(state: &State) -> Vec<ConfigEntry> {
 
 /// Restores with the commands of each step in reverse, because their order must not matter.
 fn restore(mut state: State, saved: &State) -> Result<(), Rejection> {
-    for step in state.restoration(saved)?.steps {
+    for step in steps(&state, saved)? {
         assert!(apply(&mut state, step.into_iter().rev().map(Request::internal).collect()));
     }
     assert_eq!(entries(&state), entries(saved));
@@ -81,7 +81,7 @@ fn independent_config_entries_are_restored_in_one_step() {
     let defaults = (0..20).map(|n| format!("config_entry set service-defaults s{n} protocol=http"));
     let resolvers = (0..20).map(|n| format!("config_entry set service-resolver s{n} subsets=v1"));
     let saved = state_after(7, &defaults.chain(resolvers).collect::<Vec<_>>());
-    let steps = state_after(7, &[]).restoration(&saved).expect("a plan").steps;
-    let sizes: Vec<_> = steps.iter().map(Vec::len).filter(|size| *size > 0).collect();
+    let plan = steps(&state_after(7, &[]), &saved).expect("a plan");
+    let sizes: Vec<_> = plan.iter().map(Vec::len).filter(|size| *size > 0).collect();
     assert_eq!(sizes, [20, 20]);
 }

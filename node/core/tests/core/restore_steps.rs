@@ -8,7 +8,7 @@ use spine_core::{
     state::restore_plan::{PlanError, Planner, Survey, is_for_lack_of_room},
 };
 
-use crate::script::requests_of;
+use crate::script::{requests_of, restore::steps};
 
 const MIB: u64 = 1 << 20;
 
@@ -151,6 +151,35 @@ fn what_clients_register_meanwhile_stays() {
     }
     let nodes: Vec<_> = state.catalog().instances().map(|row| row.node.clone()).collect();
     assert_eq!(nodes, [NodeName::parse("new").unwrap()]);
+}
+
+#[test]
+fn no_keys_are_restored_between_the_removal_of_instances_and_their_registration() {
+    let state = state_with(RULES_KNOWN, instances("old", 1, 1).chain(keys("a", 20, 150_000)));
+    let saved = state_with(RULES_KNOWN, instances("new", 1, 1).chain(keys("z", 20, 150_000)));
+    let commands = steps(&state, &saved).unwrap().concat();
+    let mut are_keys: Vec<_> = commands.iter().map(|command| command.name() == "keys_restore").collect();
+    are_keys.dedup();
+    assert_eq!(are_keys, [true, false, true]);
+}
+
+#[test]
+fn instances_are_removed_from_a_node_whose_agent_returns_during_the_restore() {
+    let agent = "registration h node-id=b node-address=10.0.0.8 'serfHealth:ttl:30s,status=passing' \
+                 host-lease=yes existing=overwrite agent=new";
+    // The agent returns after each of the first steps. After later ones its node is gone already.
+    for returns_after in 0..12 {
+        let mut state = state_with(RULES_KNOWN, [command("register h node-address=10.0.0.8 service=web")]);
+        let mut rows = Survey::new(&state, None).of_state(&State::new()).unwrap();
+        let mut planner = Planner::begin(&state, &mut rows, None).unwrap();
+        for number in 0.. {
+            let Some(step) = planner.next_step(&state, &mut rows).unwrap() else { break };
+            for command in step.into_iter().chain((number == returns_after).then(|| command(agent))) {
+                try_apply(&mut state, command).unwrap();
+            }
+        }
+        assert_eq!(state.catalog().instances().count(), 0, "{returns_after}");
+    }
 }
 
 #[test]

@@ -24,6 +24,7 @@ use self::{
     commands::{key_put, nested, policy},
     fixture::{Fixture, config, count_at, first_keys, governance, key, protocol, put, resolver, router, run},
 };
+use crate::script::restore;
 
 /// Last feature level without a bound on the work.
 const OLD_LEVEL: u32 = 7;
@@ -147,9 +148,9 @@ fn full_transactions_and_steps_of_a_restore_are_accepted() {
     };
     let outer = NestedTxn { then: (0..ops - 7).map(inner).collect(), ..NestedTxn::default() };
     let state = state_with(OLD_LEVEL + 1, []);
-    let restoration = state.restoration(&state_with(OLD_LEVEL, keys(3_000))).unwrap();
+    let restoration = restore::steps(&state, &state_with(OLD_LEVEL, keys(3_000))).unwrap().concat();
     let transactions = [Command::Txn(plain), Command::NestedTxn(outer)];
-    for command in transactions.iter().chain(restoration.commands()) {
+    for command in transactions.iter().chain(&restoration) {
         assert!(state.check_work(command).unwrap() <= Work(limits::ENTRY_WORK_MAX));
         result(&state, command).unwrap();
     }
@@ -251,19 +252,19 @@ fn a_backup_beyond_the_limits_is_restored() {
     let (within, beyond) = (saved(1), saved(limits::CHAIN_TARGETS_MAX / 2));
     let mut state = state_with(OLD_LEVEL, []);
     // At an older feature level the leader would refuse a step, so none is made.
-    assert!(state.restoration(&within).is_ok());
-    let refusal = state.restoration(&beyond).err();
+    assert!(restore::steps(&state, &within).is_ok());
+    let refusal = restore::steps(&state, &beyond).err();
     assert!(matches!(refusal, Some(Rejection::RulesTooLow { .. })), "{refusal:?}");
 
     run(&mut state, [Command::RulesRaise(OLD_LEVEL + 1)]);
-    for command in state.restoration(&beyond).unwrap().commands() {
+    for command in &restore::steps(&state, &beyond).unwrap().concat() {
         // The right to a service isn't enough to exceed the limits.
         let need = Need::unnamed(Access::Write, Resource::Governance);
         assert!(needs(command, &state).contains(&need));
         state.check_work(command).unwrap();
         run(&mut state, [command.clone()]);
     }
-    assert_eq!(state.restoration(&beyond).unwrap().commands().count(), 0);
+    assert_eq!(restore::steps(&state, &beyond).unwrap().concat().len(), 0);
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod mesh;
 mod mirror;
 mod parse;
 mod queue;
+pub(crate) mod restore;
 mod secret;
 mod show;
 mod stored;
@@ -113,10 +114,10 @@ impl Script {
                 self.saved = self.state.clone();
                 Ok(String::new())
             }
-            "plan_restore" => Ok(match self.state.restoration(&self.saved) {
-                Ok(plan) => {
-                    self.proposed.extend(plan.commands().cloned().map(Request::internal));
-                    format!("{} commands", plan.commands().count())
+            "plan_restore" => Ok(match restore::steps(&self.state, &self.saved) {
+                Ok(steps) => {
+                    self.proposed.extend(steps.iter().flatten().cloned().map(Request::internal));
+                    format!("{} commands", steps.iter().flatten().count())
                 }
                 Err(rejection) => rejection.to_string(),
             }),

@@ -193,6 +193,8 @@ impl Applier {
 
     /// Frees the state, and then replaces it by the one that `load` returns. All readers block meanwhile. With
     /// `spares_readers`, it returns false and changes nothing while one of them holds a state.
+    ///
+    /// If `load` fails, the published state stays empty and has no position, until the node has ended.
     pub(super) fn replace_in_place(
         &mut self,
         spares_readers: bool,
@@ -209,6 +211,7 @@ impl Applier {
                 tracing::warn!("a request still holds the old state, so the snapshot is loaded beside it");
             }
             (self.next.state, published.state) = (State::new(), State::new());
+            published.position = None;
             result = pause.replace(|| {
                 *published = load()?;
                 *self.next = published.clone();
@@ -368,6 +371,14 @@ mod tests {
             expected.apply(entry);
         }
         assert_eq!(hub.newest().digest(), expected.digest());
+    }
+
+    #[tokio::test]
+    async fn a_state_that_is_lost_has_no_position() {
+        let mut applier = applier(Arc::new(Hub::new(State::new())), Arc::default());
+        applier.apply_all(committed(&[put("a")]), None).await.unwrap();
+        assert!(applier.replace_in_place(false, || Err(io::Error::other("damaged"))).is_err());
+        assert!(applier.applied().borrow().position.is_none());
     }
 
     #[tokio::test(start_paused = true)]

@@ -159,7 +159,7 @@ impl Checkpoints {
     ) -> Result<Generation, CheckpointError> {
         let (of, mut chunks) =
             (snapshot::Header::of(&applied.state), snapshot::chunks(&applied.state).map(Ok));
-        self.write_chunks(identity, &applied.meta(), of, &mut chunks, stream_bytes, progress)
+        self.write_chunks(identity, &applied.meta(), of, &mut chunks, RowCheck::Hash, stream_bytes, progress)
     }
 
     /// Writes a checkpoint from the chunks of a snapshot with the header `of`, and verifies it.
@@ -169,6 +169,7 @@ impl Checkpoints {
         at: &SnapshotMeta,
         of: snapshot::Header,
         chunks: &mut dyn Iterator<Item = io::Result<Vec<u8>>>,
+        check: RowCheck,
         stream_bytes: u64,
         progress: Progress<'_>,
     ) -> Result<Generation, CheckpointError> {
@@ -197,7 +198,7 @@ impl Checkpoints {
                 return Err("its header differs from what was written".to_owned());
             }
             let mut tell = count_bytes(Step::Checked, progress);
-            verify_chunks(of, &mut chunks.inspect(|chunk| chunk.iter().for_each(&mut tell)))
+            verify_chunks(of, check, &mut chunks.inspect(|chunk| chunk.iter().for_each(&mut tell)))
         })
     }
 
@@ -236,12 +237,25 @@ fn check_release(header: &Header) -> Result<(), String> {
     }
 }
 
+/// Verification of the rows of a checkpoint that is written.
+#[derive(Clone, Copy)]
+pub(super) enum RowCheck {
+    /// Only the digest, for rows that this process has encoded.
+    Hash,
+    /// Each row is also decoded. A received state must be known to decode before the old one is given up.
+    Decode,
+}
+
 /// Verifies the chunks against the digest in the header, without building the state.
-fn verify_chunks(of: snapshot::Header, chunks: &mut Chunks<'_>) -> Result<(), String> {
+fn verify_chunks(of: snapshot::Header, check: RowCheck, chunks: &mut Chunks<'_>) -> Result<(), String> {
     let mut proof = snapshot::Proof::new(of).map_err(|error| error.to_string())?;
     for chunk in chunks {
         let chunk = chunk.map_err(|error| error.to_string())?;
-        proof.push(&chunk.value).map_err(|error| error.to_string())?;
+        let pushed = match check {
+            RowCheck::Hash => proof.push(&chunk.value),
+            RowCheck::Decode => proof.push_decoding(&chunk.value),
+        };
+        pushed.map_err(|error| error.to_string())?;
     }
     proof.finish().map_err(|error| error.to_string())
 }

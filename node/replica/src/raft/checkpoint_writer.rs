@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     Applied, Consensus,
-    checkpoint::{Checkpoints, LOGGED_AT_STOP, Loaded},
+    checkpoint::{Checkpoints, LOGGED_AT_STOP, Loaded, RowCheck},
     checkpoint_schedule::CheckpointSchedule,
     snapshot::Spool,
     types::SnapshotMeta,
@@ -168,6 +168,7 @@ impl CheckpointWriter {
                     &meta,
                     header,
                     &mut spool.chunks(),
+                    RowCheck::Decode,
                     stream_bytes,
                     &|_, _| {},
                 )

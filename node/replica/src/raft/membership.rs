@@ -197,6 +197,10 @@ impl Consensus {
         let Ok(_changing_members) = self.change_lock.try_lock() else {
             return Err(ChangeError::Busy);
         };
+        // A snapshot that can't be loaded leaves an empty state, in which the caller has found no revocation.
+        if self.applied.borrow().position.is_none() {
+            return Err(ChangeError::NotLeader);
+        }
         let composition = self.composition().ok_or(ChangeError::NotLeader)?;
         let change = match decide(&composition) {
             Ok(change) => change,

@@ -153,7 +153,8 @@ impl StateMachine {
             )
             .await?;
         }
-        self.brake.after(bytes).await;
+        let backlog_bytes = self.log.read_ahead().bytes().max(bytes);
+        self.brake.after(bytes, backlog_bytes).await;
         Ok(())
     }
 

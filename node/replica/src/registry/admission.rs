@@ -6,6 +6,7 @@
 //! | content, size, feature level in force | on the leader; before that also on the server that received the request, so that an invalid one costs no call and needs no leader |
 //! | author and rights, and the owner of a request session | only on the leader |
 //! | that most servers have memory for a state that grows | only on the leader |
+//! | that clients leave room for the rest of a restore | only on the leader, by [`RestoreRoom`] |
 //! | that a client names no server's request session | on the server that received the request, which alone knows who chose the number |
 //! | pause near the quota | on the server that received the request. The leader answers all requests of a call together, so a pause there would also delay those that never wait |
 
@@ -27,6 +28,12 @@ use crate::{leader::Quota, limits::ENTRIES_IN_FLIGHT_MAX};
 
 /// Memory by which a large entry makes the state grow.
 const ENTRY_GROWTH_BYTES: u64 = 4 << 20;
+/// Time after its last step for which a restore counts as running.
+const RESTORE_RUNS_FOR: Duration = Duration::from_secs(10);
+/// Size up to which a write counts as small during a restore, like most registrations, sessions and locks.
+const SMALL_WRITE_BYTES: u64 = 4 << 10;
+/// Estimate of the memory that a write adds beyond its encoded size.
+const WRITE_OVERHEAD_BYTES: u64 = 512;
 
 /// Decides who the author of a write is, and whether the write is allowed.
 pub(super) trait Authorizer: Debug + Send + Sync {
@@ -175,6 +182,67 @@ impl Admission {
     }
 }
 
+/// Keeps room for the rest of a running restore. Its steps are exempt from the capacity, so they would come on
+/// top of whatever clients add meanwhile.
+///
+/// Clients may write an eighth of the capacity during a restore. Large writes get only the first half of that,
+/// so that an import doesn't keep out sessions and locks. The writes are counted, because the size of the state
+/// doesn't tell their growth from that of the restore.
+#[derive(Debug, Default)]
+pub(super) struct RestoreRoom {
+    /// Time until which a restore counts as running.
+    runs_until: Duration,
+    /// Estimate of the memory that clients have added since it began.
+    written: u64,
+}
+
+impl RestoreRoom {
+    /// Counts the commands of the next entry. Refuses those that don't fit, and returns the others.
+    pub(super) fn admit<A>(
+        &mut self,
+        batch: Vec<Pending<Box<Request>, A>>,
+        state: &State,
+        capacity: Option<u64>,
+        now: Duration,
+    ) -> Vec<Pending<Box<Request>, A>> {
+        let Some(capacity) = capacity else { return batch };
+        let mut admitted = Vec::with_capacity(batch.len());
+        for pending in batch {
+            match self.count(&pending.content, pending.client.envelope.content_bytes, state, capacity, now) {
+                Ok(()) => admitted.push(pending),
+                Err(error) => pending.client.refuse(error),
+            }
+        }
+        admitted
+    }
+
+    fn count(
+        &mut self,
+        request: &Request,
+        bytes: u64,
+        state: &State,
+        capacity: u64,
+        now: Duration,
+    ) -> Result<(), Error> {
+        let is_running = now < self.runs_until;
+        if matches!(request.command, Command::RestoreStep(_)) {
+            let written = if is_running { self.written } else { 0 };
+            *self = Self { runs_until: now + RESTORE_RUNS_FOR, written };
+        } else if is_running
+            && grows(&request.command, state)
+            && !request.id.is_some_and(|id| state.has_applied(&id))
+        {
+            let limit = capacity / if bytes <= SMALL_WRITE_BYTES { 8 } else { 16 };
+            if self.written >= limit {
+                let what = "bytes that clients write while a snapshot is restored";
+                return Err(Error::Overloaded { what: what.into(), limit });
+            }
+            self.written += bytes + WRITE_OVERHEAD_BYTES;
+        }
+        Ok(())
+    }
+}
+
 /// Takes back the last of the admitted requests if the entry would become too large with their
 /// authorizations. At least one request stays: the authorization of one is bounded.
 pub(super) fn take_excess<Q: Authorized, A>(
@@ -220,7 +288,7 @@ fn grows(command: &Command, state: &State) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use spine_core::{Applied, Index, LeaseId, Renewal, Renewed};
+    use spine_core::{Applied, Guard, Index, KeyRange, KeysRestore, LeaseId, Put, Renewal, Renewed, Repeat};
     use spine_registry::registry::Credential;
     use tokio::{
         sync::Semaphore,
@@ -345,6 +413,32 @@ mod tests {
         assert_eq!(admitted.len(), 4);
         let left: Vec<_> = waiting.into_iter().map(|pending| pending.content.command).collect();
         assert_eq!(left, [5, 6, 7].map(Command::RulesRaise));
+    }
+
+    #[test]
+    fn clients_add_an_eighth_of_the_capacity_during_a_restore() {
+        const MIB: u64 = 1 << 20;
+        let (key, value) = ("k".into(), "v".into());
+        let put = Put { key, value, flags: 0, lease: None, guard: Guard::Always, repeat: Repeat::Skip };
+        let put = command(Command::Put(put));
+        let keys = KeysRestore { range: KeyRange::all(), keys: Vec::new() };
+        let step = command(Command::KeysRestore(keys).into_restore_step());
+        let (state, mut room) = (State::new(), RestoreRoom::default());
+        // Number of 100 equal requests that are admitted.
+        let mut admitted = |request: &Request, bytes, now| {
+            (0..100).filter(|_| room.count(request, bytes, &state, 4 * MIB, now).is_ok()).count()
+        };
+        let (large, small) = (MIB / 16 - WRITE_OVERHEAD_BYTES, SMALL_WRITE_BYTES - WRITE_OVERHEAD_BYTES);
+        assert_eq!(admitted(&put, large, Duration::ZERO), 100);
+        for began in [Duration::ZERO, 3 * RESTORE_RUNS_FOR] {
+            assert_eq!(admitted(&step, MIB, began), 100);
+            assert_eq!(admitted(&put, large, began), 4);
+            assert_eq!(admitted(&put, small, began), 64);
+            assert_eq!(admitted(&command(Command::LeaseRevoke(LeaseId(7))), small, began), 100);
+            assert_eq!(admitted(&step, MIB, began + RESTORE_RUNS_FOR / 2), 100);
+            assert_eq!(admitted(&put, small, began + RESTORE_RUNS_FOR), 0);
+            assert_eq!(admitted(&put, large, began + 2 * RESTORE_RUNS_FOR), 100);
+        }
     }
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use spine_registry::{Error, hub::Hub};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
-    admission::{self, Admission},
+    admission::{self, Admission, RestoreRoom},
     ask::{Pending, PendingRequest, TURN_EVERY, WaitingClient, outcome_unknown, put_back},
     batcher::Batcher,
     clock::Lag,
@@ -101,6 +101,7 @@ pub(super) struct LeaderWriter {
     identity: Identity,
     policy: Policy,
     admission: Admission,
+    restore_room: RestoreRoom,
     in_flight: usize,
     in_flight_max: usize,
     /// Time at which an entry last landed, or the first of those in flight was proposed.
@@ -134,6 +135,7 @@ impl LeaderWriter {
             node,
             term,
             admission: submitter.admission.clone(),
+            restore_room: RestoreRoom::default(),
             identity,
             policy,
             in_flight: 0,
@@ -219,12 +221,14 @@ impl LeaderWriter {
             let state = self.hub.newest();
             self.in_flight_max = self.admission.entries_in_flight_max(&state);
             let mut admitted = self.admission.admit(batch, &state, &mut batcher.queue.commands);
+            let excess = admission::take_excess(&mut admitted, self.admission.request_bytes_max);
+            put_back(&mut batcher.queue.commands, excess);
+            let (capacity, now) = (self.admission.state_capacity, self.clock.monotonic());
+            let admitted = self.restore_room.admit(admitted, &state, capacity, now);
             drop(state);
             if admitted.is_empty() {
                 continue;
             }
-            let excess = admission::take_excess(&mut admitted, self.admission.request_bytes_max);
-            put_back(&mut batcher.queue.commands, excess);
             let (requests, clients): (Vec<_>, Vec<_>) =
                 admitted.into_iter().map(|Pending { content, client }| (*content, client)).unzip();
             let back = batcher.queue.give_back.clone();

@@ -22,6 +22,7 @@ use super::{
     file::{Head, Writer},
     names::BackupName,
     series::{Plan, Series, Written},
+    source::ChunkSource,
     store::{self, BackupStore},
 };
 use crate::{config::Backups, telemetry::metrics::Metrics};
@@ -98,7 +99,6 @@ impl Schedule {
 
     fn write(&self, node: &NodeStatus, store: &dyn BackupStore) -> io::Result<Written> {
         let state = self.registry.hub().newest();
-        let _held = self.registry.hub().memory().keep(&state);
         let name =
             BackupName::new(&node.cluster_id, state.index().0, Duration::from_millis(self.clock.wall().0));
         let head = Head {
@@ -107,12 +107,11 @@ impl Schedule {
             server: node.name.to_string(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
         };
+        let mut source = Some(ChunkSource::start(state, self.registry.hub().memory())?);
         let mut written = None;
         store.write(&name.to_string(), &mut |out| {
             let mut writer = Writer::new(out, &head)?;
-            for chunk in snapshot::chunks(&state) {
-                writer.chunk(&chunk)?;
-            }
+            source.take().expect("a file is filled once").write_all(|chunk| writer.chunk(chunk))?;
             written = Some(writer.finish()?.0);
             Ok(())
         })?;

@@ -1,11 +1,12 @@
-//! Restore of the keys, interval by interval. Together the intervals have all keys.
+//! Restore of the keys, interval by interval. Together the intervals have all keys, except those that clients
+//! have locked or bound to a lease since the restore began.
 
 use std::{cmp::Ordering, ops::Range};
 
 use super::{PlanError, SavedState, planner::Pass};
 use crate::{
     command::{Command, KeysRestore, RestoredKey},
-    id::Key,
+    id::{Index, Key},
     kv::{KeyRange, KvRow},
     limits,
     state::{State, memory::RowWeight, tables::TableNumber},
@@ -34,16 +35,18 @@ impl KeysCursor {
         state: &State,
         saved: &mut SavedState,
         pass: Pass,
+        began: Index,
     ) -> Result<Option<Vec<Command>>, PlanError> {
         let Some(start) = self.start.take() else { return Ok(None) };
         let mut range = KeyRange { start, end: None };
         let mut present = state.kv.records(&range).peekable();
         let (mut keys, mut removed, mut differs) = (Vec::new(), 0, false);
-        let (mut before, mut after) = (0, 0);
+        let (mut before, mut after, mut is_skipped) = (0, 0, false);
         range.end = loop {
             if self.ahead.is_none() {
                 self.ahead = saved.take(&mut self.rows)?.map(restored_key);
             }
+            let next_is_held = present.peek().is_some_and(|record| is_held_since(&record.head(), began));
             let (order, key) = match (&self.ahead, present.peek()) {
                 (None, None) => break None,
                 (Some(ahead), None) => (Ordering::Less, &ahead.key[..]),
@@ -57,11 +60,18 @@ impl KeysCursor {
                 Ordering::Greater => removed == limits::DELETE_ARCHIVED_AT_ONCE_MAX,
                 Ordering::Less | Ordering::Equal => keys.len() == limits::RESTORED_KEYS_MAX,
             };
-            if has_most || before.max(after) >= INTERVAL_BYTES {
+            // The key of a living lease is an interval of its own, which gets no command.
+            let is_held = next_is_held && order.is_ge();
+            let is_cut = is_skipped || (is_held && keys.len() + removed > 0);
+            if has_most || is_cut || before.max(after) >= INTERVAL_BYTES {
                 break Some(Key::copy_from_slice(key));
             }
             let old = present.next_if(|_| order.is_ge());
             let new = self.ahead.take_if(|_| order.is_le());
+            if is_held {
+                is_skipped = true;
+                continue;
+            }
             before += old.map_or(0, |old| memory(old.key(), old.value()));
             after += new.as_ref().map_or(0, |new| memory(&new.key, &new.value));
             differs |= old.zip(new.as_ref()).is_none_or(|(old, new)| !is_same(&old.head(), old.value(), new));
@@ -80,6 +90,11 @@ fn restored_key((key, row): (Key, KvRow)) -> RestoredKey {
 
 fn memory(key: &[u8], value: &[u8]) -> u64 {
     RowWeight::PACKED.of(1, (key.len() + value.len()) as u64)
+}
+
+/// True if a client has locked a row or bound it to a lease after `began`. A restore ends only older leases.
+fn is_held_since(head: &KvRow, began: Index) -> bool {
+    head.is_held() && head.modify_index > began
 }
 
 /// True if a row has the saved content, and is neither locked nor ends with a lease.

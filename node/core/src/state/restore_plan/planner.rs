@@ -32,7 +32,8 @@ const STEP_COMPARISONS: usize = 256;
 /// Plans a restore step by step, each against the state that the steps before it have left.
 pub struct Planner {
     phases: VecDeque<Phase>,
-    /// Index at the beginning. Nodes, instances and checks that clients create later aren't removed.
+    /// Index at the beginning. Nodes, instances and checks that clients create later aren't removed, and keys
+    /// that they lock or bind to a lease later aren't changed.
     began: Index,
     is_marked: bool,
 }
@@ -64,7 +65,8 @@ enum Phase {
 
 impl Planner {
     /// Begins a restore into `present`, whose live memory may be `capacity`. Everything that shrinks comes
-    /// before everything that grows, so no state in between is larger than both the first and the last.
+    /// before everything that grows, so no state in between is larger than both the first and the last. The
+    /// catalog is in the middle, so that no keys delay a registration after the removal of its predecessor.
     ///
     /// # Errors
     /// The result doesn't fit, or the feature level in force doesn't support a command.
@@ -91,12 +93,15 @@ impl Planner {
         ];
         let (early, late): (Vec<_>, Vec<_>) = stored.into_iter().partition(|(_, shrinks)| *shrinks);
         let mut phases = VecDeque::from(Phase::endings(present));
-        phases.extend(Phase::REMOVALS);
+        phases.push_back(Phase::Keys(KeysCursor::new(saved), Pass::Shrinking));
         phases.extend(early.into_iter().map(|(phase, _)| phase));
+        phases.extend(Phase::REMOVALS);
         phases.extend(Phase::registrations(saved, Pass::Shrinking));
-        phases.extend([Pass::Shrinking, Pass::All].map(|pass| Phase::Keys(KeysCursor::new(saved), pass)));
         phases.push_back(Phase::Hosts(saved.rows(TableNumber::Nodes)));
         phases.extend(Phase::registrations(saved, Pass::All));
+        // Rows that were to go with their node are still there if its agent has returned in time.
+        phases.extend([Phase::InstanceRemovals(None), Phase::CheckRemovals(None)]);
+        phases.push_back(Phase::Keys(KeysCursor::new(saved), Pass::All));
         phases.extend(late.into_iter().map(|(phase, _)| phase));
         Ok(Self { phases, began: present.index, is_marked })
     }
@@ -175,7 +180,7 @@ impl Phase {
         Ok(Some(match self {
             Self::Planned(steps) => return Ok(steps.pop_front()),
             Self::Leases(ids) => return Ok(ids.next().map(|id| vec![Command::LeaseRevoke(id)])),
-            Self::Keys(cursor, pass) => return cursor.advance(state, saved, *pass),
+            Self::Keys(cursor, pass) => return cursor.advance(state, saved, *pass, began),
             Self::InstanceRemovals(last) => {
                 let Some(row) = next_row(&state.catalog.instances, last) else { return Ok(None) };
                 removal(state.instance_to_remove(row, saved)?, row.create_index)

@@ -3,11 +3,12 @@
 //! An old state that is small beside the memory limit serves until the new one is loaded. A larger one is freed
 //! first, and the node pauses for as long as a start would take to load the checkpoint: each thread that asks for
 //! the state blocks. Clients and peers see what they see of a stopped process, and no code that reads the state
-//! needs to know that there is a time without one.
+//! needs to know that there is a time without one. If something still holds the old state after
+//! [`OLD_STATE_WAIT_MAX`], the new one is loaded beside it.
 //!
 //! Invariants:
-//! - The new state is verified and durable before the old one goes. A process that is killed at any step starts
-//!   with one of the two.
+//! - The new state is durable, and its rows have been decoded once, before the old one goes. A process that is
+//!   killed at any step starts with one of the two.
 //! - A reader gets the whole old state or the whole new one.
 //! - The thread that loads waits for the disk alone, because any other may be blocked.
 

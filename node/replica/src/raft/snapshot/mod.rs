@@ -13,7 +13,7 @@
 //!          ◄──────────────────────── received: n     has n chunks of an interrupted transfer
 //!          chunks after n ─────────────────────────► appends them to a file (`spool`)
 //!          ◄──────────────────────── received: …
-//!          end ────────────────────────────────────► writes a durable checkpoint at P, verifies its digest
+//!          end ────────────────────────────────────► writes a durable checkpoint at P, verifies its rows
 //!          ◄───────────────────────── done: vote     loads it (`install`), continues the log after P
 //! entries after P
 //! ```
@@ -24,7 +24,8 @@
 //!   returns the same state as long as it is in use, and the follower has kept the chunks that it received.
 //! - A snapshot is never outdated on arrival, which would cause the next one. As long as a state is offered,
 //!   the log after it is kept ([`SnapshotOffers::held`]).
-//! - A follower holds two states only if its memory limit has room for them.
+//! - A follower holds two states only if its memory limit has room for them, or if something still holds
+//!   the old one after [`OLD_STATE_WAIT_MAX`](crate::limits::OLD_STATE_WAIT_MAX).
 
 mod install;
 mod receive;

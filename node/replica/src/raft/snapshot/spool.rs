@@ -1,7 +1,4 @@
 //! Keeps the chunks of a snapshot on the disk until all have arrived.
-//!
-//! The file loses its name as soon as it is created. So the system frees it however the transfer or the process
-//! ends, and the data directory has nothing new that a start must understand.
 
 use std::{
     io,
@@ -10,15 +7,10 @@ use std::{
 };
 
 use spine_core::snapshot::CHUNK_BYTES;
-use spine_storage::{
-    files::{File, Files, Open},
-    lock::DirLock,
-};
+use spine_registry::spool::SpoolFile;
+use spine_storage::{files::Files, lock::DirLock};
 
-/// Name of the file while it is created.
-const NAME: &str = "snapshot.tmp";
-/// Bytes between two flushes. Pages that aren't flushed count against the memory limit of a container.
-const FLUSH_BYTES: u64 = 4 << 20;
+use crate::spool::{NamelessFile, SpoolPurpose};
 
 /// Data directory in which snapshots are received.
 #[derive(Clone, Debug)]
@@ -35,25 +27,15 @@ impl SpoolDirectory {
     /// Creates an empty spool. Blocks on the disk.
     pub(super) fn create(&self) -> io::Result<Spool> {
         let _lock = self.lock.upgrade().ok_or_else(|| io::Error::other("this server is stopping"))?;
-        let path = self.path.join(NAME);
-        let file = match self.files.open(&path, Open::New) {
-            // A crash has left it, empty.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                self.files.open(&path, Open::Existing)
-            }
-            opened => opened,
-        }?;
-        self.files.remove(&path)?;
-        self.files.sync_dir(&self.path)?;
-        Ok(Spool { file, bytes: 0, checksum: 0 })
+        let file = NamelessFile::create(&*self.files, &self.path, SpoolPurpose::CatchUp)?;
+        Ok(Spool { file, checksum: 0 })
     }
 }
 
 /// Beginning of a snapshot's stream, in a file. Calls block on the disk.
 #[derive(Debug)]
 pub(in crate::raft) struct Spool {
-    file: Arc<dyn File>,
-    bytes: u64,
+    file: NamelessFile,
     /// CRC-32C of all bytes. The digest of a state leaves out some of its rows.
     checksum: u32,
 }
@@ -61,26 +43,21 @@ pub(in crate::raft) struct Spool {
 impl Spool {
     /// Length of the stream so far.
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.file.bytes()
     }
 
     /// Adds a chunk.
     pub(super) fn append(mut self, chunk: &[u8]) -> io::Result<Self> {
-        self.file.write_at(chunk, self.bytes)?;
-        let before = self.bytes;
-        self.bytes += chunk.len() as u64;
+        self.file.append(chunk)?;
         self.checksum = crc32c::crc32c_append(self.checksum, chunk);
-        if before / FLUSH_BYTES < self.bytes / FLUSH_BYTES {
-            self.file.sync_data()?;
-        }
         Ok(self)
     }
 
     /// Reads the stream as chunks. If it isn't what was appended, the last item is an error.
     pub(in crate::raft) fn chunks(self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
         let mut checksum = 0;
-        (0..self.bytes).step_by(CHUNK_BYTES).map(move |offset| {
-            let left = usize::try_from(self.bytes - offset).unwrap_or(usize::MAX);
+        (0..self.bytes()).step_by(CHUNK_BYTES).map(move |offset| {
+            let left = usize::try_from(self.bytes() - offset).unwrap_or(usize::MAX);
             let mut chunk = vec![0; left.min(CHUNK_BYTES)];
             let read = self.file.read_at(&mut chunk, offset)?;
             checksum = crc32c::crc32c_append(checksum, &chunk);
@@ -95,7 +72,7 @@ impl Spool {
 #[cfg(test)]
 mod tests {
     use spine_storage::{
-        files::OsFiles,
+        files::{Open, OsFiles},
         lock::{DirLocks, OsDirLocks},
     };
 
@@ -106,7 +83,7 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let lock: Arc<dyn DirLock> = OsDirLocks.lock(place.path()).unwrap().into();
         let names = OsFiles.names(place.path()).unwrap();
-        OsFiles.open(&place.path().join(NAME), Open::New).unwrap();
+        OsFiles.open(&place.path().join(SpoolPurpose::CatchUp.file_name()), Open::New).unwrap();
         let directory = SpoolDirectory {
             files: Arc::new(OsFiles),
             path: place.path().into(),
@@ -116,9 +93,9 @@ mod tests {
         let filled = || stream.chunks(1_000).try_fold(directory.create().unwrap(), Spool::append).unwrap();
         let read = |spool: Spool| spool.chunks().collect::<io::Result<Vec<_>>>();
 
-        let (whole, damaged) = (filled(), filled());
+        let (whole, mut damaged) = (filled(), filled());
         assert_eq!(OsFiles.names(place.path()).unwrap(), names);
-        damaged.file.write_at(&[255], 3).unwrap();
+        damaged.checksum ^= 1;
         assert_eq!(read(whole).unwrap().concat(), stream);
         assert!(read(damaged).is_err());
     }
