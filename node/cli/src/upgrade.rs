@@ -7,12 +7,16 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use spine_client::proto as v1;
 use spine_core::Feature;
+use tokio::time::timeout;
 
 use super::{
     Connection, Printing, Streams, doctor,
     exit::Failure,
     facts::{Fact, Report, print_report},
 };
+
+/// Time for asking the servers about their memory. During an upgrade one of them is often down.
+const MEMORY_CHECKED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Show the status of an upgrade, or make it final.
 #[derive(Args, Debug)]
@@ -43,13 +47,13 @@ impl Upgrade {
                 let status = client.admin.upgrade_status().await?;
                 print_report(streams, self.printing.output, &UpgradeReport::from(status))?;
                 // Upgraded servers refuse growth beyond their memory as soon as they are a majority.
-                match doctor::gather(&self.connection, streams).await {
-                    Ok(facts) => {
+                match timeout(MEMORY_CHECKED_WITHIN, doctor::gather(&self.connection, streams)).await {
+                    Ok(Ok(facts)) => {
                         for warning in doctor::memory_warnings(&facts) {
                             writeln!(streams.err, "warning: {warning}")?;
                         }
                     }
-                    Err(_) => writeln!(
+                    Ok(Err(_)) | Err(_) => writeln!(
                         streams.err,
                         "warning: the servers' memory wasn't checked: run spine doctor"
                     )?,

@@ -20,7 +20,10 @@ mod held_states;
 mod limit;
 
 pub use self::{
-    budget::{Budget, HeldState, REQUEST_BYTES, Reservation, SHORT_MESSAGE_BYTES, UNCOUNTED_BODY_BYTES, Use},
+    budget::{
+        Budget, HeldState, REQUEST_BYTES, Reservation, SHORT_MESSAGE_BYTES, UNCOUNTED_BODY_BYTES, Use,
+        with_priority,
+    },
     limit::MemoryLimit,
 };
 

@@ -137,7 +137,9 @@ impl JsonList {
         let mut reserved = memory.count(Use::Responses, 0);
         while !self.is_ended {
             // A vector that grows has both of its buffers for a moment.
-            if body.len() > bytes_max || reserved.try_resize(2 * body.len() as u64).is_err() {
+            reserved.resize(2 * body.len() as u64);
+            // A beginning stays until its client has read it, so beginnings leave half of the room to streams.
+            if body.len() > bytes_max || memory.used(Use::Responses) > memory.allowance(Use::Responses) / 2 {
                 reserved.resize(body.len() as u64);
                 self.beginning = Some((body, reserved));
                 return None;

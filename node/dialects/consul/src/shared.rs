@@ -15,7 +15,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -107,8 +107,9 @@ struct SharedResponse {
     holds_at: AtomicU64,
     /// [`View::outputs_changed`] of the view in which the result was first seen.
     outputs: u64,
-    /// `None` in the cell: the response is a stream.
-    reply: OnceCell<Option<Reply>>,
+    reply: OnceCell<Reply>,
+    /// Greatest limit in bytes within which a request has failed to make the body whole.
+    longer_than: AtomicUsize,
 }
 
 impl SharedResponse {
@@ -196,6 +197,7 @@ impl SharedResponses {
             holds_at: AtomicU64::new(view.index().0),
             outputs: view.outputs_changed(),
             reply: OnceCell::new(),
+            longer_than: AtomicUsize::new(0),
         };
         let shared = self.recent.lock().put(key, found, outputs);
         let head = reader.own_head(query, shared.head())?;
@@ -249,7 +251,7 @@ impl RecentResponses {
     }
 
     fn insert(&mut self, key: ResponseKey, shared: Arc<SharedResponse>) {
-        let bytes = key.bytes() + shared.reply.get().and_then(Option::as_ref).map_or(0, Reply::len);
+        let bytes = key.bytes() + shared.reply.get().map_or(0, Reply::len);
         self.young.insert(key, shared);
         self.grow(bytes);
     }
@@ -319,21 +321,23 @@ impl Call {
         // Many watchers wait for the same change, and each of them would encode the list again.
         let whole_bytes_max = if newest { limits::WHOLE_LIST_BYTES_MAX } else { usize::MAX };
         let held = view.is_large(&query).then(|| view.hold(dialect.registry.hub().memory()));
-        let mut own = Some(OwnResponse { call, view, held, query, encode, was_woken });
-        let mut own_stream = None;
+        let own = OwnResponse { call, view, held, query, encode, was_woken };
+        // An error leaves the cell empty for the next request. So does a stream, which only this one can get.
         let made = shared.reply.get_or_try_init(async || {
-            let reply = own.take().expect("it is made once").make(whole_bytes_max).await?;
-            if reply.is_stream() {
-                own_stream = Some(reply);
-                return Ok(None);
+            let may_fit = shared.longer_than.load(Ordering::Relaxed) < whole_bytes_max;
+            match own.make(if may_fit { whole_bytes_max } else { 0 }).await {
+                Ok(whole) if !whole.is_stream() => {
+                    answers.recent.lock().grow(whole.len());
+                    Ok(whole)
+                }
+                Ok(stream) => {
+                    shared.longer_than.fetch_max(whole_bytes_max, Ordering::Relaxed);
+                    Err(Ok(stream))
+                }
+                Err(error) => Err(Err(error)),
             }
-            answers.recent.lock().grow(reply.len());
-            Ok::<_, Error>(Some(reply))
         });
-        let reply = match (made.await?.clone().or(own_stream), own) {
-            (Some(reply), _) => reply,
-            (None, own) => own.expect("another request has made the stream").make(0).await?,
-        };
+        let reply = made.await.cloned().or_else(|unshared| unshared)?;
         Ok(reply.with_all(headers))
     }
 }
@@ -408,6 +412,7 @@ mod tests {
             holds_at: AtomicU64::new(holds_at),
             outputs,
             reply: OnceCell::new(),
+            longer_than: AtomicUsize::new(0),
         }
     }
 

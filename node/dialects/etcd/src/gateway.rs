@@ -119,7 +119,10 @@ impl JsonReader {
             let length = values.byte_offset();
             self.buffer.drain(..length);
             let incomplete = match value {
-                Some(Ok(value)) => return Ok(Some((value, self))),
+                Some(Ok(value)) => {
+                    self.meter.release();
+                    return Ok(Some((value, self)));
+                }
                 Some(Err(error)) if !error.is_eof() => return Err(malformed(error)),
                 // Without the white space, more of the buffer is allowed.
                 _ if length > 0 => continue,

@@ -21,7 +21,7 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
     // A server that has just restarted may not have its keys yet.
     let call = call.serializable(true);
     let mut view = call.consistent_view().await?;
-    let _held = view.hold(api.memory());
+    let held = view.hold(api.memory());
     let compacted = view.ask(&StoreStatus)?.value.compacted;
     let revision = decode::revision(request.revision).unwrap_or(view.revision());
     let mut response = pb::HashKvResponse {
@@ -41,6 +41,7 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
     let mut pieces = RangePieces::select(&call, &view, read).await?;
     let encode = |mut piece: pb::RangeResponse| (piece.header.take(), piece.encode_to_vec());
     while let Some(((header, bytes), rest)) = pieces.next_in_turn(&api, encode).await {
+        held.check()?;
         pieces = rest;
         response.header = header;
         response.hash = crc32c::crc32c_append(response.hash, &bytes);
@@ -50,6 +51,7 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
     while hashed < revision {
         let step = move || (next_changes(&view, hashed.next(), revision), view);
         let (next, same) = api.workers.make(Effort::Brief, step).await;
+        held.check()?;
         let (sum, through) = next?;
         response.hash = response.hash.wrapping_add(sum);
         (hashed, view) = (through, same);

@@ -17,12 +17,10 @@
 //!   overtakes none.
 //! - No watcher gets an event before its `next`.
 
+mod room;
 mod watcher;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::atomic::{AtomicU64, Ordering},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::FutureExt;
 use spine_core::{
@@ -37,7 +35,10 @@ use spine_registry::{
 };
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use self::watcher::{SharedEvent, Watcher};
+use self::{
+    room::{ChangeRoom, Shortage},
+    watcher::{SharedEvent, Watcher},
+};
 use crate::{
     call::Call,
     messages::{Outbox, RequestStream},
@@ -49,11 +50,6 @@ use crate::{
 const NO_WATCHER: u64 = (-1_i64).cast_unsigned();
 /// Requests that are handled before the watchers get their turn.
 const REQUESTS_PER_TURN: usize = 256;
-
-/// Memory of a change that is being delivered, without its key and values.
-const CHANGE_BYTES: u64 = 512;
-/// Number of changes that are read without a look at the memory: those of both groups in an ordinary turn.
-const UNCOUNTED_CHANGES: u64 = 4 * spine_core::limits::CHANGES_READ_MAX as u64;
 
 /// Changes for a group, unless they are compacted.
 type Batch = std::result::Result<KeyChanges, Rejection>;
@@ -260,23 +256,22 @@ impl<'a> WatchStream<'a> {
         self.newest = view.revision();
         let refusals = self.remove_forbidden(&view);
         let oldest = self.behind.iter().map(|id| self.watchers[id].next).min();
-        let room = UNCOUNTED_CHANGES + self.changes_memory.bytes() / CHANGE_BYTES;
-        let wanted = AtomicU64::new(0);
-        let has_room = || wanted.fetch_add(1, Ordering::Relaxed) < room;
-        let live = self.read(&view, Group::Live, Some(self.read_through.next()), &has_room)?;
-        let behind = self.read(&view, Group::Behind, oldest, &has_room)?;
+        let room = ChangeRoom::new(self.changes_memory.bytes());
+        let live = self.read(&view, Group::Live, Some(self.read_through.next()), &room)?;
+        let behind = self.read(&view, Group::Behind, oldest, &room)?;
         // Sending may take long, and the view would keep everything in memory that is overwritten meanwhile.
         drop(view);
         for refusal in refusals {
             self.out.push(&refusal).await?;
         }
-        let wanted = wanted.into_inner();
-        if wanted > room {
-            // A revision is sent whole, and one deletion may have any number of keys. The next turn reads it again.
+        if let Some(Shortage { bytes, watchers }) = room.shortage() {
+            // The next turn reads the changes again.
             drop((live, behind));
             self.changes_memory.resize(0);
-            self.changes_memory =
-                self.call.api.memory().reserve(Use::Responses, wanted * CHANGE_BYTES).await?;
+            match self.call.api.memory().reserve(Use::Responses, bytes).await {
+                Ok(reserved) => self.changes_memory = reserved,
+                Err(_) => self.cancel_for_memory(watchers, self.newest).await?,
+            }
             return Ok(());
         }
         if let Some(batch) = live {
@@ -315,14 +310,14 @@ impl<'a> WatchStream<'a> {
         refusals
     }
 
-    /// Reads the next changes for a group. `None` if it has no revision to read. `has_room` is asked for each
-    /// change, and those for which it says no are missing.
+    /// Reads the next changes for a group. `None` if it has no revision to read. Changes without room are
+    /// missing.
     fn read(
         &self,
         view: &View,
         group: Group,
         from: Option<Revision>,
-        has_room: &(dyn Fn() -> bool + Sync),
+        room: &ChangeRoom,
     ) -> Result<Option<Batch>> {
         let Some(from) = from.filter(|from| *from <= self.newest) else {
             return Ok(None);
@@ -336,7 +331,7 @@ impl<'a> WatchStream<'a> {
         let is_wanted = &|key: &Key| {
             let mut is_wanted = false;
             self.subscription.watchers_of(key, |id| is_wanted = is_wanted || self.group_of(id) == group);
-            is_wanted && has_room()
+            is_wanted && room.take(|left_out| self.subscription.watchers_of(key, |id| left_out.extend([id])))
         };
         Ok(Some(view.ask(&ChangesFrom { from, is_wanted })?.value))
     }
@@ -360,7 +355,10 @@ impl<'a> WatchStream<'a> {
         // The events are encoded once, and copied into a response.
         let _reserved = match bytes {
             ..=SHORT_MESSAGE_BYTES => None,
-            _ => Some(self.call.api.memory().reserve(Use::Responses, 2 * bytes).await?),
+            _ => match self.call.api.memory().reserve(Use::Responses, 2 * bytes).await {
+                Ok(reserved) => Some(reserved),
+                Err(_) => return self.cancel_for_memory(touched, through).await.map(|()| through),
+            },
         };
         let counters = &self.call.api.counters;
         let count = (changes.len() as u64).cast_signed();
@@ -384,6 +382,19 @@ impl<'a> WatchStream<'a> {
             }
         }
         Ok(through)
+    }
+
+    /// Ends watchers for whose events up to a revision there is no memory. They are told that these are compacted,
+    /// because clients then read the keys again. After any other error they would ask for the same events.
+    async fn cancel_for_memory(&mut self, watchers: BTreeSet<u64>, through: Revision) -> Result<()> {
+        for id in watchers {
+            self.cancel(id, |response| {
+                response.compact_revision = through.next().0.cast_signed();
+                response.cancel_reason = "the events don't fit into this server's --memory-limit".into();
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     async fn cancel_compacted(&mut self, group: Group, oldest: Revision) -> Result<Revision> {

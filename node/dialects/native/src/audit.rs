@@ -10,6 +10,7 @@ use spine_core::{
 use spine_proto::v1::{self, audit_server::Audit};
 use spine_registry::workers::Effort;
 use spine_registry::{
+    memory::with_priority,
     read::Read,
     registry::{Context, Error, Registry},
     view::View,
@@ -58,6 +59,8 @@ impl Audit for Api {
         };
         // The stream begins with every record that was made before the request. A missing right ends it here.
         self.registry.consistent_view(&cx).await?.ask(&rest)?;
+        // Refused now, if at all: the waits of a running stream have priority.
+        self.registry.hub().memory().try_reserve_waiter()?;
         let sender = RecordSender { registry: self.registry.clone(), cx, rest };
         Ok(Response::new(Box::pin(stream::unfold(Some(sender), next_message))))
     }
@@ -128,7 +131,7 @@ impl RecordSender {
                 // An answer's index is at least 1, also that of an empty trail.
                 Ok((head.index < self.rest.from.max(Index(2))).then_some(head.interest))
             };
-            if self.registry.view_when(view, until, &awaits).await?.is_none() {
+            if with_priority(true, self.registry.view_when(view, until, &awaits)).await?.is_none() {
                 return Ok(self.message(Vec::new()));
             }
         }

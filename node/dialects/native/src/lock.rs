@@ -10,6 +10,7 @@ use spine_core::{
 };
 use spine_proto::v1::{self, election_server::Election, lock_server::Lock};
 use spine_registry::{
+    memory::with_priority,
     queue::{PlaceAttempt, PlaceFailure, PlaceSelector, Queue},
     read::Read,
     registry::{Consistency, Context, Error},
@@ -253,6 +254,8 @@ async fn next_message(
 impl Observer {
     async fn begin(api: &Api, cx: Context, name: &[u8]) -> Result<Self, Error> {
         let queue = Queue::new(name)?;
+        // Refused now, if at all: the waits of a running stream have priority.
+        api.registry.hub().memory().try_reserve_waiter()?;
         // The first message must include everything that was decided before the request.
         api.registry.consistent_view(&cx.with_default_deadline()).await?;
         Ok(Self {
@@ -274,7 +277,7 @@ impl Observer {
         };
         let registry = &self.api.registry;
         let newest = registry.newest_view(&self.cx);
-        let changed = registry.view_when(newest, quiet, &is_known).await?;
+        let changed = with_priority(true, registry.view_when(newest, quiet, &is_known)).await?;
         let view = changed.unwrap_or_else(|| registry.newest_view(&self.cx));
         let (front, header) = self.api.ask_view(&view, &query)?;
         let front = front?;

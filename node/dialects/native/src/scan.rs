@@ -4,6 +4,7 @@
 use std::{pin::Pin, sync::Arc};
 
 use futures::{Stream, stream};
+use prost::Message;
 use spine_core::{FirstKeysAt, Key, Revision};
 use spine_proto::v1;
 use spine_registry::{
@@ -51,9 +52,11 @@ impl Scan {
     pub(super) fn pages(self) -> Pages {
         Box::pin(stream::unfold(Some(self), |scan| async {
             let mut scan = scan?;
-            scan.registry.hub().memory().wait_to_send(limits::PAGE_BYTES_MAX as u64).await;
             match scan.next_page() {
-                Ok((page, more)) => Some((Ok(page), more.then_some(scan))),
+                Ok((page, more)) => {
+                    scan.registry.hub().memory().wait_to_send(page.encoded_len() as u64).await;
+                    Some((Ok(page), more.then_some(scan)))
+                }
                 Err(error) => Some((Err(error.into()), None)),
             }
         }))

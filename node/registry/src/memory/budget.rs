@@ -27,6 +27,17 @@ const LARGE_PIECE_BYTES: u64 = 8 << 20;
 /// Size up to which a message is sent without a look at the pool.
 pub const SHORT_MESSAGE_BYTES: u64 = 16 << 10;
 
+tokio::task_local! {
+    static HAS_PRIORITY: bool;
+}
+
+/// Runs work whose reservations may exceed the room by a margin, if `has_priority` is set: a heartbeat, the
+/// request of a host's agent, or the next wait of a stream that runs already. A flood of other requests then
+/// can't take its place.
+pub fn with_priority<F: Future>(has_priority: bool, work: F) -> impl Future<Output = F::Output> {
+    HAS_PRIORITY.scope(has_priority, work)
+}
+
 /// Purpose of a reservation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
@@ -143,7 +154,9 @@ impl Account {
 
     fn take(&mut self, by: Use, bytes: u64) -> Result<(), Error> {
         let limit = self.allowance(by);
-        if self.used(by) + bytes > limit {
+        let excess = (self.used(by) + bytes).saturating_sub(limit);
+        let margin = || 2 * by.own_bytes(self.limit.pool(self.state_bytes));
+        if excess > 0 && !(HAS_PRIORITY.try_with(|has| *has).unwrap_or(false) && excess <= margin()) {
             let what = format!("bytes of {} for this server's --memory-limit", by.name());
             return Err(Error::Overloaded { what: what.into(), limit });
         }

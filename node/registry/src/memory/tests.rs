@@ -43,6 +43,8 @@ fn requests_that_wait_for_a_change_leave_room_for_others() {
     let watches: Vec<_> = std::iter::from_fn(watch).collect();
     assert!(watches.len() > 5_000 && budget.try_reserve_waiter().is_err());
     budget.try_reserve(Use::Requests, 100 * REQUEST_BYTES).unwrap();
+    let of_agents = with_priority(true, async { std::iter::from_fn(watch).collect::<Vec<_>>().len() });
+    assert!((300..1_000).contains(&of_agents.now_or_never().unwrap()));
 }
 
 #[tokio::test(start_paused = true)]

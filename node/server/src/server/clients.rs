@@ -26,7 +26,7 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
 pub(super) use self::{
     connections::{Admission, ClientConnection, ClientConnections},
-    memory::{ClientMemory, ConnectionMemory},
+    memory::{ClientMemory, ConnectionMemory, has_priority},
     requests::ClientRequests,
 };
 

@@ -15,6 +15,7 @@ use hyper_util::{
     server::{conn::auto, graceful::GracefulShutdown},
 };
 use spine_consul::limits::MULTIPLEXED_BODY_BYTES_MAX;
+use spine_registry::memory::with_priority;
 use spine_replica::{
     limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
     preface::Prefaced,
@@ -30,7 +31,7 @@ use tower_http::timeout::TimeoutBody;
 
 use super::{
     authority::AnyAuthority,
-    clients::{Admission, ClientConnection, ClientConnections, ClientMemory, ConnectionMemory},
+    clients::{Admission, ClientConnection, ClientConnections, ClientMemory, ConnectionMemory, has_priority},
     corked::Corked,
     large_head::ExplainedSocket,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
@@ -368,5 +369,5 @@ fn answer(
         _ => request.map(|body| Body::new(TimeoutBody::new(BODY_PAUSE_MAX, body))),
     };
     // A router is always ready, so `poll_ready` isn't needed.
-    router.call(request)
+    with_priority(has_priority(request.uri().path()), router.call(request))
 }

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use spine_core::{Dialect as Api, Members};
-use spine_registry::{Consistency, Context, read::Read, registry::Error};
+use spine_registry::{Consistency, Context, memory::with_priority, read::Read, registry::Error};
 use tokio::time::Instant;
 
 use crate::{
@@ -43,7 +43,7 @@ async fn next_line((dialect, sent): BeatStream) -> Option<(Bytes, BeatStream)> {
     let beat_at = Instant::now() + BEAT_INTERVAL.saturating_sub(late);
     // A wait for no change counts the stream among the waiters, and fails when the server stops.
     let view = dialect.registry.newest_view(&stale());
-    dialect.registry.view_when(view, beat_at, &|_| Ok(Some(Vec::new()))).await.ok()?;
+    with_priority(true, dialect.registry.view_when(view, beat_at, &|_| Ok(Some(Vec::new())))).await.ok()?;
     let list = server_list(&dialect).ok()?;
     let line = if list == sent { Bytes::from_static(b"\n") } else { line(&list) };
     Some((line, (dialect, list)))

@@ -97,6 +97,7 @@ async fn a_long_list_is_sent_from_one_state_and_equals_its_rows() {
 #[tokio::test]
 async fn watchers_of_a_long_list_share_its_encoding() {
     let served = Served::filled().await;
+    drop(served.get("/v1/kv/?recurse", "").await);
     let first_byte = async || {
         let mut body = served.get("/v1/kv/?recurse&index=1", "").await.into_body();
         body.frame().await.unwrap().unwrap().into_data().unwrap()

@@ -3,6 +3,7 @@
 use spine_etcd_proto::etcdserverpb::{self as pb, request_op::Request};
 use spine_registry::{
     Registry,
+    limits::MEMORY_WAIT_MAX,
     memory::{MemoryLimit, Reservation, Use},
 };
 use tonic::Code;
@@ -71,4 +72,22 @@ async fn a_large_deletion_waits_for_room_and_then_reaches_its_watcher_whole() {
     assert_eq!(watches.next().await, None);
     drop(taken);
     assert_eq!(watches.next().await.unwrap().events.len(), 3_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_whose_events_get_no_room_is_told_to_read_again_and_the_others_stay() {
+    let server = TestServer::new().await;
+    let mut watches = Watches::open(&server).await;
+    for key in ["long", "short"] {
+        watches.create(pb::WatchCreateRequest { key: key.into(), ..Default::default() });
+        watches.next().await.unwrap();
+    }
+    let _taken = fill(&server, Use::Responses);
+    let revision = server.put("long", 100_000).await;
+    assert_eq!(watches.next().await, None);
+    tokio::time::advance(MEMORY_WAIT_MAX).await;
+    let ended = watches.next().await.unwrap();
+    assert_eq!((ended.watch_id, ended.canceled, ended.compact_revision), (0, true, revision + 1));
+    server.put("short", 1).await;
+    assert_eq!(watches.next().await.unwrap().watch_id, 1);
 }

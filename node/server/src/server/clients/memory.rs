@@ -15,7 +15,7 @@ use spine_registry::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::requests::is_exempt;
+use super::requests::{HOST_QUERIES, is_exempt};
 use crate::limits::{HEAD_TIME_MAX, RENEWAL_CONNECTIONS_MAX, RESERVE_SILENCE_MAX};
 
 /// Memory of a connection with TLS and HTTP/2, without its requests.
@@ -38,6 +38,11 @@ pub(in crate::server) struct ConnectionMemory {
     beyond: Mutex<Option<OwnedSemaphorePermit>>,
     /// True if it has brought a renewal since that was last checked.
     has_renewed: AtomicBool,
+}
+
+/// True for renewals, and for the requests by which an agent learns of its host.
+pub(in crate::server) fn has_priority(path: &str) -> bool {
+    is_exempt(path) || HOST_QUERIES.contains(&path)
 }
 
 impl ClientMemory {
@@ -74,7 +79,7 @@ impl ConnectionMemory {
     /// [`Error::Overloaded`] if there is no room for the request or for this connection.
     pub(in crate::server) fn begin_request(&self, path: &str) -> Result<Reservation, Error> {
         let reserved = self.check_room().and_then(|()| self.budget.try_reserve(Use::Requests, REQUEST_BYTES));
-        if reserved.is_err() && is_exempt(path) {
+        if reserved.is_err() && has_priority(path) {
             self.has_renewed.store(true, Ordering::Relaxed);
             return Ok(self.budget.count(Use::Requests, REQUEST_BYTES));
         }

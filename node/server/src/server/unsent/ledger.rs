@@ -29,8 +29,10 @@ pub struct UnsentResponses {
 }
 
 struct Ledger {
-    /// Has the size of `all`.
+    /// Memory of the buffers but the longest.
     counted: Reservation,
+    /// Memory of the longest, for which no connection is closed. It keeps further long responses from being made.
+    longest: Reservation,
     /// Transfers in the order in which they last moved.
     transfers: BTreeMap<u64, (BufferId, Arc<Backlog>)>,
     next_position: u64,
@@ -73,6 +75,7 @@ impl UnsentResponses {
     pub(crate) fn within(bytes_max: usize, memory: Budget) -> Self {
         let ledger = Ledger {
             counted: memory.count(Use::Unsent, 0),
+            longest: memory.count(Use::Responses, 0),
             transfers: BTreeMap::new(),
             next_position: 0,
             all: Buffers::default(),
@@ -125,7 +128,9 @@ impl Drop for Transfer {
 
 impl Ledger {
     fn update_budget(&mut self) {
-        self.counted.resize(self.all.bytes as u64);
+        let counted = self.counted_bytes();
+        self.counted.resize(counted as u64);
+        self.longest.resize((self.all.bytes - counted) as u64);
     }
 
     fn append(&mut self, id: BufferId, backlog: Arc<Backlog>) -> u64 {
