@@ -8,7 +8,8 @@
 //!
 //! [`MemoryLimit`] has the sizes. The pool is what the newest state leaves, so a small state lends its room.
 //! Each [`Use`] takes a [`Reservation`] from the [`Budget`] before it allocates, and waits or is refused if the
-//! pool has no room. The numbers are estimates: nothing here asks the allocator.
+//! pool has no room. The numbers are estimates. A server that has its process to itself corrects the pool by
+//! the resident size.
 //!
 //! Invariants:
 //! - Raft and renewals are counted, and never refused.

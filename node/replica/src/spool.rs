@@ -13,7 +13,7 @@ use std::{
 use spine_registry::spool::{NewSpoolFile, SpoolFile};
 use spine_storage::files::{File, Files, Open};
 
-use crate::limits::{SPOOL_FREE_BYTES_MIN, SPOOL_UNFLUSHED_BYTES_MAX};
+use crate::limits;
 
 /// File without a name, which leaves room for the log on its disk. Calls block on the disk.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl SpoolFile for NamelessFile {
         self.file.write_at(bytes, self.bytes)?;
         self.bytes += length;
         self.unflushed_bytes += length;
-        if self.unflushed_bytes >= SPOOL_UNFLUSHED_BYTES_MAX {
+        if self.unflushed_bytes >= limits::SPOOL_UNFLUSHED_BYTES_MAX {
             self.file.sync_data()?;
             self.unflushed_bytes = 0;
         }
@@ -92,10 +92,10 @@ impl SpoolPurpose {
             Self::Restore => (2, "a restore needs free space for three times the saved data"),
             Self::CatchUp => (1, "catching up needs free space for twice the state"),
         };
-        if free >= copies * spooled + SPOOL_FREE_BYTES_MIN {
+        if free >= copies * spooled + limits::SPOOL_FREE_BYTES_MIN {
             return Ok(());
         }
-        let (kept_mib, disk_mib) = (SPOOL_FREE_BYTES_MIN >> 20, (free + spooled) >> 20);
+        let (kept_mib, disk_mib) = (limits::SPOOL_FREE_BYTES_MIN >> 20, (free + spooled) >> 20);
         let text = format!("{need} and {kept_mib} MiB, and the disk has {disk_mib} MiB");
         Err(io::Error::new(io::ErrorKind::StorageFull, text))
     }
@@ -133,7 +133,6 @@ mod tests {
     use spine_storage::files::OsFiles;
 
     use super::*;
-    use crate::limits;
 
     #[test]
     fn a_spool_leaves_room_for_the_log_and_a_checkpoint() {

@@ -218,7 +218,7 @@ pub struct Server {
     temporary: Option<tempfile::TempDir>,
     _replacing_root: Task,
     _keeping_meta: Task,
-    _following_memory: Option<Task>,
+    _following_memory: Vec<Task>,
     main_runtime: MainRuntime,
 }
 

@@ -252,9 +252,9 @@ fn judge(site: &Site, call: &Call, answer: &Answer, alone: Option<&Answer>) {
         }
         return;
     }
-    // The writer may have pushed the old revision out of the history.
-    let is_compacted =
-        alone.is_some() && call.template.contains("<old-") && status == Status::Grpc(Code::OutOfRange);
+    // The writer may have pushed the old revision out of the history, or that of a scan.
+    let needs_history = call.template.contains("<old-") || call.to_string().contains("KV/Scan");
+    let is_compacted = alone.is_some() && needs_history && status == Status::Grpc(Code::OutOfRange);
     let is_usual = match alone {
         Some(alone) => alone.status == status,
         None => call.expected == Expected::Anything && status != Status::Stuck,

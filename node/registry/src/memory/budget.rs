@@ -118,6 +118,8 @@ struct Account {
     limit: MemoryLimit,
     /// Memory of the newest state.
     state_bytes: u64,
+    /// Memory of the process beyond the state and all uses, when it was last measured.
+    uncounted_bytes: u64,
     /// Count of the bytes that states have freed. Only differences have a meaning.
     freed: i64,
     /// Part of `freed` that belongs to states before the last replacement.
@@ -134,6 +136,10 @@ struct Account {
 }
 
 impl Account {
+    fn pool(&self) -> u64 {
+        self.limit.pool(self.state_bytes, self.uncounted_bytes)
+    }
+
     fn used(&self, by: Use) -> u64 {
         let reserved = self.reserved[by as usize];
         match by {
@@ -146,7 +152,7 @@ impl Account {
 
     /// Bytes that a use may have in all: what the others leave, and at least its own part.
     fn allowance(&self, of: Use) -> u64 {
-        let pool = self.limit.pool(self.state_bytes);
+        let pool = self.pool();
         let others = Use::ALL.into_iter().filter(|other| *other != of);
         let taken: u64 = others.map(|other| self.used(other).max(other.own_bytes(pool))).sum();
         (pool.saturating_sub(taken) / of.parts_of_the_rest()).max(of.own_bytes(pool))
@@ -155,7 +161,7 @@ impl Account {
     fn take(&mut self, by: Use, bytes: u64) -> Result<(), Error> {
         let limit = self.allowance(by);
         let excess = (self.used(by) + bytes).saturating_sub(limit);
-        let margin = || 2 * by.own_bytes(self.limit.pool(self.state_bytes));
+        let margin = || 2 * by.own_bytes(self.pool());
         if excess > 0 && !(HAS_PRIORITY.try_with(|has| *has).unwrap_or(false) && excess <= margin()) {
             let what = format!("bytes of {} for this server's --memory-limit", by.name());
             return Err(Error::Overloaded { what: what.into(), limit });
@@ -180,6 +186,7 @@ impl Budget {
         let account = Account {
             limit,
             state_bytes: 0,
+            uncounted_bytes: 0,
             freed: 0,
             freed_before_replacement: 0,
             reserved: Default::default(),
@@ -199,6 +206,16 @@ impl Budget {
     /// Changes the limit. Reservations beyond a lower one stay until they are dropped.
     pub fn set_limit(&self, limit: MemoryLimit) {
         self.0.account.lock().limit = limit;
+        self.0.released.notify_waiters();
+    }
+
+    /// Corrects the estimates by the memory that the process really has. What they miss, such as a checkpoint's
+    /// buffers and the gaps in the heap, makes the pool smaller while it lasts.
+    pub fn set_resident(&self, bytes: u64) {
+        let mut account = self.0.account.lock();
+        let counted = account.state_bytes + Use::ALL.into_iter().map(|by| account.used(by)).sum::<u64>();
+        account.uncounted_bytes = bytes.saturating_sub(counted);
+        drop(account);
         self.0.released.notify_waiters();
     }
 
@@ -247,7 +264,7 @@ impl Budget {
 
     fn could_fit(&self, by: Use, bytes: u64) -> bool {
         let account = self.0.account.lock();
-        let pool = account.limit.pool(account.state_bytes);
+        let pool = account.pool();
         bytes <= (pool / by.parts_of_the_rest()).max(by.own_bytes(pool))
     }
 

@@ -38,11 +38,12 @@ impl MemoryLimit {
         self.0 / 8
     }
 
-    /// Memory that a state of this size leaves for everything else that is counted. A state that is too large
-    /// leaves some all the same, so that it can be read and deleted.
-    pub(super) fn pool(self, state_bytes: u64) -> u64 {
-        let reserve = FIXED_BYTES + self.0 / 8;
-        self.0.saturating_sub(reserve + state_bytes).max(self.0 / 8)
+    /// Memory that a state of this size leaves for everything else that is counted. `uncounted_bytes` is what the
+    /// process has beyond all that is counted. A state that is too large leaves some room all the same, so that it
+    /// can be read and deleted.
+    pub(super) fn pool(self, state_bytes: u64, uncounted_bytes: u64) -> u64 {
+        let reserve = FIXED_BYTES.max(uncounted_bytes) + self.0 / 8;
+        self.0.saturating_sub(reserve + state_bytes).max(self.0 / 16)
     }
 }
 
@@ -81,10 +82,11 @@ mod tests {
     }
 
     #[test]
-    fn a_full_state_leaves_a_quarter_and_a_larger_one_an_eighth() {
+    fn a_full_state_leaves_a_quarter_and_a_larger_one_a_sixteenth() {
         for limit in [256, 512, 24 << 10].map(|mib| MemoryLimit(mib * MIB)) {
-            assert_eq!(limit.pool(limit.state_capacity() + limit.history()), limit.0 / 4);
-            assert_eq!(limit.pool(limit.0), limit.0 / 8);
+            assert_eq!(limit.pool(limit.state_capacity() + limit.history(), 0), limit.0 / 4);
+            assert_eq!(limit.pool(0, 0) - limit.pool(0, FIXED_BYTES + MIB), MIB);
+            assert_eq!(limit.pool(limit.0, 0), limit.0 / 16);
         }
     }
 }

@@ -27,7 +27,7 @@ fn whichever_use_floods_first_it_gets_much_the_others_get_some_and_all_fit() {
         let order = Use::ALL.into_iter().cycle().skip(first).take(Use::ALL.len());
         let taken: Vec<_> = order.map(|by| fill(&budget, by)).collect();
         let bytes: Vec<_> = taken.iter().map(|all| all.iter().map(Reservation::bytes).sum::<u64>()).collect();
-        let pool = limit.pool(0);
+        let pool = limit.pool(0, 0);
         assert!(bytes[0] > pool / 3 && bytes.iter().all(|bytes| *bytes >= pool / 32), "{bytes:?}");
         assert!(bytes.iter().sum::<u64>() <= pool, "{bytes:?}");
         drop(taken);
@@ -85,4 +85,17 @@ async fn a_reader_is_evicted_for_what_was_overwritten_and_not_for_the_size_of_it
     assert!(budget.used(Use::OldStates) >= 64 * MIB);
     drop(checkpoint);
     assert_eq!(budget.used(Use::OldStates), 0);
+}
+
+#[test]
+fn memory_that_no_estimate_explains_makes_the_pool_smaller() {
+    let budget = Budget::new(MemoryLimit(512 * MIB));
+    let _watches = budget.count(Use::Watches, 100 * MIB);
+    let room = budget.allowance(Use::Watches);
+    budget.set_resident(150 * MIB);
+    assert_eq!(budget.allowance(Use::Watches), room);
+    budget.set_resident(450 * MIB);
+    assert!(budget.allowance(Use::Watches) < 100 * MIB);
+    budget.set_resident(100 * MIB);
+    assert_eq!(budget.allowance(Use::Watches), room);
 }

@@ -213,6 +213,7 @@ mod tests {
     fn the_difference_of_clocks_allows_for_half_of_the_round_trip() {
         let request = RootKeyRequest { key: [7; 32], replaces: Index(3) };
         let answer = proto::AskResponse {
+            memory_limit: None,
             wall_ms: 10_500,
             log: Some(pace_message(Pace { writes: 3, median: Duration::from_millis(2), ..Pace::default() })),
             stepped_aside_ms: Some(1_000),
@@ -248,6 +249,7 @@ mod tests {
     fn a_message_fits_its_limit() {
         use prost::Message;
         let longest = proto::AskResponse {
+            memory_limit: Some(u64::MAX),
             wall_ms: u64::MAX,
             log: Some(pace_message(Pace {
                 writes: u32::MAX,

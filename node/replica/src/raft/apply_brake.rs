@@ -13,7 +13,7 @@ use std::time::Duration;
 use spine_registry::memory::{Budget, Use};
 use tokio::time::sleep;
 
-use crate::limits::{BRAKED_BACKLOG_TIME_MAX, BRAKED_BYTES_PER_SECOND_MAX, BRAKED_BYTES_PER_SECOND_MIN};
+use crate::limits;
 
 /// Length of one pause. The memory is checked again after each.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -37,9 +37,9 @@ impl ApplyBrake {
     pub(super) async fn after(&mut self, applied_bytes: usize, backlog_bytes: usize) {
         let Some(rate) = self.bytes_per_second() else { return };
         let mut delay = time_for(applied_bytes, rate);
-        if time_for(backlog_bytes, rate) > BRAKED_BACKLOG_TIME_MAX {
-            let share = scaled(BRAKED_BACKLOG_TIME_MAX, applied_bytes, backlog_bytes);
-            delay = share.max(time_for(applied_bytes, BRAKED_BYTES_PER_SECOND_MAX));
+        if time_for(backlog_bytes, rate) > limits::BRAKED_BACKLOG_TIME_MAX {
+            let share = scaled(limits::BRAKED_BACKLOG_TIME_MAX, applied_bytes, backlog_bytes);
+            delay = share.max(time_for(applied_bytes, limits::BRAKED_BYTES_PER_SECOND_MAX));
         }
         self.owed += delay;
         while let Some(rest) = self.owed.checked_sub(PAUSE) {
@@ -53,7 +53,10 @@ impl ApplyBrake {
         let allowance = self.memory.allowance(Use::OldStates);
         let excess = self.memory.used(Use::OldStates).checked_sub(allowance + 1)?;
         let halvings = excess / (self.memory.limit().0 / LIMIT_PARTS).max(1);
-        Some((BRAKED_BYTES_PER_SECOND_MAX >> halvings.min(31)).max(BRAKED_BYTES_PER_SECOND_MIN))
+        Some(
+            (limits::BRAKED_BYTES_PER_SECOND_MAX >> halvings.min(31))
+                .max(limits::BRAKED_BYTES_PER_SECOND_MIN),
+        )
     }
 }
 
@@ -73,7 +76,6 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::limits;
 
     /// Time for `count` entries of `bytes` each, which come one after the other.
     async fn time_with(excess: u64, count: usize, bytes: usize) -> Duration {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 
 use super::types::{Payload, RaftEntry};
-use crate::limits::READ_AHEAD_BYTES_MAX;
+use crate::limits;
 
 /// Bytes of commands that openraft has read, and that aren't applied yet.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ impl ReadAhead {
     /// Counts an entry, or removes its commands if there is no room for them.
     pub(super) fn admit(&self, mut entry: RaftEntry) -> RaftEntry {
         if let EntryPayload::Normal(Payload(commands)) = &mut entry.payload {
-            let add = |bytes| Some(bytes + commands.len()).filter(|sum| *sum <= READ_AHEAD_BYTES_MAX);
+            let add = |bytes| Some(bytes + commands.len()).filter(|sum| *sum <= limits::READ_AHEAD_BYTES_MAX);
             if self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
                 *commands = Bytes::new();
             }
@@ -54,7 +54,7 @@ mod tests {
     use spine_storage::log::Position;
 
     use super::*;
-    use crate::{limits, raft::wire};
+    use crate::raft::wire;
 
     #[test]
     fn entries_beyond_the_bound_lose_their_commands_until_others_are_applied() {

@@ -40,7 +40,7 @@ use super::{
     wire::Malformed,
 };
 use crate::{
-    limits::{PEER_MESSAGE_BYTES_MAX, PEER_UNANSWERED_BYTES_MAX},
+    limits,
     metrics_sink::{NodeMetrics, RaftEvent},
     startup::identity::Identity,
     world::rng::Rng,
@@ -76,7 +76,7 @@ impl fmt::Debug for RaftHandler {
 /// Creates the Raft service.
 pub(super) fn service(context: ServiceContext) -> RaftService {
     raft_server::RaftServer::new(RaftHandler(Arc::new(context)))
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
         .accept_compressed(CompressionEncoding::Gzip)
 }
 
@@ -219,12 +219,12 @@ struct PendingRequest {
 
 impl PendingRequests {
     fn new() -> Self {
-        let room = Semaphore::new(PEER_UNANSWERED_BYTES_MAX);
+        let room = Semaphore::new(limits::PEER_UNANSWERED_BYTES_MAX);
         Self { requests: Mutex::default(), room, failure: Mutex::default() }
     }
 
     async fn push(&self, mut request: PendingRequest) {
-        request.bytes = request.bytes.min(PEER_UNANSWERED_BYTES_MAX);
+        request.bytes = request.bytes.min(limits::PEER_UNANSWERED_BYTES_MAX);
         let bytes = u32::try_from(request.bytes).expect("the limit is a few megabytes");
         self.room.acquire_many(bytes).await.expect("the semaphore is never closed").forget();
         self.requests.lock().push_back(request);
@@ -334,7 +334,6 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::limits;
 
     #[tokio::test]
     async fn a_request_beyond_the_unanswered_bytes_waits_for_a_response() {

@@ -20,12 +20,21 @@ pub fn of_embedded_node() -> MemoryLimit {
     MemoryLimit(process.0 / 2).max(MemoryLimit::LEAST).min(process)
 }
 
+/// Bytes that this process has in memory, without the pages of files, which the kernel can take back.
+pub fn resident() -> Option<u64> {
+    let status = spine_file::read_text(Path::new("/proc/self/status"), SMALL_FILE_BYTES_MAX).ok()?;
+    kibibytes(&status, "RssAnon:")
+}
+
+/// Bytes in a line `NAME NUMBER kB`.
+fn kibibytes(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1_024)
+}
+
 /// Least of the machine's memory and the limits of the process's control groups. `read` reads a file.
 fn limit_in(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
-    let machine = read(Path::new("/proc/meminfo")).and_then(|text| {
-        let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-        line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1_024)
-    });
+    let machine = read(Path::new("/proc/meminfo")).and_then(|text| kibibytes(&text, "MemTotal:"));
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     groups.lines().filter_map(|line| group_limit(line, read)).chain(machine).min()
 }

@@ -10,8 +10,13 @@ use crate::config::Config;
 /// Interval at which the limit of the process is read again. Kubernetes resizes running containers.
 const READ_EVERY: Duration = Duration::from_secs(5);
 
-/// Creates the memory of a server, and the task that follows the limit of its process unless one is given.
-pub(super) fn start(config: &Config, owns_process: bool) -> (NodeMemory, Option<Task>) {
+/// Interval at which the resident size is read while it is above half of the limit.
+const MEASURE_EVERY: Duration = Duration::from_millis(50);
+/// The same while it is below.
+const MEASURE_SMALL_EVERY: Duration = Duration::from_secs(1);
+
+/// Creates the memory of a server, and the tasks that follow the limit and the size of its process.
+pub(super) fn start(config: &Config, owns_process: bool) -> (NodeMemory, Vec<Task>) {
     let available = if owns_process { memory::of_process } else { memory::of_embedded_node };
     let limit = config.memory_limit.unwrap_or_else(available);
     if limit < MemoryLimit::LEAST {
@@ -23,7 +28,9 @@ pub(super) fn start(config: &Config, owns_process: bool) -> (NodeMemory, Option<
     }
     let budget = Budget::new(limit);
     let following = config.memory_limit.is_none().then(|| Task::spawn(follow(budget.clone(), available)));
-    (NodeMemory { budget, ceiling: config.history_ceiling, given: config.given_limits }, following)
+    let measuring = owns_process.then(|| Task::spawn(measure(budget.clone())));
+    let tasks = following.into_iter().chain(measuring).collect();
+    (NodeMemory { budget, ceiling: config.history_ceiling, given: config.given_limits }, tasks)
 }
 
 async fn follow(budget: Budget, available: fn() -> MemoryLimit) {
@@ -34,6 +41,15 @@ async fn follow(budget: Budget, available: fn() -> MemoryLimit) {
             tracing::info!(%limit, "the memory of this server has changed");
             budget.set_limit(limit);
         }
+    }
+}
+
+async fn measure(budget: Budget) {
+    loop {
+        // It can't be read while all file descriptors are in use. The last size then stays.
+        let resident = memory::resident().inspect(|bytes| budget.set_resident(*bytes));
+        let is_near = resident.is_some_and(|bytes| bytes > budget.limit().0 / 2);
+        tokio::time::sleep(if is_near { MEASURE_EVERY } else { MEASURE_SMALL_EVERY }).await;
     }
 }
 

@@ -16,7 +16,7 @@ use spine_registry::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::requests::{HOST_QUERIES, is_exempt};
-use crate::limits::{HEAD_TIME_MAX, RENEWAL_CONNECTIONS_MAX, RESERVE_SILENCE_MAX};
+use crate::limits;
 
 /// Memory of a connection with TLS and HTTP/2, without its requests.
 const CONNECTION_BYTES: u64 = 48 << 10;
@@ -47,7 +47,7 @@ pub(in crate::server) fn has_priority(path: &str) -> bool {
 
 impl ClientMemory {
     pub(in crate::server) fn new(budget: Budget) -> Self {
-        Self { budget, beyond: Arc::new(Semaphore::new(RENEWAL_CONNECTIONS_MAX)) }
+        Self { budget, beyond: Arc::new(Semaphore::new(limits::RENEWAL_CONNECTIONS_MAX)) }
     }
 
     /// Counts a new connection. `None` if it must be closed.
@@ -93,13 +93,13 @@ impl ConnectionMemory {
 
     /// Returns if there is no room for this connection, and it brings no renewal.
     pub(in crate::server) async fn wastes_its_place(&self) {
-        let mut within = RESERVE_SILENCE_MAX;
+        let mut within = limits::RESERVE_SILENCE_MAX;
         while self.is_beyond() {
             tokio::time::sleep(within).await;
             if !self.has_renewed.swap(false, Ordering::Relaxed) && self.check_room().is_err() {
                 return;
             }
-            within = HEAD_TIME_MAX;
+            within = limits::HEAD_TIME_MAX;
         }
         std::future::pending::<()>().await;
     }
@@ -121,7 +121,6 @@ mod tests {
     use spine_registry::memory::MemoryLimit;
 
     use super::*;
-    use crate::limits;
 
     #[tokio::test(start_paused = true)]
     async fn without_room_a_few_more_connections_serve_renewals_and_nothing_else() {
