@@ -48,6 +48,7 @@ mod takeover;
 mod timeline;
 mod tombstones;
 mod txn;
+mod upkeep;
 mod work;
 
 use std::{borrow::Cow, sync::Arc};

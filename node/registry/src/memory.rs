@@ -28,5 +28,12 @@ pub use self::{
     limit::MemoryLimit,
 };
 
+use crate::Registry;
+
+/// True while the leader refuses new data, because most servers have no memory for it.
+pub fn is_state_full(registry: &dyn Registry) -> bool {
+    registry.state_capacity().is_some_and(|capacity| registry.hub().newest().memory().live >= capacity)
+}
+
 #[cfg(test)]
 mod tests;

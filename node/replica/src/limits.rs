@@ -25,6 +25,9 @@ pub const SUBMIT_SHARE_BYTES: u64 = 1 << 10;
 /// on top. Enough to keep disk, network and apply busy at once, and few enough that entries grow under load,
 /// because requests that arrive meanwhile wait.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
+/// Memory by which leases, locks and changes of registered instances may still make a full state grow.
+pub const UPKEEP_BYTES_MAX: u64 = 16 << 20;
+
 /// Time without an applied entry, although there are some to apply, after which a server isn't ready.
 pub const APPLY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Concurrent calls with writes to the leader: enough to keep it busy, and few enough that each call carries

@@ -190,6 +190,7 @@ impl NodeRegistry {
                 authorizer: Arc::new(GovernanceAuthorizer(access.clone())),
                 request_bytes_max,
                 state_capacity: None,
+                least_live_bytes: 0,
             },
             forwarder: Forwarder {
                 leader_client: leader_client.clone(),

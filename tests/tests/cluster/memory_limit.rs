@@ -43,7 +43,7 @@ fn refusal(cluster: &Cluster, at: usize, key: &str) -> Option<String> {
 /// Output of a command, with that on standard error.
 fn spine(cluster: &Cluster, words: &[&str]) -> String {
     let mut command = Command::new(spine_process::binary());
-    let output = command.args(words).args(["--addr", &cluster.grpc_of_all(0)]).output().unwrap();
+    let output = command.args(words).env("SPINE_ADDR", cluster.grpc_of_all(0)).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
@@ -61,6 +61,14 @@ fn growth_is_refused_where_most_servers_have_no_room_and_follows_their_limits() 
     for at in 0..SERVERS {
         assert!(refusal(&cluster, at, "more").unwrap().contains("--memory-limit"));
     }
+    assert_eq!(refusal(&cluster, 0, "a/1"), None, "a value that is no longer than the old one");
+    let locked = spine(&cluster, &["lock", "failover", "--", "echo", "has the lock"]);
+    assert!(locked.contains("has the lock"), "{locked}");
+    let put = |path: &str, body| {
+        http::put(&format!("http://{}/v1/{path}", cluster.http(0)), body).unwrap().status()
+    };
+    assert_eq!(put("agent/maintenance?enable=true", ""), 200);
+    assert_eq!(put("agent/service/register", r#"{"Name":"new"}"#), 429);
     let status = spine(&cluster, &["upgrade", "status"]);
     assert!(status.contains("growth is refused") && status.contains("--memory-limit 3"), "{status}");
 

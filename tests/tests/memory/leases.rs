@@ -65,7 +65,8 @@ pub(crate) fn grant(site: &mut Site) {
 }
 
 fn create_session(site: &Site, ttl_seconds: u64) -> String {
-    let body = json!({"TTL": format!("{ttl_seconds}s"), "NodeChecks": []}).to_string();
+    // A session ends with its node, and a server is replaced.
+    let body = json!({"Node": "agent", "TTL": format!("{ttl_seconds}s"), "NodeChecks": []}).to_string();
     let created =
         site.ask(Port::Http, &Request::http("PUT", "/v1/session/create", body)).must("a new session");
     serde_json::from_slice::<Value>(&created.body).unwrap()["ID"].as_str().unwrap().to_owned()

@@ -42,10 +42,11 @@ pub(crate) struct RowWeight {
 impl RowWeight {
     /// Version of a key: one allocation, which the allocator rounds up.
     pub(crate) const PACKED: Self = Self { eighths: 9, per_row: 72 };
-    /// Node or instance, with its entries in the indexes. Its lists count besides.
-    pub(crate) const CATALOG: Self = Self { eighths: 12, per_row: 450 };
+    /// Node or instance, with its entries in the indexes. Its lists count besides. A quarter of this and
+    /// of a check's weight is for the gaps that replacing such small rows leaves in the heap.
+    pub(crate) const CATALOG: Self = Self { eighths: 12, per_row: 700 };
     /// Check, with its entries in the indexes.
-    pub(crate) const CHECK: Self = Self { eighths: 12, per_row: 800 };
+    pub(crate) const CHECK: Self = Self { eighths: 12, per_row: 1_150 };
     /// Other row with texts and lists, each of which is an allocation.
     pub(crate) const STRUCTURED: Self = Self { eighths: 24, per_row: 400 };
     /// Row of numbers, and of names that it shares with others.

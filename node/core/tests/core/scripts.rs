@@ -32,7 +32,7 @@ fn every_command_and_every_rejection_is_in_a_script() {
     let commands = first_column(include_str!("../../src/command/row.rs"));
     let tables = [include_str!("../../src/outcome.rs"), include_str!("../../src/identity/rejection.rs")];
     let codes = tables.map(first_column).concat();
-    assert_eq!((commands.len(), codes.len()), (43, 39), "the sources were read");
+    assert_eq!((commands.len(), codes.len()), (43, 40), "the sources were read");
     let missing = |word: &&String, shape: &dyn Fn(&str) -> Vec<String>| {
         shape(word).iter().all(|shape| !scripts.contains(shape))
     };
@@ -40,7 +40,9 @@ fn every_command_and_every_rejection_is_in_a_script() {
         |word: &str| ["\n", "\n(", "\"", "repeat "].map(|before| format!("{before}{word}")).to_vec();
     let refused = |word: &str| vec![format!(": refused {word} ")];
     let commands: Vec<_> = commands.iter().filter(|word| missing(word, &applied)).collect();
-    let codes: Vec<_> = codes.iter().filter(|word| missing(word, &refused)).collect();
+    // Only a leader refuses for memory, so no entry has that result.
+    let codes: Vec<_> =
+        codes.iter().filter(|word| *word != "memory_full" && missing(word, &refused)).collect();
     assert!(commands.is_empty() && codes.is_empty(), "no script has {commands:?} {codes:?}");
 }
 

@@ -9,7 +9,10 @@ use spine_core::{
 use spine_etcd_proto::etcdserverpb::{
     self as pb, AlarmType, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
 };
-use spine_registry::snapshot_file::{Head, Writer};
+use spine_registry::{
+    memory::is_state_full,
+    snapshot_file::{Head, Writer},
+};
 
 use crate::{
     ApiVersion,
@@ -18,10 +21,11 @@ use crate::{
     status::{self, Result},
 };
 
-/// Alarms that operators have raised, and one for as long as the state exceeds its quota.
+/// Alarms that operators have raised, and one for as long as the state exceeds its quota or the memory.
 pub(crate) fn alarms(api: &Api) -> Vec<pb::AlarmMember> {
     let store = api.store();
-    let full = store.is_full.then(|| Alarm { member: api.member_id(), kind: AlarmKind::NoSpace });
+    let is_full = store.is_full || is_state_full(&*api.registry);
+    let full = is_full.then(|| Alarm { member: api.member_id(), kind: AlarmKind::NoSpace });
     let alarms: BTreeSet<_> = store.cluster.alarms.iter().copied().chain(full).collect();
     let encode = |Alarm { member, kind }| pb::AlarmMember {
         member_id: member,

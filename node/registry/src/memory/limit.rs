@@ -16,8 +16,13 @@ impl MemoryLimit {
     pub const LEAST: Self = Self(256 * MIB);
 
     /// Smallest limit, in whole MiB, whose [`state_capacity`](Self::state_capacity) is `live_bytes`.
-    pub fn for_state(live_bytes: u64) -> Self {
+    fn for_state(live_bytes: u64) -> Self {
         Self((2 * (live_bytes + FIXED_BYTES)).next_multiple_of(MIB)).max(Self::LEAST)
+    }
+
+    /// Limit to advise for a state: it lets the state grow by half.
+    pub fn advised_for(live_bytes: u64) -> Self {
+        Self::for_state(live_bytes + live_bytes / 2)
     }
 
     /// Largest limit that a majority of these voters has. `None` stands for a voter that hasn't reported its

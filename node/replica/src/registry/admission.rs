@@ -24,7 +24,7 @@ use super::{
     ask::{Pending, put_back},
     requester::Requester,
 };
-use crate::{leader::Quota, limits::ENTRIES_IN_FLIGHT_MAX};
+use crate::{leader::Quota, limits};
 
 /// Memory by which a large entry makes the state grow.
 const ENTRY_GROWTH_BYTES: u64 = 4 << 20;
@@ -103,6 +103,15 @@ pub(super) struct Admission {
     pub(super) request_bytes_max: u64,
     /// Memory that the live part of the state may take. `None`: any.
     pub(super) state_capacity: Option<u64>,
+    /// Least live memory that this leader has seen under that capacity.
+    pub(super) least_live_bytes: u64,
+}
+
+/// State that has no room for more data.
+struct Fullness {
+    refusal: Rejection,
+    /// True while there is room for [leases, locks and the like](State::is_upkeep).
+    admits_upkeep: bool,
 }
 
 impl Admission {
@@ -139,25 +148,35 @@ impl Admission {
         admitted
     }
 
-    /// Refusal of growth, if the state has no room for it.
-    fn fullness(&self, state: &State) -> Option<Rejection> {
-        let limit = self.state_capacity?;
-        let used = state.memory().live;
-        (used >= limit).then_some(Rejection::MemoryFull { used, limit })
+    /// Sets the capacity for a state.
+    pub(super) fn set_capacity(&mut self, capacity: Option<u64>, state: &State) {
+        let live = state.memory().live;
+        let is_same = std::mem::replace(&mut self.state_capacity, capacity) == capacity;
+        self.least_live_bytes = if is_same { self.least_live_bytes.min(live) } else { live };
+    }
+
+    /// `None` while the state has room to grow.
+    fn fullness(&self, state: &State) -> Option<Fullness> {
+        let (limit, used) = (self.state_capacity?, state.memory().live);
+        // A state may be far too large when its servers are upgraded. Its locks must go on all the same.
+        let admits_upkeep = used < limit.max(self.least_live_bytes) + limits::UPKEEP_BYTES_MAX;
+        (used >= limit).then_some(Fullness { refusal: Rejection::MemoryFull { used, limit }, admits_upkeep })
     }
 
     /// Number of entries that may be in flight. The state that admits an entry doesn't have those before it,
     /// so the last room is filled with few at a time.
     pub(super) fn entries_in_flight_max(&self, state: &State) -> usize {
         let room = self.state_capacity.map_or(u64::MAX, |limit| limit.saturating_sub(state.memory().live));
-        usize::try_from(room / ENTRY_GROWTH_BYTES).unwrap_or(usize::MAX).clamp(2, ENTRIES_IN_FLIGHT_MAX)
+        usize::try_from(room / ENTRY_GROWTH_BYTES)
+            .unwrap_or(usize::MAX)
+            .clamp(2, limits::ENTRIES_IN_FLIGHT_MAX)
     }
 
     fn check<Q: Authorized, A>(
         &self,
         Pending { content, client }: &Pending<Q, A>,
         state: &State,
-        full: Option<&Rejection>,
+        full: Option<&Fullness>,
     ) -> Result<(Authorization, Work), Rejection> {
         check_size(client.envelope.content_bytes, self.request_bytes_max)?;
         let write = content.write();
@@ -169,9 +188,10 @@ impl Admission {
             self.authorizer.authorize(&client.envelope.requester, write, content.id(), state)?;
         if let (Some(full), Write::Command(command)) = (full, write)
             && grows(command, state)
+            && !(full.admits_upkeep && state.is_upkeep(command))
             && !content.id().is_some_and(|id| state.has_applied(&id))
         {
-            return Err(full.clone());
+            return Err(full.refusal.clone());
         }
         let work = match write {
             Write::Command(command) => state.check_work(command)?,
@@ -288,7 +308,10 @@ fn grows(command: &Command, state: &State) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use spine_core::{Applied, Guard, Index, KeyRange, KeysRestore, LeaseId, Put, Renewal, Renewed, Repeat};
+    use spine_core::{
+        Applied, Entry, Guard, Index, KeyRange, KeysRestore, LeaseId, Put, Renewal, Renewed, Repeat, Time,
+        WallTime,
+    };
     use spine_registry::registry::Credential;
     use tokio::{
         sync::Semaphore,
@@ -322,7 +345,12 @@ mod tests {
     }
 
     fn admission() -> Admission {
-        Admission { authorizer: Arc::new(Named), request_bytes_max: BYTES_MAX, state_capacity: None }
+        Admission {
+            authorizer: Arc::new(Named),
+            request_bytes_max: BYTES_MAX,
+            state_capacity: None,
+            least_live_bytes: 0,
+        }
     }
 
     fn pending<Q, A>(
@@ -382,6 +410,25 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_full_state_has_a_bounded_room_for_upkeep_even_if_it_was_too_large_at_first() {
+        let mut state = State::new();
+        let mut admission = admission();
+        let mut grow = |state: &mut State, mib: u64| {
+            for _ in 0..4 * mib {
+                let (key, value) = (state.index().0.to_string().into(), vec![0; 256 << 10].into());
+                let put =
+                    Put { key, value, flags: 0, lease: None, guard: Guard::Always, repeat: Repeat::Write };
+                let requests = vec![Request::internal(Command::Put(put))];
+                state.apply(&Entry { time: Time(0), wall: WallTime(0), requests });
+            }
+            admission.set_capacity(Some(1 << 20), state);
+            admission.fullness(state).expect("it is above its capacity").admits_upkeep
+        };
+        let mib = limits::UPKEEP_BYTES_MAX >> 20;
+        assert_eq!([2 * mib, mib / 2, mib / 2].map(|mib| grow(&mut state, mib)), [true, true, false]);
     }
 
     #[tokio::test]

@@ -339,7 +339,8 @@ impl LeaderWriter {
     /// Updates the limits that follow from the memory of the servers.
     fn refresh_memory(&mut self) {
         let memory = self.condition.majority_memory(&self.consensus, self.identity);
-        self.admission.state_capacity = self.policy.state_capacity(&self.hub.newest(), memory);
+        let state = self.hub.newest();
+        self.admission.set_capacity(self.policy.state_capacity(&state, memory), &state);
         self.duties.set_memory(memory.unwrap_or_else(|| self.hub.memory().limit()));
     }
 

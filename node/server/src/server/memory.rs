@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use spine_registry::memory::{Budget, MemoryLimit};
 use spine_replica::{Task, node::NodeMemory, world::memory};
+use tokio::time::Instant;
 
 use crate::config::Config;
 
@@ -15,6 +16,9 @@ const MEASURE_EVERY: Duration = Duration::from_millis(50);
 /// The same while it is below.
 const MEASURE_SMALL_EVERY: Duration = Duration::from_secs(1);
 
+/// Time after the start in which the resident size is watched closely, because the state is being loaded.
+const STARTS_WITHIN: Duration = Duration::from_secs(10);
+
 /// Creates the memory of a server, and the tasks that follow the limit and the size of its process.
 pub(super) fn start(config: &Config, owns_process: bool) -> (NodeMemory, Vec<Task>) {
     let available = if owns_process { memory::of_process } else { memory::of_embedded_node };
@@ -25,6 +29,9 @@ pub(super) fn start(config: &Config, owns_process: bool) -> (NodeMemory, Vec<Tas
     let of_process = memory::of_process();
     if limit > of_process {
         tracing::warn!(%limit, %of_process, "--memory-limit is above the memory of this process, which may be killed: lower it");
+    }
+    if config.given_limits.quota && config.quota.0 > limit.state_capacity() {
+        tracing::warn!(%limit, "--state-quota-bytes allows a state that doesn't fit into this server's memory: lower it, or leave it out");
     }
     let budget = Budget::new(limit);
     let following = config.memory_limit.is_none().then(|| Task::spawn(follow(budget.clone(), available)));
@@ -45,10 +52,17 @@ async fn follow(budget: Budget, available: fn() -> MemoryLimit) {
 }
 
 async fn measure(budget: Budget) {
+    let mut starting_until = Some(Instant::now() + STARTS_WITHIN);
     loop {
         // It can't be read while all file descriptors are in use. The last size then stays.
-        let resident = memory::resident().inspect(|bytes| budget.set_resident(*bytes));
-        let is_near = resident.is_some_and(|bytes| bytes > budget.limit().0 / 2);
+        let resident = memory::resident().inspect(|bytes| budget.set_resident(*bytes)).unwrap_or(0);
+        let limit = budget.limit();
+        starting_until = starting_until.filter(|until| Instant::now() < *until);
+        // The size of a state is known only once it is loaded, which a server that is killed never gets to.
+        if resident > limit.0 / 4 * 3 && starting_until.take().is_some() {
+            tracing::warn!(%limit, "this server has used most of its memory at its start; if it is killed, give it more");
+        }
+        let is_near = starting_until.is_some() || resident > limit.0 / 2;
         tokio::time::sleep(if is_near { MEASURE_EVERY } else { MEASURE_SMALL_EVERY }).await;
     }
 }
@@ -57,7 +71,7 @@ async fn measure(budget: Budget) {
 pub(super) fn warn_if_too_small(budget: &Budget, live_bytes: u64) {
     let limit = budget.limit();
     if live_bytes > limit.state_capacity() {
-        let needed = MemoryLimit::for_state(live_bytes);
-        tracing::warn!(%limit, %needed, "the state is too large for this server's memory: raise --memory-limit, or delete data");
+        let advised = MemoryLimit::advised_for(live_bytes);
+        tracing::warn!(%limit, %advised, "the state is too large for this server's memory: raise --memory-limit, or delete data");
     }
 }

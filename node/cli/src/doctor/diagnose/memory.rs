@@ -34,18 +34,13 @@ fn percent(state: u64, room: u64) -> u64 {
     state.saturating_mul(100) / room.max(1)
 }
 
-/// Limit with which a state can grow by half.
-fn advised(state: u64) -> MemoryLimit {
-    MemoryLimit::for_state(state + state / 2)
-}
-
 fn filling(state: u64, capacity: u64) -> Option<Finding> {
     let percent = percent(state, capacity);
     let measured =
         format!("the state takes {percent} % of the {} that most servers have room for", size(capacity));
     let remedy = format!(
         "delete keys or services, or give each server more memory: --memory-limit {}",
-        advised(state)
+        MemoryLimit::advised_for(state)
     );
     match percent {
         100.. => Some(Finding::fail(CHECK, "", format!("{measured}, so its growth is refused"), remedy)),
@@ -58,7 +53,7 @@ fn filling(state: u64, capacity: u64) -> Option<Finding> {
 fn too_small(name: &str, memory: &ServerMemory, capacity: Option<u64>) -> Option<Finding> {
     let limit = MemoryLimit(memory.limit);
     let percent = percent(memory.state, memory.state_fitting);
-    let remedy = format!("give it more memory: --memory-limit {}", advised(memory.state));
+    let remedy = format!("give it more memory: --memory-limit {}", MemoryLimit::advised_for(memory.state));
     let is_protected = capacity.is_some_and(|capacity| capacity <= memory.state_fitting);
     if percent >= WARN_PERCENT && !is_protected {
         let measured = format!("the state takes {percent} % of the room that its {limit} have");

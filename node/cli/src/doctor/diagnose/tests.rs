@@ -162,7 +162,7 @@ fn all(check: &'static str, result: Verdict) -> (&'static str, String, Verdict) 
 fn a_healthy_cluster_has_one_finding_per_check() {
     let findings = diagnose(&three());
     let checks: BTreeSet<_> = findings.iter().map(|finding| finding.check).collect();
-    assert_eq!((checks.len(), findings.len()), (20, 20), "{findings:#?}");
+    assert_eq!((checks.len(), findings.len()), (21, 21), "{findings:#?}");
     assert!(findings.iter().all(|finding| finding.result == Healthy), "{findings:#?}");
 }
 
@@ -327,12 +327,12 @@ leader        ok       n1, in term 3
 peer TLS      ok       the servers accept only each other's certificates
 certificates  ok       they renew themselves
 backups       ok       the newest is 60 s old
-other checks  ok       15 more; --all shows every check";
+other checks  ok       16 more; --all shows every check";
     let summary = |facts: &_, width| -> Vec<_> {
         report::summary(&diagnose(facts), width).iter().map(|line| line.render(false)).collect()
     };
     assert_eq!(summary(&three(), None).join("\n"), healthy);
-    assert_eq!(report::full(&diagnose(&three()), None).len(), 20);
+    assert_eq!(report::full(&diagnose(&three()), None).len(), 21);
 
     let mut facts = three();
     facts.servers[1..].iter_mut().for_each(|server| hide(server, Cause::Credential));
@@ -468,8 +468,9 @@ fn each_fault_of_a_server_is_found() {
         }))
     };
     assert_eq!(memory(150, Some(192)), []);
-    assert_eq!(memory(160, Some(192)), one("memory", Warn));
-    assert_eq!(memory(192, Some(192)), one("memory", Fail));
+    assert_eq!(memory(160, Some(192)), [("memory", String::new(), Warn)]);
+    assert_eq!(memory(192, Some(192)), [("memory", String::new(), Fail)]);
+    assert_eq!(memory(160, None), [("memory", String::new(), Warn), ("memory", "n2".to_owned(), Warn)]);
     let files = |open, limit| answer(move |answer| answer.open_files = Some(v1::OpenFiles { open, limit }));
     assert_eq!(problems_after(files(90, 1_024)), one("open files", Warn));
     assert_eq!(problems_after(files(900_000, 1 << 20)), one("open files", Warn));
