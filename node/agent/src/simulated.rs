@@ -3,13 +3,14 @@
 //! Its connections, its watchdog, its lease and its query for the host's rows are those of the real agent,
 //! and so is the code that makes its other requests. Its caller plays the programs and the probes.
 
-use std::{error::Error, io, sync::Arc};
+use std::{error::Error, sync::Arc};
 
 use clap::{Args, Command, FromArgMatches};
 use flate2::read::MultiGzDecoder;
 use http::{HeaderMap, Uri, header::CONTENT_ENCODING};
 use spine_consul::{HOST, offer::ServiceOffer};
 use spine_core::{CheckId, Status};
+use spine_file::limits::SAVED_FILE_BYTES_MAX;
 use spine_replica::World;
 use tokio::{
     task::JoinSet,
@@ -108,7 +109,9 @@ impl Response {
         if !self.0.headers.contains_key(CONTENT_ENCODING) {
             return Ok(self.0.text());
         }
-        Ok(io::read_to_string(MultiGzDecoder::new(&*self.0.body))?.trim().to_owned())
+        Ok(spine_file::read_text_from(MultiGzDecoder::new(&*self.0.body), SAVED_FILE_BYTES_MAX)?
+            .trim()
+            .to_owned())
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::{sync::watch, time::Instant};
 use crate::{
     access::AccessControl,
     hub::Hub,
+    memory::Budget,
     seal::{MemberSealKeys, SealKeys},
     upgrade::UpgradeStatus,
 };
@@ -48,6 +49,12 @@ pub trait Registry: Send + Sync + 'static {
 
     /// Hub that publishes new states and wakes waiters.
     fn hub(&self) -> &Hub;
+
+    /// Memory of this server, from which a request takes what it holds.
+    #[doc(hidden)]
+    fn memory(&self) -> &Budget {
+        self.hub().memory()
+    }
 
     /// Access control of this server. A [`View`](crate::View) restricts its answers with it.
     fn access(&self) -> &Arc<AccessControl>;

@@ -5,7 +5,7 @@ use super::State;
 use crate::{
     command::{CatalogOp, CatalogRow, Command, Put, Register},
     etcd::{EtcdUpdate, KeyOp, LeaseChoice, NestedTxn},
-    id::{InstanceKey, Key, NodeName},
+    id::{InstanceKey, Key},
     kv::TxnOp,
 };
 
@@ -27,7 +27,7 @@ impl State {
             Command::NestedTxn(txn) => self.is_upkeep_txn(txn),
             Command::CatalogTxn(txn) => txn.ops.iter().all(|op| match op {
                 CatalogOp::Keys(op) => self.is_upkeep_op(op),
-                CatalogOp::Set(CatalogRow::Check(node, _), _) => self.has_node(node),
+                CatalogOp::Set(CatalogRow::Check(node, _), _) => self.catalog.node_called(node).is_some(),
                 CatalogOp::Set(..) => false,
                 CatalogOp::Read(_) | CatalogOp::Remove(..) | CatalogOp::EndLease(_) => true,
             }),
@@ -74,11 +74,7 @@ impl State {
         let node = self.resolve_node(&register.node);
         match &register.service {
             Some(service) => self.catalog.instance(&InstanceKey { node, id: service.id.clone() }).is_some(),
-            None => self.has_node(&node),
+            None => self.catalog.node(&node).is_some(),
         }
-    }
-
-    fn has_node(&self, name: &NodeName) -> bool {
-        self.catalog.node_called(name).is_some()
     }
 }

@@ -153,7 +153,10 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "keys_restore" => Command::KeysRestore(keys_restore(args)?),
         "restore_step" => {
             let name = pos(args)?.to_owned();
-            command(&name, args)?.into_restore_step()
+            match command(&name, args)?.into_restore_step() {
+                step @ Command::RestoreStep(_) => step,
+                _ => return Err(format!("{name} can't be a step of a restore").into()),
+            }
         }
         "autopilot_set" => Command::AutopilotSet(autopilot(args)?),
         other => return Err(format!("no command {other:?}").into()),

@@ -138,7 +138,7 @@ impl Call {
 
     /// Response with a value as JSON, and another status code.
     pub(crate) fn json_with(&self, status: StatusCode, value: &impl Serialize) -> Reply {
-        Reply::json(status, value, self.params.is_pretty(), self.registry().hub().memory())
+        Reply::json(status, value, self.params.is_pretty(), self.registry().memory())
     }
 
     /// Response with a list or a map of any length. `write` adds a row to it, and gets the datacenter's name.

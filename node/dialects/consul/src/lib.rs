@@ -188,7 +188,7 @@ impl ConsulService {
 
     fn with_encoding(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encoding) -> Self {
         Self(Arc::new(Dialect {
-            answers: SharedResponses::new(registry.hub().memory()),
+            answers: SharedResponses::new(registry.memory()),
             registry,
             settings,
             root_encoding,

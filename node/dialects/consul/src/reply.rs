@@ -131,7 +131,7 @@ impl Reply {
             Some(Pending::List(list)) => list,
         };
         let mut list = Arc::into_inner(list).expect("only encoded responses are shared").into_inner();
-        let memory = dialect.registry.hub().memory();
+        let memory = dialect.registry.memory();
         let whole = list.whole(is_gzip_accepted, whole_bytes_max, memory);
         if list.is_packed() {
             self.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));

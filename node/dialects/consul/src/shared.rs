@@ -320,7 +320,7 @@ impl Call {
         let (call, view) = (self, requested.view);
         // Many watchers wait for the same change, and each of them would encode the list again.
         let whole_bytes_max = if newest { limits::WHOLE_LIST_BYTES_MAX } else { usize::MAX };
-        let held = view.is_large(&query).then(|| view.hold(dialect.registry.hub().memory()));
+        let held = view.is_large(&query).then(|| view.hold(dialect.registry.memory()));
         let own = OwnResponse { call, view, held, query, encode, was_woken };
         // An error leaves the cell empty for the next request. So does a stream, which only this one can get.
         let made = shared.reply.get_or_try_init(async || {

@@ -74,7 +74,7 @@ async fn save(call: Call) -> HandlerResult {
     // Taken after the rights are checked, so that no stranger holds one.
     let permit =
         permit(&call.dialect.snapshots.sending, "snapshots in progress", limits::SNAPSHOTS_SENT_MAX)?;
-    let held = requested.view.hold(call.registry().hub().memory());
+    let held = requested.view.hold(call.registry().memory());
     let header = state.header();
     let status = call.registry().status();
     let head = Head {

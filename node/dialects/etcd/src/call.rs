@@ -65,7 +65,7 @@ pub(crate) async fn unless_evicted<T>(held: &HeldState, work: impl Future<Output
 
 impl Api {
     pub(crate) fn memory(&self) -> &Budget {
-        self.registry.hub().memory()
+        self.registry.memory()
     }
 
     pub(crate) fn new(registry: Arc<dyn Registry>, host: Arc<dyn Host>, settings: Settings) -> Self {

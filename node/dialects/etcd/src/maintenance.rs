@@ -101,7 +101,7 @@ pub(crate) async fn snapshot(call: Call, _: pb::SnapshotRequest, mut out: Outbox
     let state = view.ask(&WholeState)?.value;
     // Taken after the rights are checked, so that no stranger holds one.
     let _room = call.api.snapshots.try_acquire().map_err(|_| status::too_many_requests())?;
-    let held = view.hold(call.api.registry.hub().memory());
+    let held = view.hold(call.api.registry.memory());
     tokio::select! {
         biased;
         error = held.evicted() => Err(error.into()),

@@ -77,7 +77,7 @@ impl Administration {
             time_ms: header.time.0,
             state_bytes: state.bytes(),
         };
-        let held = view.hold(self.api.registry.hub().memory());
+        let held = view.hold(self.api.registry.memory());
         let sender = SnapshotSender {
             state,
             held,

@@ -60,7 +60,7 @@ impl Audit for Api {
         // The stream begins with every record that was made before the request. A missing right ends it here.
         self.registry.consistent_view(&cx).await?.ask(&rest)?;
         // Refused now, if at all: the waits of a running stream have priority.
-        self.registry.hub().memory().try_reserve_waiter()?;
+        self.registry.memory().try_reserve_waiter()?;
         let sender = RecordSender { registry: self.registry.clone(), cx, rest };
         Ok(Response::new(Box::pin(stream::unfold(Some(sender), next_message))))
     }

@@ -155,10 +155,7 @@ impl Election for Api {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let (cx, request) = self.open(request);
         let observer = Observer::begin(self, cx, &request.name).await?;
-        Ok(super::unbuffered::response(
-            self.registry.hub().memory(),
-            stream::unfold(Some(observer), next_message),
-        ))
+        Ok(super::unbuffered::response(self.registry.memory(), stream::unfold(Some(observer), next_message)))
     }
 
     async fn resign(
@@ -255,7 +252,7 @@ impl Observer {
     async fn begin(api: &Api, cx: Context, name: &[u8]) -> Result<Self, Error> {
         let queue = Queue::new(name)?;
         // Refused now, if at all: the waits of a running stream have priority.
-        api.registry.hub().memory().try_reserve_waiter()?;
+        api.registry.memory().try_reserve_waiter()?;
         // The first message must include everything that was decided before the request.
         api.registry.consistent_view(&cx.with_default_deadline()).await?;
         Ok(Self {

@@ -54,7 +54,7 @@ impl Scan {
             let mut scan = scan?;
             match scan.next_page() {
                 Ok((page, more)) => {
-                    scan.registry.hub().memory().wait_to_send(page.encoded_len() as u64).await;
+                    scan.registry.memory().wait_to_send(page.encoded_len() as u64).await;
                     Some((Ok(page), more.then_some(scan)))
                 }
                 Err(error) => Some((Err(error.into()), None)),

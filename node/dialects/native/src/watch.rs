@@ -32,7 +32,7 @@ impl Watch for Api {
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (cx, request) = self.open(request);
         let sender = EventSender::begin(self, cx, request).await?;
-        Ok(unbuffered::response(self.registry.hub().memory(), stream::unfold(Some(sender), next_message)))
+        Ok(unbuffered::response(self.registry.memory(), stream::unfold(Some(sender), next_message)))
     }
 }
 
@@ -93,7 +93,7 @@ impl EventSender {
             pending: Vec::new(),
             through: position,
             opening: true,
-            _waiter: api.registry.hub().memory().try_reserve_waiter()?,
+            _waiter: api.registry.memory().try_reserve_waiter()?,
             batch_memory: None,
         })
     }
@@ -121,7 +121,7 @@ impl EventSender {
             cursor = cursor.requiring_all_keys();
         }
         let batch = cursor.next(Some(self.idle)).await?;
-        let memory = self.registry.hub().memory();
+        let memory = self.registry.memory();
         let needed = EVENT_BYTES * batch.events.len() as u64;
         if batch.events.len() > UNCOUNTED_EVENTS {
             let reserved = self.batch_memory.get_or_insert_with(|| memory.count(Use::Responses, 0));

@@ -58,7 +58,7 @@ impl Subscription {
     async fn changed(&mut self) -> Option<Index> {
         // A greater index comes from before the cluster's data were replaced.
         let mut is_outdated = self.seen > self.registry.newest_view(&self.cx).index();
-        let _waiter = self.registry.hub().memory().try_reserve_waiter().ok()?;
+        let _waiter = self.registry.memory().try_reserve_waiter().ok()?;
         let mut cursor = self.registry.events(&self.cx, self.interest(), self.seen);
         while !is_outdated {
             let has_events = match cursor.next(Some(EVENT_GAP)).await {

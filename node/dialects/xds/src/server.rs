@@ -93,7 +93,7 @@ impl Server {
             return self.refuse(error, None, requests).await;
         }
         let row = self.proxies.add()?;
-        let mut memory = self.registry.hub().memory().try_reserve_waiter()?;
+        let mut memory = self.registry.memory().try_reserve_waiter()?;
         memory.try_resize(STREAM_BYTES)?;
         let first =
             timeout(limits::XDS_SILENCE_MAX, requests.message()).await.map_err(|_| StreamError::Silent)??;

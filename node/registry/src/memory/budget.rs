@@ -16,7 +16,7 @@ use super::{
 use crate::{limits, registry::Error};
 
 /// Memory of a request in progress, without its body and its response.
-pub const REQUEST_BYTES: u64 = 12 << 10;
+pub const REQUEST_BYTES: u64 = 20 << 10;
 /// Size up to which a body is a part of that.
 pub const UNCOUNTED_BODY_BYTES: usize = 1 << 10;
 /// Memory of a request that waits for a change.
@@ -95,10 +95,10 @@ impl Use {
         }
     }
 
-    /// A use gets one in this many parts of what the others leave. Those that can wait leave half, or they
-    /// would take the room of the responses that they are about to send.
+    /// A use gets one in this many parts of what the others leave. Those that pass leave half, or they
+    /// would take the room of the watches and the unsent responses that they are about to become.
     fn parts_of_the_rest(self) -> u64 {
-        if matches!(self, Self::Bodies | Self::Responses) { 2 } else { 1 }
+        if matches!(self, Self::Requests | Self::Bodies | Self::Responses) { 2 } else { 1 }
     }
 }
 

@@ -256,7 +256,7 @@ fn unpack<T>(
     let listed = extra(next_file(&mut files, SUMS)?)?;
     let listed = String::from_utf8_lossy(&listed);
     let lines = sums.map(|(sum, name)| format!("{}  {name}", hex::encode(sum)));
-    if !lines.iter().all(|line| listed.lines().any(|listed| listed == line)) {
+    if !lines.iter().all(|line| str::lines(&listed).any(|listed| listed == line)) {
         return Err(damaged("a checksum in SHA256SUMS is wrong").into());
     }
 
