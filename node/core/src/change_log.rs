@@ -215,7 +215,7 @@ impl LogMemory {
                 });
             }
             Change::Check(_, _, delta) => {
-                self.add_row(delta, encoded_bytes, |_, bytes| RowWeight::CHECK.of(1, bytes))
+                self.add_row(delta, encoded_bytes, |_, bytes| RowWeight::CHECK.of(1, bytes));
             }
             _ => self.rest += RowWeight::STRUCTURED.of(1, encoded_bytes) / 2,
         }

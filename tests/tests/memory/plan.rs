@@ -53,7 +53,8 @@ impl Plan {
     /// The case that CI runs on the debug build.
     pub(crate) fn short() -> Self {
         Self {
-            limit: 256 * MIB,
+            // A debug build takes 30 MiB more, for which the least limit has little room.
+            limit: 320 * MIB,
             fillings: vec![Filling::Large],
             steps: vec!["lists", "crowds", "commands", "restore", "catch-up"],
             routes: vec!["GET /v1/kv/".to_owned()],

@@ -109,7 +109,7 @@ pub(crate) async fn nodes(call: Call) -> HandlerResult {
         near::sort(origin.as_ref(), &mut nodes, |node| (node, None));
         nodes.retain(|node| meta.fits(node) && keep.holds_for(|| NodeWire::of(node, call.datacenter())));
         call.json_rows(Shape::List, nodes, |node, datacenter, piece| {
-            piece.push(&NodeWire::of(node, datacenter))
+            piece.push(&NodeWire::of(node, datacenter));
         })
     };
     call.respond_near(near, Nodes, list).await

@@ -27,6 +27,9 @@ const LARGE_PIECE_BYTES: u64 = 8 << 20;
 /// Size up to which a message is sent without a look at the pool.
 pub const SHORT_MESSAGE_BYTES: u64 = 16 << 10;
 
+/// The margin of each use is one in this many parts of the limit.
+const MARGIN_PARTS: u64 = 64;
+
 tokio::task_local! {
     static HAS_PRIORITY: bool;
 }
@@ -126,6 +129,8 @@ struct Account {
     freed_before_replacement: i64,
     /// Reserved bytes, by [`Use`].
     reserved: [u64; Use::ALL.len()],
+    /// Part of them that [`with_priority`] has taken beyond the room.
+    of_margin: [u64; Use::ALL.len()],
     /// Number of requests that wait for a change.
     waiters: u64,
     /// States of readers that end when they are told to.
@@ -158,16 +163,22 @@ impl Account {
         (pool.saturating_sub(taken) / of.parts_of_the_rest()).max(of.own_bytes(pool))
     }
 
-    fn take(&mut self, by: Use, bytes: u64) -> Result<(), Error> {
+    /// Reserves bytes. Returns how many of them are taken from the margin: all or none.
+    fn take(&mut self, by: Use, bytes: u64) -> Result<u64, Error> {
         let limit = self.allowance(by);
-        let excess = (self.used(by) + bytes).saturating_sub(limit);
-        let margin = || 2 * by.own_bytes(self.pool());
-        if excess > 0 && !(HAS_PRIORITY.try_with(|has| *has).unwrap_or(false) && excess <= margin()) {
+        let of_margin = if self.used(by) + bytes <= limit {
+            0
+        } else if HAS_PRIORITY.try_with(|has| *has).unwrap_or(false)
+            && self.of_margin[by as usize] + bytes <= self.limit.0 / MARGIN_PARTS
+        {
+            bytes
+        } else {
             let what = format!("bytes of {} for this server's --memory-limit", by.name());
             return Err(Error::Overloaded { what: what.into(), limit });
-        }
+        };
         self.reserved[by as usize] += bytes;
-        Ok(())
+        self.of_margin[by as usize] += of_margin;
+        Ok(of_margin)
     }
 
     fn freed_until(&self, state: &State, past: u64) -> i64 {
@@ -190,6 +201,7 @@ impl Budget {
             freed: 0,
             freed_before_replacement: 0,
             reserved: Default::default(),
+            of_margin: Default::default(),
             waiters: 0,
             of_readers: HeldStates::default(),
             held: HeldStates::default(),
@@ -232,7 +244,7 @@ impl Budget {
     /// Counts bytes that are never refused. They leave less for the others.
     pub fn count(&self, by: Use, bytes: u64) -> Reservation {
         self.0.account.lock().reserved[by as usize] += bytes;
-        self.reservation(by, bytes)
+        Reservation { budget: self.clone(), by, bytes, of_margin: 0, is_waiter: false }
     }
 
     /// Reserves bytes if there is room now.
@@ -240,8 +252,8 @@ impl Budget {
     /// # Errors
     /// [`Error::Overloaded`], with the name of the limit.
     pub fn try_reserve(&self, by: Use, bytes: u64) -> Result<Reservation, Error> {
-        self.0.account.lock().take(by, bytes)?;
-        Ok(self.reservation(by, bytes))
+        let of_margin = self.0.account.lock().take(by, bytes)?;
+        Ok(Reservation { budget: self.clone(), by, bytes, of_margin, is_waiter: false })
     }
 
     /// Reserves bytes, and waits up to [`limits::MEMORY_WAIT_MAX`] for room.
@@ -282,13 +294,15 @@ impl Budget {
     /// [`Error::Overloaded`], with the name of the limit.
     pub fn try_reserve_waiter(&self) -> Result<Reservation, Error> {
         let mut account = self.0.account.lock();
-        account.take(Use::Watches, WAITER_BYTES)?;
+        let of_margin = account.take(Use::Watches, WAITER_BYTES)?;
         account.waiters += 1;
-        Ok(Reservation { budget: self.clone(), by: Use::Watches, bytes: WAITER_BYTES, is_waiter: true })
-    }
-
-    fn reservation(&self, by: Use, bytes: u64) -> Reservation {
-        Reservation { budget: self.clone(), by, bytes, is_waiter: false }
+        Ok(Reservation {
+            budget: self.clone(),
+            by: Use::Watches,
+            bytes: WAITER_BYTES,
+            of_margin,
+            is_waiter: true,
+        })
     }
 
     /// Counts a state as held by a reader, which must end at [`HeldState::evicted`].
@@ -350,6 +364,7 @@ pub struct Reservation {
     budget: Budget,
     by: Use,
     bytes: u64,
+    of_margin: u64,
     is_waiter: bool,
 }
 
@@ -368,7 +383,7 @@ impl Reservation {
             self.resize(bytes);
             return Ok(());
         }
-        self.budget.0.account.lock().take(self.by, bytes - self.bytes)?;
+        self.of_margin += self.budget.0.account.lock().take(self.by, bytes - self.bytes)?;
         self.bytes = bytes;
         Ok(())
     }
@@ -391,8 +406,10 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if self.is_waiter {
-            self.budget.0.account.lock().waiters -= 1;
+        if self.is_waiter || self.of_margin > 0 {
+            let mut account = self.budget.0.account.lock();
+            account.waiters -= u64::from(self.is_waiter);
+            account.of_margin[self.by as usize] -= self.of_margin;
         }
         self.resize(0);
     }

@@ -43,8 +43,13 @@ fn requests_that_wait_for_a_change_leave_room_for_others() {
     let watches: Vec<_> = std::iter::from_fn(watch).collect();
     assert!(watches.len() > 5_000 && budget.try_reserve_waiter().is_err());
     budget.try_reserve(Use::Requests, 100 * REQUEST_BYTES).unwrap();
-    let of_agents = with_priority(true, async { std::iter::from_fn(watch).collect::<Vec<_>>().len() });
-    assert!((300..1_000).contains(&of_agents.now_or_never().unwrap()));
+    // The room of the watches is now far less than what they have.
+    budget.set_resident(MemoryLimit::LEAST.0);
+    for _ in 0..2 {
+        let of_agents =
+            async { std::iter::from_fn(|| budget.try_reserve_waiter().ok()).collect::<Vec<_>>().len() };
+        assert_eq!(with_priority(true, of_agents).now_or_never(), Some(256));
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -28,6 +28,8 @@ use crate::{leader::Quota, limits};
 
 /// Memory by which a large entry makes the state grow.
 const ENTRY_GROWTH_BYTES: u64 = 4 << 20;
+/// Size up to which a request may be that for a session, a lock or a maintenance.
+const LOCK_REQUEST_BYTES: u64 = 512;
 /// Time after its last step for which a restore counts as running.
 const RESTORE_RUNS_FOR: Duration = Duration::from_secs(10);
 /// Size up to which a write counts as small during a restore, like most registrations, sessions and locks.
@@ -110,8 +112,16 @@ pub(super) struct Admission {
 /// State that has no room for more data.
 struct Fullness {
     refusal: Rejection,
-    /// True while there is room for [leases, locks and the like](State::is_upkeep).
-    admits_upkeep: bool,
+    /// Memory that is left for [leases, locks and the like](State::is_upkeep).
+    upkeep_room: u64,
+}
+
+impl Fullness {
+    /// True if there is room for such a request of this size. Long ones get only the first half of the room, so
+    /// that data with a lease keeps out no lock.
+    fn admits_upkeep(&self, bytes: u64) -> bool {
+        self.upkeep_room > if bytes <= LOCK_REQUEST_BYTES { 0 } else { limits::UPKEEP_BYTES_MAX / 2 }
+    }
 }
 
 impl Admission {
@@ -158,9 +168,15 @@ impl Admission {
     /// `None` while the state has room to grow.
     fn fullness(&self, state: &State) -> Option<Fullness> {
         let (limit, used) = (self.state_capacity?, state.memory().live);
-        // A state may be far too large when its servers are upgraded. Its locks must go on all the same.
-        let admits_upkeep = used < limit.max(self.least_live_bytes) + limits::UPKEEP_BYTES_MAX;
-        (used >= limit).then_some(Fullness { refusal: Rejection::MemoryFull { used, limit }, admits_upkeep })
+        if used < limit {
+            return None;
+        }
+        // A state may be far too large when its servers are upgraded. Its locks must go on all the same. One that
+        // has only used up this room gets no more of it with each election.
+        let is_far_too_large = self.least_live_bytes > limit + 2 * limits::UPKEEP_BYTES_MAX;
+        let full_at = if is_far_too_large { self.least_live_bytes } else { limit };
+        let upkeep_room = (full_at + limits::UPKEEP_BYTES_MAX).saturating_sub(used);
+        Some(Fullness { refusal: Rejection::MemoryFull { used, limit }, upkeep_room })
     }
 
     /// Number of entries that may be in flight. The state that admits an entry doesn't have those before it,
@@ -188,7 +204,7 @@ impl Admission {
             self.authorizer.authorize(&client.envelope.requester, write, content.id(), state)?;
         if let (Some(full), Write::Command(command)) = (full, write)
             && grows(command, state)
-            && !(full.admits_upkeep && state.is_upkeep(command))
+            && !(full.admits_upkeep(client.envelope.content_bytes) && state.is_upkeep(command))
             && !content.id().is_some_and(|id| state.has_applied(&id))
         {
             return Err(full.refusal.clone());
@@ -250,6 +266,8 @@ impl RestoreRoom {
             *self = Self { runs_until: now + RESTORE_RUNS_FOR, written };
         } else if is_running
             && grows(&request.command, state)
+            // The restore has just ended all leases, and their holders come back.
+            && !(bytes <= LOCK_REQUEST_BYTES && state.is_upkeep(&request.command))
             && !request.id.is_some_and(|id| state.has_applied(&id))
         {
             let limit = capacity / if bytes <= SMALL_WRITE_BYTES { 8 } else { 16 };
@@ -425,10 +443,12 @@ mod tests {
                 state.apply(&Entry { time: Time(0), wall: WallTime(0), requests });
             }
             admission.set_capacity(Some(1 << 20), state);
-            admission.fullness(state).expect("it is above its capacity").admits_upkeep
+            let full = admission.fullness(state).expect("it is above its capacity");
+            (full.admits_upkeep(100), full.admits_upkeep(4_000))
         };
         let mib = limits::UPKEEP_BYTES_MAX >> 20;
-        assert_eq!([2 * mib, mib / 2, mib / 2].map(|mib| grow(&mut state, mib)), [true, true, false]);
+        let admitted = [2 * mib, mib / 2, mib / 2].map(|mib| grow(&mut state, mib));
+        assert_eq!(admitted, [(true, true), (true, false), (false, false)]);
     }
 
     #[tokio::test]

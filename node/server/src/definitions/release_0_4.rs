@@ -17,6 +17,10 @@ use super::{
 };
 
 /// Reads a file. `None` if release 0.4.0 didn't start with it.
+#[expect(
+    clippy::zero_sized_map_values,
+    reason = "serde reads an object as a map, and its values are skipped"
+)]
 pub(super) fn read(file: &Path, text: &str) -> Option<Content> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // A stray dump is not worth parsing: as a `Value` it takes up to 30 times its size.

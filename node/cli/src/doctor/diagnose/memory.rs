@@ -17,7 +17,7 @@ pub(super) fn room(facts: &ClusterFacts) -> Vec<Finding> {
         match reached.answer.memory {
             Some(memory) => servers.push((name, memory)),
             None => {
-                findings.push(Finding::unmeasured(CHECK, format!("the release of {name} doesn't report it")))
+                findings.push(Finding::unmeasured(CHECK, format!("the release of {name} doesn't report it")));
             }
         }
     }
