@@ -30,6 +30,8 @@ use crate::{leader::Quota, limits};
 const ENTRY_GROWTH_BYTES: u64 = 4 << 20;
 /// Size up to which a request may be that for a session, a lock or a maintenance.
 const LOCK_REQUEST_BYTES: u64 = 512;
+/// Memory that each leader has for such requests, also if the one before it has used up the room for upkeep.
+const LOCK_ROOM_BYTES: u64 = 1 << 20;
 /// Time after its last step for which a restore counts as running.
 const RESTORE_RUNS_FOR: Duration = Duration::from_secs(10);
 /// Size up to which a write counts as small during a restore, like most registrations, sessions and locks.
@@ -172,10 +174,11 @@ impl Admission {
             return None;
         }
         // A state may be far too large when its servers are upgraded. Its locks must go on all the same. One that
-        // has only used up this room gets no more of it with each election.
+        // has only used up this room doesn't get all of it again with each election.
         let is_far_too_large = self.least_live_bytes > limit + 2 * limits::UPKEEP_BYTES_MAX;
         let full_at = if is_far_too_large { self.least_live_bytes } else { limit };
-        let upkeep_room = (full_at + limits::UPKEEP_BYTES_MAX).saturating_sub(used);
+        let ceiling = (full_at + limits::UPKEEP_BYTES_MAX).max(self.least_live_bytes + LOCK_ROOM_BYTES);
+        let upkeep_room = ceiling.saturating_sub(used);
         Some(Fullness { refusal: Rejection::MemoryFull { used, limit }, upkeep_room })
     }
 
@@ -222,8 +225,8 @@ impl Admission {
 /// top of whatever clients add meanwhile.
 ///
 /// Clients may write an eighth of the capacity during a restore. Large writes get only the first half of that,
-/// so that an import doesn't keep out sessions and locks. The writes are counted, because the size of the state
-/// doesn't tell their growth from that of the restore.
+/// so that an import doesn't keep out registrations, and sessions and locks get the room for upkeep on top. The
+/// writes are counted, because the size of the state doesn't tell their growth from that of the restore.
 #[derive(Debug, Default)]
 pub(super) struct RestoreRoom {
     /// Time until which a restore counts as running.
@@ -266,11 +269,14 @@ impl RestoreRoom {
             *self = Self { runs_until: now + RESTORE_RUNS_FOR, written };
         } else if is_running
             && grows(&request.command, state)
-            // The restore has just ended all leases, and their holders come back.
-            && !(bytes <= LOCK_REQUEST_BYTES && state.is_upkeep(&request.command))
             && !request.id.is_some_and(|id| state.has_applied(&id))
         {
-            let limit = capacity / if bytes <= SMALL_WRITE_BYTES { 8 } else { 16 };
+            // The restore has just ended all leases, and their holders come back.
+            let limit = if bytes <= LOCK_REQUEST_BYTES && state.is_upkeep(&request.command) {
+                capacity / 8 + limits::UPKEEP_BYTES_MAX
+            } else {
+                capacity / if bytes <= SMALL_WRITE_BYTES { 8 } else { 16 }
+            };
             if self.written >= limit {
                 let what = "bytes that clients write while a snapshot is restored";
                 return Err(Error::Overloaded { what: what.into(), limit });
@@ -430,11 +436,11 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_full_state_has_a_bounded_room_for_upkeep_even_if_it_was_too_large_at_first() {
-        let mut state = State::new();
-        let mut admission = admission();
-        let mut grow = |state: &mut State, mib: u64| {
+    /// Lets a new leader see a state that grows by each of these MiB of values in turn. Returns after each whether
+    /// it admits short and long upkeep.
+    fn upkeep_admitted<const N: usize>(growth_mib: [u64; N]) -> [(bool, bool); N] {
+        let (mut state, mut admission) = (State::new(), admission());
+        growth_mib.map(|mib| {
             for _ in 0..4 * mib {
                 let (key, value) = (state.index().0.to_string().into(), vec![0; 256 << 10].into());
                 let put =
@@ -442,13 +448,17 @@ mod tests {
                 let requests = vec![Request::internal(Command::Put(put))];
                 state.apply(&Entry { time: Time(0), wall: WallTime(0), requests });
             }
-            admission.set_capacity(Some(1 << 20), state);
-            let full = admission.fullness(state).expect("it is above its capacity");
+            admission.set_capacity(Some(1 << 20), &state);
+            let full = admission.fullness(&state).expect("it is above its capacity");
             (full.admits_upkeep(100), full.admits_upkeep(4_000))
-        };
-        let mib = limits::UPKEEP_BYTES_MAX >> 20;
-        let admitted = [2 * mib, mib / 2, mib / 2].map(|mib| grow(&mut state, mib));
-        assert_eq!(admitted, [(true, true), (true, false), (false, false)]);
+        })
+    }
+
+    #[test]
+    fn a_full_state_has_a_bounded_room_for_upkeep_even_if_it_was_too_large_at_first() {
+        assert_eq!(upkeep_admitted([2, 8, 8]), [(true, true), (true, false), (false, false)]);
+        assert_eq!(upkeep_admitted([20, 1]), [(true, false), (false, false)]);
+        assert_eq!(upkeep_admitted([32, 8, 8]), [(true, true), (true, false), (false, false)]);
     }
 
     #[tokio::test]
@@ -506,6 +516,17 @@ mod tests {
             assert_eq!(admitted(&put, small, began + RESTORE_RUNS_FOR), 0);
             assert_eq!(admitted(&put, large, began + 2 * RESTORE_RUNS_FOR), 100);
         }
+    }
+
+    #[test]
+    fn locks_have_a_bounded_room_of_their_own_during_a_restore() {
+        let (key, value, lease) = ("k".into(), "v".into(), Some(LeaseId(7)));
+        let put = Put { key, value, flags: 0, lease, guard: Guard::Always, repeat: Repeat::Skip };
+        let lock = command(Command::Put(put));
+        let state = State::new();
+        let mut room = RestoreRoom { runs_until: RESTORE_RUNS_FOR, written: 1 << 20 };
+        let mut admits = || room.count(&lock, LOCK_REQUEST_BYTES, &state, 8 << 20, Duration::ZERO).is_ok();
+        assert_eq!((0..20_000).filter(|_| admits()).count(), 16 << 10);
     }
 
     #[tokio::test]
