@@ -169,7 +169,10 @@ impl Account {
         let of_margin = if self.used(by) + bytes <= limit {
             0
         } else if HAS_PRIORITY.try_with(|has| *has).unwrap_or(false)
-            && self.of_margin[by as usize] + bytes <= self.limit.0 / MARGIN_PARTS
+            // The first is the smaller one while work with priority renews reservations from below the limit, and
+            // the second when others exceed a pool that has shrunk.
+            && self.used(by).saturating_sub(limit).min(self.of_margin[by as usize]) + bytes
+                <= self.limit.0 / MARGIN_PARTS
         {
             bytes
         } else {

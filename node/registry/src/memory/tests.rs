@@ -52,6 +52,19 @@ fn requests_that_wait_for_a_change_leave_room_for_others() {
     }
 }
 
+#[tokio::test]
+async fn agents_that_renew_their_queries_are_not_refused_within_the_margin() {
+    let budget = Budget::new(MemoryLimit::LEAST);
+    let mut queries: Vec<_> = std::iter::from_fn(|| budget.try_reserve_waiter().ok()).collect();
+    with_priority(true, async {
+        for query in &mut queries {
+            *query = budget.try_reserve_waiter().unwrap();
+        }
+    })
+    .await;
+    assert!(queries.len() > 1_000, "too few to fill the margin");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_reservation_waits_for_room_for_a_limited_time() {
     let budget = Budget::new(MemoryLimit::LEAST);
