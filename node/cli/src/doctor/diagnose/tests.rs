@@ -470,7 +470,12 @@ fn each_fault_of_a_server_is_found() {
     assert_eq!(memory(150, Some(192)), []);
     assert_eq!(memory(160, Some(192)), [("memory", String::new(), Warn)]);
     assert_eq!(memory(192, Some(192)), [("memory", String::new(), Fail)]);
-    assert_eq!(memory(160, None), [("memory", String::new(), Warn), ("memory", "n2".to_owned(), Warn)]);
+    assert_eq!(memory(160, None), [("memory", String::new(), Warn)], "the others know the capacity");
+    let smaller = answer(|answer| {
+        let memory = answer.memory.as_mut().unwrap();
+        (memory.state, memory.state_fitting) = (110 << 20, 128 << 20);
+    });
+    assert_eq!(problems_after(smaller), one("memory", Warn));
     let files = |open, limit| answer(move |answer| answer.open_files = Some(v1::OpenFiles { open, limit }));
     assert_eq!(problems_after(files(90, 1_024)), one("open files", Warn));
     assert_eq!(problems_after(files(900_000, 1 << 20)), one("open files", Warn));
