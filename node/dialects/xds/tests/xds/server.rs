@@ -4,6 +4,7 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
+        mpsc,
     },
     time::Duration,
 };
@@ -114,6 +115,10 @@ impl TestServer {
     /// Sends a request to Consul's API. Returns the body of the response.
     pub(crate) fn http(&self, method: &str, path: &str, body: &str) -> Result<String, String> {
         let request = Request::builder().method(method).uri(path).header("x-consul-token", &self.token);
+        // A request may wait for threads that all tests share. Without a blocking task the paused clock would jump
+        // to the streams' next timer meanwhile.
+        let (_until_answered, answered) = mpsc::channel::<()>();
+        self.runtime.spawn_blocking(move || answered.recv());
         self.runtime.block_on(async {
             let response = self
                 .consul
