@@ -526,7 +526,8 @@ mod tests {
         let state = State::new();
         let mut room = RestoreRoom { runs_until: RESTORE_RUNS_FOR, written: 1 << 20 };
         let mut admits = || room.count(&lock, LOCK_REQUEST_BYTES, &state, 8 << 20, Duration::ZERO).is_ok();
-        assert_eq!((0..20_000).filter(|_| admits()).count(), 16 << 10);
+        let admitted: u64 = (0..20_000).map(|_| u64::from(admits())).sum();
+        assert_eq!(admitted, limits::UPKEEP_BYTES_MAX / (LOCK_REQUEST_BYTES + WRITE_OVERHEAD_BYTES));
     }
 
     #[tokio::test]

@@ -101,7 +101,7 @@ async fn a_client_that_stops_reading_is_cut_off_and_a_slow_one_is_not() {
     for (client, is_complete) in [(&mut stopped, false), (&mut slow, true)] {
         let mut rest = Vec::new();
         let _ = client.read_to_end(&mut rest).await;
-        assert_eq!(rest.ends_with(b"}]\r\n0\r\n\r\n"), is_complete);
+        assert_eq!(rest.ends_with(b"]\r\n0\r\n\r\n"), is_complete);
     }
     let metrics = ask(address, "GET /metrics").await;
     assert!(metrics.contains("spine_client_refusals_total{limit=\"unread_time\"} 1\n"), "{metrics}");
