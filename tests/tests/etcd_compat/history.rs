@@ -39,5 +39,5 @@ fn a_given_limit_holds_although_a_client_compacts() {
     let read = fill(&servers, 18);
     wait::until_true("the server compacts", SOON, || etcdctl.attempt(&read, "").is_err());
     etcdctl.fails(&read, "has been compacted");
-    assert!(servers.cluster.output(0).contains("raise --history-bytes"));
+    assert!(servers.cluster.output(0).contains("or --history-bytes if that is given"));
 }
