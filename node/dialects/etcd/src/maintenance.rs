@@ -16,7 +16,7 @@ use spine_registry::{
 
 use crate::{
     ApiVersion,
-    call::{Api, Call},
+    call::{Api, Call, unless_evicted},
     messages::Outbox,
     status::{self, Result},
 };
@@ -101,12 +101,8 @@ pub(crate) async fn snapshot(call: Call, _: pb::SnapshotRequest, mut out: Outbox
     let state = view.ask(&WholeState)?.value;
     // Taken after the rights are checked, so that no stranger holds one.
     let _room = call.api.snapshots.try_acquire().map_err(|_| status::too_many_requests())?;
-    let held = view.hold(call.api.registry.memory());
-    tokio::select! {
-        biased;
-        error = held.evicted() => Err(error.into()),
-        sent = send_snapshot(&call, &state, &mut out) => sent,
-    }
+    let held = view.hold(call.api.memory());
+    unless_evicted(&held, send_snapshot(&call, &state, &mut out)).await
 }
 
 async fn send_snapshot(call: &Call, state: &StateSnapshot, out: &mut Outbox) -> Result<()> {
