@@ -102,12 +102,10 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 5 << 20;
 pub const PEER_UNANSWERED_BYTES_MAX: usize = 8 << 20;
 /// Bytes of committed entries that wait in memory to be applied. Further ones are read again from the log.
 pub const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
-/// Bytes of entries that are applied in a second while old states take more memory than they may.
+/// Bytes of writes that pass in a second while old states take more memory than they may.
 pub const BRAKED_BYTES_PER_SECOND_MAX: usize = 8 << 20;
 /// The same when they take much more.
 pub const BRAKED_BYTES_PER_SECOND_MIN: usize = 512 << 10;
-/// Time that all waiting entries may take at a rate below [`BRAKED_BYTES_PER_SECOND_MAX`].
-pub const BRAKED_BACKLOG_TIME_MAX: Duration = Duration::from_millis(250);
 /// Time for which a received snapshot waits until readers have dropped a state that must be freed first.
 pub const OLD_STATE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Bytes of a server's introduction: a list of founders, twice.

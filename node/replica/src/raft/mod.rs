@@ -13,7 +13,6 @@
 
 mod append;
 mod applier;
-mod apply_brake;
 mod apply_progress;
 pub mod checkpoint;
 mod checkpoint_schedule;
@@ -39,6 +38,7 @@ mod time_progress;
 mod timing;
 mod types;
 pub(crate) mod wire;
+mod write_brake;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -69,7 +69,9 @@ use self::{
     state_machine::StateMachine,
     types::{Payload, ResponseCallback, SnapshotMeta, Types},
 };
-pub(crate) use self::{apply_progress::ApplyProgress, confirm::Confirmer, gate::NodeBoot};
+pub(crate) use self::{
+    apply_progress::ApplyProgress, confirm::Confirmer, gate::NodeBoot, write_brake::WriteBrake,
+};
 pub use self::{
     gate::{Gate, OpenGate, PeerRefusal, admit, header},
     leadership::{Leader, TransferError},

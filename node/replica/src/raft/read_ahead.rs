@@ -29,11 +29,6 @@ impl ReadAhead {
         entry
     }
 
-    /// Bytes that are counted now.
-    pub(super) fn bytes(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
-
     /// Subtracts the bytes of applied entries. Those of a start were never added.
     pub(super) fn release(&self, applied_bytes: usize) {
         let subtract = |bytes: usize| Some(bytes.saturating_sub(applied_bytes));

@@ -21,8 +21,8 @@ use spine_storage::log::Position;
 use tokio::{runtime::Handle, sync::watch};
 
 use super::{
+    WriteBrake,
     applier::{Applier, CommittedEntries},
-    apply_brake::ApplyBrake,
     log_store::RaftLog,
     read_ahead::command_bytes,
     snapshot::{self, ExistingSnapshot, SnapshotData, SnapshotOffers},
@@ -80,7 +80,7 @@ pub(super) struct StateMachine {
     applier: Option<Applier>,
     /// Steps of work that this task may still do before it lets Raft's other tasks run.
     steps_left: u64,
-    brake: ApplyBrake,
+    brake: WriteBrake,
     main: Handle,
     applied: watch::Receiver<Applied>,
     checkpointed: watch::Receiver<Option<SnapshotMeta>>,
@@ -101,7 +101,7 @@ impl StateMachine {
     ) -> Self {
         Self {
             applied: applier.applied(),
-            brake: ApplyBrake::new(applier.memory().clone()),
+            brake: WriteBrake::new(applier.memory().clone()),
             applier: Some(applier),
             steps_left: SHORT_APPLY_STEPS_MAX,
             main: Handle::current(),
@@ -142,7 +142,7 @@ impl StateMachine {
             tokio::task::yield_now().await;
             self.steps_left = SHORT_APPLY_STEPS_MAX;
         }
-        let bytes = bytes_of(&entries);
+        self.brake.pass(bytes_of(&entries)).await;
         let applier = self.applier.as_mut().ok_or_else(ended)?;
         let apply = || applier.apply_short(&mut entries, &mut self.steps_left, &self.main);
         // openraft would notice a panic only with the next entry.
@@ -153,8 +153,6 @@ impl StateMachine {
             )
             .await?;
         }
-        let backlog_bytes = self.log.read_ahead().bytes().max(bytes);
-        self.brake.after(bytes, backlog_bytes).await;
         Ok(())
     }
 
