@@ -27,6 +27,8 @@ pub mod draw;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod excess;
+#[doc(hidden)]
+pub mod fair;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub use spine_model::config_entry::gateway;

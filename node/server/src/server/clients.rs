@@ -16,33 +16,19 @@ mod requests;
 mod usage;
 
 use std::{
-    net::{IpAddr, Ipv6Addr},
     pin::Pin,
     task::{Context, Poll},
 };
 
 use axum::body::{Body, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+pub(super) use spine_registry::fair::counted_address;
 
 pub(super) use self::{
     connections::{Admission, ClientConnection, ClientConnections},
     memory::{ClientMemory, ConnectionMemory, has_priority},
     requests::ClientRequests,
 };
-
-/// Length of the prefix that a provider gives to one customer with IPv6, in bits.
-const IPV6_PREFIX_BITS: u32 = 64;
-
-/// Address by which a client is counted. A client with IPv6 has 2⁶⁴ addresses, so they count as one.
-pub(super) fn counted_address(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V4(address) => address.into(),
-        IpAddr::V6(address) => {
-            let prefix = address.to_bits() & (u128::MAX << (128 - IPV6_PREFIX_BITS));
-            Ipv6Addr::from_bits(prefix).into()
-        }
-    }
-}
 
 /// Body of a response with a guard that is dropped when the body has been sent, or the client is gone.
 struct GuardedBody<G> {
@@ -67,18 +53,5 @@ impl<G: Unpin> HttpBody for GuardedBody<G> {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_network_of_ipv6_counts_as_one_client() {
-        let counted = |address: &str| counted_address(address.parse().unwrap()).to_string();
-        assert_eq!(counted("10.0.0.7"), "10.0.0.7");
-        assert_eq!(counted("::ffff:10.0.0.7"), "10.0.0.7");
-        assert_eq!(counted("2001:db8:1:2:3::4"), "2001:db8:1:2::");
     }
 }

@@ -12,12 +12,9 @@ use axum::{
 use parking_lot::Mutex;
 use spine_consul::host::{FOLLOW, path};
 use spine_core::Dialect;
-use spine_registry::{Registry, access::Sender, excess::Excess};
+use spine_registry::{Registry, access::Sender, client_address, excess::Excess, fair::Client};
 
-use super::{
-    ClientConnection, ClientConnections, GuardedBody, counted_address,
-    usage::{Client, ClientUsage},
-};
+use super::{ClientConnection, ClientConnections, GuardedBody, usage::ClientUsage};
 use crate::{
     config::ClientLimits,
     limits::HOST_QUERIES_MAX,
@@ -169,15 +166,7 @@ fn client(registry: &dyn Registry, dialect: Dialect, request: &Request) -> Clien
             spine_consul::credential_of(request.uri(), request.headers())
         }
     };
-    let address = request.extensions().get::<ConnectInfo<SocketAddr>>();
-    let address = address.map(|ConnectInfo(address)| *address);
-    if credential.is_some() {
-        let peer = address.map(|address| Arc::from(address.to_string()));
-        let sender = Sender { credential: credential.as_ref(), dialect, peer: peer.as_ref() };
-        let state = registry.hub().newest();
-        if let Some(id) = registry.access().credential_id(&state, sender) {
-            return Client::Credential(id);
-        }
-    }
-    address.map_or(Client::Local, |address| Client::Address(counted_address(address.ip())))
+    let peer = client_address::of(request.extensions());
+    let sender = Sender { credential: credential.as_ref(), dialect, peer: peer.as_ref() };
+    Client::of_sender(registry.access(), &registry.hub().newest(), sender)
 }

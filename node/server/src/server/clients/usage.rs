@@ -1,27 +1,13 @@
 //! Requests of each client: how many in a second, and how many at once. Pure: the caller gives the time.
 
-use std::{collections::HashMap, net::IpAddr, time::Duration};
+use std::{collections::HashMap, time::Duration};
 
-use spine_core::access::CredentialId;
-use spine_registry::excess::Excess;
+use spine_registry::{excess::Excess, fair::Client};
 
 use crate::config::ClientLimits;
 
 /// One second.
 const SECOND: Duration = Duration::from_secs(1);
-
-/// Client whose requests are counted together.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Client {
-    /// Holder of a credential.
-    Credential(CredentialId),
-    /// Clients at a network address, without a valid credential.
-    Address(IpAddr),
-    /// Clients of the Unix socket, without a valid credential.
-    Local,
-    /// All clients that are beyond the size of the table.
-    Others,
-}
 
 /// Use that the clients make of this server.
 ///

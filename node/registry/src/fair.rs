@@ -1,0 +1,9 @@
+//! Fair use of a server: the names of its clients, and a queue in which they take turns.
+
+mod client;
+mod queue;
+
+pub use self::{
+    client::{Client, counted_address},
+    queue::{Cost, FairQueue},
+};
