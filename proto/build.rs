@@ -11,6 +11,7 @@ const NATIVE: &[&str] = &[
     "spine/v1/catalog.proto",
     "spine/v1/common.proto",
     "spine/v1/event.proto",
+    "spine/v1/feed.proto",
     "spine/v1/governance.proto",
     "spine/v1/health.proto",
     "spine/v1/identity.proto",
@@ -58,6 +59,7 @@ const SECRET: &[&str] = &[
     ".spine.v1.PutObjectRequest",
     ".spine.v1.PutSecretRequest",
     ".spine.v1.RestoreSnapshotRequest",
+    ".spine.v1.Subscription",
 ];
 
 /// Types that released programs may compare and hash, and their parts. prost derives that for no message that

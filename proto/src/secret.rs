@@ -49,4 +49,4 @@ macro_rules! opaque {
 }
 
 opaque!(EnrollRequest, EnrollResponse, InviteResponse, Object, PutObjectRequest);
-opaque!(CreateFirstTokenRequest, CreateFirstTokenResponse, RestoreSnapshotRequest);
+opaque!(CreateFirstTokenRequest, CreateFirstTokenResponse, RestoreSnapshotRequest, Subscription);

@@ -15,6 +15,7 @@ mod catalog;
 mod decode;
 mod encode;
 mod events;
+mod feed;
 mod filter;
 mod governance;
 mod health;
@@ -53,6 +54,14 @@ pub mod internal {
         decode::{check_update, deregister},
         registration::{decode, encode},
     };
+
+    /// The client's side of the feed.
+    pub mod feed {
+        pub use crate::feed::{
+            copy::{ListCopy, ListHead},
+            stored::{decode_stored, encode_stored},
+        };
+    }
 
     /// Metadata key with the node of a host. Its agent adds it to every response, and to the calls in which
     /// `_agent` may stand for that node.
