@@ -37,14 +37,25 @@ pub struct ShuffledPage {
     pub has_more: bool,
 }
 
+impl ShuffledInstances {
+    /// Answers the query from all endpoints of the service, as [`ServiceHealth`] gives them.
+    pub fn page_of(&self, all: &[Arc<Endpoint>]) -> ShuffledPage {
+        let ranks = shuffle(0..all.len(), self.seed).take(self.positions.end).skip(self.positions.start);
+        let endpoints = ranks.map(|rank| &*all[rank]).filter(|endpoint| self.has_tag(&endpoint.instance));
+        ShuffledPage { endpoints: endpoints.cloned().collect(), has_more: self.positions.end < all.len() }
+    }
+
+    fn has_tag(&self, instance: &Instance) -> bool {
+        let tags = &instance.service.tags;
+        self.tag.as_ref().is_none_or(|tag| tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
+    }
+}
+
 impl Query for ShuffledInstances {
     type Value = ShuffledPage;
 
     fn ask(&self, state: &State) -> Answer<ShuffledPage> {
-        let has_tag = |instance: &&Arc<Instance>| {
-            let tags = &instance.service.tags;
-            self.tag.as_ref().is_none_or(|tag| tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
-        };
+        let has_tag = |instance: &&Arc<Instance>| self.has_tag(instance);
         let instances = state.shuffled(&self.service, self.seed, self.positions.clone()).filter(has_tag);
         let endpoints = state.endpoints_among(&self.service, instances);
         let has_more = self.positions.end < state.catalog().ranks_of(&self.service).len();

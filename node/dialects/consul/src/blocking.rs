@@ -15,7 +15,7 @@ use spine_registry::{
 };
 use tokio::time::Instant;
 
-use super::{call::Call, error::Failure};
+use super::{call::Call, error::Failure, params::Params};
 use crate::limits;
 
 /// Result of a query, with the response headers that describe it.
@@ -93,7 +93,7 @@ impl Call {
         head: &ViewFn<'_, Answer<()>>,
     ) -> Result<RequestedView, Failure> {
         let mut source = self.source()?;
-        let wait = self.wait()?;
+        let wait = self.params.wait()?;
         if self.params.has("cached") && !self.params.has("consistent") {
             source = self.cached_source();
         }
@@ -140,9 +140,18 @@ impl Call {
         Ok(if stale && fresh_enough { Source::Server } else { Source::Leader })
     }
 
+    /// Extends a wait by a random time of up to 1/16, so that requests that started together don't end
+    /// together.
+    pub(crate) fn spread(&self, wait: Duration) -> Duration {
+        let sixteenth = u64::try_from((wait / 16).as_millis()).expect("waits are bounded");
+        wait + Duration::from_millis(self.dialect.draw() % (sixteenth + 1))
+    }
+}
+
+impl Params {
     /// Index that the client has, and the time for which it waits for another. `None` if it doesn't wait.
     pub(crate) fn wait(&self) -> Result<Option<(Index, Duration)>, Failure> {
-        let index = match self.params.text("index") {
+        let index = match self.text("index") {
             Some(text) => text.parse().map_err(|_| Failure::InvalidIndex)?,
             None => 0,
         };
@@ -152,18 +161,11 @@ impl Call {
 
     /// Value of `?wait`, limited to the permitted range.
     pub(crate) fn wait_asked(&self) -> Result<Duration, Failure> {
-        match self.params.duration("wait") {
+        match self.duration("wait") {
             None | Some(Ok(Duration::ZERO)) => Ok(limits::WAIT_DEFAULT),
             Some(Ok(wait)) => Ok(wait.min(limits::WAIT_MAX)),
             Some(Err(())) => Err(Failure::InvalidWait),
         }
-    }
-
-    /// Extends a wait by a random time of up to 1/16, so that requests that started together don't end
-    /// together.
-    pub(crate) fn spread(&self, wait: Duration) -> Duration {
-        let sixteenth = u64::try_from((wait / 16).as_millis()).expect("waits are bounded");
-        wait + Duration::from_millis(self.dialect.draw() % (sixteenth + 1))
     }
 }
 
@@ -172,33 +174,40 @@ const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader")
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 const EFFECTIVE_CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
 const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
-const FILTERED_BY_ACLS: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
+pub(crate) const FILTERED_BY_ACLS: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
 
 impl RequestedView {
     /// Headers of a response whose result has this index.
     pub(crate) fn headers(&self, index: Index, status: &NodeStatus) -> HeaderMap {
-        let (age, effective) = match self.source.consistency() {
+        self.source.headers(index, status.leader.is_some(), status.last_contact)
+    }
+}
+
+impl Source {
+    /// Headers of a result from this source, on a server that last heard the leader so long ago.
+    pub(crate) fn headers(self, index: Index, has_leader: bool, last_contact: Option<Duration>) -> HeaderMap {
+        let (age, effective) = match self.consistency() {
             // The leader has just confirmed the state.
             Consistency::Linearizable => (Duration::ZERO, "consistent"),
-            Consistency::Stale => (status.last_contact.unwrap_or(Duration::MAX), "stale"),
+            Consistency::Stale => (last_contact.unwrap_or(Duration::MAX), "stale"),
         };
         // Clients read a signed number of milliseconds and convert it to nanoseconds, which must not
         // overflow.
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX).min(i64::MAX as u64 / 1_000_000);
-        let known_leader = if status.leader.is_some() { "true" } else { "false" };
+        let known_leader = if has_leader { "true" } else { "false" };
         let mut headers = HeaderMap::from_iter([
             (INDEX, HeaderValue::from(index.0.max(1))),
             (KNOWN_LEADER, HeaderValue::from_static(known_leader)),
             (LAST_CONTACT, HeaderValue::from(age_ms)),
             (EFFECTIVE_CONSISTENCY, HeaderValue::from_static(effective)),
         ]);
-        match self.source {
-            Source::Leader | Source::Server => {}
-            Source::CacheMiss { .. } => {
+        match self {
+            Self::Leader | Self::Server => {}
+            Self::CacheMiss { .. } => {
                 headers.insert(X_CACHE, HeaderValue::from_static("MISS"));
             }
-            Source::CacheHit => {
-                let age = status.last_contact.unwrap_or_default();
+            Self::CacheHit => {
+                let age = last_contact.unwrap_or_default();
                 headers.insert(X_CACHE, HeaderValue::from_static("HIT"));
                 headers.insert(header::AGE, HeaderValue::from(age.as_secs()));
             }

@@ -127,8 +127,7 @@ impl Call {
 
     /// Compiles the `?filter` of the request, if there is one, for elements with these fields.
     pub(crate) fn filter(&self, fields: &'static Fields) -> Result<ElementFilter, Failure> {
-        let filter = self.params.filter.as_ref().map(|filter| filter.for_fields(fields));
-        Ok(ElementFilter(filter.transpose()?))
+        ElementFilter::of(&self.params, fields)
     }
 
     /// Response with a value as JSON.
@@ -176,6 +175,11 @@ impl Call {
 pub(crate) struct ElementFilter(Option<Filter>);
 
 impl ElementFilter {
+    pub(crate) fn of(params: &Params, fields: &'static Fields) -> Result<Self, Failure> {
+        let filter = params.filter.as_ref().map(|filter| filter.for_fields(fields));
+        Ok(Self(filter.transpose()?))
+    }
+
     /// Returns true if an element is kept.
     pub(crate) fn holds(&self, element: &impl Serialize) -> bool {
         self.0.as_ref().is_none_or(|filter| filter.holds(element))

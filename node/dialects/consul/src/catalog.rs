@@ -8,8 +8,7 @@ use std::{
 use serde::Serialize;
 use spine_core::{
     AllEndpoints, CheckId, Command, Deregister, Endpoint, InstanceId, MeshEndpoints, Node, NodeName,
-    NodeServices, NodeWithInstances, Nodes, Query, Rejection, Scope, Service, ServiceHealth, ServiceName,
-    Services, Target,
+    NodeServices, NodeWithInstances, Nodes, Rejection, Scope, ServiceHealth, ServiceName, Services, Target,
 };
 use spine_model::{Reader, catalog::RegisterBody};
 
@@ -19,7 +18,9 @@ use super::{
     coordinate::near::{self, Origin},
     error::Failure,
     filter::{CATALOG_SERVICE, NODE, SERVICE},
+    instances::{self, Form},
     list::Shape,
+    params::Params,
     wire::{CatalogServiceWire, InOrder, NodeWire, ServiceWire},
 };
 
@@ -70,8 +71,8 @@ pub(crate) async fn datacenters(call: Call) -> HandlerResult {
 pub(crate) struct NodeMeta(BTreeSet<(String, String)>);
 
 impl NodeMeta {
-    pub(crate) fn of(call: &Call) -> Self {
-        let pairs = call.params.all("node-meta").filter(|pair| !pair.is_empty());
+    pub(crate) fn of(params: &Params) -> Self {
+        let pairs = params.all("node-meta").filter(|pair| !pair.is_empty());
         Self(pairs.map(|pair| pair.split_once(':').unwrap_or((pair, ""))).map(owned).collect())
     }
 
@@ -86,23 +87,10 @@ fn owned((key, value): (&str, &str)) -> (String, String) {
     (key.to_owned(), value.to_owned())
 }
 
-/// `?tag`: tags that an instance must have, ignoring case.
-pub(crate) struct Tags(BTreeSet<String>);
-
-impl Tags {
-    pub(crate) fn of(call: &Call) -> Self {
-        Self(call.params.all("tag").filter(|tag| !tag.is_empty()).map(str::to_lowercase).collect())
-    }
-
-    pub(crate) fn fit(&self, service: &Service) -> bool {
-        self.0.iter().all(|wanted| service.tags.iter().any(|tag| tag.to_lowercase() == *wanted))
-    }
-}
-
 /// Lists all nodes.
 pub(crate) async fn nodes(call: Call) -> HandlerResult {
     let keep = call.filter(&NODE)?;
-    let meta = NodeMeta::of(&call);
+    let meta = NodeMeta::of(&call.params);
     let near = Origin::of(&call).await?;
     let origin = near.clone();
     let list = move |call: &Call, mut nodes: Vec<Arc<Node>>| {
@@ -121,7 +109,7 @@ pub(crate) async fn services(call: Call) -> HandlerResult {
         return call.respond(Services, |call, services| call.json(&by_name(&services))).await;
     }
     let keep = call.filter(&CATALOG_SERVICE)?;
-    let meta = NodeMeta::of(&call);
+    let meta = NodeMeta::of(&call.params);
     let list = move |call: &Call, endpoints: Vec<Endpoint>| {
         let mut services: BTreeMap<ServiceName, BTreeSet<Arc<str>>> = BTreeMap::new();
         for endpoint in endpoints.iter().filter(|endpoint| meta.fits(&endpoint.node)) {
@@ -141,36 +129,12 @@ fn by_name(services: &BTreeMap<ServiceName, BTreeSet<Arc<str>>>) -> InOrder<&str
 
 /// Lists the instances of a service.
 pub(crate) async fn service(call: Call) -> HandlerResult {
-    endpoints(call, ServiceHealth).await
+    instances::list(call, Form::Catalog, ServiceHealth).await
 }
 
 /// Lists the instances that take the mesh's connections for a service.
 pub(crate) async fn connect(call: Call) -> HandlerResult {
-    endpoints(call, MeshEndpoints).await
-}
-
-async fn endpoints<Q>(call: Call, query: fn(ServiceName) -> Q) -> HandlerResult
-where
-    Q: Query<Value = Vec<Endpoint>> + 'static,
-{
-    let name = ServiceName::parse(&call.name_or(Failure::MissingServiceName)?)?;
-    let keep = call.filter(&CATALOG_SERVICE)?;
-    let meta = NodeMeta::of(&call);
-    let tags = Tags::of(&call);
-    let near = Origin::of(&call).await?;
-    let origin = near.clone();
-    let list = move |call: &Call, mut endpoints: Vec<Endpoint>| {
-        near::sort(origin.as_ref(), &mut endpoints, |row| (&row.node, Some(&row.instance)));
-        endpoints.retain(|Endpoint { node, instance, .. }| {
-            meta.fits(node)
-                && tags.fit(&instance.service)
-                && keep.holds_for(|| CatalogServiceWire::of(node, instance, call.datacenter()))
-        });
-        call.json_rows(Shape::List, endpoints, |Endpoint { node, instance, .. }, datacenter, piece| {
-            piece.push(&CatalogServiceWire::of(node, instance, datacenter));
-        })
-    };
-    call.respond_near(near, query(name), list).await
+    instances::list(call, Form::Catalog, MeshEndpoints).await
 }
 
 /// Reads a node with its services by ID; `null` if the node doesn't exist.

@@ -84,7 +84,7 @@ async fn list(call: Call) -> HandlerResult {
         Some(text) => text.parse().map_err(|_| Failure::InvalidIndex)?,
         None => 0,
     };
-    let until = Instant::now() + call.spread(call.wait_asked()?);
+    let until = Instant::now() + call.spread(call.params.wait_asked()?);
     let is_known = |view: &View| -> Result<Option<Interest>, Error> {
         let Answer { value, interest, .. } = view.ask(&query)?;
         Ok((index_of_newest(&value) == known).then_some(interest))

@@ -1,19 +1,20 @@
 //! `/v1/health/`: checks, and instances with their nodes and checks.
 
 use spine_core::{
-    AllChecks, CheckView, Endpoint, HeadOf, MeshEndpoints, NodeChecks, NodeName, Query, ServiceChecks,
-    ServiceHealth, ServiceName, Status,
+    AllChecks, CheckView, HeadOf, MeshEndpoints, NodeChecks, NodeName, ServiceChecks, ServiceHealth,
+    ServiceName, Status,
 };
 
 use super::{
     call::{Call, ElementFilter, HandlerResult},
-    catalog::{NodeMeta, Tags},
+    catalog::NodeMeta,
     coordinate::near::{self, Origin},
     error::Failure,
-    filter::{CHECK, ENDPOINT},
+    filter::CHECK,
+    instances::{self, Form},
     list::Shape,
     reply::Reply,
-    wire::{CheckWire, EndpointWire},
+    wire::CheckWire,
 };
 
 /// Lists the checks of a node and of the instances on it.
@@ -56,45 +57,19 @@ fn sorted_list(keep: ElementFilter, near: Option<Origin>) -> impl FnOnce(&Call, 
 }
 
 fn list(call: &Call, keep: &ElementFilter, mut checks: Vec<CheckView>) -> Reply {
-    let meta = NodeMeta::of(call);
+    let meta = NodeMeta::of(&call.params);
     checks.retain(|view| meta.fits(&view.node) && keep.holds_for(|| CheckWire::of_view(view)));
     call.json_rows(Shape::List, checks, |view, _, piece| piece.push(&CheckWire::of_view(view)))
 }
 
 /// Lists the instances of a service with their nodes and checks.
 pub(crate) async fn service(call: Call) -> HandlerResult {
-    endpoints(call, ServiceHealth).await
+    instances::list(call, Form::Health, ServiceHealth).await
 }
 
 /// Lists the instances that take the mesh's connections for a service.
 pub(crate) async fn connect(call: Call) -> HandlerResult {
-    endpoints(call, MeshEndpoints).await
-}
-
-async fn endpoints<Q>(call: Call, query: fn(ServiceName) -> Q) -> HandlerResult
-where
-    Q: Query<Value = Vec<Endpoint>> + 'static,
-{
-    let name = ServiceName::parse(&call.name_or(Failure::MissingServiceName)?)?;
-    let passing = call.params.switch("passing")?.unwrap_or(false);
-    let keep = call.filter(&ENDPOINT)?;
-    let meta = NodeMeta::of(&call);
-    let tags = Tags::of(&call);
-    let near = Origin::of(&call).await?;
-    let origin = near.clone();
-    let list = move |call: &Call, mut endpoints: Vec<Endpoint>| {
-        near::sort(origin.as_ref(), &mut endpoints, |row| (&row.node, Some(&row.instance)));
-        endpoints.retain(|endpoint| {
-            meta.fits(&endpoint.node)
-                && tags.fit(&endpoint.instance.service)
-                && (!passing || endpoint.status() == Status::Passing)
-                && keep.holds_for(|| EndpointWire::of(endpoint, call.datacenter()))
-        });
-        call.json_rows(Shape::List, endpoints, |endpoint, datacenter, piece| {
-            piece.push(&EndpointWire::of(endpoint, datacenter));
-        })
-    };
-    call.respond_near(near, query(name), list).await
+    instances::list(call, Form::Health, MeshEndpoints).await
 }
 
 /// Returns an empty list, because there are no instances of Consul's kinds of gateways.

@@ -49,6 +49,30 @@ pub const LOCKED: HeaderName = HeaderName::from_static("x-spine-locked");
 /// the server's [`Statement`]. Servers before release 0.6.0 send none.
 pub const RIGHTS: HeaderName = HeaderName::from_static("x-spine-rights");
 
+/// Header of a DNS question that asks for the server's [`DnsProfile`], and of the response that has it in JSON.
+pub const DNS_PROFILE: HeaderName = HeaderName::from_static("x-spine-dns-profile");
+
+/// Settings with which a server answers DNS questions for services. With them, an agent gives the same answers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
+pub struct DnsProfile {
+    /// Domains whose names are answered.
+    pub domains: Vec<String>,
+    /// Name of the datacenter.
+    pub datacenter: Arc<str>,
+    /// True if instances with warnings are left out.
+    pub only_passing: bool,
+    /// Times for which clients may keep the answers, by the names of services or their beginnings.
+    pub service_ttls: Vec<(String, Duration)>,
+    /// True if the server passes other questions to recursors.
+    pub has_recursors: bool,
+    /// True if an answer with only some addresses asks the client to use TCP.
+    pub truncate: bool,
+    /// True if the server has a credential for DNS.
+    pub has_credential: bool,
+}
+
 /// Registration of a host, which begins its lease.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]

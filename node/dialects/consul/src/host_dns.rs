@@ -2,18 +2,22 @@
 //! are DNS messages, which the server process answers.
 
 use bytes::Bytes;
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 use spine_core::NodeName;
 use spine_registry::registry::{Consistency, Credential};
 
 use crate::{
     call::{Call, HandlerResult},
     error::Failure,
+    host::DNS_PROFILE,
     limits::HOST_DNS_BYTES_MAX,
     reply::Reply,
     routes::{Route, route_table},
     unsupported,
 };
+
+/// A longer header could make the agent refuse the response.
+const PROFILE_BYTES_MAX: usize = 8 << 10;
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {
@@ -51,5 +55,13 @@ async fn answer(call: Call) -> HandlerResult {
     let answer = call.settings().host.answer_dns(question);
     let answer = answer.ok_or_else(|| unsupported::error("DNS in a program that embeds this API"))?;
     let answer = answer.await.ok_or_else(|| Failure::bad_request("The body is not a DNS question"))?;
-    Ok(Reply::bytes(StatusCode::OK, "application/dns-message", answer.into()))
+    let reply = Reply::bytes(StatusCode::OK, "application/dns-message", answer.into());
+    Ok(reply.with_all(profile(&call).map(|profile| (DNS_PROFILE, profile)).into_iter().collect()))
+}
+
+/// Value of the header [`DNS_PROFILE`], if the agent asks for it. Without it, the agent passes on all questions.
+fn profile(call: &Call) -> Option<HeaderValue> {
+    call.headers.get(DNS_PROFILE)?;
+    let profile = serde_json::to_vec(&call.settings().host.dns_profile()?).ok()?;
+    HeaderValue::from_bytes(&profile).ok().filter(|profile| profile.len() <= PROFILE_BYTES_MAX)
 }

@@ -28,6 +28,8 @@ mod health;
 #[doc(hidden)]
 pub mod host;
 mod host_dns;
+#[doc(hidden)]
+pub mod instances;
 mod kv;
 pub mod limits;
 mod list;
@@ -144,6 +146,12 @@ pub trait Host: Send + Sync {
     /// Answers a DNS question of a host. `None` if this process has no DNS. The future gives `None` if the
     /// message is no question.
     fn answer_dns(&self, _question: HostQuestion) -> Option<BoxFuture<'static, Option<Vec<u8>>>> {
+        None
+    }
+
+    /// Settings with which [`answer_dns`](Self::answer_dns) answers for services.
+    #[doc(hidden)]
+    fn dns_profile(&self) -> Option<host::DnsProfile> {
         None
     }
 }

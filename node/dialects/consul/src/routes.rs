@@ -198,7 +198,7 @@ pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<
     reply.into_response(&dialect.sending)
 }
 
-const DEFAULT_ACL_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
+pub(crate) const DEFAULT_ACL_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 
 async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResult {
     let whole = parts.uri.path();

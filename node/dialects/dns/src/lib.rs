@@ -19,6 +19,8 @@
 mod alias;
 mod allowance;
 mod choice;
+#[doc(hidden)]
+pub mod copied;
 mod encode;
 pub mod limits;
 mod lookup;
@@ -123,6 +125,12 @@ impl Dns {
     /// `fallback`.
     pub fn use_credential(&self, preferred: Option<&Credential>, fallback: Option<&Credential>) {
         *self.credential.write() = preferred.or(self.settings.credential.as_ref()).or(fallback).cloned();
+    }
+
+    /// Settings with the credential in use.
+    #[doc(hidden)]
+    pub fn settings(&self) -> Settings {
+        Settings { credential: self.credential.read().clone(), ..self.settings.clone() }
     }
 
     /// Answers a message. Takes any bytes. It may compile the template of a prepared query, so a thread that

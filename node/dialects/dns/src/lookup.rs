@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 use hickory_proto::rr::{Name, RData, Record, RecordType, rdata::CNAME};
 use spine_core::{
     AddressHolder, AddressHolders, Endpoint, ExecutePreparedQuery, ExecutionPage, HasOnlyIpv4, Members, Node,
-    NodeName, NodeServices, ServiceName, ShuffledInstances, Status, Ttl, member::MemberStatus,
+    NodeName, NodeServices, ServiceName, ShuffledInstances, ShuffledPage, Status, Ttl, member::MemberStatus,
 };
 use spine_registry::{registry::Error, view::View};
 
@@ -13,8 +13,8 @@ use super::{choice::Choice, question::Subject, records, settings::Settings};
 use crate::limits::DNS_SERVERS_MAX;
 
 /// Question to the registry.
-pub(super) struct Lookup<'a> {
-    pub(super) view: &'a View,
+pub(super) struct Lookup<'a, S = View> {
+    pub(super) view: &'a S,
     pub(super) settings: &'a Settings,
     /// Node of the asking host, or else of this server.
     pub(super) agent: &'a NodeName,
@@ -30,6 +30,31 @@ pub(super) struct Lookup<'a> {
     pub(super) order: u64,
     /// True if this thread may compile the template of a prepared query.
     pub(super) may_compile: bool,
+}
+
+/// Source of the instances of a service: the state of a server, or the copy of an agent.
+pub(super) trait Instances {
+    fn page(&self, query: &ShuffledInstances) -> Result<ShuffledPage, Error>;
+
+    /// See [`HasOnlyIpv4`].
+    fn has_only_ipv4(&self, service: ServiceName) -> Result<bool, Error>;
+
+    /// Serial number of the zone.
+    fn serial(&self) -> u64;
+}
+
+impl Instances for View {
+    fn page(&self, query: &ShuffledInstances) -> Result<ShuffledPage, Error> {
+        Ok(self.ask(query)?.value)
+    }
+
+    fn has_only_ipv4(&self, service: ServiceName) -> Result<bool, Error> {
+        Ok(self.ask(&HasOnlyIpv4(service))?.value)
+    }
+
+    fn serial(&self) -> u64 {
+        self.index().0
+    }
 }
 
 /// Answer of the registry.
@@ -102,29 +127,6 @@ impl Lookup<'_> {
         Ok(found)
     }
 
-    fn authority(&self) -> Option<Record> {
-        records::authority(&self.domain, self.view.index().0)
-    }
-
-    fn service(&self, name: &str, tag: Option<&str>) -> Result<Found, Error> {
-        let Ok(service) = ServiceName::parse(name) else {
-            return Ok(Found::default());
-        };
-        let ttl = self.settings.service_ttls.of(name);
-        let (tag, mut choice) = (tag.map(Arc::from), Choice::new(self.items_max));
-        loop {
-            let positions = choice.next_page();
-            let query =
-                ShuffledInstances { service: service.clone(), tag: tag.clone(), seed: self.order, positions };
-            let page = self.view.ask(&query)?.value;
-            let served = page.endpoints.iter().filter(|endpoint| self.is_served(endpoint.status()));
-            choice.add(served.map(|endpoint| self.item(endpoint, ttl)));
-            if !page.has_more || self.is_complete(&choice, name)? {
-                return Ok(choice.found());
-            }
-        }
-    }
-
     /// Instances that a prepared query finds. Resolvers mix the case of a name, so a template sees it in
     /// lower case, as in Consul. One that expects capitals gets the name as it was written.
     fn prepared_query(&self, name: &str) -> Result<Found, Error> {
@@ -170,6 +172,94 @@ impl Lookup<'_> {
         }
     }
 
+    fn node(&self, name: &str) -> Result<Found, Error> {
+        let query = NodeServices { node: name.into() };
+        let Some(found) = self.view.ask(&query)?.value else {
+            return Ok(Found::default());
+        };
+        let node = found.node;
+        let ttl = self.settings.node_ttl;
+        let address = self.node_location(&node, ttl);
+        let is_alias = address.as_ref().is_some_and(|record| record.record_type() == RecordType::CNAME);
+        let describes = matches!(self.wanted, RecordType::TXT | RecordType::ANY) && !is_alias;
+        let meta = node.definition.meta.iter().filter(|_| describes);
+        let meta = meta.filter_map(|(key, value)| records::text(&self.name, ttl, &attribute(key, value)));
+        Ok(Found::existing(address.into_iter().chain(meta)))
+    }
+
+    fn reverse(&self, address: IpAddr) -> Result<Found, Error> {
+        let mut holders = self.view.ask(&AddressHolders { address, limit: 1 })?;
+        if holders.is_restricted {
+            // The reader may see another one.
+            holders = self.view.ask(&AddressHolders { address, limit: usize::MAX })?;
+        }
+        let name = match holders.value.first() {
+            Some(AddressHolder { node, service: None }) => self.node_name(node.as_str()),
+            // The datacenter isn't part of this name, as in Consul.
+            Some(AddressHolder { service: Some(service), .. }) => {
+                let labels = [service.as_str().as_bytes(), b"service"];
+                let name = Name::from_labels(labels).ok();
+                name.and_then(|name| name.append_domain(&self.domain).ok())
+            }
+            None => None,
+        };
+        let pointer = name.map(|target| records::pointer(&self.name, self.settings.node_ttl, target));
+        Ok(Found {
+            exists: pointer.is_some(),
+            is_foreign: pointer.is_none(),
+            items: pointer.into_iter().map(Item::from).collect(),
+            ..Found::default()
+        })
+    }
+
+    fn domain(&self) -> Result<Found, Error> {
+        let mut items = Vec::new();
+        if matches!(self.wanted, RecordType::SOA | RecordType::ANY) {
+            items.extend(self.authority().map(Item::from));
+        }
+        if matches!(self.wanted, RecordType::NS | RecordType::ANY) {
+            let members = self.view.ask(&Members)?.value;
+            let alive = members.iter().filter(|view| view.liveness.status == MemberStatus::Alive);
+            let servers = alive.filter_map(|view| {
+                let name = self.node_name(view.member.name.as_str())?;
+                let address = view.member.host.parse().ok();
+                Some(Item {
+                    additional: Vec::from_iter(
+                        address.map(|address| records::address(&name, self.settings.node_ttl, address)),
+                    ),
+                    answer: records::server(&self.domain, self.settings.node_ttl, name),
+                })
+            });
+            items.extend(servers.take(DNS_SERVERS_MAX));
+        }
+        Ok(Found { exists: true, items, ..Found::default() })
+    }
+}
+
+impl<S: Instances> Lookup<'_, S> {
+    pub(super) fn authority(&self) -> Option<Record> {
+        records::authority(&self.domain, self.view.serial())
+    }
+
+    pub(super) fn service(&self, name: &str, tag: Option<&str>) -> Result<Found, Error> {
+        let Ok(service) = ServiceName::parse(name) else {
+            return Ok(Found::default());
+        };
+        let ttl = self.settings.service_ttls.of(name);
+        let (tag, mut choice) = (tag.map(Arc::from), Choice::new(self.items_max));
+        loop {
+            let positions = choice.next_page();
+            let query =
+                ShuffledInstances { service: service.clone(), tag: tag.clone(), seed: self.order, positions };
+            let page = self.view.page(&query)?;
+            let served = page.endpoints.iter().filter(|endpoint| self.is_served(endpoint.status()));
+            choice.add(served.map(|endpoint| self.item(endpoint, ttl)));
+            if !page.has_more || self.is_complete(&choice, name)? {
+                return Ok(choice.found());
+            }
+        }
+    }
+
     /// True if further instances of a service can't change the answer.
     fn is_complete(&self, choice: &Choice, service: &str) -> Result<bool, Error> {
         if !choice.lacks_records() {
@@ -177,9 +267,7 @@ impl Lookup<'_> {
         }
         Ok(match (self.wanted, ServiceName::parse(service)) {
             (RecordType::A | RecordType::SRV | RecordType::ANY, _) => false,
-            (RecordType::AAAA | RecordType::CNAME, Ok(service)) => {
-                self.view.ask(&HasOnlyIpv4(service))?.value
-            }
+            (RecordType::AAAA | RecordType::CNAME, Ok(service)) => self.view.has_only_ipv4(service)?,
             // Instances have no other records.
             _ => true,
         })
@@ -289,69 +377,6 @@ impl Lookup<'_> {
         let name = Name::from_labels(labels).ok()?;
         name.append_domain(&self.domain).ok()
     }
-
-    fn node(&self, name: &str) -> Result<Found, Error> {
-        let query = NodeServices { node: name.into() };
-        let Some(found) = self.view.ask(&query)?.value else {
-            return Ok(Found::default());
-        };
-        let node = found.node;
-        let ttl = self.settings.node_ttl;
-        let address = self.node_location(&node, ttl);
-        let is_alias = address.as_ref().is_some_and(|record| record.record_type() == RecordType::CNAME);
-        let describes = matches!(self.wanted, RecordType::TXT | RecordType::ANY) && !is_alias;
-        let meta = node.definition.meta.iter().filter(|_| describes);
-        let meta = meta.filter_map(|(key, value)| records::text(&self.name, ttl, &attribute(key, value)));
-        Ok(Found::existing(address.into_iter().chain(meta)))
-    }
-
-    fn reverse(&self, address: IpAddr) -> Result<Found, Error> {
-        let mut holders = self.view.ask(&AddressHolders { address, limit: 1 })?;
-        if holders.is_restricted {
-            // The reader may see another one.
-            holders = self.view.ask(&AddressHolders { address, limit: usize::MAX })?;
-        }
-        let name = match holders.value.first() {
-            Some(AddressHolder { node, service: None }) => self.node_name(node.as_str()),
-            // The datacenter isn't part of this name, as in Consul.
-            Some(AddressHolder { service: Some(service), .. }) => {
-                let labels = [service.as_str().as_bytes(), b"service"];
-                let name = Name::from_labels(labels).ok();
-                name.and_then(|name| name.append_domain(&self.domain).ok())
-            }
-            None => None,
-        };
-        let pointer = name.map(|target| records::pointer(&self.name, self.settings.node_ttl, target));
-        Ok(Found {
-            exists: pointer.is_some(),
-            is_foreign: pointer.is_none(),
-            items: pointer.into_iter().map(Item::from).collect(),
-            ..Found::default()
-        })
-    }
-
-    fn domain(&self) -> Result<Found, Error> {
-        let mut items = Vec::new();
-        if matches!(self.wanted, RecordType::SOA | RecordType::ANY) {
-            items.extend(self.authority().map(Item::from));
-        }
-        if matches!(self.wanted, RecordType::NS | RecordType::ANY) {
-            let members = self.view.ask(&Members)?.value;
-            let alive = members.iter().filter(|view| view.liveness.status == MemberStatus::Alive);
-            let servers = alive.filter_map(|view| {
-                let name = self.node_name(view.member.name.as_str())?;
-                let address = view.member.host.parse().ok();
-                Some(Item {
-                    additional: Vec::from_iter(
-                        address.map(|address| records::address(&name, self.settings.node_ttl, address)),
-                    ),
-                    answer: records::server(&self.domain, self.settings.node_ttl, name),
-                })
-            });
-            items.extend(servers.take(DNS_SERVERS_MAX));
-        }
-        Ok(Found { exists: true, items, ..Found::default() })
-    }
 }
 
 impl Found {
@@ -400,6 +425,13 @@ impl Location {
 /// Reads an IP address. `::ffff:10.0.0.1`, as a JVM may register it, is `10.0.0.1`.
 fn ip(address: &str) -> Option<IpAddr> {
     address.parse().ok().map(|address: IpAddr| address.to_canonical())
+}
+
+/// True if an instance has one address, of IPv4.
+pub(super) fn has_only_ipv4(endpoint: &Endpoint) -> bool {
+    ip(endpoint.address()).is_some_and(|address| address.is_ipv4())
+        && !endpoint.instance.service.tagged_addresses.contains_key("lan_ipv6")
+        && !endpoint.node.definition.tagged_addresses.contains_key("lan_ipv6")
 }
 
 /// Text of an attribute as in RFC 1464. That of a key that begins with `rfc1035-` is the value alone.

@@ -79,6 +79,12 @@ impl fmt::Display for Domain {
 pub struct ServiceTtls(BTreeMap<String, Duration>);
 
 impl ServiceTtls {
+    /// Names with their times.
+    #[doc(hidden)]
+    pub fn entries(&self) -> Vec<(String, Duration)> {
+        self.0.clone().into_iter().collect()
+    }
+
     /// Time for a service: that of its name, or else of the longest beginning.
     pub fn of(&self, service: &str) -> Duration {
         let service = service.to_ascii_lowercase();

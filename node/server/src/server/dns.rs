@@ -15,7 +15,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use spine_consul::{HostQuestion, ServerTokens};
+use spine_consul::{HostQuestion, ServerTokens, host::DnsProfile};
 use spine_dns::{Allowance, AskingHost, Dns, Reply, Transport, Unresolved, limits::DNS_TARGET_TIME_MAX};
 use spine_registry::{Registry, registry::Credential};
 use spine_replica::{World, world::net::Listener};
@@ -139,6 +139,20 @@ impl Parts {
         if let Some(dns) = self.dns.get() {
             dns.use_credential(tokens.dns.as_ref(), tokens.default.as_ref());
         }
+    }
+
+    /// Settings for the agents that answer from their copies. `None` until the server is ready.
+    pub(super) fn profile(&self) -> Option<DnsProfile> {
+        let settings = self.dns.get()?.settings();
+        Some(DnsProfile {
+            domains: settings.domains.iter().map(ToString::to_string).collect(),
+            datacenter: settings.datacenter,
+            only_passing: settings.only_passing,
+            service_ttls: settings.service_ttls.entries(),
+            has_recursors: settings.has_recursors,
+            truncate: settings.truncate,
+            has_credential: settings.credential.is_some(),
+        })
     }
 
     /// Answers a message that the agent of a host passes on. `None` if it is no question.

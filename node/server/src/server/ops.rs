@@ -126,6 +126,10 @@ impl spine_consul::Host for ServerHandles {
         Some(self.dns.clone().answer_host(question).boxed())
     }
 
+    fn dns_profile(&self) -> Option<spine_consul::host::DnsProfile> {
+        self.dns.profile()
+    }
+
     fn bootstrap_was_reset(&self) {
         bootstrap_reset::remove(&self.data_dir);
     }

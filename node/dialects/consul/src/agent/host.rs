@@ -180,7 +180,7 @@ pub(crate) async fn state(call: Call) -> HandlerResult {
     let found = call.query(&HostRows(agents_node(&call)?)).await?;
     let mut state = found.value.map(|host| host_state(host, call.datacenter()));
     if call.params.has("changes")
-        && let (Some(state), Some((seen, _))) = (&mut state, call.wait()?)
+        && let (Some(state), Some((seen, _))) = (&mut state, call.params.wait()?)
     {
         state.keep_changes_after(seen);
     }

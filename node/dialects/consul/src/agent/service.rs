@@ -134,7 +134,7 @@ pub(crate) async fn one(call: Call) -> HandlerResult {
     let id = call.name_or(Failure::MissingServiceId)?;
     let query = InstanceHealth(call.instance_called(InstanceId::parse(&id)?).await?);
     let known = call.params.text("hash");
-    let until = Instant::now() + call.spread(call.wait_asked()?);
+    let until = Instant::now() + call.spread(call.params.wait_asked()?);
     let is_known = |view: &View| -> Result<Option<Interest>, Error> {
         let Answer { value, interest, .. } = view.ask(&query)?;
         let hash = value.map(|found| content_hash(&AgentServiceWire::of(&found.instance, call.datacenter())));

@@ -27,7 +27,7 @@ pub(super) async fn get(call: Call) -> HandlerResult {
     let mut view = registry.consistent_view(&cx).await?;
     let leaf = call.dialect.leaves.get(registry, &view, &service);
     let mut leaf = leaf.inspect_err(|error| log_missing_key(error, &service))?;
-    if let Some((known, wait)) = call.wait()? {
+    if let Some((known, wait)) = call.params.wait()? {
         let renewal = Duration::from_millis(leaf.term.renew_at.0.saturating_sub(ca::now(registry, &view).0));
         let until = Instant::now() + call.spread(wait).min(renewal);
         let is_known = |view: &View| Ok((index(view, &leaf)? == known).then(|| vec![Topic::CaRoots]));
