@@ -14,6 +14,7 @@ mod multiplexed;
 mod patience;
 mod reply;
 mod search;
+mod spread;
 #[cfg(test)]
 pub(super) mod tests;
 mod tls;
@@ -47,6 +48,7 @@ pub(super) use self::{
 use self::{
     connection::{Failure, FailureKind, Server},
     reply::Intake,
+    spread::Spread,
 };
 use super::disk;
 
@@ -83,6 +85,7 @@ pub(super) struct Servers {
     list: Mutex<Vec<PoolEntry>>,
     /// Asks the watchdog to look at once.
     recheck: Notify,
+    spread: Spread,
     for_agent: Intake,
     for_programs: Intake,
 }
@@ -136,6 +139,8 @@ pub(super) struct ServerRequest {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lane {
     Agent,
+    /// Requests of the agent for which nobody waits. They [pause](spread) after the loss of a server.
+    Background,
     Programs,
     /// Reads of programs whose response may be long. They stay off the multiplexed connection, because a server
     /// closes a connection on which too much is unread.
@@ -249,6 +254,7 @@ impl Servers {
             .and_then(|found| found.parse::<ServerAddress>().ok());
         let members = watch::Sender::new(if is_same_cluster { before.members } else { Vec::new() });
         let servers = Self {
+            spread: Spread::new(&host, dialer.lease),
             dialer,
             host,
             given,
@@ -337,9 +343,13 @@ impl Servers {
         self.best_health() <= Health::Untried
     }
 
-    /// Returns the health before.
+    /// Returns the health before. The loss of the server in use begins the [pause](spread).
     fn set_health(&self, server: &Arc<Server>, health: Health) -> Option<Health> {
         let mut list = self.list.lock();
+        let in_use = list.iter().find(|known| known.health == Health::Ready);
+        if health != Health::Ready && in_use.is_some_and(|known| Arc::ptr_eq(&known.server, server)) {
+            self.spread.begin();
+        }
         let known = list.iter_mut().find(|known| Arc::ptr_eq(&known.server, server))?;
         Some(std::mem::replace(&mut known.health, health))
     }
@@ -367,6 +377,7 @@ impl Servers {
         let mut reasons = Vec::new();
         let mut may_have_arrived = false;
         let mut leaderless = None;
+        self.await_turn(request.lane).await;
         let mut servers = self.in_order();
         while !servers.is_empty() {
             let server = servers.remove(0);
@@ -412,6 +423,8 @@ impl Servers {
             // The watchdog may have found meanwhile that others are silent, too. The client waits for one
             // only.
             let has_waited = began.elapsed() > QUICK_FAILURE;
+            self.spread.begin();
+            self.await_turn(request.lane).await;
             let is_silent = |server: &Arc<Server>| self.has_health(server, Health::Silent);
             servers.sort_by_key(is_silent);
             if has_waited && servers.first().is_some_and(is_silent) {
@@ -423,6 +436,14 @@ impl Servers {
             Err(NoAnswer::Unknown(reasons))
         } else {
             leaderless.ok_or(NoAnswer::Unreachable(reasons))
+        }
+    }
+
+    /// Waits until a request of this lane may connect after the loss of a server.
+    pub(super) async fn await_turn(&self, lane: Lane) {
+        match lane {
+            Lane::Background => self.spread.wait().await,
+            Lane::Agent | Lane::Programs | Lane::LongReads => self.spread.end(),
         }
     }
 
@@ -463,6 +484,7 @@ impl Servers {
     /// head of the response may take any time. Its body is cut if the server [pauses](LongAnswer::into_body) too
     /// long. Only a refusal of the credential is read whole.
     pub(super) async fn stream(&self, request: &ServerRequest, body: Body) -> Result<Reply, NoAnswer> {
+        self.spread.end();
         let server = self.in_order().into_iter().next();
         let server = server.ok_or_else(|| NoAnswer::Unreachable("no server is known".to_owned()))?;
         let (response, _) = server.attempt(&self.dialer, request, body, &AtomicBool::new(false)).await?;

@@ -37,6 +37,9 @@ const TABLES: &[&str] = &[
 ];
 /// Time for which a short list is taken to stay short. It covers the interval of a program that polls.
 const SHORT_FOR: Duration = Duration::from_mins(15);
+/// Further time for a long read, which waits for its turn at a busy server. No other server would get it, and the
+/// watchdog ends it if its server hangs.
+const LONG_READ_DELAY_MAX: Duration = Duration::from_secs(24);
 /// Bytes that an entry takes beside its texts.
 const ENTRY_BYTES: usize = 256;
 
@@ -78,7 +81,8 @@ impl Sizes {
             _ => true,
         };
         if may_be_long {
-            ServerRequest { lane: Lane::LongReads, suspect_for: Duration::MAX, ..request }
+            let within = request.within + LONG_READ_DELAY_MAX;
+            ServerRequest { lane: Lane::LongReads, suspect_for: Duration::MAX, within, ..request }
         } else {
             ServerRequest { suspect_for: Duration::ZERO, ..request }
         }

@@ -25,7 +25,7 @@ use super::{
     native::{remove_predecessors, send_sidecar},
     offers::{Offers, Origin, Reason, Row, Step, StepRequest},
     reads::{Tick, Version},
-    servers::{Answer, ServerRequest},
+    servers::{Answer, Lane, ServerRequest},
     statements::Inquiry,
     tokens::{Token, TokenHash, TokenKind},
 };
@@ -136,8 +136,10 @@ async fn fetch_if_listed(
         let target = format!("{route}?index={seen}&wait={}ms{changes}", wait.as_millis());
         // The server adds up to a sixteenth to the time that it waits.
         let wait = if seen == 0 { Duration::ZERO } else { wait * 17 / 16 };
+        // Only `follow` waits for changes that long.
+        let lane = if wait >= INTERVAL { Lane::Background } else { Lane::Agent };
         let request =
-            ServerRequest { within: wait + ANSWER_TIME, ..ServerRequest::own(Method::GET, target, "") };
+            ServerRequest { within: wait + ANSWER_TIME, lane, ..ServerRequest::own(Method::GET, target, "") };
         host.call(request).await.map_err(|error| Interruption::Failed(error.to_string()))
     };
     let mut answer = get(path::STATE).await?;

@@ -61,6 +61,8 @@ pub mod objects;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod overview;
+#[doc(hidden)]
+pub mod pace;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod queue;

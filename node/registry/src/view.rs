@@ -157,6 +157,12 @@ impl View {
         self.state.index()
     }
 
+    /// Pace of the host agents in a cluster with so many servers. It needs no right.
+    #[doc(hidden)]
+    pub fn pace(&self, servers: usize) -> crate::pace::Pace {
+        crate::pace::Pace::new(self.state.catalog().node_count(), servers)
+    }
+
     /// Feature level in force.
     pub fn rules(&self) -> u32 {
         self.state.rules()

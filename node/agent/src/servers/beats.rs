@@ -1,12 +1,12 @@
 //! Stream on which a server tells that it is alive, and which members there are.
 
-use std::pin::pin;
+use std::{pin::pin, time::Duration};
 
 use axum::body::Body;
 use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
 use hyper::{body::Incoming, client::conn::http2::SendRequest};
-use spine_consul::host::{BEAT_INTERVAL, FOLLOW, ServerList, path};
+use spine_consul::host::{BEAT_INTERVAL, FOLLOW, ServerNews, path};
 use tokio::time::Instant;
 
 use super::{
@@ -16,7 +16,11 @@ use super::{
 use crate::limits;
 
 /// Open stream of a server's beats.
-pub(super) struct Beats(Incoming);
+pub(super) struct Beats {
+    lines: Incoming,
+    /// Interval that the newest line has announced.
+    interval: Duration,
+}
 
 /// Reason for which no further beat comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,23 +37,31 @@ impl Beats {
         connection: SendRequest<Body>,
     ) -> Result<Self, End> {
         let mut request = ServerRequest::own(Method::GET, path::SERVERS, "");
-        request.headers.insert(FOLLOW, HeaderValue::from_static("true"));
+        request
+            .headers
+            .insert(FOLLOW, HeaderValue::from(u64::try_from(dialer.beat_max().as_millis()).unwrap_or(0)));
         let sent = pin!(server.send_over(connection, &request));
         match fair_timeout(dialer.allowed(BEAT_INTERVAL), sent).await {
-            Some(Ok(Some(response))) if response.status().is_success() => Ok(Self(response.into_body())),
+            Some(Ok(Some(response))) if response.status().is_success() => {
+                Ok(Self { lines: response.into_body(), interval: BEAT_INTERVAL })
+            }
             Some(_) => Err(End::Closed),
             None => Err(End::Silent),
         }
     }
 
     /// Waits for the next beat. Returns the list if it has changed.
-    pub(super) async fn next(&mut self, dialer: &Dialer) -> Result<Option<ServerList>, End> {
-        let (began, within) = (Instant::now(), BEAT_INTERVAL + dialer.allowed(BEAT_DELAY_MAX));
-        let lines = fair_timeout(within, pin!(whole_lines(&mut self.0))).await.ok_or(End::Silent)?;
+    pub(super) async fn next(&mut self, dialer: &Dialer) -> Result<Option<ServerNews>, End> {
+        let (began, within) = (Instant::now(), self.interval + dialer.allowed(BEAT_DELAY_MAX));
+        let lines = fair_timeout(within, pin!(whole_lines(&mut self.lines))).await.ok_or(End::Silent)?;
         let lines = lines.ok_or(End::Closed)?;
-        dialer.record_delay(began.elapsed().saturating_sub(BEAT_INTERVAL));
+        dialer.record_delay(began.elapsed().saturating_sub(self.interval));
         let newest = lines.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
-        newest.map(serde_json::from_slice).transpose().map_err(|_| End::Closed)
+        let news = newest.map(serde_json::from_slice::<ServerNews>).transpose().map_err(|_| End::Closed)?;
+        if let Some(news) = &news {
+            self.interval = news.pace().within(dialer.beat_max()).beat;
+        }
+        Ok(news)
     }
 }
 

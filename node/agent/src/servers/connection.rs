@@ -238,7 +238,7 @@ impl Server {
 
     fn idle_of(&self, lane: Lane) -> &Mutex<Vec<SendRequest<Body>>> {
         match lane {
-            Lane::Agent => &self.idle[0],
+            Lane::Agent | Lane::Background => &self.idle[0],
             Lane::Programs | Lane::LongReads => &self.idle[1],
         }
     }

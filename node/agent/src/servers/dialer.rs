@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 
 use super::{
     ClientTls, ServerAddress,
-    patience::{Patience, fair_timeout},
+    patience::{Patience, beat_max, fair_timeout},
 };
 
 /// Time for which a request waits for a connection, with its TLS handshake.
@@ -34,12 +34,20 @@ pub(crate) struct Dialer {
     /// True if the connections lead to the ports for gRPC.
     is_grpc: bool,
     patience: Arc<Mutex<Patience>>,
+    /// Time to live of the host's lease.
+    pub(super) lease: Duration,
 }
 
 impl Dialer {
     /// Dialer of a host with this lease.
     pub(crate) fn new(net: Arc<dyn Net>, tls: Arc<ClientTls>, lease: Duration) -> Self {
-        Self { net, tls, is_grpc: false, patience: Arc::new(Patience::new(lease, Instant::now()).into()) }
+        Self {
+            net,
+            tls,
+            is_grpc: false,
+            patience: Arc::new(Patience::new(lease, Instant::now()).into()),
+            lease,
+        }
     }
 
     pub(super) fn for_grpc(&self) -> Self {
@@ -49,6 +57,11 @@ impl Dialer {
     /// Present length of a timeout: the usual one, or more while the servers are slow.
     pub(super) fn allowed(&self, usual: Duration) -> Duration {
         usual.mul_f64(self.patience.lock().factor(Instant::now()))
+    }
+
+    /// Longest interval of beats that this host accepts.
+    pub(crate) fn beat_max(&self) -> Duration {
+        beat_max(self.lease)
     }
 
     pub(super) fn is_backing_off(&self) -> bool {

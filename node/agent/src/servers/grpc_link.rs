@@ -25,6 +25,7 @@ struct GrpcMember {
 impl Servers {
     /// Connects to the best member that accepts. The error has the reason of each.
     pub(crate) async fn open_grpc(&self) -> Result<GrpcLink, String> {
+        self.spread.end();
         let dialer = self.dialer.for_grpc();
         let mut reasons = Vec::new();
         for GrpcMember { grpc, server, .. } in self.grpc_members() {

@@ -75,7 +75,7 @@ impl Multiplexed {
             return None;
         }
         let permit = match request.lane {
-            Lane::Agent => None,
+            Lane::Agent | Lane::Background => None,
             Lane::Programs => Some(self.programs.clone().try_acquire_owned().ok()?),
             Lane::LongReads => return None,
         };

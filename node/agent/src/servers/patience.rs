@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use spine_consul::host::BEAT_INTERVAL;
+use spine_registry::pace::SLOW_BEAT_INTERVAL;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Time by which a beat may be late while the factor is 1.
@@ -14,6 +15,11 @@ pub(super) const BEAT_DELAY_MAX: Duration = Duration::from_millis(1_400);
 /// With more, a request would use up its time while it waits for a connection.
 const FACTOR_MAX: f64 = 4.0;
 const HALF_LIFE: Duration = Duration::from_mins(1);
+
+/// Longest interval of beats that a host accepts: it must notice a hung server within a quarter of its lease.
+pub(super) fn beat_max(lease: Duration) -> Duration {
+    if SLOW_BEAT_INTERVAL + BEAT_DELAY_MAX <= lease / 4 { SLOW_BEAT_INTERVAL } else { BEAT_INTERVAL }
+}
 
 /// Factor for the timeouts, over time.
 #[derive(Debug)]
@@ -25,7 +31,7 @@ pub(super) struct Patience {
 }
 
 impl Patience {
-    /// The wait for a beat never grows beyond a quarter of the host's lease.
+    /// The wait for a beat of the usual interval never grows beyond a quarter of the host's lease.
     pub(super) fn new(lease: Duration, now: Instant) -> Self {
         let affordable = (lease / 4).saturating_sub(BEAT_INTERVAL).div_duration_f64(BEAT_DELAY_MAX);
         Self { factor_max: affordable.min(FACTOR_MAX), recorded: 1.0, recorded_at: now }
@@ -87,6 +93,12 @@ mod tests {
     fn a_short_lease_leaves_no_room_for_patience() {
         let longest = [3, 6, 11, 20, 30, 3_600].map(|lease| allowed(lease, [(0, 60_000)])[0]);
         assert_eq!(longest, [1_400, 1_400, 1_400, 3_500, 5_600, 5_600]);
+    }
+
+    #[test]
+    fn only_a_long_lease_allows_rare_beats() {
+        let accepted = [3, 25, 26, 30].map(|lease| beat_max(Duration::from_secs(lease)).as_millis());
+        assert_eq!(accepted, [1_500, 1_500, 5_000, 5_000]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,7 +4,8 @@
 //! in use sends [beats](super::beats) over its multiplexed connection. Without such a connection, it gets a
 //! request at every tick. Another server is asked when it becomes the best one. Those that have failed are
 //! asked now and then, so that a host returns to the server that it prefers. Ready servers that aren't in use
-//! keep no connection. The timeouts [grow](super::patience) while the servers are slow.
+//! keep no connection. The timeouts [grow](super::patience) while the servers are slow. After the loss of the
+//! server in use, no other is asked until this host's [turn](super::spread).
 
 #[cfg(test)]
 mod tests;
@@ -15,7 +16,7 @@ use axum::body::Body;
 use futures::future::join_all;
 use http::Method;
 use hyper::client::conn::http2::SendRequest;
-use spine_consul::host::{ServerEntry, ServerList, path};
+use spine_consul::host::{ServerEntry, ServerNews, path};
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep_until},
@@ -74,6 +75,7 @@ impl Servers {
         let mut ask_failed_at = Instant::now();
         let mut last_best: Option<Arc<Server>> = None;
         loop {
+            self.spread.wait().await;
             let began = Instant::now();
             let best = self.best();
             // After a timeout the others may be cut off too, and clients can't wait for each in turn. But
@@ -158,16 +160,16 @@ impl Servers {
         let mut lines = 0_u64;
         let read = async {
             let mut beats = Beats::open(&self.dialer, &server, connection).await?;
-            let mut newest = None;
+            let mut newest: Option<ServerNews> = None;
             loop {
                 // An unchanged list counts too: another server may have named outdated members meanwhile.
                 newest = beats.next(&self.dialer).await?.or(newest);
                 lines += 1;
-                if let Some(list) =
-                    newest.as_ref().filter(|list| list.is_ready && list.servers != *self.members.borrow())
-                {
+                let Some(news) = newest.as_ref().filter(|news| news.list.is_ready) else { continue };
+                self.spread.announce(news.pace().spread);
+                if news.list.servers != *self.members.borrow() {
                     // The file is written by the watchdog alone, and a slow disk must not hide a silence.
-                    *self.announced.lock() = Some(list.servers.clone());
+                    *self.announced.lock() = Some(news.list.servers.clone());
                     self.recheck.notify_one();
                 }
             }
@@ -198,8 +200,8 @@ impl Servers {
         // A server that answers after a timeout was only slow.
         let unanswered = mem::take(&mut *server.unanswered.lock());
         self.dialer.record_delay(began.elapsed().max(unanswered));
-        let list = serde_json::from_slice::<ServerList>(&answer.body).ok();
-        if list.as_ref().map_or(answer.status.is_server_error(), |list| !list.is_ready) {
+        let news = serde_json::from_slice::<ServerNews>(&answer.body).ok();
+        if news.as_ref().map_or(answer.status.is_server_error(), |news| !news.list.is_ready) {
             self.set_health(server, Health::NotReady);
             if self.best_health() == Health::Ready {
                 // Its blocking queries would miss what the others see.
@@ -209,7 +211,10 @@ impl Servers {
             return Err(format!("{} isn't ready: it starts, or has no leader", server.address));
         }
         self.set_health(server, Health::Ready);
-        Ok(list.map(|list| list.servers))
+        if let Some(news) = &news {
+            self.spread.announce(news.pace().spread);
+        }
+        Ok(news.map(|news| news.list.servers))
     }
 
     /// Gives up a server for which the watchdog has waited so long in vain.

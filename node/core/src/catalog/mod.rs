@@ -171,6 +171,11 @@ impl Catalog {
         self.nodes.iter().map(|(_, node)| node)
     }
 
+    /// Number of nodes.
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
     /// Finds an instance.
     pub fn instance(&self, key: &InstanceKey) -> Option<&Arc<Instance>> {
         self.instances.get(key)

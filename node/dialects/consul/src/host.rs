@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use spine_core::{
     Check, CheckId, Index, Instance, InstanceId, ServiceName, WallTime, access::Mode, codec::content_hash,
 };
+use spine_registry::pace::{self, Pace};
 
 use crate::duration::GoDuration;
 
@@ -39,10 +40,11 @@ pub mod path {
 /// clients and proxies that end TLS stay with HTTP/1.1.
 pub const MULTIPLEXED: &str = "spine-agent-h2";
 /// Request header that asks for the [`ServerList`] as a stream of lines: one in each [`BEAT_INTERVAL`], which
-/// is empty if the list is unchanged. The stream ends when the server stops or isn't ready.
+/// is empty if the list is unchanged. The stream ends when the server stops or isn't ready. A number as its value
+/// is the longest interval in ms that the agent accepts instead; the lines are then [`ServerNews`].
 pub const FOLLOW: HeaderName = HeaderName::from_static("x-spine-follow");
-/// Longest time between two lines of that stream.
-pub const BEAT_INTERVAL: Duration = Duration::from_millis(1_500);
+/// Longest time between two lines of that stream, unless one has announced another.
+pub const BEAT_INTERVAL: Duration = pace::BEAT_INTERVAL;
 /// Response header of a read of keys: `true` if one of them is locked or ends with a lease, else `false`.
 pub const LOCKED: HeaderName = HeaderName::from_static("x-spine-locked");
 /// Header in JSON. In a request it lists the [`Right`]s about which an agent asks, and in the response it is
@@ -203,6 +205,39 @@ pub struct ServerList {
     pub is_ready: bool,
     /// Members of the cluster.
     pub servers: Vec<ServerEntry>,
+}
+
+/// List of servers with the [`Pace`]. Servers before release 0.6.0 and those of small clusters send the list alone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ServerNews {
+    /// The list.
+    #[serde(flatten)]
+    pub list: ServerList,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    beat_ms: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    spread_ms: Option<u32>,
+}
+
+impl ServerNews {
+    /// Joins a list and a pace.
+    #[must_use]
+    pub fn new(list: ServerList, pace: Pace) -> Self {
+        let unless = |time: Duration, usual| {
+            (time != usual).then(|| u32::try_from(time.as_millis()).unwrap_or(u32::MAX))
+        };
+        let usual = Pace::default();
+        Self { list, beat_ms: unless(pace.beat, usual.beat), spread_ms: unless(pace.spread, usual.spread) }
+    }
+
+    /// Pace that the server announces.
+    #[must_use]
+    pub fn pace(&self) -> Pace {
+        let or = |ms: Option<u32>, usual| ms.map_or(usual, |ms| Duration::from_millis(ms.into()));
+        let usual = Pace::default();
+        Pace { beat: or(self.beat_ms, usual.beat), spread: or(self.spread_ms, usual.spread) }
+    }
 }
 
 /// Addresses of a server as `HOST:PORT`. One that is switched off is empty.

@@ -13,9 +13,10 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
-use spine_consul::host::{BEAT_INTERVAL, FOLLOW, MULTIPLEXED};
+use spine_consul::host::{BEAT_INTERVAL, FOLLOW, MULTIPLEXED, ServerList};
 use spine_core::NodeName;
 use spine_fixtures::{certificates::Certificates, wait};
+use spine_registry::pace::{Pace, SLOW_BEAT_INTERVAL};
 use spine_replica::{
     tls::{PemFile, provider},
     world::net::{Listener, Net, Stream},
@@ -27,11 +28,13 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::servers::{ClientTls, Dialer, TlsSettings};
+use crate::servers::{ClientTls, Dialer, Lane, TlsSettings};
 
 const MINUTE: Duration = Duration::from_mins(1);
 /// Delay of a server that hangs.
 const HUNG: Duration = Duration::from_hours(1);
+/// Pause of the host `web7` among 10,000 with three servers.
+const TURN: Duration = Duration::from_millis(3_298);
 const LIST: &str = "{\"IsReady\": true, \"Servers\": []}\n";
 
 /// Behaviour of a mock server, and what it has received.
@@ -43,6 +46,7 @@ struct Mock {
     /// True if it answers each request with 429.
     is_full: bool,
     beats: BeatMode,
+    pace: Pace,
     connections: JoinSet<Option<()>>,
     handshakes: usize,
     pings: usize,
@@ -114,12 +118,16 @@ async fn respond(mock: SharedMock, request: Request<Incoming>) -> http::Result<R
         return Ok(Response::new(LIST.into()));
     }
     let mode = mock.lock().beats;
-    let beats = stream::unfold(mock, |mock| async move {
-        sleep(BEAT_INTERVAL).await;
+    let beat_max = Duration::from_millis(request.headers()[FOLLOW].to_str().unwrap().parse().unwrap());
+    let pace = mock.lock().pace.within(beat_max);
+    let beats = stream::unfold(mock, move |mock| async move {
+        sleep(pace.beat).await;
         lag(&mock).await;
-        Some(("\n", mock))
+        Some(("\n".to_owned(), mock))
     });
-    let lines = stream::iter([LIST]).chain(beats).map(Ok::<_, Infallible>);
+    let news = ServerNews::new(ServerList { is_ready: true, servers: Vec::new() }, pace);
+    let lines =
+        stream::iter([serde_json::to_string(&news).unwrap() + "\n"]).chain(beats).map(Ok::<_, Infallible>);
     match mode {
         BeatMode::Sent => Ok(Response::new(Body::from_stream(lines))),
         BeatMode::Refused => Response::builder().status(StatusCode::TOO_MANY_REQUESTS).body(Body::empty()),
@@ -163,6 +171,21 @@ impl Pool {
         sleep(2 * BEAT_INTERVAL + TICK_MIN).await;
         assert_eq!(pool.handshakes(), [1; 3]);
         pool
+    }
+
+    /// The same in a cluster of 10,000 hosts.
+    async fn of_large_fleet() -> Self {
+        let pool = Self::new(3, MULTIPLEXED);
+        pool.mocks[0].lock().pace = Pace::new(10_000, 3);
+        tokio::spawn(pool.servers.clone().watch());
+        sleep(12 * SLOW_BEAT_INTERVAL + TICK_MIN).await;
+        assert_eq!(pool.handshakes(), [1; 3]);
+        pool
+    }
+
+    fn kill_first(&self) {
+        self.mocks[0].lock().refuses_connections = true;
+        self.mocks[0].lock().connections.abort_all();
     }
 
     fn handshakes(&self) -> Vec<usize> {
@@ -229,8 +252,7 @@ async fn a_silent_server_starts_the_backoff_only_if_it_answers_again() {
 #[tokio::test(start_paused = true)]
 async fn a_restart_of_a_server_costs_one_handshake_with_the_next_one_and_no_backoff() {
     let pool = Pool::watched().await;
-    pool.mocks[0].lock().refuses_connections = true;
-    pool.mocks[0].lock().connections.abort_all();
+    pool.kill_first();
     sleep(2 * TICK).await;
     assert_eq!(pool.handshakes(), [1, 2, 1]);
     pool.mocks[0].lock().refuses_connections = false;
@@ -282,4 +304,45 @@ async fn a_server_that_answers_429_stays_in_use_and_no_other_gets_its_requests()
     let answer = pool.servers.send(&ServerRequest::own(Method::GET, "/", "")).await.unwrap();
     assert_eq!(answer.status, StatusCode::TOO_MANY_REQUESTS);
     assert_eq!(pool.handshakes(), [1; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_beats_are_rare_and_a_hung_server_is_noticed_within_seven_seconds() {
+    let pool = Pool::of_large_fleet().await;
+    assert_eq!(pool.mocks[0].lock().pings, 1);
+    assert!(!pool.servers.dialer.is_backing_off());
+    pool.mocks[0].lock().delay = HUNG;
+    pool.first_becomes(Health::Silent, Duration::from_secs(7)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_host_reconnects_in_its_turn() {
+    let pool = Pool::of_large_fleet().await;
+    pool.kill_first();
+    let request = ServerRequest { lane: Lane::Background, ..ServerRequest::own(Method::GET, "/", "") };
+    let began = Instant::now();
+    let (answer, ()) = tokio::join!(pool.servers.send(&request), async {
+        sleep(TURN.saturating_sub(TICK_MIN)).await;
+        assert_eq!(pool.handshakes(), [1; 3]);
+    });
+    assert_eq!(answer.unwrap().body, LIST);
+    assert!(began.elapsed() < TURN + TICK_MIN, "{:?}", began.elapsed());
+    sleep(2 * TICK).await;
+    assert_eq!(pool.handshakes(), [1, 2, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_program_or_a_renewal_waits_for_no_turn_and_ends_the_pause() {
+    for lane in [Lane::Programs, Lane::Agent] {
+        let pool = Pool::of_large_fleet().await;
+        pool.kill_first();
+        pool.first_becomes(Health::Silent, TICK).await;
+        let began = Instant::now();
+        let send = async |lane| {
+            pool.servers.send(&ServerRequest { lane, ..ServerRequest::own(Method::GET, "/", "") }).await
+        };
+        let (paused, urgent) = tokio::join!(biased; send(Lane::Background), send(lane));
+        assert!(paused.is_ok() && urgent.is_ok());
+        assert!(began.elapsed() < TICK_MIN, "{lane:?}: {:?}", began.elapsed());
+    }
 }

@@ -115,3 +115,27 @@ async fn clients_that_wait_for_the_same_service_share_a_response() {
     let places: std::collections::BTreeSet<_> = bodies.iter().map(|body| body.as_ptr()).collect();
     assert_eq!(places.len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn above_a_thousand_hosts_only_agents_that_accept_them_get_rare_beats() {
+    let (_local, router) = served();
+    // The announced interval, and the time until the first beat.
+    let beats = async |accepted: &str| {
+        let request = Request::get("/v1/spine/host/servers").header("x-spine-follow", accepted);
+        let mut body =
+            router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap().into_body();
+        let mut line = async || body.frame().await.unwrap().unwrap().into_data().unwrap();
+        let first: Value = serde_json::from_slice(&line().await).unwrap();
+        let began = tokio::time::Instant::now();
+        assert_eq!(line().await, "\n");
+        (first["BeatMs"].as_u64(), began.elapsed().as_millis() / 100)
+    };
+    assert_eq!(beats("5000").await, (None, 15));
+    for number in 0..=1_000 {
+        register(&router, json!({"Node": format!("n{number}"), "Address": "10.0.0.1"})).await;
+    }
+    assert_eq!(beats("5000").await, (Some(5_000), 50));
+    for accepted in ["true", "1500", "-1"] {
+        assert_eq!(beats(accepted).await, (None, 15), "{accepted}");
+    }
+}
