@@ -1,11 +1,7 @@
 //! Threads for requests that compile something: regular expressions, filters and long discovery chains. That
 //! may take a second, for which the threads that serve all clients must not wait.
 
-use std::{
-    fmt,
-    sync::{Arc, LazyLock},
-    time::Duration,
-};
+use std::{fmt, sync::LazyLock, time::Duration};
 
 use bytes::Bytes;
 use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
@@ -14,10 +10,11 @@ use spine_core::{
     access::{Access, Need, Resource},
     stored::ConfigKey,
 };
-use tokio::{sync::Semaphore, task::JoinError, time::timeout};
+use tokio::{task::JoinError, time::timeout};
 
 use crate::{
     access::{Demand, precheck},
+    fair::{Client, Turn, Turns, Workload},
     limits::COSTLY_REQUESTS_MAX,
     registry::{Context, Error, Registry},
 };
@@ -29,23 +26,25 @@ const THREADS: usize = 2;
 static COMPILING: LazyLock<WorkQueue> =
     LazyLock::new(|| WorkQueue::new("requests that compile something", THREADS));
 
-/// Runs `work` on another thread, once it is its turn. Callers check the sender's rights first.
+/// Runs `work` on another thread, once it is the client's turn. Callers check the sender's rights first.
 ///
 /// # Errors
 /// [`Error::Overloaded`] if the queue is full.
-pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-    COMPILING.run(work).await
+pub async fn run<T: Send + 'static>(
+    client: &Client,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    COMPILING.run(client, work).await
 }
 
-/// Bounded queue of requests for a few threads.
+/// Bounded queue of requests for a few threads, at which clients take turns.
 #[derive(Debug)]
 pub struct WorkQueue {
     /// Name of the requests in an error.
     what: &'static str,
-    /// One permit for each request that waits or runs.
-    places: Semaphore,
+    /// Number of requests that may wait or run.
     limit: usize,
-    threads: Arc<Semaphore>,
+    turns: Turns,
     /// Longest wait for a thread.
     patience: Duration,
 }
@@ -53,13 +52,13 @@ pub struct WorkQueue {
 impl WorkQueue {
     /// Creates a queue with threads of its own. Errors call its requests `what`.
     pub fn new(what: &'static str, threads: usize) -> Self {
-        Self {
-            what,
-            places: Semaphore::new(COSTLY_REQUESTS_MAX),
-            limit: COSTLY_REQUESTS_MAX,
-            threads: Arc::new(Semaphore::new(threads)),
-            patience: Duration::MAX,
-        }
+        Self::with_limit(what, threads, COSTLY_REQUESTS_MAX)
+    }
+
+    /// Does the same with another limit for the requests that wait or run.
+    pub fn with_limit(what: &'static str, threads: usize, limit: usize) -> Self {
+        let turns = Turns::new(threads, limit.saturating_sub(threads));
+        Self { what, limit, turns, patience: Duration::MAX }
     }
 
     /// The same queue, which refuses a request that has waited this long.
@@ -68,23 +67,36 @@ impl WorkQueue {
         Self { patience, ..self }
     }
 
-    /// Another queue for the same threads, with a limit of its own.
-    pub fn beside(&self, limit: usize) -> Self {
-        Self { places: Semaphore::new(limit), limit, threads: self.threads.clone(), ..*self }
+    /// The same queue, whose work counts for its clients.
+    #[must_use]
+    pub fn counted_in(self, workload: &Workload) -> Self {
+        Self { turns: self.turns.counted_in(workload), ..self }
     }
 
-    /// Runs `work` on another thread, once it is its turn.
+    /// Waits for the turn of a new request.
     ///
     /// # Errors
-    /// [`Error::Overloaded`] if the queue is full.
+    /// [`Error::Overloaded`] if the queue is full, and the client has the most requests in it.
+    pub async fn try_turn(&self, client: &Client) -> Result<Turn, Error> {
+        let turn = timeout(self.patience, self.turns.try_take(client)).await.ok().flatten();
+        turn.ok_or_else(|| Error::Overloaded { what: self.what.into(), limit: self.limit as u64 })
+    }
+
+    /// Waits for the turn of work that can't be refused. It doesn't count against the limit.
+    pub async fn turn(&self, client: &Client) -> Turn {
+        self.turns.take(client).await
+    }
+
+    /// Runs the work of a new request on another thread, once it is the client's turn.
+    ///
+    /// # Errors
+    /// That of [`try_turn`](Self::try_turn).
     pub async fn run<T: Send + 'static>(
         &self,
+        client: &Client,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let overloaded = || Error::Overloaded { what: self.what.into(), limit: self.limit as u64 };
-        let _place = self.places.try_acquire().map_err(|_| overloaded())?;
-        let turn = timeout(self.patience, self.threads.clone().acquire_owned()).await;
-        Ok(run_in_turn(turn.map_err(|_| overloaded())?, work).await)
+        Ok(run_in_turn(self.try_turn(client).await?, work).await)
     }
 }
 
@@ -114,7 +126,7 @@ pub async fn config_entry<T: Send + 'static>(
     let need = config_key(&json)
         .map_or_else(|| Need::unnamed(Access::Write, Resource::Mesh), |key| key.write_need());
     precheck(registry, cx, &Demand::Right(need)).await?;
-    run(move || decode(&json)).await
+    run(&Client::of(registry, cx), move || decode(&json)).await
 }
 
 /// Reads kind and name without building the rest of the entry, for which the sender may lack the right.

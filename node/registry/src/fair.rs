@@ -2,8 +2,12 @@
 
 mod client;
 mod queue;
+mod turns;
+mod workload;
 
 pub use self::{
     client::{Client, counted_address},
     queue::{Cost, FairQueue},
+    turns::{Turn, Turns},
+    workload::{BusyClient, Workload},
 };

@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 
 use self::range_index::RangeIndex;
 pub use self::{pause::Pause, subscription::Subscription};
-use crate::{limits, memory::Budget, registry::Error, spool::Spools};
+use crate::{fair::Workload, limits, memory::Budget, registry::Error, spool::Spools};
 
 /// Message for a reader of a hub whose [`Pause::replace`] has failed.
 const STATE_LOST: &str = "this server has lost its state, because a received snapshot couldn't be loaded";
@@ -39,6 +39,7 @@ pub struct Hub {
     waiting_max: usize,
     memory: Budget,
     spools: Spools,
+    workload: Workload,
 }
 
 /// Tickets by topic. A ticket has an entry for each topic of its interest.
@@ -132,6 +133,7 @@ impl Hub {
             waiting_max,
             memory,
             spools: Spools::default(),
+            workload: Workload::default(),
         }
     }
 
@@ -139,6 +141,12 @@ impl Hub {
     #[doc(hidden)]
     pub fn memory(&self) -> &Budget {
         &self.memory
+    }
+
+    /// Recent work of this server's clients.
+    #[doc(hidden)]
+    pub fn workload(&self) -> &Workload {
+        &self.workload
     }
 
     /// Place of this server for the file of a restore.

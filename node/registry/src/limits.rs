@@ -27,6 +27,9 @@ pub const WAITERS_MAX: usize = 100_000;
 /// Longest time for which a request waits for memory before it is refused.
 pub const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// Time for which the room of a body is kept before its bytes arrive. After it, the body holds only what has come.
+pub const BODY_ROOM_TIME_MAX: Duration = Duration::from_secs(1);
+
 /// Longest wait for a lock or an election; a longer one is reduced to it.
 pub const LOCK_WAIT_MAX: Duration = Duration::from_mins(10);
 /// Size limit for the name of a lock or an election, in bytes. The name and a lease id together form a key.
@@ -82,8 +85,15 @@ pub const JWT_KEYS_TRIED_MAX: usize = 8;
 /// Credentials for which a server fetches keys in the background at the same time.
 pub const PREPARED_MAX: usize = 16;
 /// Requests in the queue for compiling, including those that run. Requests with costly filters have a second
-/// queue of this length.
+/// queue of this length. Beyond it, the client with the most of them loses its newest.
 pub const COSTLY_REQUESTS_MAX: usize = 1_024;
+/// New requests that wait for a thread for their long response, in each API. Beyond it, the client with the most
+/// of them loses its newest.
+pub const LONG_RESPONSES_WAITING_MAX: usize = 8_192;
+/// Clients whose work is counted by name. Beyond it, the half with the least work is forgotten.
+pub const BUSY_CLIENTS_COUNTED_MAX: usize = 1_024;
+/// Clients that the overview and the metrics name.
+pub const BUSY_CLIENTS_SHOWN_MAX: usize = 5;
 /// Size of one compiled regular expression of a filter, in bytes.
 pub const FILTER_REGEX_BYTES_MAX: usize = spine_core::limits::REGEX_COMPILED_BYTES_MAX;
 

@@ -14,10 +14,13 @@
 //! Invariants:
 //! - Raft and renewals are counted, and never refused.
 //! - Each use has a part of the pool that is lent to no other, so no flood of one kind stops the rest.
+//! - A client that fills a use doesn't get others refused: those that hold less may exceed the room by a margin.
+//!   Clients that wait for room get it in turns, by their bytes.
 //! - A reader whose state has become too expensive to keep is told to end ([`HeldState`]).
 
 mod budget;
 mod held_states;
+mod holders;
 mod limit;
 
 pub use self::{

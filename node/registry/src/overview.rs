@@ -1,6 +1,7 @@
 //! Overview: the state of the cluster, what is failing, and the latest changes. The web page and the native
 //! API show the same.
 
+mod clients;
 mod servers;
 mod upkeep;
 
@@ -12,7 +13,10 @@ use spine_core::{
 };
 use tokio::time::timeout;
 
-pub use self::upkeep::{Backups, Certificate, Upkeep};
+pub use self::{
+    clients::{busiest_clients, clients},
+    upkeep::{Backups, Certificate, Upkeep},
+};
 use crate::{
     AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, View,
     history::{self, History},

@@ -39,6 +39,12 @@ impl View {
         Self { state, cx: cx.clone(), access: access.clone(), waits_beyond: None }
     }
 
+    /// Client under which the sender's work counts.
+    #[doc(hidden)]
+    pub fn client(&self) -> crate::fair::Client {
+        crate::fair::Client::of_sender(&self.access, &self.state, (&self.cx).into())
+    }
+
     /// Marks the first view of a query that waits for an index above `floor`.
     pub(crate) fn before_wait(mut self, floor: Index) -> Self {
         self.waits_beyond = Some(floor);

@@ -1,14 +1,14 @@
 //! Threads for large requests and long responses, for which the threads that serve all clients must not wait.
 
-use std::{num::NonZero, sync::Arc};
+use std::num::NonZero;
 
 use futures::FutureExt;
-use tokio::sync::Semaphore;
 
 use crate::{
     Error,
     compiling::{WorkQueue, run_in_turn},
-    limits::REQUEST_DEADLINE,
+    fair::{Client, Workload},
+    limits::{self, REQUEST_DEADLINE},
 };
 
 tokio::task_local! {
@@ -16,14 +16,14 @@ tokio::task_local! {
     static BEGINNING: ();
 }
 
-/// Few threads that take long work in turn, so that its intermediate forms exist only while it runs.
+/// Few threads that take the long work of clients in turn, so that its intermediate forms exist only while it runs.
 pub struct Workers {
     /// Has threads of its own, so that a large write doesn't wait for long reads.
     decoding: WorkQueue,
-    /// One permit for each thread that does work of seconds.
-    costly: Arc<Semaphore>,
+    /// Threads for work of seconds.
+    costly: WorkQueue,
     /// The same for work of milliseconds.
-    brief: Arc<Semaphore>,
+    brief: WorkQueue,
 }
 
 /// Time that a long response may take. Each kind has threads of its own.
@@ -40,19 +40,28 @@ pub fn half_of_the_processors() -> usize {
     (std::thread::available_parallelism().map_or(1, NonZero::get) / 2).max(1)
 }
 
-impl Default for Workers {
-    fn default() -> Self {
-        let threads = half_of_the_processors();
-        Self {
-            // With a second thread, one slow request doesn't stop all others.
-            decoding: WorkQueue::new("large requests", threads.max(2)).with_patience(REQUEST_DEADLINE),
-            costly: Arc::new(Semaphore::new(threads)),
-            brief: Arc::new(Semaphore::new(threads)),
-        }
-    }
+/// Creates a queue for long responses, with threads of its own.
+pub fn long_responses(workload: &Workload) -> WorkQueue {
+    WorkQueue::with_limit(
+        "requests for long responses",
+        half_of_the_processors(),
+        limits::LONG_RESPONSES_WAITING_MAX,
+    )
+    .counted_in(workload)
 }
 
 impl Workers {
+    /// Creates the threads of one API.
+    pub fn new(workload: &Workload) -> Self {
+        // With a second thread, one slow request doesn't stop all others.
+        let decoding = WorkQueue::new("large requests", half_of_the_processors().max(2));
+        Self {
+            decoding: decoding.with_patience(REQUEST_DEADLINE).counted_in(workload),
+            costly: long_responses(workload),
+            brief: long_responses(workload),
+        }
+    }
+
     /// Runs the handling of a large request on another thread until it first waits. That part decodes the
     /// request.
     ///
@@ -60,12 +69,13 @@ impl Workers {
     /// [`Error::Overloaded`] if too many others wait, or for too long. Nothing has run then.
     pub async fn begin<T: Send + 'static>(
         &self,
+        client: &Client,
         handling: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Error> {
         let mut handling = handling.boxed();
         let begun = self
             .decoding
-            .run(move || BEGINNING.sync_scope((), || (&mut handling).now_or_never()).ok_or(handling));
+            .run(client, move || BEGINNING.sync_scope((), || (&mut handling).now_or_never()).ok_or(handling));
         Ok(match begun.await? {
             Ok(done) => done,
             Err(rest) => rest.await,
@@ -76,14 +86,31 @@ impl Workers {
     /// may be applied already.
     pub async fn make<T: Send + 'static>(
         &self,
+        client: &Client,
         effort: Effort,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        let threads = match effort {
+        run_in_turn(self.queue(effort).turn(client).await, work).await
+    }
+
+    /// Does the same for a read whose response hasn't begun.
+    ///
+    /// # Errors
+    /// [`Error::Overloaded`] if too many requests wait, and the client has the most of them.
+    pub async fn try_make<T: Send + 'static>(
+        &self,
+        client: &Client,
+        effort: Effort,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        self.queue(effort).run(client, work).await
+    }
+
+    fn queue(&self, effort: Effort) -> &WorkQueue {
+        match effort {
             Effort::Brief => &self.brief,
             Effort::Costly => &self.costly,
-        };
-        run_in_turn(threads.clone().acquire_owned().await, work).await
+        }
     }
 }
 
@@ -96,24 +123,50 @@ pub async fn return_to_task() {
 
 #[cfg(test)]
 mod tests {
+    use futures::future::join_all;
+
     use super::*;
+    use crate::fair::Turn;
+
+    const FLOODER: &Client = &Client::Others;
+
+    async fn occupy(queue: &WorkQueue) -> Vec<Turn> {
+        join_all((0..half_of_the_processors()).map(|_| queue.turn(FLOODER))).await
+    }
 
     #[tokio::test]
     async fn brief_work_does_not_wait_for_costly_work() {
-        let workers = Workers::default();
-        let all = u32::try_from(half_of_the_processors()).unwrap();
-        let _busy = workers.costly.acquire_many(all).await;
-        let mut costly = Box::pin(workers.make(Effort::Costly, || ()));
+        let workers = Workers::new(&Workload::default());
+        let _busy = occupy(&workers.costly).await;
+        let mut costly = Box::pin(workers.make(FLOODER, Effort::Costly, || ()));
         assert!(futures::poll!(&mut costly).is_pending());
-        assert_eq!(workers.make(Effort::Brief, || 7).await, 7);
+        assert_eq!(workers.make(FLOODER, Effort::Brief, || 7).await, 7);
         assert!(futures::poll!(&mut costly).is_pending());
+    }
+
+    #[tokio::test]
+    async fn a_full_queue_of_long_responses_refuses_only_the_client_that_has_filled_it() {
+        let workers = Workers::new(&Workload::default());
+        let mut busy = occupy(&workers.brief).await;
+        let ask = |client| Box::pin(workers.try_make(client, Effort::Brief, || 7));
+        let mut flood: Vec<_> =
+            (busy.len()..limits::LONG_RESPONSES_WAITING_MAX).map(|_| ask(FLOODER)).collect();
+        assert!(flood.iter_mut().all(|request| request.now_or_never().is_none()));
+        tokio::task::yield_now().await;
+        let refusal = ask(FLOODER).await.unwrap_err().to_string();
+        assert!(refusal.contains("requests for long responses"), "{refusal}");
+        let mut modest = ask(&Client::Local);
+        assert!(futures::poll!(&mut modest).is_pending());
+        flood.pop().unwrap().await.unwrap_err();
+        busy.pop();
+        assert_eq!(modest.await.unwrap(), 7);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_that_gets_no_thread_in_time_is_refused_unread() {
         let queue = WorkQueue::new("large requests", 0).with_patience(REQUEST_DEADLINE);
-        let workers = Workers { decoding: queue, ..Workers::default() };
-        let refused = workers.begin::<()>(async { unreachable!("there is no thread") }).await;
+        let workers = Workers { decoding: queue, ..Workers::new(&Workload::default()) };
+        let refused = workers.begin::<()>(FLOODER, async { unreachable!("there is no thread") }).await;
         assert!(matches!(refused, Err(Error::Overloaded { .. })), "{refused:?}");
     }
 }

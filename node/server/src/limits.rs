@@ -47,10 +47,15 @@ pub const CLIENTS_KNOWN_MAX: usize = 65_536;
 /// never refused, such as the renewal of a host's lease.
 pub const RESERVE_CONNECTIONS_MAX: u32 = 16;
 /// Connections of all addresses together that are accepted for the same requests, although the server's memory
-/// has no room for them.
+/// has no room for them. An address gets at most half of those that the others leave.
 pub const RENEWAL_CONNECTIONS_MAX: usize = 256;
+/// One in this many of a port's connections is kept for addresses that have few.
+pub const KEPT_CONNECTIONS_PARTS: usize = 32;
+/// Time for which a TLS handshake waits for its turn. Then its connection is closed, because an agent would give up
+/// before the rest is done.
+pub const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Time for such a connection to send its first request.
+/// Time for a connection beyond a limit to send its first request.
 pub const RESERVE_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Blocking queries of a host agent that an address may have in progress besides its limits for requests. An
 /// agent has two, and for a moment those that it has given up.

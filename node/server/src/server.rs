@@ -24,6 +24,7 @@ mod dialects;
 mod dns;
 mod etcd;
 mod first_credentials;
+mod handshakes;
 mod host;
 mod identity;
 mod in_process;
@@ -74,6 +75,7 @@ use self::{
     certificates::Certificates,
     clients::{ClientConnections, ClientMemory},
     dns::ConnectionLimits,
+    handshakes::Handshakes,
     identity::RunningIdentity,
     in_process::{PipeConnector, PipeListener},
     listen::{ClientListener, Listeners},
@@ -539,6 +541,7 @@ impl Ports<'_> {
         let clients = ClientConnections::new(config.client_limits.connections);
         let unsent = Arc::new(UnsentResponses::within(UNSENT_BYTES_MAX, memory.clone()));
         let memory = ClientMemory::new(memory.clone());
+        let handshakes = Handshakes::default();
         let ports = [
             ("http", listeners.http, Protocol::Http1, &http),
             ("https", listeners.https, Protocol::Http1, &http),
@@ -557,6 +560,7 @@ impl Ports<'_> {
                 connections_max: config.connections_max,
                 clients: clients.clone(),
                 unsent: unsent.clone(),
+                handshakes: handshakes.clone(),
                 memory: memory.clone(),
                 metrics: metrics.clone(),
             };

@@ -5,4 +5,5 @@ mod governance;
 mod grants;
 mod logins;
 mod registrations;
+mod turns;
 mod without_credential;

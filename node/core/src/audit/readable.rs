@@ -208,6 +208,14 @@ impl ReadableItem {
     }
 }
 
+impl CredentialId {
+    /// The id as a readable record has it, such as `token:ACCESSOR`.
+    #[doc(hidden)]
+    pub fn readable(&self) -> String {
+        credential(self)
+    }
+}
+
 fn credential(id: &CredentialId) -> String {
     match id {
         CredentialId::Token(accessor) => format!("token:{accessor}"),

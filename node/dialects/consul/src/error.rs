@@ -493,8 +493,9 @@ mod tests {
 
     #[test]
     fn an_unknown_outcome_is_marked() {
-        let turns = Arc::new(tokio::sync::Semaphore::new(1));
-        let answer = |error| Failure::from(error).reply().into_response(&turns);
+        let turns = spine_registry::fair::Turns::new(1, 0);
+        let answer =
+            |error| Failure::from(error).reply().into_response(&turns, &spine_registry::fair::Client::Local);
         let reply = answer(registry::Error::Unknown("x".into()));
         assert_eq!(reply.headers()["x-spine-outcome"], "unknown");
         let reply = answer(registry::Error::NoLeader);

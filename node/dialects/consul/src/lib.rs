@@ -67,8 +67,10 @@ use spine_core::{LeaseId, NodeName, Ttl, WallTime};
 use spine_model::{duration, filter, moment};
 pub use spine_model::{filter::SubsetFilter, rules::decode_rules};
 pub use spine_registry::login::NOTATION;
-use spine_registry::{draw::LeaseIdGenerator, mesh::ca::Leaves, objects::ObjectHost, registry::Registry};
-use tokio::sync::Semaphore;
+use spine_registry::{
+    draw::LeaseIdGenerator, fair::Turns, mesh::ca::Leaves, objects::ObjectHost, registry::Registry,
+    workers::half_of_the_processors,
+};
 
 pub use self::{
     agent::{
@@ -196,12 +198,12 @@ impl ConsulService {
 
     fn with_encoding(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encoding) -> Self {
         Self(Arc::new(Dialect {
-            answers: SharedResponses::new(registry.memory()),
+            answers: SharedResponses::new(registry.hub()),
+            sending: Turns::new(half_of_the_processors(), 0).counted_in(registry.hub().workload()),
             registry,
             settings,
             root_encoding,
             cache: Cache::default(),
-            sending: Arc::new(Semaphore::new(spine_registry::workers::half_of_the_processors())),
             drawn: AtomicU64::new(0),
             leases: LeaseIdGenerator::default(),
             leaves: Leaves::default(),
@@ -244,7 +246,7 @@ struct Dialect {
     cache: Cache,
     answers: SharedResponses,
     /// Limits how many long responses write a piece at the same time.
-    sending: Arc<Semaphore>,
+    sending: Turns,
     /// Count of the numbers that [`Dialect::draw`] has returned.
     drawn: AtomicU64,
     leases: LeaseIdGenerator,

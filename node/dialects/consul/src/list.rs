@@ -6,7 +6,6 @@
 use std::{
     fmt,
     io::{self, Write},
-    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -15,9 +14,10 @@ use futures::{Stream, stream};
 use serde::Serialize;
 use spine_registry::{
     Error,
+    fair::{Client, Turns},
     memory::{Budget, HeldState, Reservation, Use},
 };
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
 use crate::{
     limits,
@@ -125,6 +125,7 @@ impl JsonList {
         is_gzip_accepted: bool,
         bytes_max: usize,
         memory: &Budget,
+        client: &Client,
     ) -> Option<Bytes> {
         let first = self.next_text();
         if is_gzip_accepted && first.len() > limits::GZIP_BYTES_MIN {
@@ -134,7 +135,7 @@ impl JsonList {
         if self.is_ended {
             return Some(body.into());
         }
-        let mut reserved = memory.count(Use::Responses, 0);
+        let mut reserved = memory.count_for(client, Use::Responses, 0);
         while !self.is_ended {
             // A vector that grows has both of its buffers for a moment.
             reserved.resize(2 * body.len() as u64);
@@ -158,17 +159,19 @@ impl JsonList {
         self,
         held: HeldState,
         memory: &Budget,
-        turns: Arc<Semaphore>,
+        turns: Turns,
+        client: Client,
     ) -> Result<impl Stream<Item = io::Result<Bytes>> + use<>, Error> {
         let own_bytes = self.rows_bytes + if self.is_packed() { GZIP_BYTES } else { 0 };
-        let reserved = memory.try_reserve(Use::Responses, (own_bytes + 2 * PIECE_BYTES) as u64)?;
+        let reserved =
+            memory.try_reserve_for(&client, Use::Responses, (own_bytes + 2 * PIECE_BYTES) as u64)?;
         let (pieces, received) = mpsc::channel(1);
         // A task, because nothing polls the body of a client that has stopped reading. It ends with the body.
         let writing = tokio::spawn(async move {
             tokio::select! {
                 biased;
                 evicted = held.evicted() => Err(io::Error::other(evicted)),
-                () = self.write(&pieces, &turns, reserved, own_bytes) => Ok(()),
+                () = self.write(&pieces, &turns, &client, reserved, own_bytes) => Ok(()),
             }
         });
         Ok(stream::try_unfold((received, writing), async |(mut received, writing)| {
@@ -183,7 +186,8 @@ impl JsonList {
     async fn write(
         mut self,
         pieces: &mpsc::Sender<Bytes>,
-        turns: &Semaphore,
+        turns: &Turns,
+        client: &Client,
         mut reserved: Reservation,
         own_bytes: usize,
     ) {
@@ -197,7 +201,7 @@ impl JsonList {
         }
         while !self.is_ended {
             let Ok(place) = pieces.reserve().await else { return };
-            let _turn = turns.acquire().await;
+            let _turn = turns.take(client).await;
             tokio::task::yield_now().await;
             let piece = self.next_piece();
             reserved.resize((own_bytes + piece.capacity()) as u64);

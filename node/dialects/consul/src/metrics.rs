@@ -1,10 +1,11 @@
 //! `/v1/agent/metrics`: metrics of this server, in Prometheus' text format or in Consul's JSON.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, collections::BTreeMap, fmt::Write};
 
 use bytes::Bytes;
 use http::StatusCode;
 use serde::Serialize;
+use spine_registry::{Consistency, Read, fair::BusyClient, overview::busiest_clients};
 
 use super::{
     call::{Call, HandlerResult},
@@ -45,7 +46,10 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
     let host = &call.settings().host;
     if call.params.first("format") == Some("prometheus") {
         let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-        return Ok(Reply::bytes(StatusCode::OK, media_type, Bytes::from(host.metrics())));
+        let view = call.registry().newest_view(&call.context(Consistency::Stale));
+        let busiest = busiest_clients(&view, call.registry().hub().workload()).unwrap_or_default();
+        let page = with_names(host.metrics(), &busiest);
+        return Ok(Reply::bytes(StatusCode::OK, media_type, Bytes::from(page)));
     }
     let metrics = host.metric_values();
     let mut body = MetricsWire {
@@ -67,6 +71,21 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
     let memory = memory(&body.gauges, call.settings().node.as_str());
     body.gauges.extend(memory);
     Ok(call.json(&body))
+}
+
+/// Adds the names of the busiest clients to a page of metrics. `/metrics` has only their ranks, because it asks for
+/// no credential.
+fn with_names(page: String, busiest: &[BusyClient]) -> String {
+    const NAME: &str = "spine_busiest_client_named_work_ratio";
+    const END: &str = "# EOF\n";
+    let Some(start) = page.strip_suffix(END).filter(|_| !busiest.is_empty()) else { return page };
+    let mut page =
+        format!("{start}# HELP {NAME} Share of a client in the recent work.\n# TYPE {NAME} gauge\n");
+    for BusyClient { client, share, .. } in busiest {
+        let client = client.to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        let _ = writeln!(page, "{NAME}{{client=\"{client}\"}} {share}");
+    }
+    page + END
 }
 
 /// Memory gauge under its Consul name, by which clients recognize the response as Consul's.

@@ -17,9 +17,9 @@ use serde::Serialize;
 use spine_model::Ignored;
 use spine_registry::{
     Error,
+    fair::{Client, Turns},
     memory::{Budget, HeldState, Reservation, Use},
 };
-use tokio::sync::Semaphore;
 
 use crate::{Dialect, limits, list::JsonList};
 
@@ -121,6 +121,7 @@ impl Reply {
     pub(crate) fn encoded(
         mut self,
         dialect: &Dialect,
+        client: &Client,
         is_gzip_accepted: bool,
         whole_bytes_max: usize,
         hold: impl FnOnce(&Budget) -> HeldState,
@@ -132,14 +133,14 @@ impl Reply {
         };
         let mut list = Arc::into_inner(list).expect("only encoded responses are shared").into_inner();
         let memory = dialect.registry.memory();
-        let whole = list.whole(is_gzip_accepted, whole_bytes_max, memory);
+        let whole = list.whole(is_gzip_accepted, whole_bytes_max, memory, client);
         if list.is_packed() {
             self.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         }
         if let Some(body) = whole {
             return Ok(Self { body, ..self });
         }
-        let pieces = list.send(hold(memory), memory, dialect.sending.clone())?;
+        let pieces = list.send(hold(memory), memory, dialect.sending.clone(), client.clone())?;
         Ok(Self::stream(JSON, pieces).with_all(self.headers).with(header::VARY, ACCEPT_ENCODING))
     }
 
@@ -184,7 +185,7 @@ impl Reply {
     }
 
     /// Converts the reply to an HTTP response. Pieces of long bodies are sent in turns.
-    pub(crate) fn into_response(self, turns: &Arc<Semaphore>) -> Response<Body> {
+    pub(crate) fn into_response(self, turns: &Turns, client: &Client) -> Response<Body> {
         if let Some(stream) = self.stream {
             let mut response = Response::new(std::mem::take(&mut *stream.lock()));
             (*response.status_mut(), *response.headers_mut()) = (self.status, self.headers);
@@ -194,7 +195,7 @@ impl Reply {
         let mut response = if self.len() <= PIECE_BYTES {
             Response::new(Body::from(self.body))
         } else {
-            let mut response = Response::new(in_turns(self.body.clone(), turns.clone()));
+            let mut response = Response::new(in_turns(self.body.clone(), turns.clone(), client.clone()));
             response.extensions_mut().insert(WholeBody(self.body));
             response
         };
@@ -251,21 +252,21 @@ impl Write for CountedBuffer<'_> {
 }
 
 /// Body that is sent in pieces. Writing to a socket blocks a thread of the runtime, and a thousand
-/// simultaneous long responses would block all threads for seconds. So each piece waits for a permit, and
+/// simultaneous long responses would block all threads for seconds. So each piece waits for its client's turn, and
 /// lets short responses go first.
-fn in_turns(body: Bytes, turns: Arc<Semaphore>) -> Body {
-    let pieces = stream::unfold((body, turns), async |(mut rest, turns)| {
+fn in_turns(body: Bytes, turns: Turns, client: Client) -> Body {
+    let pieces = stream::unfold((body, turns, client), async |(mut rest, turns, client)| {
         if rest.is_empty() {
             return None;
         }
         {
-            // The permit is returned when the piece is handed over, so a client that reads slowly delays no
+            // The turn ends when the piece is handed over, so a client that reads slowly delays no
             // other one.
-            let _turn = turns.acquire().await;
+            let _turn = turns.take(&client).await;
             tokio::task::yield_now().await;
         }
         let piece = rest.split_to(rest.len().min(PIECE_BYTES));
-        Some((Ok::<_, Infallible>(piece), (rest, turns)))
+        Some((Ok::<_, Infallible>(piece), (rest, turns, client)))
     });
     Body::from_stream(pieces)
 }
@@ -311,12 +312,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_reads_slowly_delays_no_other_client() {
-        let turns = Arc::new(Semaphore::new(1));
+        let turns = Turns::new(1, 0);
         let long = Reply::text(StatusCode::OK, "x".repeat(3 * PIECE_BYTES + 1));
-        let mut slow = long.clone().into_response(&turns).into_body();
+        let mut slow = long.clone().into_response(&turns, &Client::Local).into_body();
         let piece = slow.frame().await.expect("a piece").expect("memory");
         assert_eq!(piece.into_data().expect("data").len(), PIECE_BYTES);
-        let whole = long.into_response(&turns).into_body().collect().await;
+        let whole = long.into_response(&turns, &Client::Local).into_body().collect().await;
         assert_eq!(whole.expect("memory").to_bytes().len(), 3 * PIECE_BYTES + 1);
         let rest = slow.collect().await.expect("memory").to_bytes();
         assert_eq!(rest.len(), 2 * PIECE_BYTES + 1);

@@ -14,6 +14,7 @@ use spine_registry::{
     Context, Read,
     access::{BodyMeter, Demand, precheck},
     client_address,
+    fair::Client,
     memory::Budget,
     registry::Consistency,
 };
@@ -180,6 +181,7 @@ const HEX_MOUNT: &str = "/hex";
 pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let is_gzip_accepted = accepts_gzip(&parts.headers);
+    let client = client_of(&dialect, &parts);
     let question = agent::rights::RightsQuestion::of(&parts);
     let result = handle(dialect.clone(), parts, body).await;
     let statement = question.and_then(|question| question.answer(&*dialect.registry, &result));
@@ -188,14 +190,26 @@ pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<
     let hold = |memory: &Budget| {
         dialect.registry.newest_view(&Context::new(spine_core::Dialect::Consul)).hold(memory)
     };
-    let reply = reply.encoded(&dialect, is_gzip_accepted, limits::WHOLE_LIST_BYTES_MAX, hold);
+    let reply = reply.encoded(&dialect, &client, is_gzip_accepted, limits::WHOLE_LIST_BYTES_MAX, hold);
     let mut reply = reply.unwrap_or_else(|refusal| Failure::from(refusal).reply());
     if let Some(statement) = statement {
         reply = reply.with(crate::host::RIGHTS, statement);
     }
     let policy = forbidden::default_policy(&*dialect.registry);
     let reply = reply.with(DEFAULT_ACL_POLICY, HeaderValue::from_static(policy));
-    reply.into_response(&dialect.sending)
+    reply.into_response(&dialect.sending, &client)
+}
+
+/// Client of a request. The port of a server has named it already.
+fn client_of(dialect: &Dialect, parts: &Parts) -> Client {
+    parts.extensions.get().cloned().unwrap_or_else(|| {
+        let cx = Context {
+            credential: crate::credential_of(&parts.uri, &parts.headers),
+            peer: client_address::of(&parts.extensions),
+            ..Context::new(spine_core::Dialect::Consul)
+        };
+        Client::of(&*dialect.registry, &cx)
+    })
 }
 
 pub(crate) const DEFAULT_ACL_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
@@ -281,10 +295,11 @@ async fn handle_costly(
     call.params.filter = Some(filter.clone());
     let _cancellation = Cancellation(filter.clone());
     let dialect = call.dialect.clone();
-    let queues = dialect.answers.filters.queues(&filter, true);
-    let reply = if let Some(queues) = queues.filter(|_| UNSHARED_LISTS.contains(&route.path)) {
+    let queue = dialect.answers.filters.queue(&filter, true);
+    let reply = if let Some(queue) = queue.filter(|_| UNSHARED_LISTS.contains(&route.path)) {
         let runtime = tokio::runtime::Handle::current();
-        queues.asked.run(move || runtime.block_on(handler(call))).await??
+        let client = Client::of(call.registry(), &call.context(Consistency::Stale));
+        queue.run(&client, move || runtime.block_on(handler(call))).await??
     } else {
         handler(call).await?
     };
@@ -386,12 +401,25 @@ async fn read_body(
         }
         return Err(refusal.into());
     }
-    let until = tokio::time::Instant::now() + limits::BODY_TIME_MAX;
+    let began = tokio::time::Instant::now();
+    // A header costs its sender nothing, so it keeps room only for a short time.
+    let mut has_unused_room = meter.is_some();
     loop {
+        let until = began
+            + if has_unused_room {
+                spine_registry::limits::BODY_ROOM_TIME_MAX
+            } else {
+                limits::BODY_TIME_MAX
+            };
         let frame = match tokio::time::timeout_at(until, body.frame()).await {
             Ok(Some(Ok(frame))) => frame,
             Ok(Some(Err(error))) => return Err(Failure::BodyBroken(error.to_string())),
             Ok(None) => break,
+            Err(_) if has_unused_room => {
+                has_unused_room = false;
+                meter.iter_mut().for_each(BodyMeter::release_unused);
+                continue;
+            }
             Err(_) => return Err(Failure::BodyBroken("it took too long".into())),
         };
         let Ok(data) = frame.into_data() else { continue };
@@ -456,6 +484,29 @@ mod tests {
         let body = Body::from_stream(futures::stream::pending::<Result<Bytes, std::io::Error>>());
         let failure = read_body(body, &HeaderMap::new(), 10, meter).await.err().unwrap();
         assert_eq!(failure.to_string(), "Request body could not be read: it took too long");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_that_stalls_keeps_only_the_room_of_what_has_arrived() {
+        use spine_registry::{Registry, limits, local::Local, memory::Use};
+
+        let registry = Arc::new(Local::new(spine_core::NodeName::parse("n1").unwrap()));
+        let meter = || BodyMeter::new(registry.clone(), Context::new(spine_core::Dialect::Consul));
+        let (sender, mut pieces) = tokio::sync::mpsc::unbounded_channel::<std::io::Result<Bytes>>();
+        let body = Body::from_stream(futures::stream::poll_fn(move |cx| pieces.poll_recv(cx)));
+        let headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, 100_000.into())]);
+        let sending = async {
+            sender.send(Ok(vec![0; 10].into())).unwrap();
+            for bytes in [300_000, 30] {
+                tokio::time::sleep(limits::BODY_ROOM_TIME_MAX * 2 / 3).await;
+                assert_eq!(registry.memory().used(Use::Bodies), bytes);
+            }
+            sender.send(Ok(vec![0; 99_990].into())).unwrap();
+            drop(sender);
+        };
+        let (read, ()) = tokio::join!(read_body(body, &headers, 100_000, meter), sending);
+        let (body, _meter) = read.ok().unwrap();
+        assert_eq!((body.len(), registry.memory().used(Use::Bodies)), (100_000, 300_000));
     }
 
     #[tokio::test]

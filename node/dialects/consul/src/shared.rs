@@ -8,13 +8,15 @@
 //! A list that is too long to be kept isn't shared: each request encodes it while its client reads.
 //!
 //! A long response is created on a separate thread, so that short requests, and above all writes, don't wait
-//! for it. The number of such threads is limited, so that at least half of the processors remain free.
+//! for it. The number of such threads is limited, so that at least half of the processors remain free. Clients
+//! take turns at them. Each client that waits for a shared response asks for a turn, and the first to get one
+//! makes it: a watcher doesn't wait for the backlog of a flooder that has asked for the same.
 
 use std::{
     borrow::Cow,
     collections::HashMap,
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -24,16 +26,18 @@ use parking_lot::Mutex;
 use spine_core::{Answer, Index, Interest, Query};
 use spine_registry::{
     access::RightsId,
-    compiling,
+    compiling::{WorkQueue, run_in_turn},
+    fair::{Client, Turn},
+    hub::Hub,
     internal::filter::FilterThreads,
     memory::{Budget, HeldState, Reservation, Use},
     read::Read,
     registry::{Consistency, Error},
     view::View,
-    workers::half_of_the_processors,
+    workers::long_responses,
 };
 use tokio::{
-    sync::{OnceCell, Semaphore},
+    sync::{Mutex as AsyncMutex, MutexGuard, SetOnce},
     time::Instant,
 };
 
@@ -107,7 +111,12 @@ struct SharedResponse {
     holds_at: AtomicU64,
     /// [`View::outputs_changed`] of the view in which the result was first seen.
     outputs: u64,
-    reply: OnceCell<Reply>,
+    reply: SetOnce<Reply>,
+    /// Held while the response is made.
+    maker: AsyncMutex<()>,
+    /// A lock for each client that waits for the response. Only its holder asks for a turn, because a client may
+    /// have thousands of watchers.
+    askers: Mutex<HashMap<Client, Weak<AsyncMutex<()>>>>,
     /// Greatest limit in bytes within which a request has failed to make the body whole.
     longer_than: AtomicUsize,
 }
@@ -131,6 +140,38 @@ impl SharedResponse {
         holds
     }
 
+    /// Lock that a request of this client holds while it asks for a turn.
+    fn asker(&self, client: &Client) -> Arc<AsyncMutex<()>> {
+        let mut askers = self.askers.lock();
+        if let Some(known) = askers.get(client).and_then(Weak::upgrade) {
+            return known;
+        }
+        if askers.len() == askers.capacity() {
+            askers.retain(|_, asker| asker.strong_count() > 0);
+        }
+        let asker = Arc::default();
+        askers.insert(client.clone(), Arc::downgrade(&asker));
+        asker
+    }
+
+    /// Waits for a turn in which nobody else makes this response. A request that a change has woken is never
+    /// refused: one change may wake all of them at once.
+    async fn turn(
+        &self,
+        queue: &WorkQueue,
+        client: &Client,
+        was_woken: bool,
+    ) -> Result<(Turn, MutexGuard<'_, ()>), Error> {
+        loop {
+            let turn = if was_woken { queue.turn(client).await } else { queue.try_turn(client).await? };
+            if let Ok(making) = self.maker.try_lock() {
+                return Ok((turn, making));
+            }
+            drop(turn);
+            drop(self.maker.lock().await);
+        }
+    }
+
     /// Answer to the query without its value.
     fn head(&self) -> Answer<()> {
         Answer { value: (), index: self.index, interest: self.interest.clone(), is_restricted: false }
@@ -141,8 +182,8 @@ impl SharedResponse {
 #[derive(Debug)]
 pub(super) struct SharedResponses {
     recent: Mutex<RecentResponses>,
-    /// Limits how many long responses are created at the same time.
-    making: Arc<Semaphore>,
+    /// Threads that create long responses.
+    making: WorkQueue,
     /// The same for costly filters.
     pub(super) filters: FilterThreads,
 }
@@ -164,11 +205,11 @@ struct RecentResponses {
 }
 
 impl SharedResponses {
-    pub(super) fn new(memory: &Budget) -> Self {
+    pub(super) fn new(hub: &Hub) -> Self {
         Self {
-            recent: Mutex::new(RecentResponses::new(memory)),
-            making: Arc::new(Semaphore::new(half_of_the_processors())),
-            filters: FilterThreads::default(),
+            recent: Mutex::new(RecentResponses::new(hub.memory())),
+            making: long_responses(hub.workload()),
+            filters: FilterThreads::new(hub.workload()),
         }
     }
 
@@ -196,18 +237,14 @@ impl SharedResponses {
             interest: head.interest,
             holds_at: AtomicU64::new(view.index().0),
             outputs: view.outputs_changed(),
-            reply: OnceCell::new(),
+            reply: SetOnce::new(),
+            maker: AsyncMutex::default(),
+            askers: Mutex::default(),
             longer_than: AtomicUsize::new(0),
         };
         let shared = self.recent.lock().put(key, found, outputs);
         let head = reader.own_head(query, shared.head())?;
         Ok((shared, head))
-    }
-
-    /// Creates a long response, or does other long work for a request, on a separate thread once a permit is
-    /// available.
-    pub(super) async fn make<T: Send + 'static>(&self, response: Box<dyn FnOnce() -> T + Send>) -> T {
-        compiling::run_in_turn(self.making.clone().acquire_owned().await, response).await
     }
 }
 
@@ -317,27 +354,19 @@ impl Call {
         let (shared, head) = find(&requested.view)?;
         let was_woken = first_index.get().is_some_and(|first| *first < head.index);
         let headers = requested.headers(head.index, &self.registry().status());
+        if let Some(reply) = shared.reply.get() {
+            return Ok(reply.clone().with_all(headers));
+        }
         let (call, view) = (self, requested.view);
         // Many watchers wait for the same change, and each of them would encode the list again.
         let whole_bytes_max = if newest { limits::WHOLE_LIST_BYTES_MAX } else { usize::MAX };
         let held = view.is_large(&query).then(|| view.hold(dialect.registry.memory()));
-        let own = OwnResponse { call, view, held, query, encode, was_woken };
-        // An error leaves the cell empty for the next request. So does a stream, which only this one can get.
-        let made = shared.reply.get_or_try_init(async || {
-            let may_fit = shared.longer_than.load(Ordering::Relaxed) < whole_bytes_max;
-            match own.make(if may_fit { whole_bytes_max } else { 0 }).await {
-                Ok(whole) if !whole.is_stream() => {
-                    answers.recent.lock().grow(whole.len());
-                    Ok(whole)
-                }
-                Ok(stream) => {
-                    shared.longer_than.fetch_max(whole_bytes_max, Ordering::Relaxed);
-                    Err(Ok(stream))
-                }
-                Err(error) => Err(Err(error)),
-            }
-        });
-        let reply = made.await.cloned().or_else(|unshared| unshared)?;
+        let own = OwnResponse { call, client: view.client(), view, held, query, encode, was_woken };
+        let reply = tokio::select! {
+            biased;
+            reply = shared.reply.wait() => reply.clone(),
+            reply = own.share(&shared, whole_bytes_max) => reply?,
+        };
         Ok(reply.with_all(headers))
     }
 }
@@ -345,6 +374,7 @@ impl Call {
 /// Everything from which a request makes its response, if it finds none to share.
 struct OwnResponse<Q, E> {
     call: Call,
+    client: Client,
     view: View,
     /// Set for a large response, which may wait long for its turn.
     held: Option<HeldState>,
@@ -354,23 +384,42 @@ struct OwnResponse<Q, E> {
 }
 
 impl<Q: Query + 'static, E: FnOnce(&Call, Q::Value) -> Reply + Send + 'static> OwnResponse<Q, E> {
-    /// Makes the response, on another thread if that takes long.
-    async fn make(self, whole_bytes_max: usize) -> Result<Reply, Error> {
+    /// Makes the response, on another thread if that takes long, unless another request is faster. An error leaves
+    /// it to the next request. So does a stream, which only this one can get.
+    async fn share(self, shared: &SharedResponse, whole_bytes_max: usize) -> Result<Reply, Error> {
         let dialect = self.call.dialect.clone();
-        let (is_large, was_woken) = (self.held.is_some(), self.was_woken);
+        let (answers, client, was_woken) = (&dialect.answers, self.client.clone(), self.was_woken);
+        let is_large = self.held.is_some();
         let filter = self.call.params.filter.as_deref();
-        let queues = filter.and_then(|filter| dialect.answers.filters.queues(filter, is_large));
-        let make = move || self.make_now(whole_bytes_max);
-        match queues {
-            Some(queues) if was_woken => queues.woken.run(make).await?,
-            Some(queues) => queues.asked.run(make).await?,
-            None if is_large => dialect.answers.make(Box::new(make)).await,
-            None => make(),
+        let queue = filter.and_then(|filter| answers.filters.queue(filter, is_large));
+        let asker = shared.asker(&client);
+        let _asking = asker.lock().await;
+        let (turn, _making) = match queue.or(is_large.then_some(&answers.making)) {
+            Some(queue) => {
+                shared.turn(queue, &client, was_woken).await.map(|(turn, making)| (Some(turn), making))?
+            }
+            None => (None, shared.maker.lock().await),
+        };
+        if let Some(reply) = shared.reply.get() {
+            return Ok(reply.clone());
         }
+        let may_fit = shared.longer_than.load(Ordering::Relaxed) < whole_bytes_max;
+        let make = move || self.make_now(if may_fit { whole_bytes_max } else { 0 });
+        let reply = match turn {
+            Some(turn) => run_in_turn(turn, make).await?,
+            None => make()?,
+        };
+        if reply.is_stream() {
+            shared.longer_than.fetch_max(whole_bytes_max, Ordering::Relaxed);
+        } else if shared.reply.set(reply.clone()).is_ok() {
+            answers.recent.lock().grow(reply.len());
+            *shared.askers.lock() = HashMap::new();
+        }
+        Ok(reply)
     }
 
     fn make_now(self, whole_bytes_max: usize) -> Result<Reply, Error> {
-        let Self { call, view, held, query, encode, .. } = self;
+        let Self { call, client, view, held, query, encode, .. } = self;
         held.as_ref().map_or(Ok(()), HeldState::check)?;
         let answer = view.ask(&query)?;
         let restriction = call.restriction(answer.is_restricted);
@@ -380,14 +429,13 @@ impl<Q: Query + 'static, E: FnOnce(&Call, Q::Value) -> Reply + Send + 'static> O
         }
         let hold = |memory: &Budget| held.unwrap_or_else(|| view.hold(memory));
         Ok(reply
-            .encoded(&call.dialect, accepts_gzip(&call.headers), whole_bytes_max, hold)?
+            .encoded(&call.dialect, &client, accepts_gzip(&call.headers), whole_bytes_max, hold)?
             .with_all(restriction))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use http::StatusCode;
     use spine_core::{Command, Dialect, GetKey, Guard, NodeName, Put, Repeat, Topic};
     use spine_registry::{Context, Registry, local::Local};
 
@@ -411,7 +459,9 @@ mod tests {
             interest: vec![Topic::Nodes],
             holds_at: AtomicU64::new(holds_at),
             outputs,
-            reply: OnceCell::new(),
+            reply: SetOnce::new(),
+            maker: AsyncMutex::default(),
+            askers: Mutex::default(),
             longer_than: AtomicUsize::new(0),
         }
     }
@@ -447,7 +497,7 @@ mod tests {
             local.newest_view(&cx)
         };
         let (older, newer) = (view_after_put().await, view_after_put().await);
-        let answers = SharedResponses::new(&Budget::unlimited());
+        let answers = SharedResponses::new(local.hub());
         for view in [&newer, &older, &newer] {
             let found = answers.find(&key(1), &GetKey("k".into()), view, true);
             assert_eq!(found.expect("no rights are needed").1.index, view.index());
@@ -486,19 +536,5 @@ mod tests {
         assert!(recent.old.contains_key(&key(1)));
         recent.grow(limits::SHARED_BYTES_MAX);
         assert!(recent.get(&key(1)).is_none());
-    }
-
-    /// Runs on a single thread, which would wait forever if it created the response itself.
-    #[tokio::test]
-    async fn a_long_response_is_created_on_another_thread() {
-        let answers = SharedResponses::new(&Budget::unlimited());
-        let (tell, told) = std::sync::mpsc::channel();
-        let make = answers.make(Box::new(move || {
-            told.recv().expect("told to go on");
-            Reply::empty(StatusCode::OK)
-        }));
-        let rest = async { tell.send(()).expect("a receiver") };
-        let (reply, ()) = tokio::join!(make, rest);
-        assert_eq!(reply.len(), 0);
     }
 }

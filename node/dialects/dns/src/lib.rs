@@ -171,7 +171,11 @@ impl Dns {
         host: Option<AskingHost>,
     ) -> Reply {
         let copy = message.to_vec();
-        let reply = compiling::run(move || self.reply(&copy, transport, host.as_ref(), true)).await;
+        // Questions have no sender that could be trusted, so they take their turns as one client.
+        let reply = compiling::run(&spine_registry::fair::Client::Others, move || {
+            self.reply(&copy, transport, host.as_ref(), true)
+        })
+        .await;
         reply.ok().flatten().unwrap_or_else(|| unavailable(message))
     }
 

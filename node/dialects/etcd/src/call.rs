@@ -16,6 +16,7 @@ use spine_registry::{
     Consistency, Context, Error, Read, Registry, View,
     access::{Demand, precheck},
     caller::Caller,
+    fair::Client,
     memory::{Budget, HeldState},
     registry::Credential,
     workers::{Effort, Workers, return_to_task},
@@ -71,12 +72,12 @@ impl Api {
     pub(crate) fn new(registry: Arc<dyn Registry>, host: Arc<dyn Host>, settings: Settings) -> Self {
         let status = registry.status();
         Self {
+            workers: Workers::new(registry.hub().workload()),
             registry,
             host,
             settings,
             counters: Counters::default(),
             logins: Logins::default(),
-            workers: Workers::default(),
             watchers: Semaphore::new(limits::WATCHERS_MAX),
             snapshots: Semaphore::new(spine_registry::limits::SNAPSHOTS_SENT_MAX),
             cluster_id: xxhash_rust::xxh3::xxh3_64(status.cluster_id.as_bytes()).max(1),
@@ -94,13 +95,16 @@ impl Api {
     /// Encodes the only response of a call, on another thread if it is long.
     pub(crate) async fn respond(
         &self,
+        cx: &Context,
         encoding: Encoding,
         message: impl Message + 'static,
     ) -> Result<Responses> {
         if !encoding.is_long(message.encoded_len()) {
             return Responses::one(&encoding, &message);
         }
-        Box::pin(self.workers.make(Effort::Costly, move || Responses::one(&encoding, &message))).await
+        let client = Client::of(&*self.registry, cx);
+        Box::pin(self.workers.make(&client, Effort::Costly, move || Responses::one(&encoding, &message)))
+            .await
     }
 
     pub(crate) fn store(&self) -> StoreStatusView {
@@ -221,6 +225,11 @@ impl Call {
         self.api.registry.newest_view(&self.cx)
     }
 
+    /// Client under which the work of this call counts.
+    pub(crate) fn client(&self) -> Client {
+        Client::of(&*self.api.registry, &self.cx)
+    }
+
     /// Answers a query, on another thread if that takes long. Returns the revision of the store as well.
     pub(crate) async fn read<Q: Query + 'static>(&self, query: Q) -> Result<(Q::Value, Revision)> {
         let view = self.consistent_view().await?;
@@ -233,8 +242,9 @@ impl Call {
             return Ok(view.ask(&query)?.value);
         }
         let (held, view) = (view.hold(self.api.memory()), view.clone());
-        let asking = self.api.workers.make(Effort::Costly, move || view.ask(&query));
-        unless_evicted(&held, async { Ok(asking.await?.value) }).await
+        let client = view.client();
+        let asking = self.api.workers.try_make(&client, Effort::Costly, move || view.ask(&query));
+        unless_evicted(&held, async { Ok(asking.await??.value) }).await
     }
 
     /// Waits for a condition that wakes no waiter, for as long as a call may take.

@@ -18,7 +18,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
 use spine_core::etcd::EtcdRejection;
-use spine_registry::{access::BodyMeter, workers::Effort};
+use spine_registry::{access::BodyMeter, fair::Client, workers::Effort};
 use tonic::{Code, Status};
 
 use crate::{
@@ -83,8 +83,11 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
         responses.try_next().await?;
         return Ok(text.into());
     }
+    let client = responses.cx.as_ref().map_or(Client::Others, |cx| Client::of(&*api.registry, cx));
     let messages = Deframer::new(responses, limits::JSON_RESPONSE_BYTES_MAX, None);
-    let texts = messages.and_then(move |message| streamed_json(api.clone(), output.clone(), message)).boxed();
+    let texts = messages
+        .and_then(move |message| streamed_json(api.clone(), client.clone(), output.clone(), message))
+        .boxed();
     let lines = stream::unfold(Some(texts), async |texts| {
         let mut texts = texts?;
         Some(match texts.next().await? {
@@ -168,12 +171,19 @@ fn from_json(definition: &MessageDescriptor, value: Value) -> Result<Bytes> {
 }
 
 /// Converts a message of a stream, on another thread if it is long.
-async fn streamed_json(api: Arc<Api>, definition: MessageDescriptor, message: Bytes) -> Result<Vec<u8>> {
+async fn streamed_json(
+    api: Arc<Api>,
+    client: Client,
+    definition: MessageDescriptor,
+    message: Bytes,
+) -> Result<Vec<u8>> {
     if message.len() <= limits::INLINE_JSON_BYTES_MAX {
         return to_json(&definition, message);
     }
-    in_task(async move { api.workers.make(Effort::Costly, move || to_json(&definition, message)).await })
-        .await?
+    in_task(
+        async move { api.workers.make(&client, Effort::Costly, move || to_json(&definition, message)).await },
+    )
+    .await?
 }
 
 /// Response with an error. Clients for etcd 3.5 and older read the field `error`.

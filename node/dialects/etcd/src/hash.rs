@@ -38,9 +38,10 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
     }
 
     let read = RangeRead { revision: Some(revision), ..RangeRead::of(KeyRange::all()) };
+    let client = call.client();
     let mut pieces = RangePieces::select(&call, &view, read).await?;
     let encode = |mut piece: pb::RangeResponse| (piece.header.take(), piece.encode_to_vec());
-    while let Some(((header, bytes), rest)) = pieces.next_in_turn(&api, encode).await {
+    while let Some(((header, bytes), rest)) = pieces.next_in_turn(&api, &client, encode).await {
         held.check()?;
         pieces = rest;
         response.header = header;
@@ -50,7 +51,7 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
     let mut hashed = compacted;
     while hashed < revision {
         let step = move || (next_changes(&view, hashed.next(), revision), view);
-        let (next, same) = api.workers.make(Effort::Brief, step).await;
+        let (next, same) = api.workers.make(&client, Effort::Brief, step).await;
         held.check()?;
         let (sum, through) = next?;
         response.hash = response.hash.wrapping_add(sum);

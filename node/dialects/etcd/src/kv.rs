@@ -10,6 +10,7 @@ use spine_core::{
 use spine_etcd_proto::etcdserverpb::{self as pb, response_op::Response};
 use spine_registry::{
     Error, View,
+    fair::Client,
     memory::{HeldState, Reservation, Use},
     workers::Effort,
 };
@@ -43,6 +44,7 @@ pub(crate) struct RangePieces {
 /// Pieces after the first, with the memory that they keep in use.
 struct LongRange {
     pieces: RangePieces,
+    client: Client,
     held: HeldState,
     _reserved: Reservation,
 }
@@ -71,18 +73,20 @@ impl RangePieces {
             return Ok((first, None));
         }
         let bytes = pieces.selection.memory() as u64 + LONG_RANGE_BYTES;
-        let reserved = memory.try_reserve(Use::Responses, bytes)?;
-        Ok((first, Some(LongRange { pieces, held: view.hold(memory), _reserved: reserved })))
+        let client = call.client();
+        let reserved = memory.try_reserve_for(&client, Use::Responses, bytes)?;
+        Ok((first, Some(LongRange { pieces, client, held: view.hold(memory), _reserved: reserved })))
     }
 
     /// Reads and encodes the next piece on another thread. Returns it with the remaining ones.
     pub(crate) async fn next_in_turn<T: Send + 'static>(
         mut self,
         api: &Api,
+        client: &Client,
         encode: impl FnOnce(pb::RangeResponse) -> T + Send + 'static,
     ) -> Option<(T, Self)> {
         self.header?;
-        api.workers.make(Effort::Brief, move || Some((encode(self.next()?), self))).await
+        api.workers.make(client, Effort::Brief, move || Some((encode(self.next()?), self))).await
     }
 }
 
@@ -111,17 +115,17 @@ impl Iterator for RangePieces {
 /// and once to be sent.
 pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Responses> {
     let is_local = decode::is_local(&request, || call.newest().revision());
-    let (api, encoding) = (call.api.clone(), call.encoding.clone());
+    let (api, cx, encoding) = (call.api.clone(), call.cx.clone(), call.encoding.clone());
     let (mut first, rest) = RangePieces::read(call, is_local, decode::range(request)?).await?;
-    let Some(LongRange { pieces, held, _reserved: reserved }) = rest else {
-        return api.respond(encoding, first).await;
+    let Some(LongRange { pieces, client, held, _reserved: reserved }) = rest else {
+        return api.respond(&cx, encoding, first).await;
     };
     // The header leads the message, as it does in a short one.
     first.header = pieces.header;
     let headless = |piece| pb::RangeResponse { header: None, ..piece };
     let opening = {
         let encoding = encoding.clone();
-        api.workers.make(Effort::Costly, move || -> Result<_> {
+        api.workers.make(&client, Effort::Costly, move || -> Result<_> {
             let rest: usize = pieces.clone().map(|piece| headless(piece).encoded_len()).sum();
             let prefix = encoding.prefix(first.encoded_len() + rest)?;
             Ok(([prefix, encoding.range_piece(&first)?].concat(), pieces))
@@ -135,7 +139,7 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Respo
             loop {
                 let encoding = encoding.clone();
                 let encode = move |piece| encoding.range_piece(&headless(piece));
-                let Some((bytes, rest)) = pieces.next_in_turn(&api, encode).await else {
+                let Some((bytes, rest)) = pieces.next_in_turn(&api, &client, encode).await else {
                     return Ok(());
                 };
                 pieces = rest;
@@ -162,12 +166,12 @@ pub(crate) async fn range_stream(call: Call, request: pb::RangeRequest, mut out:
     let encode = |piece| Encoding::Protobuf.whole(&pb::RangeStreamResponse { range_response: Some(piece) });
     // Most ranges have one piece, which doesn't wait for the long ones.
     let first = encode(first)?.into();
-    let Some(LongRange { mut pieces, held, _reserved }) = rest else {
+    let Some(LongRange { mut pieces, client, held, _reserved }) = rest else {
         return out.send_piece_in_time(first).await;
     };
     let sending = async {
         out.send_piece_in_time(first).await?;
-        while let Some((bytes, rest)) = pieces.next_in_turn(&api, encode).await {
+        while let Some((bytes, rest)) = pieces.next_in_turn(&api, &client, encode).await {
             pieces = rest;
             out.send_piece_in_time(bytes?.into()).await?;
         }
@@ -213,7 +217,7 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Responses
     }
     let result = execute(&call, txn).await?;
     if call.encoding.is_long(result_bytes(&result)) {
-        return api.workers.make(Effort::Costly, move || txn_response(&call, &result)).await;
+        return api.workers.make(&call.client(), Effort::Costly, move || txn_response(&call, &result)).await;
     }
     txn_response(&call, &result)
 }
@@ -231,20 +235,20 @@ async fn read_txn(call: Call, txn: NestedTxn) -> Result<Responses> {
         if !call.encoding.is_long(bytes) {
             return txn_response(&call, &result);
         }
-        let _reserved = memory.reserve(Use::Responses, call.encoding.memory(bytes)).await?;
-        return api.workers.make(Effort::Costly, move || txn_response(&call, &result)).await;
+        let _reserved = memory.reserve(&call.client(), Use::Responses, call.encoding.memory(bytes)).await?;
+        return api.workers.make(&call.client(), Effort::Costly, move || txn_response(&call, &result)).await;
     }
-    let held = view.hold(memory);
+    let (held, client) = (view.hold(memory), call.client());
     let rows_bytes = TXN_ROW_BYTES * view.ask(&RowsOfTxn(&txn))?.value;
     let responding = async {
-        let mut reserved = memory.reserve(Use::Responses, rows_bytes).await?;
+        let mut reserved = memory.reserve(&client, Use::Responses, rows_bytes).await?;
         // One turn for all steps, so that no rows wait between them.
         let respond = move || {
             let result = view.ask(&txn)?.value?;
             reserved.try_resize(rows_bytes + call.encoding.memory(result_bytes(&result)))?;
             txn_response(&call, &result)
         };
-        api.workers.make(Effort::Costly, respond).await
+        api.workers.try_make(&client, Effort::Costly, respond).await?
     };
     unless_evicted(&held, responding).await
 }

@@ -65,9 +65,9 @@ macro_rules! handler {
     (unary $handle:path) => {
         (Shape::Unary, |call, requests: Requests| {
             Box::pin(requests.handle_only(call, |call: Call, request| async move {
-                let (api, encoding) = (call.api.clone(), call.encoding.clone());
+                let (api, cx, encoding) = (call.api.clone(), call.cx.clone(), call.encoding.clone());
                 let response = $handle(call, request).await?;
-                api.respond(encoding, response).await
+                api.respond(&cx, encoding, response).await
             }))
         })
     };
@@ -220,6 +220,7 @@ impl MethodId {
             api: api.clone(),
             method: self,
             code: Code::Cancelled,
+            cx: None,
         };
         let Method { served, handle, shape, .. } = self.method();
         let responses = async {
@@ -237,10 +238,14 @@ impl MethodId {
                 };
                 call.cx.set_caller(caller);
             }
+            if *shape != Shape::Unary {
+                counted.cx = Some(call.cx.clone());
+            }
             let requests = requests(BodyMeter::new(call.api.registry.clone(), call.cx.clone()));
             handle(call, requests).await
         };
-        counted.responses = responses.await.inspect_err(|error| counted.code = error.0.code())?;
+        let responses = responses.await;
+        counted.responses = responses.inspect_err(|error| counted.code = error.0.code())?;
         Ok(counted)
     }
 }
@@ -254,6 +259,8 @@ impl Method {
 
 /// Responses of a call, which counts as handled when they are dropped.
 pub(crate) struct CountedResponses {
+    /// Context of a call with a stream of responses.
+    pub(crate) cx: Option<spine_registry::Context>,
     responses: Responses,
     api: Arc<Api>,
     method: MethodId,

@@ -268,7 +268,7 @@ impl<'a> WatchStream<'a> {
             // The next turn reads the changes again.
             drop((live, behind));
             self.changes_memory.resize(0);
-            match self.call.api.memory().reserve(Use::Responses, bytes).await {
+            match self.call.api.memory().reserve(&self.call.client(), Use::Responses, bytes).await {
                 Ok(reserved) => self.changes_memory = reserved,
                 Err(_) => self.cancel_for_memory(watchers, self.newest).await?,
             }
@@ -355,7 +355,7 @@ impl<'a> WatchStream<'a> {
         // The events are encoded once, and copied into a response.
         let _reserved = match bytes {
             ..=SHORT_MESSAGE_BYTES => None,
-            _ => match self.call.api.memory().reserve(Use::Responses, 2 * bytes).await {
+            _ => match self.call.api.memory().reserve(&self.call.client(), Use::Responses, 2 * bytes).await {
                 Ok(reserved) => Some(reserved),
                 Err(_) => return self.cancel_for_memory(touched, through).await.map(|()| through),
             },

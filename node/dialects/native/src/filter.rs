@@ -78,12 +78,12 @@ impl Api {
         let filter = filter.map_err(|error| Rejection::Invalid(format!("invalid filter: {error}").into()))?;
         let filter = RowFilter { filter: Some((filter, self.registry.status().datacenter)), selectors };
         let view = self.registry.consistent_view(cx).await?;
-        let is_large = view.is_large(&query);
+        let (is_large, client) = (view.is_large(&query), view.client());
         let api = self.clone();
         let work = move || api.ask_view(&view, &query).map(|(value, header)| respond(value, &filter, header));
-        let response = match self.filters.queues(&compiled, is_large) {
-            Some(queues) => queues.asked.run(work).await?,
-            None if is_large => self.workers.make(Effort::Brief, work).await,
+        let response = match self.filters.queue(&compiled, is_large) {
+            Some(queue) => queue.run(&client, work).await?,
+            None if is_large => self.workers.try_make(&client, Effort::Brief, work).await?,
             None => work(),
         }?;
         // A filter without steps left keeps no row, so the page would lack some.

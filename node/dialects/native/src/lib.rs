@@ -171,13 +171,14 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
 
 /// The same with further services, which get the same guards. Each of their calls must take a single message.
 pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Routes) -> Routes {
+    let workload = registry.hub().workload().clone();
     let api = Api {
         registry: Arc::new(FailFast(registry)),
         settings: Arc::new(settings),
         draw: Arc::default(),
         leaves: Arc::default(),
-        workers: Arc::default(),
-        filters: Arc::default(),
+        workers: Arc::new(Workers::new(&workload)),
+        filters: Arc::new(FilterThreads::new(&workload)),
     };
     let administration = v1::admin_server::AdminServer::new(admin::Administration::new(api.clone()));
     macro_rules! bounded {
@@ -311,10 +312,13 @@ impl Api {
         respond: impl FnOnce(Q::Value, v1::ReadHeader) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let view = self.registry.consistent_view(cx).await?;
-        let is_large = view.is_large(&query);
+        let client = view.is_large(&query).then(|| view.client());
         let api = self.clone();
         let work = move || api.ask_view(&view, &query).map(|(value, header)| respond(value, header));
-        if is_large { self.workers.make(effort, work).await } else { work() }
+        match client {
+            Some(client) => self.workers.try_make(&client, effort, work).await?,
+            None => work(),
+        }
     }
 
     /// Runs a query that visits at most a page of rows on one up-to-date state.

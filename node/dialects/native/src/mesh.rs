@@ -188,12 +188,12 @@ impl Mesh for Api {
         let view = self.registry.consistent_view(&cx).await?;
         // The query itself checks the right only after it has compiled the chain.
         view.require(Need::named(Access::Read, Resource::Service, &request.service))?;
-        let (api, is_large) = (self.clone(), view.is_large(&query));
+        let (api, is_large, client) = (self.clone(), view.is_large(&query), view.client());
         let respond = move || {
             let (found, header) = api.ask_view(&view, &query)?;
             found.chain.map_or_else(invalid, |chain| Ok(chain::encode(&chain, header)))
         };
-        Ok(Response::new(if is_large { compiling::run(respond).await? } else { respond() }?))
+        Ok(Response::new(if is_large { compiling::run(&client, respond).await? } else { respond() }?))
     }
 
     async fn get_ca(
@@ -291,7 +291,8 @@ impl Api {
     ) -> Result<v1::PutTypedEntryResponse, Error> {
         // A message can hold much JSON, which isn't parsed for strangers.
         precheck(&*self.registry, cx, &Demand::Right(ConfigKey::new(T::KIND, &name).write_need())).await?;
-        let json = compiling::run(move || decode().map(|content| content.encode(&name))).await??;
+        let client = spine_registry::fair::Client::of(&*self.registry, cx);
+        let json = compiling::run(&client, move || decode().map(|content| content.encode(&name))).await??;
         let (index, stored, ignored) = self.put_json(cx, json, expected).await?;
         let ignored_fields = ignored.fields().iter().map(|field| field.path.shown()).collect();
         Ok(v1::PutTypedEntryResponse { index, stored, ignored_fields })

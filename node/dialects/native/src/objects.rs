@@ -26,9 +26,10 @@ impl Objects for Api {
         request: Request<v1::ListObjectsRequest>,
     ) -> Result<Response<v1::ListObjectsResponse>, Status> {
         let (cx, request) = self.open(request);
+        let client = spine_registry::fair::Client::of(&*self.registry, &cx);
         let rows = self.objects(cx).list(kind(request.kind)?, &request.after).await?;
         let first_page = move || page::cut(rows.map(encoded), page::limit(0));
-        let (objects, more) = self.workers.make(Effort::Brief, first_page).await;
+        let (objects, more) = self.workers.try_make(&client, Effort::Brief, first_page).await?;
         Ok(Response::new(v1::ListObjectsResponse { objects, more }))
     }
 

@@ -29,13 +29,19 @@ impl v1::overview_server::Overview for Api {
         let (status, wall) = (self.registry.status(), view.wall());
         let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());
         let stale = status.leader.is_none();
+        let (client, clients) = (view.client(), overview::clients(&view, self.registry.hub().workload()));
         let read = move || overview::of(&view, &status, servers.as_ref(), upkeep.as_ref());
         // It mustn't wait behind clients' costly work, least of all while many checks fail.
-        let found = self.workers.make(Effort::Brief, read).await?;
+        let found = self.workers.make(&client, Effort::Brief, read).await?;
         Ok(Response::new(v1::GetOverviewResponse {
             server: self.name().to_string(),
             wall_ms: wall.0,
-            findings: [found.cluster, found.restart].into_iter().chain(found.upkeep).map(finding).collect(),
+            findings: [found.cluster, found.restart]
+                .into_iter()
+                .chain(found.upkeep)
+                .chain([clients])
+                .map(finding)
+                .collect(),
             instances: found.instances.map(|counts| v1::InstanceCounts {
                 passing: counts.passing as u64,
                 warning: counts.warning as u64,
@@ -57,8 +63,10 @@ impl v1::overview_server::Overview for Api {
         let limit = if request.limit == 0 { CHANGES_DEFAULT } else { request.limit as usize };
         let view = self.registry.newest_view(&cx);
         let (wall, stale) = (view.wall(), self.registry.status().leader.is_none());
-        let found =
-            self.workers.make(Effort::Brief, move || history::of_service(&view, &service, limit)).await?;
+        let found = self
+            .workers
+            .make(&view.client(), Effort::Brief, move || history::of_service(&view, &service, limit))
+            .await?;
         Ok(Response::new(v1::GetServiceHistoryResponse {
             server: self.name().to_string(),
             wall_ms: wall.0,

@@ -8,9 +8,12 @@ use prost::Message;
 use spine_core::{FirstKeysAt, Key, Revision};
 use spine_proto::v1;
 use spine_registry::{
+    fair::Client,
     read::Read,
     registry::{Context, Error, Registry},
+    workers::{Effort, Workers},
 };
+use tokio::task::JoinSet;
 use tonic::Status;
 
 use super::{Api, decode, encode, page};
@@ -22,6 +25,7 @@ pub(super) type Pages = Pin<Box<dyn Stream<Item = Result<v1::ScanResponse, Statu
 /// State of a scan between two pages.
 pub(super) struct Scan {
     registry: Arc<dyn Registry>,
+    workers: Arc<Workers>,
     cx: Context,
     /// Query for the next page.
     rest: FirstKeysAt,
@@ -42,6 +46,7 @@ impl Scan {
         rest.limit = limits::PAGE_ROWS_MAX + 1;
         Ok(Self {
             registry: api.registry.clone(),
+            workers: api.workers.clone(),
             cx,
             rest,
             keys_only: request.keys_only,
@@ -51,15 +56,28 @@ impl Scan {
 
     pub(super) fn pages(self) -> Pages {
         Box::pin(stream::unfold(Some(self), |scan| async {
-            let mut scan = scan?;
-            match scan.next_page() {
-                Ok((page, more)) => {
+            match scan?.next_in_turn().await {
+                Ok((scan, (page, more))) => {
                     scan.registry.memory().wait_to_send(page.encoded_len() as u64).await;
                     Some((Ok(page), more.then_some(scan)))
                 }
                 Err(error) => Some((Err(error.into()), None)),
             }
         }))
+    }
+
+    /// Reads the first page at once, because most scans have no other. Later ones wait for the client's turn.
+    async fn next_in_turn(mut self) -> Result<(Self, (v1::ScanResponse, bool)), Error> {
+        let is_first = self.header.is_some();
+        let (workers, client) = (self.workers.clone(), Client::of(&*self.registry, &self.cx));
+        let read = move || self.next_page().map(|page| (self, page));
+        if is_first {
+            return read();
+        }
+        // A stream isn't polled while its client doesn't read, and would keep its turn from all others.
+        let mut task = JoinSet::new();
+        task.spawn(async move { workers.make(&client, Effort::Brief, read).await });
+        task.join_next().await.and_then(Result::ok).unwrap_or(Err(Error::ShuttingDown))
     }
 
     /// Reads the next page, and whether more follow. Each later state returns the same rows for a revision

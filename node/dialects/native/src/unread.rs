@@ -22,6 +22,7 @@ use spine_core::{
 };
 use spine_registry::{
     access::{BodyMeter, Demand, precheck},
+    fair::Client,
     memory::UNCOUNTED_BODY_BYTES,
     registry::{Context, Error, Registry},
 };
@@ -81,7 +82,8 @@ async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response
     let (body, bytes) = read_ahead(in_time(body), &mut sender).await;
     let handling = next.run(Request::from_parts(head, body));
     let mut response = if bytes > limits::UNCHECKED_BYTES_MAX {
-        api.workers.begin(handling).await.unwrap_or_else(|full| Status::from(full).into_http())
+        let client = Client::of(&*api.registry, &sender.context());
+        api.workers.begin(&client, handling).await.unwrap_or_else(|full| Status::from(full).into_http())
     } else {
         handling.await
     };

@@ -129,7 +129,8 @@ impl EventSender {
                 // One deletion may have thousands of events, and wakes all its watchers at once.
                 drop(batch);
                 self.batch_memory = None;
-                self.batch_memory = Some(memory.reserve(Use::Responses, needed).await?);
+                let client = spine_registry::fair::Client::of(&*self.registry, &self.cx);
+                self.batch_memory = Some(memory.reserve(&client, Use::Responses, needed).await?);
                 return Ok(false);
             }
         }

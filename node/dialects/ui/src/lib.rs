@@ -38,8 +38,7 @@ use axum::{
     routing::get,
 };
 use spine_core::Endpoint;
-use spine_registry::{Registry, overview};
-use tokio::sync::Semaphore;
+use spine_registry::{Registry, fair::Turns, overview};
 
 use self::{page::Page, path::PagePath, visit::Visit};
 
@@ -81,7 +80,7 @@ pub trait Host: Send + Sync {
 struct Site {
     registry: Arc<dyn Registry>,
     host: Option<Arc<dyn Host>>,
-    rendering: Arc<Semaphore>,
+    rendering: Turns,
 }
 
 /// Builds the routes of the page, which all start with `/ui`.
@@ -91,7 +90,7 @@ pub fn router(registry: Arc<dyn Registry>) -> Router {
 
 /// Like [`router`], with data about the server's machine.
 pub fn router_with_host(registry: Arc<dyn Registry>, host: Option<Arc<dyn Host>>) -> Router {
-    let rendering = Arc::new(Semaphore::new(RENDERED_AT_ONCE));
+    let rendering = Turns::new(RENDERED_AT_ONCE, 0).counted_in(registry.hub().workload());
     Router::new()
         .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
         .route("/ui/", get(show))
@@ -121,9 +120,9 @@ async fn show(State(site): State<Site>, request: Request) -> Response {
         }
         _ => None,
     };
-    let permit = visit.site.rendering.clone().acquire_owned().await;
+    let turn = visit.site.rendering.take(&visit.view.client()).await;
     let rendering = tokio::task::spawn_blocking(move || {
-        let _permit = permit;
+        let _turn = turn;
         let page = pages::of(&visit, report.as_ref()).unwrap_or_else(Page::from);
         pages::credentials::or_login(&visit, page).respond(&visit)
     });

@@ -1,6 +1,9 @@
 //! Names under which the work of clients is counted.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::{
+    fmt,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+};
 
 use spine_core::{State, access::CredentialId};
 
@@ -44,6 +47,20 @@ impl Client {
         }
         let address = sender.peer.and_then(|peer| peer.parse::<SocketAddr>().ok());
         address.map_or(Self::Local, |address| Self::Address(counted_address(address.ip())))
+    }
+}
+
+/// The name for operators. A credential has the id that the audit trail shows, which is no secret.
+impl fmt::Display for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster => f.write_str("servers"),
+            Self::Credential(id) => f.write_str(&id.readable()),
+            Self::Address(IpAddr::V4(address)) => address.fmt(f),
+            Self::Address(IpAddr::V6(network)) => write!(f, "{network}/{IPV6_PREFIX_BITS}"),
+            Self::Local => f.write_str("local"),
+            Self::Others => f.write_str("others"),
+        }
     }
 }
 

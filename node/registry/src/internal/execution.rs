@@ -16,7 +16,11 @@ use crate::{
 
 /// Answers a query, on another thread if it has to compile something.
 pub async fn ask<Q: Query + 'static>(view: View, query: Q) -> Result<Answer<Q::Value>, Error> {
-    if view.is_large(&query) { compiling::run(move || view.ask(&query)).await? } else { view.ask(&query) }
+    if view.is_large(&query) {
+        compiling::run(&view.client(), move || view.ask(&query)).await?
+    } else {
+        view.ask(&query)
+    }
 }
 
 /// Refuses to explain a template that the sender may not read. The query itself checks that right only after

@@ -5,15 +5,20 @@ use std::{pin::pin, sync::Arc};
 use parking_lot::Mutex;
 use spine_core::State;
 use tokio::{
-    sync::{Notify, SetOnce},
+    sync::{Notify, SetOnce, oneshot},
     time::timeout,
 };
 
 use super::{
     MemoryLimit,
     held_states::{HeldKey, HeldStates},
+    holders::{Holders, Holding},
 };
-use crate::{limits, registry::Error};
+use crate::{
+    fair::{Client, Cost, FairQueue},
+    limits,
+    registry::Error,
+};
 
 /// Memory of a request in progress, without its body and its response.
 pub const REQUEST_BYTES: u64 = 20 << 10;
@@ -39,6 +44,10 @@ tokio::task_local! {
 /// can't take its place.
 pub fn with_priority<F: Future>(has_priority: bool, work: F) -> impl Future<Output = F::Output> {
     HAS_PRIORITY.scope(has_priority, work)
+}
+
+fn has_priority() -> bool {
+    HAS_PRIORITY.try_with(|has| *has).unwrap_or(false)
 }
 
 /// Purpose of a reservation.
@@ -129,8 +138,14 @@ struct Account {
     freed_before_replacement: i64,
     /// Reserved bytes, by [`Use`].
     reserved: [u64; Use::ALL.len()],
-    /// Part of them that [`with_priority`] has taken beyond the room.
+    /// Part of them that was taken beyond the room: [`with_priority`], or by clients that hold little.
     of_margin: [u64; Use::ALL.len()],
+    /// Part of them whose clients are known.
+    holders: [Holders; Use::ALL.len()],
+    /// Requests that wait for room. One that has left stays until its turn, or until the queue is cleared.
+    claims: [FairQueue<Claim>; Use::ALL.len()],
+    /// Number of requests that have begun to wait since the queues were last cleared.
+    new_claims: usize,
     /// Number of requests that wait for a change.
     waiters: u64,
     /// States of readers that end when they are told to.
@@ -138,6 +153,15 @@ struct Account {
     /// All held states, also those of readers that were told to end and haven't yet.
     held: HeldStates,
     next_number: u64,
+}
+
+/// Request that waits for room.
+#[derive(Debug)]
+struct Claim {
+    client: Client,
+    bytes: u64,
+    has_priority: bool,
+    granted: oneshot::Sender<Reservation>,
 }
 
 impl Account {
@@ -164,24 +188,64 @@ impl Account {
     }
 
     /// Reserves bytes. Returns how many of them are taken from the margin: all or none.
-    fn take(&mut self, by: Use, bytes: u64) -> Result<u64, Error> {
-        let limit = self.allowance(by);
-        let of_margin = if self.used(by) + bytes <= limit {
+    fn take(
+        &mut self,
+        client: Option<&Client>,
+        by: Use,
+        bytes: u64,
+        has_priority: bool,
+    ) -> Result<u64, Error> {
+        let (limit, used) = (self.allowance(by), self.used(by));
+        // The first is the smaller one while work with priority renews reservations from below the limit, and the
+        // second when others exceed a pool that has shrunk.
+        let margin_used = used.saturating_sub(limit).min(self.of_margin[by as usize]);
+        let margin_left = (self.limit.0 / MARGIN_PARTS).checked_sub(margin_used + bytes);
+        let holders = &mut self.holders[by as usize];
+        let is_modest = |left| client.is_some_and(|client| holders.is_modest(client, bytes, left));
+        let of_margin = if used + bytes <= limit {
             0
-        } else if HAS_PRIORITY.try_with(|has| *has).unwrap_or(false)
-            // The first is the smaller one while work with priority renews reservations from below the limit, and
-            // the second when others exceed a pool that has shrunk.
-            && self.used(by).saturating_sub(limit).min(self.of_margin[by as usize]) + bytes
-                <= self.limit.0 / MARGIN_PARTS
-        {
+        } else if margin_left.is_some_and(|left| has_priority || is_modest(left)) {
             bytes
         } else {
             let what = format!("bytes of {} for this server's --memory-limit", by.name());
             return Err(Error::Overloaded { what: what.into(), limit });
         };
+        if let Some(client) = client {
+            holders.add(client, Holding { bytes, of_margin });
+        }
         self.reserved[by as usize] += bytes;
         self.of_margin[by as usize] += of_margin;
         Ok(of_margin)
+    }
+
+    fn could_fit(&self, by: Use, bytes: u64) -> bool {
+        let pool = self.pool();
+        bytes <= (pool / by.parts_of_the_rest()).max(by.own_bytes(pool))
+    }
+
+    fn add_claim(&mut self, by: Use, claim: Claim) {
+        self.new_claims += 1;
+        // Clearing looks at each request, so not for each new one.
+        if 2 * self.new_claims > self.claims.iter().map(FairQueue::len).sum() {
+            self.new_claims = 0;
+            for claims in &mut self.claims {
+                claims.extract(|claim| claim.granted.is_closed());
+            }
+        }
+        let cost = Cost { work: claim.bytes, size: 1 };
+        // The queue has no limit of its own: each request in it has memory as a request.
+        drop(self.claims[by as usize].push(&claim.client.clone(), cost, claim));
+    }
+
+    /// Reserves the bytes of the request whose turn it is, if there is room. Returns it with those of the margin.
+    fn grant(&mut self, by: Use) -> Option<(Claim, u64)> {
+        while self.claims[by as usize].peek()?.granted.is_closed() {
+            self.claims[by as usize].pop();
+        }
+        let next = self.claims[by as usize].peek()?;
+        let (client, bytes, has_priority) = (next.client.clone(), next.bytes, next.has_priority);
+        let of_margin = self.take(Some(&client), by, bytes, has_priority).ok()?;
+        Some((self.claims[by as usize].pop()?, of_margin))
     }
 
     fn freed_until(&self, state: &State, past: u64) -> i64 {
@@ -205,6 +269,9 @@ impl Budget {
             freed_before_replacement: 0,
             reserved: Default::default(),
             of_margin: Default::default(),
+            holders: Default::default(),
+            claims: std::array::from_fn(|_| FairQueue::new(u64::MAX)),
+            new_claims: 0,
             waiters: 0,
             of_readers: HeldStates::default(),
             held: HeldStates::default(),
@@ -221,7 +288,7 @@ impl Budget {
     /// Changes the limit. Reservations beyond a lower one stay until they are dropped.
     pub fn set_limit(&self, limit: MemoryLimit) {
         self.0.account.lock().limit = limit;
-        self.0.released.notify_waiters();
+        self.share_room();
     }
 
     /// Corrects the estimates by the memory that the process really has. What they miss, such as a checkpoint's
@@ -231,7 +298,7 @@ impl Budget {
         let counted = account.state_bytes + Use::ALL.into_iter().map(|by| account.used(by)).sum::<u64>();
         account.uncounted_bytes = bytes.saturating_sub(counted);
         drop(account);
-        self.0.released.notify_waiters();
+        self.share_room();
     }
 
     /// Bytes that a use has now.
@@ -247,7 +314,14 @@ impl Budget {
     /// Counts bytes that are never refused. They leave less for the others.
     pub fn count(&self, by: Use, bytes: u64) -> Reservation {
         self.0.account.lock().reserved[by as usize] += bytes;
-        Reservation { budget: self.clone(), by, bytes, of_margin: 0, is_waiter: false }
+        self.reservation(None, by, bytes, 0)
+    }
+
+    /// Does the same for bytes that a client holds.
+    pub fn count_for(&self, client: &Client, by: Use, bytes: u64) -> Reservation {
+        let mut counted = self.reservation(Some(client.clone()), by, 0, 0);
+        counted.resize(bytes);
+        counted
     }
 
     /// Reserves bytes if there is room now.
@@ -255,39 +329,95 @@ impl Budget {
     /// # Errors
     /// [`Error::Overloaded`], with the name of the limit.
     pub fn try_reserve(&self, by: Use, bytes: u64) -> Result<Reservation, Error> {
-        let of_margin = self.0.account.lock().take(by, bytes)?;
-        Ok(Reservation { budget: self.clone(), by, bytes, of_margin, is_waiter: false })
+        let of_margin = self.0.account.lock().take(None, by, bytes, has_priority())?;
+        Ok(self.reservation(None, by, bytes, of_margin))
     }
 
-    /// Reserves bytes, and waits up to [`limits::MEMORY_WAIT_MAX`] for room.
+    /// Does the same for a client. If other clients have taken the room, it gets a part of the margin.
+    ///
+    /// # Errors
+    /// [`Error::Overloaded`], with the name of the limit.
+    pub fn try_reserve_for(&self, client: &Client, by: Use, bytes: u64) -> Result<Reservation, Error> {
+        let of_margin = self.0.account.lock().take(Some(client), by, bytes, has_priority())?;
+        Ok(self.reservation(Some(client.clone()), by, bytes, of_margin))
+    }
+
+    /// Reserves bytes for a client, and waits up to [`limits::MEMORY_WAIT_MAX`] for room. Clients that wait get
+    /// equal numbers of bytes.
     ///
     /// # Errors
     /// [`Error::Overloaded`], with the name of the limit. At once if the bytes wouldn't fit into an empty pool.
-    pub async fn reserve(&self, by: Use, bytes: u64) -> Result<Reservation, Error> {
+    pub async fn reserve(&self, client: &Client, by: Use, bytes: u64) -> Result<Reservation, Error> {
+        let has_priority = has_priority();
+        let room = {
+            let mut account = self.0.account.lock();
+            let could_fit = account.could_fit(by, bytes);
+            // A request doesn't pass those of its own client, or a flood would take what is freed for others.
+            if has_priority || !could_fit || account.claims[by as usize].backlog(client) == 0 {
+                match account.take(Some(client), by, bytes, has_priority) {
+                    Ok(of_margin) => return Ok(self.reservation(Some(client.clone()), by, bytes, of_margin)),
+                    Err(refusal) if !could_fit => return Err(refusal),
+                    Err(_) => {}
+                }
+            }
+            let (granted, room) = oneshot::channel();
+            account.add_claim(by, Claim { client: client.clone(), bytes, has_priority, granted });
+            room
+        };
+        // Those behind this request may fit once it has left.
+        let _leaving = Leaving(self);
+        self.grant_claims();
+        let granted = timeout(limits::MEMORY_WAIT_MAX, room).await;
+        granted.ok().and_then(Result::ok).map_or_else(|| self.try_reserve_for(client, by, bytes), Ok)
+    }
+
+    fn reservation(&self, client: Option<Client>, by: Use, bytes: u64, of_margin: u64) -> Reservation {
+        Reservation { budget: self.clone(), client, by, bytes, of_margin, is_waiter: false }
+    }
+
+    /// Passes room that may have become free to those who wait.
+    fn share_room(&self) {
+        self.grant_claims();
+        self.0.released.notify_waiters();
+    }
+
+    fn grant_claims(&self) {
+        let mut account = self.0.account.lock();
+        let mut granted = Vec::new();
+        for by in Use::ALL {
+            while let Some((claim, of_margin)) = account.grant(by) {
+                granted
+                    .push((claim.granted, self.reservation(Some(claim.client), by, claim.bytes, of_margin)));
+            }
+        }
+        // The reservation of a request that has just left is dropped, which takes the lock.
+        drop(account);
+        for (request, reservation) in granted {
+            drop(request.send(reservation));
+        }
+    }
+
+    /// Waits until a message of this size can wait for its client without a connection being closed for it, but
+    /// at most [`limits::MEMORY_WAIT_MAX`]: clients that don't read must not silence the others. It keeps no
+    /// room, so there are no turns.
+    pub async fn wait_to_send(&self, bytes: u64) {
+        let must_wait = || {
+            let account = self.0.account.lock();
+            account.used(Use::Unsent) + bytes > account.allowance(Use::Unsent)
+                && account.could_fit(Use::Unsent, bytes)
+        };
         let waiting = async {
             loop {
                 let mut released = pin!(self.0.released.notified());
                 released.as_mut().enable();
-                match self.try_reserve(by, bytes) {
-                    Err(_) if self.could_fit(by, bytes) => released.await,
-                    decided => return decided,
+                if !must_wait() {
+                    return;
                 }
+                released.await;
             }
         };
-        timeout(limits::MEMORY_WAIT_MAX, waiting).await.unwrap_or_else(|_| self.try_reserve(by, bytes))
-    }
-
-    fn could_fit(&self, by: Use, bytes: u64) -> bool {
-        let account = self.0.account.lock();
-        let pool = account.pool();
-        bytes <= (pool / by.parts_of_the_rest()).max(by.own_bytes(pool))
-    }
-
-    /// Waits until a message of this size can wait for its client without a connection being closed for it, but
-    /// at most [`limits::MEMORY_WAIT_MAX`]: clients that don't read must not silence the others.
-    pub async fn wait_to_send(&self, bytes: u64) {
         if bytes > SHORT_MESSAGE_BYTES {
-            drop(self.reserve(Use::Unsent, bytes).await);
+            let _ = timeout(limits::MEMORY_WAIT_MAX, waiting).await;
         }
     }
 
@@ -297,10 +427,11 @@ impl Budget {
     /// [`Error::Overloaded`], with the name of the limit.
     pub fn try_reserve_waiter(&self) -> Result<Reservation, Error> {
         let mut account = self.0.account.lock();
-        let of_margin = account.take(Use::Watches, WAITER_BYTES)?;
+        let of_margin = account.take(None, Use::Watches, WAITER_BYTES, has_priority())?;
         account.waiters += 1;
         Ok(Reservation {
             budget: self.clone(),
+            client: None,
             by: Use::Watches,
             bytes: WAITER_BYTES,
             of_margin,
@@ -337,7 +468,7 @@ impl Budget {
         account.of_readers.evict_down_to(allowance, freed);
         drop(account);
         if has_shrunk {
-            self.0.released.notify_waiters();
+            self.share_room();
         }
     }
 
@@ -361,10 +492,20 @@ impl Budget {
     }
 }
 
+/// Guard of a request that waits for room.
+struct Leaving<'a>(&'a Budget);
+
+impl Drop for Leaving<'_> {
+    fn drop(&mut self) {
+        self.0.grant_claims();
+    }
+}
+
 /// Bytes of a [`Budget`]. Dropping it returns them.
 #[derive(Debug)]
 pub struct Reservation {
     budget: Budget,
+    client: Option<Client>,
     by: Use,
     bytes: u64,
     of_margin: u64,
@@ -386,7 +527,12 @@ impl Reservation {
             self.resize(bytes);
             return Ok(());
         }
-        self.of_margin += self.budget.0.account.lock().take(self.by, bytes - self.bytes)?;
+        self.of_margin += self.budget.0.account.lock().take(
+            self.client.as_ref(),
+            self.by,
+            bytes - self.bytes,
+            has_priority(),
+        )?;
         self.bytes = bytes;
         Ok(())
     }
@@ -399,20 +545,26 @@ impl Reservation {
         let before = std::mem::replace(&mut self.bytes, bytes);
         let mut account = self.budget.0.account.lock();
         account.reserved[self.by as usize] = account.reserved[self.by as usize] - before + bytes;
+        let of_margin = self.of_margin.saturating_sub(bytes);
+        self.of_margin -= of_margin;
+        account.of_margin[self.by as usize] -= of_margin;
+        if let Some(client) = &self.client {
+            let change = Holding { bytes: bytes.abs_diff(before), of_margin };
+            let holders = &mut account.holders[self.by as usize];
+            if bytes > before { holders.add(client, change) } else { holders.remove(client, change) }
+        }
         drop(account);
         // Only long bodies and responses wait, and each short request would wake all of them for nothing.
         if bytes < before && self.by != Use::Requests {
-            self.budget.0.released.notify_waiters();
+            self.budget.share_room();
         }
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if self.is_waiter || self.of_margin > 0 {
-            let mut account = self.budget.0.account.lock();
-            account.waiters -= u64::from(self.is_waiter);
-            account.of_margin[self.by as usize] -= self.of_margin;
+        if self.is_waiter {
+            self.budget.0.account.lock().waiters -= 1;
         }
         self.resize(0);
     }
@@ -456,6 +608,6 @@ impl Drop for HeldState {
         account.of_readers.remove(self.key);
         account.held.remove(self.key);
         drop(account);
-        self.budget.0.released.notify_waiters();
+        self.budget.share_room();
     }
 }

@@ -3,7 +3,7 @@ use spine_core::{Command, Dialect, Guard, NodeName, Put, Repeat};
 use tokio::time::Instant;
 
 use super::*;
-use crate::{Context, Read, Registry, limits, local::Local};
+use crate::{Context, Read, Registry, fair::Client, limits, local::Local};
 
 const MIB: u64 = 1 << 20;
 
@@ -70,11 +70,16 @@ async fn a_reservation_waits_for_room_for_a_limited_time() {
     let budget = Budget::new(MemoryLimit::LEAST);
     let taken = fill(&budget, Use::Bodies);
     let began = Instant::now();
-    let refusal = budget.reserve(Use::Bodies, MIB).await.unwrap_err().to_string();
+    let refusal = budget.reserve(&Client::Local, Use::Bodies, MIB).await.unwrap_err().to_string();
     assert!(refusal.contains("bodies for this server's --memory-limit"), "{refusal}");
     assert_eq!(began.elapsed(), limits::MEMORY_WAIT_MAX);
-    budget.reserve(Use::Bodies, 256 * MIB).now_or_never().expect("it could never fit").unwrap_err();
-    let (reserved, ()) = tokio::join!(budget.reserve(Use::Bodies, MIB), async { drop(taken) });
+    budget
+        .reserve(&Client::Local, Use::Bodies, 256 * MIB)
+        .now_or_never()
+        .expect("it could never fit")
+        .unwrap_err();
+    let (reserved, ()) =
+        tokio::join!(budget.reserve(&Client::Local, Use::Bodies, MIB), async { drop(taken) });
     assert_eq!((reserved.unwrap().bytes(), began.elapsed()), (MIB, limits::MEMORY_WAIT_MAX));
 }
 
@@ -116,4 +121,56 @@ fn memory_that_no_estimate_explains_makes_the_pool_smaller() {
     assert!(budget.allowance(Use::Watches) < 100 * MIB);
     budget.set_resident(100 * MIB);
     assert_eq!(budget.allowance(Use::Watches), room);
+}
+
+fn client(number: u32) -> Client {
+    Client::Address(std::net::Ipv4Addr::from_bits(number).into())
+}
+
+fn fill_for(budget: &Budget, client: &Client, by: Use) -> Vec<Reservation> {
+    std::iter::from_fn(|| budget.try_reserve_for(client, by, MIB / 16).ok()).collect()
+}
+
+#[test]
+fn clients_that_fill_a_use_leave_a_margin_to_the_next_one() {
+    for by in [Use::Connections, Use::Requests, Use::Bodies, Use::Responses] {
+        let budget = Budget::new(MemoryLimit::LEAST);
+        let room = fill(&budget, by).len();
+        let floods: Vec<_> = (1..=5).map(|number| fill_for(&budget, &client(number), by)).collect();
+        let sizes: Vec<_> = floods.iter().map(Vec::len).collect();
+        assert_eq!(
+            sizes,
+            [room, 32, 16, 8, 4],
+            "{by:?}: the first gets all, the others halves of the margin"
+        );
+        drop(floods);
+        assert_eq!((budget.used(by), fill_for(&budget, &client(2), by).len()), (0, room));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_wait_for_room_get_equal_bytes_and_one_that_leaves_blocks_nobody() {
+    let budget = Budget::new(MemoryLimit::LEAST);
+    let mut taken = fill(&budget, Use::Bodies);
+    let (flooder, other) = (client(1), client(2));
+    let ask =
+        |client, bytes| Box::pin(tokio::task::unconstrained(budget.reserve(client, Use::Bodies, bytes)));
+    // Each of them is larger than the margin.
+    let mut flood: Vec<_> = (0..100).map(|_| ask(&flooder, 10 * MIB)).collect();
+    let mut modest: Vec<_> = (0..100).map(|_| ask(&other, 5 * MIB)).collect();
+    assert!(flood.iter_mut().chain(&mut modest).all(|request| request.now_or_never().is_none()));
+    taken.truncate(taken.len() - 40 * 16);
+    let granted = |requests: &mut Vec<_>| {
+        let mut granted: Vec<Result<Reservation, crate::Error>> = Vec::new();
+        requests.retain_mut(|request| FutureExt::now_or_never(request).map(|it| granted.push(it)).is_none());
+        granted
+    };
+    let (large, small) = (granted(&mut flood), granted(&mut modest));
+    assert_eq!((large.len(), small.len()), (2, 4));
+    taken.truncate(taken.len() - 5 * 16);
+    let fifth = granted(&mut modest);
+    taken.truncate(taken.len() - 5 * 16);
+    assert_eq!((fifth.len(), granted(&mut modest).len()), (1, 0), "it is the flooder's turn");
+    drop(flood);
+    assert!(!granted(&mut modest).is_empty());
 }

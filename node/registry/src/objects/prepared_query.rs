@@ -59,7 +59,8 @@ impl ObjectStore<'_> {
             return Ok(query);
         }
         self.check_query_writer(Some(&query.name)).await?;
-        let checked = compiling::run(move || query.check_regex().map(|()| query)).await?;
+        let client = crate::fair::Client::of(self.registry, &self.cx);
+        let checked = compiling::run(&client, move || query.check_regex().map(|()| query)).await?;
         checked.map_err(ObjectError::Malformed)
     }
 

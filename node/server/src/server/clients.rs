@@ -12,6 +12,7 @@
 
 mod connections;
 mod memory;
+mod places;
 mod requests;
 mod usage;
 
@@ -27,7 +28,8 @@ pub(super) use spine_registry::fair::counted_address;
 pub(super) use self::{
     connections::{Admission, ClientConnection, ClientConnections},
     memory::{ClientMemory, ConnectionMemory, has_priority},
-    requests::ClientRequests,
+    places::Places,
+    requests::{ClientRequests, client_of},
 };
 
 /// Body of a response with a guard that is dropped when the body has been sent, or the client is gone.

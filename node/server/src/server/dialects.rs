@@ -34,6 +34,7 @@ pub(super) fn routers(
     let etcd = etcd_service(node, config, handles);
     let metrics = metrics_port::router(handles.clone(), etcd.clone(), config.etcd.endpoint.is_some());
     ReadyRouters {
+        registry: handles.registry.clone(),
         metrics: metrics.layer(Count::new(handles.metrics.clone(), |_| "ops")),
         http: handles.traced(http),
         consul: port_service(Either::Left(consul), handles, &requests),

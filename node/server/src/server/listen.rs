@@ -9,6 +9,7 @@ use std::{
 
 use spine_consul::host::MULTIPLEXED;
 use spine_identity::x509;
+use spine_registry::fair::{Client, counted_address};
 use spine_replica::{
     World,
     limits::HANDSHAKE_TIME_MAX,
@@ -22,6 +23,7 @@ use super::{
     ServeError, ServerLocations, TlsError,
     bind::{self, PortListener},
     dns::DnsListener,
+    handshakes::Handshakes,
     in_process::PipeListener,
     socket::SocketFile,
     tls::Acceptor,
@@ -222,11 +224,14 @@ impl AcceptedConnection {
     /// Stream of the connection's requests, after the TLS handshake if there is one. The handshake waits for
     /// the client, so call this in the connection's own task, where it counts against the limit of
     /// connections.
-    pub(super) async fn stream(self) -> io::Result<ClientStream> {
+    pub(super) async fn stream(self, handshakes: &Handshakes) -> io::Result<ClientStream> {
         let Some((acceptor, plain)) = self.tls else {
             return Ok(ClientStream::Accepted(self.stream, None));
         };
-        tokio::time::timeout(HANDSHAKE_TIME_MAX, secure(self.stream, &acceptor, plain))
+        let client = self.peer.client();
+        // Boxed, so that an open connection doesn't keep the memory of its handshake.
+        let securing = Box::pin(secure(self.stream, &acceptor, plain, handshakes, &client));
+        tokio::time::timeout(HANDSHAKE_TIME_MAX, securing)
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long"))?
     }
@@ -237,6 +242,8 @@ async fn secure(
     stream: Box<dyn Stream>,
     acceptor: &TlsAcceptor,
     plain: Option<TlsMode>,
+    handshakes: &Handshakes,
+    client: &Client,
 ) -> io::Result<ClientStream> {
     let stream: Box<dyn Stream> = match plain {
         None => stream,
@@ -251,7 +258,7 @@ async fn secure(
             }
         }
     };
-    let stream = acceptor.accept(stream).await?;
+    let stream = handshakes.accept(client, acceptor, stream).await?;
     if stream.get_ref().1.alpn_protocol() == Some(MULTIPLEXED.as_bytes()) {
         return Ok(ClientStream::Multiplexed(Box::new(stream)));
     }
@@ -274,6 +281,11 @@ pub(super) enum ClientAddress {
 impl ClientAddress {
     /// Name of a client on the Unix socket, which has no address.
     pub(super) const UNIX: &str = "unix";
+
+    /// Client under which the connection counts, which has no credential.
+    pub(super) fn client(self) -> Client {
+        self.ip().map_or(Client::Local, |address| Client::Address(counted_address(address)))
+    }
 
     /// IP address of a client that connected over TCP.
     pub(super) fn ip(self) -> Option<IpAddr> {

@@ -7,7 +7,7 @@ use futures::{
     TryFutureExt,
     future::{self, Either},
 };
-use http::{HeaderValue, Request, Version, header};
+use http::{Extensions, HeaderValue, Request, Version, header};
 use http_body_util::Limited;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -31,8 +31,11 @@ use tower_http::timeout::TimeoutBody;
 
 use super::{
     authority::AnyAuthority,
-    clients::{Admission, ClientConnection, ClientConnections, ClientMemory, ConnectionMemory, has_priority},
+    clients::{
+        Admission, ClientConnection, ClientConnections, ClientMemory, ConnectionMemory, Places, has_priority,
+    },
     corked::Corked,
+    handshakes::Handshakes,
     large_head::ExplainedSocket,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
     refusals::RefusalLog,
@@ -42,7 +45,7 @@ use super::{
 use crate::{
     limits::{
         BODY_PAUSE_MAX, CANCELLED_CALLS_MAX, ETCD_STREAMS_MAX, HEAD_TIME_MAX, HEADERS_MAX,
-        PING_ANSWER_TIME_MAX,
+        KEPT_CONNECTIONS_PARTS, PING_ANSWER_TIME_MAX,
     },
     telemetry::metrics::Metrics,
 };
@@ -71,6 +74,7 @@ pub(super) struct BoundPort {
     pub(super) clients: ClientConnections,
     pub(super) unsent: Arc<UnsentResponses>,
     pub(super) memory: ClientMemory,
+    pub(super) handshakes: Handshakes,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -79,6 +83,7 @@ struct Client {
     router: PortRouter,
     counted: Arc<ClientConnection>,
     memory: Arc<ConnectionMemory>,
+    handshakes: Handshakes,
     refusals: Arc<RefusalLog>,
     metrics: Arc<Metrics>,
 }
@@ -111,6 +116,7 @@ impl BoundPort {
         let protocol = self.protocol;
         let graceful = GracefulShutdown::new();
         let refusals = Arc::new(RefusalLog::new(self.name));
+        let places = Places::new(self.connections_max, self.connections_max / KEPT_CONNECTIONS_PARTS);
         let mut connections = JoinSet::new();
         loop {
             let accepted = tokio::select! {
@@ -119,12 +125,13 @@ impl BoundPort {
                 Some(_) = connections.join_next() => continue,
                 accepted = self.accept() => accepted,
             };
-            if connections.len() >= self.connections_max {
+            let address = accepted.peer.client();
+            let Some(place) = places.take(&address) else {
                 // Closed at once, so that the client notices. A connection that ends makes room for another
                 // one.
                 self.metrics.connection_refused(self.name);
                 continue;
-            }
+            };
             let counted = match protocol {
                 Protocol::Http1 => self.clients.open_with_reserve(accepted.peer),
                 Protocol::Http2 | Protocol::Etcd => self.clients.open(accepted.peer),
@@ -133,7 +140,7 @@ impl BoundPort {
                 self.metrics.client_refused("connections");
                 continue;
             };
-            let Some(memory) = self.memory.open().map(Arc::new) else {
+            let Some(memory) = self.memory.open(&address).map(Arc::new) else {
                 self.metrics.client_refused("memory");
                 continue;
             };
@@ -146,6 +153,7 @@ impl BoundPort {
                 router: self.router.clone(),
                 counted: counted.clone(),
                 memory: memory.clone(),
+                handshakes: self.handshakes.clone(),
                 refusals: refusals.clone(),
                 metrics: metrics.clone(),
             };
@@ -153,7 +161,7 @@ impl BoundPort {
             let serve = move |backlog| connection(server, protocol, client, accepted, stop, watcher, backlog);
             let unsent = self.unsent.clone();
             connections.spawn(async move {
-                let _open = open;
+                let _open = (open, place);
                 tokio::select! {
                     biased;
                     served = Backlog::watch(unsent, peer.ip(), serve) => if let Err(reason) = served {
@@ -233,11 +241,11 @@ async fn connection(
     watcher: hyper_util::server::graceful::Watcher,
     backlog: Arc<Backlog>,
 ) {
-    let Client { router, counted, memory, refusals, metrics } = client;
+    let Client { router, counted, memory, handshakes, refusals, metrics } = client;
     let peer = accepted.peer;
     let stream = tokio::select! {
         biased;
-        stream = stream_of(accepted, protocol, &router) => stream,
+        stream = stream_of(accepted, protocol, &router, &handshakes) => stream,
         // During the handshake there is no request to answer.
         () = stopped(&mut stop) => return,
     };
@@ -273,13 +281,16 @@ async fn connection(
         address: Some(peer.to_string().into()),
         common_name: common_name.map(Into::into),
     });
-    let service = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        add_address(request.extensions_mut(), peer, etcd.as_ref());
+        let client = router.count(protocol, &request).unwrap_or_else(|| peer.client());
         let router = refusal.clone().map_or_else(|| router.current(request.uri().path()), PortService::Left);
         let backlog = backlog.clone();
         // Clients of etcd's gateway, such as etcd3gw, take each chunk of a watch for one message.
         let reads_chunks = etcd.is_some() && request.version() < Version::HTTP_2;
         let admission = counted.admit(request.uri().path());
-        let reserved = memory.begin_request(request.uri().path());
+        let reserved = memory.begin_request(&client, request.uri().path());
+        request.extensions_mut().insert(client);
         let response = match (admission, &reserved) {
             (Admission::Refuse(excess), _) => {
                 metrics.client_refused(excess.name);
@@ -289,7 +300,7 @@ async fn connection(
                 metrics.client_refused("memory");
                 Either::Left(future::ok(no_memory(protocol, &request.map(Body::new), refusal)))
             }
-            (_, Ok(_)) => Either::Right(answer(router, request, protocol, peer, etcd.clone())),
+            (_, Ok(_)) => Either::Right(answer(router, request, protocol)),
         };
         let (counted, is_beyond) = (counted.clone(), memory.is_beyond());
         response.map_ok(move |mut response| {
@@ -319,8 +330,9 @@ async fn stream_of(
     accepted: AcceptedConnection,
     protocol: Protocol,
     router: &PortRouter,
+    handshakes: &Handshakes,
 ) -> io::Result<ClientStream> {
-    match accepted.stream().await? {
+    match accepted.stream(handshakes).await? {
         ClientStream::Accepted(stream, common_name) if protocol == Protocol::Etcd => {
             let greeted = async {
                 let begun = Prefaced::begun(stream).await?;
@@ -335,20 +347,17 @@ async fn stream_of(
     }
 }
 
-fn answer(
-    mut router: PortService,
-    mut request: Request<Incoming>,
-    protocol: Protocol,
+/// Adds the client's address to a request. The dialects read it from different extensions.
+fn add_address(
+    extensions: &mut Extensions,
     peer: ClientAddress,
-    etcd: Option<spine_etcd::ClientConnection>,
-) -> impl Future<Output = Result<Response, Infallible>> {
-    // The dialects read the client's address from different extensions.
-    let extensions = request.extensions_mut();
+    etcd: Option<&spine_etcd::ClientConnection>,
+) {
     match peer {
         ClientAddress::Address(address) => {
             extensions.insert(ConnectInfo(address));
             match etcd {
-                Some(connection) => drop(extensions.insert(connection)),
+                Some(connection) => drop(extensions.insert(connection.clone())),
                 None => {
                     extensions.insert(TcpConnectInfo { local_addr: None, remote_addr: Some(address) });
                 }
@@ -359,6 +368,13 @@ fn answer(
         }
         ClientAddress::InProcess => {}
     }
+}
+
+fn answer(
+    mut router: PortService,
+    request: Request<Incoming>,
+    protocol: Protocol,
+) -> impl Future<Output = Result<Response, Infallible>> {
     let request = match request.version() {
         // A gRPC call may be silent for long. Pings detect a dead client, and the dialect limits the time for
         // a message.

@@ -10,14 +10,15 @@ use axum::{
     routing::get,
 };
 use spine_consul::{ConsulService, StartingServer};
+use spine_core::Dialect;
 use spine_etcd::EtcdService;
-use spine_registry::{Error, grpc_status::LACKS_QUORUM};
+use spine_registry::{Error, Registry, fair::Client, grpc_status::LACKS_QUORUM};
 use spine_replica::startup::WaitStatus;
 use tokio::sync::SetOnce;
 use tonic::{Status, metadata::MetadataValue};
 use tower::util::Either;
 
-use super::port::Protocol;
+use super::{clients::client_of, port::Protocol};
 use crate::{identity::enrollment::Enrollment, telemetry::count::Counted};
 
 /// Service behind a port.
@@ -29,6 +30,7 @@ pub(super) type DirectService = Counted<Either<ConsulService, EtcdService>>;
 
 /// Routers of a server that is ready.
 pub(super) struct ReadyRouters {
+    pub(super) registry: Arc<dyn Registry>,
     pub(super) http: Router,
     /// The part of `http` below `/v1/`.
     pub(super) consul: PortService,
@@ -91,6 +93,19 @@ impl PortRouter {
     /// Waits until the server is ready.
     pub(super) async fn ready(&self) {
         self.ready.wait().await;
+    }
+
+    /// Names the client of a request, and counts the request as its work. `None` while the server starts.
+    pub(super) fn count<B>(&self, protocol: Protocol, request: &Request<B>) -> Option<Client> {
+        let registry = &*self.ready.get()?.registry;
+        let dialect = match protocol {
+            Protocol::Http1 => Dialect::Consul,
+            Protocol::Http2 => Dialect::Native,
+            Protocol::Etcd => Dialect::Etcd,
+        };
+        let client = client_of(registry, dialect, request);
+        registry.hub().workload().add_request(&client);
+        Some(client)
     }
 
     /// Router for a request that arrives now.

@@ -5,6 +5,7 @@
 //! or a token.
 
 mod backups;
+mod clients;
 mod etcd;
 mod labelled;
 mod memory;
@@ -116,6 +117,7 @@ pub struct Metrics {
     xds: Arc<XdsMetrics>,
     etcd: EtcdMetrics,
     budget: memory::MemoryMetrics,
+    busiest: clients::ClientMetrics,
     memory: Position,
     cpu: Counter<f64, AtomicU64>,
     open_fds: Position,
@@ -181,6 +183,7 @@ impl Metrics {
             xds: XdsMetrics::new().into(),
             etcd: EtcdMetrics::new(),
             budget: memory::MemoryMetrics::default(),
+            busiest: clients::ClientMetrics::default(),
             memory: Gauge::default(),
             cpu: Counter::default(),
             open_fds: Gauge::default(),
@@ -210,6 +213,7 @@ impl Metrics {
         all.add("spine_state_quota_bytes", &self.quota_bytes);
         all.add("spine_state_quota_alarm", &self.quota_alarm);
         self.budget.register(&mut all);
+        self.busiest.register(&mut all);
         all.add("spine_held_instances", &self.held);
         all.add("spine_log_flush_duration_seconds", &self.flush);
         all.add("spine_log_flushed_entries_total", &self.flushed_entries);
@@ -269,6 +273,7 @@ impl Metrics {
     pub(crate) fn observe_registry(&self, registry: &dyn spine_registry::Registry) {
         self.hold(registry.hub().newest().hold());
         self.budget.observe(registry);
+        self.busiest.observe(registry.hub().workload());
     }
 
     /// Returns all metrics as text, with the current values of `status` and `waiters`.

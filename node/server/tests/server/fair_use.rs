@@ -336,3 +336,44 @@ async fn a_watch_counts_until_it_ends() {
     until_true("the watch has ended", PATIENCE, async || get(&mut client, None).await.is_ok()).await;
     server.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_puts_that_fill_the_room_for_bodies_get_no_other_client_refused() {
+    const BYTES: usize = 512 << 10;
+    let server = start(Options { memory_limit: Some(256 << 20), ..Options::default() }).await;
+    let head = format!(
+        "PUT /v1/kv/a HTTP/1.1\r\nhost: spine\r\nconnection: close\r\ncontent-length: {BYTES}\r\n\r\n"
+    );
+    let put = [head.as_bytes(), &vec![7; BYTES]].concat();
+    // Each lacks its last byte. Together they need more room than there is.
+    let mut flood = tokio::task::JoinSet::new();
+    for _ in 0..60 {
+        let (mut stream, put) = (connect(GREEDY, &server).await, put.clone());
+        flood.spawn(async move { (stream.write_all(&put[..put.len() - 1]).await, stream) });
+    }
+    let is_full = async || {
+        let metrics = ask(GREEDY, &server, "GET /metrics").await;
+        let used =
+            metrics.lines().find_map(|line| line.strip_prefix("spine_memory_used_bytes{use=\"bodies\"} "));
+        used.unwrap().parse::<usize>().unwrap() > 40 << 20
+    };
+    until_true("the flood holds the room", PATIENCE, is_full).await;
+    for _ in 0..3 {
+        let mut stream = connect(MODEST, &server).await;
+        stream.write_all(&put).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    }
+
+    let named = ask(MODEST, &server, "GET /v1/agent/metrics?format=prometheus").await;
+    let first = named.lines().find(|line| line.starts_with("spine_busiest_client_named_work_ratio{"));
+    assert!(first.is_some_and(|line| line.contains("client=\"127.0.0.1\"")), "{named}");
+    let public = ask(MODEST, &server, "GET /metrics").await;
+    assert!(
+        public.contains("spine_busiest_client_work_ratio{rank=\"2\"} 0.") && !public.contains("client=\""),
+        "{public}"
+    );
+    drop(flood);
+    server.stop().await.unwrap();
+}

@@ -9,8 +9,11 @@ use axum::{extract::Request, response::Response};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use spine_core::{MemberView, access::Mode};
-use spine_registry::{memory::Budget, registry::Error};
-use tokio::sync::Semaphore;
+use spine_registry::{
+    fair::{Client, Turns},
+    memory::Budget,
+    registry::Error,
+};
 
 use super::{listeners::Listeners, server};
 use crate::{HOST, call::HandlerResult, params::Params, reply::Reply, routes::check_realm};
@@ -32,7 +35,7 @@ impl StartingServer {
     /// Answers a request below `/v1/`. Most get Consul's error for a missing leader, so that clients retry.
     pub fn answer(&self, request: &Request) -> Response {
         let reply = self.reply(request).unwrap_or_else(|failure| failure.reply());
-        reply.into_response(&Arc::new(Semaphore::new(1)))
+        reply.into_response(&Turns::new(1, 0), &Client::Local)
     }
 
     fn reply(&self, request: &Request) -> HandlerResult {

@@ -101,6 +101,7 @@ pub(super) async fn get(call: Call) -> HandlerResult {
         let need = Need::named(Access::Read, Resource::Service, &query.0.service);
         requested.view.require(need)?;
     }
+    let client = requested.view.client();
     let respond = move || {
         let found = requested.view.ask(&query)?;
         let view = &found.value;
@@ -109,7 +110,7 @@ pub(super) async fn get(call: Call) -> HandlerResult {
         let reply = call.json(&json!({ "Chain": wire.chain(chain) }));
         Ok(reply.with_all(requested.headers(found.index, &call.registry().status())))
     };
-    if is_large { compiling::run(respond).await? } else { respond() }
+    if is_large { compiling::run(&client, respond).await? } else { respond() }
 }
 
 struct ChainEncoder<'a> {

@@ -384,3 +384,22 @@ async fn an_update_names_what_it_has_changed() {
     let newest = history_of(&served, "photo", "admin").await.unwrap().remove(0);
     assert_eq!(newest, "deploy-bot updated photo-1 on n1 with version v1 (changed: port 8002 → 8009)");
 }
+
+#[tokio::test]
+async fn the_busiest_clients_are_named_only_to_those_who_may_read_the_audit_trail() {
+    for mode in [Mode::Writes, Mode::All] {
+        let served = governed(mode).await;
+        let workload = served.registry.hub().workload();
+        workload.add_time(&view(&served).client(), std::time::Duration::from_hours(3));
+        workload.add_time(
+            &spine_registry::fair::Client::Address([10, 0, 0, 7].into()),
+            std::time::Duration::from_hours(1),
+        );
+        let busiest = async |token| overview_for(&served, token).await.unwrap().findings.pop().unwrap().text;
+        assert_eq!(
+            busiest("admin").await,
+            "at this server in the last minute: token:admin (75 %, 0 requests), 10.0.0.7 (25 %, 0 requests)"
+        );
+        assert_eq!(busiest("reader").await, "unknown without the right to read governance");
+    }
+}

@@ -68,8 +68,14 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
         None => page.paragraph(quiet("The chart needs the right to read all services and nodes.")),
     }
     page.half_heading("Cluster");
+    let clients = overview::clients(&visit.view, visit.site.registry.hub().workload());
     page.blocks.push(Block::Facts(
-        overview.upkeep.iter().map(|finding| (capitalized(finding.subject), state_of(finding))).collect(),
+        overview
+            .upkeep
+            .iter()
+            .chain([&clients])
+            .map(|finding| (capitalized(finding.subject), state_of(finding)))
+            .collect(),
     ));
     Ok(page)
 }

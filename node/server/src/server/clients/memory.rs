@@ -1,21 +1,22 @@
 //! Memory of clients' connections and requests.
 //!
 //! A connection for which there is no room is accepted all the same, up to a small number, because it may bring
-//! a renewal. It serves nothing else until there is room, and is closed unless it is used for that.
+//! a renewal. It serves nothing else until there is room, and is closed unless it is used for that. No
+//! address gets all of these places.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use spine_registry::{
     Error,
+    fair::Client,
     memory::{Budget, REQUEST_BYTES, Reservation, Use},
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::requests::{HOST_QUERIES, is_exempt};
+use super::{
+    places::{Place, Places},
+    requests::{HOST_QUERIES, is_exempt},
+};
 use crate::limits;
 
 /// Memory of a connection with TLS and HTTP/2, without its requests.
@@ -26,7 +27,7 @@ const CONNECTION_BYTES: u64 = 48 << 10;
 pub(in crate::server) struct ClientMemory {
     budget: Budget,
     /// Places of the connections for which there is no room.
-    beyond: Arc<Semaphore>,
+    beyond: Places,
 }
 
 /// Memory of one connection. It counts until this is dropped.
@@ -35,7 +36,7 @@ pub(in crate::server) struct ConnectionMemory {
     budget: Budget,
     _counted: Reservation,
     /// Set while there is no room for the connection.
-    beyond: Mutex<Option<OwnedSemaphorePermit>>,
+    beyond: Mutex<Option<Place>>,
     /// True if it has brought a renewal since that was last checked.
     has_renewed: AtomicBool,
 }
@@ -47,16 +48,16 @@ pub(in crate::server) fn has_priority(path: &str) -> bool {
 
 impl ClientMemory {
     pub(in crate::server) fn new(budget: Budget) -> Self {
-        Self { budget, beyond: Arc::new(Semaphore::new(limits::RENEWAL_CONNECTIONS_MAX)) }
+        Self { budget, beyond: Places::new(limits::RENEWAL_CONNECTIONS_MAX, usize::MAX) }
     }
 
     /// Counts a new connection. `None` if it must be closed.
-    pub(in crate::server) fn open(&self) -> Option<ConnectionMemory> {
-        let (counted, beyond) = if let Some(reserved) = self.open_without_renewals() {
+    pub(in crate::server) fn open(&self, client: &Client) -> Option<ConnectionMemory> {
+        let (counted, beyond) = if let Some(reserved) = self.open_without_renewals(client) {
             (reserved, None)
         } else {
-            let place = self.beyond.clone().try_acquire_owned().ok()?;
-            (self.budget.count(Use::Connections, CONNECTION_BYTES), Some(place))
+            let place = self.beyond.take(client)?;
+            (self.budget.count_for(client, Use::Connections, CONNECTION_BYTES), Some(place))
         };
         Some(ConnectionMemory {
             budget: self.budget.clone(),
@@ -67,8 +68,8 @@ impl ClientMemory {
     }
 
     /// Does the same for a port that takes no renewals.
-    pub(in crate::server) fn open_without_renewals(&self) -> Option<Reservation> {
-        self.budget.try_reserve(Use::Connections, CONNECTION_BYTES).ok()
+    pub(in crate::server) fn open_without_renewals(&self, client: &Client) -> Option<Reservation> {
+        self.budget.try_reserve_for(client, Use::Connections, CONNECTION_BYTES).ok()
     }
 }
 
@@ -77,11 +78,13 @@ impl ConnectionMemory {
     ///
     /// # Errors
     /// [`Error::Overloaded`] if there is no room for the request or for this connection.
-    pub(in crate::server) fn begin_request(&self, path: &str) -> Result<Reservation, Error> {
-        let reserved = self.check_room().and_then(|()| self.budget.try_reserve(Use::Requests, REQUEST_BYTES));
+    pub(in crate::server) fn begin_request(&self, client: &Client, path: &str) -> Result<Reservation, Error> {
+        let reserved = self
+            .check_room()
+            .and_then(|()| self.budget.try_reserve_for(client, Use::Requests, REQUEST_BYTES));
         if reserved.is_err() && has_priority(path) {
             self.has_renewed.store(true, Ordering::Relaxed);
-            return Ok(self.budget.count(Use::Requests, REQUEST_BYTES));
+            return Ok(self.budget.count_for(client, Use::Requests, REQUEST_BYTES));
         }
         reserved
     }
@@ -125,20 +128,33 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn without_room_a_few_more_connections_serve_renewals_and_nothing_else() {
         let memory = ClientMemory::new(Budget::new(MemoryLimit::LEAST));
-        let mut open: Vec<_> = std::iter::from_fn(|| memory.open()).collect();
+        let mut open: Vec<_> = std::iter::from_fn(|| memory.open(&Client::Local)).collect();
         assert_eq!(open.iter().filter(|it| it.is_beyond()).count(), limits::RENEWAL_CONNECTIONS_MAX);
         let (renewing, silent) = (open.pop().unwrap(), open.pop().unwrap());
-        let refusal = renewing.begin_request("/v1/kv/a").unwrap_err().to_string();
+        let refusal = renewing.begin_request(&Client::Local, "/v1/kv/a").unwrap_err().to_string();
         assert!(refusal.contains("connections for this server's --memory-limit"), "{refusal}");
-        renewing.begin_request("/v1/session/renew/a").unwrap();
-        open[0].begin_request("/v1/kv/a").unwrap();
+        renewing.begin_request(&Client::Local, "/v1/session/renew/a").unwrap();
+        open[0].begin_request(&Client::Local, "/v1/kv/a").unwrap();
         tokio::select! {
             biased;
             () = renewing.wastes_its_place() => panic!("it has brought a renewal"),
             () = silent.wastes_its_place() => {}
         }
         open.clear();
-        renewing.begin_request("/v1/kv/a").unwrap();
+        renewing.begin_request(&Client::Local, "/v1/kv/a").unwrap();
         assert!(!renewing.is_beyond());
+    }
+
+    #[test]
+    fn a_flood_of_connections_and_requests_leaves_room_and_spare_places_to_others() {
+        let memory = ClientMemory::new(Budget::new(MemoryLimit::LEAST));
+        let [flooder, other] = [1, 2].map(|host| Client::Address([10, 0, 0, host].into()));
+        let flood: Vec<_> = std::iter::from_fn(|| memory.open(&flooder)).collect();
+        assert_eq!(flood.iter().filter(|it| it.is_beyond()).count(), limits::RENEWAL_CONNECTIONS_MAX / 2);
+        let _requests: Vec<_> =
+            std::iter::from_fn(|| flood[0].begin_request(&flooder, "/v1/kv/a").ok()).collect();
+        let others: Vec<_> = std::iter::from_fn(|| memory.open(&other)).collect();
+        assert_eq!(others.iter().filter(|it| it.is_beyond()).count(), limits::RENEWAL_CONNECTIONS_MAX / 4);
+        others[0].begin_request(&other, "/v1/kv/a").unwrap();
     }
 }

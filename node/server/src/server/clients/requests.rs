@@ -129,7 +129,8 @@ impl LimitedDialect {
             return Ok(None);
         }
         let ClientRequests { usage, handles, .. } = &self.requests;
-        let client = client(&*handles.registry, self.dialect, request);
+        // The port has named the client.
+        let client = request.extensions().get().cloned().unwrap_or(Client::Others);
         let client = usage.lock().begin(client, handles.clock.monotonic())?;
         Ok(Some(OpenRequest { usage: usage.clone(), client }))
     }
@@ -158,7 +159,11 @@ async fn answer(State(limited): State<LimitedDialect>, request: Request, next: N
 }
 
 /// Client under which a request counts.
-fn client(registry: &dyn Registry, dialect: Dialect, request: &Request) -> Client {
+pub(in crate::server) fn client_of<B>(
+    registry: &dyn Registry,
+    dialect: Dialect,
+    request: &Request<B>,
+) -> Client {
     let credential = match dialect {
         Dialect::Native => spine_native::credential_of(request.headers()),
         Dialect::Etcd => spine_etcd::token_of(request.headers()),
@@ -166,6 +171,12 @@ fn client(registry: &dyn Registry, dialect: Dialect, request: &Request) -> Clien
             spine_consul::credential_of(request.uri(), request.headers())
         }
     };
+    if credential.is_none() {
+        // Without a look at the state, for which `/livez` would wait while a snapshot is installed.
+        let address = request.extensions().get::<ConnectInfo<SocketAddr>>();
+        return address
+            .map_or(Client::Local, |ConnectInfo(address)| ClientAddress::Address(*address).client());
+    }
     let peer = client_address::of(request.extensions());
     let sender = Sender { credential: credential.as_ref(), dialect, peer: peer.as_ref() };
     Client::of_sender(registry.access(), &registry.hub().newest(), sender)

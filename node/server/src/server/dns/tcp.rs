@@ -48,7 +48,8 @@ pub(super) async fn serve(
             port.metrics.client_refused("connections");
             continue;
         };
-        let Some(memory) = limits.memory.open_without_renewals() else {
+        let Some(memory) = limits.memory.open_without_renewals(&ClientAddress::Address(client).client())
+        else {
             port.metrics.client_refused("memory");
             continue;
         };
