@@ -8,6 +8,7 @@ mod autopilot;
 mod catalog_txn;
 mod details;
 mod governance;
+mod host_timing;
 mod instance_update;
 mod keys_restore;
 mod operation;
@@ -27,6 +28,7 @@ pub use self::{
     catalog_txn::{CatalogKey, CatalogOp, CatalogRow, CatalogTxn},
     details::{CheckDetails, Locality, NodeDetails, Registration, ServiceDetails, ServicePort},
     governance::{AccessBootstrap, GovernanceChange, GovernanceRowId, GovernanceUpdate, GrantRevocation},
+    host_timing::HostTiming,
     instance_update::{InstanceUpdate, ServiceChange},
     keys_restore::{KeysRestore, RestoredKey},
     operation::Operation,
@@ -234,6 +236,8 @@ pub enum Command {
     InstanceUpdate(Box<InstanceUpdate>),
     /// Execute a command of a restore, even if the cluster is full.
     RestoreStep(Box<RestoreStep>),
+    /// Renew the lease of a host, and state which rows its agent times.
+    HostTiming(Box<HostTiming>),
 }
 
 /// Store a value under a key.
@@ -671,6 +675,17 @@ pub enum Renewal {
     },
     /// Keep-alive of a lease for twice its time to live, which stays as it is. Since level 9.
     DoubledLease(LeaseId),
+    /// Repeated [`HostTiming`]. Since level 9.
+    HostTiming {
+        /// Lease of the host.
+        lease: CheckKey,
+        /// Hash of the status and output of the lease. `None` leaves the lease as it is.
+        content: Option<u64>,
+        /// Time for which the agent answers.
+        window: Ttl,
+        /// [`TimingView::stamp`](crate::TimingView::stamp) at which the host had the marks that the agent wants.
+        stamp: Time,
+    },
 }
 
 /// Root certificate of the service mesh's CA.

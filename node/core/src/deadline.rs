@@ -40,6 +40,8 @@ pub enum DeadlineKey {
     CaRoot(Arc<str>),
     /// The token of a user ends.
     UserToken(SecretHash),
+    /// End of the time for which the agent of a host times rows without a renewal. They get deadlines again.
+    HostTiming(NodeName),
 }
 
 /// Time of a deadline, and its position in the queue, which may be earlier.
@@ -95,6 +97,13 @@ impl Deadlines {
             None => self.enqueue(at, &key),
         };
         self.rows.put(key, Deadline { at, queued });
+    }
+
+    pub(crate) fn set_or_clear(&mut self, key: DeadlineKey, at: Option<Time>) {
+        match at {
+            Some(at) => self.set(key, at),
+            None => self.clear(&key),
+        }
     }
 
     fn enqueue(&mut self, at: Time, key: &DeadlineKey) -> Time {

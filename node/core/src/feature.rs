@@ -164,6 +164,8 @@ pub enum Feature {
     PartialWrites,
     /// The steps of a restore aren't refused when the cluster is full.
     RestoreSteps,
+    /// The agent of a host can time its TTL checks and heartbeats.
+    HostsTimeTheirRows,
 }
 
 impl Feature {
@@ -242,6 +244,7 @@ impl Feature {
             | Self::ExtensionsStored
             | Self::PartialWrites
             | Self::RestoreSteps
+            | Self::HostsTimeTheirRows
             | Self::NewInstancesGetAMinute
             | Self::ShortHeartbeatsCount
             | Self::QueuesHaveLockDelays

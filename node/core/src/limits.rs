@@ -43,6 +43,13 @@ pub const CHECKS_MAX: usize = bound(2_000_000, 5);
 pub const HOST_TOMBSTONES_MAX: usize = bound(2_048, 2);
 /// Greatest number of tombstones of all hosts together. The oldest is dropped for a new one.
 pub const ALL_HOSTS_TOMBSTONES_MAX: usize = bound(100_000, 3);
+/// Greatest number of TTL checks and instances whose repeats the agent of one host answers. Those of further
+/// ones go to the servers.
+pub const HOST_TIMED_ROWS_MAX: usize = bound(256, 3);
+/// Shortest TTL of a check or a heartbeat that the agent of a host may time.
+pub const HOST_TIMED_TTL_MIN: Ttl = Ttl::seconds(10);
+/// Longest time after a renewal of its lease for which an agent answers repeats.
+pub const HOST_TIMING_WINDOW_MAX: Ttl = Ttl::seconds(15);
 /// Greatest number of problems that the lease of a host shows. Further ones are only counted.
 pub const HOST_PROBLEMS_MAX: usize = 8;
 /// Greatest size of such a problem, in bytes. A longer one is cut.

@@ -17,6 +17,7 @@ mod events;
 mod failures;
 mod governance;
 mod held_checks;
+mod host_timing;
 mod hosts;
 mod identities;
 mod keys;
@@ -59,6 +60,7 @@ pub use self::{
     failures::{FailingSince, Failure, FailureList, FailureTime, Failures, Severity},
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
     held_checks::{CheckVisitor, HoldsChecks, VisitChecks},
+    host_timing::{TimedRow, TimedRows, TimingView},
     hosts::{AgentProof, HostAgent, HostProblems, HostRows, HostView, OldHostAgents, host_lease_output},
     identities::{ClusterCaStatus, ClusterCaView, ListIdentities, ListInvitations},
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, KeysAndFolders, ListKeys, ListKeysAt},

@@ -18,6 +18,7 @@ mod expire;
 mod extension;
 mod governance;
 mod hold;
+mod host_timing;
 mod identity;
 mod lease;
 mod lost_hosts;
@@ -63,14 +64,14 @@ pub use self::{
     restore_plan::Restoration,
 };
 use self::{
-    lost_locks::LockHosts, one_instance::Origin, removal::RemovalDelays, session::Recalled,
+    host_timing::TimingMark, lost_locks::LockHosts, one_instance::Origin, removal::RemovalDelays, session::Recalled,
     settings::ClusterSettings,
 };
 pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
 use crate::{
     access::{Governance, Need, Needs, RequestAuthor, SecretHash, UserLogin},
     audit::AuditTrail,
-    catalog::{Catalog, HostTombstones, Instance},
+    catalog::{Catalog, HostRowId, HostTombstones, Instance},
     change_log::{ChangeLog, LogBounds},
     command::{CaRoot, Command, Entry, Member, Put, Register, Registration, Request, RequestId},
     deadline::{DeadlineKey, Deadlines},
@@ -112,6 +113,7 @@ pub struct State {
     removal_delays: RemovalDelays,
     leases: Leases,
     heartbeats: Table<InstanceKey, Heartbeat>,
+    timing_marks: Table<(NodeName, HostRowId), TimingMark>,
     origins: Table<InstanceKey, Origin>,
     deadlines: Deadlines,
     sessions: Sessions,
@@ -186,6 +188,7 @@ impl Default for State {
             removal_delays: RemovalDelays::default(),
             leases: Leases::default(),
             heartbeats: Table::default(),
+            timing_marks: Table::default(),
             origins: Table::default(),
             deadlines: Deadlines::default(),
             sessions: Sessions::default(),
@@ -324,6 +327,7 @@ impl State {
             Command::InstanceUpdate(update) => self.update_instance(w, update),
             Command::Deregister(deregister) => self.deregister(w, deregister),
             Command::CheckUpdate(update) => self.report(w, update),
+            Command::HostTiming(timing) => self.time_host(w, timing),
             Command::LeaseGrant(grant) => self.grant_lease(w, *grant),
             Command::LeaseRevoke(id) => self.revoke_lease(w, &mut OpenRevision::default(), *id),
             Command::Renew(renewals) => Ok(self.apply_renewals(renewals)),

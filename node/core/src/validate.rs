@@ -59,6 +59,7 @@ impl Command {
                 }
             }
             Self::CheckUpdate(update) => check_update(update),
+            Self::HostTiming(timing) => timing.check(),
             Self::LeaseGrant(LeaseGrant { ttl, .. }) => check_ttl("lease TTL", *ttl),
             Self::Renew(renewals) if renewals.len() > limits::ENTRY_RENEWALS_MAX => {
                 Err(Rejection::too_many("renewals in one entry", limits::ENTRY_RENEWALS_MAX))

@@ -89,6 +89,7 @@ cases! { f:
         scope: Scope::Node,
     }))],
     CheckUpdate => reports(f),
+    HostTiming => [timing(f)],
     LeaseGrant => [f.many("new", grant)],
     LeaseRevoke => [f.case("most locks", with_locks(f), [Command::LeaseRevoke(LeaseId(1))])],
     LeaseOpen => [sessions(f, |open| Command::LeaseOpen(open.into()))],
@@ -303,6 +304,28 @@ fn reports(f: &Fixture) -> [Case; 2] {
         f.many("longest output", |n| failure(n % f.instances)),
         f.case("followed by 10,000 alias checks", followed, [failure(1)]),
     ]
+}
+
+/// Renewals of a host that each replace all its marks.
+fn timing(f: &Fixture) -> Case {
+    let (most, each) = (limits::HOST_TIMED_ROWS_MAX, limits::CHECKS_PER_REGISTRATION_MAX);
+    let lease = spine_core::CheckKey { node: node("host"), id: check_id(f.instances, 0) };
+    let mut host = Registration::from(register("host", f.instances, 1));
+    host.register.checks[0].service = None;
+    let mut details = CheckDetails::default();
+    details.host_lease = true;
+    host.checks.insert(lease.id.clone(), details);
+    let renewal = |number: usize| {
+        let rows = (0..most).map(|row| number % 2 * most + row);
+        let rows = rows.map(|row| check_id(f.instances + 1 + row / each, row % each));
+        let timed = rows.map(|id| (spine_core::catalog::HostRowId::Check(id), Ttl(0))).collect();
+        let (lease, output, window) = (lease.clone(), "".into(), limits::HOST_TIMING_WINDOW_MAX);
+        let timing = spine_core::HostTiming { lease, output, window, timed, missed: [].into(), seen: None };
+        Command::HostTiming(timing.into())
+    };
+    let instances = (1..=2 * most / each).map(|n| Command::Register(register("host", f.instances + n, each).into()));
+    let state = f.after([Command::Registration(host.into())].into_iter().chain(instances).chain([renewal(1)]));
+    f.case("most rows", state, (0..).map(renewal))
 }
 
 fn with_locks(f: &Fixture) -> State {

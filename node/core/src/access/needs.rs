@@ -141,6 +141,7 @@ impl<'a> Needs<'a> {
             }
             Command::Deregister(deregister) => self.add_deregistration(deregister),
             Command::CheckUpdate(update) => self.add_report(update),
+            Command::HostTiming(timing) => self.add_node(Access::Write, &timing.lease.node),
             Command::LeaseOpen(open) => self.add_new_lease(open),
             Command::SpelledLeaseOpen(spelled) => self.add_new_lease(&spelled.open),
             Command::LeaseRevoke(id) => self.add_lease(*id),
@@ -197,6 +198,7 @@ impl<'a> Needs<'a> {
             Renewal::Instance { instance, .. } => self.add_instance(Access::Write, instance),
             Renewal::Check { check, .. } => self.add_check(Access::Write, check),
             Renewal::HostCheck { check, .. } => self.add_hosts_check(check),
+            Renewal::HostTiming { lease, .. } => self.add_node(Access::Write, &lease.node),
         }
         self.found
     }

@@ -78,6 +78,7 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         | Command::Deregister(_)
         | Command::CatalogTxn(_)
         | Command::CheckUpdate(_)
+        | Command::HostTiming(_)
         | Command::LeaseGrant(_)
         | Command::LeaseOpen(_)
         | Command::SpelledLeaseOpen(_)

@@ -22,7 +22,7 @@ pub enum HostRowId {
 }
 
 impl HostRowId {
-    fn least() -> Self {
+    pub(crate) fn least() -> Self {
         Self::Instance(InstanceId::least())
     }
 }

@@ -1,7 +1,7 @@
 //! Table of commands: one row for each command, with its properties.
 
 use super::{
-    CheckUpdate, Command, PartialRegistration, Register, Registration, Renewal, RenewalRequest, Scope,
+    CheckUpdate, Command, HostTiming, PartialRegistration, Register, Registration, Renewal, RenewalRequest, Scope,
 };
 use crate::{etcd::EtcdUpdate, feature::Feature};
 
@@ -38,6 +38,8 @@ pub(crate) enum Repeatable<'a> {
     Partial(&'a PartialRegistration),
     /// Report of a check's status.
     Report(&'a CheckUpdate),
+    /// Renewal of a host whose agent times rows.
+    Timing(&'a HostTiming),
 }
 
 impl Command {
@@ -54,6 +56,10 @@ impl Command {
             Self::Deregister(deregister) => ("deregister", feature_of(deregister.scope), Never, None),
             Self::CheckUpdate(update) => {
                 ("check_update", feature_of(update.scope), Never, Some(Repeatable::Report(update)))
+            }
+            // A mark takes the place of a deadline.
+            Self::HostTiming(timing) => {
+                ("host_timing", Feature::HostsTimeTheirRows, Never, Some(Repeatable::Timing(timing)))
             }
             Self::LeaseGrant(_) => ("lease_grant", Base, Always, None),
             Self::LeaseRevoke(_) => ("lease_revoke", Base, Never, None),
@@ -150,6 +156,7 @@ impl Renewal {
                 Feature::Base
             }
             Self::DoubledLease(_) => Feature::DoubledRenewals,
+            Self::HostTiming { .. } => Feature::HostsTimeTheirRows,
         }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::State;
 use crate::{
+    catalog::HostRowId,
     command::{CatalogKey, Deregister, Scope, Target},
     deadline::DeadlineKey,
     id::{CheckId, CheckKey, InstanceId, InstanceKey, NodeName},
@@ -188,6 +189,7 @@ impl State {
             self.deadlines.clear(&deadline(key.clone()));
         }
         self.removal_delays.never_passed.remove(key);
+        self.forget_mark(&key.node, HostRowId::Check(key.id.clone()));
         if let Some(id) = check.definition.service.clone() {
             self.catalog.forget_content(&InstanceKey { node: key.node.clone(), id });
         }

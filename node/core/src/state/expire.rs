@@ -29,11 +29,13 @@ impl State {
         while let Some((at, key)) = self.deadlines.pop(w.time, &mut budget) {
             ended += 1;
             let (written, lost) = (w.events.len(), self.check_failures.lost.len());
+            let marks = self.timing_marks.len();
             self.expire(w, at, key);
             // Rows removed together with this one count too: the keys of a lease, or the checks of an
-            // instance. So do the instances of a lost host.
-            let rows =
-                (w.events.len() - written + self.check_failures.lost.len().saturating_sub(lost)).max(1);
+            // instance. So do the instances of a lost host, and the rows that get their deadlines back.
+            let unwritten = self.check_failures.lost.len().saturating_sub(lost)
+                + marks.saturating_sub(self.timing_marks.len());
+            let rows = (w.events.len() - written + unwritten).max(1);
             budget = (budget + 1).saturating_sub(rows * self.pulse_row_cost());
         }
         let more = self.deadlines.next().is_some_and(|next| next <= w.time);
@@ -70,6 +72,7 @@ impl State {
             DeadlineKey::Orphans(node) => self.end_orphans(w, &node),
             DeadlineKey::Output(check) => self.publish_output(w, &check),
             DeadlineKey::Hold => self.end_hold(w),
+            DeadlineKey::HostTiming(node) => self.end_timing(w, &node, at),
             DeadlineKey::CaRoot(id) => self.retire_ca_root(w, &id),
             DeadlineKey::UserToken(secret) => drop(self.user_tokens.remove(&secret)),
         }

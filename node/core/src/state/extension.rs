@@ -78,6 +78,13 @@ impl State {
                 let content = self.catalog.instance(instance)?.content;
                 Renewal::Instance { instance: instance.clone(), content }
             }
+            // An empty window gives each of the host's rows its full TTL.
+            DeadlineKey::HostTiming(node) => Renewal::HostTiming {
+                lease: self.host_lease(node)?.key(),
+                content: None,
+                window: Ttl(0),
+                stamp: self.deadlines.get(key)?,
+            },
             DeadlineKey::Critical(_)
             | DeadlineKey::Implicit(_)
             | DeadlineKey::Session(_)
@@ -101,6 +108,7 @@ impl State {
             Renewal::Check { check, .. } | Renewal::HostCheck { check, .. } => {
                 DeadlineKey::CheckTtl(check.clone())
             }
+            Renewal::HostTiming { lease, .. } => DeadlineKey::HostTiming(lease.node.clone()),
         };
         let before = self.deadlines.get(&key);
         // The holder's own renewal may have come first, and a doubled one must not be shortened. Older

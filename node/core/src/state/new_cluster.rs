@@ -90,6 +90,9 @@ impl State {
             DeadlineKey::Critical(check) => self.health.check(check)?.definition.deregister_after,
             DeadlineKey::Heartbeat(instance) => Some(self.heartbeats.get(instance)?.ttl),
             DeadlineKey::Orphans(_) => Some(limits::LEASE_ORPHAN_AFTER),
+            DeadlineKey::HostTiming(_) => {
+                Some(Ttl(limits::HOST_TIMING_WINDOW_MAX.0 + limits::HOST_TIMED_TTL_MIN.0))
+            }
             // Requests of a session that ends early are rejected, so nothing is applied twice. Lock delays
             // began at a known time.
             DeadlineKey::Session(_)

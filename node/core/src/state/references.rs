@@ -38,6 +38,7 @@ impl State {
             | DeadlineKey::LockDelay(_)
             | DeadlineKey::Orphans(_)
             | DeadlineKey::Hold
+            | DeadlineKey::HostTiming(_)
             | DeadlineKey::CaRoot(_)
             | DeadlineKey::UserToken(_) => true,
         }

@@ -6,6 +6,7 @@ mod rename;
 
 use super::{Heartbeat, State};
 use crate::{
+    catalog::HostRowId,
     command::{CheckKind, ExistingChecks, Register, Registration, Status},
     deadline::DeadlineKey,
     feature::Feature,
@@ -13,7 +14,7 @@ use crate::{
     id::{CheckId, CheckKey, InstanceId, InstanceKey, NodeName, ServiceName},
     limits,
     outcome::{Outcome, Rejection},
-    time::Ttl,
+    time::{Time, Ttl},
     writer::Writer,
 };
 
@@ -243,19 +244,20 @@ impl State {
     /// Sets the deadlines of a check. A TTL check that isn't critical needs another report in time. A
     /// critical check may cause its instance to be deregistered.
     pub(super) fn set_check_deadlines(&mut self, w: &Writer, key: &CheckKey, check: &Check) {
-        let set = |this: &mut Self, deadline: DeadlineKey, at| match at {
-            Some(at) => this.deadlines.set(deadline, at),
-            None => this.deadlines.clear(&deadline),
-        };
-        let alive = check.status != Status::Critical;
-        let ttl = if let CheckKind::Ttl(ttl) = check.definition.kind { Some(ttl) } else { None };
-        let silence = ttl.filter(|_| alive).map(|ttl| w.time.after(ttl));
-        set(self, DeadlineKey::CheckTtl(key.clone()), silence);
-        let removal = self.removal_time(check);
-        set(self, DeadlineKey::Critical(key.clone()), removal);
+        let since = self.record_repeat(w.time, &key.node, HostRowId::Check(key.id.clone()));
+        self.set_report_deadlines(key, check, since);
+        self.deadlines.set_or_clear(DeadlineKey::Critical(key.clone()), self.removal_time(check));
+    }
+
+    /// Sets the deadlines that count from a check's last report. It has none while its host's agent times it.
+    pub(super) fn set_report_deadlines(&mut self, key: &CheckKey, check: &Check, since: Option<Time>) {
+        let ttl = if let CheckKind::Ttl(ttl) = check.definition.kind { since.zip(Some(ttl)) } else { None };
+        let silence = ttl.filter(|_| check.status != Status::Critical).map(|(since, ttl)| since.after(ttl));
+        self.deadlines.set_or_clear(DeadlineKey::CheckTtl(key.clone()), silence);
         // An implicit check is removed after ten times its time to live.
-        let forgotten = ttl.filter(|_| check.implicit).map(|ttl| w.time.after(Ttl(ttl.0.saturating_mul(10))));
-        set(self, DeadlineKey::Implicit(key.clone()), forgotten);
+        let forgotten =
+            ttl.filter(|_| check.implicit).map(|(since, ttl)| since.after(Ttl(ttl.0.saturating_mul(10))));
+        self.deadlines.set_or_clear(DeadlineKey::Implicit(key.clone()), forgotten);
     }
 
     /// Service whose instance a check monitors.
@@ -285,11 +287,9 @@ impl State {
             Some(before) if repeated || before.repeats >= HEARTBEATS_MIN => before.after_repeat(w, gap_min),
             _ => Heartbeat { last: w.time, repeats: 0, ttl },
         };
-        if row.repeats >= HEARTBEATS_MIN {
-            self.deadlines.set(DeadlineKey::Heartbeat(key.clone()), w.time.after(ttl));
-        } else {
-            self.deadlines.clear(&DeadlineKey::Heartbeat(key.clone()));
-        }
+        let since = self.record_repeat(w.time, &key.node, HostRowId::Instance(key.id.clone()));
+        let end = since.filter(|_| row.repeats >= HEARTBEATS_MIN).map(|since| since.after(ttl));
+        self.deadlines.set_or_clear(DeadlineKey::Heartbeat(key.clone()), end);
         self.heartbeats.put(key, row);
     }
 
@@ -307,6 +307,7 @@ impl State {
 
     pub(super) fn forget_heartbeat(&mut self, key: &InstanceKey) {
         self.heartbeats.remove(key);
+        self.forget_mark(&key.node, HostRowId::Instance(key.id.clone()));
         self.deadlines.clear(&DeadlineKey::Heartbeat(key.clone()));
     }
 }

@@ -31,6 +31,7 @@ impl State {
             // The hash covers the completed fields, so the renewal fails if they have changed meanwhile.
             Repeatable::Partial(partial) => self.repeated_with_details(&self.completed(partial)),
             Repeatable::Report(update) => self.repeated_report(update),
+            Repeatable::Timing(timing) => self.repeated_timing(timing),
         }
     }
 
@@ -82,7 +83,7 @@ impl State {
         })
     }
 
-    fn holds_report(&self, check: &CheckKey, content: u64) -> bool {
+    pub(super) fn holds_report(&self, check: &CheckKey, content: u64) -> bool {
         self.health.check(check).is_some_and(|row| {
             let ttl = matches!(row.definition.kind, crate::command::CheckKind::Ttl(_));
             ttl && report_hash(row.status, &row.output) == content
@@ -111,6 +112,16 @@ impl State {
             Renewal::Instance { instance, content } => self.renew_instance(&w, instance, *content),
             Renewal::Check { check, content } | Renewal::HostCheck { check, content } => {
                 self.renew_check(&w, check, *content)
+            }
+            Renewal::HostTiming { lease, stamp, .. } if self.timing_stamp(&lease.node) != Some(*stamp) => {
+                Renewed::NotARenewal
+            }
+            Renewal::HostTiming { lease, content, window, .. } => {
+                let renewed = content.map_or(Renewed::Until(None), |it| self.renew_check(&w, lease, it));
+                if renewed != Renewed::NotARenewal {
+                    self.open_window(w.time, &lease.node, *window);
+                }
+                renewed
             }
         }
     }

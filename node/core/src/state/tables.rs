@@ -205,4 +205,5 @@ tables! { state:
     NeverPassedChecks = 57, Some(43), None, state.removal_delays.never_passed;
     RegistrationTimes = 58, Some(44), None, state.removal_delays.registered;
     ExtendedDeadlines = 59, Some(45), None, state.deadlines.extended;
+    TimingMarks = 60, Some(46), None, state.timing_marks;
 }

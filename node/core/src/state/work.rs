@@ -146,6 +146,11 @@ impl<'a> WorkCounter<'a> {
                 Target::Check(id) => check_change(state, node, id),
             },
             Command::CheckUpdate(CheckUpdate { node, check, .. }) => check_change(state, node, check),
+            Command::HostTiming(timing) => {
+                let rows = timing.timed.len() + state.timed_rows(&timing.lease.node).count();
+                // A row changes its mark, its deadline, and the place of that in the queue.
+                check_change(state, &timing.lease.node, &timing.lease.id) + 3 * ROW_WRITE * rows as u64
+            }
             Command::LeaseRevoke(id) => end_of_lease(state, *id),
             Command::LeaseOpen(open) => ROW_WRITE * (1 + open.terms.checks().count() as u64),
             Command::SpelledLeaseOpen(lease) => ROW_WRITE * (2 + lease.open.terms.checks().count() as u64),

@@ -22,4 +22,5 @@ mod restore_steps;
 mod revocation;
 mod scripts;
 mod timeline;
+mod timing_model;
 mod work;

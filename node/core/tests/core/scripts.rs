@@ -32,7 +32,7 @@ fn every_command_and_every_rejection_is_in_a_script() {
     let commands = first_column(include_str!("../../src/command/row.rs"));
     let tables = [include_str!("../../src/outcome.rs"), include_str!("../../src/identity/rejection.rs")];
     let codes = tables.map(first_column).concat();
-    assert_eq!((commands.len(), codes.len()), (43, 40), "the sources were read");
+    assert_eq!((commands.len(), codes.len()), (44, 40), "the sources were read");
     let missing = |word: &&String, shape: &dyn Fn(&str) -> Vec<String>| {
         shape(word).iter().all(|shape| !scripts.contains(shape))
     };

@@ -12,6 +12,7 @@ mod catalog_txn;
 mod config_entry;
 mod etcd;
 mod governance;
+mod host_timing;
 mod identity;
 pub(crate) mod lists;
 mod mesh;
@@ -288,6 +289,7 @@ impl Script {
             "host" => show::answer(&spine_core::HostRows(node(args)?).ask(state), |found| {
                 found.as_ref().map_or("none".into(), show::host)
             }),
+            "timed" => host_timing::ask(state, args)?,
             "services" => show::answer(&Services.ask(state), show::services),
             "service" => {
                 show::answer(&service_health(state, &service(args)?), |all| show::lines(all, show::endpoint))

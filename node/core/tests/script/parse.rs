@@ -78,6 +78,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "registration" => Command::Registration(Box::new(registration(args)?)),
         "partial_registration" => Command::PartialRegistration(Box::new(super::amend::partial(args)?)),
         "instance_update" => Command::InstanceUpdate(Box::new(super::amend::update(args)?)),
+        "host_timing" => Command::HostTiming(Box::new(super::host_timing::command(args)?)),
         "hold_limit_set" => Command::HoldLimitSet(ttl(pos(args)?)?),
         "hold_release" => Command::HoldRelease,
         "member_addresses" => Command::MemberAddresses(MemberAddresses {

@@ -219,7 +219,7 @@ impl Needs<'_> {
         }
     }
 
-    fn add_node(&mut self, access: Access, node: &NodeName) {
+    pub(super) fn add_node(&mut self, access: Access, node: &NodeName) {
         self.add(Need::named(access, Resource::Node, node.as_str()));
     }
 

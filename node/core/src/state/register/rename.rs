@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::{
-    catalog::Node,
+    catalog::{HostRowId, Node},
     command::{NodeDefinition, Registration},
     deadline::DeadlineKey,
     feature::Feature,
@@ -66,7 +66,8 @@ impl State {
             let key = InstanceKey { node: new.clone(), id: instance.service.id.clone() };
             if let Some(heartbeat) = before.heartbeats.get(&instance.key()) {
                 self.heartbeats.put(key.clone(), *heartbeat);
-                if before.deadlines.get(&DeadlineKey::Heartbeat(instance.key())).is_some() {
+                if before.deadlines.get(&DeadlineKey::Heartbeat(instance.key())).is_some()
+                    || before.is_timed(old, &HostRowId::Instance(key.id.clone())) {
                     self.deadlines.set(DeadlineKey::Heartbeat(key), w.time.after(heartbeat.ttl));
                 }
             }

@@ -115,6 +115,7 @@ generators! {
         "partial_registration (<register>( <check>){0,2}",
         "|<node> service=<service> id='<id>'( kind=connect-proxy port=1| 'alias@(a|b)'))");
     InstanceUpdate: 3, Client, "instance_update '<node>/<id>' (passing=[23]|add-tags=t)<scope>( force=yes)?";
+    HostTiming: 4, Client, "host_timing (n1|n2) lease=lease timed='(<check id>:0s,){0,3}'( missed='<check id>:60s')?";
     HoldLimitSet: 1, Client, "hold_limit_set (60s|600s)";
     HoldRelease: 1, Client, "hold_release";
     MemberAddresses: 1, Cluster, "member_addresses <server> https=h";

@@ -79,6 +79,10 @@ impl Effect<'_> {
             41 => self.config_entry(&row.read()),
             42 => self.named(Resource::Event, &row.read::<(Index, StoredRow<UserEvent>)>().1.content.name),
             48 => self.tombstone(row.read()),
+            60 => match row.read() {
+                (node, HostRowId::Instance(id)) => self.instance(&InstanceKey { node, id }),
+                (node, HostRowId::Check(id)) => self.health_check(&CheckKey { node, id }),
+            },
             table => Err(format!("table {table} needs a rule")),
         }
     }
@@ -297,6 +301,7 @@ impl Effect<'_> {
             DeadlineKey::LockDelay(key) => self.key(key),
             // Their effects are checked when they are due.
             DeadlineKey::Orphans(_) | DeadlineKey::Hold => Ok(()),
+            DeadlineKey::HostTiming(node) => self.named(Resource::Node, node.as_str()),
             DeadlineKey::CaRoot(_) => self.named(Resource::Operator, ""),
             DeadlineKey::UserToken(_) => self.named(Resource::Governance, ""),
         }

@@ -222,6 +222,7 @@ impl Model {
             | Command::PartialRegistration(_)
             | Command::InstanceUpdate(_)
             | Command::RestoreStep(_)
+            | Command::HostTiming(_)
             | Command::KeysRestore(_) => {
                 unreachable!("the steps have no such command")
             }
@@ -240,6 +241,7 @@ impl Model {
             Renewal::Check { check, content } | Renewal::HostCheck { check, content } => {
                 self.renew_check(check, *content)
             }
+            Renewal::HostTiming { .. } => unreachable!("the steps have no hosts"),
         };
         until.map_or_else(std::convert::identity, |until| {
             Renewed::Until(until.map(|until| Ttl(until.saturating_sub(self.now))))
