@@ -18,6 +18,7 @@ use super::{
     native::PlacementWarnings,
     reads::ReadOrder,
     renewal::RenewalState,
+    repeats::Repeats,
     reports::CheckResults,
     servers::{Answer, Lane, NoAnswer, Reply, ServerRequest, Servers, X_CONSUL_TOKEN},
     store::Store,
@@ -62,6 +63,7 @@ pub(super) struct Host {
     /// Definition files as they were last accepted.
     pub(super) definitions: watch::Sender<Arc<Definitions>>,
     pub(super) results: CheckResults,
+    pub(super) repeats: Repeats,
     pub(super) pauses: Mutex<Pauses>,
     /// Programs hold it for reading while their changes are under way. A comparison with the catalog holds it
     /// for writing, so the catalog that it reads has every change that the store has.
@@ -122,7 +124,9 @@ impl Host {
     /// Forgets the rights and the kept responses of a request's credential, if the answer shows its end.
     pub(super) fn forget_if_ended(&self, request: &ServerRequest, answer: &Answer) {
         if answer.says_credential_ended(&request.target) {
-            let token = TokenHash::of(Token::of(&Uri::default(), &request.headers).as_ref());
+            let token = Token::of(&Uri::default(), &request.headers);
+            self.repeats.doubt(token.as_ref());
+            let token = TokenHash::of(token.as_ref());
             self.memory.forget(|question| question.credential == token);
             // A change copies the store, and any client can send a wrong token.
             if self.store.get().rights.knows(&token, WallTime(0)) {

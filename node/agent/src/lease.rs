@@ -9,7 +9,7 @@ use std::{
 };
 
 use http::StatusCode;
-use spine_consul::host::{HostRegistration, LeaseRenewal, path};
+use spine_consul::host::{HostRegistration, LeaseRenewal, TimingResponse, path};
 use spine_core::Ttl;
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_model::duration::GoDuration;
@@ -97,6 +97,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
             Err(reason) => Renewal::Failed(reason),
         };
         drop(sending);
+        let is_done = outcome == Renewal::Done;
         let pause = match outcome {
             Renewal::Done => {
                 lease.boot.record().await;
@@ -128,6 +129,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         };
         tokio::select! {
             () = sleep_until(began + pause) => {}
+            () = host.repeats.need_renewal(began), if is_done => {}
             _ = tokens.changed() => {}
             () = host.node_is_lost.notified() => {
                 lease.is_described = false;
@@ -212,8 +214,16 @@ impl Lease<'_> {
     }
 
     async fn renew_only(&self) -> Renewal {
-        let renewal = LeaseRenewal { problems: self.host.problems() };
-        renewal_outcome(&self.call(ServerRequest::put_json(path::LEASE, &renewal)).await)
+        let timing = &self.host.repeats.timing;
+        let pending = timing.lock().begin_renewal(self.duration, self.host.moment());
+        let renewal = LeaseRenewal { problems: self.host.problems(), timing: Some(pending.request.clone()) };
+        let answer = self.call(ServerRequest::put_json(path::LEASE, &renewal)).await;
+        let outcome = renewal_outcome(&answer);
+        if let (Renewal::Done, Ok(answer)) = (&outcome, answer) {
+            let response = serde_json::from_slice::<TimingResponse>(&answer.body).ok();
+            timing.lock().end_renewal(&pending, response.as_ref());
+        }
+        outcome
     }
 
     async fn call(&self, request: ServerRequest) -> Result<Answer, NoAnswer> {
@@ -222,6 +232,9 @@ impl Lease<'_> {
 
     /// Returns true if the presence has changed.
     fn report(&self, presence: Presence) -> bool {
+        if !presence.is_registered() {
+            self.host.repeats.reset();
+        }
         self.host.presence.send_if_modified(|before| {
             let is_changed = *before != presence && *before != Presence::Left;
             if is_changed {

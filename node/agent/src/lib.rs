@@ -19,6 +19,8 @@
 //! `corrections` applies the host's own changes. `statements` learns who may do that. `joining` uses an
 //! invitation, and `renewal` keeps the identity that it gave valid.
 //!
+//! `repeats` answers the reports and registrations that change nothing, and `timing` decides for how long.
+//!
 //! `room` bounds the bodies that are held whole: those of requests in `upload`, those of responses in `servers`.
 //!
 //! `offers`, `read`, `kept`, `suspicion` and `corrections` decide and change nothing outside. Everything runs on one
@@ -52,6 +54,7 @@ mod proxy;
 mod read;
 mod reads;
 mod renewal;
+mod repeats;
 mod reports;
 mod room;
 mod script;
@@ -62,6 +65,7 @@ mod statements;
 mod store;
 mod suspicion;
 mod sync;
+mod timing;
 mod tokens;
 mod upload;
 
@@ -399,6 +403,7 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         has_left: watch::Sender::default(),
         files: settings.files.clone(),
         definitions: watch::Sender::new(definitions.into()),
+        repeats: repeats::Repeats::default(),
         results: reports::CheckResults::default(),
         pauses: parking_lot::Mutex::default(),
         sync_lock: tokio::sync::RwLock::default(),

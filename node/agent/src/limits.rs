@@ -66,3 +66,8 @@ pub const AGENT_RETIRED_MAX: usize = 2_048;
 pub const AGENT_KNOWN_RIGHTS_MAX: usize = 2_048;
 /// Warnings in an hour about instances that are on a server's node instead of the host's.
 pub const AGENT_PLACEMENT_WARNINGS_MAX: usize = 256;
+/// Time for which a host agent answers the repeats of a request. Then one goes to a server, whose settings may
+/// have changed.
+pub const AGENT_REPEATS_ANSWERED_FOR: Duration = Duration::from_hours(1);
+/// Bytes of a credential whose repeated requests a host agent answers. It is sent with each renewal of the lease.
+pub const AGENT_REPEATS_CREDENTIAL_BYTES_MAX: usize = 2 << 10;

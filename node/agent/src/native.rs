@@ -11,6 +11,7 @@ mod grants;
 mod moving;
 mod preflight;
 mod registration;
+mod repeat;
 mod sidecar;
 mod status;
 mod warnings;
@@ -135,6 +136,10 @@ impl Call {
             self.host.known_catalog()
         };
         if concerns(&catalog) {
+            if let Some(response) = self.answer_repeated_registration(&decoded, form, never_expires, &catalog)
+            {
+                return Ok(Some(response.into()));
+            }
             catalog = self.newest_catalog().await;
         }
         let stored = self.host.store.get();

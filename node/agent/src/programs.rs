@@ -1,8 +1,8 @@
 //! Changes that programs make to their host's services and checks.
 //!
-//! Both ports use [`Host::write`]. A change goes to a server, and is stored once that has accepted it. If no
-//! server decides, a change that its token is known to have the rights for is stored as pending, and
-//! [`sync`](crate::sync) sends it later.
+//! Both ports use [`Host::write`]. A change that is no [repeat](crate::repeats) goes to a server, and is stored
+//! once that has accepted it. If no server decides, a change that its token is known to have the rights for is
+//! stored as pending, and [`sync`](crate::sync) sends it later.
 
 use std::time::Duration;
 
@@ -103,15 +103,12 @@ impl Host {
         }
     }
 
-    /// Makes a change.
-    pub(super) async fn write(
+    /// Makes a change at a server, or keeps it for one.
+    pub(super) async fn write_through(
         &self,
         ProgramWrite { write, token, mut request, form }: ProgramWrite,
     ) -> Result<Written, WriteError> {
         let began = Instant::now();
-        if let Some(refusal) = self.own_refusal(&write) {
-            return Err(refusal.into());
-        }
         self.await_presence().await;
         // A heartbeat changes no offer, and must not wait for a round.
         let is_report = matches!(write, HostWrite::Report { .. });
@@ -206,7 +203,7 @@ impl Host {
         Some(OwnRefusal::HostForbidden(reason.clone()))
     }
 
-    fn own_refusal(&self, write: &HostWrite) -> Option<OwnRefusal> {
+    pub(super) fn own_refusal(&self, write: &HostWrite) -> Option<OwnRefusal> {
         let offers = &self.store.get().offers;
         let is_new_service = |new: &ServiceOffer| {
             offers.services.get(&new.service.id).is_none_or(|offer| *offer.content != *new)

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt, io, sync::Arc};
 use http::HeaderValue;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use spine_consul::host::ProgramCredential;
 use spine_core::Dialect;
 use spine_grant::Contents;
 use tokio::sync::watch;
@@ -26,6 +27,11 @@ impl Token {
         let mut value = HeaderValue::from_str(&self.0).ok()?;
         value.set_sensitive(true);
         Some(value)
+    }
+
+    /// Form in which a renewal of the host's lease asks about it.
+    pub(super) fn for_renewal(&self) -> ProgramCredential {
+        ProgramCredential(self.0.clone())
     }
 
     /// Token of a client's request.

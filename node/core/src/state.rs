@@ -64,8 +64,8 @@ pub use self::{
     restore_plan::Restoration,
 };
 use self::{
-    host_timing::TimingMark, lost_locks::LockHosts, one_instance::Origin, removal::RemovalDelays, session::Recalled,
-    settings::ClusterSettings,
+    host_timing::TimingMark, lost_locks::LockHosts, one_instance::Origin, removal::RemovalDelays,
+    session::Recalled, settings::ClusterSettings,
 };
 pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
 use crate::{

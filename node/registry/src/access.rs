@@ -370,6 +370,19 @@ impl AccessControl {
         authorizer.decide(principal, std::slice::from_ref(need), (self.wall)())
     }
 
+    /// Index of the last change of the sender's rights, or of the settings. `None` if its credential is needed and
+    /// isn't valid.
+    pub(crate) fn rights_changed(&self, state: &State, sender: Sender<'_>) -> Option<Index> {
+        let governance = state.governance();
+        let settings = governance.settings();
+        if settings.content.mode == Mode::Open || settings.content.dry_run {
+            return Some(settings.modify_index);
+        }
+        let principal = self.holders.find(state, sender).ok()?.principal;
+        let rows = governance.credentials_changed(&principal.credentials, principal.authority.as_ref())?;
+        Some(rows.max(settings.modify_index))
+    }
+
     /// Name of the sender for people. `None` without a valid credential.
     pub(crate) fn name_of(&self, state: &State, sender: Sender<'_>) -> Option<String> {
         let holder = self.holders.find(state, sender);

@@ -193,6 +193,12 @@ impl View {
         self.state.governance().revision()
     }
 
+    /// Index of the last change of the rights of another request's sender. `None` if its credential isn't valid.
+    #[doc(hidden)]
+    pub fn rights_changed_of(&self, cx: &Context) -> Option<Index> {
+        self.access.rights_changed(&self.state, cx.into())
+    }
+
     /// Oldest index from which events can be read.
     pub fn oldest_event(&self) -> Index {
         self.state.changes().oldest()

@@ -13,6 +13,7 @@ mod multiplexed;
 mod native;
 mod ownership;
 mod relay;
+mod repeats;
 mod restarts;
 mod rights;
 mod sidecars;

@@ -323,8 +323,10 @@ fn timing(f: &Fixture) -> Case {
         let timing = spine_core::HostTiming { lease, output, window, timed, missed: [].into(), seen: None };
         Command::HostTiming(timing.into())
     };
-    let instances = (1..=2 * most / each).map(|n| Command::Register(register("host", f.instances + n, each).into()));
-    let state = f.after([Command::Registration(host.into())].into_iter().chain(instances).chain([renewal(1)]));
+    let instances =
+        (1..=2 * most / each).map(|n| Command::Register(register("host", f.instances + n, each).into()));
+    let state =
+        f.after([Command::Registration(host.into())].into_iter().chain(instances).chain([renewal(1)]));
     f.case("most rows", state, (0..).map(renewal))
 }
 

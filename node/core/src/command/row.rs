@@ -1,7 +1,8 @@
 //! Table of commands: one row for each command, with its properties.
 
 use super::{
-    CheckUpdate, Command, HostTiming, PartialRegistration, Register, Registration, Renewal, RenewalRequest, Scope,
+    CheckUpdate, Command, HostTiming, PartialRegistration, Register, Registration, Renewal, RenewalRequest,
+    Scope,
 };
 use crate::{etcd::EtcdUpdate, feature::Feature};
 

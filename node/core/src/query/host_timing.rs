@@ -45,7 +45,8 @@ impl TimedRows {
         let (node, ttl) = (self.node.clone(), state.timed_ttl(&self.node, row));
         let changed = match row {
             HostRowId::Check(id) => {
-                let check = state.health().check(&CheckKey { node, id: id.clone() }).filter(|_| ttl.is_some())?;
+                let check =
+                    state.health().check(&CheckKey { node, id: id.clone() }).filter(|_| ttl.is_some())?;
                 let instance = check.instance_key().and_then(|key| state.catalog().instance(&key));
                 check.modify_index.max(instance.map(|row| row.modify_index).unwrap_or_default())
             }

@@ -189,7 +189,9 @@ impl State {
                 let CheckKind::Ttl(ttl) = definition.kind else { return None };
                 (!details.host_lease && self.leases.on_check(&key).next().is_none()).then_some(ttl)?
             }
-            HostRowId::Instance(id) => self.heartbeat_ttl(&InstanceKey { node: node.clone(), id: id.clone() })?,
+            HostRowId::Instance(id) => {
+                self.heartbeat_ttl(&InstanceKey { node: node.clone(), id: id.clone() })?
+            }
         };
         (ttl >= HOST_TIMED_TTL_MIN).then_some(ttl)
     }

@@ -5,8 +5,8 @@
 
 use proptest::{prelude::*, sample::select, test_runner::RngSeed};
 use spine_core::{
-    CheckId, CheckKey, Command, Entry, InstanceId, InstanceKey, NodeName, Query, RenewalRequest, Request, State,
-    Status, Time, TimedRows, WallTime,
+    CheckId, CheckKey, Command, Entry, InstanceId, InstanceKey, NodeName, Query, RenewalRequest, Request,
+    State, Status, Time, TimedRows, WallTime,
     access::Authorization,
     limits,
     snapshot::{Header, Restore, chunks},
@@ -81,7 +81,8 @@ impl Model {
     fn renew(&mut self, listed: [Listed; 4], window: u64, is_overtaken: bool) {
         let end = (self.now + window).max(self.window_end.map_or(0, |end| end + 1));
         for ((row, (_, ttl)), listed) in self.rows.iter_mut().zip(ROWS).zip(listed) {
-            let is_fit = ttl >= limits::HOST_TIMED_TTL_MIN.0 && !row.has_session && (row.is_alive || row.is_timed);
+            let is_fit =
+                ttl >= limits::HOST_TIMED_TTL_MIN.0 && !row.has_session && (row.is_alive || row.is_timed);
             match listed {
                 Listed::Timed(age) if is_fit && age < ttl => {
                     if !row.is_timed {
@@ -149,7 +150,10 @@ fn apply(state: &mut State, now: u64, line: &str) {
 
 fn is_alive(state: &State, name: &str) -> bool {
     if let Some(id) = name.strip_prefix('@') {
-        return state.catalog().instance(&InstanceKey { node: host(), id: InstanceId::parse(id).unwrap() }).is_some();
+        return state
+            .catalog()
+            .instance(&InstanceKey { node: host(), id: InstanceId::parse(id).unwrap() })
+            .is_some();
     }
     let key = CheckKey { node: host(), id: CheckId::parse(name).unwrap() };
     state.health().check(&key).unwrap().status != Status::Critical
@@ -158,7 +162,8 @@ fn is_alive(state: &State, name: &str) -> bool {
 fn step() -> impl Strategy<Value = Step> {
     let age = || select(&[0, 0, 0, 4_000, 10_000, 30_000][..]);
     let listed = prop_oneof![1 => Just(Listed::No), 8 => age().prop_map(Listed::Timed), 1 => age().prop_map(Listed::Missed)];
-    let renewal = (prop::array::uniform4(listed), select(&[15_000, 15_000, 1_000][..]), prop::bool::weighted(0.2));
+    let renewal =
+        (prop::array::uniform4(listed), select(&[15_000, 15_000, 1_000][..]), prop::bool::weighted(0.2));
     prop_oneof![
         8 => select(&[1_000, 1_000, 2_000, 5_000, 9_000, 14_000][..]).prop_map(Step::Wait),
         6 => (0..ROWS.len()).prop_map(Step::Repeat),

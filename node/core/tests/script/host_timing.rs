@@ -21,7 +21,10 @@ pub(crate) fn command(args: &mut ArgumentConsumer<'_>) -> Result<HostTiming, Box
         timed: ages(args.take_key("timed"))?,
         missed: ages(args.take_key("missed"))?,
         seen: args.take_key("seen").map(str::parse).transpose()?.map(Time),
-        lease: CheckKey { id: CheckId::parse(args.take_key("lease").unwrap_or("serfHealth"))?, node: node(args)? },
+        lease: CheckKey {
+            id: CheckId::parse(args.take_key("lease").unwrap_or("serfHealth"))?,
+            node: node(args)?,
+        },
     })
 }
 

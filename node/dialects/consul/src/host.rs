@@ -1,6 +1,8 @@
 //! Paths, headers and bodies of the calls between host agents and servers. Both may be of different releases,
 //! so fields are only added.
 
+mod timing;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -14,6 +16,7 @@ use spine_core::{
 };
 use spine_registry::pace::{self, Pace};
 
+pub use self::timing::{ProgramCredential, RowAge, RowTiming, TimingRequest, TimingResponse};
 use crate::duration::GoDuration;
 
 /// Paths of the calls that only agents make.
@@ -50,6 +53,8 @@ pub const LOCKED: HeaderName = HeaderName::from_static("x-spine-locked");
 /// Header in JSON. In a request it lists the [`Right`]s about which an agent asks, and in the response it is
 /// the server's [`Statement`]. Servers before release 0.6.0 send none.
 pub const RIGHTS: HeaderName = HeaderName::from_static("x-spine-rights");
+/// Response header of an agent that has answered a repeated report or registration itself.
+pub const ANSWERED_BY: HeaderName = HeaderName::from_static("x-spine-answered-by");
 
 /// Header of a DNS question that asks for the server's [`DnsProfile`], and of the response that has it in JSON.
 pub const DNS_PROFILE: HeaderName = HeaderName::from_static("x-spine-dns-profile");
@@ -100,6 +105,8 @@ pub struct HostRegistration {
 pub struct LeaseRenewal {
     /// Problems for `spine doctor`.
     pub problems: Vec<String>,
+    /// Rows whose repeats the agent wants to answer. Agents before release 0.6.0 answer none.
+    pub timing: Option<TimingRequest>,
 }
 
 /// Result of a probe that an agent has run.

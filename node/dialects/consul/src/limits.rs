@@ -48,3 +48,6 @@ pub const CACHED_READS_MAX: usize = 4_096;
 pub const HOST_DNS_BYTES_MAX: usize = 65_535;
 /// Rights about which a host agent may ask with one request. Further ones count as missing.
 pub const HOST_RIGHTS_ASKED_MAX: usize = 16;
+/// Credentials about which a host agent may ask with a renewal of its lease. The repeated requests of further ones
+/// go to the servers.
+pub const HOST_CREDENTIALS_MAX: usize = 64;

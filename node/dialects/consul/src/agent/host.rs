@@ -14,7 +14,7 @@ use spine_core::{
 };
 use spine_registry::read::Read;
 
-use super::{sender::agents_need, server_list};
+use super::{host_timing, sender::agents_need, server_list};
 use crate::{
     body,
     call::{Call, HandlerResult},
@@ -164,14 +164,20 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
         source: UpdateSource::Service,
         scope: Scope::Node,
     };
-    call.propose(Command::CheckUpdate(update)).await?;
+    let has_timing = call.registry().rules() >= Feature::HostsTimeTheirRows.level();
+    let reply = if let Some(timing) = body.timing.filter(|_| has_timing) {
+        call.json(&host_timing::renew(&call, update, &timing).await?)
+    } else {
+        call.propose(Command::CheckUpdate(update)).await?;
+        Reply::empty(StatusCode::OK)
+    };
     // Before that level the cluster could refuse the registration for the restored lease, or for its quota.
     let is_restored = call.registry().rules() >= Feature::HostsKeepTheirNodes.level()
         && lease_of(&call, &node).is_some_and(|lease| lease.is_restored_lease());
     if is_restored || call.stored_proof(&node) != Some(call.offered_proof()) {
         return Err(Failure::UnknownCheckId(LEASE.to_owned()));
     }
-    Ok(Reply::empty(StatusCode::OK))
+    Ok(reply)
 }
 
 /// Reads the node of a host with everything on it, or `null`. A blocking query with `?changes` gets only the

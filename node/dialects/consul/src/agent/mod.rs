@@ -14,6 +14,7 @@ pub(super) mod control;
 mod elsewhere;
 pub(super) mod health;
 pub(super) mod host;
+mod host_timing;
 pub(super) mod listeners;
 pub(super) mod maintenance;
 mod monitor;

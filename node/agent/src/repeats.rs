@@ -1,0 +1,171 @@
+//! Answers the reports and registrations of programs that change nothing, while [`Timing`] allows it and the known
+//! rows of the host agree.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderValue, StatusCode};
+use parking_lot::Mutex;
+use spine_consul::{
+    host::{ANSWERED_BY, ProgramCredential},
+    offer::{CheckOffer, HostWrite, ServiceOffer},
+};
+use spine_core::{Check, Status, catalog::HostRowId, codec::content_hash};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep_until},
+};
+
+use super::{
+    host::Host,
+    programs::{ProgramWrite, WriteError, Written},
+    reports::CheckResult,
+    servers::Answer,
+    timing::{Acceptance, Moment, Repeat, Timing},
+    tokens::Token,
+};
+
+/// Repeated requests of a host's programs.
+#[derive(Default)]
+pub(super) struct Repeats {
+    pub(super) timing: Mutex<Timing>,
+    accepted: Notify,
+}
+
+impl Repeats {
+    /// Waits until the rows need another renewal of the lease than the one that was sent at `last`.
+    pub(super) async fn need_renewal(&self, last: Instant) {
+        loop {
+            let next = self.timing.lock().next_renewal(last);
+            match next {
+                Some(at) if at <= Instant::now() => return,
+                // A repeat may move it meanwhile.
+                Some(at) => sleep_until(at).await,
+                None => self.accepted.notified().await,
+            }
+        }
+    }
+
+    /// Stops answering for a credential that a server has called ended.
+    pub(super) fn doubt(&self, token: Option<&Token>) {
+        let credential = credential_of(token);
+        self.timing.lock().doubt(|request| request.credential == credential);
+    }
+
+    /// Forgets everything, because the cluster doesn't know this host or refuses it. It may be another cluster.
+    pub(super) fn reset(&self) {
+        *self.timing.lock() = Timing::default();
+    }
+}
+
+impl Host {
+    /// Makes a change, or answers for the servers that there is none.
+    pub(super) async fn write(&self, write: ProgramWrite) -> Result<Written, WriteError> {
+        if let Some(refusal) = self.own_refusal(&write.write) {
+            return Err(refusal.into());
+        }
+        if self.answer_repeat(&write) {
+            let headers = HeaderMap::from_iter([(ANSWERED_BY, HeaderValue::from_static("agent"))]);
+            return Ok(Written::Accepted(Answer { status: StatusCode::OK, headers, body: "".into() }));
+        }
+        let (repeat, after) = (self.repeat_of(&write), self.repeats.timing.lock().index());
+        let changes_offers = self.store.get().offers.is_changed_by(&write.write);
+        let outcome = self.write_through(write).await;
+        let accepted = match &outcome {
+            Err(WriteError::Own(_)) => return outcome,
+            Err(WriteError::Refused(answer)) if !answer.is_transient_failure() => {
+                self.repeats.timing.lock().doubt(|request| Some(request) == repeat.as_ref());
+                return outcome;
+            }
+            Ok(Written::Accepted(answer)) => answer.statement(),
+            Ok(Written::Deferred) | Err(WriteError::Refused(_) | WriteError::NoAnswer(_)) => None,
+        };
+        let mut timing = self.repeats.timing.lock();
+        // The known rows don't show the change yet.
+        timing.doubt(|_| changes_offers);
+        match (repeat, accepted) {
+            (Some(repeat), Some(statement)) => {
+                timing.accept(repeat, Acceptance { after, expires: statement.expires, at: Instant::now() });
+                self.repeats.accepted.notify_one();
+            }
+            (Some(repeat), None) => timing.forget(&repeat.row),
+            (None, _) => {}
+        }
+        outcome
+    }
+
+    /// Returns true if a change needs no server. It then counts as made.
+    pub(super) fn answer_repeat(&self, write: &ProgramWrite) -> bool {
+        let (Some(repeat), now) = (self.repeat_of(write), self.moment()) else { return false };
+        let is_answered = self.presence.borrow().is_registered()
+            && self.is_known_to_change_nothing(write, &repeat.row)
+            && self.repeats.timing.lock().answer(&repeat, now);
+        if let (true, HostWrite::Report { status, output, .. }, HostRowId::Check(id)) =
+            (is_answered, &write.write, repeat.row)
+        {
+            self.results.set(id, CheckResult::new(*status, output.clone(), now.monotonic), true);
+        }
+        is_answered
+    }
+
+    pub(super) fn moment(&self) -> Moment {
+        Moment { monotonic: Instant::now(), wall: self.clock.wall() }
+    }
+
+    /// Identity of a request, if programs repeat its kind as a heartbeat.
+    fn repeat_of(&self, ProgramWrite { write, token, request, form }: &ProgramWrite) -> Option<Repeat> {
+        let row = match write {
+            HostWrite::Report { check, .. } => HostRowId::Check(self.reported_check(check)),
+            HostWrite::Service { service, .. } => HostRowId::Instance(service.service.id.clone()),
+            HostWrite::Check(_)
+            | HostWrite::RemoveService(_)
+            | HostWrite::RemoveCheck(_)
+            | HostWrite::EndMaintenance { .. } => return None,
+        };
+        let content = content_hash(&(*form as u8, &request.target, &request.body));
+        Some(Repeat { row, credential: credential_of(token.as_ref()), content })
+    }
+
+    /// True if the known rows have what a request says. They show a change sooner than the next renewal does.
+    fn is_known_to_change_nothing(
+        &self,
+        ProgramWrite { write, token, .. }: &ProgramWrite,
+        row: &HostRowId,
+    ) -> bool {
+        match (write, row) {
+            (HostWrite::Report { status, .. }, HostRowId::Check(id)) => {
+                self.known_catalog().checks.get(id).is_some_and(|row| row.status == *status)
+            }
+            (HostWrite::Service { service, checks, .. }, HostRowId::Instance(id)) => {
+                let offers = &self.store.get().offers;
+                let source = offers.services.get(id).map(|offer| &offer.source);
+                source.is_some_and(|source| source.accepted_on.is_some() && source.token == *token)
+                    && !offers.is_changed_by(write)
+                    && self.is_listed_and_alive(service, checks)
+            }
+            _ => false,
+        }
+    }
+
+    /// True if the catalog has a service with its sidecar and these checks, and none of theirs is critical. Then a
+    /// registration would restart the time after which the instance is removed.
+    fn is_listed_and_alive(&self, service: &ServiceOffer, checks: &[CheckOffer]) -> bool {
+        let (catalog, now) = (self.known_catalog(), Instant::now());
+        let ids = [Some(&service.service.id), service.sidecar.as_ref().map(|sidecar| &sidecar.id)];
+        let is_own =
+            |row: &&Arc<Check>| row.definition.service.as_ref().is_some_and(|id| ids.contains(&Some(id)));
+        let is_alive = |row: &Arc<Check>| {
+            // The agent knows of a failure before the catalog does.
+            let result = self.results.get(&row.definition.id);
+            row.status != Status::Critical
+                && result
+                    .is_none_or(|it| it.status != Status::Critical && it.holds_for(&row.definition.kind, now))
+        };
+        ids.iter().flatten().all(|id| catalog.instances.contains_key(*id))
+            && checks.iter().all(|check| catalog.checks.contains_key(&check.definition.id))
+            && catalog.checks.values().filter(is_own).all(is_alive)
+    }
+}
+
+fn credential_of(token: Option<&Token>) -> ProgramCredential {
+    token.map(Token::for_renewal).unwrap_or_default()
+}
