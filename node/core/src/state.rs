@@ -214,6 +214,19 @@ impl State {
         Self::default()
     }
 
+    /// Copy with the settings and the governance tables alone. It decides on rights like this state, and keeps no
+    /// other rows in memory.
+    #[doc(hidden)]
+    pub fn without_rows(&self) -> Self {
+        Self {
+            index: self.index,
+            feature_level: self.feature_level,
+            settings: self.settings.clone(),
+            governance: self.governance.clone(),
+            ..Self::default()
+        }
+    }
+
     /// Applies an entry.
     pub fn apply(&mut self, entry: &Entry) -> Batch {
         self.time = self.time.max(entry.time);

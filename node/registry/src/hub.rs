@@ -40,6 +40,8 @@ pub struct Hub {
     memory: Budget,
     spools: Spools,
     workload: Workload,
+    #[cfg(feature = "dialects")]
+    publisher: crate::feed::PublisherSlot,
 }
 
 /// Tickets by topic. A ticket has an entry for each topic of its interest.
@@ -134,6 +136,8 @@ impl Hub {
             memory,
             spools: Spools::default(),
             workload: Workload::default(),
+            #[cfg(feature = "dialects")]
+            publisher: crate::feed::PublisherSlot::default(),
         }
     }
 
@@ -153,6 +157,12 @@ impl Hub {
     #[doc(hidden)]
     pub fn spools(&self) -> &Spools {
         &self.spools
+    }
+
+    /// Place of the task that follows this hub for all streams of the feed.
+    #[cfg(feature = "dialects")]
+    pub(crate) fn publisher(&self) -> &crate::feed::PublisherSlot {
+        &self.publisher
     }
 
     /// Newest published state.

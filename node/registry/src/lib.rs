@@ -31,6 +31,9 @@ pub mod excess;
 pub mod fair;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]
+pub mod feed;
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub use spine_model::config_entry::gateway;
 #[cfg(feature = "dialects")]
 #[doc(hidden)]

@@ -47,6 +47,15 @@ pub const WATCH_BATCH_EVENTS: usize = 1_000;
 /// Rows on a page of a native list.
 pub const PAGE_ROWS_MAX: usize = 1_000;
 
+/// Subscriptions of one stream of the feed.
+pub const FEED_SUBSCRIPTIONS_MAX: usize = 4_096;
+/// Those among them that follow a prefix of names.
+pub const FEED_PREFIXES_MAX: usize = 16;
+/// Size in bytes at which a piece of a followed list ends.
+pub const FEED_PIECE_BYTES: u64 = 64 << 10;
+/// Age of the leader's last confirmation up to which a beat of the feed names a leader.
+pub const FEED_LAG_MAX: Duration = Duration::from_secs(3);
+
 /// Length of a secret's value in bytes.
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
 

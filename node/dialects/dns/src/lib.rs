@@ -133,6 +133,13 @@ impl Dns {
         Settings { credential: self.credential.read().clone(), ..self.settings.clone() }
     }
 
+    /// Settings with which it reads the registry now.
+    #[doc(hidden)]
+    pub fn access(&self) -> spine_registry::feed::DnsAccess {
+        let credential = self.credential.read().clone();
+        spine_registry::feed::DnsAccess { credential, only_passing: self.settings.only_passing }
+    }
+
     /// Answers a message. Takes any bytes. It may compile the template of a prepared query, so a thread that
     /// serves other clients calls [`try_answer`](Self::try_answer) instead.
     pub fn answer(&self, message: &[u8], transport: Transport) -> Reply {

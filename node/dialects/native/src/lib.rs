@@ -55,10 +55,12 @@ pub mod internal {
         registration::{decode, encode},
     };
 
-    /// The client's side of the feed.
+    /// The feed on the connections of agents, and their side of it.
     pub mod feed {
         pub use crate::feed::{
+            FOLLOW,
             copy::{ListCopy, ListHead},
+            router,
             stored::{decode_stored, encode_stored},
         };
     }
@@ -125,6 +127,12 @@ pub trait Host: Debug + Send + Sync + 'static {
 
     /// Service of the instance with this id, if a file of this server defines it. It must not block.
     fn defined_service(&self, _id: &InstanceId) -> Option<ServiceName> {
+        None
+    }
+
+    /// Settings with which the server's DNS reads the registry. It must not block. `None` if it has no DNS.
+    #[doc(hidden)]
+    fn dns_access(&self) -> Option<spine_registry::feed::DnsAccess> {
         None
     }
 }
@@ -227,7 +235,8 @@ pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Rout
     });
     let routes =
         unread::guarded(single, api.clone()).add_service(restore).add_service(newer).add_service(older);
-    leader::name_leader(routes, api)
+    let feed = feed::router(api.registry.clone(), api.settings.host.clone(), Dialect::Native);
+    leader::name_leader(routes.into_axum_router().merge(feed).into(), api)
 }
 
 /// Context of a call: its credential, its peer and its deadline, with the default settings.

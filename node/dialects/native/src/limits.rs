@@ -22,6 +22,11 @@ pub const WATCH_PROGRESS_MAX: Duration = Duration::from_mins(10);
 /// within a row that many clients add to, such as the tags of a service or the checks of an instance, are cut
 /// at this size, too.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
+/// Size limit of one request in a stream of the feed, in bytes.
+pub const FEED_REQUEST_BYTES_MAX: usize = 256 << 10;
+/// Size limit of one instance in the feed, with its node and its checks, in bytes. With the rest of its piece it is
+/// below 4 MiB.
+pub const FEED_INSTANCE_BYTES_MAX: usize = 3 << 20;
 /// Targets in the response of `Resolve`: far more than a client can balance over.
 pub const TARGETS_MAX: usize = 10_000;
 /// Size limit of these targets, in bytes. It is below 4 MiB, the largest message that most clients accept.

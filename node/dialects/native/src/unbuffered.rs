@@ -26,11 +26,21 @@ use tonic::{Response, Status};
 #[derive(Clone)]
 struct OwnBody(Arc<Mutex<Body>>);
 
-/// Response with these messages. A long one waits for room before it is encoded.
+/// Response with these messages.
 pub(super) fn response<M: Message + 'static>(
     memory: &Budget,
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Response<BoxStream<'static, Result<M, Status>>> {
+    let mut response = Response::new(stream::empty().boxed());
+    response.extensions_mut().insert(OwnBody(Arc::new(Mutex::new(body(memory, messages)))));
+    response
+}
+
+/// Body with these messages, up to the first error. A long one waits for room before it is encoded.
+pub(super) fn body<M: Message + 'static>(
+    memory: &Budget,
+    messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
+) -> Body {
     let frames = stream::unfold(Some((messages.boxed(), memory.clone())), async |rest| {
         let (mut messages, memory) = rest?;
         let status = match messages.next().await {
@@ -46,10 +56,7 @@ pub(super) fn response<M: Message + 'static>(
         status.add_header(&mut trailers).expect("its text is percent-encoded");
         Some((Frame::trailers(trailers), None))
     });
-    let body = Body::new(StreamBody::new(frames.map(Ok::<Frame<bytes::Bytes>, Infallible>)));
-    let mut response = Response::new(stream::empty().boxed());
-    response.extensions_mut().insert(OwnBody(Arc::new(Mutex::new(body))));
-    response
+    Body::new(StreamBody::new(frames.map(Ok::<Frame<bytes::Bytes>, Infallible>)))
 }
 
 /// Gives a [`response`] its real body.

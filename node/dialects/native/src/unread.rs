@@ -39,7 +39,7 @@ use crate::limits;
 const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 
 /// Size of the flag and the length before a message.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 const TOO_LARGE: RejectionRow = RejectionRow {
     code: "message_too_large",
@@ -235,7 +235,7 @@ impl UncheckedSender {
 }
 
 /// Status for a message that doesn't arrive in time. The library passes it on unchanged.
-fn too_slow() -> Status {
+pub(super) fn too_slow() -> Status {
     let mut status =
         Status::deadline_exceeded(format!("the message did not arrive within {:?}", limits::BODY_TIME_MAX));
     add_metadata(status.metadata_mut(), &TOO_SLOW, NOT_APPLIED);

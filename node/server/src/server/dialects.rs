@@ -28,9 +28,9 @@ pub(super) fn routers(
     identities: Routes,
 ) -> ReadyRouters {
     let requests = ClientRequests::new(config.client_limits, handles);
-    let host = Host::new(node, config, handles);
+    let host = Arc::new(Host::new(node, config, handles));
     let consul = consul_service(config, handles);
-    let http = http_router(consul.clone(), handles, &requests);
+    let http = http_router(consul.clone(), host.clone(), handles, &requests);
     let etcd = etcd_service(node, config, handles);
     let metrics = metrics_port::router(handles.clone(), etcd.clone(), config.etcd.endpoint.is_some());
     ReadyRouters {
@@ -76,9 +76,16 @@ fn consul_service(config: &Config, handles: &ServerHandles) -> ConsulService {
     ConsulService::new(handles.registry.clone(), settings)
 }
 
-fn http_router(consul: ConsulService, handles: &ServerHandles, requests: &ClientRequests) -> Router {
+fn http_router(
+    consul: ConsulService,
+    host: Arc<Host>,
+    handles: &ServerHandles,
+    requests: &ClientRequests,
+) -> Router {
     let page = spine_ui::router_with_host(handles.registry.clone(), Some(Arc::new(handles.clone())));
-    let dialects = page.merge(consul.into_router());
+    // An agent follows services on the one connection that it has.
+    let feed = spine_native::internal::feed::router(handles.registry.clone(), Some(host), Dialect::Consul);
+    let dialects = page.merge(feed).merge(consul.into_router());
     requests
         .limit(handles.router().merge(dialects), Dialect::Consul)
         .layer(Count::new(handles.metrics.clone(), http_dialect))
@@ -87,6 +94,7 @@ fn http_router(consul: ConsulService, handles: &ServerHandles, requests: &Client
 fn http_dialect(path: &str) -> &'static str {
     match path.trim_start_matches('/').split('/').next() {
         Some("ui") => "ui",
+        Some("spine.v1.Feed") => "native",
         Some("metrics" | "livez" | "readyz") => "ops",
         _ => "consul",
     }
@@ -95,13 +103,13 @@ fn http_dialect(path: &str) -> &'static str {
 fn grpc_router(
     config: &Config,
     handles: &ServerHandles,
-    host: Host,
+    host: Arc<Host>,
     requests: &ClientRequests,
     identities: Routes,
 ) -> Router {
     let settings = spine_native::Settings {
         default_service_ttl: config.default_service_ttl,
-        host: Some(Arc::new(host)),
+        host: Some(host),
         ..spine_native::Settings::default()
     };
     let services = spine_native::services_with(handles.registry.clone(), settings, identities);

@@ -155,6 +155,11 @@ impl Parts {
         })
     }
 
+    /// Settings with which the registry is read. `None` until the server is ready.
+    pub(super) fn access(&self) -> Option<spine_registry::feed::DnsAccess> {
+        self.dns.get().map(|dns| dns.access())
+    }
+
     /// Answers a message that the agent of a host passes on. `None` if it is no question.
     pub(super) async fn answer_host(self: Arc<Self>, question: HostQuestion) -> Option<Vec<u8>> {
         let HostQuestion { host, credential, is_datagram, message } = question;

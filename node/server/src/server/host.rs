@@ -46,6 +46,7 @@ pub(super) struct Host {
     peer_tls: Option<MemberTls>,
     data_dir: PathBuf,
     definition_files: DefinitionFiles,
+    dns: Arc<super::dns::Parts>,
     config: BTreeMap<String, String>,
     unprotected_ports: Vec<String>,
     upkeep: Upkeep,
@@ -72,6 +73,7 @@ impl Host {
             clock: handles.clock.clone(),
             data_dir: handles.data_dir.clone(),
             definition_files: handles.definition_files.clone(),
+            dns: handles.dns.clone(),
             config: config.shown(),
             unprotected_ports: config.unprotected_ports().into_iter().map(str::to_owned).collect(),
             probing: Arc::new(Semaphore::new(1)),
@@ -103,6 +105,10 @@ impl Host {
 impl spine_native::Host for Host {
     fn defined_service(&self, id: &spine_core::InstanceId) -> Option<spine_core::ServiceName> {
         self.definition_files.defined_service(id)
+    }
+
+    fn dns_access(&self) -> Option<spine_registry::feed::DnsAccess> {
+        self.dns.access()
     }
 
     fn unprotected_ports(&self) -> Vec<String> {

@@ -15,6 +15,7 @@ use hyper_util::{
     server::{conn::auto, graceful::GracefulShutdown},
 };
 use spine_consul::limits::MULTIPLEXED_BODY_BYTES_MAX;
+use spine_native::internal::feed::FOLLOW;
 use spine_registry::memory::with_priority;
 use spine_replica::{
     limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
@@ -378,7 +379,9 @@ fn answer(
     let request = match request.version() {
         // A gRPC call may be silent for long. Pings detect a dead client, and the dialect limits the time for
         // a message.
-        Version::HTTP_2 if protocol != Protocol::Http1 => request.map(Body::new),
+        Version::HTTP_2 if protocol != Protocol::Http1 || request.uri().path() == FOLLOW => {
+            request.map(Body::new)
+        }
         Version::HTTP_2 => request.map(|body| {
             Body::new(TimeoutBody::new(BODY_PAUSE_MAX, Limited::new(body, MULTIPLEXED_BODY_BYTES_MAX)))
         }),

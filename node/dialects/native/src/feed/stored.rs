@@ -7,13 +7,15 @@
 use std::sync::Arc;
 
 use spine_core::{
-    Endpoint,
+    Endpoint, Instance,
     codec::{DecodeError, decode_row, encode_row},
 };
 
-/// Encodes an instance with its node and its checks.
+/// Encodes an instance with its node and its checks. It leaves out the hash of the registration, by which a reader
+/// could guess the secrets of checks.
 pub fn encode_stored(endpoint: &Endpoint) -> Vec<u8> {
     let Endpoint { node, instance, checks, held } = endpoint;
+    let instance = &Instance { content: 0, ..Instance::clone(instance) };
     // Each row is encoded alone, because the size of one encoded value is limited.
     let checks: Vec<_> = checks.iter().map(encode_row).collect();
     let mut bytes = vec![u8::from(*held)];

@@ -1,0 +1,76 @@
+//! Part of an instance that DNS shows. A host reads it with the servers' credential, and must learn no more by
+//! that than by asking questions.
+
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+
+use spine_core::{
+    Endpoint, Index, Instance, InstanceId, Node, NodeDefinition, NodeDetails, NodeName, Service,
+    ServiceAddress, ServiceDetails, Status, Weights, codec::content_hash,
+};
+
+/// Tagged addresses from which DNS takes the address of a family.
+const FAMILIES: [&str; 2] = ["lan_ipv4", "lan_ipv6"];
+
+/// Instance that gives the same records, and has nothing else. `None` if DNS doesn't serve it.
+pub(super) fn shown(endpoint: &Endpoint, tag: Option<&str>, only_passing: bool) -> Option<Endpoint> {
+    let Endpoint { node, instance, .. } = endpoint;
+    let service = &instance.service;
+    let is_served = match endpoint.status() {
+        Status::Passing => true,
+        Status::Warning => !only_passing,
+        Status::Critical => false,
+    };
+    if !is_served || tag.is_some_and(|tag| !service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))) {
+        return None;
+    }
+    let alias = format!("{:016x}", content_hash(&(&node.name, &service.id, instance.create_index)));
+    let has_address = !service.address.is_empty();
+    let is_at_node = endpoint.address() == &*node.definition.address;
+    // Only then does an SRV record name the node.
+    let is_named = is_at_node && endpoint.address().parse::<IpAddr>().is_ok();
+    let name = if is_named { node.name.clone() } else { NodeName::parse(&alias).ok()? };
+    let node = Node {
+        name: name.clone(),
+        definition: NodeDefinition {
+            id: Arc::default(),
+            address: if is_at_node { node.definition.address.clone() } else { Arc::default() },
+            tagged_addresses: of_families(&node.definition.tagged_addresses, !has_address, Arc::clone),
+            meta: BTreeMap::new(),
+        },
+        details: NodeDetails::default(),
+        create_index: Index(0),
+        modify_index: Index(0),
+    };
+    let without_port = |tagged: &ServiceAddress| ServiceAddress { address: tagged.address.clone(), port: 0 };
+    let service = Service {
+        id: InstanceId::parse(&alias).ok()?,
+        name: service.name.folded(),
+        kind: Arc::default(),
+        tags: Vec::new(),
+        address: service.address.clone(),
+        tagged_addresses: of_families(&service.tagged_addresses, has_address, without_port),
+        port: service.port,
+        socket_path: Arc::default(),
+        meta: BTreeMap::new(),
+        weights: Weights { passing: endpoint.weight(), warning: endpoint.weight() },
+        enable_tag_override: false,
+    };
+    let instance = Instance {
+        node: name,
+        service,
+        details: ServiceDetails::default(),
+        content: 0,
+        create_index: Index(0),
+        modify_index: Index(0),
+    };
+    Some(Endpoint { node: node.into(), instance: instance.into(), checks: Vec::new(), held: false })
+}
+
+fn of_families<T>(
+    tagged: &BTreeMap<Arc<str>, T>,
+    is_used: bool,
+    copy: impl Fn(&T) -> T,
+) -> BTreeMap<Arc<str>, T> {
+    let used = FAMILIES.into_iter().filter(|_| is_used).filter_map(|family| tagged.get_key_value(family));
+    used.map(|(family, address)| (family.clone(), copy(address))).collect()
+}
