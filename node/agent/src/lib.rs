@@ -241,9 +241,7 @@ impl Agent {
             )
             .await;
         }
-        tasks.spawn(sync::follow(host.clone()));
-        tasks.spawn(sync::run(host.clone()));
-        tasks.spawn(reports::run(host.clone()));
+        spawn_catalog_tasks(&host, &mut tasks);
         tasks.spawn(host.memory.clone().keep_saved(host.servers.clone()));
         // Through the port for gRPC, a probe would reach a server with the agent's certificate.
         let grpc_port = if settings.grpc.is_none() {
@@ -338,6 +336,13 @@ impl Agent {
         // A failure is logged.
         let _ = self.host.store.flush().await;
     }
+}
+
+/// Starts the tasks that keep the catalog equal to the host's offers and results. Simulated agents run them too.
+fn spawn_catalog_tasks(host: &Arc<Host>, tasks: &mut JoinSet<()>) {
+    tasks.spawn(sync::follow(host.clone()));
+    tasks.spawn(sync::run(host.clone()));
+    tasks.spawn(reports::run(host.clone()));
 }
 
 /// Reads the data directory and the definition files.

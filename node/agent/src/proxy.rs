@@ -338,7 +338,7 @@ impl Proxy {
         passed_on(outcome)
     }
 
-    fn request(&self, parts: &Parts, body: Bytes) -> ServerRequest {
+    pub(super) fn request(&self, parts: &Parts, body: Bytes) -> ServerRequest {
         ServerRequest {
             method: parts.method.clone(),
             target: Read::of(&parts.uri, &parts.headers).target,

@@ -1,14 +1,16 @@
 //! Agent without ports and probes, of which a benchmark runs thousands in one process.
 //!
-//! Its connections, its watchdog, its lease and its query for the host's rows are those of the real agent,
-//! and so is the code that makes its other requests. Its caller plays the programs and the probes.
+//! Its connections, its tasks and its store are those of the real agent, and so is the code that answers its
+//! programs. Its caller plays the programs and the probes.
 
 use std::{error::Error, sync::Arc};
 
+use bytes::Bytes;
 use clap::{Args, Command, FromArgMatches};
 use flate2::read::MultiGzDecoder;
-use http::{HeaderMap, Uri, header::CONTENT_ENCODING};
-use spine_consul::{HOST, offer::ServiceOffer};
+use futures::future::try_join_all;
+use http::{HeaderMap, Request, Uri, header::CONTENT_ENCODING};
+use spine_consul::{HOST, offer::HostWrite};
 use spine_core::{CheckId, Status};
 use spine_file::limits::SAVED_FILE_BYTES_MAX;
 use spine_replica::World;
@@ -23,11 +25,13 @@ use crate::{
     host::{Host, RETRY_DELAY},
     kept::index_of,
     lease::{self, Presence},
+    programs::{ProgramWrite, WriteError, WriteForm, Written},
+    proxy::Proxy,
     read::Read,
     reports::{self, CheckResult},
     servers::{Answer, NoAnswer, X_CONSUL_TOKEN},
     sync,
-    tokens::TokenKind,
+    tokens::{Token, TokenKind},
 };
 
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -35,11 +39,12 @@ type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 /// Running simulated agent. Everything ends when it is dropped.
 pub struct SimulatedAgent {
     host: Arc<Host>,
-    _tasks: JoinSet<()>,
+    proxy: Proxy,
+    tasks: JoinSet<()>,
 }
 
-/// Response to a read, as it has arrived.
-pub struct Response(Answer);
+/// Response to a blocking query. Its body is made only on demand, because that would take most of the CPU.
+pub struct Watched(Answer);
 
 impl SimulatedAgent {
     /// Starts an agent with the options of `spine agent`, and registers services, given as the bodies of their
@@ -55,14 +60,48 @@ impl SimulatedAgent {
         tasks.spawn(host.servers.clone().watch());
         tasks.spawn(lease::run(host.clone(), settings.lease, Boot::read(&settings.data_dir)));
         host.presence.subscribe().wait_for(Presence::is_registered).await?;
-        for service in services {
-            let (service, checks) = ServiceOffer::decode(service.as_bytes())?;
-            let request = service.registration(&checks);
-            answered(|| host.call(request.clone().into())).await?;
+        // The tasks would read the host's rows again after each registration, which only slows a large fleet's start.
+        while sync::refresh(&host).await.is_err() {
+            sleep(RETRY_DELAY).await;
         }
-        tasks.spawn(sync::follow(host.clone()));
-        host.catalog.subscribe().wait_for(Option::is_some).await?;
-        Ok(Self { host, _tasks: tasks })
+        let mut agent = Self { proxy: Proxy::new(host.clone()), host, tasks };
+        try_join_all(services.iter().map(|service| agent.register(service))).await?;
+        crate::spawn_catalog_tasks(&agent.host, &mut agent.tasks);
+        let mut catalog = agent.host.catalog.subscribe();
+        catalog.wait_for(|rows| rows.as_ref().is_some_and(|it| it.instances.len() == services.len())).await?;
+        Ok(agent)
+    }
+
+    /// Repeats a program's registration until it is accepted or refused.
+    async fn register(&self, service: &str) -> Outcome {
+        let body = Bytes::from(service.to_owned());
+        loop {
+            match self.host.write(self.program_write("/v1/agent/service/register", body.clone())?).await {
+                Ok(Written::Accepted(_) | Written::Deferred) => return Ok(()),
+                Err(WriteError::Own(refusal)) => return Err(refusal.into()),
+                Err(WriteError::Refused(answer)) if !answer.is_transient_failure() => {
+                    return Err(answer.text().into());
+                }
+                Err(WriteError::Refused(_) | WriteError::NoAnswer(_)) => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Takes a program's report that a TTL check passes. Returns false if it fails.
+    pub async fn pass(&self, check: &str) -> bool {
+        let Ok(write) = self.program_write(&format!("/v1/agent/check/pass/{check}"), Bytes::new()) else {
+            return false;
+        };
+        self.host.write(write).await.is_ok()
+    }
+
+    /// Decodes a `PUT` of a program, which has the agent's token.
+    fn program_write(&self, target: &str, body: Bytes) -> Outcome<ProgramWrite> {
+        let (mut parts, ()) = Request::put(target).body(())?.into_parts();
+        let token = self.host.tokens.of_agent()?;
+        parts.headers.extend(token.as_ref().and_then(Token::header).map(|token| (X_CONSUL_TOKEN, token)));
+        let write = HostWrite::decode(&parts.method, &parts.uri, &body, None)?.ok_or("it changes no host")?;
+        Ok(ProgramWrite { write, token, request: self.proxy.request(&parts, body), form: WriteForm::Http })
     }
 
     /// Reports the result of a probe.
@@ -77,28 +116,29 @@ impl SimulatedAgent {
         answered(|| reports::send(&self.host, &row, &result)).await.map(drop)
     }
 
-    /// Passes on a program's read.
+    /// Answers a program's blocking query for the health of a service.
     ///
     /// # Errors
     /// A server refuses it.
-    pub async fn read(&self, target: &Uri) -> Outcome<Response> {
+    pub async fn watch(&self, service: &str, seen: u64) -> Outcome<Watched> {
+        let target: Uri = format!("/v1/health/service/{service}?index={seen}").parse()?;
         let mut headers = HeaderMap::from_iter([(HOST, self.host.name_header())]);
         let token = self.host.tokens.get(TokenKind::Default).and_then(|token| token.header());
         headers.extend(token.map(|token| (X_CONSUL_TOKEN, token)));
-        let request = Read::of(target, &headers).request(headers);
-        answered(|| self.host.send(&request)).await.map(Response)
+        let request = Read::of(&target, &headers).request(headers);
+        answered(|| self.host.send(&request)).await.map(Watched)
     }
 }
 
-impl Response {
+impl Watched {
     /// Index of the result.
     pub fn index(&self) -> u64 {
         index_of(&self.0.headers).unwrap_or(0)
     }
 
-    /// Bytes of the body on the network.
-    pub fn sent_bytes(&self) -> usize {
-        self.0.body.len()
+    /// True if the agent's copy has answered, and no server.
+    pub fn is_from_copy(&self) -> bool {
+        false
     }
 
     /// Body as a program gets it.

@@ -3,17 +3,22 @@
 //!
 //! 1. The hosts register, and begin their watches.
 //! 2. Statuses change at a steady rate.
-//! 3. The leader is killed, and its agents move to the other servers. The changes go on.
-//! 4. It is started again.
-//! 5. All hosts watch one service, which changes.
+//! 3. The changes go on during the steps that `--then` names: the leader is killed, the servers are short of
+//!    CPU, or a client floods them. In `broadcast` all hosts watch one service, which changes.
 //!
 //! Each step has a time limit. The first one that fails ends the run, which still counts the lost leases and
 //! prints its figures: those of an overloaded machine show where a cluster ends.
 
+pub(crate) mod change;
 mod deliveries;
+mod flood;
 mod hosts;
 mod leases;
 mod plan;
+mod servers;
+mod service;
+mod tenant;
+mod throttle;
 
 use std::{
     error::Error,
@@ -23,24 +28,19 @@ use std::{
 };
 
 use rustix::process::{Resource, getrlimit};
-use spine_tests::{
-    cluster::{Cluster, SERVERS},
-    spine_process::{binary, free_address},
-};
+use spine_tests::cluster::{Cluster, SERVERS};
 use tokio::{runtime::Runtime, time::timeout};
 
 use self::{
-    hosts::{Access, Hosts},
+    flood::Flood,
+    hosts::Hosts,
     leases::Leases,
-    plan::{INSTANCES_OF_HOST, PATIENCE, Placement, Plan, WATCHES_OF_HOST},
+    plan::{INSTANCES_OF_HOST, PATIENCE, Placement, Plan, Step, WATCHES_OF_HOST},
+    servers::{Access, Traffic},
+    tenant::Tenant,
+    throttle::Throttle,
 };
-use crate::{
-    BenchResult,
-    load::Figures,
-    secure::{Keys, ROOT_TOKEN, spine},
-    server::Usage,
-    table::Table,
-};
+use crate::{BenchResult, paired::float, server::Usage, table::Table};
 
 /// Result that tasks can pass on.
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -49,17 +49,16 @@ type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 const STOPPED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Runs the steps until one fails, and prints their figures.
-pub(crate) fn measure<'a>(arguments: impl Iterator<Item = &'a str>) -> BenchResult {
-    let plan = Plan::parse(arguments)?;
+pub(crate) fn measure(arguments: &[&str]) -> BenchResult {
+    let (plan, steps) = Plan::parse(arguments)?;
     check_open_files(&plan)?;
-    spine_tests::http::install_tls_provider();
     let place = tempfile::tempdir()?;
     // Each agent flushes a few files at its start, which would compete with the servers' disk.
     let of_agents = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
-    let (cluster, access) = start_servers(place.path(), of_agents.path())?;
-    let mut run = Run { plan, cluster, runtime: Runtime::new()?, table: Table::default() };
+    let (cluster, access) = servers::start(place.path(), steps.contains(&Step::Floods))?;
+    let mut run = Run { plan, cluster, access, runtime: Runtime::new()?, table: Table::default() };
     // `Cluster` is made for tests: it panics if it waits in vain for a server.
-    let outcome = catch_unwind(AssertUnwindSafe(|| run.steps(access)))
+    let outcome = catch_unwind(AssertUnwindSafe(|| run.steps(&steps, of_agents.path())))
         .unwrap_or_else(|_| Err("a step has ended with the panic above".into()));
     let weighed = run.add_memory("end");
     let Run { cluster, runtime, mut table, .. } = run;
@@ -85,34 +84,80 @@ pub(crate) fn measure<'a>(arguments: impl Iterator<Item = &'a str>) -> BenchResu
 struct Run {
     plan: Plan,
     cluster: Cluster,
+    access: Access,
     /// Runs the hosts.
     runtime: Runtime,
     table: Table,
 }
 
 impl Run {
-    fn steps(&mut self, access: Access) -> BenchResult {
+    fn steps(&mut self, steps: &[Step], of_agents: &Path) -> BenchResult {
         let (plan, began) = (self.plan, Instant::now());
-        let hosts = &mut self.wait("registration", plan.registered_within(), Hosts::start(plan, access))?;
+        let start = Hosts::start(plan, self.access.clone(), of_agents.to_owned());
+        let hosts = &mut self.wait("registration", plan.registered_within(), start)?;
         self.table.add("registration of all hosts, s", began.elapsed().as_secs_f64());
         self.add_memory("registered")?;
         let watches = (0..plan.hosts())
             .flat_map(|host| plan.watched(host).map(move |service| Placement { host, service }));
         self.wait("start of the watches", plan.watching_within(), hosts.watch(watches))?;
-        // The servers are still taking the first blocking queries.
+        self.table.add("set-up with the watches, s", began.elapsed().as_secs_f64());
+        // The servers are still taking the first watches.
         self.measure_changes(hosts, "warm-up", plan.steady / 4)?;
-        self.measure_changes(hosts, "steady", plan.steady)?;
-        self.lose_leader(hosts)?;
-        self.broadcast(hosts)
+        let needed_cores = self.measure_changes(hosts, "steady", plan.steady)?;
+        self.count_leases("steady");
+        steps.iter().try_for_each(|step| match step {
+            Step::Kill => self.lose_leader(hosts),
+            Step::Starve => self.starve(hosts, needed_cores / 2.0),
+            Step::Floods => self.floods(hosts),
+            Step::Broadcast => self.broadcast(hosts),
+        })
     }
 
     fn lose_leader(&mut self, hosts: &mut Hosts) -> BenchResult {
         let leader = self.cluster.leader();
         self.cluster.kill(leader);
         self.measure_changes(hosts, "leader killed", self.plan.lease * 7 / 6)?;
+        self.count_leases("leader killed");
         self.cluster.spawn(leader);
         let ready = self.cluster.await_ready(leader);
         self.table.add("restart of that server to ready, s", ready.as_secs_f64());
+        Ok(())
+    }
+
+    fn starve(&mut self, hosts: &mut Hosts, cores: f64) -> BenchResult {
+        let (phase, duration) = ("half of the CPU", self.plan.starved);
+        let throttle = Throttle::start(self.process_ids().collect(), cores)?;
+        // Deliveries may fall behind. They are awaited once the servers have their CPU back.
+        self.measure(hosts, phase, duration, async |hosts| {
+            hosts.change_for(duration).await;
+            Ok(())
+        })?;
+        drop(throttle);
+        // A lease that no renewal has reached meanwhile ends within this time.
+        self.measure_changes(hosts, "CPU is back", self.plan.lease.min(duration))?;
+        self.count_leases("CPU is back");
+        Ok(())
+    }
+
+    fn floods(&mut self, hosts: &mut Hosts) -> BenchResult {
+        let etcd = (0..SERVERS).map(|at| self.cluster.etcd(at)).collect();
+        let tenant = self.wait("set-up of the tenants", PATIENCE, Tenant::create(&self.access, etcd))?;
+        let flooder = self.access.create_client("flood", r#"key_prefix "flood/" { policy = "write" }"#);
+        let flooder = self.wait("token of the floods", PATIENCE, flooder)?;
+        for flood in Flood::ALL {
+            let (phase, duration, term) = (flood.name(), self.plan.flood, self.term());
+            let work = self.wait("sessions and leases of the tenant", PATIENCE, tenant.clone().begin(duration))?;
+            let flooding = flood.start(&self.access.http, &flooder, self.plan.flood_divisor, duration)?;
+            let outcome = self.measure_changes(hosts, phase, duration);
+            let of_tenant = self.wait("last calls of the tenant", PATIENCE, async { work.await? });
+            let elections = ("elections", self.term() - term);
+            let figures = flooding.end().into_iter().chain([elections]);
+            for (name, figure) in figures.chain(of_tenant.iter().flatten().copied()) {
+                self.table.add(format!("{phase}: {name}"), figure);
+            }
+            self.count_leases(phase);
+            outcome.and(of_tenant)?;
+        }
         Ok(())
     }
 
@@ -129,43 +174,76 @@ impl Run {
                 hosts.change(service).await?;
                 hosts.await_deliveries().await
             })?;
-            let latencies = Figures::new(1.0, hosts.deliveries.take().latencies);
+            let latencies = hosts.deliveries.take().latencies(1.0);
             self.table.add("one change reaches all hosts, ms", latencies.percentile_ms(100));
         }
         Ok(())
     }
 
-    /// Changes statuses for a time, and adds the figures of that time, also if changes don't arrive.
-    fn measure_changes(&mut self, hosts: &mut Hosts, phase: &str, duration: Duration) -> BenchResult {
+    /// Changes statuses for a time, and waits for the deliveries. Returns the cores that the servers have used.
+    fn measure_changes(&mut self, hosts: &mut Hosts, phase: &str, duration: Duration) -> BenchResult<f64> {
+        self.measure(hosts, phase, duration, async |hosts| {
+            hosts.change_for(duration).await;
+            hosts.await_deliveries().await
+        })
+    }
+
+    /// Runs a load, and adds the figures of its time, also if it fails.
+    fn measure(
+        &mut self,
+        hosts: &mut Hosts,
+        phase: &str,
+        duration: Duration,
+        load: impl AsyncFnOnce(&mut Hosts) -> Outcome,
+    ) -> BenchResult<f64> {
         let own = || Usage::of(std::process::id()).map(|usage| usage.cpu_seconds);
+        let traffic = Traffic::read(&self.access)?;
         let (before, own_before, began) = (self.usages()?, own()?, Instant::now());
-        let outcome = self.wait(phase, duration + PATIENCE, hosts.change_for(duration));
+        let outcome = self.wait(phase, duration + PATIENCE, load(hosts));
         let seconds = began.elapsed().as_secs_f64();
         let after = self.usages()?;
         let cores =
             after.iter().zip(before).map(|(now, then)| (now.cpu_seconds - then.cpu_seconds) / seconds);
         let cores: Vec<_> = cores.collect();
         let tally = hosts.deliveries.take();
-        let latencies = Figures::new(seconds, tally.latencies);
-        let ids = self.cluster.running().filter_map(|at| self.cluster.process_id(at));
-        let files = ids.map(|id| Ok(std::fs::read_dir(format!("/proc/{id}/fd"))?.count()));
+        let latencies = tally.latencies(seconds);
+        let files = self.process_ids().map(|id| Ok(std::fs::read_dir(format!("/proc/{id}/fd"))?.count()));
         let figures = [
             ("CPU of all servers, cores", cores.iter().sum()),
             ("CPU of the busiest server, cores", cores.iter().copied().fold(0.0, f64::max)),
             ("CPU of the load, cores", (own()? - own_before) / seconds),
             ("deliveries/s", latencies.rate()),
-            ("KiB/s of their bodies", f64::from(u32::try_from(tally.bytes >> 10)?) / seconds),
+            ("deliveries from the agents' copies, %", 100.0 * float(tally.from_copy) / latencies.count()),
+            ("KiB/s to all agents", Traffic::read(&self.access)?.since(&traffic) / 1024.0 / seconds),
             ("deliveries missing", f64::from(u32::try_from(hosts.deliveries.missing())?)),
             ("change to watcher p50, ms", latencies.percentile_ms(50)),
             ("change to watcher p99, ms", latencies.percentile_ms(99)),
             ("change to watcher max, ms", latencies.percentile_ms(100)),
+            ("p99 stays within 1 s after, s", tally.slow_for(began).as_secs_f64()),
             ("open files of all servers", f64::from(u32::try_from(files.sum::<BenchResult<usize>>()?)?)),
         ];
         for (name, figure) in figures {
             self.table.add(format!("{phase}: {name}"), figure);
         }
         self.add_memory(phase)?;
-        outcome
+        outcome.map(|()| cores.iter().sum())
+    }
+
+    /// Counts while the hosts run. Servers that are too busy for that don't end the run.
+    fn count_leases(&mut self, phase: &str) {
+        match Leases::count(&self.cluster) {
+            Ok(Leases { lost, failed_checks, .. }) => {
+                self.table.add(format!("{phase}: leases of hosts lost so far"), lost.into());
+                self.table.add(format!("{phase}: TTL checks critical now"), failed_checks.into());
+            }
+            Err(error) => println!("  {phase}: {error}"),
+        }
+    }
+
+    /// Greatest Raft term of the servers. NaN if none tells its own.
+    fn term(&self) -> f64 {
+        let terms = self.cluster.running().filter_map(|at| self.cluster.metric(at, "spine_raft_term"));
+        terms.fold(f64::NAN, f64::max)
     }
 
     /// Runs a step of the hosts, which fails if it takes longer than `limit`.
@@ -185,31 +263,20 @@ impl Run {
     }
 
     fn usages(&self) -> BenchResult<Vec<Usage>> {
-        self.cluster.running().filter_map(|at| self.cluster.process_id(at)).map(Usage::of).collect()
+        self.process_ids().map(Usage::of).collect()
+    }
+
+    fn process_ids(&self) -> impl Iterator<Item = u32> {
+        self.cluster.running().filter_map(|at| self.cluster.process_id(at))
     }
 }
 
-/// An agent has one connection, and for a moment one to each server. A third of them may move at once.
+/// An agent has one connection, and for a moment one to each server. A third of them may move at once. The
+/// largest flood has 1,500 connections.
 fn check_open_files(plan: &Plan) -> BenchResult {
-    let needed = plan.hosts() as u64 * 3 / 2 + 1_000;
+    let needed = plan.hosts() as u64 * 3 / 2 + 2_000;
     if getrlimit(Resource::Nofile).current.is_some_and(|limit| limit < needed) {
         return Err(format!("this fleet needs {needed} open files; raise the hard limit (ulimit -Hn)").into());
     }
     Ok(())
-}
-
-/// Starts servers as `spine init` would: with TLS everywhere, and in the mode `writes`.
-fn start_servers(place: &Path, of_agents: &Path) -> BenchResult<(Cluster, Access)> {
-    let keys = Keys::create(place)?;
-    let mut cluster = Cluster::new(["n1", "n2", "n3"].map(|name| place.join(name)), place);
-    let (addresses, common) = ([(); SERVERS].map(|()| free_address().to_string()), keys.server_options());
-    for (at, https) in addresses.iter().enumerate() {
-        let options: Vec<_> = common.iter().map(String::as_str).chain(["--https-addr", https]).collect();
-        cluster.set_binary(at, binary(), &options);
-    }
-    cluster.start_all();
-    let http = cluster.http(cluster.leader());
-    spine(&["governance", "mode", "writes", "--addr", &cluster.grpc(0).to_string(), "--token", ROOT_TOKEN])?;
-    let join = addresses.map(|address| format!("https://{address}")).join(",");
-    Ok((cluster, Access { join, ca: keys.path("ca.pem"), http, directory: of_agents.to_owned() }))
 }

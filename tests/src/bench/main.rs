@@ -11,6 +11,7 @@
 //! | `--grants` | puts to three servers that use TLS, without credentials and with thousands of grants |
 //! | `--scale [--only install\|fanout]` | limits of three servers: see [`scale`] |
 //! | `--fleet [--hosts N]` | three servers with the agents of 10,000 hosts: see [`fleet`] |
+//! | `--change` | one status change in a small and in a large service, at real agents: see [`fleet::change`] |
 //! | `--mirror` | first copy of a large registry, and the lag while clients move |
 //! | `--mesh` | one server: changes of single endpoints, while hundreds of proxies are connected |
 //! | `--embedded` | cost of a registry inside another program |
@@ -33,14 +34,14 @@ mod server;
 mod table;
 mod watchers;
 
-use std::{error::Error, path::PathBuf};
+use std::{error::Error, path::PathBuf, process::Command};
 
 use self::paired::Peer;
 
 type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
 const USAGE: &str = "[--consul | --etcd | --watchers | --grants | --scale [--only install|fanout] | --mesh | \
-                     --fleet [--hosts N] | --mirror | --embedded] [--quick | --smoke]";
+                     --fleet [--hosts N] | --change | --mirror | --embedded] [--quick | --smoke]";
 
 /// Size of a measurement.
 #[derive(Clone, Copy)]
@@ -68,8 +69,11 @@ fn main() -> BenchResult {
     if arguments.next_if_eq(&paired::do_nothing::ARGUMENT).is_some() {
         return paired::do_nothing::serve(arguments.next().ok_or("the address to listen on is missing")?);
     }
-    if arguments.next_if_eq(&"--fleet").is_some() {
-        return fleet::measure(arguments);
+    if let Some(what) = arguments.next_if(|it| ["--fleet", "--change"].contains(it)) {
+        let measure = if what == "--fleet" { fleet::measure } else { fleet::change::measure };
+        measure_previous_release()?;
+        spine_tests::http::install_tls_provider();
+        return measure(&arguments.collect::<Vec<_>>());
     }
     if arguments.next_if_eq(&"--etcd").is_some() {
         return paired::measure(Peer::Etcd, arguments);
@@ -119,6 +123,17 @@ fn main() -> BenchResult {
             paired::measure(peer, size.pick(None, Some("--quick"), Some("--smoke")).into_iter())
         }),
     }
+}
+
+/// Runs the same measurement on the binary in `SPINE_OLD_BIN`, if that is set. Its failure is a result.
+fn measure_previous_release() -> BenchResult {
+    let Some(previous) = std::env::var_os("SPINE_OLD_BIN") else { return Ok(()) };
+    println!("Previous release: {}", previous.display());
+    let mut again = Command::new(std::env::current_exe()?);
+    again.args(std::env::args_os().skip(1)).env("SPINE_BIN", previous).env_remove("SPINE_OLD_BIN");
+    let status = again.status()?;
+    println!("Previous release: {status}\n\nThis build: {}", binary()?.display());
+    Ok(())
 }
 
 fn binary() -> BenchResult<PathBuf> {

@@ -4,16 +4,18 @@
 //! all changes up to the greatest number in it.
 
 use std::{
+    collections::BTreeMap,
     sync::Mutex,
     time::{Duration, Instant},
 };
 
-use spine_node::agent::simulated::Response;
+use spine_node::agent::simulated::Watched;
 
 use super::Outcome;
+use crate::load::Figures;
 
 /// Text before the number in an output.
-const MARK: &str = "change ";
+pub(super) const MARK: &str = "change ";
 
 /// Changes of all services, with their deliveries.
 pub(super) struct Deliveries(Mutex<Ledger>);
@@ -37,9 +39,26 @@ struct Service {
 /// Deliveries in a period.
 #[derive(Default)]
 pub(super) struct Tally {
-    pub(super) latencies: Vec<Duration>,
-    /// Bytes of the bodies on the network.
-    pub(super) bytes: u64,
+    /// Arrival and latency of each.
+    arrivals: Vec<(Instant, Duration)>,
+    /// Number of those that an agent's copy has answered.
+    pub(super) from_copy: usize,
+}
+
+impl Tally {
+    pub(super) fn latencies(&self, seconds: f64) -> Figures {
+        Figures::new(seconds, self.arrivals.iter().map(|(_, latency)| *latency).collect())
+    }
+
+    /// Time from `began` to the end of the last second whose deliveries have a p99 above 1 s.
+    pub(super) fn slow_for(&self, began: Instant) -> Duration {
+        let mut seconds = BTreeMap::<_, Vec<_>>::new();
+        for (arrival, latency) in &self.arrivals {
+            seconds.entry((*arrival - began).as_secs() + 1).or_default().push(*latency);
+        }
+        let mut p99s = seconds.into_iter().map(|(end, all)| (end, Figures::new(1.0, all).percentile_ms(99)));
+        Duration::from_secs(p99s.rfind(|(_, p99)| *p99 > 1e3).map_or(0, |(end, _)| end))
+    }
 }
 
 impl Deliveries {
@@ -70,8 +89,8 @@ impl Deliveries {
     }
 
     /// Records a response to a watcher that has `seen` changes. Returns the number that it has now.
-    pub(super) fn record(&self, service: usize, seen: usize, response: Response) -> Outcome<usize> {
-        let (now, index, bytes) = (Instant::now(), response.index(), response.sent_bytes());
+    pub(super) fn record(&self, service: usize, seen: usize, response: Watched) -> Outcome<usize> {
+        let (now, index, is_from_copy) = (Instant::now(), response.index(), response.is_from_copy());
         // Real hosts have processors of their own. Here equal responses are unpacked once for all.
         let last_read = self.ledger().services[service].last_read;
         let count = match last_read {
@@ -83,8 +102,8 @@ impl Deliveries {
         service.last_read = Some((index, count));
         let delivered = service.changes.get(seen..count).unwrap_or_default();
         ledger.missing -= delivered.len();
-        ledger.tally.latencies.extend(delivered.iter().map(|began| now - *began));
-        ledger.tally.bytes += bytes as u64;
+        ledger.tally.arrivals.extend(delivered.iter().map(|began| (now, now - *began)));
+        ledger.tally.from_copy += if is_from_copy { delivered.len() } else { 0 };
         Ok(count.max(seen))
     }
 
@@ -102,4 +121,21 @@ fn changes_in(body: &str) -> usize {
     let numbers = memchr::memmem::find_iter(body.as_bytes(), MARK)
         .filter_map(|at| body[at + MARK.len()..].split('"').next()?.parse::<usize>().ok());
     numbers.max().map_or(0, |greatest| greatest + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, Instant, Tally};
+
+    #[test]
+    fn deliveries_are_slow_until_the_last_second_with_a_high_p99() {
+        let (began, ms) = (Instant::now(), Duration::from_millis);
+        let slow_for = |slow: &[u64]| {
+            let quick = (0..10_000).map(|at| (began + ms(at), ms(5)));
+            let slow = slow.iter().map(|at| (began + ms(*at), ms(1_500)));
+            Tally { arrivals: quick.chain(slow).collect(), from_copy: 0 }.slow_for(began).as_secs()
+        };
+        assert_eq!(slow_for(&[8_500]), 0);
+        assert_eq!(slow_for(&[&[1_500; 20][..], &[4_500; 20], &[8_500]].concat()), 5);
+    }
 }

@@ -19,7 +19,7 @@ mod plot;
 mod processes;
 mod report;
 mod step;
-mod threads;
+pub(crate) mod threads;
 mod turn;
 
 use std::{fs, num::NonZero, time::Instant};
@@ -129,6 +129,6 @@ fn ensure(condition: bool, message: impl FnOnce() -> String) -> BenchResult {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-fn float(count: usize) -> f64 {
+pub(crate) fn float(count: usize) -> f64 {
     count as f64
 }

@@ -28,6 +28,8 @@ pub(crate) struct Cluster {
     pub(crate) dns: Vec<SocketAddr>,
     /// Addresses of Raft.
     peers: Vec<SocketAddr>,
+    /// Addresses of Consul's gossip.
+    gossip: Vec<SocketAddr>,
 }
 
 impl Cluster {
@@ -38,16 +40,26 @@ impl Cluster {
 
     /// Starts the servers, and waits until each has taken a write and is in the catalog.
     pub(crate) async fn start(plan: &Plan, program: &Program, servers: usize) -> BenchResult<Self> {
+        Self::start_with(plan, program, servers, |_| Vec::new()).await
+    }
+
+    /// The same, with further options for each server of Spine.
+    pub(crate) async fn start_with(
+        plan: &Plan,
+        program: &Program,
+        servers: usize,
+        options: impl Fn(usize) -> Vec<String>,
+    ) -> BenchResult<Self> {
         let [peers, gossip, dns] = [(); 3].map(|()| (0..servers).map(|_| free_address()).collect::<Vec<_>>());
         let mut cluster =
-            Self { processes: Processes::new(plan)?, is_consul: program.is_consul(), dns, peers };
+            Self { processes: Processes::new(plan)?, is_consul: program.is_consul(), dns, peers, gossip };
         for at in 0..servers {
             let (mut command, http, data) = (program.command(), free_address(), cluster.processes.data(at));
             if cluster.is_consul {
-                cluster.configure_consul(&mut command, at, &data, http, &gossip)?;
+                cluster.configure_consul(&mut command, at, &data, http)?;
             } else {
                 Member { at, peers: &cluster.peers, data: &data }.configure_spine(&mut command, http, "open");
-                command.args(["--dns-addr", &cluster.dns[at].to_string()]);
+                command.args(["--dns-addr", &cluster.dns[at].to_string()]).args(options(at));
             }
             cluster.processes.add(command, http)?;
         }
@@ -70,8 +82,8 @@ impl Cluster {
         at: usize,
         data: &Path,
         http: SocketAddr,
-        gossip: &[SocketAddr],
     ) -> BenchResult {
+        let gossip = &self.gossip;
         let settings = json!({
             "server": true,
             "node_name": format!("n{at}"),
@@ -100,6 +112,27 @@ impl Cluster {
         fs::write(&file, settings.to_string())?;
         command.args(["agent", "-config-file"]).arg(file);
         Ok(())
+    }
+
+    /// Starts an agent as the last of the processes, and returns its address for DNS. `options` lead Spine's
+    /// agent to the servers.
+    pub(crate) async fn add_agent(&mut self, program: &Program, options: &[String]) -> BenchResult<SocketAddr> {
+        let (at, [http, dns, gossip]) = (self.peers.len(), [(); 3].map(|()| free_address()));
+        let mut command = program.command();
+        command.args(["agent", "--data-dir"]).arg(self.processes.data(at));
+        if self.is_consul {
+            let [http, dns, gossip] = [http, dns, gossip].map(|address| address.port().to_string());
+            command.args(["-node=agent", "-bind=127.0.0.1", "-hcl", "disable_update_check = true"]);
+            command.args(["-http-port", &http, "-dns-port", &dns, "-serf-lan-port", &gossip]);
+            command.args(["-retry-join", &self.gossip[0].to_string()]);
+        } else {
+            command.args(["--name=agent", "--advertise-addr=127.0.0.1", "--grpc-addr=off"]).args(options);
+            command.args(["--http-addr", &http.to_string(), "--dns-addr", &dns.to_string()]);
+        }
+        self.processes.add(command, http)?;
+        let serves = async || get_items(&mut self.connection(at).await?, "/v1/catalog/service/consul", at).await;
+        self.processes.retry(at, serves).await?;
+        Ok(dns)
     }
 
     /// Opens a connection to the server `at`, modulo the number of servers.

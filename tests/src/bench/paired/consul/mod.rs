@@ -1,5 +1,6 @@
 //! Parts beside Consul: the registry's own work, over Consul's HTTP API and DNS.
 
+mod agents;
 mod calls;
 mod cluster;
 mod dns;
@@ -14,6 +15,7 @@ pub(crate) const NAME: &str = "Consul";
 pub(crate) const PARTS: &[Part] = &[
     Part::new("idle", |step| Box::pin(reads::idle(step))),
     Part::new("queries", |step| Box::pin(reads::queries(step))),
+    Part::new("agent-dns", |step| Box::pin(agents::dns(step))),
     Part::new("writes", |step| Box::pin(writes::beside_consul(step))),
     Part::new("sled-log", |step| Box::pin(writes::beside_sled_log(step))),
     Part::new("previous-release", |step| Box::pin(writes::beside_previous_release(step))),
