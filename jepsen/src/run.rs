@@ -249,6 +249,7 @@ fn spec(plan: &RunPlan) -> io::Result<ClusterSpec> {
         governed: plan.workloads.contains(&Workload::Revocation)
             || plan.workloads.contains(&Workload::Mirror),
         sealed: plan.workloads.contains(&Workload::Mesh),
+        https: false,
         without_flushes: plan.without_flushes,
         settings: plan.log_engine.settings(),
         directory: plan.directory.clone(),

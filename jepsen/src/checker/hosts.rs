@@ -10,6 +10,9 @@
 //! A read is judged for each instance whose last change was due before the read began. Faults postpone what
 //! is not due yet. Only a restore undoes what was due, so no restart may list a dead instance again.
 //!
+//! An answer from an agent's copy may lag by the age that it states, and DNS by [`COPY_LAG`]. Neither may lack a
+//! deregistration or a maintenance that this agent has acknowledged.
+//!
 //! [`Fault::cut_off`] names the agents and servers that didn't run, reached no quorum, or lost their rows.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -29,8 +32,12 @@ use crate::{
 pub const LEASE: Duration = Duration::from_secs(6);
 /// Interval of a probe, and its timeout.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// Time to live of a TTL check.
-pub const CHECK_TTL: Duration = Duration::from_secs(8);
+/// Time to live of a TTL check: the shortest that a host times.
+pub const CHECK_TTL: Duration = Duration::from_secs(10);
+/// Time by which the checks that a host times may outlast their TTL when it dies: half of its lease.
+const TIMED_LONGER: Duration = LEASE.checked_div(2).expect("2 isn't 0");
+/// Greatest lag of an agent's copy in a small fleet: the interval of the beats, and 2 s.
+pub const COPY_LAG: Duration = Duration::from_secs(3);
 /// Longest election timeout of the servers in a run.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -58,22 +65,30 @@ const HOLD_SAMPLED_WITHIN: Duration = Duration::from_secs(3);
 const JUDGED_MIN: usize = 5;
 /// Ways to read: HTTP, then DNS, each at an agent, then at a server.
 const WAYS: [&str; 4] = ["HTTP at an agent", "HTTP at a server", "DNS at an agent", "DNS at a server"];
+/// Further way to read, in a run whose agents have a copy.
+const COPY_WAY: &str = "HTTP from an agent's copy";
 
 /// Checks all lookups, and the catalog at the end.
 pub fn check(history: &History, context: CheckContext<'_>) -> Findings {
     let run = Run::of(history, context);
     let mut findings = Findings::default();
     let mut judged: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut has_catalog = false;
+    let (mut has_catalog, mut has_copies) = (false, false);
     for operation in &history.operations {
         match (action(operation), operation.response()) {
-            (Some(HostAction::Lookup { service, dns }), _) => {
-                let tested = run.check_lookup(operation, service, *dns, &mut findings);
+            (Some(HostAction::Lookup { service, dns, may_use_copy }), _) => {
+                has_copies |= may_use_copy;
+                let lookup = Lookup { operation, service, dns: *dns, may_use_copy: *may_use_copy };
+                let tested = run.check_lookup(lookup, &mut findings);
                 if run.faults.first().is_none_or(|(_, first)| first.from <= operation.start) {
                     for subject in tested {
                         *judged.entry(subject).or_default() += 1;
                     }
                 }
+            }
+            (Some(HostAction::TtlChecks { timed_by_hosts }), Some(Response::Passing { ids })) => {
+                let longer = if *timed_by_hosts { TIMED_LONGER } else { Duration::ZERO };
+                run.check_ttl_checks(operation, ids, CHECK_TTL + longer + EXPIRY_SLACK, &mut findings);
             }
             (Some(HostAction::Catalog), Some(Response::Catalog { rows })) => {
                 has_catalog = true;
@@ -90,7 +105,9 @@ pub fn check(history: &History, context: CheckContext<'_>) -> Findings {
     if !has_catalog {
         findings.undecided("the catalog was not read at the end");
     }
-    for subject in Expected::ALL.map(Expected::rule).into_iter().chain(WAYS) {
+    for subject in
+        Expected::ALL.map(Expected::rule).into_iter().chain(WAYS).chain(has_copies.then_some(COPY_WAY))
+    {
         let count = judged.get(subject).copied().unwrap_or_default();
         if count < JUDGED_MIN {
             findings.void.push(format!("\"{subject}\" was tested only {count} times"));
@@ -126,6 +143,21 @@ impl Expected {
 struct Span {
     start: Micros,
     end: Micros,
+}
+
+impl Span {
+    fn earlier_by(self, lag: Duration) -> Self {
+        Self { start: Micros(0).after(self.start.since(Micros(0).after(lag))), ..self }
+    }
+}
+
+/// Lookup with the fields of its [`HostAction`].
+#[derive(Clone, Copy)]
+struct Lookup<'a> {
+    operation: &'a Operation,
+    service: &'a str,
+    dns: bool,
+    may_use_copy: bool,
 }
 
 /// Instance with its changes, in the order of time.
@@ -169,7 +201,8 @@ impl<'a> Run<'a> {
                 Some(HostAction::Register(offer)) => (&offer.id, false, true),
                 Some(HostAction::Deregister(id)) => (id, false, false),
                 Some(HostAction::Maintenance { id, on }) => (id, true, *on),
-                Some(HostAction::Lookup { .. } | HostAction::Catalog) | None => continue,
+                Some(HostAction::Lookup { .. } | HostAction::TtlChecks { .. } | HostAction::Catalog)
+                | None => continue,
             };
             if let Some(instance) = instances.get_mut(id.as_str()) {
                 let changes =
@@ -200,27 +233,39 @@ impl<'a> Run<'a> {
     /// Returns what the lookup has tested: its way, and a rule for each verdict.
     fn check_lookup(
         &self,
-        lookup: &Operation,
-        service: &str,
-        dns: bool,
+        Lookup { operation: lookup, service, dns, may_use_copy }: Lookup<'_>,
         findings: &mut Findings,
     ) -> Vec<&'static str> {
-        let mut read = Span { start: lookup.start, end: lookup.end };
+        let read = Span { start: lookup.start, end: lookup.end };
         let is_at_agent = self.instances.values().any(|instance| instance.offer.host == lookup.node);
         let is_served = self.is_served(&lookup.node, read);
         let is_late = lookup.end > self.after(lookup.start, ANSWERED_WITHIN);
         if is_served && is_at_agent && !lookup.is_unfinished() && (is_late || lookup.failed()) {
             findings.violation("agent has no fresh answer", lookup.describe());
         }
-        let Some(Response::Passing { ids }) = lookup.response() else { return Vec::new() };
-        if dns {
-            // An answer of DNS doesn't say whether it is an old one.
-            if !is_served {
-                return Vec::new();
+        let way = WAYS[2 * usize::from(dns) + usize::from(!is_at_agent)];
+        let (ids, way, lag) = match lookup.response() {
+            Some(Response::PassingInCopy { ids, age_ms }) => {
+                let age = Duration::from_millis(*age_ms);
+                if !may_use_copy {
+                    findings.violation("plain lookup answered from the copy", lookup.describe());
+                } else if age > COPY_LAG {
+                    findings.violation("copy lags too much", lookup.describe());
+                }
+                (ids, COPY_WAY, age.min(COPY_LAG))
             }
-            read.start = Micros(0).after(read.start.since(Micros(0).after(DNS_LAG * self.time_factor)));
-        }
-        let mut tested = vec![WAYS[2 * usize::from(dns) + usize::from(!is_at_agent)]];
+            Some(Response::Passing { ids }) if !dns => (ids, way, Duration::ZERO),
+            // An answer of DNS doesn't say whether it is an old one.
+            Some(Response::Passing { ids }) if is_served => {
+                let of_copy = if may_use_copy { COPY_LAG } else { Duration::ZERO };
+                (ids, way, of_copy.max(DNS_LAG * self.time_factor))
+            }
+            _ => return Vec::new(),
+        };
+        // An agent's own changes don't lag in its copy. But it may pass a question of DNS on to a server.
+        let own = read.earlier_by(if dns { DNS_LAG * self.time_factor } else { Duration::ZERO });
+        let read = read.earlier_by(lag);
+        let mut tested = vec![way];
         for id in ids {
             let instance = self.instances.get(id.as_str());
             if !instance.is_some_and(|known| known.offer.service == service && known.born <= read.end) {
@@ -228,13 +273,49 @@ impl<'a> Run<'a> {
             }
         }
         for instance in self.instances.values().filter(|instance| instance.offer.service == service) {
-            let Some(expected) = self.expected(instance, read) else { continue };
+            let expected =
+                self.expected(instance, read).or_else(|| self.withdrawn(instance, &lookup.node, own));
+            let Some(expected) = expected else { continue };
             tested.push(expected.rule());
             if ids.contains(&instance.offer.id) != (expected == Expected::Living) {
                 findings.violation(expected.rule(), format!("{:?} in {}", instance.offer, lookup.describe()));
             }
         }
         tested
+    }
+
+    /// Returns the state that a read at an agent must show, because that agent has acknowledged the change.
+    fn withdrawn(&self, instance: &Instance<'_>, agent: &str, read: Span) -> Option<Expected> {
+        let expected = self.expected(instance, read)?;
+        let changes = match expected {
+            Expected::Deregistered => &instance.registered,
+            Expected::InMaintenance => &instance.maintenance,
+            Expected::Living | Expected::Dead => return None,
+        };
+        let (_, change) = changes.iter().rfind(|(_, change)| change.start <= read.end)?;
+        let is_sent = matches!(change.response(), Some(Response::Accepted { deferred: false }));
+        // A restore may undo the change, and the copy then lags behind its repetition.
+        let is_restored =
+            self.faults.iter().any(|(kind, it)| kind.restores() && it.overlaps(change.start, read.end));
+        (change.node == agent && is_sent && !is_restored).then_some(expected)
+    }
+
+    /// The TTL checks of a host that has died must fail within `bound`.
+    fn check_ttl_checks(
+        &self,
+        operation: &Operation,
+        ids: &[String],
+        bound: Duration,
+        findings: &mut Findings,
+    ) {
+        let read = self.before_hold(Span { start: operation.start, end: operation.end });
+        for Instance { offer, .. } in ids.iter().filter_map(|id| self.instances.get(id.as_str())) {
+            let lost = self.lost_hosts.get(offer.host.as_str());
+            if lost.is_some_and(|lost| self.is_due(&offer.host, *lost, bound, read)) {
+                findings
+                    .violation("dead host's check passes", format!("{offer:?} in {}", operation.describe()));
+            }
+        }
     }
 
     /// Compares the catalog with the offers. The rows of a lost host stay, and lookups judge them.

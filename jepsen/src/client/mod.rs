@@ -134,7 +134,10 @@ impl Call {
             | Self::Save { .. } => true,
             Self::Transact(transaction) => transaction.is_read(),
             Self::Mesh { action } => matches!(action, MeshAction::Proxied | MeshAction::Direct),
-            Self::Hosts { action } => matches!(action, HostAction::Lookup { .. } | HostAction::Catalog),
+            Self::Hosts { action } => matches!(
+                action,
+                HostAction::Lookup { .. } | HostAction::TtlChecks { .. } | HostAction::Catalog
+            ),
             Self::Secret { action, .. } => matches!(action, SecretAction::Get { .. }),
             // A write to the things of another tenant must change nothing either.
             Self::Tenant(call) => {

@@ -55,7 +55,7 @@ impl Agent {
             access: Access::default().with_secret(ROOT_SECRET),
         };
         let data = spec.directory.join(name);
-        let mut command = Command::new(&spec.binary);
+        let mut command = Command::new(super::agent_binary(&spec.binary)?);
         command.args(["agent", "--name", name, "--dns-addr", &address(8600).to_string()]);
         command.args(["--http-addr", &endpoint.http.to_string(), "--grpc-addr", &endpoint.grpc.to_string()]);
         command.arg("--invitation-file").arg(invitation).arg("--data-dir").arg(&data);

@@ -13,6 +13,7 @@
 pub mod agent;
 pub mod etcd;
 pub mod fake_clock;
+pub(crate) mod https;
 mod log_engine;
 pub mod production;
 pub mod server;
@@ -21,7 +22,7 @@ mod shape;
 use std::{
     env, fs, io,
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -61,6 +62,8 @@ pub struct ClusterSpec {
     pub governed: bool,
     /// True if the servers of a plain cluster have a sealing key, so that they can sign certificates.
     pub sealed: bool,
+    /// True if the servers of a plain cluster also have a port with TLS, for agents.
+    pub https: bool,
     /// True if flushes do nothing, because strace responds in place of the kernel: a planted defect that
     /// power cuts must reveal.
     pub without_flushes: bool,
@@ -121,6 +124,9 @@ impl Cluster {
         }
         if spec.governed {
             governance::create_files(&spec.directory, &spec.binary)?;
+        }
+        if spec.https {
+            https::create_files(&spec.directory, &spec.binary, Node::first(spec.nodes).map(Host::Node))?;
         }
         let servers: io::Result<Vec<Server>> =
             Node::first(spec.nodes).map(|node| Server::new(node, spec)).collect();
@@ -324,6 +330,12 @@ pub fn old_binary() -> io::Result<PathBuf> {
     let missing = "there is no previous release to upgrade from: set SPINE_OLD_BIN to its binary";
     let found = env::var_os("SPINE_OLD_BIN").map(PathBuf::from).filter(|path| path.is_file());
     fs::canonicalize(found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, missing))?)
+}
+
+/// Finds the binary of the agents: `SPINE_AGENT_BIN`, or else that of the servers.
+pub(crate) fn agent_binary(of_servers: &Path) -> io::Result<PathBuf> {
+    let Some(named) = env::var_os("SPINE_AGENT_BIN") else { return Ok(of_servers.to_owned()) };
+    fs::canonicalize(named).map_err(|error| io::Error::new(error.kind(), format!("SPINE_AGENT_BIN: {error}")))
 }
 
 /// Finds the binary under test: `SPINE_BIN`, or else `spine` in the directory of the harness, or in the one

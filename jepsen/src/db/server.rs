@@ -19,6 +19,7 @@ use spine_testbed::{
 use super::{
     ClusterSpec, Shape, etcd,
     fake_clock::FakeClock,
+    https,
     production::{CERTIFICATE_LIFETIME, IDENTITY},
 };
 use crate::{
@@ -43,6 +44,8 @@ pub struct Server {
     clock: Option<FakeClock>,
     /// Arguments of a governed cluster.
     governance: Option<[String; 5]>,
+    /// Arguments for a port with TLS beside the plain one.
+    https: Option<[String; 3]>,
     seal_key: Option<PathBuf>,
     without_flushes: bool,
     variables: &'static [(&'static str, &'static str)],
@@ -55,7 +58,7 @@ pub(super) const SEAL_KEY: &str = "seal.key";
 
 /// Ports. They are the same on each server, because each has its own IP address.
 const HTTP: u16 = 8500;
-const HTTPS: u16 = 8501;
+const HTTPS: u16 = https::PORT;
 const GRPC: u16 = 8502;
 const ETCD: u16 = 2379;
 pub(super) const PEER: u16 = 8300;
@@ -124,6 +127,7 @@ impl Server {
             disk,
             clock,
             governance: spec.governed.then(|| governance::server_arguments(&spec.directory)),
+            https: spec.https.then(|| https::server_arguments(&spec.directory, Host::Node(node))),
             seal_key: spec.sealed.then(|| spec.directory.join(SEAL_KEY)),
             without_flushes: spec.without_flushes,
             variables: spec.settings,
@@ -228,7 +232,7 @@ impl Server {
             return network.inside(Host::Node(self.node), || self.inner.process.start(&mut command))?;
         }
         let mut command = self.command();
-        command.arg("serve").args(self.governance.iter().flatten());
+        command.arg("serve").args(self.governance.iter().flatten()).args(self.https.iter().flatten());
         self.spawn(network, command)
     }
 

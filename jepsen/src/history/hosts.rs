@@ -24,6 +24,14 @@ pub enum HostAction {
         service: String,
         /// True for DNS, false for HTTP.
         dns: bool,
+        /// True if an agent may answer from its copy: it has one, and this is DNS or a blocking query.
+        #[serde(default)]
+        may_use_copy: bool,
+    },
+    /// List the instances whose TTL check passes, whatever their host's health.
+    TtlChecks {
+        /// True if the agents can time such checks.
+        timed_by_hosts: bool,
     },
     /// List all instances at the end of the run, whatever their health.
     Catalog,

@@ -458,6 +458,13 @@ pub enum Response {
         /// Ids of the instances, sorted.
         ids: Vec<String>,
     },
+    /// Response to a query for passing instances that an agent has marked as one from its copy.
+    PassingInCopy {
+        /// Ids of the instances, sorted.
+        ids: Vec<String>,
+        /// Time by which the agent says that the copy lags at most.
+        age_ms: u64,
+    },
     /// Response to a change of a host's services.
     Accepted {
         /// True if the agent has stored the change, and sends it later.

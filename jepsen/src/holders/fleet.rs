@@ -18,7 +18,7 @@ use spine_testbed::{
 
 use super::record::{Side, Target};
 use crate::{
-    db::{self, Cluster, ClusterSpec, STOPPED_WITHIN, Shape},
+    db::{self, Cluster, ClusterSpec, STOPPED_WITHIN, Shape, https},
     http,
     net::{Host, Network, Node},
     schedule::Release,
@@ -69,6 +69,7 @@ impl Fleet {
             old_binary,
             shape: if target == Target::Etcd { Shape::Etcd } else { Shape::Plain },
             nodes: 3,
+            https: !matches!(target, Target::Etcd | Target::Consul),
             // A slow election for a busy machine. It takes about as long as Consul's.
             settings: &[("SPINE_PEER_ROUND_TRIP", "150ms")],
             directory: directory.to_owned(),
@@ -114,7 +115,7 @@ impl Fleet {
     pub(super) fn start_node(&mut self, node: Node) -> io::Result<()> {
         let mut command = match &mut self.servers {
             Servers::SpineOrEtcd(cluster) if SERVERS.contains(&node) => return cluster.start_node(node),
-            Servers::SpineOrEtcd(_) => spine_agent(&self.binary, node),
+            Servers::SpineOrEtcd(_) => spine_agent(&db::agent_binary(&self.binary)?, node, &self.directory),
             Servers::Consul(_) => consul_agent(&self.binary, node),
         };
         command.arg("--data-dir").arg(self.directory.join(DATA).join(node.to_string()));
@@ -224,10 +225,10 @@ pub(super) fn address(node: Node, port: u16) -> SocketAddr {
     SocketAddr::from((Host::Node(node).address(), port))
 }
 
-fn spine_agent(binary: &Path, node: Node) -> Command {
+fn spine_agent(binary: &Path, node: Node, directory: &Path) -> Command {
     let mut command = Command::new(binary);
     command.args(["agent", "--name", &node.to_string()]);
-    command.args(["--join", &SERVERS.map(|server| address(server, HTTP).to_string()).join(",")]);
+    command.args(https::agent_arguments(directory, SERVERS.into_iter().map(Host::Node)));
     for (api, port) in [("http", HTTP), ("grpc", GRPC), ("dns", DNS)] {
         command.arg(format!("--{api}-addr={}", address(node, port)));
     }

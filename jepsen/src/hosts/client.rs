@@ -18,7 +18,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::fleet::{DNS, GRPC, HTTP, Machine};
+use super::fleet::{DNS, GRPC, HTTP, Machine, SERVERS};
 use crate::{
     access::Access,
     checker::hosts::ANSWERED_WITHIN,
@@ -28,13 +28,23 @@ use crate::{
 };
 
 /// Lookups at all agents and servers together.
-pub(super) const LOOKUPS_PER_SECOND: u32 = 5;
+pub(super) const LOOKUPS_PER_SECOND: u32 = 6;
 /// The services. A mass failure is held for the whole cluster only if it has several.
 pub(super) const SERVICES: [&str; 2] = ["web", "db"];
 const LOOKUP_TIMEOUT: Duration = ANSWERED_WITHIN.saturating_mul(OVERLOAD_FACTOR);
 /// Timeout of other requests: more than that of an agent's own request to a server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 const HOLD_SAMPLE_EVERY: Duration = Duration::from_secs(1);
+const TTL_SAMPLE_EVERY: Duration = Duration::from_secs(1);
+
+/// Way to look a service up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Way {
+    Dns,
+    Plain,
+    /// Blocking query with an old index, so that it doesn't wait.
+    Blocking,
+}
 
 /// Clients of all agents and servers. Clones share their state.
 #[derive(Clone)]
@@ -45,10 +55,11 @@ pub(super) struct Clients {
     machines: Arc<Mutex<Vec<Machine>>>,
     instances: Arc<AtomicU16>,
     changes_ended: Arc<AtomicBool>,
+    agents_answer_locally: bool,
 }
 
 impl Clients {
-    pub(super) fn new(recorder: Recorder) -> Self {
+    pub(super) fn new(recorder: Recorder, agents_answer_locally: bool) -> Self {
         // Without idle connections no request meets one that a fault has broken.
         let http = http_builder().pool_max_idle_per_host(0).timeout(REQUEST_TIMEOUT).build();
         Self {
@@ -57,6 +68,7 @@ impl Clients {
             machines: Arc::default(),
             instances: Arc::default(),
             changes_ended: Arc::default(),
+            agents_answer_locally,
         }
     }
 
@@ -112,26 +124,58 @@ impl Clients {
     /// Looks services up for ever. A lookup that hangs delays no other.
     pub(super) async fn look_up(self, mut rng: StdRng) {
         let mut lookups = JoinSet::new();
-        // The four ways to read take turns, so that each is judged even in a short time without faults.
-        for turn in (0..4).cycle() {
+        // The ways to read take turns, so that each is judged even in a short time without faults.
+        let ways = [
+            (Way::Dns, true),
+            (Way::Dns, false),
+            (Way::Plain, true),
+            (Way::Plain, false),
+            (Way::Blocking, false),
+        ];
+        for (way, at_server) in ways.into_iter().cycle() {
             sleep(Duration::from_secs(1) / LOOKUPS_PER_SECOND).await;
-            let machines = self.machines(turn % 2 == 0);
+            let machines = self.machines(at_server);
             let at = *machines.choose(&mut rng).expect("there are servers and agents");
-            let (service, dns) = (SERVICES[rng.random_range(0..SERVICES.len())], turn < 2);
+            let service = SERVICES[rng.random_range(0..SERVICES.len())];
+            let may_use_copy = self.agents_answer_locally && at.uses_tls() && way != Way::Plain;
+            let action =
+                HostAction::Lookup { service: service.to_owned(), dns: way == Way::Dns, may_use_copy };
             let clients = self.clone();
-            lookups.spawn(async move {
-                let lookup = async {
-                    let mut ids: Vec<_> = if dns {
-                        resolve(at.address(DNS), service).await?.into_iter().map(id_of).collect()
-                    } else {
-                        let rows = clients.rows(at, &format!("{service}?passing")).await?;
-                        rows.into_iter().map(|row| row.id).collect()
-                    };
-                    ids.sort();
-                    Ok(Response::Passing { ids })
-                };
-                clients.read(at, HostAction::Lookup { service: service.to_owned(), dns }, lookup).await;
-            });
+            lookups.spawn(async move { clients.read(at, action, clients.passing(at, service, way)).await });
+        }
+    }
+
+    async fn passing(&self, at: Machine, service: &str, way: Way) -> Result<Response, String> {
+        let (mut ids, copy_age): (Vec<_>, _) = if way == Way::Dns {
+            (resolve(at.address(DNS), service).await?.into_iter().map(id_of).collect(), None)
+        } else {
+            let blocking = if way == Way::Blocking { "&index=1&wait=100ms" } else { "" };
+            let (entries, copy_age) =
+                self.health(at, &format!("service/{service}?passing{blocking}")).await?;
+            (entries.iter().map(|entry| row(entry).id).collect(), copy_age)
+        };
+        ids.sort();
+        Ok(match copy_age {
+            Some(age_ms) => Response::PassingInCopy { ids, age_ms },
+            None => Response::Passing { ids },
+        })
+    }
+
+    /// Asks one server after the other for ever which TTL checks pass. No lookup shows those of a dead host.
+    pub(super) async fn sample_ttl_checks(self) {
+        for turn in (0..usize::from(SERVERS)).cycle() {
+            sleep(TTL_SAMPLE_EVERY).await;
+            let Some(server) = self.machines(true).get(turn).copied() else { continue };
+            let read = async {
+                let (checks, _) = self.health(server, "state/passing").await?;
+                let ids =
+                    checks.iter().filter(|it| it["Type"] == "ttl").filter_map(|it| it["ServiceID"].as_str());
+                let mut ids: Vec<_> = ids.filter(|id| !id.is_empty()).map(str::to_owned).collect();
+                ids.sort();
+                Ok(Response::Passing { ids })
+            };
+            self.read(server, HostAction::TtlChecks { timed_by_hosts: self.agents_answer_locally }, read)
+                .await;
         }
     }
 
@@ -158,7 +202,7 @@ impl Clients {
             let read = async {
                 let mut rows = Vec::new();
                 for service in SERVICES {
-                    rows.extend(self.rows(server, service).await?);
+                    rows.extend(self.health(server, &format!("service/{service}")).await?.0.iter().map(row));
                 }
                 Ok(Response::Catalog { rows })
             };
@@ -171,9 +215,10 @@ impl Clients {
         machines.iter().copied().filter(|one| matches!(one, Machine::Server(_)) == servers).collect()
     }
 
-    /// Reads the health of a service. An answer that an agent has kept counts as none.
-    async fn rows(&self, at: Machine, query: &str) -> Result<Vec<CatalogRow>, String> {
-        let request = self.request(Method::GET, at, &format!("health/service/{query}"), "");
+    /// Reads a list of `/v1/health`, with its age in milliseconds if it is from an agent's copy. An answer that
+    /// an agent has kept counts as none.
+    async fn health(&self, at: Machine, query: &str) -> Result<(Vec<Value>, Option<u64>), String> {
+        let request = self.request(Method::GET, at, &format!("health/{query}"), "");
         let response = request.send().await.map_err(|error| format!("{error:?}"))?;
         if response.headers().get("x-cache").is_some_and(|value| value == "HIT") {
             return Err("a kept answer".to_owned());
@@ -181,8 +226,10 @@ impl Clients {
         if !response.status().is_success() {
             return Err(refusal(response).await);
         }
-        let entries: Vec<Value> = response.json().await.map_err(|error| format!("{error:?}"))?;
-        Ok(entries.iter().map(row).collect())
+        // An age that can't be read counts as too high.
+        let age = response.headers().get("x-spine-copy-age");
+        let age = age.map(|age| age.to_str().ok().and_then(|age| age.parse().ok()).unwrap_or(u64::MAX));
+        Ok((response.json().await.map_err(|error| format!("{error:?}"))?, age))
     }
 }
 

@@ -17,7 +17,7 @@ use spine_testbed::{
 use super::HostsPlan;
 use crate::{
     checker::hosts::LEASE,
-    db::READY_WITHIN,
+    db::{self, READY_WITHIN, https},
     governance::{self, ROOT_SECRET},
     http,
     net::{Host, Network, Node},
@@ -74,6 +74,11 @@ impl Machine {
         SocketAddr::from((self.host().address(), port))
     }
 
+    /// Returns whether it is an agent that reaches the servers over TLS. Every fifth one uses plain text.
+    pub(super) fn uses_tls(self) -> bool {
+        matches!(self, Self::Agent(number) if number % 5 != 0)
+    }
+
     /// Returns the secret of an agent's own token.
     pub(super) fn secret(self) -> String {
         format!("5ec2e700-0000-4000-8000-1{:011}", self.host().address().octets()[3])
@@ -89,12 +94,15 @@ pub(super) struct Fleet {
     pub(super) servers: Vec<Machine>,
     /// Agents of the hosts that have not ended for good.
     pub(super) agents: Vec<Machine>,
-    /// `--join` of each agent: the servers at its first start.
-    joins: BTreeMap<Machine, String>,
+    /// Options that lead each agent to the servers of its first start.
+    joins: BTreeMap<Machine, Vec<String>>,
     binary: PathBuf,
+    agent_binary: PathBuf,
     directory: PathBuf,
     /// False for release 0.4.0, whose agent has no such option.
     knows_registration_token: bool,
+    /// False up to release 0.5.0, whose agents have no copy of the services and time no TTL checks.
+    pub(super) agents_answer_locally: bool,
 }
 
 impl Fleet {
@@ -103,7 +111,11 @@ impl Fleet {
         governance::create_files(&plan.directory, &plan.binary)?;
         fs::create_dir(plan.directory.join(DATA))?;
         governance::write_secret(&plan.directory.join("program.token"), PROGRAM_SECRET.as_bytes())?;
-        let help = Command::new(&plan.binary).args(["agent", "--help"]).output()?.stdout;
+        let servers = (1..=2 * SERVERS).map(|number| Machine::Server(number).host());
+        https::create_files(&plan.directory, &plan.binary, servers)?;
+        let agent_binary = db::agent_binary(&plan.binary)?;
+        let help = Command::new(&agent_binary).args(["agent", "--help"]).output()?.stdout;
+        let help = String::from_utf8_lossy(&help);
         let mut fleet = Self {
             processes: BTreeMap::new(),
             network: Network::start(2 * SERVERS + HOSTS + HOSTS / 2, plan.seed)?,
@@ -111,8 +123,10 @@ impl Fleet {
             agents: Vec::new(),
             joins: BTreeMap::new(),
             binary: plan.binary.clone(),
+            agent_binary,
             directory: plan.directory.clone(),
-            knows_registration_token: String::from_utf8_lossy(&help).contains("--registration-token-file"),
+            knows_registration_token: help.contains("--registration-token-file"),
+            agents_answer_locally: help.contains("--no-service-copy"),
         };
         fleet.found_cluster()?;
         fleet.add_agents(&(1..=HOSTS).map(Machine::Agent).collect::<Vec<_>>())?;
@@ -166,11 +180,13 @@ impl Fleet {
 
     /// Starts the agents of new hosts, and waits until the catalog has them.
     pub(super) fn add_agents(&mut self, agents: &[Machine]) -> io::Result<()> {
-        let join: Vec<_> = self.servers.iter().map(|server| server.address(HTTP).to_string()).collect();
+        let plain: Vec<_> = self.servers.iter().map(|server| server.address(HTTP).to_string()).collect();
+        let plain = vec![format!("--join={}", plain.join(","))];
+        let tls = https::agent_arguments(&self.directory, self.servers.iter().map(|server| server.host()));
         for agent in agents {
             fs::create_dir_all(self.definitions(*agent))?;
             governance::write_secret(&self.token_file(*agent), agent.secret().as_bytes())?;
-            self.joins.insert(*agent, join.join(","));
+            self.joins.insert(*agent, if agent.uses_tls() { tls.clone() } else { plain.clone() });
             self.agents.push(*agent);
         }
         self.restart(agents)?;
@@ -202,6 +218,7 @@ impl Fleet {
             .arg("serve")
             .args(ServerSettings { peers, governance: "writes", ..settings }.arguments())
             .args(governance::server_arguments(&self.directory))
+            .args(https::server_arguments(&self.directory, server.host()))
             .args(SERVER_OPTIONS)
             .arg(format!("--dns-addr={}", server.address(DNS)))
             .args(replaced.map(|old| format!("--replace={}", old.name())));
@@ -209,9 +226,10 @@ impl Fleet {
     }
 
     fn start_agent(&mut self, agent: Machine) -> io::Result<()> {
-        let mut command = Command::new(&self.binary);
+        let mut command = Command::new(&self.agent_binary);
         command
-            .args(["agent", "--name", &agent.name(), "--join", &self.joins[&agent]])
+            .args(["agent", "--name", &agent.name()])
+            .args(&self.joins[&agent])
             .arg(format!("--lease={}s", LEASE.as_secs()))
             .arg(format!("--http-addr={}", agent.address(HTTP)))
             .arg(format!("--dns-addr={}", agent.address(DNS)));

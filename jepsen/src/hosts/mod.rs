@@ -62,7 +62,7 @@ pub fn run(plan: &HostsPlan) -> Result<Vec<ReportRow>, Error> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let _inside = runtime.enter();
     let recorder = Recorder::create(&plan.directory.join("history.jsonl"), Clock::start())?;
-    let clients = Clients::new(recorder.clone());
+    let clients = Clients::new(recorder.clone(), fleet.agents_answer_locally);
     let load = LoadSampler::watch(&plan.directory.join("metrics.jsonl"))?;
 
     let mut file = FaultsFile::create(&plan.directory)?;

@@ -83,6 +83,7 @@ impl<'a> Nemesis<'a> {
         nemesis.start_programs(&nemesis.fleet.agents.clone());
         nemesis.tasks.spawn(clients.clone().look_up(StdRng::from_rng(&mut nemesis.rng)));
         nemesis.tasks.spawn(clients.clone().sample_holds());
+        nemesis.tasks.spawn(clients.clone().sample_ttl_checks());
         nemesis
     }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | 0 | each instance registers; its id says what becomes of it |
 //! | 10 | one dies, one is deregistered, one goes into maintenance, and the host `h2` dies |
+//! | 22 | the TTL check of `orphan`, which is on `h2`, fails |
 //! | 30 to 39 | a server is suspended |
 //! | 45 to 46 | the agent of `h1` restarts, which nobody may notice |
 //! | 60 to 69 | `h1` reaches no server; its instances are missing from 66 to 75 |
@@ -11,6 +12,8 @@
 //! | 105 | `held` dies |
 //! | 110 to 115 | a mass failure is held, so `held` is still listed |
 //! | 130 | the catalog is read |
+//!
+//! In the first minute, `h1` also answers from a copy that lags by 2.5 s.
 
 use std::ops::Range;
 
@@ -58,7 +61,7 @@ pub(super) fn good(seed: u64) -> History {
     };
     let accepted = || Response::Accepted { deferred: false };
     for id in IDS {
-        let (host, check) = if id == "orphan" { ("h2", CheckKind::None) } else { ("h1", CheckKind::Probe) };
+        let (host, check) = if id == "orphan" { ("h2", CheckKind::Ttl) } else { ("h1", CheckKind::Probe) };
         let (id, service) = (id.to_owned(), "web".to_owned());
         let offer = Offer { id, service, host: host.to_owned(), check, from_file: false, may_be_lost: false };
         add(rng, 0, host, HostAction::Register(offer), accepted());
@@ -77,7 +80,20 @@ pub(super) fn good(seed: u64) -> History {
         };
         let (node, dns) = (if quarter % 2 == 0 { "h1" } else { "n1" }, quarter % 4 < 2);
         let ids = ids.iter().map(ToString::to_string).collect();
-        add(rng, at, node, HostAction::Lookup { service: "web".to_owned(), dns }, Response::Passing { ids });
+        let lookup = |dns, may_use_copy| HostAction::Lookup { service: "web".to_owned(), dns, may_use_copy };
+        add(rng, at, node, lookup(dns, false), Response::Passing { ids });
+        if quarter % 2 == 1 && at < 60_000 {
+            let ids: &[&str] = match at {
+                0..10_000 => &IDS,
+                10_000..19_000 => &["living", "dead", "orphan", "held"],
+                _ => &["living", "held"],
+            };
+            let ids = ids.iter().map(ToString::to_string).collect();
+            add(rng, at, "h1", lookup(false, true), Response::PassingInCopy { ids, age_ms: 2_500 });
+        } else if quarter % 4 == 0 {
+            let ids = Vec::from_iter((at < 22_000).then(|| "orphan".to_owned()));
+            add(rng, at, "n1", HostAction::TtlChecks { timed_by_hosts: true }, Response::Passing { ids });
+        }
     }
     let rows = ["living", "dead", "drained", "held"].map(row).into();
     add(rng, 130_000, "n1", HostAction::Catalog, Response::Catalog { rows });
@@ -131,6 +147,48 @@ pub(super) fn flip(history: &mut History, rng: &mut StdRng, id: &str, seconds: R
         Some(place) => drop(ids.remove(place)),
         None => ids.push(id.to_owned()),
     }
+    Some(())
+}
+
+/// Picks an answer from the copy in these seconds, and changes its instances and its age.
+pub(super) fn in_copy(
+    history: &mut History,
+    rng: &mut StdRng,
+    seconds: Range<u64>,
+    change: fn(&mut Vec<String>, &mut u64),
+) -> Option<()> {
+    let timely = history.operations.iter_mut().filter(|one| seconds.contains(&(one.start.0 / 1_000_000)));
+    let answers = timely.filter_map(|one| match &mut one.outcome {
+        Outcome::Ok(Response::PassingInCopy { ids, age_ms }) => Some((ids, age_ms)),
+        _ => None,
+    });
+    answers.choose(rng).map(|(ids, age_ms)| change(ids, age_ms))
+}
+
+pub(super) fn plain_lookup_from_copy(history: &mut History, rng: &mut StdRng) -> Option<()> {
+    let ids = vec!["living".to_owned(), "held".to_owned()];
+    lookup(history, rng, "h1", false, 82..88)?.outcome =
+        Outcome::Ok(Response::PassingInCopy { ids, age_ms: 0 });
+    Some(())
+}
+
+/// An agent with a copy still has the dead instance in DNS 3 s after it was due.
+pub(super) fn dns_lags_too_much(history: &mut History, rng: &mut StdRng) -> Option<()> {
+    let lookup = lookup(history, rng, "h1", true, 20..22)?;
+    lookup.call = Call::Hosts {
+        action: HostAction::Lookup { service: "web".to_owned(), dns: true, may_use_copy: true },
+    };
+    lookup.outcome =
+        Outcome::Ok(Response::Passing { ids: ["living", "dead", "held"].map(str::to_owned).into() });
+    Some(())
+}
+
+pub(super) fn dead_hosts_check_passes(history: &mut History, _: &mut StdRng) -> Option<()> {
+    let is_late_sample = |one: &&mut Operation| {
+        matches!(one.call, Call::Hosts { action: HostAction::TtlChecks { .. } }) && one.start >= ms(27_000)
+    };
+    let ids = vec!["orphan".to_owned()];
+    history.operations.iter_mut().find(is_late_sample)?.outcome = Outcome::Ok(Response::Passing { ids });
     Some(())
 }
 

@@ -380,6 +380,16 @@ const CHECKER_TESTS: &[CheckerTest] = &[
             ("dead one outlasts the hold", |history, rng| hosts::flip(history, rng, "held", 118..120)),
             ("hold revives a dead one", |history, rng| hosts::flip(history, rng, "dead", 110..115)),
             ("hold revives a dead host", |history, rng| hosts::flip(history, rng, "orphan", 110..115)),
+            ("copy is older than it says", |history, rng| {
+                hosts::in_copy(history, rng, 18..19, |_, age| *age = 900)
+            }),
+            ("copy is too old", |history, rng| hosts::in_copy(history, rng, 0..60, |_, age| *age = 3_001)),
+            ("copy lacks its agent's change", |history, rng| {
+                hosts::in_copy(history, rng, 11..12, |ids, _| ids.push("drained".to_owned()))
+            }),
+            ("plain lookup from the copy", hosts::plain_lookup_from_copy),
+            ("DNS lags too much", hosts::dns_lags_too_much),
+            ("dead host's check passes", hosts::dead_hosts_check_passes),
             ("catalog unread at the end", hosts::catalog_is_unread),
             ("dead host stays", |history, rng| hosts::flip(history, rng, "orphan", 21..23)),
             ("restore revives a dead host", |history, rng| hosts::flip(history, rng, "orphan", 105..106)),

@@ -146,7 +146,8 @@ impl Run {
         let flooder = self.wait("token of the floods", PATIENCE, flooder)?;
         for flood in Flood::ALL {
             let (phase, duration, term) = (flood.name(), self.plan.flood, self.term());
-            let work = self.wait("sessions and leases of the tenant", PATIENCE, tenant.clone().begin(duration))?;
+            let work =
+                self.wait("sessions and leases of the tenant", PATIENCE, tenant.clone().begin(duration))?;
             let flooding = flood.start(&self.access.http, &flooder, self.plan.flood_divisor, duration)?;
             let outcome = self.measure_changes(hosts, phase, duration);
             let of_tenant = self.wait("last calls of the tenant", PATIENCE, async { work.await? });

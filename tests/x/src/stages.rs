@@ -178,7 +178,10 @@ pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
         programs(workspace),
         smoke("bench --watchers, for errors", &["--watchers"]),
         smoke("bench --scale, for errors", &["--scale"]),
-        smoke("bench --fleet, for errors", &["--fleet", "--ttl-checks", "--then", "kill,starve,floods,broadcast"]),
+        smoke(
+            "bench --fleet, for errors",
+            &["--fleet", "--ttl-checks", "--then", "kill,starve,floods,broadcast"],
+        ),
         smoke("bench --change, for errors", &["--change"]),
         smoke("bench --mesh, for errors", &["--mesh"]),
         smoke("bench --consul, for errors", &["--consul"]),

@@ -87,6 +87,9 @@ pub(crate) static TABLE: &[(Thing, &[(Effect, Request)])] = &[
     ]),
     (Thing::Instance, &[
         (Read, Http("GET /health/service/$owner", "")),
+        // An agent answers these two from its copy, which the owner's requests have filled.
+        (Read, Http("GET /health/service/$owner?index=1&wait=50ms", "")),
+        (Read, Http("GET /catalog/service/$owner?index=1&wait=50ms", "")),
         (Read, Http("GET /health/checks/$owner", "")),
         (Read, Http("GET /catalog/node/$owner", "")),
         (Read, Http("GET /catalog/services", "")),
@@ -120,6 +123,8 @@ pub(crate) static TABLE: &[(Thing, &[(Effect, Request)])] = &[
         (Read, Http("GET /agent/services", "")),
         (Read, Http("GET /agent/checks", "")),
         (Renew, Http("PUT /agent/check/pass/service:$owner-hosted?note=$marker", "")),
+        // Every sender's report is the same, so the agent has seen it from the owner.
+        (Renew, Http("PUT /agent/check/pass/service:$owner-hosted", "")),
         (Change, REGISTER_HOSTED),
         (Change, Http("PUT /agent/check/deregister/service:$owner-hosted", "")),
         (Change, Http("PUT /agent/service/deregister/$owner-hosted", "")),

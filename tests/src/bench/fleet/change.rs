@@ -68,7 +68,8 @@ pub(crate) fn measure(arguments: &[&str]) -> BenchResult {
         })?;
         let (began, mut latencies) = (Instant::now(), Vec::new());
         let busy = run.cost(|| {
-            latencies = (0..changes).map(|_| run.wait(service.change(&run.caller))).collect::<BenchResult<_>>()?;
+            latencies =
+                (0..changes).map(|_| run.wait(service.change(&run.caller))).collect::<BenchResult<_>>()?;
             Ok(())
         })?;
         let rests = began.elapsed().div_duration_f64(rest);
@@ -77,7 +78,10 @@ pub(crate) fn measure(arguments: &[&str]) -> BenchResult {
             table.add(format!("{size} instances: {name}"), cost[at]);
             table.add(format!("{size} instances: {name}, with the idle use"), busy[at] / float(changes));
         }
-        table.add(format!("{size} instances: change to watchers p50, ms"), Figures::new(1.0, latencies).percentile_ms(50));
+        table.add(
+            format!("{size} instances: change to watchers p50, ms"),
+            Figures::new(1.0, latencies).percentile_ms(50),
+        );
         costs.push(cost);
     }
     for (at, name) in COSTS.iter().enumerate() {
@@ -91,7 +95,8 @@ impl Run {
     fn start_agent(&self, host: usize, place: &Path) -> BenchResult<(Process, SocketAddr)> {
         let (options, http) = (self.wait(self.access().agent_options(host, place, "reads"))?, free_address());
         let mut agent = Process::new("agent", place.join(format!("host-{host}.log")));
-        let ports = ["--dns-addr=off", "--grpc-addr=off", "--http-addr", &http.to_string()].map(str::to_owned);
+        let ports =
+            ["--dns-addr=off", "--grpc-addr=off", "--http-addr", &http.to_string()].map(str::to_owned);
         agent.start(Command::new(binary()).arg("agent").args(options).args(ports))?;
         agent.await_ready(PATIENCE, || is_ready(http, PATIENCE))?;
         Ok((agent, http))

@@ -1,6 +1,10 @@
 //! Hosts of the fleet: their agents, the watches of their programs, and the results of their probes.
 
-use std::{path::{Path, PathBuf}, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use serde_json::json;
@@ -45,7 +49,9 @@ impl Hosts {
             let (access, directory, world) = (access.clone(), directory.clone(), world.clone());
             async move {
                 let agent = start_host(plan, host, &access, &directory, &world).await?;
-                let programs = JoinSet::from_iter(plan.has_ttl_checks.then(|| report_to_ttl_checks(plan, host, agent.clone())));
+                let programs = JoinSet::from_iter(
+                    plan.has_ttl_checks.then(|| report_to_ttl_checks(plan, host, agent.clone())),
+                );
                 if (host + 1).is_multiple_of(1_000) {
                     println!("  {} hosts", host + 1);
                 }

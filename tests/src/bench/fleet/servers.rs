@@ -67,7 +67,12 @@ impl Access {
     }
 
     /// Creates the token of a host and its directory below `place`. Returns the options of its agent.
-    pub(super) async fn agent_options(&self, host: usize, place: &Path, policy: &str) -> Outcome<Vec<String>> {
+    pub(super) async fn agent_options(
+        &self,
+        host: usize,
+        place: &Path,
+        policy: &str,
+    ) -> Outcome<Vec<String>> {
         let node = format!("host-{host}");
         let rights = json!({
             "NodeIdentities": [{ "NodeName": node, "Datacenter": "dc1" }],

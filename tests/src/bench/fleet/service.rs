@@ -39,7 +39,9 @@ impl Caller {
     /// Sends a request once. `None` if it fails; the status 404 is a response.
     pub(super) async fn send(&self, request: RequestBuilder) -> Option<Response> {
         let reason = match request.header("authorization", format!("Bearer {}", self.token)).send().await {
-            Ok(response) if response.status().is_success() || response.status() == 404 => return Some(response),
+            Ok(response) if response.status().is_success() || response.status() == 404 => {
+                return Some(response);
+            }
             Ok(response) => {
                 let what = format!("{} {}", response.url().path(), response.status());
                 format!("{what} {}", response.text().await.unwrap_or_default().trim())
@@ -91,7 +93,8 @@ impl Service {
     /// Changes one status. Returns the time until the last watcher has the change.
     pub(super) async fn change(&mut self, caller: &Caller) -> Outcome<Duration> {
         self.changes += 1;
-        let (output, Access { client, http, leader, .. }) = (format!("{MARK}{}", self.changes), &caller.access);
+        let (output, Access { client, http, leader, .. }) =
+            (format!("{MARK}{}", self.changes), &caller.access);
         let body = self.registration(0, if self.changes % 2 == 1 { "critical" } else { "passing" }, &output);
         let (name, quoted) = (&self.name, &format!("{output:?}"));
         let watches = self.watchers.iter_mut().map(|(at, seen)| async move {
@@ -107,7 +110,9 @@ impl Service {
         let change = async {
             sleep(PAUSE).await;
             let began = Instant::now();
-            caller.insist(|| client.put(format!("http://{}/v1/catalog/register", http[*leader])).json(&body)).await;
+            caller
+                .insist(|| client.put(format!("http://{}/v1/catalog/register", http[*leader])).json(&body))
+                .await;
             began
         };
         let (arrivals, began) = tokio::join!(try_join_all(watches), change);

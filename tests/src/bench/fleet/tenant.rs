@@ -55,7 +55,10 @@ impl Tenant {
     }
 
     /// Gets new sessions and leases, and starts a task that works for this long.
-    pub(super) async fn begin(self: Arc<Self>, duration: Duration) -> Outcome<JoinHandle<Outcome<NamedFigures>>> {
+    pub(super) async fn begin(
+        self: Arc<Self>,
+        duration: Duration,
+    ) -> Outcome<JoinHandle<Outcome<NamedFigures>>> {
         let leases = try_join_all((0..2 * LEASES).map(|number| self.grant(number))).await?;
         self.caller.failures.store(0, Relaxed);
         let until = Instant::now() + duration;
@@ -65,7 +68,10 @@ impl Tenant {
             let (puts, changes) = (Figures::new(1.0, puts), Figures::new(1.0, changes?));
             Ok(vec![
                 ("tenant's requests failed", float(self.caller.failures.load(Relaxed))),
-                ("tenant's sessions and leases ended, of 18", float(kept.iter().filter(|kept| !**kept).count())),
+                (
+                    "tenant's sessions and leases ended, of 18",
+                    float(kept.iter().filter(|kept| !**kept).count()),
+                ),
                 ("tenant's put p50, ms", puts.percentile_ms(50)),
                 ("tenant's put p99, ms", puts.percentile_ms(99)),
                 ("tenant's change to its watchers p50, ms", changes.percentile_ms(50)),
@@ -82,7 +88,9 @@ impl Tenant {
                 let session = json!({ "TTL": format!("{SESSION_TTL:?}"), "NodeChecks": [] });
                 client.put(format!("http://{server}/v1/session/create")).json(&session)
             } else {
-                client.post(format!("http://{server}/v3/lease/grant")).json(&json!({ "TTL": ETCD_TTL.as_secs() }))
+                client
+                    .post(format!("http://{server}/v3/lease/grant"))
+                    .json(&json!({ "TTL": ETCD_TTL.as_secs() }))
             }
         };
         let granted: Value = self.caller.insist(request).await.json().await?;

@@ -25,7 +25,8 @@ impl Throttle {
     pub(super) fn start(ids: Vec<u32>, cores: f64) -> BenchResult<Self> {
         let (end, ended) = channel();
         let limit = move || {
-            let used = || ids.iter().filter_map(|id| Usage::of(*id).ok()).map(|it| it.cpu_seconds).sum::<f64>();
+            let used =
+                || ids.iter().filter_map(|id| Usage::of(*id).ok()).map(|it| it.cpu_seconds).sum::<f64>();
             let signal = |signal| {
                 for id in ids.iter().filter_map(|id| Pid::from_raw(id.cast_signed())) {
                     // The readings of the run notice a process that has ended.
@@ -35,7 +36,8 @@ impl Throttle {
             let (mut allowed, mut last, mut is_suspended) = (used(), Instant::now(), false);
             while ended.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
                 let (used, now) = (used(), Instant::now());
-                allowed = (allowed + cores * (now - last).as_secs_f64()).min(used + cores * SAVED_FOR.as_secs_f64());
+                allowed = (allowed + cores * (now - last).as_secs_f64())
+                    .min(used + cores * SAVED_FOR.as_secs_f64());
                 last = now;
                 if is_suspended != (used > allowed) {
                     is_suspended = !is_suspended;

@@ -38,7 +38,9 @@ pub(crate) async fn dns(step: &mut Step<'_>) -> BenchResult {
         let mut cluster = Cluster::start_with(plan, program, SERVERS, of_server).await?;
         let writers = connect(&cluster.processes, 0..plan.clients(CLIENTS)).await?;
         let registrations = turn::each_once(writers, 0..SERVICES * INSTANCES, async |connection, number| {
-            Instance { service: number % SERVICES, node: number / SERVICES, version: 0 }.register(connection).await
+            Instance { service: number % SERVICES, node: number / SERVICES, version: 0 }
+                .register(connection)
+                .await
         });
         registrations.await?;
         let agent = cluster.add_agent(program, &of_agent).await?;

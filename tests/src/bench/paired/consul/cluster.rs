@@ -116,7 +116,11 @@ impl Cluster {
 
     /// Starts an agent as the last of the processes, and returns its address for DNS. `options` lead Spine's
     /// agent to the servers.
-    pub(crate) async fn add_agent(&mut self, program: &Program, options: &[String]) -> BenchResult<SocketAddr> {
+    pub(crate) async fn add_agent(
+        &mut self,
+        program: &Program,
+        options: &[String],
+    ) -> BenchResult<SocketAddr> {
         let (at, [http, dns, gossip]) = (self.peers.len(), [(); 3].map(|()| free_address()));
         let mut command = program.command();
         command.args(["agent", "--data-dir"]).arg(self.processes.data(at));
@@ -130,7 +134,8 @@ impl Cluster {
             command.args(["--http-addr", &http.to_string(), "--dns-addr", &dns.to_string()]);
         }
         self.processes.add(command, http)?;
-        let serves = async || get_items(&mut self.connection(at).await?, "/v1/catalog/service/consul", at).await;
+        let serves =
+            async || get_items(&mut self.connection(at).await?, "/v1/catalog/service/consul", at).await;
         self.processes.retry(at, serves).await?;
         Ok(dns)
     }
