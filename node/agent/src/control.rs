@@ -1,7 +1,7 @@
 //! Calls that concern the agent itself. They aren't passed on: `agent/leave` would make a server leave its
 //! cluster.
 
-use axum::body::Body;
+use axum::{Json, body::Body, response::IntoResponse};
 use http::{Method, Response, StatusCode, request::Parts};
 use serde_json::json;
 use spine_consul::host::path;
@@ -9,8 +9,10 @@ use spine_server::{
     config::Secret,
     definitions::{DefinitionError, Definitions},
 };
+use tokio::time::Instant;
 
 use super::{
+    copy,
     host::Host,
     lease::Presence,
     offers::{FileOffers, Offers, Right, Row},
@@ -30,6 +32,8 @@ const OF_MACHINE: &[&str] =
 pub(super) enum LocalCall {
     /// Is the agent alive?
     Alive,
+    /// Show the state and the use of the copy.
+    ShowCopy,
     /// Read the definition files again.
     Reload,
     /// Remove the host, and end the agent.
@@ -50,6 +54,7 @@ pub(super) fn call(request: &Parts) -> Option<LocalCall> {
     };
     match path {
         "/livez" => return Some(LocalCall::Alive),
+        copy::STATUS_PATH if request.method == Method::GET => return Some(LocalCall::ShowCopy),
         "/v1/agent/reload" => return Some(of_put(LocalCall::Reload)),
         "/v1/agent/leave" => return Some(of_put(LocalCall::Leave)),
         _ => {}
@@ -92,6 +97,7 @@ impl Host {
         let done = || refusal(StatusCode::OK, "");
         match call {
             LocalCall::Alive => refusal(StatusCode::OK, "ok"),
+            LocalCall::ShowCopy => Json(self.servers.copies.table().status(Instant::now())).into_response(),
             LocalCall::Reload => match async { self.apply_definitions(self.files.read()?).await }.await {
                 Ok(Reloaded::Applied) => done(),
                 Ok(Reloaded::Deferred) => deferred(),

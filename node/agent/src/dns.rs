@@ -1,18 +1,25 @@
-//! DNS for the host's programs. Questions go to the servers through the pool, and the last response to each
-//! is kept for the time when none answers.
+//! DNS for the host's programs. Questions for services are answered from the agent's copy while that is current.
+//! Others go to the servers through the pool. The last response to each is kept for the time when none answers.
 
 mod corrections;
 mod forward;
+mod local;
 mod message;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use http::Method;
+use http::{HeaderValue, Method};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use spine_consul::host::path;
-use spine_replica::world::net::{Listener, Net, Stream};
-use spine_server::{config::HostPort, server::datagram::DatagramSocket};
+use spine_consul::host::{DNS_PROFILE, path};
+use spine_replica::world::{
+    net::{Listener, Net, Stream},
+    rng::Rng,
+};
+use spine_server::{
+    config::HostPort,
+    server::datagram::{DatagramSender, DatagramSocket},
+};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
@@ -22,6 +29,7 @@ use tokio::{
 pub(super) use self::corrections::{KeptResponse, OwnInstance};
 use self::{
     forward::Forwarders,
+    local::LocalDns,
     message::{HEADER_BYTES, MESSAGE_BYTES_MAX, NXDOMAIN, REFUSED, SERVFAIL, read_message, write_message},
 };
 use super::{
@@ -49,6 +57,7 @@ pub(super) type QuestionKey = (Transport, Box<[u8]>);
 /// Relay between the host's programs and the servers.
 pub(super) struct DnsRelay {
     host: Arc<Host>,
+    local: LocalDns,
     /// DNS ports of the servers. They are asked if the options name them, or if the servers are of release
     /// 0.4.0.
     ports: Forwarders,
@@ -80,12 +89,13 @@ impl DnsPorts {
 }
 
 impl DnsRelay {
-    pub(super) fn new(host: Arc<Host>, settings: DnsSettings) -> Self {
+    pub(super) fn new(host: Arc<Host>, settings: DnsSettings, rng: &dyn Rng) -> Self {
         let net = &host.servers.dialer.net;
         let known = if settings.may_guess_servers { host.servers.addresses() } else { Vec::new() };
         let joined = || known.iter().map(|it| HostPort::new(&it.at.host, DNS_PORT)).collect();
         let recursors = Some(settings.recursors).filter(|recursors| !recursors.is_empty());
         Self {
+            local: LocalDns::new(rng.bits()),
             prefers_ports: settings.servers.is_some(),
             ports: Forwarders::new(net.clone(), settings.servers.unwrap_or_else(joined)),
             recursors: recursors.map(|recursors| Forwarders::new(net.clone(), recursors)),
@@ -106,15 +116,18 @@ impl DnsRelay {
                 Some(_) = tasks.join_next() => {}
                 received = ports.udp.recv_from(&mut buffer) => {
                     let Ok((length, client)) = received else { continue };
+                    // A task would cost as much as the answer.
+                    if let Some(response) = self.of_copy(Transport::Udp, &buffer[..length]) {
+                        send(&ports.udp, &response, client).await;
+                        continue;
+                    }
                     let Some(permit) = self.admit() else { continue };
                     let relay = self.clone();
                     let question = buffer[..length].to_vec();
                     let udp = ports.udp.clone();
                     tasks.spawn(async move {
-                        if let Some(response) = relay.answer(Transport::Udp, &question).await
-                            && let Err(error) = udp.send_to(&response, client).await
-                        {
-                            tracing::debug!(%error, client = %client.address, "can't send a DNS response");
+                        if let Some(response) = relay.answer(Transport::Udp, &question).await {
+                            send(&udp, &response, client).await;
                         }
                         drop(permit);
                     });
@@ -141,21 +154,35 @@ impl DnsRelay {
     async fn converse(&self, mut stream: Box<dyn Stream>) -> io::Result<()> {
         loop {
             let question = timeout(IDLE_TIME_MAX, read_message(&mut stream)).await??;
-            match self.answer(Transport::Tcp, &question).await {
+            let response = match self.of_copy(Transport::Tcp, &question) {
+                None => self.answer(Transport::Tcp, &question).await,
+                response => response,
+            };
+            match response {
                 Some(response) => write_message(&mut stream, &response).await?,
                 None => return Ok(()),
             }
         }
     }
 
-    /// Answers a question. `None` if it isn't one.
+    /// Recursors for a question, unless it is in a domain of the cluster.
+    fn recursors_for(&self, question: &[u8]) -> Option<&Forwarders> {
+        let is_own = || self.domains.iter().any(|domain| message::is_in_domain(question, domain));
+        self.recursors.as_ref().filter(|_| !is_own())
+    }
+
+    /// Answers a question from the copy, if that gives what a server would.
+    fn of_copy(&self, transport: Transport, question: &[u8]) -> Option<Vec<u8>> {
+        self.recursors_for(question).is_none().then(|| self.local.answer(&self.host, transport, question))?
+    }
+
+    /// Answers a question with the help of other servers. `None` if it isn't one.
     async fn answer(&self, transport: Transport, question: &[u8]) -> Option<Vec<u8>> {
         // Answering a response could start an endless exchange with another server.
         if question.len() < HEADER_BYTES || question[2] & 0x80 != 0 {
             return None;
         }
-        let is_own = self.domains.iter().any(|domain| message::is_in_domain(question, domain));
-        let Some(recursors) = self.recursors.as_ref().filter(|_| !is_own) else {
+        let Some(recursors) = self.recursors_for(question) else {
             return Some(self.of_cluster(transport, question).await);
         };
         // The catalog knows the names of its own addresses.
@@ -182,12 +209,7 @@ impl DnsRelay {
         }
         match self.ask_servers(transport, question).await {
             Some(response) if message::code(&response) != SERVFAIL => {
-                let new = KeptResponse::new(
-                    &response,
-                    &host.node.address,
-                    &host.store.get().offers,
-                    &host.known_catalog(),
-                );
+                let new = kept_response(host, &response);
                 // A server without a leader doesn't have the host's last changes either.
                 let response = if host.servers.may_have_leader() { response } else { corrected(new.clone()) };
                 host.memory.keep_dns(key, new);
@@ -207,9 +229,17 @@ impl DnsRelay {
         };
         let request = ServerRequest::own(Method::POST, target, question.to_vec());
         let token = self.host.tokens.get(TokenKind::Default);
-        let request = ServerRequest { lane: Lane::Programs, ..request };
+        let mut request = ServerRequest { lane: Lane::Programs, ..request };
+        if self.host.keeps_copies && self.local.lacks_profile() {
+            request.headers.insert(DNS_PROFILE, HeaderValue::from_static("true"));
+        }
         match self.host.call_as(token.as_ref(), request).await {
-            Ok(answer) if answer.status.is_success() => return Some(answer.body.into()),
+            Ok(answer) if answer.status.is_success() => {
+                if let Some(profile) = answer.headers.get(DNS_PROFILE) {
+                    self.local.learn(&self.host, profile);
+                }
+                return Some(answer.body.into());
+            }
             Ok(answer) if answer.is_unknown_route() => {}
             Ok(answer) if !answer.is_transient_failure() => {
                 self.refusal.lock().because("the servers refuse this agent's DNS questions", answer.text());
@@ -219,6 +249,16 @@ impl DnsRelay {
             Ok(_) | Err(_) => return None,
         }
         self.ports.ask(transport, question).await
+    }
+}
+
+fn kept_response(host: &Host, response: &[u8]) -> KeptResponse {
+    KeptResponse::new(response, &host.node.address, &host.store.get().offers, &host.known_catalog())
+}
+
+async fn send(socket: &DatagramSocket, response: &[u8], client: DatagramSender) {
+    if let Err(error) = socket.send_to(response, client).await {
+        tracing::debug!(%error, client = %client.address, "can't send a DNS response");
     }
 }
 
@@ -235,7 +275,7 @@ mod tests {
         let line = ["--join", "127.0.0.1", "--data-dir", place.path().to_str().unwrap()];
         let settings = crate::options::tests::parse(&line).unwrap();
         let host = crate::open_host(&settings, &World::real()).await.unwrap();
-        let relay = DnsRelay::new(host.into(), settings.dns);
+        let relay = DnsRelay::new(host.into(), settings.dns, &*World::real().rng);
         let mut admitted: Vec<_> = (0..AGENT_DNS_QUESTIONS_MAX).map_while(|_| relay.admit()).collect();
         assert_eq!(admitted.len(), AGENT_DNS_QUESTIONS_MAX);
         assert!(relay.admit().is_none());

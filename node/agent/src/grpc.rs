@@ -43,7 +43,11 @@ use spine_server::{
         unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
     },
 };
-use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
+use tokio::{
+    sync::Semaphore,
+    task::JoinSet,
+    time::{Instant, timeout},
+};
 use tonic::Status;
 
 pub(super) use self::{deadline::Deadline, relay::Relay};
@@ -171,6 +175,7 @@ impl Connection {
 
     async fn answer(&self, mut request: Request<Incoming>) -> Response<Body> {
         let would_stray = would_stray(request.headers());
+        let may_write = may_change_instances(request.uri().path());
         let mut response = match request.uri().path() {
             REGISTER => self.handle(request, Call::register).await,
             DEREGISTER => self.handle(request, Call::deregister).await,
@@ -188,6 +193,9 @@ impl Connection {
             }
             _ => self.relay.pass(request.map(Body::new)).await,
         };
+        if may_write {
+            self.calls.host.servers.copies.table().record_write(Instant::now());
+        }
         if would_stray {
             response.headers_mut().remove(LEADER);
         }
@@ -243,6 +251,14 @@ impl Connection {
         }
         response
     }
+}
+
+/// False for the calls that are known to change no list of instances.
+fn may_change_instances(path: &str) -> bool {
+    let method = path.rsplit('/').next().unwrap_or_default();
+    !["Get", "List", "Watch", "Follow", "Resolve", "ServiceInstances", "ExecuteQuery"]
+        .iter()
+        .any(|it| method.starts_with(it))
 }
 
 /// True for the Rust client before release 0.6.0, which doesn't name itself. It knows no agents: if it follows

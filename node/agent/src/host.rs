@@ -57,6 +57,8 @@ pub(super) struct Host {
     /// Decides which read is published in `catalog`. It is held meanwhile.
     pub(super) reads: Mutex<ReadOrder>,
     pub(super) warnings: PlacementWarnings,
+    /// False if every lookup goes to a server.
+    pub(super) keeps_copies: bool,
     /// True once an operator has removed the host, and its store is erased.
     pub(super) has_left: watch::Sender<bool>,
     pub(super) files: DefinitionFiles,

@@ -55,6 +55,11 @@ pub(super) fn index_of(headers: &HeaderMap) -> Option<u64> {
     headers.get(INDEX)?.to_str().ok()?.parse().ok()
 }
 
+/// False if the server says that it knows no leader.
+pub(super) fn knows_leader(headers: &HeaderMap) -> bool {
+    headers.get(KNOWN_LEADER).is_none_or(|known| known != "false")
+}
+
 impl KeptAnswers {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self(Cache::new(bytes_max))

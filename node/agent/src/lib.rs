@@ -20,6 +20,7 @@
 //! invitation, and `renewal` keeps the identity that it gave valid.
 //!
 //! `repeats` answers the reports and registrations that change nothing, and `timing` decides for how long.
+//! `copy` has the services that programs watch, from the feed of a server. `proxy` and `dns` answer from it.
 //!
 //! `room` bounds the bodies that are held whole: those of requests in `upload`, those of responses in `servers`.
 //!
@@ -27,13 +28,14 @@
 //! thread, except for writes to the disk.
 //!
 //! The crate depends on `spine-server` for options, definition files and ports, on `spine-replica` for probes
-//! and connections, on both dialects for their conversions, and on `spine-identity`. It starts no replica.
+//! and connections, on the dialects for their conversions, and on `spine-identity`. It starts no replica.
 
 mod boot;
 mod cache;
 mod catalog;
 mod checks;
 mod control;
+mod copy;
 mod corrections;
 mod disk;
 mod dns;
@@ -265,7 +267,7 @@ impl Agent {
             tasks.spawn(listen::serve(listener, Arc::new(Proxy::new(host.clone()))));
         }
         if let Some(ports) = dns {
-            tasks.spawn(Arc::new(DnsRelay::new(host.clone(), settings.dns)).serve(ports));
+            tasks.spawn(Arc::new(DnsRelay::new(host.clone(), settings.dns, &*world.rng)).serve(ports));
         }
         let calls = Arc::new(HostCalls::new(host.clone()));
         if let Some(listener) = grpc {
@@ -405,6 +407,7 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         catalog: watch::Sender::default(),
         reads: parking_lot::Mutex::default(),
         warnings: native::PlacementWarnings::default(),
+        keeps_copies: settings.keeps_copies,
         has_left: watch::Sender::default(),
         files: settings.files.clone(),
         definitions: watch::Sender::new(definitions.into()),

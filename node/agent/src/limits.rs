@@ -40,6 +40,18 @@ pub const AGENT_UNCOUNTED_BODY_BYTES_MAX: usize = 32 << 10;
 pub const AGENT_SIZES_BYTES_MAX: usize = 1 << 20;
 /// Bytes of the responses that a host agent keeps for the time when no server can be reached.
 pub const AGENT_KEPT_BYTES_MAX: usize = 4 << 20;
+/// Lists of which a host agent keeps copies: one for each service and credential. A server answers for further ones.
+pub const AGENT_COPIES_MAX: usize = 1_024;
+/// Estimated memory of those lists. One that would exceed it is dropped, and a server answers for it.
+pub const AGENT_COPIES_BYTES_MAX: usize = 64 << 20;
+/// Bytes of the responses that are made from them. A server answers if one doesn't leave its own size free.
+pub const AGENT_COPY_BODIES_BYTES_MAX: usize = 32 << 20;
+/// Time without a lookup after which a copy is dropped.
+pub const AGENT_COPY_IDLE_MAX: Duration = Duration::from_mins(5);
+/// Time by which an answer from a copy may lag, beyond the interval of the server's beats.
+pub const AGENT_COPY_DELAY_MAX: Duration = Duration::from_secs(2);
+/// Time by which it may lag, whatever that interval is.
+pub const AGENT_COPY_LAG_MAX: Duration = Duration::from_secs(7);
 /// Concurrent probes of a host agent.
 pub const AGENT_PROBE_RUNS_MAX: usize = 64;
 /// Concurrent DNS questions of a host agent. Further ones aren't answered, and the client asks again.

@@ -131,6 +131,15 @@ pub struct Options {
     /// port 8500, unless a server on this machine has that port]
     #[arg(long, env = "SPINE_AGENT_GRPC_ADDR", value_name = "HOST:PORT|off", help_heading = PORTS)]
     grpc_addr: Option<Listen>,
+    /// Pass every lookup on to a server. Without this, the agent answers DNS for services, and lists of instances
+    /// that block or have `?stale` or `?cached`, from a copy that lags by at most 7 s
+    #[arg(
+        long,
+        env = "SPINE_AGENT_NO_SERVICE_COPY",
+        value_parser = BoolishValueParser::new(),
+        help_heading = PORTS
+    )]
+    no_service_copy: bool,
     /// Address for DNS [default: 127.0.0.1:8600]
     #[arg(long, env = "SPINE_DNS_ADDR", value_name = "HOST:PORT|off", help_heading = DNS)]
     dns_addr: Option<Listen>,
@@ -214,6 +223,7 @@ pub struct Options {
 
 /// Checked settings of an agent.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Settings {
     /// HTTP addresses of the servers. Empty until the host's identity has told them.
     pub(super) servers: Vec<ServerAddress>,
@@ -239,6 +249,8 @@ pub struct Settings {
     /// Time to live of the host's lease.
     pub(super) lease: Duration,
     pub(super) leaves_on_stop: bool,
+    /// True if lookups may be answered from a copy of the services.
+    pub(super) keeps_copies: bool,
     pub(super) credentials: BTreeMap<TokenKind, AgentCredential>,
     /// Token of the host's identity, once it has joined with an invitation.
     pub(super) identity_token: Option<Token>,
@@ -359,6 +371,7 @@ impl Options {
             node_meta,
             lease,
             leaves_on_stop: self.leave_on_stop,
+            keeps_copies: !self.no_service_copy,
             credentials,
             identity_token: None,
             tls: TlsSettings {

@@ -1,5 +1,6 @@
 //! Answers the programs of the host with the help of the servers.
 //!
+//! - Lists of instances come from the [copy](crate::copy) if the request allows that.
 //! - Clients that wait for the same change share one request to a server.
 //! - A long response passes in pieces, to one client, and isn't kept.
 //! - While no server can be reached, or there is no leader, reads get the last response, with its age and
@@ -22,17 +23,20 @@ use parking_lot::Mutex;
 use spine_consul::{
     AGENT_TOKEN, HOST, HOST_LISTENERS, PROBE,
     host::RIGHTS,
+    instances::listed_service,
     offer::{self, HostWrite},
 };
+use spine_core::ServiceName;
 use spine_model::Ignored;
 use spine_replica::probe::USER_AGENT;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
     control,
+    copy::{Bodies, CopyKey, CopyRead, Found},
     corrections::corrected,
     host::{ANSWER_TIME, Host, RETRY_DELAY},
-    kept::{INDEX, index_of},
+    kept::{INDEX, index_of, knows_leader},
     programs::{OwnRefusal, ProgramWrite, WriteError, WriteForm, Written},
     read::{Question, Read},
     servers::{Answer, Lane, LongAnswer, NoAnswer, Reply, ServerRequest, X_CONSUL_TOKEN, X_SPINE_OUTCOME},
@@ -85,11 +89,18 @@ pub(super) struct Proxy {
     shared: Mutex<HashMap<(Question, String), WeakShared<Answering>>>,
     sizes: Mutex<Sizes>,
     uploads: Uploads,
+    bodies: Bodies,
 }
 
 impl Proxy {
     pub(super) fn new(host: Arc<Host>) -> Self {
-        Self { host, shared: Mutex::default(), sizes: Sizes::new().into(), uploads: Uploads::new() }
+        Self {
+            host,
+            shared: Mutex::default(),
+            sizes: Sizes::new().into(),
+            uploads: Uploads::new(),
+            bodies: Bodies::new(),
+        }
     }
 
     /// Answers a request.
@@ -170,6 +181,9 @@ impl Proxy {
     }
 
     async fn get(self: Arc<Self>, parts: &Parts) -> Response<Body> {
+        if let Some(service) = listed_service(parts.uri.path()) {
+            return passed_on(Box::pin(self.list_instances(&service, parts)).await);
+        }
         let is_about_host = super::offline::is_about_host(parts);
         let host = self.host.clone();
         if is_about_host
@@ -191,6 +205,37 @@ impl Proxy {
             return response;
         }
         passed_on(outcome)
+    }
+
+    /// Reads the instances of a service, from the copy or from a server. The index doesn't fall between the two.
+    async fn list_instances(self: Arc<Self>, service: &ServiceName, parts: &Parts) -> Outcome {
+        let (read, token) = (Read::of(&parts.uri, &parts.headers), Token::of(&parts.uri, &parts.headers));
+        let key = CopyKey::new(service, token.clone());
+        let copies = &self.host.servers.copies;
+        let forward = |read| self.clone().read(read, self.headers(parts));
+        let mut outcome = match CopyRead::of(&self.host, &read, &parts.headers, token) {
+            None => forward(read.clone()).await,
+            Some(local) => match local.find(forward).await {
+                Found::AtServer(outcome) => outcome,
+                Found::InCopy(snapshot) => match local.answer(&snapshot, &self.bodies) {
+                    Some(answer) => return Ok(Reply::Whole(answer)),
+                    None => forward(local.rest()).await,
+                },
+            },
+        };
+        let index = |outcome: &Outcome| index_of(outcome.as_ref().ok()?.headers());
+        // A server that lags has answered a stale read.
+        let shown = copies.table().shown(&key);
+        if index(&outcome).is_some_and(|index| index < shown) && self.host.servers.may_have_leader() {
+            let newest = forward(read.of_newest()).await;
+            if index(&newest).is_some() {
+                outcome = newest;
+            }
+        }
+        if let Some(index) = index(&outcome) {
+            copies.table().record_forwarded(&key, index, Instant::now());
+        }
+        outcome
     }
 
     fn add_default_token(&self, request: &mut Parts) {
@@ -293,6 +338,15 @@ impl Proxy {
         };
         if matches!(answer.status, StatusCode::OK | StatusCode::NOT_FOUND) {
             self.sizes.lock().record(&read.question, Size::Short(Instant::now()));
+        }
+        // A server without a leader may lack what another one, or the copy, has shown already.
+        if !knows_leader(&answer.headers)
+            && read.question.is_discovery()
+            && let Some(index) = index_of(&answer.headers)
+            && let Some(last) = self.last_answer(read)
+            && index_of(&last.answer.headers) > Some(index)
+        {
+            return Reply::Whole(last.answer);
         }
         if answer.status == StatusCode::FORBIDDEN {
             host.memory.forget(|question| *question == read.question);

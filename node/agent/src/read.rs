@@ -185,7 +185,19 @@ impl Read {
 
     /// The same read for a client whose wait is over.
     pub(super) fn without_waiting(self) -> Self {
-        Self { target: self.target_with(Duration::ZERO), wait: Some(Duration::ZERO), ..self }
+        self.waiting(Duration::ZERO)
+    }
+
+    /// The same read for a client that waits only so long.
+    pub(super) fn waiting(self, wait: Duration) -> Self {
+        Self { target: self.target_with(wait), wait: Some(wait), ..self }
+    }
+
+    /// The same read without waiting, which a server answers only with the newest state.
+    pub(super) fn of_newest(self) -> Self {
+        let (path, query) = self.target.split_once('?').unwrap_or((&self.target, ""));
+        let others = query.split('&').filter(|part| !part.is_empty() && !ABOUT_READING.contains(&name(part)));
+        Self { target: joined(path, others), seen: 0, wait: None, ..self }
     }
 
     /// Path and query of the same read, for a client that waits only so long.

@@ -9,6 +9,7 @@ mod address;
 mod beats;
 mod connection;
 mod dialer;
+mod feed;
 mod grpc_link;
 mod multiplexed;
 mod patience;
@@ -50,7 +51,7 @@ use self::{
     reply::Intake,
     spread::Spread,
 };
-use super::disk;
+use super::{copy::Copies, disk};
 
 pub(super) const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 /// Response header of a write that may have been applied.
@@ -68,6 +69,8 @@ const TOO_LARGE: &str = "the response is too large for a host agent; ask a serve
 /// Servers of the cluster.
 pub(super) struct Servers {
     pub(super) dialer: Dialer,
+    /// Lists of services, from the feed of the best server.
+    pub(super) copies: Copies,
     host: NodeName,
     /// `--join`, or the addresses in the host's identity at the start.
     given: Vec<String>,
@@ -256,6 +259,7 @@ impl Servers {
         let servers = Self {
             spread: Spread::new(&host, dialer.lease),
             dialer,
+            copies: Copies::default(),
             host,
             given,
             joined: found.clone().map_or(joined, |found| vec![found]).into(),
@@ -360,7 +364,7 @@ impl Servers {
 
     /// Sends a request and reads the whole response.
     pub(super) async fn send(&self, request: &ServerRequest) -> Result<Answer, NoAnswer> {
-        match self.try_in_order(request, &self.for_agent).await? {
+        match self.exchange(request, &self.for_agent).await? {
             Reply::Whole(answer) => Ok(answer),
             Reply::Long(_) if request.method.is_safe() => Err(NoAnswer::Unreachable(TOO_LARGE.to_owned())),
             Reply::Long(_) => Err(NoAnswer::Unknown(TOO_LARGE.to_owned())),
@@ -369,7 +373,17 @@ impl Servers {
 
     /// Sends a request whose response is for a program. That may have any size, and is never compressed.
     pub(super) async fn pass(&self, request: &ServerRequest) -> Result<Reply, NoAnswer> {
-        self.try_in_order(request, &self.for_programs).await
+        self.exchange(request, &self.for_programs).await
+    }
+
+    /// Sends a request, and tells the copy of a write.
+    async fn exchange(&self, request: &ServerRequest, intake: &Intake) -> Result<Reply, NoAnswer> {
+        let write = self.copies.begin_write(request);
+        let outcome = self.try_in_order(request, intake).await;
+        if let Some(write) = write.filter(|_| outcome.is_ok()) {
+            write.answered();
+        }
+        outcome
     }
 
     async fn try_in_order(&self, request: &ServerRequest, intake: &Intake) -> Result<Reply, NoAnswer> {
@@ -487,7 +501,11 @@ impl Servers {
         self.spread.end();
         let server = self.in_order().into_iter().next();
         let server = server.ok_or_else(|| NoAnswer::Unreachable("no server is known".to_owned()))?;
+        let write = self.copies.begin_write(request);
         let (response, _) = server.attempt(&self.dialer, request, body, &AtomicBool::new(false)).await?;
+        if let Some(write) = write {
+            write.answered();
+        }
         if response.status() == StatusCode::FORBIDDEN {
             let refusal = self.for_programs.read(response, server.begin_request()).await;
             return refusal

@@ -10,8 +10,8 @@ use clap::{Args, Command, FromArgMatches};
 use flate2::read::MultiGzDecoder;
 use futures::future::try_join_all;
 use http::{HeaderMap, Request, Uri, header::CONTENT_ENCODING};
-use spine_consul::{HOST, offer::HostWrite};
-use spine_core::{CheckId, Status};
+use spine_consul::{HOST, instances::CopyRequest, offer::HostWrite};
+use spine_core::{CheckId, Endpoint, Status};
 use spine_file::limits::SAVED_FILE_BYTES_MAX;
 use spine_replica::World;
 use tokio::{
@@ -22,6 +22,7 @@ use tokio::{
 use crate::{
     Options,
     boot::Boot,
+    copy::{CopyRead, Found},
     host::{Host, RETRY_DELAY},
     kept::index_of,
     lease::{self, Presence},
@@ -44,7 +45,7 @@ pub struct SimulatedAgent {
 }
 
 /// Response to a blocking query. Its body is made only on demand, because that would take most of the CPU.
-pub struct Watched(Answer);
+pub struct Watched(Found<Answer>);
 
 impl SimulatedAgent {
     /// Starts an agent with the options of `spine agent`, and registers services, given as the bodies of their
@@ -116,29 +117,52 @@ impl SimulatedAgent {
         answered(|| reports::send(&self.host, &row, &result)).await.map(drop)
     }
 
-    /// Answers a program's blocking query for the health of a service.
+    /// Waits like a program's blocking query for the instances of a service, in the copy or at a server. With an
+    /// index of 0 it reads at once.
     ///
     /// # Errors
-    /// A server refuses it.
+    /// The name is invalid, or a server refuses the query.
     pub async fn watch(&self, service: &str, seen: u64) -> Outcome<Watched> {
         let target: Uri = format!("/v1/health/service/{service}?index={seen}").parse()?;
+        let token = self.host.tokens.get(TokenKind::Default);
         let mut headers = HeaderMap::from_iter([(HOST, self.host.name_header())]);
-        let token = self.host.tokens.get(TokenKind::Default).and_then(|token| token.header());
-        headers.extend(token.map(|token| (X_CONSUL_TOKEN, token)));
-        let request = Read::of(&target, &headers).request(headers);
-        answered(|| self.host.send(&request)).await.map(Watched)
+        headers.extend(token.as_ref().and_then(Token::header).map(|token| (X_CONSUL_TOKEN, token)));
+        let read = Read::of(&target, &headers);
+        let forward = |read: Read| {
+            let request = read.request(headers.clone());
+            async move { answered(|| self.host.send(&request)).await }
+        };
+        let found = match CopyRead::of(&self.host, &read, &headers, token) {
+            Some(local) => local.find(forward).await,
+            None => Found::AtServer(forward(read.clone()).await),
+        };
+        Ok(Watched(match found {
+            Found::InCopy(snapshot) => Found::InCopy(snapshot),
+            Found::AtServer(answer) => Found::AtServer(answer?),
+        }))
     }
 }
 
 impl Watched {
     /// Index of the result.
     pub fn index(&self) -> u64 {
-        index_of(&self.0.headers).unwrap_or(0)
+        match &self.0 {
+            Found::InCopy(snapshot) => snapshot.index,
+            Found::AtServer(answer) => index_of(&answer.headers).unwrap_or(0),
+        }
     }
 
-    /// True if the agent's copy has answered, and no server.
+    /// True if no server was asked.
     pub fn is_from_copy(&self) -> bool {
-        false
+        matches!(self.0, Found::InCopy(_))
+    }
+
+    /// The instances, if they are from the copy.
+    pub fn endpoints(&self) -> Option<impl Iterator<Item = &Endpoint>> {
+        match &self.0 {
+            Found::InCopy(snapshot) => Some(snapshot.endpoints.iter().map(|endpoint| &**endpoint)),
+            Found::AtServer(_) => None,
+        }
     }
 
     /// Body as a program gets it.
@@ -146,12 +170,21 @@ impl Watched {
     /// # Errors
     /// It can't be unpacked.
     pub fn text(self) -> Outcome<String> {
-        if !self.0.headers.contains_key(CONTENT_ENCODING) {
-            return Ok(self.0.text());
+        match self.0 {
+            Found::InCopy(snapshot) => {
+                // The body is the same for each name and index.
+                let request = CopyRequest::of("/v1/health/service/any?index=1", &HeaderMap::new());
+                let mut body = Vec::new();
+                request.ok_or("no request")?.write(&snapshot.endpoints, &snapshot.datacenter, &mut body)?;
+                Ok(String::from_utf8(body)?)
+            }
+            Found::AtServer(answer) if !answer.headers.contains_key(CONTENT_ENCODING) => Ok(answer.text()),
+            Found::AtServer(answer) => {
+                let text =
+                    spine_file::read_text_from(MultiGzDecoder::new(&*answer.body), SAVED_FILE_BYTES_MAX)?;
+                Ok(text.trim().to_owned())
+            }
         }
-        Ok(spine_file::read_text_from(MultiGzDecoder::new(&*self.0.body), SAVED_FILE_BYTES_MAX)?
-            .trim()
-            .to_owned())
     }
 }
 

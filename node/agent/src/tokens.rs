@@ -14,7 +14,7 @@ use tonic::metadata::AsciiMetadataValue;
 use super::options::{AgentCredential, Settings};
 
 /// Secret of a token or a grant. Its `Debug` output doesn't contain it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Token(Arc<str>);
 
 /// Hash by which a client's token is recognized without keeping it. Clients without a token have one, too.
@@ -32,6 +32,15 @@ impl Token {
     /// Form in which a renewal of the host's lease asks about it.
     pub(super) fn for_renewal(&self) -> ProgramCredential {
         ProgramCredential(self.0.clone())
+    }
+
+    /// True if [`header`](Self::header) gives one.
+    pub(super) fn fits_header(&self) -> bool {
+        self.0.bytes().all(|byte| byte == b'\t' || !byte.is_ascii_control())
+    }
+
+    pub(super) fn secret(&self) -> &str {
+        &self.0
     }
 
     /// Token of a client's request.

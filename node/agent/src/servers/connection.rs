@@ -41,6 +41,10 @@ pub(super) struct Server {
     pub(super) went_silent: Notify,
     /// Time for which the watchdog has last waited in vain. Zero once the server has answered again.
     pub(super) unanswered: Mutex<Duration>,
+    /// True if its last answer to the watchdog has offered the feed.
+    pub(super) has_feed: AtomicBool,
+    /// True if the beats of its feed are too rare for this host's lease.
+    pub(super) has_rare_beats: AtomicBool,
 }
 
 /// Counts as an open request until it is dropped.
@@ -83,6 +87,8 @@ impl Server {
             open: Arc::default(),
             went_silent: Notify::new(),
             unanswered: Mutex::default(),
+            has_feed: AtomicBool::new(false),
+            has_rare_beats: AtomicBool::new(false),
         }
     }
 

@@ -127,6 +127,13 @@ impl Intake {
 }
 
 impl Reply {
+    pub(crate) fn headers(&self) -> &HeaderMap {
+        match self {
+            Self::Whole(answer) => &answer.headers,
+            Self::Long(answer) => &answer.headers,
+        }
+    }
+
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::Whole(answer) => answer.status,

@@ -1,7 +1,8 @@
 //! Finds out which servers answer, and learns the members from them.
 //!
 //! A blocking query may be silent for minutes, so it doesn't show that its server hangs. Each server that is
-//! in use sends [beats](super::beats) over its multiplexed connection. Without such a connection, it gets a
+//! in use sends beats over its multiplexed connection: those of its [feed](super::feed), or else [plain
+//! ones](super::beats). Without such a connection, it gets a
 //! request at every tick. Another server is asked when it becomes the best one. Those that have failed are
 //! asked now and then, so that a host returns to the server that it prefers. Ready servers that aren't in use
 //! keep no connection. The timeouts [grow](super::patience) while the servers are slow. After the loss of the
@@ -10,13 +11,19 @@
 #[cfg(test)]
 mod tests;
 
-use std::{collections::HashMap, convert::Infallible, mem, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    mem,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use axum::body::Body;
 use futures::future::join_all;
-use http::Method;
+use http::{HeaderValue, Method};
 use hyper::client::conn::http2::SendRequest;
-use spine_consul::host::{ServerEntry, ServerNews, path};
+use spine_consul::host::{FEED, ServerEntry, ServerNews, path};
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep_until},
@@ -25,6 +32,7 @@ use tokio::{
 use super::{
     Health, QUICK_FAILURE, Remembered, Server, ServerRequest, Servers,
     beats::{Beats, End},
+    feed::Feed,
     patience::BEAT_DELAY_MAX,
 };
 use crate::disk;
@@ -88,7 +96,7 @@ impl Servers {
                 ask_failed_at = began + FAILED_INTERVAL;
             }
             let asked = self.list.lock().clone().into_iter().filter(|known| match known.health {
-                Health::Ready if readers.reads(&known.server) => false,
+                Health::Ready if readers.reads(&known.server) => known.server.has_rare_beats.load(Relaxed),
                 Health::Untried => true,
                 Health::NotReady | Health::Silent if asks_failed => true,
                 Health::Ready | Health::NotReady | Health::Silent => {
@@ -159,20 +167,23 @@ impl Servers {
     async fn read_beats(self: Arc<Self>, server: Arc<Server>, connection: SendRequest<Body>) {
         let mut lines = 0_u64;
         let read = async {
+            if server.has_feed.load(Relaxed)
+                && let Some(feed) = Feed::open(&self, &server, connection.clone()).await?
+            {
+                return Box::pin(self.read_feed(&server, feed, &mut lines)).await;
+            }
             let mut beats = Beats::open(&self.dialer, &server, connection).await?;
-            let mut newest: Option<ServerNews> = None;
-            loop {
-                // An unchanged list counts too: another server may have named outdated members meanwhile.
+            let (began, mut newest) = (Instant::now(), None);
+            // A server that has refused the feed may have room for it later.
+            while !server.has_feed.load(Relaxed) || began.elapsed() < FAILED_INTERVAL {
                 newest = beats.next(&self.dialer).await?.or(newest);
                 lines += 1;
-                let Some(news) = newest.as_ref().filter(|news| news.list.is_ready) else { continue };
-                self.spread.announce(news.pace().spread);
-                if news.list.servers != *self.members.borrow() {
-                    // The file is written by the watchdog alone, and a slow disk must not hide a silence.
-                    *self.announced.lock() = Some(news.list.servers.clone());
-                    self.recheck.notify_one();
+                self.take_news(newest.as_ref());
+                if self.is_best(&server) {
+                    self.copies.table().give_up(Instant::now());
                 }
             }
+            Err(End::Closed)
         };
         let Err(end): Result<Infallible, End> = read.await;
         if end == End::Silent {
@@ -185,11 +196,54 @@ impl Servers {
         }
     }
 
+    /// Reads the feed of a server, and counts its beats.
+    async fn read_feed(
+        &self,
+        server: &Arc<Server>,
+        mut feed: Feed,
+        beats: &mut u64,
+    ) -> Result<Infallible, End> {
+        let (mut newest, mut known) = (None, None);
+        loop {
+            let beat = feed.next(|| self.is_best(server)).await?;
+            *beats += 1;
+            server.has_rare_beats.store(feed.interval() > self.dialer.beat_max(), Relaxed);
+            // The spread of reconnects changes with the interval.
+            let version = Some((beat.members_index, beat.interval_ms));
+            if known != version {
+                let within = self.dialer.allowed(PING_TIME);
+                let request = ServerRequest { within, ..ServerRequest::own(Method::GET, path::SERVERS, "") };
+                let answer = server.ask(&self.dialer, &request, &self.for_agent).await.ok();
+                if let Some(news) = answer.and_then(|answer| serde_json::from_slice(&answer.body).ok()) {
+                    (newest, known) = (Some(news), version);
+                }
+            }
+            self.take_news(newest.as_ref());
+        }
+    }
+
+    /// Uses the newest list of a server that has sent a beat. An unchanged one counts too: another server may have
+    /// named outdated members meanwhile.
+    fn take_news(&self, news: Option<&ServerNews>) {
+        let Some(news) = news.filter(|news| news.list.is_ready) else { return };
+        self.spread.announce(news.pace().spread);
+        if news.list.servers != *self.members.borrow() {
+            // The file is written by the watchdog alone, and a slow disk must not hide a silence.
+            *self.announced.lock() = Some(news.list.servers.clone());
+            self.recheck.notify_one();
+        }
+    }
+
+    fn is_best(&self, server: &Arc<Server>) -> bool {
+        is_same(Some(server), self.best().as_ref())
+    }
+
     /// Records the health of a server.
     async fn ask(&self, server: &Arc<Server>) -> Finding {
         let (began, within) = (Instant::now(), self.dialer.allowed(PING_TIME));
         let get = async |path| {
-            let request = ServerRequest { within, ..ServerRequest::own(Method::GET, path, "") };
+            let mut request = ServerRequest { within, ..ServerRequest::own(Method::GET, path, "") };
+            request.headers.insert(FEED, HeaderValue::from_static("true"));
             let answer = server.ask(&self.dialer, &request, &self.for_agent).await;
             answer.inspect_err(|_| self.call_silent(server, began.elapsed()))
         };
@@ -197,6 +251,7 @@ impl Servers {
         if answer.is_unknown_route() {
             answer = get("/readyz").await?;
         }
+        server.has_feed.store(answer.headers.contains_key(FEED), Relaxed);
         // A server that answers after a timeout was only slow.
         let unanswered = mem::take(&mut *server.unanswered.lock());
         self.dialer.record_delay(began.elapsed().max(unanswered));
@@ -225,6 +280,7 @@ impl Servers {
         // One silent server may be dead. If all are silent, no haste finds a better one.
         if self.are_lost() {
             self.dialer.record_delay(waited);
+            self.copies.table().give_up(Instant::now());
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of a host agent in this process.
 
 mod changes;
+mod copy;
 mod cut_off;
 mod generated;
 mod grpc_clients;

@@ -56,6 +56,9 @@ pub const RIGHTS: HeaderName = HeaderName::from_static("x-spine-rights");
 /// Response header of an agent that has answered a repeated report or registration itself.
 pub const ANSWERED_BY: HeaderName = HeaderName::from_static("x-spine-answered-by");
 
+/// Header with which an agent asks for the [`ServerList`]. A server repeats it if it serves the feed on the agent's
+/// connection.
+pub const FEED: HeaderName = HeaderName::from_static("x-spine-feed");
 /// Header of a DNS question that asks for the server's [`DnsProfile`], and of the response that has it in JSON.
 pub const DNS_PROFILE: HeaderName = HeaderName::from_static("x-spine-dns-profile");
 

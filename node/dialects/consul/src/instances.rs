@@ -178,11 +178,6 @@ impl CopyRequest {
         Some(Self { service, wait, params, selection })
     }
 
-    /// True if the request accepts a server's state of any age.
-    pub fn is_stale(&self) -> bool {
-        self.params.has("stale") || self.params.has("cached")
-    }
-
     /// False if a server of this datacenter would refuse the request.
     pub fn is_for(&self, datacenter: &str) -> bool {
         check_realm(datacenter, &self.params).is_ok()

@@ -22,7 +22,8 @@ use crate::{
 pub struct ServiceQuestion<'a> {
     /// The service, as the client wrote it.
     pub service: ServiceName,
-    tag: Option<String>,
+    /// Tag without which an instance is left out.
+    pub tag: Option<String>,
     name: Name,
     domain: Name,
     wanted: RecordType,

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use http::HeaderValue;
 use spine_core::{Dialect as Api, Members};
 use spine_registry::{Consistency, Context, memory::with_priority, read::Read, registry::Error};
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 use crate::{
     Dialect,
     call::{Call, HandlerResult},
-    host::{FOLLOW, ServerEntry, ServerList, ServerNews},
+    host::{FEED, FOLLOW, ServerEntry, ServerList, ServerNews},
     reply::Reply,
 };
 
@@ -27,7 +28,8 @@ pub(super) async fn answer(call: Call) -> HandlerResult {
     let beat_max = Duration::from_millis(beat_max.unwrap_or(0));
     let list = news(&call.dialect, beat_max)?;
     if !call.headers.contains_key(FOLLOW) {
-        return Ok(call.json(&list));
+        let feed = call.headers.get(FEED).map(|_| (FEED, HeaderValue::from_static("true")));
+        return Ok(call.json(&list).with_all(feed.into_iter().collect()));
     }
     let first = line(&list);
     let further = stream::unfold((call.dialect, list), move |stream| next_line(stream, beat_max));

@@ -1,0 +1,141 @@
+//! The agent's copy of the services that its programs look up, which the feed of a server keeps current.
+//!
+//! ```text
+//!  proxy ──► read ──┐                 ┌── requests ──► servers/feed ──► server
+//!                   ├──► Copies ──► table
+//!  dns ──► local ───┘                 └── messages ◄── servers/feed ◄── server
+//! ```
+//!
+//! `table` decides what is subscribed, and when a list may be used. `list` holds one service. `read` answers
+//! Consul's requests. Whatever the copy can't answer goes to a server, as if there were no copy.
+
+mod list;
+mod read;
+mod table;
+
+use parking_lot::{Mutex, MutexGuard};
+use serde::Serialize;
+use spine_core::{NodeName, ServiceName};
+use tokio::time::Instant;
+
+use self::table::{Availability, Demand, Table};
+pub(super) use self::{
+    read::{Bodies, CopyRead, Found},
+    table::{Carrier, Snapshot},
+};
+use super::{host::Host, servers::ServerRequest, tokens::Token};
+
+/// Path at which an agent shows its [`CopyStatus`].
+pub(super) const STATUS_PATH: &str = "/v1/spine/agent/copy";
+
+/// Beginnings of the paths whose writes change no list of instances. A renewal of the host's lease may, but no
+/// program has asked for it.
+const HARMLESS_WRITES: [&str; 5] = [
+    spine_consul::host::path::DNS,
+    spine_consul::host::path::LEASE,
+    "/v1/kv/",
+    "/hex/v1/kv/",
+    "/v1/session/renew/",
+];
+
+/// Copies of services. The lock is never held while a list is read or encoded.
+#[derive(Default)]
+pub(super) struct Copies(Mutex<Table>);
+
+/// Identity of a copy. Servers apply the rights, so each credential has its own.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct CopyKey {
+    /// In lower case.
+    service: ServiceName,
+    token: Option<Token>,
+    /// This host and a tag, if the list is what the servers' credential for DNS shows of the instances with that tag.
+    dns: Option<(NodeName, String)>,
+}
+
+/// State and use of the copy.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct CopyStatus {
+    /// True if a server sends its feed.
+    has_feed: bool,
+    /// True if lookups may be answered from the copy now.
+    is_current: bool,
+    lists: usize,
+    /// Estimate of their memory.
+    bytes: usize,
+    #[serde(rename = "HTTPAnswers")]
+    http_answers: u64,
+    #[serde(rename = "DNSAnswers")]
+    dns_answers: u64,
+}
+
+/// Write on its way to a server. When it is dropped, the copy must reach it before it is used again.
+pub(super) struct PassingWrite<'a> {
+    copies: &'a Copies,
+    is_answered: bool,
+}
+
+impl CopyKey {
+    pub(super) fn new(service: &ServiceName, token: Option<Token>) -> Self {
+        // A token that fits into no header doesn't reach a server either.
+        Self { service: service.folded(), token: token.filter(Token::fits_header), dns: None }
+    }
+
+    /// Key of the list that the servers' own DNS shows. The token is the agent's.
+    pub(super) fn of_dns(service: &ServiceName, tag: &str, host: &NodeName, token: Option<Token>) -> Self {
+        Self { dns: Some((host.clone(), tag.to_ascii_lowercase())), ..Self::new(service, token) }
+    }
+}
+
+impl Copies {
+    pub(super) fn table(&self) -> MutexGuard<'_, Table> {
+        self.0.lock()
+    }
+
+    /// `None` if the request can't change a list.
+    pub(super) fn begin_write(&self, request: &ServerRequest) -> Option<PassingWrite<'_>> {
+        let is_harmless =
+            request.method.is_safe() || HARMLESS_WRITES.iter().any(|path| request.target.starts_with(path));
+        (!is_harmless).then(|| PassingWrite { copies: self, is_answered: false })
+    }
+}
+
+impl PassingWrite<'_> {
+    pub(super) fn answered(mut self) {
+        self.is_answered = true;
+    }
+}
+
+impl Drop for PassingWrite<'_> {
+    fn drop(&mut self) {
+        let mut table = self.copies.table();
+        table.record_write(Instant::now());
+        // Beats may arrive although nothing reaches the server. The agent then keeps changes that no list shows.
+        if !self.is_answered {
+            table.distrust(Instant::now());
+        }
+    }
+}
+
+impl Host {
+    /// Returns the list of a service if it may be used now. The second lookup subscribes to it.
+    pub(super) fn look_up_copy(&self, key: &CopyKey) -> Option<Snapshot> {
+        let written = self.servers.copies.table().written();
+        match self.find_copy(key, Demand { seen: 0, written, is_watch: false }) {
+            Availability::Ready(snapshot) => Some(snapshot),
+            Availability::Quiet { .. } | Availability::Expected { .. } | Availability::Missing => None,
+        }
+    }
+
+    fn find_copy(&self, key: &CopyKey, demand: Demand) -> Availability {
+        if !self.keeps_copies || self.servers.are_lost() {
+            return Availability::Missing;
+        }
+        let found = self.servers.copies.table().find(key, demand, Instant::now(), self.clock.wall());
+        match found {
+            // The agent keeps the host's changes then, and only its kept responses show them.
+            Availability::Ready(_) if !self.servers.may_have_leader() => Availability::Missing,
+            found => found,
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Consul's requests for the instances of a service, answered from the copy.
+
+use std::{io, pin::pin, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use parking_lot::Mutex;
+use spine_consul::{
+    host::{RIGHTS, Statement},
+    instances::{CopyFacts, CopyRequest},
+};
+use spine_core::Index;
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    CopyKey,
+    table::{Availability, Demand, Snapshot},
+};
+use crate::{
+    cache::Cache,
+    host::Host,
+    limits::AGENT_COPY_BODIES_BYTES_MAX,
+    read::{Question, Read},
+    room::{Buffer, Room},
+    servers::Answer,
+    tokens::Token,
+};
+
+/// Response header of an answer from the copy: the most milliseconds by which it may lag.
+const COPY_AGE: HeaderName = HeaderName::from_static("x-spine-copy-age");
+
+/// Read that the copy may answer.
+pub(crate) struct CopyRead<'a> {
+    host: &'a Host,
+    read: &'a Read,
+    request: CopyRequest,
+    key: CopyKey,
+    began: Instant,
+    written: Option<Instant>,
+}
+
+/// Result of a [`CopyRead`].
+pub(crate) enum Found<T> {
+    InCopy(Snapshot),
+    AtServer(T),
+}
+
+/// Encoded lists. The watchers that one change wakes share one body.
+pub(crate) struct Bodies {
+    room: Room,
+    /// The last ones, each with the version of its list.
+    recent: Mutex<Cache<Question, (u64, Bytes)>>,
+}
+
+struct BodyWriter(Buffer);
+
+impl<'a> CopyRead<'a> {
+    /// `None` if only a server can answer.
+    pub(crate) fn of(
+        host: &'a Host,
+        read: &'a Read,
+        headers: &HeaderMap,
+        token: Option<Token>,
+    ) -> Option<Self> {
+        let request = CopyRequest::of(&read.target, headers).filter(|_| host.keeps_copies)?;
+        let key = CopyKey::new(&request.service, token);
+        let written = host.servers.copies.table().written();
+        Some(Self { host, read, request, key, began: Instant::now(), written })
+    }
+
+    /// Waits for the result. While the copy can't be used, `forward` asks a server. A blocking query returns from
+    /// there as soon as the copy can take over.
+    pub(crate) async fn find<F: Future>(&self, forward: impl Fn(Read) -> F) -> Found<F::Output> {
+        loop {
+            if let Some(snapshot) = self.wait().await {
+                return Found::InCopy(snapshot);
+            }
+            tokio::select! {
+                outcome = Box::pin(forward(self.rest())) => return Found::AtServer(outcome),
+                () = self.until_usable(), if self.is_watch() => {}
+            }
+        }
+    }
+
+    /// The read with the part of its wait that is left.
+    pub(crate) fn rest(&self) -> Read {
+        let passed = self.began.elapsed();
+        match self.request.wait {
+            // Equal reads share a request only if their targets are equal, so those are rounded.
+            Some((_, wait)) if passed > wait / 16 => {
+                let left = wait.saturating_sub(passed);
+                let left = if left.as_secs() > 16 { Duration::from_secs(left.as_secs() + 1) } else { left };
+                self.read.clone().waiting(left)
+            }
+            Some(_) | None => self.read.clone(),
+        }
+    }
+
+    /// Response with a list. `None` if there is no room for it, or its filter takes too long.
+    pub(crate) fn answer(&self, snapshot: &Snapshot, bodies: &Bodies) -> Option<Answer> {
+        let question = &self.read.question;
+        let known = bodies.recent.lock().get(question).cloned();
+        let body = if let Some((_, body)) = known.filter(|(version, _)| *version == snapshot.version) {
+            body
+        } else {
+            let mut writer = BodyWriter(bodies.room.buffer());
+            self.request.write(&snapshot.endpoints, &snapshot.datacenter, &mut writer).ok()?;
+            let body = writer.0.into_bytes();
+            let bytes = 512 + 2 * question.content.len() + body.len();
+            bodies.recent.lock().insert(question.clone(), (snapshot.version, body.clone()), bytes);
+            body
+        };
+        let headers = self.request.headers(CopyFacts {
+            index: Index(snapshot.index),
+            last_contact: snapshot.promise.last_contact,
+            is_restricted: snapshot.is_restricted,
+            allows_by_default: snapshot.promise.allows_by_default,
+        });
+        let mut answer = Answer { status: StatusCode::OK, headers, body };
+        if snapshot.credential_expires.is_some() {
+            // The kept response ends with its credential.
+            let statement = Statement { expires: snapshot.credential_expires, ..Statement::default() };
+            answer
+                .headers
+                .insert(RIGHTS, HeaderValue::from_bytes(&serde_json::to_vec(&statement).ok()?).ok()?);
+        }
+        self.host.memory.keep_answer(question, &answer);
+        let age = u64::try_from(snapshot.age.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
+        answer.headers.insert(COPY_AGE, age.into());
+        self.host.servers.copies.table().http_answers += 1;
+        Some(answer)
+    }
+
+    /// True until the wait of a blocking query is over.
+    fn is_watch(&self) -> bool {
+        self.request.wait.is_some_and(|(_, wait)| self.began.elapsed() < wait)
+    }
+
+    fn look(&self, is_watch: bool) -> Availability {
+        let seen = self.request.wait.map_or(0, |(seen, _)| seen.0);
+        if self.host.servers.copies.table().datacenter().is_some_and(|name| !self.request.is_for(name)) {
+            return Availability::Missing;
+        }
+        self.host.find_copy(&self.key, Demand { seen, written: self.written, is_watch })
+    }
+
+    /// Waits as a server would. `None` if the copy can't be used.
+    async fn wait(&self) -> Option<Snapshot> {
+        let end = self.began + self.request.wait.map_or(Duration::ZERO, |(_, wait)| wait);
+        let mut expected_since = None;
+        loop {
+            let changed = pin!(self.host.servers.copies.table().changes(&self.key));
+            let now = Instant::now();
+            let until = match self.look(now < end) {
+                Availability::Ready(snapshot) => return Some(snapshot),
+                Availability::Missing => return None,
+                Availability::Quiet { until } => {
+                    expected_since = None;
+                    until
+                }
+                Availability::Expected { within, returns_by } => {
+                    let answered_by = *expected_since.get_or_insert(now) + within;
+                    let until = returns_by.map_or(answered_by, |returns_by| returns_by.max(answered_by));
+                    if now >= until.min(end) {
+                        return None;
+                    }
+                    until
+                }
+            };
+            // Either way the next look decides.
+            let _ = timeout_at(until.min(end), changed).await;
+        }
+    }
+
+    async fn until_usable(&self) {
+        loop {
+            let changed = self.host.servers.copies.table().changes(&self.key);
+            match self.look(true) {
+                Availability::Ready(_) | Availability::Quiet { .. } => return,
+                Availability::Expected { .. } | Availability::Missing => changed.await,
+            }
+        }
+    }
+}
+
+impl Bodies {
+    pub(crate) fn new() -> Self {
+        Self {
+            room: Room::new(AGENT_COPY_BODIES_BYTES_MAX),
+            recent: Cache::new(AGENT_COPY_BODIES_BYTES_MAX / 4).into(),
+        }
+    }
+}
+
+impl io::Write for BodyWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let needed = self.0.len() + bytes.len();
+        if needed > self.0.capacity() && !self.0.try_grow(needed.next_power_of_two()) {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        self.0.push(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+    use crate::limits::AGENT_COPY_BODIES_BYTES_MAX;
+
+    #[test]
+    fn bodies_that_are_still_being_sent_leave_no_room_for_another() {
+        let bodies = Bodies::new();
+        let piece = vec![0; AGENT_COPY_BODIES_BYTES_MAX / 4];
+        let encode = || {
+            let mut writer = BodyWriter(bodies.room.buffer());
+            writer.write_all(&piece).ok().map(|()| writer.0.into_bytes())
+        };
+        let mut held: Vec<_> = std::iter::from_fn(encode).take(5).collect();
+        assert_eq!(held.len(), 3);
+        held.pop();
+        assert!(encode().is_some());
+    }
+}

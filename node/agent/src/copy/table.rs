@@ -1,0 +1,561 @@
+//! Decides which services are copied, and when a copy may be used. Nothing here blocks or reads a clock.
+//!
+//! A beat may have waited in a buffer, so its arrival proves nothing. But it says how long after one of the agent's
+//! own requests, a *sync*, it was made, and how old the leader's confirmation was then:
+//!
+//! ```text
+//!  agent   sync sent ─────────── complete ───────────────────────── copy ends
+//!              ╲                    │◄─ lag ─►│                  interval + 2 s after complete
+//!  server       sync arrives ── since_sync ──► beat made
+//! ```
+//!
+//! Invariants:
+//! - A list that is used has every write that was acknowledged before the time `complete`.
+//! - That time is after the end of each write through this agent that preceded the lookup.
+//! - Its index is no lower than one that a server has given a program for the same service and credential.
+
+#[cfg(test)]
+mod tests;
+
+use std::{collections::HashMap, hash::BuildHasher, sync::Arc, time::Duration};
+
+use spine_core::{Endpoint, WallTime};
+use spine_proto::v1;
+use tokio::{
+    sync::{Notify, futures::OwnedNotified},
+    time::Instant,
+};
+
+use super::{CopyKey, CopyStatus, list::List};
+use crate::{
+    cache::Cache,
+    limits::{
+        AGENT_COPIES_BYTES_MAX, AGENT_COPIES_MAX, AGENT_COPY_DELAY_MAX, AGENT_COPY_IDLE_MAX,
+        AGENT_COPY_LAG_MAX,
+    },
+};
+
+/// Time for which a blocking query waits for the answer to a sync, before it goes to a server.
+const SYNC_TIME: Duration = Duration::from_secs(1);
+/// Time for which a blocking query without news waits for the feed to return. Otherwise each election would
+/// send all queries of all hosts to the servers, and hosts would not spread their reconnects.
+const RETURN_TIME: Duration = Duration::from_secs(8);
+/// Two clocks differ by at most one part in this many. NTP slews each by up to one in 2,000.
+const DRIFT_PARTS: u32 = 1_000;
+/// Apparent delay of a beat above which a new sync is sent. The last one may have been slow, or is long ago.
+const SYNC_AGAIN_ABOVE: Duration = Duration::from_millis(700);
+/// Gain of the wall clock on the monotonic one that shows a suspended machine.
+const SUSPENSION: Duration = Duration::from_millis(500);
+/// Pause before a subscription that a server has ended is tried again.
+const REFUSED_PAUSE: Duration = Duration::from_secs(10);
+/// A longer credential gets no copy, so that each subscription fits into a request.
+const TOKEN_BYTES_MAX: usize = 16 << 10;
+
+/// Copies, and the state of the feed.
+pub(crate) struct Table {
+    entries: HashMap<CopyKey, Entry>,
+    keys: HashMap<u64, CopyKey>,
+    /// Hashes of the keys that were looked up and have no entry.
+    candidates: Cache<u64, Candidate>,
+    /// Source of the numbers of subscriptions, syncs and versions.
+    counter: u64,
+    bytes: usize,
+    feed: Option<Feed>,
+    cluster_id: String,
+    /// Greatest index that a list or a beat of this cluster has had.
+    index: u64,
+    promise: Option<Promise>,
+    /// Time at which the last promise ended or will end. `None` if no further one is expected.
+    promised_until: Option<Instant>,
+    /// End of the last write through this agent.
+    written: Option<Instant>,
+    /// Both clocks at the last lookup.
+    clocks: Option<(Instant, WallTime)>,
+    /// Wakes the queries that have no entry.
+    changed: Arc<Notify>,
+    pub(crate) http_answers: u64,
+    pub(crate) dns_answers: u64,
+}
+
+struct Entry {
+    id: u64,
+    list: List,
+    /// Number that changes with the list.
+    version: u64,
+    /// Sync that has followed its subscription in the present stream. `None` until that is sent.
+    first_sync: Option<u64>,
+    /// Greatest index that a server has given a program, and when.
+    forwarded: Option<(u64, Instant)>,
+    /// Greatest index that a program has got from the copy.
+    shown: u64,
+    used: Instant,
+    changed: Arc<Notify>,
+}
+
+enum Candidate {
+    LookedUp(Instant),
+    BarredUntil(Instant),
+}
+
+/// Stream that carries the subscriptions. It is notified when there are requests for it.
+pub(crate) type Carrier = Arc<Notify>;
+
+struct Feed {
+    carrier: Carrier,
+    datacenter: Arc<str>,
+    /// Subscriptions that the server has, and must end.
+    dropped: Vec<u64>,
+    wants_sync: bool,
+    open_sync: Option<SentSync>,
+    /// Sync from which the beats count their time.
+    done_sync: Option<SentSync>,
+    has_leader: bool,
+}
+
+#[derive(Clone, Copy)]
+struct SentSync {
+    number: u64,
+    at: Instant,
+}
+
+/// Statement of a beat about the lists.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Promise {
+    /// The lists have every write that was acknowledged before this time.
+    complete: Instant,
+    until: Instant,
+    sync: u64,
+    /// Index of the cluster then.
+    pub(crate) index: u64,
+    /// Age of the leader's confirmation when the beat was made.
+    pub(crate) last_contact: Duration,
+    pub(crate) allows_by_default: bool,
+}
+
+/// Needs of a lookup.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demand {
+    /// Index that the client has.
+    pub(super) seen: u64,
+    /// [`Table::written`] when the lookup began.
+    pub(super) written: Option<Instant>,
+    /// True while it waits for a greater index.
+    pub(super) is_watch: bool,
+}
+
+/// Result of a lookup.
+pub(super) enum Availability {
+    Ready(Snapshot),
+    /// The list is current until this time, and has no news for the watch.
+    Quiet {
+        until: Instant,
+    },
+    /// The list may be usable soon. A watch waits for it for `within`, and at least until `returns_by`.
+    Expected {
+        within: Duration,
+        returns_by: Option<Instant>,
+    },
+    Missing,
+}
+
+/// List that may be used now.
+pub(crate) struct Snapshot {
+    pub(crate) endpoints: Arc<Vec<Arc<Endpoint>>>,
+    pub(crate) index: u64,
+    /// Number that no other content of any list has.
+    pub(crate) version: u64,
+    pub(crate) is_restricted: bool,
+    pub(crate) has_only_ipv4: bool,
+    pub(crate) credential_expires: Option<WallTime>,
+    pub(crate) datacenter: Arc<str>,
+    pub(crate) promise: Promise,
+    /// It has every write that was acknowledged so long before the lookup.
+    pub(crate) age: Duration,
+}
+
+impl Default for Table {
+    fn default() -> Self {
+        Self {
+            entries: HashMap::new(),
+            keys: HashMap::new(),
+            candidates: Cache::new(4 * AGENT_COPIES_MAX),
+            counter: 0,
+            bytes: 0,
+            feed: None,
+            cluster_id: String::new(),
+            index: 0,
+            promise: None,
+            promised_until: None,
+            written: None,
+            clocks: None,
+            changed: Arc::default(),
+            http_answers: 0,
+            dns_answers: 0,
+        }
+    }
+}
+
+/// Calls for the programs' requests.
+impl Table {
+    /// Looks for a list, and subscribes to it if that is due.
+    pub(super) fn find(
+        &mut self,
+        key: &CopyKey,
+        demand: Demand,
+        now: Instant,
+        wall: WallTime,
+    ) -> Availability {
+        self.notice_suspension(now, wall);
+        let Some(entry) = self.entries.get_mut(key) else {
+            return if self.subscribe(key, demand.is_watch, now) {
+                self.expected(false)
+            } else {
+                Availability::Missing
+            };
+        };
+        entry.used = now;
+        let is_quiet = entry.list.head.is_some() && entry.index() == demand.seen;
+        let covers =
+            |promise: &Promise| now < promise.until && entry.first_sync.is_some_and(|it| it <= promise.sync);
+        let (Some(promise), Some(feed), Some(head)) =
+            (self.promise.filter(covers), &mut self.feed, entry.list.head)
+        else {
+            return self.expected(is_quiet);
+        };
+        if head.credential_expires.is_some_and(|end| end <= wall) {
+            return Availability::Missing;
+        }
+        // Such an index is one of another cluster.
+        entry.forwarded.take_if(|(index, at)| *at < promise.complete && *index > promise.index);
+        let index = entry.index();
+        if index < demand.seen {
+            return Availability::Missing;
+        }
+        if demand.is_watch && index == demand.seen {
+            return Availability::Quiet { until: promise.until };
+        }
+        let newer = entry.forwarded.filter(|(index, _)| *index > head.index).map(|(_, at)| at);
+        if let Some(needed) = demand.written.max(newer).filter(|needed| *needed >= promise.complete) {
+            if feed.open_sync.is_none_or(|open| open.at <= needed) {
+                feed.ask_for_sync();
+            }
+            return self.expected(false);
+        }
+        entry.shown = index;
+        Availability::Ready(Snapshot {
+            endpoints: entry.list.endpoints.clone(),
+            index,
+            version: entry.version,
+            is_restricted: head.is_restricted,
+            has_only_ipv4: entry.list.has_only_ipv4(),
+            credential_expires: head.credential_expires,
+            datacenter: feed.datacenter.clone(),
+            promise,
+            age: now - promise.complete,
+        })
+    }
+
+    /// Ends when [`find`](Self::find) may give another result, apart from the passing of time.
+    pub(super) fn changes(&self, key: &CopyKey) -> OwnedNotified {
+        self.entries.get(key).map_or(&self.changed, |entry| &entry.changed).clone().notified_owned()
+    }
+
+    pub(super) fn datacenter(&self) -> Option<&str> {
+        self.feed.as_ref().map(|feed| &*feed.datacenter)
+    }
+
+    pub(super) fn written(&self) -> Option<Instant> {
+        self.written
+    }
+
+    /// Records the end of a write through this agent.
+    pub(crate) fn record_write(&mut self, now: Instant) {
+        self.written = Some(now);
+    }
+
+    /// Records the index of a server's answer to a program.
+    pub(crate) fn record_forwarded(&mut self, key: &CopyKey, index: u64, now: Instant) {
+        if let Some(entry) = self.entries.get_mut(key).filter(|entry| index > entry.index()) {
+            entry.forwarded = Some((index, now));
+        }
+    }
+
+    /// Greatest index that a program has got from a copy.
+    pub(crate) fn shown(&self, key: &CopyKey) -> u64 {
+        self.entries.get(key).map_or(0, |entry| entry.shown)
+    }
+
+    /// Uses no list until the server has answered a new sync.
+    pub(super) fn distrust(&mut self, now: Instant) {
+        if let Some(feed) = &mut self.feed {
+            (feed.open_sync, feed.done_sync) = (None, None);
+            feed.ask_for_sync();
+        }
+        self.end_promise(now);
+    }
+
+    pub(crate) fn status(&self, now: Instant) -> CopyStatus {
+        CopyStatus {
+            has_feed: self.feed.is_some(),
+            is_current: self.promise.is_some_and(|promise| now < promise.until),
+            lists: self.entries.len(),
+            bytes: self.bytes,
+            http_answers: self.http_answers,
+            dns_answers: self.dns_answers,
+        }
+    }
+
+    /// The monotonic clock stands still while the machine is suspended, and old beats would look new.
+    fn notice_suspension(&mut self, now: Instant, wall: WallTime) {
+        if let Some((before, wall_before)) = self.clocks.replace((now, wall))
+            && Duration::from_millis(wall.0.saturating_sub(wall_before.0)) > (now - before) + SUSPENSION
+        {
+            self.distrust(now);
+        }
+    }
+
+    fn expected(&self, is_quiet: bool) -> Availability {
+        let within =
+            if self.feed.as_ref().is_some_and(|feed| feed.has_leader) { SYNC_TIME } else { Duration::ZERO };
+        let returns_by = self.promised_until.filter(|_| is_quiet).map(|end| end + RETURN_TIME);
+        Availability::Expected { within, returns_by }
+    }
+
+    /// Returns false if the lookup is no reason for a subscription, or there is no room for one.
+    fn subscribe(&mut self, key: &CopyKey, is_watch: bool, now: Instant) -> bool {
+        let Some(feed) = &mut self.feed else { return false };
+        let hash = self.entries.hasher().hash_one(key);
+        let is_due = match self.candidates.peek(&hash) {
+            Some(Candidate::BarredUntil(end)) if now < *end => return false,
+            Some(Candidate::LookedUp(at)) if now - *at < AGENT_COPY_IDLE_MAX => true,
+            Some(_) | None => is_watch,
+        };
+        let fits = key.token.as_ref().is_none_or(|token| token.secret().len() <= TOKEN_BYTES_MAX);
+        if !is_due || !fits || self.entries.len() >= AGENT_COPIES_MAX {
+            self.candidates.insert(hash, Candidate::LookedUp(now), 1);
+            return false;
+        }
+        self.candidates.remove(&hash);
+        feed.ask_for_sync();
+        self.counter += 1;
+        let entry = Entry {
+            id: self.counter,
+            list: List::default(),
+            version: 0,
+            first_sync: None,
+            forwarded: None,
+            shown: 0,
+            used: now,
+            changed: Arc::default(),
+        };
+        self.keys.insert(entry.id, key.clone());
+        self.entries.insert(key.clone(), entry);
+        self.changed.notify_waiters();
+        true
+    }
+}
+
+/// Calls for the streams.
+impl Table {
+    /// Moves the subscriptions to a stream.
+    pub(crate) fn attach(&mut self, carrier: &Carrier, datacenter: Arc<str>, cluster_id: &str, now: Instant) {
+        self.detach(now);
+        if self.cluster_id != cluster_id {
+            cluster_id.clone_into(&mut self.cluster_id);
+            (self.index, self.bytes) = (0, 0);
+            for entry in self.entries.values_mut() {
+                (entry.list, entry.forwarded, entry.shown) = (List::default(), None, 0);
+            }
+        }
+        let feed = self.feed.insert(Feed {
+            carrier: carrier.clone(),
+            datacenter,
+            dropped: Vec::new(),
+            wants_sync: false,
+            open_sync: None,
+            done_sync: None,
+            has_leader: true,
+        });
+        feed.ask_for_sync();
+        self.wake_all();
+    }
+
+    pub(crate) fn is_carried_by(&self, carrier: &Carrier) -> bool {
+        self.feed.as_ref().is_some_and(|feed| Arc::ptr_eq(&feed.carrier, carrier))
+    }
+
+    /// Records the end of the stream. The lists stay, so that another one needn't send them again.
+    pub(crate) fn detach(&mut self, now: Instant) {
+        if self.feed.take().is_none() {
+            return;
+        }
+        for entry in self.entries.values_mut() {
+            entry.list.interrupt();
+            entry.first_sync = None;
+        }
+        self.bytes = self.entries.values().map(|entry| entry.list.bytes()).sum();
+        self.end_promise(now);
+        self.wake_all();
+    }
+
+    /// Records that no feed is to be expected: the server in use has none, or no server answers.
+    pub(crate) fn give_up(&mut self, now: Instant) {
+        self.detach(now);
+        self.drop_idle(now);
+        if self.promised_until.take().is_some() {
+            self.wake_all();
+        }
+    }
+
+    /// Requests that the stream must send now.
+    pub(crate) fn take_requests(&mut self, now: Instant) -> Vec<v1::FollowRequest> {
+        let Some(feed) = &mut self.feed else { return Vec::new() };
+        let mut requests = Vec::new();
+        if !feed.dropped.is_empty() {
+            requests
+                .push(v1::FollowRequest { drop: std::mem::take(&mut feed.dropped), ..Default::default() });
+        }
+        // A later sync would replace the open one, and a busy host might never see one answered.
+        if !feed.wants_sync || feed.open_sync.is_some() || self.entries.is_empty() {
+            return requests;
+        }
+        self.counter += 1;
+        let number = self.counter;
+        (feed.wants_sync, feed.open_sync) = (false, Some(SentSync { number, at: now }));
+        for (key, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.first_sync.is_none()) {
+            entry.first_sync = Some(number);
+            let service = key.service.as_str().to_owned();
+            let resume = entry.list.head.map(|head| v1::Resume {
+                cluster_id: self.cluster_id.clone(),
+                index: self.index,
+                lists: vec![v1::KnownList { service: service.clone(), digest: head.digest }],
+            });
+            let subscription = v1::Subscription {
+                id: entry.id,
+                services: Some(v1::subscription::Services::Service(service)),
+                credential: Some(key.token.as_ref().map_or("", |token| token.secret()).to_owned()),
+                stored: true,
+                dns: key
+                    .dns
+                    .as_ref()
+                    .map(|(host, tag)| v1::DnsScope { host: host.as_str().into(), tag: tag.clone() }),
+                resume,
+            };
+            requests.push(v1::FollowRequest { subscribe: vec![subscription], ..Default::default() });
+        }
+        requests.push(v1::FollowRequest { sync: number, ..Default::default() });
+        requests
+    }
+
+    pub(crate) fn update(&mut self, update: &v1::ListUpdate, now: Instant) {
+        let Some(entry) = self.keys.get(&update.subscription).and_then(|key| self.entries.get_mut(key))
+        else {
+            return;
+        };
+        self.bytes -= entry.list.bytes();
+        let applied = entry.list.apply(update);
+        self.bytes += entry.list.bytes();
+        if applied.is_err() || self.bytes > AGENT_COPIES_BYTES_MAX {
+            // The next attempt would fetch the whole list, and most likely end in the same way.
+            self.remove(update.subscription, Some(now + AGENT_COPY_IDLE_MAX));
+        } else if update.complete {
+            self.counter += 1;
+            entry.version = self.counter;
+            self.index = self.index.max(update.index);
+            entry.changed.notify_waiters();
+        }
+    }
+
+    /// Records that the server has ended a subscription.
+    pub(crate) fn end(&mut self, subscription: u64, now: Instant) {
+        self.remove(subscription, Some(now + REFUSED_PAUSE));
+    }
+
+    pub(crate) fn beat(&mut self, beat: &v1::FeedBeat, now: Instant) {
+        self.drop_idle(now);
+        let Some(feed) = &mut self.feed else { return };
+        self.index = self.index.max(beat.index);
+        feed.has_leader = beat.has_leader;
+        let answered = feed.open_sync.take_if(|open| open.number == beat.sync);
+        if answered.is_some() {
+            feed.done_sync = answered;
+            feed.carrier.notify_one();
+        }
+        let Some(sync) = feed.done_sync.filter(|done| done.number == beat.sync && beat.has_leader) else {
+            return self.end_promise(now);
+        };
+        let since_sync = Duration::from_millis(beat.since_sync_ms).min(now - sync.at);
+        let since_sync = since_sync.saturating_sub(since_sync / DRIFT_PARTS);
+        if now - (sync.at + since_sync) > SYNC_AGAIN_ABOVE && feed.open_sync.is_none() {
+            feed.ask_for_sync();
+        }
+        let last_contact = Duration::from_millis(beat.lag_ms.into());
+        // The server has asked the leader after the sync arrived.
+        let complete = sync.at + since_sync.saturating_sub(last_contact + Duration::from_millis(2));
+        let interval = Duration::from_millis(beat.interval_ms.into());
+        let until = complete + (interval + AGENT_COPY_DELAY_MAX).min(AGENT_COPY_LAG_MAX);
+        let before = self.promise.replace(Promise {
+            complete,
+            until,
+            sync: sync.number,
+            index: beat.index,
+            last_contact,
+            allows_by_default: beat.allows_by_default,
+        });
+        self.promised_until = Some(until);
+        if answered.is_some() || before.is_none_or(|before| before.until <= now) {
+            self.wake_all();
+        }
+    }
+
+    fn end_promise(&mut self, now: Instant) {
+        if let Some(promise) = self.promise.take() {
+            self.promised_until = Some(promise.until.min(now));
+            self.wake_all();
+        }
+    }
+
+    fn drop_idle(&mut self, now: Instant) {
+        let idle = self.entries.values().filter(|entry| now - entry.used >= AGENT_COPY_IDLE_MAX);
+        for id in idle.map(|entry| entry.id).collect::<Vec<_>>() {
+            self.remove(id, None);
+        }
+    }
+
+    fn remove(&mut self, id: u64, barred_until: Option<Instant>) {
+        let Some((key, entry)) = self.keys.remove(&id).and_then(|key| self.entries.remove_entry(&key)) else {
+            return;
+        };
+        self.bytes -= entry.list.bytes();
+        if let Some(end) = barred_until {
+            self.candidates.insert(self.entries.hasher().hash_one(&key), Candidate::BarredUntil(end), 1);
+        }
+        if let Some(feed) = self.feed.as_mut().filter(|_| entry.first_sync.is_some()) {
+            feed.dropped.push(id);
+            feed.carrier.notify_one();
+        }
+        entry.changed.notify_waiters();
+    }
+
+    fn wake_all(&self) {
+        self.changed.notify_waiters();
+        for entry in self.entries.values() {
+            entry.changed.notify_waiters();
+        }
+    }
+}
+
+impl Entry {
+    /// Index with which the list is shown. A server's index of an unchanged list may rise without an event.
+    fn index(&self) -> u64 {
+        let own = self.list.head.map_or(0, |head| head.index.max(1));
+        own.max(self.forwarded.map_or(0, |(index, _)| index))
+    }
+}
+
+impl Feed {
+    fn ask_for_sync(&mut self) {
+        self.wants_sync = true;
+        self.carrier.notify_one();
+    }
+}
