@@ -79,7 +79,7 @@ use crate::{
     event::{Change, Delta, Event, Topic},
     feature::Feature,
     health::{CheckFailures, Health},
-    id::{Index, InstanceKey, LeaseId, NodeName, Revision, ServiceName},
+    id::{CheckKey, Index, InstanceKey, LeaseId, NodeName, Revision, ServiceName},
     kv::{Kv, OpenRevision},
     lease::Leases,
     limits,
@@ -562,6 +562,16 @@ impl State {
     /// Time at which a lease ends if it is not renewed.
     pub fn lease_deadline(&self, id: LeaseId) -> Option<Time> {
         self.deadlines.get(&DeadlineKey::Lease(id))
+    }
+
+    /// Time at which a TTL check fails if nobody reports it.
+    pub fn check_deadline(&self, check: &CheckKey) -> Option<Time> {
+        self.deadlines.get(&DeadlineKey::CheckTtl(check.clone()))
+    }
+
+    /// True if the node is that of a host agent, which may be lost.
+    pub fn is_host(&self, node: &NodeName) -> bool {
+        self.host_lease(node).is_some()
     }
 
     /// Index of the last change of a topic.

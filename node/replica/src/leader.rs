@@ -103,7 +103,7 @@ pub struct View<'a> {
     pub wall: WallTime,
     /// Monotonic clock.
     pub now: Duration,
-    /// Batches of renewals that wait to be proposed or applied.
+    /// Batches of renewals that are proposed and not applied yet.
     pub renewal_batches: usize,
     /// Set if nothing may expire: applying lags behind the commit index, or there may be an outage.
     pub lags: bool,
@@ -279,15 +279,17 @@ impl Duties {
         }
     }
 
-    /// Returns whether a deadline is reached, and every renewal that existed at that moment is applied. So
-    /// renewals that came in time count, and later ones delay nothing.
+    /// Returns whether a deadline is reached, and every renewal that was in flight at that moment is applied.
+    /// Later ones delay nothing: the leader puts those that wait into the log ahead of the pulse.
     fn may_pulse(&mut self, view: View<'_>) -> bool {
-        let Some(deadline) = view.state.next_deadline() else {
+        let Some(deadline) = view.state.next_deadline().filter(|deadline| *deadline <= view.time) else {
+            // The awaited renewals have moved the deadline. The next one has renewals of its own.
+            self.awaited_renewals = None;
             return false;
         };
         // What the last pulse had to leave doesn't wait.
         let soon = self.pulsed.is_some_and(|(at, time)| view.now < at + PULSE_EVERY && deadline > time);
-        if deadline > view.time || soon || view.lags {
+        if soon || view.lags {
             return false;
         }
         *self.awaited_renewals.get_or_insert(view.renewal_batches) == 0
@@ -341,7 +343,7 @@ crate::renamed! {
 
 #[cfg(test)]
 mod tests {
-    use spine_core::{Entry, Guard, LeaseGrant, LeaseId, Put, RULES_KNOWN, Repeat, Request, Revision, Ttl};
+    use spine_core::{Entry, Guard, LeaseGrant, LeaseId, Put, RULES_KNOWN, Repeat, Request, Revision, Ttl, access::Authorization};
 
     use super::{applied::apply, *};
 
@@ -408,6 +410,21 @@ mod tests {
         assert_eq!(duties.due(lagging), None);
         // Renewals that came later delay nothing, even if they never stop coming.
         assert_eq!(duties.due(waiting), Some(Duty::Propose(Command::Pulse)));
+    }
+
+    #[test]
+    fn a_deadline_that_was_moved_at_the_last_moment_waits_for_renewals_again() {
+        let (mut state, mut duties) = (with_lease(), duties());
+        for time in [10_000, 20_000] {
+            duties.entry_made(Duration::from_millis(time));
+            assert_eq!(duties.due(View { renewal_batches: 1, ..view(&state, time) }), None);
+            let renewal = spine_core::Renewal::Lease(LeaseId(7));
+            let renewal = spine_core::RenewalRequest { authorization: Authorization::default(), renewal };
+            let requests = vec![Request::internal(Command::Renew(vec![renewal]))];
+            state.apply(&Entry { time: Time(time), wall: WallTime(0), requests });
+            duties.renewals_applied();
+            assert_eq!(duties.due(view(&state, time + 1)), None);
+        }
     }
 
     #[test]

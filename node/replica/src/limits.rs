@@ -17,10 +17,17 @@ pub const PING_EVERY: Duration = Duration::from_secs(30);
 pub const HEAD_BYTES_MAX: u32 = 64 << 10;
 /// Concurrent calls on one gRPC connection.
 pub const STREAMS_MAX: u32 = 1_000;
-/// Write requests in progress, in shares of 1 KiB: one limit covers their number and their bytes.
+/// Commands in progress, in shares of 1 KiB: one limit covers their number and their bytes.
 pub const SUBMIT_SHARES: usize = 65_536;
 /// Bytes of one such share.
 pub const SUBMIT_SHARE_BYTES: u64 = 1 << 10;
+/// Renewals in progress, in shares of their own.
+pub const RENEWAL_SHARES: usize = 65_536;
+/// Such shares of one client's waiting renewals. Twice this and a full entry fit into all shares, so others find
+/// room even while a whole backlog is in flight ahead of a pulse.
+pub const CLIENT_RENEWAL_SHARES_MAX: usize = 24_576;
+/// Bytes of commands that may be in flight however slowly they are committed.
+pub const IN_FLIGHT_BYTES_MIN: u64 = 1 << 20;
 /// Entries that are proposed and not applied yet. A batch of renewals and one of the leader's duties may come
 /// on top. Enough to keep disk, network and apply busy at once, and few enough that entries grow under load,
 /// because requests that arrive meanwhile wait.

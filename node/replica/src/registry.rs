@@ -1,8 +1,8 @@
 //! Registry of a node: validates requests, proposes or forwards them, and waits until they are applied. It
 //! also provides the barrier for linearizable reads.
 //!
-//! [`NodeRegistry::propose`] checks a request and passes it to the one task that handles all writes
-//! ([`submit`]). That task puts it into an entry once it is admitted ([`admission`]), or forwards it to the
+//! [`NodeRegistry::propose`] checks a request and queues it ([`intake`]) for the one task that handles all
+//! writes ([`submit`]). That task puts it into an entry once it is admitted ([`admission`]), or forwards it to the
 //! leader. The client is answered once the request is applied here. If no answer comes in time, the error
 //! depends on the progress of the request: before it was proposed nothing happened, afterwards the outcome is
 //! unknown.
@@ -16,6 +16,7 @@ mod follow;
 mod forwarded;
 mod gather;
 mod governed;
+mod intake;
 mod lead;
 mod numbers;
 mod operations;
@@ -24,7 +25,9 @@ mod readiness;
 mod requester;
 mod rights;
 mod submit;
+mod turns;
 mod upgrade;
+mod window;
 
 use std::{
     collections::BTreeMap,
@@ -37,11 +40,10 @@ use std::{
 };
 
 use async_trait::async_trait;
-use parking_lot::RwLock;
 use serde::Serialize;
 use spine_core::{
     Applied, Command, Index, NodeName, Outcome, Renewal, RenewalRequest, Renewed, Request, State, Ttl,
-    WallTime, codec,
+    WallTime, codec, work::Work,
 };
 use spine_registry::{
     AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, Role,
@@ -50,27 +52,29 @@ use spine_registry::{
     seal::{MemberSealKeys, SealKeys},
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, mpsc::error::TrySendError, oneshot, watch},
+    sync::{mpsc, mpsc::error::TrySendError, oneshot, watch},
     time::{Instant, timeout, timeout_at},
 };
 
 use self::{
-    admission::Admission,
+    admission::{Admission, Authorized},
     ask::{AnswerReceiver, Envelope, Pending, PendingRequest, RequestQueue},
     barrier::{ReadBarrier, ReadRounds},
     follow::Forwarder,
     governed::{GovernanceAuthorizer, RefusalLog},
+    intake::Intake,
     lead::ENTRY_OVERHEAD,
     numbers::RequestNumbering,
     readiness::Readiness,
     requester::Requester,
     submit::Submitter,
+    turns::LastWrite,
 };
 use crate::{
     condition::PeerStatus,
     forward::LeaderClient,
     leader::Policy,
-    limits::{CHECKPOINT_ASKS_MAX, SUBMIT_SHARE_BYTES, SUBMIT_SHARES},
+    limits::CHECKPOINT_ASKS_MAX,
     members::changes::Members,
     metrics_sink::{Ended, NodeMetrics, RaftEvent, Request as Counted},
     raft::{Consensus, ReadError, checkpoint_writer::CheckpointRequest},
@@ -87,6 +91,9 @@ const LEADER_CHECK_EVERY: Duration = Duration::from_millis(20);
 const QUORUM_TIMEOUTS: u32 = 2;
 /// Allowed difference between the clocks of the servers and of those who issue credentials.
 const CLOCK_SKEW: Ttl = Ttl(0);
+/// Heartbeat intervals in which a call with commands should be answered: one for their turn at the leader, and
+/// one for their commit.
+const CALL_HEARTBEATS: u32 = 2;
 /// Bytes of a request's id, which is added when the request is forwarded.
 const ID_BYTES_MAX: u64 = 32;
 
@@ -112,9 +119,9 @@ pub struct NodeRegistry {
     access: Arc<AccessControl>,
     consensus: Arc<Consensus>,
     barrier: ReadBarrier,
-    /// Queue of the task that handles writes; `None` once the node is stopping.
-    writes: RwLock<Option<mpsc::Sender<PendingRequest>>>,
-    shares: Arc<Semaphore>,
+    /// Requests that wait for the task that handles writes.
+    intake: Arc<Intake>,
+    last_write: LastWrite,
     ready: watch::Receiver<bool>,
     caught_up: Arc<AtomicBool>,
     checkpoints: mpsc::Sender<CheckpointRequest>,
@@ -175,12 +182,11 @@ impl NodeRegistry {
             Arc::new(RefusalLog::new(metrics.clone(), clock.clone())),
         ));
         let request_bytes_max = settings.entry_bytes_max - ENTRY_OVERHEAD;
-        // The queue has room for as many requests as there are shares, so a request with a share always fits.
-        let (writes, incoming) = mpsc::channel(SUBMIT_SHARES);
+        let intake = Intake::new();
         let submitter = Submitter {
             node,
             identity: settings.identity,
-            queue: RequestQueue::new(incoming),
+            queue: RequestQueue::new(intake.clone()),
             consensus: consensus.clone(),
             hub: hub.clone(),
             clock: clock.clone(),
@@ -190,12 +196,14 @@ impl NodeRegistry {
                 authorizer: Arc::new(GovernanceAuthorizer(access.clone())),
                 request_bytes_max,
                 state_capacity: None,
+                live_bytes: 0,
                 least_live_bytes: 0,
             },
             forwarder: Forwarder {
                 leader_client: leader_client.clone(),
                 applied: consensus.applied(),
                 bytes_max: request_bytes_max,
+                call_time: consensus.timing().heartbeat() * CALL_HEARTBEATS,
                 numbering: RequestNumbering::default(),
                 rng,
             },
@@ -221,8 +229,8 @@ impl NodeRegistry {
             access,
             barrier,
             consensus,
-            writes: RwLock::new(Some(writes)),
-            shares: Arc::new(Semaphore::new(SUBMIT_SHARES)),
+            intake,
+            last_write: LastWrite::default(),
             ready,
             caught_up,
             checkpoints,
@@ -236,7 +244,7 @@ impl NodeRegistry {
 
     /// Refuses new requests. Those in progress are still answered.
     pub fn close(&self) {
-        self.writes.write().take();
+        self.intake.close();
         self.hub.close();
     }
 
@@ -284,7 +292,7 @@ impl NodeRegistry {
     }
 
     /// Submits a request of this node's own client, and waits for the answer.
-    async fn submit_own<Q: Serialize + Clone, A>(
+    async fn submit_own<Q: Authorized + Serialize + Clone, A>(
         &self,
         content: Q,
         requester: Requester,
@@ -299,35 +307,14 @@ impl NodeRegistry {
         let envelope = Envelope {
             requester,
             content_bytes,
+            work: Work(0),
             deadline,
             received_at: self.hub.newest().index(),
             forwarded: false,
         };
-        self.submit_retrying_for_jwt_keys(content, envelope).await
-    }
-
-    /// Queues a request for the task that handles writes.
-    fn submit<Q, A>(&self, content: Q, envelope: Envelope) -> Result<PendingAnswer<A>, Error>
-    where
-        PendingRequest: From<Pending<Q, A>>,
-    {
-        let share = self.reserve_share(envelope.bytes())?;
-        let deadline = envelope.deadline;
-        let (pending, waiting) = Pending::new(content, envelope, share);
-        match &*self.writes.read() {
-            Some(writes) => writes.try_send(pending.into()).map_err(|_| Error::ShuttingDown)?,
-            None => return Err(Error::ShuttingDown),
-        }
-        Ok(PendingAnswer { waiting, deadline })
-    }
-
-    /// Reserves a request's share of the limit for requests in progress.
-    fn reserve_share(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Error> {
-        let shares = u32::try_from(bytes / SUBMIT_SHARE_BYTES + 1).unwrap_or(u32::MAX);
-        self.shares.clone().try_acquire_many_owned(shares).map_err(|_| Error::Overloaded {
-            what: "requests in progress".into(),
-            limit: SUBMIT_SHARES as u64,
-        })
+        let began = Instant::now();
+        let answer = self.submit_retrying_for_jwt_keys(content, envelope).await;
+        self.last_write.explain(answer, began..deadline, Instant::now())
     }
 
     /// Submits a command as a renewal if it only repeats what is registered already. Returns `None` if it is
@@ -378,6 +365,12 @@ impl NodeRegistry {
     fn count(&self, cx: &Context, command: &'static str, began: Duration, ended: Ended) {
         let took = self.clock.monotonic().saturating_sub(began);
         self.metrics.request(Counted { dialect: cx.dialect, command, ended, took });
+    }
+}
+
+impl Drop for NodeRegistry {
+    fn drop(&mut self) {
+        self.intake.close();
     }
 }
 

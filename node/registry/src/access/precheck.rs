@@ -44,6 +44,12 @@ pub async fn precheck(registry: &dyn Registry, cx: &Context, demand: &Demand) ->
 }
 
 impl AccessControl {
+    /// False if each write of the sender would be refused.
+    #[doc(hidden)]
+    pub fn may_write(&self, state: &State, sender: Sender<'_>) -> bool {
+        self.certain_refusal(state, sender, &Demand::AnyWrite).is_none()
+    }
+
     /// Refusal that a request gets whatever else it contains. It isn't reported.
     pub(super) fn certain_refusal(
         &self,

@@ -107,6 +107,8 @@ pub(super) struct Admission {
     pub(super) request_bytes_max: u64,
     /// Memory that the live part of the state may take. `None`: any.
     pub(super) state_capacity: Option<u64>,
+    /// Memory of that part when it was last [measured](Self::measure).
+    pub(super) live_bytes: u64,
     /// Least live memory that this leader has seen under that capacity.
     pub(super) least_live_bytes: u64,
 }
@@ -138,12 +140,13 @@ impl Admission {
     ) -> Vec<Pending<Q, A>> {
         let mut admitted = Vec::with_capacity(batch.len());
         let mut entry_work = EntryWork::default();
-        let full = self.fullness(state);
+        let full = self.fullness();
         let mut batch = batch.into_iter();
         while let Some(mut pending) = batch.next() {
             match self.check(&pending, state, full.as_ref()) {
                 Ok((authorization, work)) if entry_work.admit(work) => {
                     pending.content.set_authorization(authorization);
+                    pending.client.envelope.work = work;
                     admitted.push(pending);
                 }
                 Ok(_) => {
@@ -162,14 +165,20 @@ impl Admission {
 
     /// Sets the capacity for a state.
     pub(super) fn set_capacity(&mut self, capacity: Option<u64>, state: &State) {
-        let live = state.memory().live;
+        self.measure(state);
+        let live = self.live_bytes;
         let is_same = std::mem::replace(&mut self.state_capacity, capacity) == capacity;
         self.least_live_bytes = if is_same { self.least_live_bytes.min(live) } else { live };
     }
 
+    /// Measures the state that admits the next commands. That visits each table, so it is done once for an entry.
+    pub(super) fn measure(&mut self, state: &State) {
+        self.live_bytes = state.memory().live;
+    }
+
     /// `None` while the state has room to grow.
-    fn fullness(&self, state: &State) -> Option<Fullness> {
-        let (limit, used) = (self.state_capacity?, state.memory().live);
+    fn fullness(&self) -> Option<Fullness> {
+        let (limit, used) = (self.state_capacity?, self.live_bytes);
         if used < limit {
             return None;
         }
@@ -184,8 +193,8 @@ impl Admission {
 
     /// Number of entries that may be in flight. The state that admits an entry doesn't have those before it,
     /// so the last room is filled with few at a time.
-    pub(super) fn entries_in_flight_max(&self, state: &State) -> usize {
-        let room = self.state_capacity.map_or(u64::MAX, |limit| limit.saturating_sub(state.memory().live));
+    pub(super) fn entries_in_flight_max(&self) -> usize {
+        let room = self.state_capacity.map_or(u64::MAX, |limit| limit.saturating_sub(self.live_bytes));
         usize::try_from(room / ENTRY_GROWTH_BYTES)
             .unwrap_or(usize::MAX)
             .clamp(2, limits::ENTRIES_IN_FLIGHT_MAX)
@@ -337,10 +346,7 @@ mod tests {
         WallTime,
     };
     use spine_registry::registry::Credential;
-    use tokio::{
-        sync::Semaphore,
-        time::{Duration, Instant},
-    };
+    use tokio::time::{Duration, Instant};
 
     use super::*;
     use crate::registry::{PendingAnswer, ask::Envelope};
@@ -373,6 +379,7 @@ mod tests {
             authorizer: Arc::new(Named),
             request_bytes_max: BYTES_MAX,
             state_capacity: None,
+            live_bytes: 0,
             least_live_bytes: 0,
         }
     }
@@ -390,12 +397,12 @@ mod tests {
                 ..Requester::default()
             },
             content_bytes,
+            work: Work(0),
             deadline,
             received_at: Index(0),
             forwarded,
         };
-        let share = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        let (pending, waiting) = Pending::new(content, envelope, share);
+        let (pending, waiting) = Pending::new(content, envelope);
         (pending, PendingAnswer { waiting, deadline })
     }
 
@@ -449,7 +456,7 @@ mod tests {
                 state.apply(&Entry { time: Time(0), wall: WallTime(0), requests });
             }
             admission.set_capacity(Some(1 << 20), &state);
-            let full = admission.fullness(&state).expect("it is above its capacity");
+            let full = admission.fullness().expect("it is above its capacity");
             (full.admits_upkeep(100), full.admits_upkeep(4_000))
         })
     }

@@ -9,19 +9,26 @@ use std::{
     time::Duration,
 };
 
-use spine_core::{Applied, Index, RenewalRequest, Renewed, Request};
+use spine_core::{Applied, Index, RenewalRequest, Renewed, Request, work::Work};
 use spine_registry::Error;
 use tokio::{
     sync::{OwnedSemaphorePermit, mpsc, oneshot},
     time::{Instant, Interval, MissedTickBehavior, interval},
 };
 
-use super::requester::Requester;
+use super::{
+    intake::{BatchSize, Intake, Queued},
+    requester::Requester,
+};
 use crate::forward::session::Number;
 
 /// Longest time between two turns of a loop that handles the queue, while anything waits. It is a fraction of
 /// the election timeout, which is the delay that deadlines may have.
 pub(super) const TURN_EVERY: Duration = Duration::from_millis(50);
+
+/// Bytes as which a step of work counts. The work of a full entry so weighs as much as the least
+/// [window](super::window).
+const STEP_BYTES: u64 = 2;
 
 /// A command in progress.
 pub(super) type PendingCommand = Pending<Box<Request>, Applied>;
@@ -91,6 +98,8 @@ pub(super) struct Envelope {
     pub(super) requester: Requester,
     /// Size of the encoded content in bytes.
     pub(super) content_bytes: u64,
+    /// Work of applying the request, as far as it is counted yet.
+    pub(super) work: Work,
     /// Time at which the client gives up.
     pub(super) deadline: Instant,
     /// Index that was applied when the client's server received the request. Its outcome has a greater one.
@@ -105,6 +114,12 @@ impl Envelope {
     pub(super) fn bytes(&self) -> u64 {
         self.content_bytes + self.requester.bytes()
     }
+
+    /// Size and work of the request together, in bytes.
+    pub(super) fn weight(&self) -> u64 {
+        // A large deletion leaves most of its work to later entries.
+        self.bytes() + STEP_BYTES * self.work.0.min(spine_core::limits::ENTRY_WORK_MAX)
+    }
 }
 
 /// Client that waits for the answer to a request, and the progress of that request. If this is dropped
@@ -117,8 +132,8 @@ pub(super) struct WaitingClient<A> {
     uncertain: bool,
     stage: Arc<RequestStage>,
     to: oneshot::Sender<Result<A, Error>>,
-    /// Share of the limit for requests in progress.
-    _share: OwnedSemaphorePermit,
+    /// Share of the limit for requests in progress, which the intake gives.
+    pub(super) share: Option<OwnedSemaphorePermit>,
 }
 
 /// Receiver of the answer to a request.
@@ -129,15 +144,11 @@ pub(super) struct AnswerReceiver<A> {
 
 impl<Q, A> Pending<Q, A> {
     /// Creates a request in progress and the receiver of its answer.
-    pub(super) fn new(
-        content: Q,
-        envelope: Envelope,
-        share: OwnedSemaphorePermit,
-    ) -> (Self, AnswerReceiver<A>) {
+    pub(super) fn new(content: Q, envelope: Envelope) -> (Self, AnswerReceiver<A>) {
         let (to, answer) = oneshot::channel();
         let stage = Arc::new(RequestStage::default());
         let waiting = AnswerReceiver { answer, stage: stage.clone() };
-        let client = WaitingClient { envelope, number: None, uncertain: false, stage, to, _share: share };
+        let client = WaitingClient { envelope, number: None, uncertain: false, stage, to, share: None };
         (Self { content, client }, waiting)
     }
 }
@@ -173,6 +184,8 @@ impl<A> WaitingClient<A> {
 
     /// Answers the client, which may have given up.
     pub(super) fn answer(self, answer: Result<A, Error>) {
+        // The client may send its next request at once.
+        drop(self.share);
         let _ = self.to.send(answer);
     }
 
@@ -188,68 +201,75 @@ pub(super) fn outcome_unknown() -> Error {
     Error::Unknown("leadership changed before the write was committed".into())
 }
 
-/// Requests that wait to be proposed or forwarded. Each holds a share of the limit for requests in progress,
-/// which also bounds the queue.
+/// Requests that wait to be proposed or forwarded: those in the intake, and before them those that have had their
+/// turn. Each holds a share of a limit for requests in progress, which also bounds the queue.
 pub(super) struct RequestQueue {
-    /// Commands in the order of their arrival.
+    /// Commands that have had their turn: the next batch, and those that are sent again.
     pub(super) commands: VecDeque<PendingCommand>,
-    /// Renewals in the order of their arrival.
+    /// The same for renewals.
     pub(super) renewals: VecDeque<PendingRenewal>,
-    incoming: mpsc::Receiver<PendingRequest>,
+    intake: Arc<Intake>,
     back: mpsc::UnboundedReceiver<PendingRequest>,
     /// Returns requests to the queue that were not proposed after all.
     pub(super) give_back: mpsc::UnboundedSender<PendingRequest>,
-    closed: bool,
     turn: Interval,
 }
 
 impl RequestQueue {
-    /// Creates a queue for the requests that arrive at `incoming`.
-    pub(super) fn new(incoming: mpsc::Receiver<PendingRequest>) -> Self {
+    /// Creates a queue for the requests that arrive at `intake`.
+    pub(super) fn new(intake: Arc<Intake>) -> Self {
         let (give_back, back) = mpsc::unbounded_channel();
         let mut turn = interval(TURN_EVERY);
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self {
-            commands: VecDeque::new(),
-            renewals: VecDeque::new(),
-            incoming,
-            back,
-            give_back,
-            closed: false,
-            turn,
-        }
+        Self { commands: VecDeque::new(), renewals: VecDeque::new(), intake, back, give_back, turn }
+    }
+
+    /// Summary of all waiting commands.
+    pub(super) fn queued_commands(&self) -> Queued {
+        with_drawn(self.intake.commands(), self.commands.len())
+    }
+
+    /// Summary of all waiting renewals.
+    pub(super) fn queued_renewals(&self) -> Queued {
+        with_drawn(self.intake.renewals(), self.renewals.len())
+    }
+
+    /// Gives commands their turn, until `commands` has a batch of this size.
+    pub(super) fn draw_commands(&mut self, size: BatchSize) {
+        self.intake.draw_commands(&mut self.commands, size);
+    }
+
+    /// Does the same for renewals.
+    pub(super) fn draw_renewals(&mut self, size: BatchSize) {
+        self.intake.draw_renewals(&mut self.renewals, size);
     }
 
     /// Waits until it is time for another turn, or enough requests have arrived, or none can arrive any more.
-    /// Without `has_room`, requests stay in the channel and don't end the wait. No request is lost if this
-    /// future is dropped before its end.
+    /// Without `has_room`, arrivals don't end the wait. No request is lost if this future is dropped before its
+    /// end.
     pub(super) async fn wait(&mut self, has_room: bool, has_enough: impl Fn(&Self) -> bool) {
         loop {
             // Without requests there is nothing to give up, and the end of the queue can't be near.
-            let needs_turns = self.closed || !self.commands.is_empty() || !self.renewals.is_empty();
-            let arrived = tokio::select! {
+            let needs_turns = self.intake.is_closed() || !self.is_empty();
+            let returned = tokio::select! {
                 biased;
-                Some(arrived) = self.back.recv(), if has_room => Some(arrived),
-                arrived = self.incoming.recv(), if has_room && !self.closed => arrived,
                 _ = self.turn.tick(), if needs_turns || !has_room => return self.remove_abandoned(Instant::now()),
+                Some(returned) = self.back.recv(), if has_room => Some(returned),
+                () = self.intake.changed(), if has_room => None,
             };
-            match arrived {
-                Some(arrived) => self.push(arrived),
-                None => self.closed = true,
+            if let Some(returned) = returned {
+                self.push(returned);
             }
-            if self.closed || has_enough(self) {
+            if self.intake.is_closed() || has_enough(self) {
                 return;
             }
         }
     }
 
-    /// Takes all requests that have arrived, without waiting.
-    pub(super) fn take_arrived(&mut self) {
-        while let Ok(arrived) = self.back.try_recv() {
-            self.push(arrived);
-        }
-        while let Ok(arrived) = self.incoming.try_recv() {
-            self.push(arrived);
+    /// Takes all requests that were given back, without waiting.
+    pub(super) fn take_returned(&mut self) {
+        while let Ok(returned) = self.back.try_recv() {
+            self.push(returned);
         }
     }
 
@@ -257,31 +277,47 @@ impl RequestQueue {
     pub(super) fn remove_abandoned(&mut self, now: Instant) {
         self.commands.retain(|pending| pending.client.is_waiting(now));
         self.renewals.retain(|pending| pending.client.is_waiting(now));
+        self.intake.remove_abandoned(now);
     }
 
     /// Refuses the requests that other servers forwarded, because this node doesn't lead.
     pub(super) fn return_forwarded(&mut self) {
         return_forwarded(&mut self.commands);
         return_forwarded(&mut self.renewals);
+        self.intake.return_forwarded();
     }
 
     /// Returns whether no request waits, none can arrive, and none in progress might return to the queue.
     /// Entries of a leadership that was handed over are answered under the next leader.
     pub(super) fn is_done(&self) -> bool {
         let may_return = self.back.sender_strong_count() > 1;
-        self.closed
-            && self.commands.is_empty()
-            && self.renewals.is_empty()
-            && self.back.is_empty()
-            && !may_return
+        self.intake.is_closed() && self.is_empty() && self.back.is_empty() && !may_return
     }
 
-    fn push(&mut self, arrived: PendingRequest) {
-        match arrived {
+    fn is_empty(&self) -> bool {
+        self.queued_commands().len == 0 && self.queued_renewals().len == 0
+    }
+
+    fn push(&mut self, returned: PendingRequest) {
+        match returned {
             PendingRequest::Command(pending) => self.commands.push_back(pending),
             PendingRequest::Renewal(pending) => self.renewals.push_back(pending),
         }
     }
+}
+
+/// The registry keeps the intake, so the clients in it must be told that nobody handles their requests.
+impl Drop for RequestQueue {
+    fn drop(&mut self) {
+        self.intake.close();
+        self.draw_commands(BatchSize::ALL);
+        self.draw_renewals(BatchSize::ALL);
+    }
+}
+
+/// Adds the requests that have had their turn. They wait for no others.
+fn with_drawn(queued: Queued, drawn: usize) -> Queued {
+    Queued { len: queued.len + drawn, gathers_until: queued.gathers_until.filter(|_| drawn == 0) }
 }
 
 fn return_forwarded<Q, A>(batch: &mut VecDeque<Pending<Q, A>>) {
@@ -295,23 +331,21 @@ fn return_forwarded<Q, A>(batch: &mut VecDeque<Pending<Q, A>>) {
     }
 }
 
-/// Takes the requests for one message or entry: at most `count_max`, and at most `bytes_max` together unless
-/// a single one is larger. From then on they may take effect.
+/// Takes the requests for one message or entry. From then on they may take effect.
 pub(super) fn take_batch<Q, A>(
     waiting: &mut VecDeque<Pending<Q, A>>,
-    count_max: usize,
-    bytes_max: u64,
+    size: BatchSize,
     now: Instant,
 ) -> Vec<Pending<Q, A>> {
     let mut drafted = Vec::new();
-    let mut bytes = 0;
-    while drafted.len() < count_max {
-        let fits = |next: &mut Pending<Q, A>| bytes == 0 || bytes + next.client.envelope.bytes() <= bytes_max;
+    let mut weight = 0;
+    while drafted.len() < size.count {
+        let fits = |next: &mut Pending<Q, A>| weight == 0 || weight + next.client.envelope.weight() <= size.weight;
         let Some(pending) = waiting.pop_front_if(fits) else {
             break;
         };
         if pending.client.is_waiting(now) && pending.client.propose() {
-            bytes += pending.client.envelope.bytes();
+            weight += pending.client.envelope.weight();
             drafted.push(pending);
         }
     }

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use serde::Serialize;
-use spine_core::{Applied, Command, Index, Rejection, Renewed, Request, codec};
+use spine_core::{Applied, Command, Index, Rejection, Renewal, Renewed, Request, State, codec};
 use spine_proto::internal::v1::{self as proto, answer::Result as Answered};
 use spine_registry::Error;
 use tokio::{
@@ -24,11 +24,13 @@ use tokio::{
 
 use super::{
     ask::{Pending, PendingCommand, PendingRenewal, PendingRequest, RequestQueue, WaitingClient, put_back},
-    batcher::Batcher,
+    batcher::{Batcher, SentCommands},
     gather::WaitLimits,
+    intake::BatchSize,
     numbers::{self, CommandFate, RequestNumbering},
     requester::Requester,
     submit::StopReason,
+    window::Window,
 };
 use crate::{
     forward::{CallError, LeaderClient},
@@ -50,6 +52,8 @@ pub(super) struct Forwarder {
     pub(super) applied: watch::Receiver<raft::Applied>,
     /// Largest size of the requests in a call, in bytes.
     pub(super) bytes_max: u64,
+    /// Time in which a call with commands should be answered.
+    pub(super) call_time: Duration,
     /// Numbers of the requests. They are kept while this node leads, too.
     pub(super) numbering: RequestNumbering,
     /// Random numbers for the pauses, so that servers whose calls failed together don't retry together.
@@ -60,7 +64,7 @@ pub(super) struct Forwarder {
 enum SentCall {
     /// Request to open the session.
     Open,
-    Commands(Vec<PendingCommand>),
+    Commands(Vec<PendingCommand>, SentCommands),
     Renewals(Vec<PendingRenewal>),
 }
 
@@ -88,8 +92,9 @@ impl Forwarder {
         leader: Leader,
         leader_watch: &mut watch::Receiver<Option<Leader>>,
     ) -> StopReason {
+        let window = Window::new(self.call_time);
         let leader_forwarder = LeaderForwarder {
-            batcher: Batcher::new(queue, self.bytes_max, WaitLimits::FORWARDED_RENEWALS),
+            batcher: Batcher::new(queue, self.bytes_max, window, WaitLimits::FORWARDED_RENEWALS),
             forwarder: self,
             leader,
             calls: FuturesUnordered::new(),
@@ -109,14 +114,13 @@ impl LeaderForwarder<'_> {
             if leader_watch.borrow_and_update().as_ref() != Some(&self.leader) {
                 break StopReason::LeaderChanged;
             }
-            self.batcher.queue.take_arrived();
+            self.batcher.queue.take_returned();
             self.batcher.queue.return_forwarded();
             self.send();
             if self.batcher.queue.is_done() && self.sent.is_empty() {
                 break StopReason::Drained;
             }
-            let has_room =
-                self.commands_sent < limits::FORWARD_CALLS_MAX || !self.batcher.has_renewals_in_flight();
+            let has_room = self.has_room();
             tokio::select! {
                 biased;
                 Some((call, answers)) = self.calls.next() => self.call_ended(call, answers),
@@ -138,25 +142,27 @@ impl LeaderForwarder<'_> {
         for (_, sent) in self.sent.into_iter().rev() {
             match sent {
                 SentCall::Open => {}
-                SentCall::Commands(batch) => put_back(&mut queue.commands, marked_uncertain(batch)),
+                SentCall::Commands(batch, _) => put_back(&mut queue.commands, marked_uncertain(batch)),
                 SentCall::Renewals(batch) => put_back(&mut queue.renewals, marked_uncertain(batch)),
             }
         }
     }
 
+    /// Returns whether another call with commands may be made now.
+    fn has_room(&self) -> bool {
+        self.commands_sent < limits::FORWARD_CALLS_MAX && self.batcher.has_room_for_commands()
+    }
+
     fn send(&mut self) {
         self.send_renewals();
-        if self.batcher.is_paused() {
-            return;
-        }
-        while self.commands_sent < limits::FORWARD_CALLS_MAX && !self.batcher.queue.commands.is_empty() {
+        while self.has_room() && self.batcher.has_commands() {
             if self.batcher.holds_commands(self.commands_sent > 0) {
                 return;
             }
             let Some(session) = self.forwarder.numbering.session() else {
                 return self.open_session();
             };
-            let numbered = self.batcher.number_commands(&session);
+            let numbered = self.batcher.draw_commands(Some(&session), u64::MAX);
             let batch = self.batcher.take_commands(numbered);
             if batch.is_empty() {
                 return;
@@ -168,8 +174,8 @@ impl LeaderForwarder<'_> {
             let leader = self.leader.clone();
             let call = async move { client.propose(&leader, requests, within).await };
             self.commands_sent += 1;
-            self.batcher.commands_sent(batch.len());
-            self.call(SentCall::Commands(batch), call.boxed());
+            let sent = self.batcher.commands_sent(&batch);
+            self.call(SentCall::Commands(batch, sent), call.boxed());
         }
     }
 
@@ -184,6 +190,7 @@ impl LeaderForwarder<'_> {
         let client = self.forwarder.leader_client.clone();
         let leader = self.leader.clone();
         let call = async move { client.propose_renewals(&leader, renewals, within).await };
+        self.batcher.renewals_sent(batch.len());
         self.call(SentCall::Renewals(batch), call.boxed());
     }
 
@@ -218,13 +225,13 @@ impl LeaderForwarder<'_> {
                 self.opening = false;
                 self.opened(answers);
             }
-            Some(SentCall::Commands(batch)) => {
+            Some(SentCall::Commands(batch, sent)) => {
                 self.commands_sent -= 1;
-                self.batcher.commands_landed(batch.len());
+                self.batcher.commands_landed(sent, answers.is_err());
                 self.commands_answered(batch, answers);
             }
             Some(SentCall::Renewals(batch)) => {
-                self.batcher.renewals_landed();
+                self.batcher.renewals_landed(batch.len());
                 self.renewals_answered(batch, answers);
             }
         }
@@ -252,6 +259,7 @@ impl LeaderForwarder<'_> {
 
     fn refuse_commands(&mut self, error: &Error) {
         tracing::warn!(%error, "no request session could be opened for forwarding");
+        self.batcher.queue.draw_commands(BatchSize::ALL);
         for pending in self.batcher.queue.commands.drain(..) {
             pending.client.refuse(error.clone());
         }
@@ -294,6 +302,13 @@ impl LeaderForwarder<'_> {
             }
         }
         self.return_for_retry(back, !settled.is_empty(), |queue| &mut queue.renewals);
+        let state = self.forwarder.applied.borrow().state.clone();
+        let at_once = settled.extract_if(.., |(_, pending, (_, renewed))| {
+            matches!(renewed, Renewed::Until(_)) && is_known_lease(&pending.content.renewal, &state)
+        });
+        for (_, pending, renewed) in at_once {
+            pending.client.answer(Ok(renewed));
+        }
         answer_when_applied(self.forwarder.applied.clone(), settled, self.batcher.queue.give_back.clone());
     }
 
@@ -322,6 +337,17 @@ impl LeaderForwarder<'_> {
         let longest = self.paused.map_or(AGAIN_AFTER, |before| (before * 2).min(AGAIN_AFTER_MAX));
         self.paused = Some(longest);
         self.batcher.pause(jittered(longest, self.forwarder.rng.bits()));
+    }
+}
+
+/// True for the renewal of a lease that this node has already. Its client can read nothing new afterwards, so
+/// it needn't wait while this node applies other clients' writes.
+fn is_known_lease(renewal: &Renewal, state: &State) -> bool {
+    match renewal {
+        Renewal::Lease(id) | Renewal::DoubledLease(id) => state.lease_deadline(*id).is_some(),
+        Renewal::Check { check, .. } => state.health().check(check).is_some_and(|row| row.details.host_lease),
+        // The client's next read here must show its registration or report, and an agent is told the new stamp.
+        Renewal::Instance { .. } | Renewal::HostCheck { .. } | Renewal::HostTiming { .. } => false,
     }
 }
 

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::de::DeserializeOwned;
-use spine_core::{Applied, Index, Rejection, RenewalRequest, Request, codec};
+use spine_core::{Applied, Index, Rejection, RenewalRequest, Request, codec, work::Work};
 use spine_proto::internal::v1::{self as proto, answer::Result as Answered};
 use spine_registry::Error;
 use tokio::time::Instant;
@@ -136,6 +136,8 @@ fn decode<T: DeserializeOwned + Authorized>(forwarded: proto::Forwarded) -> Resu
             None => (&request.authorization().author).into(),
         },
         content_bytes: content.len() as u64,
+        // The follower has counted it for the client's turn, and the admission counts it again.
+        work: Work(0),
         deadline: Instant::now() + remaining,
         // The client's server knows it.
         received_at: Index(0),

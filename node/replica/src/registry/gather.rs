@@ -3,10 +3,25 @@
 //! A batch costs every server a flush and several messages, however few requests it holds. Busy clients send
 //! their next request soon after an answer. So after each answer, the next batch waits until there are as
 //! many requests as there were just before, or no more arrive. A client that is alone never waits.
+//!
+//! Hosts aren't busy, but many: each renews its lease a few times a minute, and would get an entry of its own. In
+//! a large fleet their renewals and reports therefore gather at the server that receives them ([`host_delay`]).
+//! Any other request of the same kind ends that wait and takes them along.
 
 use std::time::Duration;
 
+use spine_core::{CheckKey, Command, Renewal, State, Ttl};
+use spine_registry::access::Write;
 use tokio::time::Instant;
+
+/// Number of nodes from which the requests of hosts gather. Fewer would seldom meet in the same wait.
+const MANY_NODES: usize = 256;
+/// Longest wait of the renewal of a host's lease.
+const HOST_LEASE_DELAY: Duration = Duration::from_millis(250);
+/// Longest wait of a report for another check of a host. Watchers may be waiting for it.
+const HOST_REPORT_DELAY: Duration = Duration::from_millis(50);
+/// Time that a TTL check must have left for its report to wait.
+const DEADLINE_MARGIN: Ttl = Ttl::seconds(3);
 
 /// Number of mean times between two requests after which no more are expected, and the shortest such silence.
 const SILENCE_GAPS: u32 = 8;
@@ -120,9 +135,110 @@ impl Gathering {
     }
 }
 
+/// Time for which a write may wait for those of other hosts. `None` if it waits for none.
+pub(super) fn host_delay(state: &State, write: Write<'_>) -> Option<Duration> {
+    if state.catalog().node_count() < MANY_NODES {
+        return None;
+    }
+    let (key, is_renewal) = match write {
+        Write::Renewal(
+            Renewal::Check { check, .. } | Renewal::HostCheck { check, .. } | Renewal::HostTiming { lease: check, .. },
+        ) => (check, true),
+        Write::Command(Command::HostTiming(timing)) => (&timing.lease, false),
+        Write::Command(Command::CheckUpdate(update)) => {
+            (&CheckKey { node: update.node.clone(), id: update.check.clone() }, false)
+        }
+        Write::Renewal(_) | Write::Command(_) => return None,
+    };
+    let is_lease = state.health().check(key)?.details.host_lease;
+    if state.check_deadline(key).is_some_and(|deadline| deadline.since(state.time()) < DEADLINE_MARGIN) {
+        return None;
+    }
+    if is_lease && is_renewal {
+        return Some(HOST_LEASE_DELAY);
+    }
+    state.is_host(&key.node).then_some(HOST_REPORT_DELAY)
+}
+
 #[cfg(test)]
 mod tests {
+    use spine_core::{
+        CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Entry, ExistingChecks, LeaseId,
+        NodeDefinition, NodeName, RULES_KNOWN, Register, Registration, Request, Scope, Status, Thresholds, Time,
+        UpdateSource, WallTime,
+    };
+
     use super::*;
+
+    fn apply(state: &mut State, time: u64, command: Command) {
+        let entry = Entry { time: Time(time), wall: WallTime(0), requests: vec![Request::internal(command)] };
+        state.apply(&entry).applied.remove(0).result.unwrap();
+    }
+
+    /// Registers a node with two TTL checks of 30 s, of which `lease` may be a host's lease.
+    fn add_node(state: &mut State, name: &str, is_host: bool) {
+        let checks = [("lease", is_host), ("disk", false)].map(|(id, is_lease)| {
+            let mut details = CheckDetails::default();
+            details.host_lease = is_lease;
+            let check = CheckDefinition {
+                id: CheckId::parse(id).unwrap(),
+                name: id.into(),
+                notes: "".into(),
+                service: None,
+                status: Some(Status::Passing),
+                output: "".into(),
+                kind: CheckKind::Ttl(Ttl::seconds(30)),
+                deregister_after: None,
+                thresholds: Thresholds::default(),
+            };
+            (check, details)
+        });
+        let register = Register {
+            node: NodeName::parse(name).unwrap(),
+            node_update: Some(NodeDefinition { address: "10.0.0.3".into(), ..NodeDefinition::default() }),
+            service: None,
+            checks: Vec::new(),
+            existing: ExistingChecks::Overwrite,
+            heartbeat: None,
+        };
+        apply(state, 0, Registration::from(register).with_checks(checks).into_command(RULES_KNOWN));
+    }
+
+    /// Delay of a report, which is sent as a renewal if it changes nothing.
+    fn delay(state: &State, node: &str, check: &str, status: Status) -> Option<Duration> {
+        let report = Command::CheckUpdate(CheckUpdate {
+            node: NodeName::parse(node).unwrap(),
+            check: CheckId::parse(check).unwrap(),
+            status,
+            output: "".into(),
+            source: UpdateSource::Service,
+            scope: Scope::Node,
+        });
+        host_delay(state, state.as_renewal(&report).as_ref().map_or(Write::Command(&report), Write::Renewal))
+    }
+
+    #[test]
+    fn only_hosts_of_a_large_fleet_wait_and_only_while_their_checks_have_time() {
+        let mut state = State::new();
+        apply(&mut state, 0, Command::RulesRaise(RULES_KNOWN));
+        for number in 1..MANY_NODES {
+            add_node(&mut state, &format!("host-{number}"), true);
+        }
+        assert_eq!(delay(&state, "host-1", "lease", Status::Passing), None);
+        add_node(&mut state, "external", false);
+        assert_eq!(delay(&state, "host-1", "lease", Status::Passing), Some(ms(250)));
+        for status in [Status::Passing, Status::Critical] {
+            assert_eq!(delay(&state, "host-1", "disk", status), Some(ms(50)));
+            assert_eq!(delay(&state, "external", "disk", status), None);
+        }
+        assert_eq!(host_delay(&state, Write::Renewal(&Renewal::Lease(LeaseId(7)))), None);
+        assert_eq!(host_delay(&state, Write::Command(&Command::OpenSession)), None);
+        let lease = CheckKey { node: NodeName::parse("host-1").unwrap(), id: CheckId::parse("lease").unwrap() };
+        let timing = Renewal::HostTiming { lease, content: None, window: Ttl(0), stamp: Time(0) };
+        assert_eq!(host_delay(&state, Write::Renewal(&timing)), Some(ms(250)));
+        apply(&mut state, 27_001, Command::Pulse);
+        assert_eq!(delay(&state, "host-1", "lease", Status::Passing), None);
+    }
 
     fn ms(count: u64) -> Duration {
         Duration::from_millis(count)

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     NodeRegistry,
-    admission::Authorizer,
+    admission::{Authorized, Authorizer},
     ask::{Envelope, Pending, PendingRequest},
     requester::Requester,
 };
@@ -82,7 +82,7 @@ impl NodeRegistry {
     /// Another node that leads may lack the keys with which this one has verified the client's JWT. It
     /// refuses the request then, without proposing it, and begins to fetch them. So the request is sent again
     /// until it has them.
-    pub(super) async fn submit_retrying_for_jwt_keys<Q: Clone, A>(
+    pub(super) async fn submit_retrying_for_jwt_keys<Q: Authorized + Clone, A>(
         &self,
         content: Q,
         envelope: Envelope,

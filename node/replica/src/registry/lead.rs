@@ -14,9 +14,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
     admission::{self, Admission, RestoreRoom},
-    ask::{Pending, PendingRequest, TURN_EVERY, WaitingClient, outcome_unknown, put_back},
-    batcher::Batcher,
+    ask::{Pending, PendingRenewal, PendingRequest, TURN_EVERY, WaitingClient, outcome_unknown, put_back},
+    batcher::{Batcher, SentCommands},
     clock::Lag,
+    intake::BatchSize,
     numbers::{self, CommandFate, RequestNumbering},
     outage::{Delays, OutageClock},
     submit::{StopReason, Submitter},
@@ -49,9 +50,10 @@ const IDLE_TURN_EVERY: Duration = Duration::from_millis(200);
 /// Content of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EntryKind {
-    /// This number of clients' commands.
-    Commands(usize),
-    Renewals,
+    /// Commands of clients.
+    Commands(SentCommands),
+    /// This number of renewals.
+    Renewals(usize),
     /// Renewals by the leader after an outage.
     Extensions,
     Duty,
@@ -160,7 +162,7 @@ impl LeaderWriter {
         self.refresh_memory();
         if self.hub.newest().index() == Index(0) {
             // A new cluster gets its feature level before anything else.
-            self.do_duties(&batcher).await;
+            self.do_duties(&mut batcher).await;
         }
         let mut turns = self.consensus.every(TURN_EVERY);
         let mut idle_turns = self.consensus.every(IDLE_TURN_EVERY);
@@ -169,10 +171,10 @@ impl LeaderWriter {
             if leader_now != Some((self.node, self.term)) {
                 return StopReason::LeaderChanged;
             }
-            batcher.queue.take_arrived();
-            self.send_commands(&mut batcher, numbering).await;
+            batcher.queue.take_returned();
             self.send_renewals(&mut batcher).await;
-            self.do_duties(&batcher).await;
+            self.send_commands(&mut batcher, numbering).await;
+            self.do_duties(&mut batcher).await;
             self.send_extensions(&batcher).await;
             if batcher.queue.is_done() && self.in_flight == 0 {
                 return StopReason::Drained;
@@ -198,28 +200,27 @@ impl LeaderWriter {
         !has_work && !state.next_deadline().is_some_and(is_near)
     }
 
-    /// Returns whether another entry may be proposed now.
+    /// Returns whether another entry with commands may be proposed now.
     fn has_room(&self, batcher: &Batcher<'_>) -> bool {
-        self.in_flight < self.in_flight_max && !batcher.is_paused()
+        self.in_flight < self.in_flight_max && batcher.has_room_for_commands()
     }
 
     /// Proposes entries while there are commands, and room for more entries in flight.
     async fn send_commands(&mut self, batcher: &mut Batcher<'_>, numbering: &mut RequestNumbering) {
         let session = self.session(batcher, numbering).await;
-        while self.has_room(batcher) && !batcher.queue.commands.is_empty() {
+        while self.has_room(batcher) && batcher.has_commands() {
             if batcher.holds_commands(self.in_flight >= BUSY_ENTRIES) {
                 break;
             }
-            if let Some(session) = &session {
-                // Commands for which no number is free are proposed without one.
-                batcher.number_commands(session);
-            }
+            // Commands for which no number is free are proposed without one.
+            batcher.draw_commands(session.as_ref());
             let batch = batcher.take_commands(limits::ENTRY_REQUESTS_MAX);
             if batch.is_empty() {
                 break;
             }
             let state = self.hub.newest();
-            self.in_flight_max = self.admission.entries_in_flight_max(&state);
+            self.admission.measure(&state);
+            self.in_flight_max = self.admission.entries_in_flight_max();
             let mut admitted = self.admission.admit(batch, &state, &mut batcher.queue.commands);
             let excess = admission::take_excess(&mut admitted, self.admission.request_bytes_max);
             put_back(&mut batcher.queue.commands, excess);
@@ -229,11 +230,11 @@ impl LeaderWriter {
             if admitted.is_empty() {
                 continue;
             }
+            let sent = batcher.commands_sent(&admitted);
             let (requests, clients): (Vec<_>, Vec<_>) =
                 admitted.into_iter().map(|Pending { content, client }| (*content, client)).unzip();
             let back = batcher.queue.give_back.clone();
-            batcher.commands_sent(requests.len());
-            self.propose(EntryKind::Commands(requests.len()), requests, move |result, requests| {
+            self.propose(EntryKind::Commands(sent), requests, move |result, requests| {
                 answer_commands(result, clients, requests, &back);
             })
             .await;
@@ -247,7 +248,7 @@ impl LeaderWriter {
         batcher: &Batcher<'_>,
         numbering: &mut RequestNumbering,
     ) -> Option<Arc<Session>> {
-        if batcher.queue.commands.is_empty() || self.members.len() < 2 || !self.has_room(batcher) {
+        if !batcher.has_commands() || self.members.len() < 2 || !self.has_room(batcher) {
             return None;
         }
         match self.opening.as_mut().map(oneshot::Receiver::try_recv) {
@@ -274,24 +275,40 @@ impl LeaderWriter {
     }
 
     async fn send_renewals(&mut self, batcher: &mut Batcher<'_>) {
-        let admitted = loop {
+        // The next batch follows at once only if all renewals of this one are refused.
+        loop {
             let batch = batcher.take_renewals();
             if batch.is_empty() {
                 return;
             }
-            let mut admitted = self.admission.admit(batch, &self.hub.newest(), &mut batcher.queue.renewals);
-            if !admitted.is_empty() {
-                let excess = admission::take_excess(&mut admitted, self.admission.request_bytes_max);
-                put_back(&mut batcher.queue.renewals, excess);
-                break admitted;
-            }
-            batcher.renewals_landed();
-        };
+            self.propose_renewals(batch, batcher).await;
+        }
+    }
+
+    /// Proposes all renewals that wait, so that a pulse which follows them in the log ends nothing of theirs.
+    async fn send_all_renewals(&mut self, batcher: &mut Batcher<'_>) {
+        batcher.queue.take_returned();
+        batcher.queue.draw_renewals(BatchSize::ALL);
+        while !batcher.queue.renewals.is_empty() {
+            let batch = batcher.take_drawn_renewals();
+            self.propose_renewals(batch, batcher).await;
+        }
+    }
+
+    async fn propose_renewals(&mut self, batch: Vec<PendingRenewal>, batcher: &mut Batcher<'_>) {
+        let mut admitted = self.admission.admit(batch, &self.hub.newest(), &mut batcher.queue.renewals);
+        if admitted.is_empty() {
+            return;
+        }
+        let excess = admission::take_excess(&mut admitted, self.admission.request_bytes_max);
+        put_back(&mut batcher.queue.renewals, excess);
+        let count = admitted.len();
+        batcher.renewals_sent(count);
         let (renewals, clients): (Vec<_>, Vec<_>) =
             admitted.into_iter().map(|Pending { content, client }| (content, client)).unzip();
         let command = Request::internal(Command::Renew(renewals));
         let back = batcher.queue.give_back.clone();
-        self.propose(EntryKind::Renewals, vec![command], move |result, requests| {
+        self.propose(EntryKind::Renewals(count), vec![command], move |result, requests| {
             answer_renewals(result, clients, requests, &back);
         })
         .await;
@@ -357,7 +374,7 @@ impl LeaderWriter {
         (composition.phase == Phase::Settled).then(|| agreed(&requests, &voters)).flatten()
     }
 
-    async fn do_duties(&mut self, batcher: &Batcher<'_>) {
+    async fn do_duties(&mut self, batcher: &mut Batcher<'_>) {
         let now = self.update_time();
         self.refresh_servers(now);
         if batcher.is_paused() {
@@ -383,6 +400,10 @@ impl LeaderWriter {
             Some(Duty::Pulses(count)) => vec![Request::internal(Command::Pulse); count],
             Some(Duty::Stamp) => Vec::new(),
         };
+        drop(state);
+        if requests.first().is_some_and(|request| matches!(request.command, Command::Pulse)) {
+            self.send_all_renewals(batcher).await;
+        }
         let kind = if requests.is_empty() { EntryKind::Other } else { EntryKind::Duty };
         self.propose(kind, requests, |result, requests| match result {
             Ok(applied) => {
@@ -440,9 +461,9 @@ impl LeaderWriter {
         }
         match landed.kind {
             EntryKind::Other => {}
-            EntryKind::Commands(count) => batcher.commands_landed(count),
-            EntryKind::Renewals => {
-                batcher.renewals_landed();
+            EntryKind::Commands(sent) => batcher.commands_landed(sent, landed.refused),
+            EntryKind::Renewals(count) => {
+                batcher.renewals_landed(count);
                 self.duties.renewals_applied();
             }
             EntryKind::Extensions => self.time.extensions_landed(landed.refused),

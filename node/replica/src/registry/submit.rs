@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{
     admission::Admission, ask::RequestQueue, batcher::Batcher, follow::Forwarder, gather::WaitLimits,
-    lead::LeaderWriter, outage::OutageClock,
+    lead::LeaderWriter, outage::OutageClock, window::Window,
 };
 use crate::{
     condition::PeerStatus,
@@ -74,8 +74,10 @@ impl Submitter {
     async fn lead(&mut self, term: u64, leader_watch: &mut watch::Receiver<Option<Leader>>) -> StopReason {
         match self.take_lead(term, leader_watch).await {
             Ok(leading) => {
-                let batcher =
-                    Batcher::new(&mut self.queue, self.admission.request_bytes_max, WaitLimits::RENEWALS);
+                // A heartbeat is 100 ms, or longer than a round trip between distant servers.
+                let window = Window::new(self.consensus.timing().heartbeat());
+                let bytes_max = self.admission.request_bytes_max;
+                let batcher = Batcher::new(&mut self.queue, bytes_max, window, WaitLimits::RENEWALS);
                 let stop = leading.run(batcher, leader_watch, &mut self.forwarder.numbering).await;
                 tracing::info!("this node does not lead any more");
                 stop
@@ -107,7 +109,7 @@ impl Submitter {
                 if let Err(error) = confirmed {
                     tracing::debug!(error, "not leading yet");
                     tokio::time::sleep(CONFIRM_AGAIN).await;
-                    self.queue.take_arrived();
+                    self.queue.take_returned();
                     self.queue.remove_abandoned(Instant::now());
                     return Err(StopReason::LeaderChanged);
                 }
@@ -135,7 +137,7 @@ pub(super) async fn wait_for_leader(
         if leader_watch.borrow_and_update().is_some() {
             return StopReason::LeaderChanged;
         }
-        queue.take_arrived();
+        queue.take_returned();
         queue.return_forwarded();
         if queue.is_done() {
             return StopReason::Drained;

@@ -10,6 +10,7 @@ mod forward;
 mod governance;
 mod grants;
 mod history;
+mod load;
 mod members;
 mod node;
 mod node_end;

@@ -357,6 +357,74 @@ async fn a_pause_of_the_node_ends_no_lease() {
     node.stop().await.unwrap();
 }
 
+/// Monotonic clock that moves only on demand, once it was first moved.
+#[derive(Debug, Default)]
+struct SteppedClock {
+    real: spine_replica::world::clock::OsClock,
+    stopped_at: Mutex<Option<Duration>>,
+}
+
+impl SteppedClock {
+    fn step(&self, ms: u64) {
+        *self.stopped_at.lock().unwrap().get_or_insert(self.real.monotonic()) += Duration::from_millis(ms);
+    }
+}
+
+impl Clock for SteppedClock {
+    fn monotonic(&self) -> Duration {
+        self.stopped_at.lock().unwrap().unwrap_or_else(|| self.real.monotonic())
+    }
+    fn wall(&self) -> WallTime {
+        self.real.wall()
+    }
+}
+
+/// The renewal comes after the deadline for which the leader has planned a pulse, and behind a batch in flight.
+#[tokio::test]
+async fn a_pulse_ends_no_lease_whose_renewal_waits_at_the_leader() {
+    const PATIENCE: Duration = Duration::from_secs(30);
+    let directory = tempfile::tempdir().unwrap();
+    let (gate, clock) = (GatedDisk::default(), Arc::new(SteppedClock::default()));
+    let world = World { files: Arc::new(gate.clone()), clock: clock.clone(), ..World::real() };
+    let node = start_in(directory.path(), world).await;
+    let registry = node.registry();
+    announced(&*registry).await;
+    clock.step(0);
+    let [dead, living, busy] = [1, 2, 3].map(LeaseId);
+    for (id, ttl) in [(dead, 2_000), (living, 2_500), (busy, 60_000)] {
+        propose(&*registry, Command::LeaseGrant(LeaseGrant { id, ttl: Ttl(ttl) })).await;
+    }
+    for step in 0..4 {
+        clock.step(450);
+        write(&*registry, "tick", step.to_string()).await;
+    }
+    gate.set_shut(true);
+    let patient = Context { deadline: Instant::now() + 4 * PATIENCE, ..cx() };
+    let entries = registry.status().last_log;
+    let proposed = |count| until_true("it is proposed", PATIENCE, {
+        let registry = registry.clone();
+        async move || registry.status().last_log >= entries + count
+    });
+    // After a batch of several renewals, the next one waits a moment for more.
+    let mut batch = futures::future::join_all((0..8).map(|_| registry.renew(&patient, Renewal::Lease(busy))));
+    assert!(futures::poll!(&mut batch).is_pending());
+    proposed(1).await;
+    let mut renewal = registry.renew(&patient, Renewal::Lease(living));
+    let mut ticks = ["dead", "living"].map(|value| registry.propose(&patient, put("tick", value)));
+    for (count, tick) in (2..).zip(&mut ticks) {
+        clock.step(450);
+        assert!(futures::poll!(tick).is_pending());
+        proposed(count).await;
+        assert!(futures::poll!(&mut renewal).is_pending());
+    }
+    gate.set_shut(false);
+    assert_eq!(renewal.await, Ok(Renewed::Until(Some(Ttl(2_500)))));
+    until_true("the other lease ends", PATIENCE, async || registry.hub().newest().lease_deadline(dead).is_none())
+        .await;
+    assert!(registry.hub().newest().lease_deadline(living).is_some());
+    node.stop().await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_not_ready_shows_no_stale_state() {
     let directory = tempfile::tempdir().unwrap();

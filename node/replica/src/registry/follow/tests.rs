@@ -1,17 +1,14 @@
 //! Tests of forwarding to a leader that is made of channels.
 
 use async_trait::async_trait;
-use spine_core::{Dialect, Entry, Outcome, RequestId, SessionId, State, Time, WallTime};
-use spine_registry::registry::Credential;
-use tokio::{
-    sync::{Semaphore, oneshot},
-    task::JoinHandle,
-};
+use spine_core::{Dialect, Entry, LeaseGrant, LeaseId, Outcome, RenewalRequest, RequestId, SessionId, Time, Ttl, WallTime, access::Authorization, work::Work};
+use spine_registry::{fair::Client, registry::Credential};
+use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::*;
 use crate::{
     raft::ReadError,
-    registry::{PendingAnswer, ask::Envelope, submit},
+    registry::{PendingAnswer, ask::Envelope, intake::{Intake, Ticket}, submit},
     world::rng::OsRng,
 };
 
@@ -55,8 +52,10 @@ impl LeaderClient for Fake {
         answers.await.unwrap_or(Err(CallError::Lost("dropped".into())))
     }
 
-    async fn propose_renewals(&self, _: &Leader, _: Vec<proto::Forwarded>, _: Duration) -> CallResult {
-        Err(CallError::NotSent("nobody renews here".into()))
+    /// Renews everything, at an index that is far ahead.
+    async fn propose_renewals(&self, _: &Leader, renewals: Vec<proto::Forwarded>, _: Duration) -> CallResult {
+        let renewed = Answered::Applied(codec::encode_row(&(Index(9), Renewed::Until(None))).into());
+        Ok(vec![proto::Answer { result: Some(renewed) }; renewals.len()])
     }
 
     async fn read_index(&self, _: &Leader, _: Duration) -> Result<u64, ReadError> {
@@ -65,8 +64,7 @@ impl LeaderClient for Fake {
 }
 
 struct Node {
-    writes: mpsc::Sender<PendingRequest>,
-    shares: Arc<Semaphore>,
+    intake: Arc<Intake>,
     calls: mpsc::UnboundedReceiver<Call>,
     leader_sender: watch::Sender<Option<Leader>>,
     applied: watch::Sender<raft::Applied>,
@@ -83,6 +81,17 @@ fn requester() -> Requester {
         credential: Some(Credential("s3cret".into())),
         address: Some("10.0.0.7:4711".into()),
         dialect: Dialect::Consul,
+    }
+}
+
+fn envelope(content_bytes: u64, within: Duration) -> Envelope {
+    Envelope {
+        requester: requester(),
+        content_bytes,
+        work: Work(0),
+        deadline: Instant::now() + within,
+        received_at: Index(0),
+        forwarded: false,
     }
 }
 
@@ -106,7 +115,7 @@ fn applied(index: u64, result: Result<Outcome, Rejection>) -> Answered {
 impl Node {
     /// A node that follows server 1.
     fn start() -> Self {
-        let (writes, asked) = mpsc::channel(100);
+        let intake = Intake::new();
         let (tell_call, calls) = mpsc::unbounded_channel();
         let (leader_sender, mut leader_watch) = watch::channel(Some(leader(1)));
         let (tell_applied, applied) = watch::channel(at(0));
@@ -114,10 +123,11 @@ impl Node {
             leader_client: Arc::new(Fake(tell_call)),
             applied,
             bytes_max: 1 << 20,
+            call_time: Duration::from_millis(200),
             numbering: RequestNumbering::default(),
             rng: Arc::new(OsRng),
         };
-        let mut queue = RequestQueue::new(asked);
+        let mut queue = RequestQueue::new(intake.clone());
         let task = tokio::spawn(async move {
             loop {
                 let leader = leader_watch.borrow_and_update().clone();
@@ -131,8 +141,7 @@ impl Node {
             }
         });
         Self {
-            writes,
-            shares: Arc::new(Semaphore::new(1_000)),
+            intake,
             calls,
             leader_sender,
             applied: tell_applied,
@@ -158,18 +167,14 @@ impl Node {
     }
 
     fn ask(&self, within: Duration, forwarded: bool) -> PendingAnswer<Applied> {
-        let deadline = Instant::now() + within;
-        let share = self.shares.clone().try_acquire_owned().unwrap();
-        let content = Box::new(Request::internal(Command::RulesRaise(1)));
-        let envelope = Envelope {
-            requester: requester(),
-            content_bytes: 100,
-            deadline,
-            received_at: Index(0),
-            forwarded,
-        };
-        let (ask, waiting) = Pending::new(content, envelope, share);
-        self.writes.try_send(PendingRequest::Command(ask)).ok().unwrap();
+        self.submit(Envelope { forwarded, ..envelope(100, within) }, Ticket { client: Client::Local, gathers_until: None })
+    }
+
+    fn submit(&self, envelope: Envelope, ticket: Ticket) -> PendingAnswer<Applied> {
+        let deadline = envelope.deadline;
+        let content = Box::new(Request::internal(Command::QuotaSet(envelope.content_bytes)));
+        let (ask, waiting) = Pending::new(content, envelope);
+        self.intake.push(PendingRequest::Command(ask), ticket).unwrap();
         PendingAnswer { waiting, deadline }
     }
 
@@ -218,6 +223,38 @@ async fn requests_that_arrive_during_calls_share_the_next_call() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_flood_waits_at_the_follower_and_another_client_is_first_in_the_next_call() {
+    let mut node = Node::with_session(7).await;
+    let ticket = |client| Ticket { client, gathers_until: None };
+    let large = limits::IN_FLIGHT_BYTES_MIN / 2;
+    let _flood: Vec<_> = (0..50).map(|_| node.submit(envelope(large, WITHIN), ticket(Client::Others))).collect();
+    let (first, _second) = (node.call().await, node.call().await);
+    let _other = node.submit(envelope(100, WITHIN), ticket(Client::Local));
+    node.no_call().await;
+    first.reply(|| applied(2, Ok(Outcome::MemberUp)));
+    assert_eq!(node.call().await.requests[0].command, Command::QuotaSet(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_of_hosts_gather_until_their_time_or_until_another_write_comes() {
+    let mut node = Node::with_session(7).await;
+    for is_joined in [false, true] {
+        let (began, time) = (Instant::now(), Duration::from_millis(50));
+        let mut asked = Vec::new();
+        for _ in 0..3 {
+            let ticket = Ticket { client: Client::Others, gathers_until: Some(Instant::now() + time) };
+            asked.push(node.submit(envelope(100, WITHIN), ticket));
+            tokio::time::sleep(time / 5).await;
+        }
+        asked.extend(is_joined.then(|| node.ask(WITHIN, false)));
+        let call = node.call().await;
+        assert_eq!(call.requests.len(), asked.len());
+        assert_eq!(began.elapsed(), if is_joined { time * 3 / 5 } else { time });
+        call.reply(|| applied(1, Ok(Outcome::MemberUp)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_leader_learns_who_sent_a_request() {
     let mut node = Node::with_session(7).await;
     let asked = node.ask(WITHIN, false);
@@ -238,6 +275,22 @@ async fn a_client_is_answered_once_its_request_is_applied_here() {
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut answer).await.is_err());
     node.applied.send_replace(at(5));
     assert_eq!(answer.await.unwrap().index, Index(5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_waits_for_a_lagging_node_only_if_that_lacks_the_lease() {
+    let node = Node::start();
+    let grant = Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl: Ttl::seconds(10) });
+    node.applied.send_modify(|applied| {
+        applied.state.apply(&Entry { time: Time(0), wall: WallTime(0), requests: vec![Request::internal(grant)] });
+    });
+    for (id, is_answered) in [(1, true), (2, false)] {
+        let renewal = RenewalRequest { authorization: Authorization::default(), renewal: Renewal::Lease(LeaseId(id)) };
+        let (pending, waiting) = Pending::new(renewal, envelope(20, WITHIN));
+        let ticket = Ticket { client: Client::Local, gathers_until: None };
+        node.intake.push(PendingRequest::Renewal(pending), ticket).unwrap();
+        assert_eq!(matches!(waiting.answer.await, Ok(Ok(_))), is_answered);
+    }
 }
 
 #[tokio::test(start_paused = true)]

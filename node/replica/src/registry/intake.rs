@@ -1,0 +1,251 @@
+//! Requests that wait for their turn. The tasks of clients add them, and the task that handles writes draws them.
+//!
+//! Commands and renewals each have a [`FairQueue`] and a capacity of their own. A request holds its shares of
+//! that capacity until it is answered. When none are free, the client with the largest backlog loses its newest
+//! requests. No request in here was proposed by this node, so such a refusal is certain.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use parking_lot::Mutex;
+use spine_core::{Applied, Index, RenewalRequest, Renewed, Request};
+use spine_registry::{
+    Error,
+    fair::{Client, Cost, FairQueue},
+};
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::Instant,
+};
+
+use super::ask::{Pending, PendingCommand, PendingRenewal, PendingRequest};
+use crate::limits;
+
+/// Requests that wait for their turn.
+pub(super) struct Intake {
+    lines: Mutex<Lines>,
+    /// Wakes the task that handles writes.
+    changed: Notify,
+}
+
+struct Lines {
+    commands: Line<Box<Request>, Applied>,
+    renewals: Line<RenewalRequest, (Index, Renewed)>,
+    is_closed: bool,
+}
+
+/// Place that a request asks for.
+#[derive(Clone, Debug)]
+pub(super) struct Ticket {
+    /// Client that the request counts for.
+    pub(super) client: Client,
+    /// Time until which the request may wait for others that share its batch. `None`: it waits for none.
+    pub(super) gathers_until: Option<Instant>,
+}
+
+/// Summary of the waiting requests of one kind.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Queued {
+    pub(super) len: usize,
+    /// Earliest [`Ticket::gathers_until`] of them.
+    pub(super) gathers_until: Option<Instant>,
+}
+
+/// Bounds of a batch. Its first request may have any weight.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchSize {
+    pub(super) count: usize,
+    pub(super) weight: u64,
+}
+
+impl Intake {
+    pub(super) fn new() -> Arc<Self> {
+        let lines = Lines {
+            commands: Line::new("requests in progress", limits::SUBMIT_SHARES, limits::SUBMIT_SHARES),
+            renewals: Line::new("renewals in progress", limits::RENEWAL_SHARES, limits::CLIENT_RENEWAL_SHARES_MAX),
+            is_closed: false,
+        };
+        Arc::new(Self { lines: Mutex::new(lines), changed: Notify::new() })
+    }
+
+    /// Adds a request. Requests of a client with a larger backlog may be refused for it.
+    ///
+    /// # Errors
+    /// There is no room for the request, or the intake is closed.
+    pub(super) fn push(&self, request: PendingRequest, ticket: Ticket) -> Result<(), Error> {
+        let mut lines = self.lines.lock();
+        if lines.is_closed {
+            return Err(Error::ShuttingDown);
+        }
+        let is_news = match request {
+            PendingRequest::Command(pending) => lines.commands.push(pending, ticket)?,
+            PendingRequest::Renewal(pending) => lines.renewals.push(pending, ticket)?,
+        };
+        drop(lines);
+        if is_news {
+            self.changed.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Refuses further requests. Those that wait can still be drawn.
+    pub(super) fn close(&self) {
+        self.lines.lock().is_closed = true;
+        self.changed.notify_one();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.lines.lock().is_closed
+    }
+
+    /// Waits until the intake is closed, or a request has arrived that may change when the next batch is due.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    pub(super) fn commands(&self) -> Queued {
+        self.lines.lock().commands.queued()
+    }
+
+    pub(super) fn renewals(&self) -> Queued {
+        self.lines.lock().renewals.queued()
+    }
+
+    /// Moves the commands whose turn it is to the end of `next`, until that is a batch of this size.
+    pub(super) fn draw_commands(&self, next: &mut VecDeque<PendingCommand>, size: BatchSize) {
+        self.lines.lock().commands.draw(next, size);
+    }
+
+    /// Does the same for renewals.
+    pub(super) fn draw_renewals(&self, next: &mut VecDeque<PendingRenewal>, size: BatchSize) {
+        self.lines.lock().renewals.draw(next, size);
+    }
+
+    /// Removes the requests whose clients no longer wait.
+    pub(super) fn remove_abandoned(&self, now: Instant) {
+        let mut lines = self.lines.lock();
+        let commands = lines.commands.waiting.extract(|pending| !pending.client.is_waiting(now));
+        let renewals = lines.renewals.waiting.extract(|pending| !pending.client.is_waiting(now));
+        // Freeing large values takes time, for which no client should wait.
+        drop(lines);
+        drop((commands, renewals));
+    }
+
+    /// Refuses the requests that other servers forwarded, because this node doesn't lead.
+    pub(super) fn return_forwarded(&self) {
+        let mut lines = self.lines.lock();
+        lines.commands.return_forwarded();
+        lines.renewals.return_forwarded();
+    }
+}
+
+/// Waiting requests of one kind.
+struct Line<Q, A> {
+    /// It has no capacity of its own, because the shares also count the requests that have left it.
+    waiting: FairQueue<Pending<Q, A>, Source>,
+    shares: Arc<Semaphore>,
+    /// Name of the requests in errors.
+    what: &'static str,
+    capacity: u64,
+    /// Shares that the waiting requests of one client may hold.
+    backlog_max: u64,
+    gathers_until: Option<Instant>,
+    may_have_forwarded: bool,
+}
+
+/// Owner of a place in the order of turns.
+///
+/// A client's forwarded requests don't wait behind those that it sent to the leader itself: their call is
+/// answered as a whole, so they would hold up other clients of the follower. They have had their turn there,
+/// and a follower forwards only as much as is answered soon.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    client: Client,
+    is_forwarded: bool,
+}
+
+impl<Q, A> Line<Q, A> {
+    fn new(what: &'static str, capacity: usize, backlog_max: usize) -> Self {
+        Self {
+            waiting: FairQueue::new(u64::MAX),
+            shares: Arc::new(Semaphore::new(capacity)),
+            what,
+            capacity: capacity as u64,
+            backlog_max: backlog_max as u64,
+            gathers_until: None,
+            may_have_forwarded: false,
+        }
+    }
+
+    /// Adds a request. Returns false if it only gathers with others, and no longer than they do.
+    fn push(&mut self, mut pending: Pending<Q, A>, ticket: Ticket) -> Result<bool, Error> {
+        let envelope = &pending.client.envelope;
+        let source = Source { client: ticket.client, is_forwarded: envelope.forwarded };
+        // Apart from its weight, each request costs about as much as a share of bytes.
+        let work = envelope.weight() + limits::SUBMIT_SHARE_BYTES;
+        let size = envelope.bytes() / limits::SUBMIT_SHARE_BYTES + 1;
+        let backlog = self.waiting.backlog(&source) + size;
+        if backlog > self.backlog_max {
+            return Err(self.overloaded(self.backlog_max));
+        }
+        let shares = u32::try_from(size).unwrap_or(u32::MAX);
+        pending.client.share = loop {
+            if let Ok(share) = self.shares.clone().try_acquire_many_owned(shares) {
+                break Some(share);
+            }
+            if self.waiting.largest().is_none_or(|(_, largest)| largest <= backlog) {
+                return Err(self.overloaded(self.capacity));
+            }
+            if let Some(displaced) = self.waiting.pop_largest() {
+                displaced.client.refuse(self.overloaded(self.capacity));
+            }
+        };
+        let is_earliest = self.waiting.is_empty() || ticket.gathers_until < self.gathers_until;
+        if is_earliest {
+            self.gathers_until = ticket.gathers_until;
+        }
+        self.may_have_forwarded |= source.is_forwarded;
+        let refused = self.waiting.push(&source, Cost { work, size }, pending);
+        debug_assert!(refused.is_empty(), "only the shares bound the queue");
+        Ok(is_earliest || ticket.gathers_until.is_none())
+    }
+
+    fn overloaded(&self, limit: u64) -> Error {
+        Error::Overloaded { what: self.what.into(), limit }
+    }
+
+    fn queued(&self) -> Queued {
+        let len = self.waiting.len();
+        Queued { len, gathers_until: self.gathers_until.filter(|_| len > 0) }
+    }
+
+    fn draw(&mut self, next: &mut VecDeque<Pending<Q, A>>, size: BatchSize) {
+        let now = Instant::now();
+        let weight_of = |pending: &Pending<Q, A>| pending.client.envelope.weight();
+        let mut weight: u64 = next.iter().take(size.count).map(weight_of).sum();
+        while next.len() < size.count
+            && self.waiting.peek().is_some_and(|first| next.is_empty() || weight + weight_of(first) <= size.weight)
+            && let Some(pending) = self.waiting.pop()
+        {
+            if pending.client.is_waiting(now) {
+                weight += weight_of(&pending);
+                next.push_back(pending);
+            }
+        }
+    }
+
+    fn return_forwarded(&mut self) {
+        if std::mem::take(&mut self.may_have_forwarded) {
+            for pending in self.waiting.extract(|pending| pending.client.envelope.forwarded) {
+                pending.client.refuse(Error::NoLeader);
+            }
+        }
+    }
+}
+
+impl BatchSize {
+    /// Size of a batch that takes all requests.
+    pub(super) const ALL: Self = Self { count: usize::MAX, weight: u64::MAX };
+}
+
+#[cfg(test)]
+mod tests;

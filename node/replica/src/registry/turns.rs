@@ -1,0 +1,107 @@
+//! Entry of a request into the [intake](super::intake): its client, its work, and the time for which it may gather.
+//!
+//! All of this is found on the task of the request, because there is only one task for all writes.
+
+use std::ops::Range;
+
+use parking_lot::Mutex;
+use spine_core::{Command, State, limits::ENTRY_WORK_MAX, work::Work};
+use spine_registry::{
+    Error,
+    access::{Sender, Write},
+    fair::Client,
+};
+use tokio::time::Instant;
+
+use super::{
+    NodeRegistry, PendingAnswer,
+    admission::Authorized,
+    ask::{Envelope, Pending, PendingRequest},
+    gather,
+    intake::Ticket,
+};
+use crate::limits::SUBMIT_SHARES;
+
+/// Estimated work of a config entry. Counting it would compile discovery chains.
+const CONFIG_ENTRY_WORK: Work = Work(ENTRY_WORK_MAX / 32);
+
+impl NodeRegistry {
+    /// Queues a request for the task that handles writes. One of this node's own clients must be valid.
+    pub(super) fn submit<Q: Authorized, A>(
+        &self,
+        content: Q,
+        mut envelope: Envelope,
+    ) -> Result<PendingAnswer<A>, Error>
+    where
+        PendingRequest: From<Pending<Q, A>>,
+    {
+        let state = self.hub.newest();
+        let sender = Sender::from(&envelope.requester);
+        let mut ticket = Ticket { client: Client::of_sender(&self.access, &state, sender), gathers_until: None };
+        let deadline = envelope.deadline;
+        // A forwarded request has waited at its own server. Another wait would delay its whole call.
+        if !envelope.forwarded {
+            if let Some(delay) = gather::host_delay(&state, content.write()) {
+                let now = Instant::now();
+                ticket.gathers_until = Some(now + delay.min(deadline.saturating_duration_since(now) / 4));
+            }
+            // Counting is work too, which nobody gets whose writes are all refused.
+            if let Write::Command(command) = content.write()
+                && self.access.may_write(&state, sender)
+            {
+                envelope.work = expected_work(command, &state);
+            }
+        }
+        let (pending, waiting) = Pending::new(content, envelope);
+        self.intake.push(pending.into(), ticket)?;
+        Ok(PendingAnswer { waiting, deadline })
+    }
+}
+
+/// Time at which a write of this node's own clients was last answered with its outcome.
+#[derive(Debug, Default)]
+pub(super) struct LastWrite(Mutex<Option<Instant>>);
+
+impl LastWrite {
+    /// Notes the answer to a write, and corrects the error of one whose turn didn't come in its time to `wait`. If
+    /// others succeeded in the second half of that, there is a leader, and the client should slow down.
+    pub(super) fn explain<A>(&self, answer: Result<A, Error>, wait: Range<Instant>, now: Instant) -> Result<A, Error> {
+        if answer.is_ok() {
+            *self.0.lock() = Some(now);
+        } else if matches!(answer, Err(Error::NoLeader))
+            && now >= wait.end
+            && *self.0.lock() > Some(wait.start + (now - wait.start) / 2)
+        {
+            return Err(Error::Overloaded { what: "requests in progress".into(), limit: SUBMIT_SHARES as u64 });
+        }
+        answer
+    }
+}
+
+/// Work by which a valid command takes its turn.
+fn expected_work(command: &Command, state: &State) -> Work {
+    if matches!(command, Command::ConfigEntry(_)) {
+        return CONFIG_ENTRY_WORK;
+    }
+    // The leader counts as far as this before it refuses the command.
+    state.check_work(command).unwrap_or(Work(ENTRY_WORK_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_write_that_had_no_turn_while_others_succeeded_is_told_of_the_overload() {
+        let began = Instant::now();
+        let at = |seconds| began + Duration::from_secs(seconds);
+        for (written, ended, is_overload) in [(4, 5, true), (1, 5, false), (3, 4, false)] {
+            let last = LastWrite::default();
+            last.explain(Ok(()), began..at(5), at(written)).unwrap();
+            let answer = last.explain::<()>(Err(Error::NoLeader), began..at(5), at(ended));
+            assert_eq!(matches!(answer, Err(Error::Overloaded { .. })), is_overload, "{written} {ended}");
+        }
+    }
+}
