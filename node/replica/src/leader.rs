@@ -343,7 +343,10 @@ crate::renamed! {
 
 #[cfg(test)]
 mod tests {
-    use spine_core::{Entry, Guard, LeaseGrant, LeaseId, Put, RULES_KNOWN, Repeat, Request, Revision, Ttl, access::Authorization};
+    use spine_core::{
+        Entry, Guard, LeaseGrant, LeaseId, Put, RULES_KNOWN, Repeat, Request, Revision, Ttl,
+        access::Authorization,
+    };
 
     use super::{applied::apply, *};
 

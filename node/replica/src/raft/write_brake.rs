@@ -45,6 +45,11 @@ impl WriteBrake {
         (!left.is_zero()).then(|| left.min(PAUSE))
     }
 
+    /// Bytes that may pass now, and the time after which to ask again for more. `None` if any number may.
+    pub(crate) fn room(&self) -> Option<(u64, Duration)> {
+        self.delay(STEP_BYTES).map(|delay| ((STEP_BYTES - 1 - self.bytes_since_step) as u64, delay))
+    }
+
     /// Counts bytes that have passed.
     pub(crate) fn passed(&mut self, bytes: usize) {
         self.bytes_since_step += bytes;

@@ -340,7 +340,8 @@ pub(super) fn take_batch<Q, A>(
     let mut drafted = Vec::new();
     let mut weight = 0;
     while drafted.len() < size.count {
-        let fits = |next: &mut Pending<Q, A>| weight == 0 || weight + next.client.envelope.weight() <= size.weight;
+        let fits =
+            |next: &mut Pending<Q, A>| weight == 0 || weight + next.client.envelope.weight() <= size.weight;
         let Some(pending) = waiting.pop_front_if(fits) else {
             break;
         };

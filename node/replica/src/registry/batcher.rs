@@ -56,6 +56,8 @@ enum Hold {
     Busy(BatchDue),
     /// All of its requests are those of hosts, which gather until this time.
     Hosts(Instant),
+    /// Its first command is too large for now. A shorter one may arrive and pass.
+    Braked(Instant),
 }
 
 impl Hold {
@@ -66,7 +68,7 @@ impl Hold {
     fn end(self) -> Instant {
         match self {
             Self::Busy(due) => due.at,
-            Self::Hosts(until) => until,
+            Self::Hosts(until) | Self::Braked(until) => until,
         }
     }
 
@@ -74,12 +76,18 @@ impl Hold {
         match self {
             Self::Busy(due) => queued.len >= due.size,
             Self::Hosts(until) => queued.gathers_until < Some(until),
+            Self::Braked(_) => true,
         }
     }
 }
 
 impl<'a> Batcher<'a> {
-    pub(super) fn new(queue: &'a mut RequestQueue, bytes_max: u64, window: Window, renewals: WaitLimits) -> Self {
+    pub(super) fn new(
+        queue: &'a mut RequestQueue,
+        bytes_max: u64,
+        window: Window,
+        renewals: WaitLimits,
+    ) -> Self {
         Self {
             queue,
             bytes_max,
@@ -116,10 +124,15 @@ impl<'a> Batcher<'a> {
         self.commands_hold.is_some()
     }
 
-    /// Gives the commands of the next batch their turn, and numbers those that need it, until no number is
-    /// free. Returns how many commands are ready.
-    pub(super) fn draw_commands(&mut self, session: Option<&Arc<Session>>) -> usize {
-        self.queue.draw_commands(self.commands_size(ENTRY_REQUESTS_MAX));
+    /// Ends the next wait after this time, because no command could be drawn before.
+    pub(super) fn brake_commands(&mut self, time: Duration) {
+        self.commands_hold = Some(Hold::Braked(Instant::now() + time));
+    }
+
+    /// Gives the commands of the next batch their turn, at most `drawn_bytes` of them. Numbers those that need
+    /// it, until no number is free. Returns how many commands are ready.
+    pub(super) fn draw_commands(&mut self, session: Option<&Arc<Session>>, drawn_bytes: u64) -> usize {
+        self.queue.draw_commands(BatchSize { drawn_bytes, ..self.commands_size(ENTRY_REQUESTS_MAX) });
         let next = self.queue.commands.iter_mut().take(ENTRY_REQUESTS_MAX);
         match session {
             Some(session) => numbers::number(next, session),
@@ -130,13 +143,14 @@ impl<'a> Batcher<'a> {
     /// Takes the drawn commands: at most `count_max`, and as many as fit into a batch.
     pub(super) fn take_commands(&mut self, count_max: usize) -> Vec<PendingCommand> {
         let size = self.commands_size(count_max.min(ENTRY_REQUESTS_MAX));
-        let mut batch = take_batch(&mut self.queue.commands, size, *self.commands_taken.insert(Instant::now()));
+        let mut batch =
+            take_batch(&mut self.queue.commands, size, *self.commands_taken.insert(Instant::now()));
         batch.iter_mut().for_each(stamp_id);
         batch
     }
 
     fn commands_size(&self, count: usize) -> BatchSize {
-        BatchSize { count, weight: self.bytes_max.min(self.window.batch_weight_max()) }
+        BatchSize { count, weight: self.bytes_max.min(self.window.batch_weight_max()), ..BatchSize::ALL }
     }
 
     /// Notes that these commands are sent.
@@ -183,7 +197,7 @@ impl<'a> Batcher<'a> {
     }
 
     fn renewals_size(&self) -> BatchSize {
-        BatchSize { count: ENTRY_RENEWALS_MAX, weight: self.bytes_max }
+        BatchSize { count: ENTRY_RENEWALS_MAX, weight: self.bytes_max, ..BatchSize::ALL }
     }
 
     /// Notes that a batch with this number of renewals is sent.
@@ -218,7 +232,8 @@ impl<'a> Batcher<'a> {
     pub(super) async fn wait(&mut self, has_room_for_commands: bool) {
         let (commands, renewals) = (self.commands_hold.take(), self.renewals_hold.take());
         let may_renew = self.renewal_batches == 0;
-        let is_batch = |hold: Option<Hold>, queued: Queued| hold.map_or(queued.len > 0, |hold| hold.is_ended_by(queued));
+        let is_batch =
+            |hold: Option<Hold>, queued: Queued| hold.map_or(queued.len > 0, |hold| hold.is_ended_by(queued));
         let has_batch = |queue: &RequestQueue| {
             (has_room_for_commands && is_batch(commands, queue.queued_commands()))
                 || (may_renew && is_batch(renewals, queue.queued_renewals()))

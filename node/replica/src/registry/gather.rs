@@ -142,7 +142,9 @@ pub(super) fn host_delay(state: &State, write: Write<'_>) -> Option<Duration> {
     }
     let (key, is_renewal) = match write {
         Write::Renewal(
-            Renewal::Check { check, .. } | Renewal::HostCheck { check, .. } | Renewal::HostTiming { lease: check, .. },
+            Renewal::Check { check, .. }
+            | Renewal::HostCheck { check, .. }
+            | Renewal::HostTiming { lease: check, .. },
         ) => (check, true),
         Write::Command(Command::HostTiming(timing)) => (&timing.lease, false),
         Write::Command(Command::CheckUpdate(update)) => {
@@ -164,8 +166,8 @@ pub(super) fn host_delay(state: &State, write: Write<'_>) -> Option<Duration> {
 mod tests {
     use spine_core::{
         CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Entry, ExistingChecks, LeaseId,
-        NodeDefinition, NodeName, RULES_KNOWN, Register, Registration, Request, Scope, Status, Thresholds, Time,
-        UpdateSource, WallTime,
+        NodeDefinition, NodeName, RULES_KNOWN, Register, Registration, Request, Scope, Status, Thresholds,
+        Time, UpdateSource, WallTime,
     };
 
     use super::*;
@@ -233,7 +235,8 @@ mod tests {
         }
         assert_eq!(host_delay(&state, Write::Renewal(&Renewal::Lease(LeaseId(7)))), None);
         assert_eq!(host_delay(&state, Write::Command(&Command::OpenSession)), None);
-        let lease = CheckKey { node: NodeName::parse("host-1").unwrap(), id: CheckId::parse("lease").unwrap() };
+        let lease =
+            CheckKey { node: NodeName::parse("host-1").unwrap(), id: CheckId::parse("lease").unwrap() };
         let timing = Renewal::HostTiming { lease, content: None, window: Ttl(0), stamp: Time(0) };
         assert_eq!(host_delay(&state, Write::Renewal(&timing)), Some(ms(250)));
         apply(&mut state, 27_001, Command::Pulse);

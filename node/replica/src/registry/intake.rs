@@ -17,7 +17,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::ask::{Pending, PendingCommand, PendingRenewal, PendingRequest};
+use super::ask::{Pending, PendingCommand, PendingRenewal, PendingRequest, WaitingClient};
 use crate::limits;
 
 /// Requests that wait for their turn.
@@ -50,18 +50,25 @@ pub(super) struct Queued {
     pub(super) gathers_until: Option<Instant>,
 }
 
-/// Bounds of a batch. Its first request may have any weight.
+/// Bounds of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchSize {
     pub(super) count: usize,
+    /// Weight of its requests, which a single one may exceed.
     pub(super) weight: u64,
+    /// Bytes of the requests that get their turn for it, without an exception.
+    pub(super) drawn_bytes: u64,
 }
 
 impl Intake {
     pub(super) fn new() -> Arc<Self> {
         let lines = Lines {
             commands: Line::new("requests in progress", limits::SUBMIT_SHARES, limits::SUBMIT_SHARES),
-            renewals: Line::new("renewals in progress", limits::RENEWAL_SHARES, limits::CLIENT_RENEWAL_SHARES_MAX),
+            renewals: Line::new(
+                "renewals in progress",
+                limits::RENEWAL_SHARES,
+                limits::CLIENT_RENEWAL_SHARES_MAX,
+            ),
             is_closed: false,
         };
         Arc::new(Self { lines: Mutex::new(lines), changed: Notify::new() })
@@ -220,14 +227,18 @@ impl<Q, A> Line<Q, A> {
 
     fn draw(&mut self, next: &mut VecDeque<Pending<Q, A>>, size: BatchSize) {
         let now = Instant::now();
-        let weight_of = |pending: &Pending<Q, A>| pending.client.envelope.weight();
-        let mut weight: u64 = next.iter().take(size.count).map(weight_of).sum();
+        let mut weight: u64 =
+            next.iter().take(size.count).map(|pending| pending.client.envelope.weight()).sum();
+        let mut bytes = 0;
         while next.len() < size.count
-            && self.waiting.peek().is_some_and(|first| next.is_empty() || weight + weight_of(first) <= size.weight)
+            && let Some(Pending { client: WaitingClient { envelope, .. }, .. }) = self.waiting.peek()
+            && (next.is_empty() || weight + envelope.weight() <= size.weight)
+            && bytes + envelope.bytes() <= size.drawn_bytes
             && let Some(pending) = self.waiting.pop()
         {
             if pending.client.is_waiting(now) {
-                weight += weight_of(&pending);
+                weight += pending.client.envelope.weight();
+                bytes += pending.client.envelope.bytes();
                 next.push_back(pending);
             }
         }
@@ -244,7 +255,7 @@ impl<Q, A> Line<Q, A> {
 
 impl BatchSize {
     /// Size of a batch that takes all requests.
-    pub(super) const ALL: Self = Self { count: usize::MAX, weight: u64::MAX };
+    pub(super) const ALL: Self = Self { count: usize::MAX, weight: u64::MAX, drawn_bytes: u64::MAX };
 }
 
 #[cfg(test)]

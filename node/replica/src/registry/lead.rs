@@ -31,7 +31,7 @@ use crate::{
     leader::Policy,
     leader::{self, Duties, Duty, LastContacts, View},
     limits::ENTRIES_IN_FLIGHT_MAX,
-    raft::{Consensus, Leader, Phase, ProposeError},
+    raft::{Consensus, Leader, Phase, ProposeError, WriteBrake},
     startup::identity::Identity,
     world::clock::Clock,
 };
@@ -104,6 +104,7 @@ pub(super) struct LeaderWriter {
     policy: Policy,
     admission: Admission,
     restore_room: RestoreRoom,
+    brake: WriteBrake,
     in_flight: usize,
     in_flight_max: usize,
     /// Time at which an entry last landed, or the first of those in flight was proposed.
@@ -138,6 +139,7 @@ impl LeaderWriter {
             term,
             admission: submitter.admission.clone(),
             restore_room: RestoreRoom::default(),
+            brake: WriteBrake::new(submitter.hub.memory().clone()),
             identity,
             policy,
             in_flight: 0,
@@ -212,10 +214,14 @@ impl LeaderWriter {
             if batcher.holds_commands(self.in_flight >= BUSY_ENTRIES) {
                 break;
             }
+            let braked = self.brake.room();
             // Commands for which no number is free are proposed without one.
-            batcher.draw_commands(session.as_ref());
+            batcher.draw_commands(session.as_ref(), braked.map_or(u64::MAX, |(bytes, _)| bytes));
             let batch = batcher.take_commands(limits::ENTRY_REQUESTS_MAX);
             if batch.is_empty() {
+                if let Some((_, time)) = braked {
+                    batcher.brake_commands(time);
+                }
                 break;
             }
             let state = self.hub.newest();
@@ -230,6 +236,8 @@ impl LeaderWriter {
             if admitted.is_empty() {
                 continue;
             }
+            let bytes: u64 = admitted.iter().map(|pending| pending.client.envelope.bytes()).sum();
+            self.brake.passed(usize::try_from(bytes).expect("an entry fits into memory"));
             let sent = batcher.commands_sent(&admitted);
             let (requests, clients): (Vec<_>, Vec<_>) =
                 admitted.into_iter().map(|Pending { content, client }| (*content, client)).unzip();

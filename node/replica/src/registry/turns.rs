@@ -37,7 +37,8 @@ impl NodeRegistry {
     {
         let state = self.hub.newest();
         let sender = Sender::from(&envelope.requester);
-        let mut ticket = Ticket { client: Client::of_sender(&self.access, &state, sender), gathers_until: None };
+        let mut ticket =
+            Ticket { client: Client::of_sender(&self.access, &state, sender), gathers_until: None };
         let deadline = envelope.deadline;
         // A forwarded request has waited at its own server. Another wait would delay its whole call.
         if !envelope.forwarded {
@@ -65,14 +66,22 @@ pub(super) struct LastWrite(Mutex<Option<Instant>>);
 impl LastWrite {
     /// Notes the answer to a write, and corrects the error of one whose turn didn't come in its time to `wait`. If
     /// others succeeded in the second half of that, there is a leader, and the client should slow down.
-    pub(super) fn explain<A>(&self, answer: Result<A, Error>, wait: Range<Instant>, now: Instant) -> Result<A, Error> {
+    pub(super) fn explain<A>(
+        &self,
+        answer: Result<A, Error>,
+        wait: Range<Instant>,
+        now: Instant,
+    ) -> Result<A, Error> {
         if answer.is_ok() {
             *self.0.lock() = Some(now);
         } else if matches!(answer, Err(Error::NoLeader))
             && now >= wait.end
             && *self.0.lock() > Some(wait.start + (now - wait.start) / 2)
         {
-            return Err(Error::Overloaded { what: "requests in progress".into(), limit: SUBMIT_SHARES as u64 });
+            return Err(Error::Overloaded {
+                what: "requests in progress".into(),
+                limit: SUBMIT_SHARES as u64,
+            });
         }
         answer
     }

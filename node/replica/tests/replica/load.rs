@@ -45,8 +45,14 @@ async fn flood(registry: Arc<dyn Registry>, port: u16, values: Bytes, results: A
     for attempt in 0..usize::MAX {
         let key = format!("flood/{name}/{port}/{attempt}");
         let value = values.slice(..(1 + (usize::from(port) + attempt) * 37 % 256) << 10);
-        let put =
-            Put { key: key.clone().into(), value, flags: 0, lease: None, guard: Guard::Always, repeat: Repeat::Write };
+        let put = Put {
+            key: key.clone().into(),
+            value,
+            flags: 0,
+            lease: None,
+            guard: Guard::Always,
+            repeat: Repeat::Write,
+        };
         match registry.propose(&from("10.0.0.1", port), Command::Put(put)).await {
             Ok(_) => results.lock().unwrap().written += 1,
             Err(Error::Overloaded { .. }) => {
@@ -138,7 +144,8 @@ async fn in_a_large_fleet_the_renewal_of_a_host_waits_for_others() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path()).await;
     let registry = node.registry();
-    until_true("the feature level is raised", PATIENCE, async || registry.status().rules == RULES_KNOWN).await;
+    until_true("the feature level is raised", PATIENCE, async || registry.status().rules == RULES_KNOWN)
+        .await;
     let patient = Context { deadline: Instant::now() + PATIENCE, ..cx() };
     let hosts = (0..256).map(|number| registry.propose(&patient, host(number).into_command(RULES_KNOWN)));
     assert!(join_all(hosts).await.into_iter().all(|applied| applied.unwrap().result.is_ok()));

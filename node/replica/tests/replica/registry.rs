@@ -401,10 +401,12 @@ async fn a_pulse_ends_no_lease_whose_renewal_waits_at_the_leader() {
     gate.set_shut(true);
     let patient = Context { deadline: Instant::now() + 4 * PATIENCE, ..cx() };
     let entries = registry.status().last_log;
-    let proposed = |count| until_true("it is proposed", PATIENCE, {
-        let registry = registry.clone();
-        async move || registry.status().last_log >= entries + count
-    });
+    let proposed = |count| {
+        until_true("it is proposed", PATIENCE, {
+            let registry = registry.clone();
+            async move || registry.status().last_log >= entries + count
+        })
+    };
     // After a batch of several renewals, the next one waits a moment for more.
     let mut batch = futures::future::join_all((0..8).map(|_| registry.renew(&patient, Renewal::Lease(busy))));
     assert!(futures::poll!(&mut batch).is_pending());
@@ -419,8 +421,10 @@ async fn a_pulse_ends_no_lease_whose_renewal_waits_at_the_leader() {
     }
     gate.set_shut(false);
     assert_eq!(renewal.await, Ok(Renewed::Until(Some(Ttl(2_500)))));
-    until_true("the other lease ends", PATIENCE, async || registry.hub().newest().lease_deadline(dead).is_none())
-        .await;
+    until_true("the other lease ends", PATIENCE, async || {
+        registry.hub().newest().lease_deadline(dead).is_none()
+    })
+    .await;
     assert!(registry.hub().newest().lease_deadline(living).is_some());
     node.stop().await.unwrap();
 }

@@ -1,14 +1,22 @@
 //! Tests of forwarding to a leader that is made of channels.
 
 use async_trait::async_trait;
-use spine_core::{Dialect, Entry, LeaseGrant, LeaseId, Outcome, RenewalRequest, RequestId, SessionId, Time, Ttl, WallTime, access::Authorization, work::Work};
+use spine_core::{
+    Dialect, Entry, LeaseGrant, LeaseId, Outcome, RenewalRequest, RequestId, SessionId, Time, Ttl, WallTime,
+    access::Authorization, work::Work,
+};
 use spine_registry::{fair::Client, registry::Credential};
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::*;
 use crate::{
     raft::ReadError,
-    registry::{PendingAnswer, ask::Envelope, intake::{Intake, Ticket}, submit},
+    registry::{
+        PendingAnswer,
+        ask::Envelope,
+        intake::{Intake, Ticket},
+        submit,
+    },
     world::rng::OsRng,
 };
 
@@ -140,13 +148,7 @@ impl Node {
                 }
             }
         });
-        Self {
-            intake,
-            calls,
-            leader_sender,
-            applied: tell_applied,
-            _task: task,
-        }
+        Self { intake, calls, leader_sender, applied: tell_applied, _task: task }
     }
 
     /// A node whose session is open.
@@ -167,7 +169,10 @@ impl Node {
     }
 
     fn ask(&self, within: Duration, forwarded: bool) -> PendingAnswer<Applied> {
-        self.submit(Envelope { forwarded, ..envelope(100, within) }, Ticket { client: Client::Local, gathers_until: None })
+        self.submit(
+            Envelope { forwarded, ..envelope(100, within) },
+            Ticket { client: Client::Local, gathers_until: None },
+        )
     }
 
     fn submit(&self, envelope: Envelope, ticket: Ticket) -> PendingAnswer<Applied> {
@@ -227,7 +232,8 @@ async fn a_flood_waits_at_the_follower_and_another_client_is_first_in_the_next_c
     let mut node = Node::with_session(7).await;
     let ticket = |client| Ticket { client, gathers_until: None };
     let large = limits::IN_FLIGHT_BYTES_MIN / 2;
-    let _flood: Vec<_> = (0..50).map(|_| node.submit(envelope(large, WITHIN), ticket(Client::Others))).collect();
+    let _flood: Vec<_> =
+        (0..50).map(|_| node.submit(envelope(large, WITHIN), ticket(Client::Others))).collect();
     let (first, _second) = (node.call().await, node.call().await);
     let _other = node.submit(envelope(100, WITHIN), ticket(Client::Local));
     node.no_call().await;
@@ -282,10 +288,15 @@ async fn a_renewal_waits_for_a_lagging_node_only_if_that_lacks_the_lease() {
     let node = Node::start();
     let grant = Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl: Ttl::seconds(10) });
     node.applied.send_modify(|applied| {
-        applied.state.apply(&Entry { time: Time(0), wall: WallTime(0), requests: vec![Request::internal(grant)] });
+        applied.state.apply(&Entry {
+            time: Time(0),
+            wall: WallTime(0),
+            requests: vec![Request::internal(grant)],
+        });
     });
     for (id, is_answered) in [(1, true), (2, false)] {
-        let renewal = RenewalRequest { authorization: Authorization::default(), renewal: Renewal::Lease(LeaseId(id)) };
+        let renewal =
+            RenewalRequest { authorization: Authorization::default(), renewal: Renewal::Lease(LeaseId(id)) };
         let (pending, waiting) = Pending::new(renewal, envelope(20, WITHIN));
         let ticket = Ticket { client: Client::Local, gathers_until: None };
         node.intake.push(PendingRequest::Renewal(pending), ticket).unwrap();

@@ -37,7 +37,8 @@ fn command(intake: &Intake, client: u8, envelope: Envelope) -> Result<AnswerRece
 }
 
 fn renewal(intake: &Intake, ticket: Ticket) -> Result<AnswerReceiver<(Index, Renewed)>, Error> {
-    let request = RenewalRequest { authorization: Authorization::default(), renewal: Renewal::Lease(LeaseId(7)) };
+    let request =
+        RenewalRequest { authorization: Authorization::default(), renewal: Renewal::Lease(LeaseId(7)) };
     let (pending, receiver) = Pending::new(request, envelope(20));
     intake.push(PendingRequest::Renewal(pending), ticket).map(|()| receiver)
 }
@@ -82,6 +83,18 @@ async fn a_forwarded_command_does_not_wait_for_its_clients_backlog_at_the_leader
     let _own: Vec<_> = (0..100).map(|_| command(&intake, FLOOD, envelope(LARGE)).unwrap()).collect();
     let _forwarded = command(&intake, FLOOD, Envelope { forwarded: true, ..envelope(LARGE) }).unwrap();
     assert_eq!(turn(&intake, |pending| pending.client.envelope.forwarded), Some(1));
+}
+
+#[tokio::test]
+async fn under_a_brake_a_short_command_passes_and_takes_no_large_one_along() {
+    let intake = Intake::new();
+    let _flood = command(&intake, FLOOD, envelope(LARGE)).unwrap();
+    let (mut next, braked) = (VecDeque::new(), BatchSize { drawn_bytes: LARGE, ..BatchSize::ALL });
+    intake.draw_commands(&mut next, braked);
+    assert!(next.is_empty());
+    let _other = command(&intake, OTHER, envelope(100)).unwrap();
+    intake.draw_commands(&mut next, braked);
+    assert_eq!(next.iter().map(is_others).collect::<Vec<_>>(), [true]);
 }
 
 #[tokio::test]
