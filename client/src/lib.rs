@@ -22,6 +22,7 @@ mod credential;
 mod environment;
 mod error;
 mod events;
+pub mod feed;
 pub mod follow;
 mod governance;
 mod health;
@@ -156,6 +157,11 @@ impl Client {
     #[cfg(feature = "resolver")]
     pub fn resolver(&self, service: impl Into<String>) -> ResolverBuilder {
         ResolverBuilder::new(self.clone(), service.into())
+    }
+
+    /// Creates a builder for a [`Feed`](feed::Feed), which keeps a copy of the instances of some services.
+    pub fn feed(&self) -> feed::FeedBuilder {
+        feed::FeedBuilder::new(self.kv.caller().clone())
     }
 
     /// Addresses of the servers that the client currently uses: the configured ones, and those learned from

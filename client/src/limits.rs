@@ -30,6 +30,10 @@ pub(crate) const SERVERS_MAX: usize = 64;
 /// Instances of a service that a resolver keeps, in the order of node and id: as many as the servers resolve.
 #[cfg(feature = "resolver")]
 pub(crate) const INSTANCES_MAX: usize = 10_000;
+/// Instances of a feed, and separately the changes that it has collected: twice as many as a cluster may have.
+pub(crate) const FEED_ROWS_MAX: usize = 2_000_000;
+/// Size limit of the servers for the request of a feed, less a margin.
+pub(crate) const FEED_REQUEST_BYTES_MAX: usize = 250 << 10;
 /// Topics of one watch.
 #[cfg(feature = "resolver")]
 pub(crate) const TOPICS_MAX: usize = 64;

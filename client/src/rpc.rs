@@ -45,6 +45,19 @@ impl<T: Rpc> Rpc for WithWarning<T> {
     }
 }
 
+/// The stream of a feed goes on after its only request.
+impl Rpc for v1::FollowRequest {
+    type Response = Streaming<v1::FollowResponse>;
+
+    fn send(channel: Channel, request: Request<Self>) -> ResponseFuture<Self::Response> {
+        let request = request.map(|request| futures::stream::iter([request]));
+        Box::pin(async move {
+            let client = v1::feed_client::FeedClient::new(channel);
+            client.max_decoding_message_size(MESSAGE_BYTES_MAX).follow(request).await
+        })
+    }
+}
+
 macro_rules! methods {
     ($($module:ident::$client:ident { $($method:ident($request:ty) -> $response:ty;)+ })+) => {$($(
         impl Rpc for $request {

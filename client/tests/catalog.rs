@@ -65,12 +65,36 @@ impl tower::Service<Request<Body>> for Catalog {
     }
 }
 
+/// Refuses the feed as release 0.5.0 does.
+#[derive(Clone)]
+struct NoFeed;
+
+impl NamedService for NoFeed {
+    const NAME: &'static str = "spine.v1.Feed";
+}
+
+impl tower::Service<Request<Body>> for NoFeed {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Ready<Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Request<Body>) -> Self::Future {
+        let mut status = Status::unimplemented("no such method");
+        status.metadata_mut().insert("spine-code", "unknown_method".parse().unwrap());
+        ready(Ok(status.into_http()))
+    }
+}
+
 /// Returns a client of a new server, and the number of reads.
 async fn start(first: Option<Vec<v1::Endpoint>>) -> (Client, watch::Receiver<usize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = Client::builder(&listener.local_addr().unwrap().to_string());
     let (reads, counted) = watch::channel(0);
-    let server = Server::builder().add_service(Catalog { first, reads });
+    let server = Server::builder().add_service(Catalog { first, reads }).add_service(NoFeed);
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     (client.exactly_once(false).deadline(Duration::from_secs(2)).build().unwrap(), counted)
 }

@@ -6,6 +6,7 @@ use spine_api::{Context, Registry, local::Local, native};
 use spine_core::{Command, Dialect, Member, NodeName};
 use tokio::{net::TcpListener, runtime::Runtime};
 use tonic::transport::{Server, server::TcpIncoming};
+use tower::util::MapRequestLayer;
 
 use crate::spine_process::free_address;
 
@@ -30,6 +31,15 @@ impl LocalApi {
 
     /// Serves `registry` at this address.
     pub fn serve_at(registry: Arc<dyn Registry>, address: SocketAddr) -> Self {
+        Self::start(registry, address, true)
+    }
+
+    /// The same without the feed, as release 0.5.0.
+    pub fn serve_without_feed(registry: Arc<dyn Registry>, address: SocketAddr) -> Self {
+        Self::start(registry, address, false)
+    }
+
+    fn start(registry: Arc<dyn Registry>, address: SocketAddr, has_feed: bool) -> Self {
         let listener = std::net::TcpListener::bind(address).expect("the address is free");
         let address = listener.local_addr().expect("a bound socket has an address");
         listener.set_nonblocking(true).expect("a socket can be told not to block");
@@ -41,7 +51,14 @@ impl LocalApi {
         runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).expect("it belongs to this runtime now");
             let routes = native::services(registry, native::Settings::default());
+            let hide_feed = move |mut request: http::Request<tonic::body::Body>| {
+                if !has_feed && request.uri().path().starts_with("/spine.v1.Feed/") {
+                    *request.uri_mut() = http::Uri::from_static("/spine.v1.Unknown/Follow");
+                }
+                request
+            };
             Server::builder()
+                .layer(MapRequestLayer::new(hide_feed))
                 .max_concurrent_streams(STREAMS_MAX)
                 .add_routes(routes)
                 .serve_with_incoming(TcpIncoming::from(listener))

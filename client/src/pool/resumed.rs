@@ -1,5 +1,7 @@
 //! Stream that continues at another server when its own fails.
 
+use std::time::Duration;
+
 use prost::Message;
 use tokio::time::Instant;
 use tonic::Streaming;
@@ -23,6 +25,8 @@ pub(crate) struct ResumedStream<T> {
     open: Option<ReadAhead<T>>,
     /// Set from the opening of a stream to its first message.
     is_new: bool,
+    /// Set while `open` is a stream that its server serves.
+    is_served: bool,
     /// Arrival of the last message that was returned. It may have waited in the buffer since.
     pub(crate) arrived: Instant,
 }
@@ -41,6 +45,7 @@ impl<T: Message + 'static> ResumedStream<T> {
             timing,
             open: None,
             is_new: false,
+            is_served: false,
             arrived: Instant::now(),
         }
     }
@@ -50,7 +55,14 @@ impl<T: Message + 'static> ResumedStream<T> {
     where
         R: Rpc<Response = Streaming<T>>,
     {
-        let until = Instant::now() + self.rotation.pool.deadline();
+        self.first_until(Instant::now() + self.rotation.pool.deadline(), request).await
+    }
+
+    /// The same with another deadline.
+    pub(crate) async fn first_until<R>(&mut self, until: Instant, request: impl Fn() -> R) -> Result<T>
+    where
+        R: Rpc<Response = Streaming<T>>,
+    {
         let (Received::First(message) | Received::Further(message)) =
             anywhere(self.receive(Some(until), request, |_| true)).await?;
         Ok(message)
@@ -78,6 +90,27 @@ impl<T: Message + 'static> ResumedStream<T> {
         anywhere(self.receive(None, request, trim)).await
     }
 
+    /// Leaves the server, whose messages or silence have shown it to be of no use. Does nothing if the stream has
+    /// moved on by itself.
+    pub(crate) fn leave(&mut self, reason: &Error, pause: Duration) {
+        if self.is_served && !self.is_new && self.open.take().is_some() {
+            self.rotation.failed(reason);
+            self.rotation.pause_for(pause);
+        }
+    }
+
+    /// Closes the stream. It is opened again at the same server.
+    pub(crate) fn close(&mut self, pause: Duration) {
+        self.open = None;
+        self.rotation.pause_for(pause);
+    }
+
+    /// Goes on with the next server, and keeps this one for other calls.
+    pub(crate) fn skip_server(&mut self) {
+        self.open = None;
+        self.rotation.advance();
+    }
+
     async fn receive<R>(
         &mut self,
         until: Option<Instant>,
@@ -92,6 +125,7 @@ impl<T: Message + 'static> ResumedStream<T> {
         loop {
             self.rotation.pause().await;
             let open = self.open.get_or_insert_with(|| {
+                self.is_served = false;
                 let end = self.rotation.begin();
                 let end = until.map_or(end, |until| until.min(end));
                 let ServerRotation { pool, server, .. } = &self.rotation;
@@ -99,7 +133,7 @@ impl<T: Message + 'static> ResumedStream<T> {
             });
             let failure = match open.next().await {
                 Some(StreamEvent::Opened) => {
-                    self.is_new = true;
+                    (self.is_new, self.is_served) = (true, true);
                     self.rotation.served();
                     continue;
                 }

@@ -74,14 +74,23 @@ impl ServerRotation {
     /// next server, after [`pause`](Self::pause).
     pub(super) fn failed(&mut self, reason: &dyn fmt::Display) {
         self.pool.shared.failed(&self.server, reason);
-        let servers = self.pool.shared.servers.list();
-        let next = servers.place_of(&self.server).map_or(servers.preferred(), |at| at + 1);
-        self.server = servers.at(next).clone();
+        self.advance();
         if let Some(round) = &mut self.round {
             round.tried += 1;
         }
         self.failures += 1;
-        let pause = longer(self.pause.map(|(pause, _)| pause));
+        self.pause_for(longer(self.pause.map(|(pause, _)| pause)));
+    }
+
+    /// Makes the next attempt use the next server.
+    pub(super) fn advance(&mut self) {
+        let servers = self.pool.shared.servers.list();
+        let next = servers.place_of(&self.server).map_or(servers.preferred(), |at| at + 1);
+        self.server = servers.at(next).clone();
+    }
+
+    /// Sets the [`pause`](Self::pause) before the next attempt.
+    pub(super) fn pause_for(&mut self, pause: Duration) {
         self.pause = Some((pause, Instant::now() + jittered(pause)));
     }
 

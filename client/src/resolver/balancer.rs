@@ -21,7 +21,10 @@ use rand::{
 };
 use spine_proto::v1::ResolvedTarget;
 
-use super::breaker::{Breaker, BreakerPolicy, Generation};
+use super::{
+    breaker::{Breaker, BreakerPolicy, Generation},
+    feed::TargetChange,
+};
 
 /// Shortest wait without a response that may count as a failure. A busy machine causes shorter ones.
 const SILENCE_MIN: Duration = Duration::from_millis(50);
@@ -101,15 +104,39 @@ impl Balancer {
         let mut candidates: Vec<Candidate> = targets.into_iter().map(Candidate::new).collect();
         candidates.sort_by(|a, b| order(&a.target, &b.target));
         candidates.dedup_by(|a, b| order(&a.target, &b.target).is_eq());
-        let weighted = candidates.iter().any(|candidate| candidate.target.weight > 0);
         for candidate in &mut candidates {
-            candidate.has_share = candidate.target.weight > 0 || !weighted;
             if let Some(known) = find(&before, &candidate.target) {
                 candidate.breaker = std::mem::take(&mut before[known].breaker);
                 candidate.answered_at = before[known].answered_at;
             }
         }
         self.candidates = candidates;
+        self.assign_shares();
+    }
+
+    /// The same for a few instances. The others are neither copied nor compared.
+    pub(super) fn change(&mut self, changes: Vec<TargetChange>) {
+        for TargetChange { before, after } in changes {
+            let Some(target) = after.as_ref().or(before.as_ref()) else { continue };
+            let place = self.candidates.binary_search_by(|candidate| order(&candidate.target, target));
+            match (place, after) {
+                (Ok(at), Some(after)) if find(&self.candidates, &after).is_some() => {
+                    self.candidates[at].target = after.into();
+                }
+                (Ok(at), Some(after)) => self.candidates[at] = Candidate::new(after),
+                (Ok(at), None) => drop(self.candidates.remove(at)),
+                (Err(at), Some(after)) => self.candidates.insert(at, Candidate::new(after)),
+                (Err(_), None) => {}
+            }
+        }
+        self.assign_shares();
+    }
+
+    fn assign_shares(&mut self) {
+        let weighted = self.candidates.iter().any(|candidate| candidate.target.weight > 0);
+        for candidate in &mut self.candidates {
+            candidate.has_share = candidate.target.weight > 0 || !weighted;
+        }
         self.arrange();
     }
 

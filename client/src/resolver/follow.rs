@@ -1,10 +1,7 @@
-//! Keeps a service's instances up to date: one complete read, then a watch, and a new read when the watch
-//! can't continue.
+//! Keeps a service's instances up to date at servers before 0.6: one complete read, then a watch, and a new read
+//! when the watch can't continue.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use spine_proto::v1;
@@ -17,6 +14,7 @@ use super::{
 use crate::{
     Client, Topic,
     error::{Error, Result},
+    feed::unconfirmed,
     limits::{INSTANCES_MAX, READ_AGAIN_AFTER, TOPICS_MAX},
     pool::{jittered, longer},
 };
@@ -25,18 +23,11 @@ use crate::{
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// Time without a message after which the instances may be outdated.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Shortest time between two warnings of a resolver.
-const WARNING_GAP_MIN: Duration = Duration::from_secs(30);
-
-pub(super) fn silence() -> Error {
-    Error::Unreachable(format!("the instances were not confirmed for {} s", SILENCE_MAX.as_secs()).into())
-}
 
 /// Task that keeps the instances of a service up to date.
 pub(super) struct Follower {
     client: Client,
     wanted: InstanceFilter,
-    warned_at: Option<Instant>,
 }
 
 /// Result of a complete read, and the index after which a watch continues.
@@ -53,7 +44,7 @@ impl CompleteRead {
 
 impl Follower {
     pub(super) fn new(client: Client, wanted: InstanceFilter) -> Self {
-        Self { client, wanted, warned_at: None }
+        Self { client, wanted }
     }
 
     /// Reads all instances of the service, page by page. Each page shows its own moment. The watch repeats
@@ -83,9 +74,9 @@ impl Follower {
     }
 
     /// Follows the changes, and reads everything again when that ends. Never returns.
-    pub(super) fn run(mut self, first: CompleteRead, shared: Arc<Shared>) -> BoxFuture<'static, ()> {
+    pub(super) fn run(self, first: Option<CompleteRead>, shared: Arc<Shared>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut reading = Some(first);
+            let mut reading = first;
             let mut pause = None;
             loop {
                 let followed = match reading.take() {
@@ -97,7 +88,7 @@ impl Follower {
                 pause = if followed.is_ok() { None } else { Some(longer(pause)) };
                 match followed {
                     Ok(()) | Err(Error::Compacted { .. }) => {}
-                    Err(error) => self.report(error, &shared),
+                    Err(error) => shared.report(error),
                 }
                 sleep(jittered(pause.unwrap_or(READ_AGAIN_AFTER))).await;
                 match self.read().await {
@@ -107,7 +98,7 @@ impl Follower {
                         reading = Some(read);
                     }
                     Err(error) => {
-                        self.report(error, &shared);
+                        shared.report(error);
                         pause = Some(longer(pause));
                     }
                 }
@@ -116,18 +107,17 @@ impl Follower {
     }
 
     /// Follows the changes after a complete read, until an event doesn't contain enough to update the view.
-    async fn follow(&mut self, reading: CompleteRead, shared: &Shared) -> Result<()> {
+    async fn follow(&self, reading: CompleteRead, shared: &Shared) -> Result<()> {
         let CompleteRead { mut view, index } = reading;
         let watch = self.client.watch.topics(self.topics(&view)).after(index);
         let mut stream = watch.progress_every(PROGRESS_EVERY).start().await?;
         loop {
             let Ok(batch) = timeout(SILENCE_MAX, stream.next()).await else {
-                self.report(silence(), shared);
+                shared.report(unconfirmed(SILENCE_MAX));
                 continue;
             };
             let batch = batch?;
-            shared.confirmed();
-            shared.state().problem = None;
+            shared.confirmed_for(SILENCE_MAX);
             let mut changed = false;
             for event in batch.events {
                 match view.apply(event) {
@@ -140,14 +130,6 @@ impl Follower {
                 shared.publish(view.targets(&shared.wanted));
             }
         }
-    }
-
-    fn report(&mut self, error: Error, shared: &Shared) {
-        if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_GAP_MIN) {
-            self.warned_at = Some(Instant::now());
-            tracing::warn!(service = self.wanted.service, %error, "can't follow the service; keeping the known instances");
-        }
-        shared.state().problem = Some(error);
     }
 
     /// Topics to watch: the service, and the nodes of its instances. With too many nodes for single topics,

@@ -1,4 +1,4 @@
-//! Service discovery with a cache that a watch updates, and load balancing among the healthy instances.
+//! Service discovery with a cache that the servers update, and load balancing among the healthy instances.
 //!
 //! ```no_run
 //! # async fn call(_: &str) -> bool { true }
@@ -29,6 +29,7 @@ mod balanced;
 mod balancer;
 mod breaker;
 mod channel;
+mod feed;
 mod follow;
 mod unsent;
 mod view;
@@ -48,13 +49,17 @@ use self::{
     balanced::Channels,
     balancer::{AllOpen, Balancer, NoCandidate, RequestOutcome},
     breaker::Generation,
-    follow::Follower,
+    feed::{Source, TargetChange},
     view::InstanceFilter,
 };
 use crate::{
     Client,
     error::{Error, Result},
+    feed::unconfirmed,
 };
+
+/// Shortest time between two warnings of a resolver.
+const WARNING_GAP_MIN: Duration = Duration::from_secs(30);
 
 /// Source of the current time.
 type Clock = Arc<dyn Fn() -> Instant + Send + Sync>;
@@ -119,9 +124,8 @@ impl ResolverBuilder {
         let runtime = Handle::try_current().map_err(|_| {
             Error::Config("a resolver needs a tokio runtime that updates it: start it within one".to_owned())
         })?;
-        let follower = Follower::new(self.client, self.wanted.clone());
         let confirmed = (self.clock)();
-        let read = follower.read().await?;
+        let (source, resolved) = Source::start(&self.client, &self.wanted).await?;
         let shared = Arc::new(Shared {
             wanted: self.wanted,
             clock: self.clock,
@@ -129,13 +133,15 @@ impl ResolverBuilder {
                 balancer: Balancer::new(self.breaker),
                 registered: 0,
                 confirmed,
+                silence_max: follow::SILENCE_MAX,
                 problem: None,
+                warned_at: None,
             }),
             targets: watch::Sender::new(Targets::default()),
             channels: Mutex::default(),
         });
-        shared.publish(read.resolved(&shared.wanted));
-        let watch_task = runtime.spawn(follower.run(read, shared.clone())).abort_handle();
+        shared.publish(resolved);
+        let watch_task = runtime.spawn(source.run(self.client, shared.clone())).abort_handle();
         Ok(Resolver { shared, _watch_task: Arc::new(WatchTask(watch_task)) })
     }
 }
@@ -213,19 +219,21 @@ impl Resolver {
         self.shared.state().registered
     }
 
-    /// Time since a server last confirmed the instances. It stays below about two seconds while a server
-    /// serves the watch. The client gives up a server after 9 s of silence and asks another one. The age
-    /// grows until then, and while no server can be reached.
+    /// Time since a server last confirmed the instances. It stays below about two seconds while a server with a
+    /// leader serves the resolver, or five above 1,000 hosts. The client gives up a silent server after at most 9 s
+    /// and asks another one. The age grows until then, and while no server can be reached.
     pub fn age(&self) -> Duration {
         let confirmed = self.shared.state().confirmed;
         (self.shared.clock)().saturating_duration_since(confirmed)
     }
 
     /// Returns the reason for which the instances may be outdated, such as an expired credential. `None` means that
-    /// a server has confirmed them within the last 5 s. Problems are also `tracing` warnings, at most one in 30 s.
+    /// a server has confirmed them within the last 5 s, or 8.5 s above 1,000 hosts. Problems are also `tracing`
+    /// warnings, at most one in 30 s.
     pub fn problem(&self) -> Option<Error> {
-        let problem = self.shared.state().problem.clone();
-        problem.or_else(|| (self.age() > follow::SILENCE_MAX).then(follow::silence))
+        let age = self.age();
+        let state = self.shared.state();
+        state.problem.clone().or_else(|| (age > state.silence_max).then(|| unconfirmed(state.silence_max)))
     }
 }
 
@@ -336,8 +344,11 @@ struct ResolverState {
     registered: usize,
     /// Time at which a server last confirmed the instances.
     confirmed: Instant,
-    /// Last error since a watch has worked.
+    /// Age from which they may be outdated.
+    silence_max: Duration,
+    /// Last error since a stream has worked.
     problem: Option<Error>,
+    warned_at: Option<Instant>,
 }
 
 impl Shared {
@@ -349,6 +360,46 @@ impl Shared {
     /// Records that a server has just confirmed the instances.
     fn confirmed(&self) {
         self.state().confirmed = (self.clock)();
+    }
+
+    /// The same for a stream, which works again, and will confirm them again within this time.
+    fn confirmed_for(&self, time: Duration) {
+        let now = (self.clock)();
+        let mut state = self.state();
+        (state.confirmed, state.silence_max, state.problem) = (now, time, None);
+    }
+
+    /// Records why the instances may be outdated.
+    fn report(&self, error: Error) {
+        let mut state = self.state();
+        state.problem = Some(error.clone());
+        if state.warned_at.is_none_or(|at| at.elapsed() >= WARNING_GAP_MIN) {
+            state.warned_at = Some(Instant::now());
+            drop(state);
+            tracing::warn!(service = self.wanted.service, %error, "can't follow the service; keeping the known instances");
+        }
+    }
+
+    /// Publishes a few changes. For the other instances only pointers and weights are copied.
+    fn publish_changes(&self, changes: Vec<TargetChange>, registered: usize) {
+        let mut state = self.state();
+        state.registered = registered;
+        if changes.is_empty() {
+            return;
+        }
+        let left: Vec<_> = changes.iter().filter_map(|change| change.before.clone()).collect();
+        state.balancer.change(changes);
+        let targets: Targets = state.balancer.targets().cloned().collect();
+        drop(state);
+        self.targets.send_replace(targets.clone());
+        let all_channels: Vec<_> = self.channels().iter().filter_map(Weak::upgrade).collect();
+        for channels in all_channels {
+            for gone in &left {
+                if !targets.iter().any(|target| target.port == gone.port && target.address == gone.address) {
+                    channels.lock().remove(&host_and_port(gone));
+                }
+            }
+        }
     }
 
     fn publish(&self, resolved: view::Resolved) {

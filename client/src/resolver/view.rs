@@ -1,5 +1,5 @@
 //! View of a service, built from one complete read and updated by events. It determines which instances may
-//! get requests. Pure.
+//! get requests. Pure. Only servers before 0.6 need it.
 //!
 //! The health of an instance is the worst status of its own checks and of its node's checks, so the view also
 //! contains the nodes of the instances. An event that adds an instance doesn't contain its node. If that node
@@ -185,9 +185,8 @@ impl ServiceView {
             resolved.registered += 1;
             let of = |instance: &str| worst.get(&(node.as_str(), instance)).copied();
             let status = of(id).max(of("")).unwrap_or(Status::Passing);
-            if status == Status::Passing || wanted.warning && status == Status::Warning {
-                resolved.targets.push(self.target(node, service, status));
-            }
+            let node_address = self.nodes.get(node).map_or("", String::as_str);
+            resolved.targets.extend(wanted.target(node, node_address, service, status));
         }
         resolved
     }
@@ -202,27 +201,6 @@ impl ServiceView {
         }
         worst
     }
-
-    fn target(&self, node: &str, service: &v1::Service, status: Status) -> v1::ResolvedTarget {
-        let weights = service.weights.unwrap_or(v1::Weights { passing: 1, warning: 1 });
-        let address = if service.address.is_empty() {
-            self.nodes.get(node).cloned().unwrap_or_default()
-        } else {
-            service.address.clone()
-        };
-        v1::ResolvedTarget {
-            node: node.to_owned(),
-            id: service.id.clone(),
-            address,
-            port: service.port,
-            weight: match status {
-                Status::Warning => weights.warning,
-                Status::Unspecified | Status::Passing | Status::Critical => weights.passing,
-            },
-            status: status.into(),
-            version: service.meta.get("version").cloned().unwrap_or_default(),
-        }
-    }
 }
 
 /// Instances that may get requests.
@@ -235,11 +213,36 @@ pub(crate) struct Resolved {
 
 impl InstanceFilter {
     /// Applies the same rule as the `Resolve` call of the servers: a version is in the metadata or a tag.
-    fn matches(&self, service: &v1::Service) -> bool {
+    pub(crate) fn matches(&self, service: &v1::Service) -> bool {
         let tags: BTreeSet<_> = service.tags.iter().collect();
         let mut versions = service.meta.get("version").into_iter().chain(&service.tags);
         let is_version = self.version.is_empty() || versions.any(|is| will_do(is, &self.version));
         is_version && self.tags.iter().all(|tag| tags.contains(tag))
+    }
+
+    /// Target of an instance, if its status permits requests.
+    pub(crate) fn target(
+        &self,
+        node: &str,
+        node_address: &str,
+        service: &v1::Service,
+        status: Status,
+    ) -> Option<v1::ResolvedTarget> {
+        let weights = service.weights.unwrap_or(v1::Weights { passing: 1, warning: 1 });
+        let weight = match status {
+            Status::Passing => weights.passing,
+            Status::Warning if self.warning => weights.warning,
+            Status::Unspecified | Status::Warning | Status::Critical => return None,
+        };
+        Some(v1::ResolvedTarget {
+            node: node.to_owned(),
+            id: service.id.clone(),
+            address: if service.address.is_empty() { node_address } else { &service.address }.to_owned(),
+            port: service.port,
+            weight,
+            status: status.into(),
+            version: service.meta.get("version").cloned().unwrap_or_default(),
+        })
     }
 }
 

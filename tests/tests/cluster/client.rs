@@ -9,6 +9,7 @@ mod cancelled;
 mod cluster;
 mod connections;
 mod examples;
+mod feed;
 mod follow;
 mod holders;
 mod mesh;

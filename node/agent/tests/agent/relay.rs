@@ -278,3 +278,18 @@ async fn unread_streams_of_small_messages_are_ended_above_the_limit() {
     let ends = watches.into_iter().map(|body| Box::pin(status_of(body)));
     assert_eq!(futures::future::select_all(ends).await.0, "14", "unavailable");
 }
+
+#[tokio::test]
+async fn a_feed_and_a_resolver_follow_through_the_agent() {
+    let site = Site::start().await;
+    let mut feed = site.local.feed().prefix("pho").start().await.unwrap();
+    let resolver = site.local.resolver("photo").start().await.unwrap();
+    site.direct.catalog.register(Registration::new("photo", "10.0.0.7", 80)).await.unwrap();
+    wait::until_true("it is resolved", PATIENCE, async || resolver.targets().len() == 1).await;
+    let following = async {
+        while feed.instances("photo").len() == 0 {
+            feed.next().await.unwrap();
+        }
+    };
+    timeout(PATIENCE, following).await.unwrap();
+}

@@ -25,6 +25,7 @@ mod old_server;
 mod overview;
 mod past_revisions;
 mod queries;
+mod resolver;
 mod restore;
 mod secrets;
 mod served;

@@ -1,0 +1,163 @@
+//! Keeps a service's instances up to date with the [feed](crate::feed). With a server before 0.6 a
+//! [watch](super::follow) does, until a server has the feed.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use spine_proto::v1;
+use tokio::time::sleep;
+
+use super::{
+    Shared,
+    follow::{CompleteRead, Follower},
+    view::{InstanceFilter, Resolved},
+};
+use crate::{
+    Client,
+    error::{Error, Result},
+    feed::{Feed, FeedEvent, InstanceChange, lacks_feed},
+    limits::INSTANCES_MAX,
+    pool::jittered,
+};
+
+/// Longest time after which a resolver with a watch asks for the feed again.
+const FEED_RETRY: Duration = Duration::from_mins(1);
+/// Changes above which building the whole list is faster than inserting each.
+const SINGLE_CHANGES_MAX: usize = 64;
+
+/// Source of a resolver's instances.
+pub(super) enum Source {
+    Feed(Box<Feed>),
+    /// Without a read, the watch begins with one.
+    Watch(Option<CompleteRead>),
+}
+
+impl Source {
+    /// Reads the service for the first time.
+    pub(super) async fn start(client: &Client, wanted: &InstanceFilter) -> Result<(Self, Resolved)> {
+        match client.feed().service(&wanted.service).with_fallback().start().await {
+            Ok(feed) => {
+                let resolved = resolve(&feed, wanted);
+                Ok((Self::Feed(feed.into()), resolved))
+            }
+            Err(error) if needs_watch(&error) => {
+                let read = Follower::new(client.clone(), wanted.clone()).read().await?;
+                let resolved = read.resolved(wanted);
+                Ok((Self::Watch(Some(read)), resolved))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Follows the changes. Never returns.
+    pub(super) fn run(mut self, client: Client, shared: Arc<Shared>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                self = match self {
+                    Self::Feed(feed) => {
+                        follow(*feed, &shared).await;
+                        Self::Watch(None)
+                    }
+                    Self::Watch(read) => {
+                        let watch = Follower::new(client.clone(), shared.wanted.clone());
+                        let feed = tokio::select! {
+                            () = watch.run(read, shared.clone()) => return,
+                            feed = await_feed(&client, &shared.wanted.service) => feed,
+                        };
+                        shared.publish(resolve(&feed, &shared.wanted));
+                        Self::Feed(feed.into())
+                    }
+                };
+            }
+        })
+    }
+}
+
+/// Returns true if the feed can't do what a read and a watch can. A read cuts the checks of a huge instance.
+fn needs_watch(error: &Error) -> bool {
+    lacks_feed(error) || matches!(error, Error::Refused(refusal) if refusal.code == "too_large")
+}
+
+async fn await_feed(client: &Client, service: &str) -> Feed {
+    loop {
+        sleep(jittered(FEED_RETRY)).await;
+        if let Ok(feed) = client.feed().service(service).start().await {
+            return feed;
+        }
+    }
+}
+
+/// Follows the feed until it needs a watch.
+async fn follow(mut feed: Feed, shared: &Shared) {
+    let mut confirmed = None;
+    let mut is_cut = feed.instances(&shared.wanted.service).len() > INSTANCES_MAX;
+    loop {
+        let event = feed.next().await;
+        // This comes first, so that whoever sees the changes of a new server also sees their age.
+        if let Some(confirmation) = feed.confirmation().filter(|_| feed.problem().is_none())
+            && confirmed.replace(confirmation) != Some(confirmation)
+        {
+            shared.confirmed_for(confirmation.lasts);
+        }
+        match event {
+            Ok(FeedEvent::Changed(changes)) => {
+                let was_cut = is_cut;
+                is_cut = feed.instances(&shared.wanted.service).len() > INSTANCES_MAX;
+                if was_cut || is_cut || changes.len() > SINGLE_CHANGES_MAX {
+                    shared.publish(resolve(&feed, &shared.wanted));
+                } else {
+                    apply(&changes, shared);
+                }
+            }
+            Ok(FeedEvent::Confirmed) => {}
+            Err(error) if needs_watch(&error) => return,
+            Ok(FeedEvent::Stale(error)) | Err(error) => shared.report(error),
+        }
+    }
+}
+
+fn resolve(feed: &Feed, wanted: &InstanceFilter) -> Resolved {
+    let mut resolved = Resolved::default();
+    for target in feed.instances(&wanted.service).take(INSTANCES_MAX).filter_map(|it| select(it, wanted)) {
+        resolved.registered += 1;
+        resolved.targets.extend(target.healthy);
+    }
+    resolved
+}
+
+/// Publishes the changes that matter for requests. One of a check's output doesn't.
+fn apply(changes: &[InstanceChange], shared: &Shared) {
+    let (mut added, mut removed, mut targets) = (0, 0, Vec::new());
+    for change in changes {
+        let [before, after] =
+            [&change.before, &change.after].map(|it| it.as_ref().and_then(|it| select(it, &shared.wanted)));
+        removed += usize::from(before.is_some());
+        added += usize::from(after.is_some());
+        let [before, after] = [before, after].map(|selected| selected?.healthy);
+        if before != after {
+            targets.push(TargetChange { before, after });
+        }
+    }
+    let registered = (shared.state().registered + added).saturating_sub(removed);
+    shared.publish_changes(targets, registered);
+}
+
+/// Change of an instance that may get requests before it, after it, or both.
+pub(super) struct TargetChange {
+    pub(super) before: Option<v1::ResolvedTarget>,
+    pub(super) after: Option<v1::ResolvedTarget>,
+}
+
+/// Instance with the wanted version and tags.
+struct Selected {
+    /// `None` if its checks permit no requests.
+    healthy: Option<v1::ResolvedTarget>,
+}
+
+fn select(endpoint: &v1::Endpoint, wanted: &InstanceFilter) -> Option<Selected> {
+    let instance = endpoint.instance.as_ref()?;
+    let service = instance.service.as_ref().filter(|service| wanted.matches(service))?;
+    let node = endpoint.node.as_ref().and_then(|node| node.definition.as_ref());
+    let node_address = node.map_or("", |node| &node.address);
+    Some(Selected { healthy: wanted.target(&instance.node, node_address, service, endpoint.status()) })
+}
