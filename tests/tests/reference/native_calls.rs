@@ -30,7 +30,10 @@ pub(crate) fn page() -> Page {
         ["`?filter`", "`filter`, with the same selectors"],
         ["`?tag`, `?node-meta`, `?passing`", "`tags` and `passing_only`, or a filter"],
         ["`?stale`, `?consistent`", "`consistency`"],
-        ["`?index`, `?wait`", "`Watch.Watch`, from the `applied_index` of a read"],
+        [
+            "`?index`, `?wait`",
+            "`Feed.Follow` for instances, or `Watch.Watch` from the `applied_index` of a read",
+        ],
         ["`?cas`", "`guard`, or `expected_index`"],
         [
             "`?near`",

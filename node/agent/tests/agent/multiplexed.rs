@@ -14,14 +14,17 @@ use std::{
 use async_trait::async_trait;
 use futures::future::join_all;
 use http::Request;
+use http_body_util::BodyExt;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
 use serde_json::json;
 use spine_agent::{
     Agent,
     limits::{AGENT_SHARED_REQUEST_BYTES_MAX, AGENT_SHARED_REQUESTS_MAX},
 };
 use spine_fixtures::{certificates::Certificates, wait};
+use spine_proto::v1;
 use spine_replica::{
     World, connector,
     tls::PemFile,
@@ -38,6 +41,7 @@ use tokio::{
     time::timeout,
 };
 
+use crate::relay::{call, framed};
 use crate::support::{PATIENCE, REGISTER, ask, dev_server, http, put, read_until, settings_joining};
 
 /// Network of an agent, which counts its connections and can let the open ones lead nowhere.
@@ -192,6 +196,33 @@ async fn a_server_reads_no_large_body_from_the_shared_connection() {
         assert_eq!(sender.send_request(request).await.unwrap().status(), status);
     }
     assert_eq!(ask(http(&server), "GET /v1/kv/a?raw", "").await.body.len(), most);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_feed_takes_any_number_of_requests_on_the_shared_connection() {
+    let (_server, stream) = server_and_connection().await;
+    let (mut sender, connection) =
+        http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+    tokio::spawn(connection);
+    let nothing =
+        framed(0, &v1::FollowRequest { drop: vec![1; 1_000], ..Default::default() }.encode_to_vec());
+    let mut requests = nothing.repeat(spine_consul::limits::MULTIPLEXED_BODY_BYTES_MAX / 500);
+    requests.extend(framed(0, &v1::FollowRequest { sync: 7, ..Default::default() }.encode_to_vec()));
+    let response = sender.send_request(call("spine.v1.Feed/Follow", &[], requests.into())).await.unwrap();
+    let (mut body, mut received) = (response.into_body(), Vec::new());
+    loop {
+        let frame = timeout(PATIENCE, body.frame()).await.unwrap().unwrap().unwrap();
+        received.extend(frame.into_data().expect("the stream goes on"));
+        // A beat is shorter than 256 bytes.
+        while let Some(message) = received.get(4).and_then(|length| received.get(5..5 + usize::from(*length)))
+        {
+            let (response, length) = (v1::FollowResponse::decode(message).unwrap(), message.len());
+            if matches!(response.kind, Some(v1::follow_response::Kind::Beat(beat)) if beat.sync == 7) {
+                return;
+            }
+            received.drain(..5 + length);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

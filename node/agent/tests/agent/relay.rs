@@ -64,6 +64,25 @@ pub(crate) async fn exchange(
 }
 
 #[tokio::test]
+async fn the_feed_passes_in_both_directions() {
+    use v1::{follow_response::Kind, subscription::Services};
+
+    let site = Site::start().await;
+    let channel =
+        Channel::from_shared(format!("http://{}", site.agent.grpc.unwrap())).unwrap().connect_lazy();
+    let (requests, sent) = futures::channel::mpsc::unbounded();
+    let mut responses = v1::feed_client::FeedClient::new(channel).follow(sent).await.unwrap().into_inner();
+    for id in [1, 2] {
+        let services = Some(Services::Service("web".into()));
+        let subscribe = vec![v1::Subscription { id, services, ..Default::default() }];
+        requests.unbounded_send(v1::FollowRequest { subscribe, ..Default::default() }).unwrap();
+        let synced =
+            async { while responses.message().await.unwrap().unwrap().kind != Some(Kind::Synced(id)) {} };
+        timeout(PATIENCE, synced).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn a_response_is_the_same_as_at_the_server() {
     let site = Site::start().await;
     site.local.kv.put("large", vec![7; 400_000]).await.unwrap();

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
 mod rules;
+mod stored;
 
 use http::StatusCode;
 use proptest::prelude::*;

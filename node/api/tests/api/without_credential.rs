@@ -136,6 +136,8 @@ fn requests() -> BTreeMap<&'static str, Vec<Vec<u8>>> {
             op: Some(txn_op::Op::Read(v1::TxnRead { range: all(), ..v1::TxnRead::default() })) }] };
         "KV/Compact": CompactRequest { revision: 1 };
         "Watch/Watch": WatchRequest { topics: watch(topic::Topic::Keys(all().unwrap())), from_index: Some(0) };
+        "Feed/Follow": FollowRequest { subscribe: vec![v1::Subscription {
+            services: Some(v1::subscription::Services::Prefix(String::new())), ..v1::Subscription::default() }] };
         "Catalog/Register": RegisterRequest { node: "db".into(),
             service: Some(v1::Service { name: "web".into(), ..v1::Service::default() }) };
         "Catalog/UpdateInstance": UpdateInstanceRequest { instance: "web".into(), passing_weight: Some(7) };

@@ -3,7 +3,6 @@
 //! The call doesn't pass the gRPC library, which would keep two buffers for each stream, and couldn't share the
 //! bytes of a change between streams.
 
-pub(crate) mod copy;
 mod requests;
 mod responses;
 pub(crate) mod stored;
@@ -22,6 +21,7 @@ use prost::Message as _;
 use spine_core::{Dialect, Rejection};
 use spine_proto::v1;
 use spine_registry::{
+    fair::Client,
     feed::{Follower, Message},
     memory::Reservation,
     registry::{Context, Error, Registry},
@@ -59,18 +59,20 @@ async fn follow(State(FeedApi { registry, host, dialect }): State<FeedApi>, requ
     if dialect != Dialect::Native && request.version() != Version::HTTP_2 {
         return (StatusCode::NOT_FOUND, "this path is a gRPC call, which needs HTTP/2\n").into_response();
     }
-    let follower = match Follower::open(&registry, Box::new(move || host.as_ref()?.dns_access())) {
-        Ok(follower) => follower,
-        Err(error) => return Status::from(error).into_http(),
-    };
     let peer = request.extensions().get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
     let cx = Context {
         credential: credential_of(request.headers()),
         peer: peer.map(|address| address.to_string().into()),
         ..Context::new(dialect)
     };
+    let client = Client::of(&*registry, &cx);
+    let follower =
+        match Follower::open(&registry, client.clone(), Box::new(move || host.as_ref()?.dns_access())) {
+            Ok(follower) => follower,
+            Err(error) => return Status::from(error).into_http(),
+        };
     let memory = registry.memory().clone();
-    let requests = Requests::new(request.into_body(), memory.clone());
+    let requests = Requests::new(request.into_body(), memory.clone(), client);
     let call =
         Box::new(Call { registry, cx, follower, requests, refused: VecDeque::new(), request_memory: None });
     let messages = stream::unfold(call, async |mut call| Some((call.next().await, call)));

@@ -58,9 +58,7 @@ pub mod internal {
     /// The feed on the connections of agents, and their side of it.
     pub mod feed {
         pub use crate::feed::{
-            FOLLOW,
-            copy::{ListCopy, ListHead},
-            router,
+            FOLLOW, router,
             stored::{decode_stored, encode_stored},
         };
     }

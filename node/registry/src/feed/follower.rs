@@ -26,6 +26,7 @@ use super::{
     reader::{Reader, Rights},
 };
 use crate::{
+    fair::Client,
     limits::{FEED_PREFIXES_MAX, FEED_SUBSCRIPTIONS_MAX},
     memory::{Reservation, Use},
     registry::{Context, Error, Registry},
@@ -44,6 +45,7 @@ pub struct Follower {
     publisher: Arc<Publisher>,
     inbox: Arc<Inbox>,
     confirmed: watch::Receiver<()>,
+    client: Client,
     dns: DnsSource,
     subscriptions: BTreeMap<u64, Box<Subscribed>>,
     /// Positions by subscription and service.
@@ -98,11 +100,11 @@ enum Outcome {
 }
 
 impl Follower {
-    /// Opens a stream.
+    /// Opens a stream. Its subscriptions count as memory of `client`.
     ///
     /// # Errors
     /// [`Error::Overloaded`] if there is no memory for it.
-    pub fn open(registry: &Arc<dyn Registry>, dns: DnsSource) -> Result<Self, Error> {
+    pub fn open(registry: &Arc<dyn Registry>, client: Client, dns: DnsSource) -> Result<Self, Error> {
         let waiter = registry.memory().try_reserve_waiter()?;
         let publisher = Publisher::of(registry);
         let feed = publisher.feed.clone();
@@ -111,6 +113,7 @@ impl Follower {
             publisher,
             inbox,
             confirmed: feed.confirmed.subscribe(),
+            client,
             dns,
             subscriptions: BTreeMap::new(),
             positions: BTreeMap::new(),
@@ -152,7 +155,7 @@ impl Follower {
             + if selector.is_prefix() { PREFIX_BYTES } else { 0 }
             + texts.into_iter().flatten().map(|text| text.len() as u64).sum::<u64>()
             + resume.digests.iter().map(|(service, _)| position_bytes(service)).sum::<u64>();
-        let memory = feed.registry.memory().try_reserve(Use::Watches, bytes)?;
+        let memory = feed.registry.memory().try_reserve_for(&self.client, Use::Watches, bytes)?;
         let mut unsent = VecDeque::new();
         for (service, digest) in resume.digests {
             let tracked = Tracked { position: Position::resumed(digest), is_queued: true };

@@ -9,6 +9,7 @@ use prost::Message;
 use spine_core::{Index, Rejection, ServiceName, limits::NAME_BYTES_MAX};
 use spine_proto::v1::{self, subscription::Services};
 use spine_registry::{
+    fair::Client,
     feed::{DnsScope, Form, Resume, Selector, Subscription},
     limits::FEED_SUBSCRIPTIONS_MAX,
     memory::{Budget, Reservation, UNCOUNTED_BODY_BYTES, Use},
@@ -47,13 +48,14 @@ pub(super) struct Requests {
     /// Time by which the message that has begun must be complete.
     until: Option<Instant>,
     budget: Budget,
+    client: Client,
     received_memory: Option<Reservation>,
 }
 
 impl Requests {
-    pub(super) fn new(body: Body, budget: Budget) -> Self {
+    pub(super) fn new(body: Body, budget: Budget, client: Client) -> Self {
         let body = Some(body.into_data_stream());
-        Self { body, received: BytesMut::new(), until: None, budget, received_memory: None }
+        Self { body, received: BytesMut::new(), until: None, budget, client, received_memory: None }
     }
 
     /// Waits for the next request, for ever if none follows. Also returns the memory for handling it. Dropping the
@@ -116,7 +118,9 @@ impl Requests {
     }
 
     fn reserve(&self, bytes: usize) -> Decoded<Option<Reservation>> {
-        (bytes > UNCOUNTED_BODY_BYTES).then(|| self.budget.try_reserve(Use::Bodies, bytes as u64)).transpose()
+        (bytes > UNCOUNTED_BODY_BYTES)
+            .then(|| self.budget.try_reserve_for(&self.client, Use::Bodies, bytes as u64))
+            .transpose()
     }
 }
 

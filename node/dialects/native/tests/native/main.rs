@@ -11,6 +11,7 @@ mod calls;
 mod catalog;
 mod cut_off;
 mod events;
+mod feed;
 mod filters;
 mod first_token;
 mod keys;

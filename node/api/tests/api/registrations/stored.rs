@@ -1,0 +1,38 @@
+//! The encoding in which agents get instances from the feed loses nothing.
+
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use spine_api::{
+    Registry,
+    native::internal::feed::{decode_stored, encode_stored},
+};
+use spine_core::{AllEndpoints, Query, RULES_KNOWN};
+use spine_fixtures::registrations;
+
+use super::through_each_api;
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn every_field_of_an_instance_survives_the_feed(
+        node in registrations::node(),
+        sample in registrations::sample("127.0.0.1:1".parse().unwrap()),
+        held: bool,
+    ) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        for (api, site) in runtime.block_on(through_each_api(RULES_KNOWN, &node, &sample)) {
+            let endpoints = AllEndpoints.ask(&site.governed.local.hub().newest()).value;
+            assert!(!endpoints.is_empty(), "{api}");
+            for mut endpoint in endpoints {
+                endpoint.held = held;
+                let stored = encode_stored(&endpoint);
+                // No API shows this hash, which covers the secrets of checks.
+                Arc::make_mut(&mut endpoint.instance).content = 0;
+                assert_eq!(decode_stored(&stored), Ok(endpoint), "{api}");
+                assert!(decode_stored(&stored[..stored.len() - 1]).is_err(), "{api}");
+            }
+        }
+    }
+}
