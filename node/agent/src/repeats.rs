@@ -87,7 +87,7 @@ impl Host {
                 timing.accept(repeat, Acceptance { after, expires: statement.expires, at: Instant::now() });
                 self.repeats.accepted.notify_one();
             }
-            (Some(repeat), None) => timing.forget(&repeat.row),
+            (Some(repeat), None) => timing.give_up(&repeat.row),
             (None, _) => {}
         }
         outcome

@@ -93,7 +93,7 @@ struct Row {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// No request has come twice. Most registrations stay here.
+    /// No renewal lists it until the same request is accepted again. Most registrations stay here.
     Single,
     /// The next renewal lists it.
     Repeated,
@@ -136,7 +136,7 @@ impl Timing {
     /// Records that a server has accepted a request.
     pub(super) fn accept(&mut self, request: Repeat, accepted: Acceptance) {
         if self.is_unsupported || request.credential.0.len() > AGENT_REPEATS_CREDENTIAL_BYTES_MAX {
-            return self.forget(&request.row);
+            return self.give_up(&request.row);
         }
         let (stage, ttl) = match self.rows.get(&request.row) {
             Some(row) => {
@@ -157,10 +157,12 @@ impl Timing {
         }
     }
 
-    /// Leaves a row to the servers, because a request has reached none. Their time stands still in an outage, and
-    /// the agent's doesn't.
-    pub(super) fn forget(&mut self, row: &HostRowId) {
-        self.rows.remove(row);
+    /// Leaves a row to the servers until they accept its request again, because one has reached none. Their time
+    /// stands still in an outage, and the agent's doesn't.
+    pub(super) fn give_up(&mut self, row: &HostRowId) {
+        if let Some(row) = self.rows.get_mut(row) {
+            (row.stage, row.ttl) = (Stage::Single, None);
+        }
     }
 
     /// Stops answering some requests until a renewal that is sent from now on has vouched for them.

@@ -169,7 +169,7 @@ impl Play {
                 self.apply(Command::CheckUpdate(update));
             }
             if matches!(fault, Fault::Cut | Fault::Deaf) {
-                return self.timing.forget(&request.row);
+                return self.timing.give_up(&request.row);
             }
             self.timing.accept(request, Acceptance { after, expires: None, at: now.monotonic });
         }

@@ -1,8 +1,9 @@
 //! Renewal of a host whose agent answers repeated reports and registrations itself. The response vouches for the
 //! rows and the credentials of those requests.
 
-use spine_core::{CheckKey, CheckUpdate, Command, Index, TimedRows};
+use spine_core::{CheckKey, CheckUpdate, Command, Dialect, Index, TimedRows};
 use spine_registry::{
+    read::Read,
     registry::{Consistency, Context, Credential, Error},
     view::View,
 };
@@ -32,21 +33,26 @@ pub(super) async fn renew(
     let is_empty = timing.timed.is_empty() && timing.missed.is_empty();
     let command =
         if is_empty { Command::CheckUpdate(report.clone()) } else { Command::HostTiming(timing.into()) };
-    match call.propose(command).await {
+    let applied = match call.registry().propose(&call.context(Consistency::Linearizable), command).await {
         // A change of the marks waits with the other writes. It must not cost the host its lease.
-        Err(Failure::Registry(Error::Overloaded { .. })) if !is_empty => {
+        Err(Error::Overloaded { .. }) if !is_empty => {
             call.propose(Command::CheckUpdate(report)).await?;
             return Ok(TimingResponse::default());
         }
-        outcome => outcome?,
+        applied => applied?,
     };
+    applied.result?;
     // The sender may write the node, or the renewal would have been refused.
-    let view = call.unrestricted_view();
+    let mut view = call.unrestricted_view();
+    // A follower may answer the renewal of a lease before it has applied it, and so miss a revocation.
+    if view.index() < applied.index && !is_empty {
+        view = call.registry().consistent_view(&Context::new(Dialect::Internal)).await?;
+    }
     let timed = view.ask(&rows)?.value;
     let unchanged = |credential| unchanged_after(call, &view, credential, request.since);
     Ok(TimingResponse {
         is_applied: true,
-        index: view.index(),
+        index: view.index().max(applied.index),
         wall: view.wall(),
         stamp: timed.stamp,
         rows: request.rows_in(&timed),
