@@ -142,7 +142,10 @@ impl StateMachine {
             tokio::task::yield_now().await;
             self.steps_left = SHORT_APPLY_STEPS_MAX;
         }
-        self.brake.pass(bytes_of(&entries)).await;
+        // Entries that were proposed here have passed the leader's brake, and renewals wait behind them.
+        if entries.iter().all(|(_, responder)| responder.is_none()) {
+            self.brake.pass(bytes_of(&entries)).await;
+        }
         let applier = self.applier.as_mut().ok_or_else(ended)?;
         let apply = || applier.apply_short(&mut entries, &mut self.steps_left, &self.main);
         // openraft would notice a panic only with the next entry.

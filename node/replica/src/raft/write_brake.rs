@@ -4,8 +4,8 @@
 //! writes would double the state within a second. Ending such work instead would mean that it never finishes
 //! under load. Readers and backups are ended, so they cause a delay only until they have dropped their state.
 //!
-//! The rate falls as the excess of memory grows. Each apply loop has a brake, so a follower that is short of memory
-//! lags. The leader has another one before the log, so that its renewals find no large entries ahead of them.
+//! The rate falls as the excess of memory grows. A follower brakes its apply loop, so it lags while it is short of
+//! memory. The leader brakes before the log, so that its renewals find no large entries ahead of them.
 
 use std::time::Duration;
 
