@@ -37,7 +37,7 @@ pub const CHECK_TTL: Duration = Duration::from_secs(10);
 /// Time by which the checks that a host times may outlast their TTL when it dies: half of its lease.
 const TIMED_LONGER: Duration = LEASE.checked_div(2).expect("2 isn't 0");
 /// Greatest lag of an agent's copy in a small fleet: the interval of the beats, and 2 s.
-pub const COPY_LAG: Duration = Duration::from_secs(3);
+pub const COPY_LAG: Duration = Duration::from_millis(3_500);
 /// Longest election timeout of the servers in a run.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -172,9 +172,9 @@ pub(super) fn plain_lookup_from_copy(history: &mut History, rng: &mut StdRng) ->
     Some(())
 }
 
-/// An agent with a copy still has the dead instance in DNS 3 s after it was due.
+/// An agent with a copy still has the dead instance in DNS 4 s after it was due.
 pub(super) fn dns_lags_too_much(history: &mut History, rng: &mut StdRng) -> Option<()> {
-    let lookup = lookup(history, rng, "h1", true, 20..22)?;
+    let lookup = lookup(history, rng, "h1", true, 21..22)?;
     lookup.call = Call::Hosts {
         action: HostAction::Lookup { service: "web".to_owned(), dns: true, may_use_copy: true },
     };
@@ -185,7 +185,7 @@ pub(super) fn dns_lags_too_much(history: &mut History, rng: &mut StdRng) -> Opti
 
 pub(super) fn dead_hosts_check_passes(history: &mut History, _: &mut StdRng) -> Option<()> {
     let is_late_sample = |one: &&mut Operation| {
-        matches!(one.call, Call::Hosts { action: HostAction::TtlChecks { .. } }) && one.start >= ms(27_000)
+        matches!(one.call, Call::Hosts { action: HostAction::TtlChecks { .. } }) && one.start >= ms(28_000)
     };
     let ids = vec!["orphan".to_owned()];
     history.operations.iter_mut().find(is_late_sample)?.outcome = Outcome::Ok(Response::Passing { ids });

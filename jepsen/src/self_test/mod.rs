@@ -383,7 +383,7 @@ const CHECKER_TESTS: &[CheckerTest] = &[
             ("copy is older than it says", |history, rng| {
                 hosts::in_copy(history, rng, 18..19, |_, age| *age = 900)
             }),
-            ("copy is too old", |history, rng| hosts::in_copy(history, rng, 0..60, |_, age| *age = 3_001)),
+            ("copy is too old", |history, rng| hosts::in_copy(history, rng, 0..60, |_, age| *age = 3_501)),
             ("copy lacks its agent's change", |history, rng| {
                 hosts::in_copy(history, rng, 11..12, |ids, _| ids.push("drained".to_owned()))
             }),
