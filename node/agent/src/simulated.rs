@@ -10,7 +10,7 @@ use clap::{Args, Command, FromArgMatches};
 use flate2::read::MultiGzDecoder;
 use futures::future::try_join_all;
 use http::{HeaderMap, Request, Uri, header::CONTENT_ENCODING};
-use spine_consul::{HOST, instances::CopyRequest, offer::HostWrite};
+use spine_consul::{HOST, host::ANSWERED_BY, instances::CopyRequest, offer::HostWrite};
 use spine_core::{CheckId, Endpoint, Status};
 use spine_file::limits::SAVED_FILE_BYTES_MAX;
 use spine_replica::World;
@@ -88,12 +88,13 @@ impl SimulatedAgent {
         }
     }
 
-    /// Takes a program's report that a TTL check passes. Returns false if it fails.
+    /// Takes a program's report that a TTL check passes. Returns true if the agent has answered it in place of
+    /// a server.
     pub async fn pass(&self, check: &str) -> bool {
         let Ok(write) = self.program_write(&format!("/v1/agent/check/pass/{check}"), Bytes::new()) else {
             return false;
         };
-        self.host.write(write).await.is_ok()
+        matches!(self.host.write(write).await, Ok(Written::Accepted(answer)) if answer.headers.contains_key(ANSWERED_BY))
     }
 
     /// Decodes a `PUT` of a program, which has the agent's token.

@@ -40,7 +40,12 @@ use self::{
     tenant::Tenant,
     throttle::Throttle,
 };
-use crate::{BenchResult, paired::float, server::Usage, table::Table};
+use crate::{
+    BenchResult,
+    paired::float,
+    server::{Usage, cpu_seconds},
+    table::Table,
+};
 
 /// Result that tasks can pass on.
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -101,6 +106,11 @@ impl Run {
             .flat_map(|host| plan.watched(host).map(move |service| Placement { host, service }));
         self.wait("start of the watches", plan.watching_within(), hosts.watch(watches))?;
         self.table.add("set-up with the watches, s", began.elapsed().as_secs_f64());
+        self.table.add("set-up: CPU of all servers, s", cpu_seconds(&self.cluster)?);
+        let own = Usage::of(std::process::id())?;
+        self.table.add("set-up: CPU of the load, s", own.cpu_seconds);
+        self.table.add("set-up: memory of the load, MiB", own.rss_mib);
+        hosts.deliveries.take();
         // The servers are still taking the first watches.
         self.measure_changes(hosts, "warm-up", plan.steady / 4)?;
         let needed_cores = self.measure_changes(hosts, "steady", plan.steady)?;
@@ -225,6 +235,11 @@ impl Run {
         ];
         for (name, figure) in figures {
             self.table.add(format!("{phase}: {name}"), figure);
+        }
+        if self.plan.has_ttl_checks {
+            self.table.add(format!("{phase}: TTL reports/s"), float(tally.ttl_reports) / seconds);
+            let passed_on = float(tally.ttl_reports - tally.ttl_reports_at_agents);
+            self.table.add(format!("{phase}: of them for the servers"), passed_on / seconds);
         }
         self.add_memory(phase)?;
         outcome.map(|()| cores.iter().sum())

@@ -43,6 +43,9 @@ pub(super) struct Tally {
     arrivals: Vec<(Instant, Duration)>,
     /// Number of those that an agent's copy has answered.
     pub(super) from_copy: usize,
+    /// Reports to TTL checks, and those of them that an agent has answered itself.
+    pub(super) ttl_reports: usize,
+    pub(super) ttl_reports_at_agents: usize,
 }
 
 impl Tally {
@@ -95,7 +98,7 @@ impl Deliveries {
         let last_read = self.ledger().services[service].last_read;
         let count = match last_read {
             Some((read, count)) if read == index => count,
-            Some(_) | None => changes_in(&response.text()?),
+            Some(_) | None => changes_in(response)?,
         };
         let ledger = &mut *self.ledger();
         let service = &mut ledger.services[service];
@@ -105,6 +108,13 @@ impl Deliveries {
         ledger.tally.arrivals.extend(delivered.iter().map(|began| (now, now - *began)));
         ledger.tally.from_copy += if is_from_copy { delivered.len() } else { 0 };
         Ok(count.max(seen))
+    }
+
+    /// Records reports to TTL checks: for each, whether its agent has answered it.
+    pub(super) fn record_ttl_reports(&self, at_agent: &[bool]) {
+        let tally = &mut self.ledger().tally;
+        tally.ttl_reports += at_agent.len();
+        tally.ttl_reports_at_agents += at_agent.iter().filter(|is_so| **is_so).count();
     }
 
     pub(super) fn missing(&self) -> usize {
@@ -117,9 +127,21 @@ impl Deliveries {
     }
 }
 
-fn changes_in(body: &str) -> usize {
-    let numbers = memchr::memmem::find_iter(body.as_bytes(), MARK)
-        .filter_map(|at| body[at + MARK.len()..].split('"').next()?.parse::<usize>().ok());
+fn changes_in(response: Watched) -> Outcome<usize> {
+    if let Some(endpoints) = response.endpoints() {
+        let checks = endpoints.flat_map(|endpoint| endpoint.checks.iter());
+        return Ok(checks
+            .filter(|it| !it.output.is_empty())
+            .map(|it| changes_in_text(&it.output))
+            .max()
+            .unwrap_or(0));
+    }
+    Ok(changes_in_text(&response.text()?))
+}
+
+fn changes_in_text(text: &str) -> usize {
+    let numbers = memchr::memmem::find_iter(text.as_bytes(), MARK)
+        .filter_map(|at| text[at + MARK.len()..].split('"').next()?.parse::<usize>().ok());
     numbers.max().map_or(0, |greatest| greatest + 1)
 }
 
@@ -133,7 +155,7 @@ mod tests {
         let slow_for = |slow: &[u64]| {
             let quick = (0..10_000).map(|at| (began + ms(at), ms(5)));
             let slow = slow.iter().map(|at| (began + ms(*at), ms(1_500)));
-            Tally { arrivals: quick.chain(slow).collect(), from_copy: 0 }.slow_for(began).as_secs()
+            Tally { arrivals: quick.chain(slow).collect(), ..Tally::default() }.slow_for(began).as_secs()
         };
         assert_eq!(slow_for(&[8_500]), 0);
         assert_eq!(slow_for(&[&[1_500; 20][..], &[4_500; 20], &[8_500]].concat()), 5);

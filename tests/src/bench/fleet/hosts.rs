@@ -45,12 +45,14 @@ impl Hosts {
     pub(super) async fn start(plan: Plan, access: Access, directory: PathBuf) -> Outcome<Self> {
         access.create_policy("services", r#"service_prefix "" { policy = "write" }"#).await?;
         let (access, world) = (Arc::new(access), World::real());
+        let deliveries = Arc::new(Deliveries::new(plan.services()));
         let start = |host| {
+            let deliveries = deliveries.clone();
             let (access, directory, world) = (access.clone(), directory.clone(), world.clone());
             async move {
                 let agent = start_host(plan, host, &access, &directory, &world).await?;
                 let programs = JoinSet::from_iter(
-                    plan.has_ttl_checks.then(|| report_to_ttl_checks(plan, host, agent.clone())),
+                    plan.has_ttl_checks.then(|| report_to_ttl_checks(plan, host, agent.clone(), deliveries)),
                 );
                 if (host + 1).is_multiple_of(1_000) {
                     println!("  {} hosts", host + 1);
@@ -62,7 +64,7 @@ impl Hosts {
         Ok(Self {
             plan,
             agents,
-            deliveries: Arc::new(Deliveries::new(plan.services())),
+            deliveries,
             watches: JoinSet::new(),
             reports: JoinSet::new(),
             _programs: programs,
@@ -152,7 +154,7 @@ async fn start_host(
 }
 
 /// Reports to the TTL checks of a host, three times in their TTL.
-async fn report_to_ttl_checks(plan: Plan, host: usize, agent: Arc<SimulatedAgent>) {
+async fn report_to_ttl_checks(plan: Plan, host: usize, agent: Arc<SimulatedAgent>, ledger: Arc<Deliveries>) {
     let period = CHECK_TTL / 3;
     // Hosts that have started together report at different times.
     let first = period + period * u32::try_from(host * 37 % 100).expect("it is below 100") / 100;
@@ -160,15 +162,16 @@ async fn report_to_ttl_checks(plan: Plan, host: usize, agent: Arc<SimulatedAgent
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
-        pass_ttl_checks(plan, host, &agent).await;
+        ledger.record_ttl_reports(&pass_ttl_checks(plan, host, &agent).await);
     }
 }
 
-/// A program doesn't repeat a report that fails. The count of critical checks shows the effect.
-async fn pass_ttl_checks(plan: Plan, host: usize, agent: &SimulatedAgent) {
+/// Returns for each report whether the agent has answered it. None that fails is repeated: the count of critical
+/// checks shows the effect.
+async fn pass_ttl_checks(plan: Plan, host: usize, agent: &SimulatedAgent) -> Vec<bool> {
     let timed = plan.offered(host).filter(|offer| offer.has_ttl_check);
     let checks: Vec<_> = timed.map(|offer| check(offer.service)).collect();
-    join_all(checks.iter().map(|check| agent.pass(check))).await;
+    join_all(checks.iter().map(|check| agent.pass(check))).await
 }
 
 fn name(service: usize) -> String {
