@@ -18,10 +18,10 @@ use serde::Serialize;
 use spine_core::{NodeName, ServiceName};
 use tokio::time::Instant;
 
-use self::table::{Availability, Demand, Table};
+use self::table::{Availability, Lookup, Table};
 pub(super) use self::{
-    read::{Bodies, CopyRead, Found},
-    table::{Carrier, Snapshot},
+    read::{Bodies, CopyRead, ListSource},
+    table::{FeedWaker, Snapshot},
 };
 use super::{host::Host, servers::ServerRequest, tokens::Token};
 
@@ -121,13 +121,13 @@ impl Host {
     /// Returns the list of a service if it may be used now. The second lookup subscribes to it.
     pub(super) fn look_up_copy(&self, key: &CopyKey) -> Option<Snapshot> {
         let written = self.servers.copies.table().written();
-        match self.find_copy(key, Demand { seen: 0, written, is_watch: false }) {
+        match self.find_copy(key, Lookup { seen: 0, written, is_watch: false }) {
             Availability::Ready(snapshot) => Some(snapshot),
             Availability::Quiet { .. } | Availability::Expected { .. } | Availability::Missing => None,
         }
     }
 
-    fn find_copy(&self, key: &CopyKey, demand: Demand) -> Availability {
+    fn find_copy(&self, key: &CopyKey, demand: Lookup) -> Availability {
         if !self.keeps_copies || self.servers.are_lost() {
             return Availability::Missing;
         }

@@ -253,12 +253,29 @@ impl Connection {
     }
 }
 
-/// False for the calls that are known to change no list of instances.
+/// False for the calls that are known to change no list of instances. A new one counts as a write.
 fn may_change_instances(path: &str) -> bool {
-    let method = path.rsplit('/').next().unwrap_or_default();
-    !["Get", "List", "Watch", "Follow", "Resolve", "ServiceInstances", "ExecuteQuery"]
-        .iter()
-        .any(|it| method.starts_with(it))
+    const HARMLESS_SERVICES: [&str; 10] =
+        ["Audit", "Election", "Events", "Feed", "KV", "Lock", "Queries", "Secrets", "Sessions", "Watch"];
+    const HARMLESS_CALLS: [&str; 13] = [
+        "Catalog/ListNodes",
+        "Catalog/ListServices",
+        "Catalog/MeshInstances",
+        "Catalog/NodeInstances",
+        "Catalog/Resolve",
+        "Catalog/ServiceInstances",
+        "Health/GetHold",
+        "Health/ListChecks",
+        "Lease/Get",
+        "Lease/Grant",
+        "Lease/Renew",
+        "Members/ListMembers",
+        "Members/ServerStatus",
+    ];
+    path.strip_prefix("/spine.v1.").is_some_and(|call| {
+        let service = call.split('/').next().unwrap_or_default();
+        !HARMLESS_SERVICES.contains(&service) && !HARMLESS_CALLS.contains(&call)
+    })
 }
 
 /// True for the Rust client before release 0.6.0, which doesn't name itself. It knows no agents: if it follows

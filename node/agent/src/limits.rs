@@ -42,7 +42,7 @@ pub const AGENT_SIZES_BYTES_MAX: usize = 1 << 20;
 pub const AGENT_KEPT_BYTES_MAX: usize = 4 << 20;
 /// Lists of which a host agent keeps copies: one for each service and credential. A server answers for further ones.
 pub const AGENT_COPIES_MAX: usize = 1_024;
-/// Estimated memory of those lists. One that would exceed it is dropped, and a server answers for it.
+/// Estimated memory of those lists. Above it the largest is dropped, and a server answers for it.
 pub const AGENT_COPIES_BYTES_MAX: usize = 64 << 20;
 /// Bytes of the responses that are made from them. A server answers if one doesn't leave its own size free.
 pub const AGENT_COPY_BODIES_BYTES_MAX: usize = 32 << 20;

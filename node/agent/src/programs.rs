@@ -287,6 +287,7 @@ impl Host {
             return Err(OwnRefusal::NotTtl(check.id.clone()).into());
         }
         self.record(write, source, Instant::now());
+        self.servers.copies.table().record_deferred(Instant::now());
         match self.store.flush().await {
             Ok(()) => Ok(Written::Deferred),
             Err(error) => Err(WriteError::unknown(format!(

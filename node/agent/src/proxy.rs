@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     control,
-    copy::{Bodies, CopyKey, CopyRead, Found},
+    copy::{Bodies, CopyKey, CopyRead, ListSource},
     corrections::corrected,
     host::{ANSWER_TIME, Host, RETRY_DELAY},
     kept::{INDEX, index_of, knows_leader},
@@ -216,8 +216,8 @@ impl Proxy {
         let mut outcome = match CopyRead::of(&self.host, &read, &parts.headers, token) {
             None => forward(read.clone()).await,
             Some(local) => match local.find(forward).await {
-                Found::AtServer(outcome) => outcome,
-                Found::InCopy(snapshot) => match local.answer(&snapshot, &self.bodies) {
+                ListSource::AtServer(outcome) => outcome,
+                ListSource::InCopy(snapshot) => match local.answer(&snapshot, &self.bodies) {
                     Some(answer) => return Ok(Reply::Whole(answer)),
                     None => forward(local.rest()).await,
                 },

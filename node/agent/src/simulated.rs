@@ -22,7 +22,7 @@ use tokio::{
 use crate::{
     Options,
     boot::Boot,
-    copy::{CopyRead, Found},
+    copy::{CopyRead, ListSource},
     host::{Host, RETRY_DELAY},
     kept::index_of,
     lease::{self, Presence},
@@ -45,7 +45,7 @@ pub struct SimulatedAgent {
 }
 
 /// Response to a blocking query. Its body is made only on demand, because that would take most of the CPU.
-pub struct Watched(Found<Answer>);
+pub struct Watched(ListSource<Answer>);
 
 impl SimulatedAgent {
     /// Starts an agent with the options of `spine agent`, and registers services, given as the bodies of their
@@ -135,11 +135,11 @@ impl SimulatedAgent {
         };
         let found = match CopyRead::of(&self.host, &read, &headers, token) {
             Some(local) => local.find(forward).await,
-            None => Found::AtServer(forward(read.clone()).await),
+            None => ListSource::AtServer(forward(read.clone()).await),
         };
         Ok(Watched(match found {
-            Found::InCopy(snapshot) => Found::InCopy(snapshot),
-            Found::AtServer(answer) => Found::AtServer(answer?),
+            ListSource::InCopy(snapshot) => ListSource::InCopy(snapshot),
+            ListSource::AtServer(answer) => ListSource::AtServer(answer?),
         }))
     }
 }
@@ -148,21 +148,21 @@ impl Watched {
     /// Index of the result.
     pub fn index(&self) -> u64 {
         match &self.0 {
-            Found::InCopy(snapshot) => snapshot.index,
-            Found::AtServer(answer) => index_of(&answer.headers).unwrap_or(0),
+            ListSource::InCopy(snapshot) => snapshot.index,
+            ListSource::AtServer(answer) => index_of(&answer.headers).unwrap_or(0),
         }
     }
 
     /// True if no server was asked.
     pub fn is_from_copy(&self) -> bool {
-        matches!(self.0, Found::InCopy(_))
+        matches!(self.0, ListSource::InCopy(_))
     }
 
     /// The instances, if they are from the copy.
     pub fn endpoints(&self) -> Option<impl Iterator<Item = &Endpoint>> {
         match &self.0 {
-            Found::InCopy(snapshot) => Some(snapshot.endpoints.iter().map(|endpoint| &**endpoint)),
-            Found::AtServer(_) => None,
+            ListSource::InCopy(snapshot) => Some(snapshot.endpoints.iter().map(|endpoint| &**endpoint)),
+            ListSource::AtServer(_) => None,
         }
     }
 
@@ -172,15 +172,17 @@ impl Watched {
     /// It can't be unpacked.
     pub fn text(self) -> Outcome<String> {
         match self.0 {
-            Found::InCopy(snapshot) => {
+            ListSource::InCopy(snapshot) => {
                 // The body is the same for each name and index.
                 let request = CopyRequest::of("/v1/health/service/any?index=1", &HeaderMap::new());
                 let mut body = Vec::new();
                 request.ok_or("no request")?.write(&snapshot.endpoints, &snapshot.datacenter, &mut body)?;
                 Ok(String::from_utf8(body)?)
             }
-            Found::AtServer(answer) if !answer.headers.contains_key(CONTENT_ENCODING) => Ok(answer.text()),
-            Found::AtServer(answer) => {
+            ListSource::AtServer(answer) if !answer.headers.contains_key(CONTENT_ENCODING) => {
+                Ok(answer.text())
+            }
+            ListSource::AtServer(answer) => {
                 let text =
                     spine_file::read_text_from(MultiGzDecoder::new(&*answer.body), SAVED_FILE_BYTES_MAX)?;
                 Ok(text.trim().to_owned())

@@ -28,7 +28,7 @@ struct SharedRows {
 #[derive(Default)]
 pub(super) struct List {
     /// `None` until an update was complete.
-    pub(super) head: Option<Head>,
+    pub(super) head: Option<ListHead>,
     /// By node and id. A reader keeps the version that it took.
     pub(super) endpoints: Arc<Vec<Arc<Endpoint>>>,
     /// Memory of each of them.
@@ -36,12 +36,12 @@ pub(super) struct List {
     /// Number of those that have more than an address of IPv4.
     beyond_ipv4: usize,
     bytes: usize,
-    pieces: Pieces,
+    pieces: PendingChanges,
 }
 
 /// Properties of a complete list.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Head {
+pub(super) struct ListHead {
     pub(super) index: u64,
     pub(super) is_restricted: bool,
     pub(super) digest: u64,
@@ -50,7 +50,7 @@ pub(super) struct Head {
 
 /// Changes since the last complete update.
 #[derive(Default)]
-struct Pieces {
+struct PendingChanges {
     is_reset: bool,
     changes: Vec<Change>,
     bytes: usize,
@@ -69,7 +69,7 @@ impl List {
     /// Takes a piece of an update. The list changes with the last one.
     pub(super) fn apply(&mut self, update: &v1::ListUpdate) -> Result<(), Unreadable> {
         if update.reset {
-            self.pieces = Pieces { is_reset: true, ..Pieces::default() };
+            self.pieces = PendingChanges { is_reset: true, ..PendingChanges::default() };
         }
         for removed in &update.removed {
             let node = NodeName::parse(&removed.node).map_err(|_| Unreadable)?;
@@ -85,7 +85,7 @@ impl List {
         }
         if update.complete {
             self.complete();
-            self.head = Some(Head {
+            self.head = Some(ListHead {
                 index: update.index,
                 is_restricted: update.restricted,
                 digest: update.digest,
@@ -97,7 +97,7 @@ impl List {
 
     /// Forgets the pieces of a stream that has ended.
     pub(super) fn interrupt(&mut self) {
-        self.pieces = Pieces::default();
+        self.pieces = PendingChanges::default();
     }
 
     /// Estimate of the memory, with the pieces.
@@ -110,7 +110,7 @@ impl List {
     }
 
     fn complete(&mut self) {
-        let Pieces { is_reset, changes, .. } = std::mem::take(&mut self.pieces);
+        let PendingChanges { is_reset, changes, .. } = std::mem::take(&mut self.pieces);
         if is_reset {
             *self = Self::default();
         }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     CopyKey,
-    table::{Availability, Demand, Snapshot},
+    table::{Availability, Lookup, Snapshot},
 };
 use crate::{
     cache::Cache,
@@ -40,7 +40,7 @@ pub(crate) struct CopyRead<'a> {
 }
 
 /// Result of a [`CopyRead`].
-pub(crate) enum Found<T> {
+pub(crate) enum ListSource<T> {
     InCopy(Snapshot),
     AtServer(T),
 }
@@ -70,13 +70,13 @@ impl<'a> CopyRead<'a> {
 
     /// Waits for the result. While the copy can't be used, `forward` asks a server. A blocking query returns from
     /// there as soon as the copy can take over.
-    pub(crate) async fn find<F: Future>(&self, forward: impl Fn(Read) -> F) -> Found<F::Output> {
+    pub(crate) async fn find<F: Future>(&self, forward: impl Fn(Read) -> F) -> ListSource<F::Output> {
         loop {
             if let Some(snapshot) = self.wait().await {
-                return Found::InCopy(snapshot);
+                return ListSource::InCopy(snapshot);
             }
             tokio::select! {
-                outcome = Box::pin(forward(self.rest())) => return Found::AtServer(outcome),
+                outcome = Box::pin(forward(self.rest())) => return ListSource::AtServer(outcome),
                 () = self.until_usable(), if self.is_watch() => {}
             }
         }
@@ -141,7 +141,7 @@ impl<'a> CopyRead<'a> {
         if self.host.servers.copies.table().datacenter().is_some_and(|name| !self.request.is_for(name)) {
             return Availability::Missing;
         }
-        self.host.find_copy(&self.key, Demand { seen, written: self.written, is_watch })
+        self.host.find_copy(&self.key, Lookup { seen, written: self.written, is_watch })
     }
 
     /// Waits as a server would. `None` if the copy can't be used.

@@ -48,6 +48,8 @@ const SYNC_AGAIN_ABOVE: Duration = Duration::from_millis(700);
 const SUSPENSION: Duration = Duration::from_millis(500);
 /// Pause before a subscription that a server has ended is tried again.
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
+/// A waiting query looks at its list once in each lag, so a list that is unused for longer has none.
+const WATCHED_WITHIN: Duration = AGENT_COPY_LAG_MAX.saturating_mul(2);
 /// A longer credential gets no copy, so that each subscription fits into a request.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
@@ -64,7 +66,7 @@ pub(crate) struct Table {
     cluster_id: String,
     /// Greatest index that a list or a beat of this cluster has had.
     index: u64,
-    promise: Option<Promise>,
+    promise: Option<Freshness>,
     /// Time at which the last promise ended or will end. `None` if no further one is expected.
     promised_until: Option<Instant>,
     /// End of the last write through this agent.
@@ -93,15 +95,19 @@ struct Entry {
 }
 
 enum Candidate {
-    LookedUp(Instant),
+    /// With the index that a server has given, or 0.
+    LookedUp {
+        at: Instant,
+        index: u64,
+    },
     BarredUntil(Instant),
 }
 
 /// Stream that carries the subscriptions. It is notified when there are requests for it.
-pub(crate) type Carrier = Arc<Notify>;
+pub(crate) type FeedWaker = Arc<Notify>;
 
 struct Feed {
-    carrier: Carrier,
+    carrier: FeedWaker,
     datacenter: Arc<str>,
     /// Subscriptions that the server has, and must end.
     dropped: Vec<u64>,
@@ -120,7 +126,7 @@ struct SentSync {
 
 /// Statement of a beat about the lists.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Promise {
+pub(crate) struct Freshness {
     /// The lists have every write that was acknowledged before this time.
     complete: Instant,
     until: Instant,
@@ -134,7 +140,7 @@ pub(crate) struct Promise {
 
 /// Needs of a lookup.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Demand {
+pub(super) struct Lookup {
     /// Index that the client has.
     pub(super) seen: u64,
     /// [`Table::written`] when the lookup began.
@@ -168,7 +174,7 @@ pub(crate) struct Snapshot {
     pub(crate) has_only_ipv4: bool,
     pub(crate) credential_expires: Option<WallTime>,
     pub(crate) datacenter: Arc<str>,
-    pub(crate) promise: Promise,
+    pub(crate) promise: Freshness,
     /// It has every write that was acknowledged so long before the lookup.
     pub(crate) age: Duration,
 }
@@ -201,7 +207,7 @@ impl Table {
     pub(super) fn find(
         &mut self,
         key: &CopyKey,
-        demand: Demand,
+        demand: Lookup,
         now: Instant,
         wall: WallTime,
     ) -> Availability {
@@ -215,8 +221,9 @@ impl Table {
         };
         entry.used = now;
         let is_quiet = entry.list.head.is_some() && entry.index() == demand.seen;
-        let covers =
-            |promise: &Promise| now < promise.until && entry.first_sync.is_some_and(|it| it <= promise.sync);
+        let covers = |promise: &Freshness| {
+            now < promise.until && entry.first_sync.is_some_and(|it| it <= promise.sync)
+        };
         let (Some(promise), Some(feed), Some(head)) =
             (self.promise.filter(covers), &mut self.feed, entry.list.head)
         else {
@@ -273,10 +280,25 @@ impl Table {
         self.written = Some(now);
     }
 
+    /// Records a change that the agent keeps for later. Only its kept responses show it, so no query waits for the
+    /// feed.
+    pub(crate) fn record_deferred(&mut self, now: Instant) {
+        self.distrust(now);
+        self.promised_until = None;
+        self.wake_all();
+    }
+
     /// Records the index of a server's answer to a program.
     pub(crate) fn record_forwarded(&mut self, key: &CopyKey, index: u64, now: Instant) {
-        if let Some(entry) = self.entries.get_mut(key).filter(|entry| index > entry.index()) {
-            entry.forwarded = Some((index, now));
+        if let Some(entry) = self.entries.get_mut(key) {
+            if index > entry.index() {
+                entry.forwarded = Some((index, now));
+            }
+        } else if self.feed.is_some() {
+            let hash = self.entries.hasher().hash_one(key);
+            if !matches!(self.candidates.peek(&hash), Some(Candidate::BarredUntil(end)) if now < *end) {
+                self.candidates.insert(hash, Candidate::LookedUp { at: now, index }, 1);
+            }
         }
     }
 
@@ -323,27 +345,38 @@ impl Table {
 
     /// Returns false if the lookup is no reason for a subscription, or there is no room for one.
     fn subscribe(&mut self, key: &CopyKey, is_watch: bool, now: Instant) -> bool {
-        let Some(feed) = &mut self.feed else { return false };
+        if self.feed.is_none() || key.token.as_ref().is_some_and(|it| it.secret().len() > TOKEN_BYTES_MAX) {
+            return false;
+        }
         let hash = self.entries.hasher().hash_one(key);
-        let is_due = match self.candidates.peek(&hash) {
+        let before = match self.candidates.peek(&hash) {
             Some(Candidate::BarredUntil(end)) if now < *end => return false,
-            Some(Candidate::LookedUp(at)) if now - *at < AGENT_COPY_IDLE_MAX => true,
-            Some(_) | None => is_watch,
+            Some(Candidate::LookedUp { at, index }) if now - *at < AGENT_COPY_IDLE_MAX => Some((*index, *at)),
+            Some(_) | None => None,
         };
-        let fits = key.token.as_ref().is_none_or(|token| token.secret().len() <= TOKEN_BYTES_MAX);
-        if !is_due || !fits || self.entries.len() >= AGENT_COPIES_MAX {
-            self.candidates.insert(hash, Candidate::LookedUp(now), 1);
+        if is_watch && self.entries.len() >= AGENT_COPIES_MAX {
+            // Names that were asked for twice must not keep a watch from its copy.
+            let unused = self.entries.values().filter(|entry| now - entry.used > WATCHED_WITHIN);
+            if let Some(oldest) = unused.min_by_key(|entry| entry.used) {
+                self.remove(oldest.id, None);
+            }
+        }
+        if !(is_watch || before.is_some()) || self.entries.len() >= AGENT_COPIES_MAX {
+            let index = before.map_or(0, |(index, _)| index);
+            self.candidates.insert(hash, Candidate::LookedUp { at: now, index }, 1);
             return false;
         }
         self.candidates.remove(&hash);
-        feed.ask_for_sync();
+        if let Some(feed) = &mut self.feed {
+            feed.ask_for_sync();
+        }
         self.counter += 1;
         let entry = Entry {
             id: self.counter,
             list: List::default(),
             version: 0,
             first_sync: None,
-            forwarded: None,
+            forwarded: before,
             shown: 0,
             used: now,
             changed: Arc::default(),
@@ -358,7 +391,13 @@ impl Table {
 /// Calls for the streams.
 impl Table {
     /// Moves the subscriptions to a stream.
-    pub(crate) fn attach(&mut self, carrier: &Carrier, datacenter: Arc<str>, cluster_id: &str, now: Instant) {
+    pub(crate) fn attach(
+        &mut self,
+        carrier: &FeedWaker,
+        datacenter: Arc<str>,
+        cluster_id: &str,
+        now: Instant,
+    ) {
         self.detach(now);
         if self.cluster_id != cluster_id {
             cluster_id.clone_into(&mut self.cluster_id);
@@ -380,7 +419,7 @@ impl Table {
         self.wake_all();
     }
 
-    pub(crate) fn is_carried_by(&self, carrier: &Carrier) -> bool {
+    pub(crate) fn is_carried_by(&self, carrier: &FeedWaker) -> bool {
         self.feed.as_ref().is_some_and(|feed| Arc::ptr_eq(&feed.carrier, carrier))
     }
 
@@ -455,14 +494,20 @@ impl Table {
         self.bytes -= entry.list.bytes();
         let applied = entry.list.apply(update);
         self.bytes += entry.list.bytes();
-        if applied.is_err() || self.bytes > AGENT_COPIES_BYTES_MAX {
-            // The next attempt would fetch the whole list, and most likely end in the same way.
-            self.remove(update.subscription, Some(now + AGENT_COPY_IDLE_MAX));
+        // The next attempt would fetch the whole list, and most likely end in the same way.
+        let barred_until = Some(now + AGENT_COPY_IDLE_MAX);
+        if applied.is_err() {
+            self.remove(update.subscription, barred_until);
         } else if update.complete {
             self.counter += 1;
             entry.version = self.counter;
             self.index = self.index.max(update.index);
             entry.changed.notify_waiters();
+        }
+        while self.bytes > AGENT_COPIES_BYTES_MAX
+            && let Some(largest) = self.entries.values().max_by_key(|entry| entry.list.bytes())
+        {
+            self.remove(largest.id, barred_until);
         }
     }
 
@@ -494,7 +539,7 @@ impl Table {
         let complete = sync.at + since_sync.saturating_sub(last_contact + Duration::from_millis(2));
         let interval = Duration::from_millis(beat.interval_ms.into());
         let until = complete + (interval + AGENT_COPY_DELAY_MAX).min(AGENT_COPY_LAG_MAX);
-        let before = self.promise.replace(Promise {
+        let before = self.promise.replace(Freshness {
             complete,
             until,
             sync: sync.number,

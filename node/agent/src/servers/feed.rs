@@ -24,7 +24,7 @@ use super::{
     beats::End,
     patience::{BEAT_DELAY_MAX, fair_timeout},
 };
-use crate::{copy::Carrier, limits::AGENT_COPY_LAG_MAX};
+use crate::{copy::FeedWaker, limits::AGENT_COPY_LAG_MAX};
 
 /// Open stream of the feed.
 pub(super) struct Feed {
@@ -40,7 +40,7 @@ pub(super) struct Feed {
 /// Side of the stream on which the agent sends. It ends when this is dropped, and only then does the stream close.
 struct Requests {
     servers: Arc<Servers>,
-    carrier: Carrier,
+    carrier: FeedWaker,
     is_closed: Arc<AtomicBool>,
 }
 
@@ -59,7 +59,7 @@ impl Feed {
         let origin: Uri = server.address.to_string().parse().map_err(|_| End::Closed)?;
         let mut client = FeedClient::with_origin(SharedConnection { connection }, origin);
         let requests =
-            Requests { servers: servers.clone(), carrier: Carrier::default(), is_closed: Arc::default() };
+            Requests { servers: servers.clone(), carrier: FeedWaker::default(), is_closed: Arc::default() };
         let call = Box::pin(client.follow(requests.stream()));
         let response = fair_timeout(servers.dialer.allowed(BEAT_INTERVAL), call).await.ok_or(End::Silent)?;
         Ok(response.ok().map(|response| Self {

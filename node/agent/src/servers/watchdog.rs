@@ -15,12 +15,16 @@ use std::{
     collections::HashMap,
     convert::Infallible,
     mem,
+    pin::pin,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use axum::body::Body;
-use futures::future::join_all;
+use futures::{
+    FutureExt,
+    future::{Fuse, FusedFuture, join_all},
+};
 use http::{HeaderValue, Method};
 use hyper::client::conn::http2::SendRequest;
 use spine_consul::host::{FEED, ServerEntry, ServerNews, path};
@@ -44,6 +48,8 @@ const PING_TIME: Duration = Duration::from_millis(1_500);
 const TICK_MIN: Duration = Duration::from_millis(200);
 /// Interval in which servers that have failed are asked.
 const FAILED_INTERVAL: Duration = Duration::from_secs(30);
+/// Pause after a server whose feed runs has failed to list the members.
+const FETCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Tasks that read the beats of servers. They end when this is dropped.
 #[derive(Default)]
@@ -204,22 +210,39 @@ impl Servers {
         beats: &mut u64,
     ) -> Result<Infallible, End> {
         let (mut newest, mut known) = (None, None);
+        // The lists of services must not wait for that of the servers.
+        let (mut fetching, mut fetch_at) = (pin!(Fuse::terminated()), Instant::now());
         loop {
-            let beat = feed.next(|| self.is_best(server)).await?;
+            let beat = {
+                let mut next = pin!(feed.next(|| self.is_best(server)));
+                loop {
+                    tokio::select! {
+                        beat = &mut next => break beat?,
+                        (news, version) = &mut fetching => match news {
+                            Some(news) => {
+                                (newest, known) = (Some(news), Some(version));
+                                self.take_news(newest.as_ref());
+                            }
+                            None => fetch_at = Instant::now() + FETCH_RETRY_DELAY,
+                        },
+                    }
+                }
+            };
             *beats += 1;
             server.has_rare_beats.store(feed.interval() > self.dialer.beat_max(), Relaxed);
             // The spread of reconnects changes with the interval.
-            let version = Some((beat.members_index, beat.interval_ms));
-            if known != version {
-                let within = self.dialer.allowed(PING_TIME);
-                let request = ServerRequest { within, ..ServerRequest::own(Method::GET, path::SERVERS, "") };
-                let answer = server.ask(&self.dialer, &request, &self.for_agent).await.ok();
-                if let Some(news) = answer.and_then(|answer| serde_json::from_slice(&answer.body).ok()) {
-                    (newest, known) = (Some(news), version);
-                }
+            let version = (beat.members_index, beat.interval_ms);
+            if known == Some(version) {
+                self.take_news(newest.as_ref());
+            } else if fetching.is_terminated() && Instant::now() >= fetch_at {
+                fetching.set(self.fetch_news(server).map(move |news| (news, version)).fuse());
             }
-            self.take_news(newest.as_ref());
         }
+    }
+
+    async fn fetch_news(&self, server: &Server) -> Option<ServerNews> {
+        let request = ServerRequest::own(Method::GET, path::SERVERS, "");
+        serde_json::from_slice(&server.ask(&self.dialer, &request, &self.for_agent).await.ok()?.body).ok()
     }
 
     /// Uses the newest list of a server that has sent a beat. An unchanged one counts too: another server may have

@@ -261,7 +261,7 @@ enum Step {
         id: u8,
     },
     RemoveNode(u8),
-    /// Lets all instances of `farm` pass, and then fail.
+    /// Lets all instances of `farm` pass, until their checks expire.
     MassFailure,
     ReleaseHold,
     SetRules(&'static str),
@@ -321,7 +321,7 @@ impl Play {
         let pair = Pair::around(server, certificates, &flags[..if has_default_token { 4 } else { 2 }]).await;
         let play = Self { pair, root, narrow, policy, operator, saved: Vec::new() };
         for id in 0..FARM {
-            let body = json!({"Name": "farm", "ID": format!("f{id}"), "Check": {"TTL": "1h"}});
+            let body = json!({"Name": "farm", "ID": format!("f{id}"), "Check": {"TTL": "1s"}});
             play.put("agent/service/register", &body).await;
         }
         play
@@ -364,11 +364,11 @@ impl Play {
                 self.put("catalog/deregister", &json!({"Node": format!("n{node}")})).await
             }
             Step::MassFailure => {
-                for (report, id) in
-                    ["pass", "fail"].iter().flat_map(|report| (0..FARM).map(move |id| (report, id)))
-                {
-                    self.put(&format!("agent/check/{report}/service:f{id}"), &Value::Null).await;
+                for id in 0..FARM {
+                    self.put(&format!("agent/check/pass/service:f{id}"), &Value::Null).await;
                 }
+                let is_held = async || self.operator.health.hold().await.unwrap().suspects.is_some();
+                wait::until_true("the failure is held", PATIENCE, is_held).await;
             }
             // There may be none.
             Step::ReleaseHold => drop(self.operator.health.release_hold().await),

@@ -147,7 +147,8 @@ async fn all_requests_share_one_connection_except_large_ones() {
     let host = agent.http();
     let mut lines = Vec::new();
     for service in ["a", "b", "c"] {
-        lines.push(blocking(host, &format!("/v1/health/service/{service}")).await);
+        // The agent's copy would answer without a request.
+        lines.push(blocking(host, &format!("/v1/health/service/{service}")).await + "&consistent");
     }
     // Long enough for the server to compress it.
     let tag = "x".repeat(200);

@@ -68,14 +68,14 @@ impl Rig {
     }
 
     fn attach(&mut self, cluster: &str) {
-        self.table.attach(&Carrier::default(), "dc1".into(), cluster, self.now);
+        self.table.attach(&FeedWaker::default(), "dc1".into(), cluster, self.now);
     }
 
     fn find(&mut self, service: &str, is_watch: bool) -> Availability {
         let wall = WallTime((self.now - self.start + self.suspended).as_millis().try_into().unwrap());
         self.table.find(
             &key(service),
-            Demand { seen: 0, written: self.table.written(), is_watch },
+            Lookup { seen: 0, written: self.table.written(), is_watch },
             self.now,
             wall,
         )
@@ -206,6 +206,30 @@ fn the_index_is_never_below_one_that_a_server_has_given() {
     rig.sync();
     assert_eq!(rig.index(), Some(12), "the list is known to be the one of that index");
     assert_eq!(rig.table.shown(&key("web")), 12);
+}
+
+#[test]
+fn an_index_from_before_the_subscription_counts_too() {
+    let mut rig = Rig::new();
+    rig.table.record_forwarded(&key("web"), 12, rig.now);
+    assert_eq!(rig.index(), None);
+    rig.now += ms(1);
+    let (subscriptions, sync) = rig.requests();
+    rig.table.update(&update(subscriptions[0].id, 7, Vec::new()), rig.now);
+    rig.table.beat(&beat(sync, 0), rig.now);
+    assert_eq!(rig.index(), Some(12));
+}
+
+#[test]
+fn a_watch_takes_the_place_of_an_unused_list() {
+    let mut rig = Rig::new();
+    for number in 0..AGENT_COPIES_MAX {
+        rig.find(&format!("s{number}"), true);
+    }
+    assert!(matches!(rig.find("web", true), Availability::Missing));
+    rig.now += WATCHED_WITHIN + ms(1);
+    assert!(matches!(rig.find("web", true), Availability::Expected { .. }));
+    assert_eq!(rig.lists(), AGENT_COPIES_MAX);
 }
 
 #[test]
