@@ -9,7 +9,10 @@ use crate::markdown::{Page, from_plain};
 const SECTIONS: &[(&str, &[&str])] = &[
     ("Server", &["build", "ready", "certificate", "memory", "process"]),
     ("Raft and upgrades", &["raft", "index", "rules", "digest"]),
-    ("Requests and connections", &["command", "request", "forbidden", "waiters", "connections", "client"]),
+    (
+        "Requests and connections",
+        &["command", "request", "forbidden", "waiters", "connections", "client", "busiest"],
+    ),
     ("Storage and backups", &["state", "log", "checkpoint", "backup"]),
     ("Health checks", &["probe", "held"]),
     ("Service mesh", &["xds"]),

@@ -47,10 +47,6 @@ pub const SERIES: &[Row] = &[
     ),
     row("spine_memory_limit_bytes", "Memory that this server may use"),
     row("spine_memory_used_bytes", "Estimated memory that clients use besides the state, by its use"),
-    row(
-        "spine_busiest_client_work_ratio",
-        "Shares of the five busiest clients in this server's work of the last minute, by rank",
-    ),
     row("spine_state_memory_bytes", "Estimated memory of the state without its history and its change log"),
     row("spine_state_past_memory_bytes", "Estimated memory of the history and the change log"),
     row("spine_state_fitting_bytes", "Largest spine_state_memory_bytes that this server has memory for"),
@@ -98,6 +94,10 @@ pub const SERIES: &[Row] = &[
     row(
         "spine_client_refusals_total",
         "Requests and connections refused because one client had reached its limit, by limit",
+    ),
+    row(
+        "spine_busiest_client_work_ratio",
+        "Shares of the five busiest clients in this server's work of the last minute, by rank",
     ),
     row(
         "spine_certificate_expiry_timestamp_seconds",
