@@ -12,6 +12,7 @@ mod ask;
 mod barrier;
 mod batcher;
 pub mod clock;
+mod enqueue;
 mod follow;
 mod forwarded;
 mod gather;
@@ -25,7 +26,6 @@ mod readiness;
 mod requester;
 mod rights;
 mod submit;
-mod turns;
 mod upgrade;
 mod window;
 
@@ -60,6 +60,7 @@ use self::{
     admission::{Admission, Authorized},
     ask::{AnswerReceiver, Envelope, Pending, PendingRequest, RequestQueue},
     barrier::{ReadBarrier, ReadRounds},
+    enqueue::LastWrite,
     follow::Forwarder,
     governed::{GovernanceAuthorizer, RefusalLog},
     intake::Intake,
@@ -68,7 +69,6 @@ use self::{
     readiness::Readiness,
     requester::Requester,
     submit::Submitter,
-    turns::LastWrite,
 };
 use crate::{
     condition::PeerStatus,

@@ -26,6 +26,9 @@ use crate::forward::session::Number;
 /// the election timeout, which is the delay that deadlines may have.
 pub(super) const TURN_EVERY: Duration = Duration::from_millis(50);
 
+/// Time between two searches for abandoned requests in the intake. Each visits all requests under its lock.
+const SWEEP_EVERY: Duration = Duration::from_millis(500);
+
 /// Bytes as which a step of work counts. The work of a full entry so weighs as much as the least
 /// [window](super::window).
 const STEP_BYTES: u64 = 2;
@@ -213,6 +216,7 @@ pub(super) struct RequestQueue {
     /// Returns requests to the queue that were not proposed after all.
     pub(super) give_back: mpsc::UnboundedSender<PendingRequest>,
     turn: Interval,
+    swept_at: Instant,
 }
 
 impl RequestQueue {
@@ -221,7 +225,7 @@ impl RequestQueue {
         let (give_back, back) = mpsc::unbounded_channel();
         let mut turn = interval(TURN_EVERY);
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { commands: VecDeque::new(), renewals: VecDeque::new(), intake, back, give_back, turn }
+        Self { commands: VecDeque::new(), renewals: VecDeque::new(), intake, back, give_back, turn, swept_at: Instant::now() }
     }
 
     /// Summary of all waiting commands.
@@ -277,7 +281,10 @@ impl RequestQueue {
     pub(super) fn remove_abandoned(&mut self, now: Instant) {
         self.commands.retain(|pending| pending.client.is_waiting(now));
         self.renewals.retain(|pending| pending.client.is_waiting(now));
-        self.intake.remove_abandoned(now);
+        if now >= self.swept_at + SWEEP_EVERY || self.intake.is_closed() {
+            self.swept_at = now;
+            self.intake.remove_abandoned(now);
+        }
     }
 
     /// Refuses the requests that other servers forwarded, because this node doesn't lead.

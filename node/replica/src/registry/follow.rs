@@ -437,7 +437,7 @@ fn longest<Q, A>(batch: &[Pending<Q, A>]) -> Duration {
 
 /// Answers each client once this node has applied its request, so that the client's next read here shows it.
 /// Until then the queue is not done: `give_back` can still return requests to it.
-fn answer_when_applied<Q: Send + 'static, A: Send + 'static>(
+fn answer_when_applied<Q, A: Send + 'static>(
     mut applied: watch::Receiver<raft::Applied>,
     mut settled: Vec<(Index, Pending<Q, A>, A)>,
     give_back: mpsc::UnboundedSender<PendingRequest>,
@@ -446,16 +446,21 @@ fn answer_when_applied<Q: Send + 'static, A: Send + 'static>(
         return;
     }
     settled.sort_by_key(|(index, ..)| *index);
-    for (_, pending, _) in &mut settled {
+    let settled = settled.into_iter().map(|(index, Pending { mut client, .. }, answer)| {
         // The answer has arrived, so the session needs to remember it no longer.
-        pending.client.number = None;
-    }
+        client.number = None;
+        // Nobody can displace these requests. With the shares of their content, a flood at a node that lags
+        // would leave none to other clients.
+        client.share = client.share.and_then(|mut shares| shares.split(1));
+        (index, client, answer)
+    });
+    let settled: Vec<_> = settled.collect();
     tokio::spawn(async move {
         let _give_back = give_back;
-        for (index, pending, answer) in settled {
+        for (index, client, answer) in settled {
             let reached = applied.wait_for(|applied| applied.state.index() >= index);
-            match timeout_at(pending.client.envelope.deadline, reached).await {
-                Ok(Ok(_)) => pending.client.answer(Ok(answer)),
+            match timeout_at(client.envelope.deadline, reached).await {
+                Ok(Ok(_)) => client.answer(Ok(answer)),
                 // The node ends.
                 Ok(Err(_)) => return,
                 // Its client has given up.

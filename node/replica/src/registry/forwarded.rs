@@ -136,7 +136,6 @@ fn decode<T: DeserializeOwned + Authorized>(forwarded: proto::Forwarded) -> Resu
             None => (&request.authorization().author).into(),
         },
         content_bytes: content.len() as u64,
-        // The follower has counted it for the client's turn, and the admission counts it again.
         work: Work(0),
         deadline: Instant::now() + remaining,
         // The client's server knows it.

@@ -20,22 +20,25 @@ use tokio::{
 use super::ask::{Pending, PendingCommand, PendingRenewal, PendingRequest, WaitingClient};
 use crate::limits;
 
+/// Name of the commands in the error for too many of them.
+pub(super) const COMMANDS: &str = "requests in progress";
+
 /// Requests that wait for their turn.
 pub(super) struct Intake {
-    lines: Mutex<Lines>,
+    queues: Mutex<IntakeQueues>,
     /// Wakes the task that handles writes.
     changed: Notify,
 }
 
-struct Lines {
-    commands: Line<Box<Request>, Applied>,
-    renewals: Line<RenewalRequest, (Index, Renewed)>,
+struct IntakeQueues {
+    commands: IntakeQueue<Box<Request>, Applied>,
+    renewals: IntakeQueue<RenewalRequest, (Index, Renewed)>,
     is_closed: bool,
 }
 
 /// Place that a request asks for.
 #[derive(Clone, Debug)]
-pub(super) struct Ticket {
+pub(super) struct QueuePlace {
     /// Client that the request counts for.
     pub(super) client: Client,
     /// Time until which the request may wait for others that share its batch. `None`: it waits for none.
@@ -46,7 +49,7 @@ pub(super) struct Ticket {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Queued {
     pub(super) len: usize,
-    /// Earliest [`Ticket::gathers_until`] of them.
+    /// Earliest [`QueuePlace::gathers_until`] of them.
     pub(super) gathers_until: Option<Instant>,
 }
 
@@ -62,32 +65,32 @@ pub(super) struct BatchSize {
 
 impl Intake {
     pub(super) fn new() -> Arc<Self> {
-        let lines = Lines {
-            commands: Line::new("requests in progress", limits::SUBMIT_SHARES, limits::SUBMIT_SHARES),
-            renewals: Line::new(
+        let queues = IntakeQueues {
+            commands: IntakeQueue::new(COMMANDS, limits::SUBMIT_SHARES, limits::SUBMIT_SHARES),
+            renewals: IntakeQueue::new(
                 "renewals in progress",
                 limits::RENEWAL_SHARES,
                 limits::CLIENT_RENEWAL_SHARES_MAX,
             ),
             is_closed: false,
         };
-        Arc::new(Self { lines: Mutex::new(lines), changed: Notify::new() })
+        Arc::new(Self { queues: Mutex::new(queues), changed: Notify::new() })
     }
 
     /// Adds a request. Requests of a client with a larger backlog may be refused for it.
     ///
     /// # Errors
     /// There is no room for the request, or the intake is closed.
-    pub(super) fn push(&self, request: PendingRequest, ticket: Ticket) -> Result<(), Error> {
-        let mut lines = self.lines.lock();
-        if lines.is_closed {
+    pub(super) fn push(&self, request: PendingRequest, place: QueuePlace) -> Result<(), Error> {
+        let mut queues = self.queues.lock();
+        if queues.is_closed {
             return Err(Error::ShuttingDown);
         }
         let is_news = match request {
-            PendingRequest::Command(pending) => lines.commands.push(pending, ticket)?,
-            PendingRequest::Renewal(pending) => lines.renewals.push(pending, ticket)?,
+            PendingRequest::Command(pending) => queues.commands.push(pending, place)?,
+            PendingRequest::Renewal(pending) => queues.renewals.push(pending, place)?,
         };
-        drop(lines);
+        drop(queues);
         if is_news {
             self.changed.notify_one();
         }
@@ -96,12 +99,12 @@ impl Intake {
 
     /// Refuses further requests. Those that wait can still be drawn.
     pub(super) fn close(&self) {
-        self.lines.lock().is_closed = true;
+        self.queues.lock().is_closed = true;
         self.changed.notify_one();
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.lines.lock().is_closed
+        self.queues.lock().is_closed
     }
 
     /// Waits until the intake is closed, or a request has arrived that may change when the next batch is due.
@@ -110,45 +113,45 @@ impl Intake {
     }
 
     pub(super) fn commands(&self) -> Queued {
-        self.lines.lock().commands.queued()
+        self.queues.lock().commands.queued()
     }
 
     pub(super) fn renewals(&self) -> Queued {
-        self.lines.lock().renewals.queued()
+        self.queues.lock().renewals.queued()
     }
 
     /// Moves the commands whose turn it is to the end of `next`, until that is a batch of this size.
     pub(super) fn draw_commands(&self, next: &mut VecDeque<PendingCommand>, size: BatchSize) {
-        self.lines.lock().commands.draw(next, size);
+        self.queues.lock().commands.draw(next, size);
     }
 
     /// Does the same for renewals.
     pub(super) fn draw_renewals(&self, next: &mut VecDeque<PendingRenewal>, size: BatchSize) {
-        self.lines.lock().renewals.draw(next, size);
+        self.queues.lock().renewals.draw(next, size);
     }
 
     /// Removes the requests whose clients no longer wait.
     pub(super) fn remove_abandoned(&self, now: Instant) {
-        let mut lines = self.lines.lock();
-        let commands = lines.commands.waiting.extract(|pending| !pending.client.is_waiting(now));
-        let renewals = lines.renewals.waiting.extract(|pending| !pending.client.is_waiting(now));
+        let mut queues = self.queues.lock();
+        let commands = queues.commands.waiting.extract(|pending| !pending.client.is_waiting(now));
+        let renewals = queues.renewals.waiting.extract(|pending| !pending.client.is_waiting(now));
         // Freeing large values takes time, for which no client should wait.
-        drop(lines);
+        drop(queues);
         drop((commands, renewals));
     }
 
     /// Refuses the requests that other servers forwarded, because this node doesn't lead.
     pub(super) fn return_forwarded(&self) {
-        let mut lines = self.lines.lock();
-        lines.commands.return_forwarded();
-        lines.renewals.return_forwarded();
+        let mut queues = self.queues.lock();
+        queues.commands.return_forwarded();
+        queues.renewals.return_forwarded();
     }
 }
 
 /// Waiting requests of one kind.
-struct Line<Q, A> {
+struct IntakeQueue<Q, A> {
     /// It has no capacity of its own, because the shares also count the requests that have left it.
-    waiting: FairQueue<Pending<Q, A>, Source>,
+    waiting: FairQueue<Pending<Q, A>, ClientRoute>,
     shares: Arc<Semaphore>,
     /// Name of the requests in errors.
     what: &'static str,
@@ -165,12 +168,12 @@ struct Line<Q, A> {
 /// answered as a whole, so they would hold up other clients of the follower. They have had their turn there,
 /// and a follower forwards only as much as is answered soon.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Source {
+struct ClientRoute {
     client: Client,
     is_forwarded: bool,
 }
 
-impl<Q, A> Line<Q, A> {
+impl<Q, A> IntakeQueue<Q, A> {
     fn new(what: &'static str, capacity: usize, backlog_max: usize) -> Self {
         Self {
             waiting: FairQueue::new(u64::MAX),
@@ -184,13 +187,13 @@ impl<Q, A> Line<Q, A> {
     }
 
     /// Adds a request. Returns false if it only gathers with others, and no longer than they do.
-    fn push(&mut self, mut pending: Pending<Q, A>, ticket: Ticket) -> Result<bool, Error> {
+    fn push(&mut self, mut pending: Pending<Q, A>, place: QueuePlace) -> Result<bool, Error> {
         let envelope = &pending.client.envelope;
-        let source = Source { client: ticket.client, is_forwarded: envelope.forwarded };
+        let route = ClientRoute { client: place.client, is_forwarded: envelope.forwarded };
         // Apart from its weight, each request costs about as much as a share of bytes.
         let work = envelope.weight() + limits::SUBMIT_SHARE_BYTES;
         let size = envelope.bytes() / limits::SUBMIT_SHARE_BYTES + 1;
-        let backlog = self.waiting.backlog(&source) + size;
+        let backlog = self.waiting.backlog(&route) + size;
         if backlog > self.backlog_max {
             return Err(self.overloaded(self.backlog_max));
         }
@@ -206,14 +209,14 @@ impl<Q, A> Line<Q, A> {
                 displaced.client.refuse(self.overloaded(self.capacity));
             }
         };
-        let is_earliest = self.waiting.is_empty() || ticket.gathers_until < self.gathers_until;
+        let is_earliest = self.waiting.is_empty() || place.gathers_until < self.gathers_until;
         if is_earliest {
-            self.gathers_until = ticket.gathers_until;
+            self.gathers_until = place.gathers_until;
         }
-        self.may_have_forwarded |= source.is_forwarded;
-        let refused = self.waiting.push(&source, Cost { work, size }, pending);
+        self.may_have_forwarded |= route.is_forwarded;
+        let refused = self.waiting.push(&route, Cost { work, size }, pending);
         debug_assert!(refused.is_empty(), "only the shares bound the queue");
-        Ok(is_earliest || ticket.gathers_until.is_none())
+        Ok(is_earliest || place.gathers_until.is_none())
     }
 
     fn overloaded(&self, limit: u64) -> Error {

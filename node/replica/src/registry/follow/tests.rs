@@ -14,7 +14,7 @@ use crate::{
     registry::{
         PendingAnswer,
         ask::Envelope,
-        intake::{Intake, Ticket},
+        intake::{Intake, QueuePlace},
         submit,
     },
     world::rng::OsRng,
@@ -171,15 +171,15 @@ impl Node {
     fn ask(&self, within: Duration, forwarded: bool) -> PendingAnswer<Applied> {
         self.submit(
             Envelope { forwarded, ..envelope(100, within) },
-            Ticket { client: Client::Local, gathers_until: None },
+            QueuePlace { client: Client::Local, gathers_until: None },
         )
     }
 
-    fn submit(&self, envelope: Envelope, ticket: Ticket) -> PendingAnswer<Applied> {
+    fn submit(&self, envelope: Envelope, place: QueuePlace) -> PendingAnswer<Applied> {
         let deadline = envelope.deadline;
         let content = Box::new(Request::internal(Command::QuotaSet(envelope.content_bytes)));
         let (ask, waiting) = Pending::new(content, envelope);
-        self.intake.push(PendingRequest::Command(ask), ticket).unwrap();
+        self.intake.push(PendingRequest::Command(ask), place).unwrap();
         PendingAnswer { waiting, deadline }
     }
 
@@ -230,15 +230,33 @@ async fn requests_that_arrive_during_calls_share_the_next_call() {
 #[tokio::test(start_paused = true)]
 async fn a_flood_waits_at_the_follower_and_another_client_is_first_in_the_next_call() {
     let mut node = Node::with_session(7).await;
-    let ticket = |client| Ticket { client, gathers_until: None };
+    let place = |client| QueuePlace { client, gathers_until: None };
     let large = limits::IN_FLIGHT_BYTES_MIN / 2;
     let _flood: Vec<_> =
-        (0..50).map(|_| node.submit(envelope(large, WITHIN), ticket(Client::Others))).collect();
+        (0..50).map(|_| node.submit(envelope(large, WITHIN), place(Client::Others))).collect();
     let (first, _second) = (node.call().await, node.call().await);
-    let _other = node.submit(envelope(100, WITHIN), ticket(Client::Local));
+    let _other = node.submit(envelope(100, WITHIN), place(Client::Local));
     node.no_call().await;
     first.reply(|| applied(2, Ok(Outcome::MemberUp)));
     assert_eq!(node.call().await.requests[0].command, Command::QuotaSet(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_that_this_node_has_not_applied_yet_leaves_room_for_others() {
+    let mut node = Node::with_session(7).await;
+    let bytes = limits::SUBMIT_SHARES as u64 * limits::SUBMIT_SHARE_BYTES / 64;
+    let mut unanswered = Vec::new();
+    for _ in 0..100 {
+        let place = QueuePlace { client: Client::Others, gathers_until: None };
+        unanswered.push(node.submit(envelope(bytes, WITHIN), place));
+        node.call().await.reply(|| applied(2, Ok(Outcome::MemberUp)));
+    }
+    unanswered.push(node.ask(WITHIN, false));
+    node.call().await.reply(|| applied(2, Ok(Outcome::MemberUp)));
+    node.applied.send_replace(at(2));
+    for asked in unanswered {
+        asked.answer().await.unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -248,8 +266,8 @@ async fn reports_of_hosts_gather_until_their_time_or_until_another_write_comes()
         let (began, time) = (Instant::now(), Duration::from_millis(50));
         let mut asked = Vec::new();
         for _ in 0..3 {
-            let ticket = Ticket { client: Client::Others, gathers_until: Some(Instant::now() + time) };
-            asked.push(node.submit(envelope(100, WITHIN), ticket));
+            let place = QueuePlace { client: Client::Others, gathers_until: Some(Instant::now() + time) };
+            asked.push(node.submit(envelope(100, WITHIN), place));
             tokio::time::sleep(time / 5).await;
         }
         asked.extend(is_joined.then(|| node.ask(WITHIN, false)));
@@ -298,8 +316,8 @@ async fn a_renewal_waits_for_a_lagging_node_only_if_that_lacks_the_lease() {
         let renewal =
             RenewalRequest { authorization: Authorization::default(), renewal: Renewal::Lease(LeaseId(id)) };
         let (pending, waiting) = Pending::new(renewal, envelope(20, WITHIN));
-        let ticket = Ticket { client: Client::Local, gathers_until: None };
-        node.intake.push(PendingRequest::Renewal(pending), ticket).unwrap();
+        let place = QueuePlace { client: Client::Local, gathers_until: None };
+        node.intake.push(PendingRequest::Renewal(pending), place).unwrap();
         assert_eq!(matches!(waiting.answer.await, Ok(Ok(_))), is_answered);
     }
 }

@@ -25,22 +25,22 @@ fn envelope(content_bytes: u64) -> Envelope {
     }
 }
 
-fn ticket(client: u8) -> Ticket {
-    Ticket { client: Client::Address(Ipv4Addr::new(10, 0, 0, client).into()), gathers_until: None }
+fn place(client: u8) -> QueuePlace {
+    QueuePlace { client: Client::Address(Ipv4Addr::new(10, 0, 0, client).into()), gathers_until: None }
 }
 
 /// Adds a command that names its client.
 fn command(intake: &Intake, client: u8, envelope: Envelope) -> Result<AnswerReceiver<Applied>, Error> {
     let request = Box::new(Request::internal(Command::RulesRaise(client.into())));
     let (pending, receiver) = Pending::new(request, envelope);
-    intake.push(PendingRequest::Command(pending), ticket(client)).map(|()| receiver)
+    intake.push(PendingRequest::Command(pending), place(client)).map(|()| receiver)
 }
 
-fn renewal(intake: &Intake, ticket: Ticket) -> Result<AnswerReceiver<(Index, Renewed)>, Error> {
+fn renewal(intake: &Intake, place: QueuePlace) -> Result<AnswerReceiver<(Index, Renewed)>, Error> {
     let request =
         RenewalRequest { authorization: Authorization::default(), renewal: Renewal::Lease(LeaseId(7)) };
     let (pending, receiver) = Pending::new(request, envelope(20));
-    intake.push(PendingRequest::Renewal(pending), ticket).map(|()| receiver)
+    intake.push(PendingRequest::Renewal(pending), place).map(|()| receiver)
 }
 
 /// Position of the first command for which `is_sought` holds, in the order of turns.
@@ -59,7 +59,7 @@ async fn a_flood_gets_all_shares_and_loses_its_newest_request_to_another_client(
     let intake = Intake::new();
     let mut flood: Vec<_> = std::iter::from_fn(|| command(&intake, FLOOD, envelope(LARGE)).ok()).collect();
     assert_eq!(flood.len(), limits::SUBMIT_SHARES / 256);
-    let _renewal = renewal(&intake, ticket(FLOOD)).expect("renewals have shares of their own");
+    let _renewal = renewal(&intake, place(FLOOD)).expect("renewals have shares of their own");
     let _other = command(&intake, OTHER, envelope(100)).expect("the flood makes room");
     let mut newest = flood.pop().unwrap();
     assert!(matches!(newest.answer.try_recv(), Ok(Err(Error::Overloaded { .. }))));
@@ -100,7 +100,7 @@ async fn under_a_brake_a_short_command_passes_and_takes_no_large_one_along() {
 #[tokio::test]
 async fn renewals_are_bounded_for_each_client_and_for_all() {
     let intake = Intake::new();
-    let fill = |client| std::iter::from_fn(|| renewal(&intake, ticket(client)).ok()).collect::<Vec<_>>();
+    let fill = |client| std::iter::from_fn(|| renewal(&intake, place(client)).ok()).collect::<Vec<_>>();
     let first = fill(1);
     assert_eq!(first.len(), limits::CLIENT_RENEWAL_SHARES_MAX);
     let (_second, third) = (fill(2), fill(3));
@@ -115,7 +115,7 @@ async fn requests_gather_only_as_long_as_the_most_urgent_one() {
     let mut receivers = Vec::new();
     let mut add = |ms: Option<u64>| {
         let gathers_until = ms.map(|ms| now + Duration::from_millis(ms));
-        receivers.push(renewal(&intake, Ticket { gathers_until, ..ticket(OTHER) }).unwrap());
+        receivers.push(renewal(&intake, QueuePlace { gathers_until, ..place(OTHER) }).unwrap());
         intake.renewals().gathers_until.map(|until| (until - now).as_millis())
     };
     let dues = [Some(250), Some(300), Some(50), None, Some(250)].map(&mut add);

@@ -15,10 +15,10 @@ use tokio::time::Instant;
 
 use super::{
     NodeRegistry, PendingAnswer,
-    admission::Authorized,
+    admission::{self, Authorized},
     ask::{Envelope, Pending, PendingRequest},
     gather,
-    intake::Ticket,
+    intake::{COMMANDS, QueuePlace},
 };
 use crate::limits::SUBMIT_SHARES;
 
@@ -26,7 +26,7 @@ use crate::limits::SUBMIT_SHARES;
 const CONFIG_ENTRY_WORK: Work = Work(ENTRY_WORK_MAX / 32);
 
 impl NodeRegistry {
-    /// Queues a request for the task that handles writes. One of this node's own clients must be valid.
+    /// Queues a request for the task that handles writes.
     pub(super) fn submit<Q: Authorized, A>(
         &self,
         content: Q,
@@ -37,25 +37,32 @@ impl NodeRegistry {
     {
         let state = self.hub.newest();
         let sender = Sender::from(&envelope.requester);
-        let mut ticket =
-            Ticket { client: Client::of_sender(&self.access, &state, sender), gathers_until: None };
+        let mut place =
+            QueuePlace { client: Client::of_sender(&self.access, &state, sender), gathers_until: None };
         let deadline = envelope.deadline;
         // A forwarded request has waited at its own server. Another wait would delay its whole call.
-        if !envelope.forwarded {
-            if let Some(delay) = gather::host_delay(&state, content.write()) {
-                let now = Instant::now();
-                ticket.gathers_until = Some(now + delay.min(deadline.saturating_duration_since(now) / 4));
-            }
-            // Counting is work too, which nobody gets whose writes are all refused.
-            if let Write::Command(command) = content.write()
-                && self.access.may_write(&state, sender)
-            {
-                envelope.work = expected_work(command, &state);
-            }
+        if !envelope.forwarded
+            && let Some(delay) = gather::host_delay(&state, content.write())
+        {
+            let now = Instant::now();
+            place.gathers_until = Some(now + delay.min(deadline.saturating_duration_since(now) / 4));
+        }
+        if let Write::Command(command) = content.write()
+            && self.may_count(command, &envelope, &state)
+        {
+            envelope.work = expected_work(command, &state);
         }
         let (pending, waiting) = Pending::new(content, envelope);
-        self.intake.push(pending.into(), ticket)?;
+        self.intake.push(pending.into(), place)?;
         Ok(PendingAnswer { waiting, deadline })
+    }
+
+    /// Counting is work too. Beyond a few lookups it is done only for a valid command of a sender who may write.
+    /// The admission refuses the others.
+    fn may_count(&self, command: &Command, envelope: &Envelope, state: &State) -> bool {
+        matches!(command, Command::Put(_) | Command::CheckUpdate(_) | Command::LeaseGrant(_))
+            || (self.access.may_write(state, Sender::from(&envelope.requester))
+                && (!envelope.forwarded || admission::check(command, state).is_ok()))
     }
 }
 
@@ -79,7 +86,7 @@ impl LastWrite {
             && *self.0.lock() > Some(wait.start + (now - wait.start) / 2)
         {
             return Err(Error::Overloaded {
-                what: "requests in progress".into(),
+                what: COMMANDS.into(),
                 limit: SUBMIT_SHARES as u64,
             });
         }
