@@ -163,6 +163,15 @@ impl Deadlines {
         self.queue.first().map(|((at, _), ())| *at)
     }
 
+    /// Looks for a deadline that is due at `now`, and returns its time. If more than `positions` of the queue
+    /// are reached, it returns the first one that it hasn't examined.
+    pub(crate) fn find_due(&self, now: Time, positions: usize) -> Option<Time> {
+        let reached = self.queued_after(None).take_while(|(queued, _)| *queued <= now);
+        reached.enumerate().find_map(|(examined, (queued, key))| {
+            if examined < positions { self.get(key).filter(|at| *at <= now) } else { Some(*queued) }
+        })
+    }
+
     /// Removes and returns the earliest deadline that is due at `now`. Each examined position of the queue
     /// costs 1 of `budget`.
     pub fn pop(&mut self, now: Time, budget: &mut usize) -> Option<(Time, DeadlineKey)> {

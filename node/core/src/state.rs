@@ -559,6 +559,12 @@ impl State {
         self.deadlines.next()
     }
 
+    /// Time of a deadline that is due at `now`. Unlike [`next_deadline`](Self::next_deadline), it passes over
+    /// those that renewals have moved since the last pulse, but over no more than `moved_max`.
+    pub fn due_deadline(&self, now: Time, moved_max: usize) -> Option<Time> {
+        self.deadlines.find_due(now, moved_max)
+    }
+
     /// Time at which a lease ends if it is not renewed.
     pub fn lease_deadline(&self, id: LeaseId) -> Option<Time> {
         self.deadlines.get(&DeadlineKey::Lease(id))

@@ -14,7 +14,7 @@ mod rules;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use spine_core::{Command, GovernanceChange, Index, MemberName, MemberStatus, State, Time, WallTime};
+use spine_core::{Command, GovernanceChange, Index, MemberName, MemberStatus, State, Time, Ttl, WallTime};
 use spine_registry::memory::MemoryLimit;
 
 pub use self::{
@@ -47,6 +47,13 @@ const STAMP_EVERY: Duration = Duration::from_mins(10);
 /// Shortest time between two pulses. Deadlines within this time of each other are ended by one pulse. It is a
 /// fraction of the delay that deadlines may have.
 const PULSE_EVERY: Duration = Duration::from_millis(50);
+/// Number of deadlines that renewals have moved, from which a pulse sorts them in although nothing is due. One
+/// pulse can do that, and end rows besides.
+const MOVED_DEADLINES_MAX: usize = 512;
+/// Longest time for which fewer of them wait for that. In a large fleet one is reached all the time.
+const MOVED_DEADLINES_WAIT: Ttl = Ttl::seconds(1);
+/// Shortest time between two searches among them that find nothing due.
+const SEARCH_EVERY: Ttl = Ttl(20);
 /// An entry that continues the work of a pulse holds one pulse for each such time that the last entry took.
 /// Entries are thus as short as ending 20,000 rows a second allows. They grow with a slow processor, a slow
 /// disk or a long distance.
@@ -139,6 +146,8 @@ pub struct Duties {
     compaction: Compaction,
     /// Monotonic time and cluster time of the last pulse.
     pulsed: Option<(Duration, Time)>,
+    /// Cluster time before which no due deadline is searched for again.
+    search_at: Time,
     /// Batches of renewals that existed when a deadline was reached, and are not applied yet.
     awaited_renewals: Option<usize>,
     /// Set while a command of these duties is not answered yet.
@@ -159,6 +168,7 @@ impl Duties {
             entry_made: now,
             compaction: Compaction::new(&policy, now),
             pulsed: None,
+            search_at: Time(0),
             awaited_renewals: None,
             command_pending: false,
             failure_detector: FailureDetector::new(node, policy.timing, now),
@@ -279,10 +289,21 @@ impl Duties {
         }
     }
 
+    /// Reached deadline that needs a pulse at the cluster time `time`.
+    pub(crate) fn pulse_deadline(&mut self, state: &State, time: Time) -> Option<Time> {
+        let next = state.next_deadline().filter(|next| *next <= time && self.search_at <= time)?;
+        let due = state.due_deadline(time, MOVED_DEADLINES_MAX);
+        let due = due.or((time.since(next) >= MOVED_DEADLINES_WAIT).then_some(next));
+        if due.is_none() {
+            self.search_at = time.after(SEARCH_EVERY);
+        }
+        due
+    }
+
     /// Returns whether a deadline is reached, and every renewal that was in flight at that moment is applied.
     /// Later ones delay nothing: the leader puts those that wait into the log ahead of the pulse.
     fn may_pulse(&mut self, view: View<'_>) -> bool {
-        let Some(deadline) = view.state.next_deadline().filter(|deadline| *deadline <= view.time) else {
+        let Some(deadline) = self.pulse_deadline(view.state, view.time) else {
             // The awaited renewals have moved the deadline. The next one has renewals of its own.
             self.awaited_renewals = None;
             return false;
@@ -344,8 +365,8 @@ crate::renamed! {
 #[cfg(test)]
 mod tests {
     use spine_core::{
-        Entry, Guard, LeaseGrant, LeaseId, Put, RULES_KNOWN, Repeat, Request, Revision, Ttl,
-        access::Authorization,
+        Entry, Guard, LeaseGrant, LeaseId, Put, RULES_KNOWN, Renewal, RenewalRequest, Repeat, Request,
+        Revision, access::Authorization,
     };
 
     use super::{applied::apply, *};
@@ -379,6 +400,15 @@ mod tests {
             releases: &NO_RELEASES,
             root_key: None,
         }
+    }
+
+    fn renew(state: &mut State, lease: u128, time: u64) {
+        let renewal = RenewalRequest {
+            authorization: Authorization::default(),
+            renewal: Renewal::Lease(LeaseId(lease)),
+        };
+        let requests = vec![Request::internal(Command::Renew(vec![renewal]))];
+        state.apply(&Entry { time: Time(time), wall: WallTime(0), requests });
     }
 
     fn duties() -> Duties {
@@ -421,13 +451,26 @@ mod tests {
         for time in [10_000, 20_000] {
             duties.entry_made(Duration::from_millis(time));
             assert_eq!(duties.due(View { renewal_batches: 1, ..view(&state, time) }), None);
-            let renewal = spine_core::Renewal::Lease(LeaseId(7));
-            let renewal = spine_core::RenewalRequest { authorization: Authorization::default(), renewal };
-            let requests = vec![Request::internal(Command::Renew(vec![renewal]))];
-            state.apply(&Entry { time: Time(time), wall: WallTime(0), requests });
+            renew(&mut state, 7, time);
             duties.renewals_applied();
             assert_eq!(duties.due(view(&state, time + 1)), None);
         }
+    }
+
+    #[test]
+    fn moved_deadlines_share_a_late_pulse_and_delay_none_that_is_due() {
+        let first_pulse = |renewed: u128, dead_ttl: u64| {
+            let grant = |id, ttl| Command::LeaseGrant(LeaseGrant { id: LeaseId(id), ttl: Ttl(ttl) });
+            let mut state =
+                applied((1..=renewed).map(|id| grant(id, 10_000)).chain([grant(9_999, dead_ttl)]));
+            (1..=renewed).for_each(|id| renew(&mut state, id, 5_000));
+            let mut duties = duties();
+            let pulse = Some(Duty::Propose(Command::Pulse));
+            (9_000..20_000).step_by(50).find(|time| duties.due(view(&state, *time)) == pulse)
+        };
+        assert_eq!(first_pulse(512, 60_000), Some(11_000));
+        assert_eq!(first_pulse(512, 10_300), Some(10_300));
+        assert_eq!(first_pulse(513, 60_000), Some(10_000));
     }
 
     #[test]

@@ -225,7 +225,15 @@ impl RequestQueue {
         let (give_back, back) = mpsc::unbounded_channel();
         let mut turn = interval(TURN_EVERY);
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { commands: VecDeque::new(), renewals: VecDeque::new(), intake, back, give_back, turn, swept_at: Instant::now() }
+        Self {
+            commands: VecDeque::new(),
+            renewals: VecDeque::new(),
+            intake,
+            back,
+            give_back,
+            turn,
+            swept_at: Instant::now(),
+        }
     }
 
     /// Summary of all waiting commands.

@@ -389,13 +389,14 @@ impl LeaderWriter {
             return;
         }
         let state = self.hub.newest();
+        let deadline = self.duties.pulse_deadline(&state, self.time.stamp());
         let view = View {
             state: &state,
             time: self.time.stamp(),
             wall: self.clock.wall(),
             now,
             renewal_batches: batcher.renewal_batches(),
-            lags: self.lag.is_over() || self.time.defers(state.next_deadline()),
+            lags: self.lag.is_over() || self.time.defers(deadline),
             heard: &self.heard,
             members: &self.members,
             releases: &self.releases,
