@@ -25,10 +25,12 @@ pub(crate) fn create_files(
     )
 }
 
-pub(crate) fn server_arguments(directory: &Path, server: Host) -> [String; 3] {
+pub(crate) fn server_arguments(directory: &Path, server: Host) -> [String; 4] {
     let (folder, address) = (directory.join(FOLDER), server.address());
     [
         format!("--https-addr={address}:{PORT}"),
+        // An agent that uses TLS passes gRPC on with TLS.
+        "--grpc-tls=prefer".to_owned(),
         format!("--tls-cert={}/{address}.pem", folder.display()),
         format!("--tls-key={}/{address}.key", folder.display()),
     ]
