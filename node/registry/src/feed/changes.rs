@@ -151,7 +151,9 @@ impl Outdated {
     pub(super) fn is_large(&self, state: &State, lists: &Lists) -> bool {
         let mut sum = 0;
         self.0.iter().any(|(service, rows)| {
-            sum += 1 + rows.keys.len();
+            // Each instance has all checks of its node.
+            let of_node = |key: &InstanceKey| state.health().of(&key.node, None).take(LARGE_ROWS).count();
+            sum += 1 + rows.keys.iter().take(LARGE_ROWS).map(|key| of_node(key).max(1)).sum::<usize>();
             if rows.is_whole {
                 sum += state.catalog().of_service(service).take(LARGE_ROWS).count();
                 sum += lists.get(service).map_or(0, |list| list.len() / 2);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use spine_core::{
-    Endpoint, Index, InstanceKey, ServiceName, Status,
+    Check, Endpoint, Index, InstanceKey, ServiceName, Status,
     codec::{content_hash, encoded_len},
 };
 use tokio::time::Instant;
@@ -48,16 +48,9 @@ pub(super) struct List {
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) endpoint: Endpoint,
-    /// The first follower that needs it computes it, so that reading a long list delays no other one.
-    summary: OnceLock<RowSummary>,
-}
-
-/// Hash and size of an instance.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RowSummary {
-    /// Hash of everything that changes only together with an index. So all servers have the same.
-    pub(super) hash: u64,
-    pub(super) bytes: u64,
+    /// The first follower that needs them computes them, so that long lists and large rows delay no other list.
+    hash: OnceLock<u64>,
+    bytes: OnceLock<u64>,
 }
 
 /// Change of one row.
@@ -147,12 +140,8 @@ impl List {
     pub(super) fn update_to(&self, key: InstanceKey, endpoint: Option<Endpoint>) -> Option<RowUpdate> {
         match (self.rows.get(&key), endpoint) {
             (None, None) => None,
-            (Some(old), Some(new)) if old.endpoint == new => None,
-            (old, new) => {
-                let new = new.map(Row::new);
-                let hash = |row: &Arc<Row>| row.summary().hash;
-                (old.map(hash) != new.as_ref().map(hash)).then_some((key, new))
-            }
+            (Some(old), Some(new)) if is_alike(&old.endpoint, &new) => None,
+            (_, new) => Some((key, new.map(Row::new))),
         }
     }
 
@@ -203,32 +192,43 @@ impl List {
 
 impl Row {
     fn new(endpoint: Endpoint) -> Arc<Self> {
-        Arc::new(Self { endpoint, summary: OnceLock::new() })
+        Arc::new(Self { endpoint, hash: OnceLock::new(), bytes: OnceLock::new() })
     }
 
-    pub(super) fn summary(&self) -> RowSummary {
-        *self.summary.get_or_init(|| RowSummary::of(&self.endpoint))
+    pub(super) fn hash(&self) -> u64 {
+        *self.hash.get_or_init(|| hash(&self.endpoint))
+    }
+
+    /// Encoded size.
+    pub(super) fn bytes(&self) -> u64 {
+        let Endpoint { node, instance, checks, .. } = &self.endpoint;
+        *self.bytes.get_or_init(|| encoded_len(node) + encoded_len(instance) + checks.iter().map(encoded_len).sum::<u64>())
     }
 }
 
-impl RowSummary {
-    pub(super) fn of(Endpoint { node, instance, checks, held }: &Endpoint) -> Self {
-        let indexes = (instance.create_index, instance.modify_index);
-        let mut hash = content_hash(&(node, &instance.service, &instance.details, indexes, held));
-        let mut bytes = encoded_len(node) + encoded_len(instance);
-        for check in checks {
-            let indexes = (check.create_index, check.modify_index);
-            hash = content_hash(&(hash, &check.definition, &check.details, check.status, indexes));
-            bytes = bytes.saturating_add(encoded_len(check));
-        }
-        Self { hash, bytes }
-    }
+/// Hash of everything in an instance that changes only together with an index. So all servers have the same.
+pub(super) fn hash(Endpoint { node, instance, checks, held }: &Endpoint) -> u64 {
+    let indexes = (instance.create_index, instance.modify_index);
+    let own = content_hash(&(node, &instance.service, &instance.details, indexes, held));
+    checks.iter().fold(own, |hash, check| {
+        let indexes = (check.create_index, check.modify_index);
+        content_hash(&(hash, &check.definition, &check.details, check.status, indexes))
+    })
+}
+
+/// True if at most the outputs of the checks differ.
+fn is_alike(old: &Endpoint, new: &Endpoint) -> bool {
+    let is_same = |(old, new): (&Arc<Check>, &Arc<Check>)| {
+        Arc::ptr_eq(old, new) || Check { output: new.output.clone(), ..Check::clone(old) } == **new
+    };
+    (&old.node, &old.instance, old.held, old.checks.len()) == (&new.node, &new.instance, new.held, new.checks.len())
+        && old.checks.iter().zip(&new.checks).all(is_same)
 }
 
 impl RowChange {
     /// Memory of the old row, which the state has dropped, and of the new one with its encodings.
     fn memory(&self) -> u64 {
-        let bytes = |row: &Option<Arc<Row>>| row.as_ref().map_or(0, |row| row.summary().bytes);
+        let bytes = |row: &Option<Arc<Row>>| row.as_ref().map_or(0, |row| row.bytes());
         ROW_BYTES + bytes(&self.before) + 3 * bytes(&self.after)
     }
 }

@@ -10,7 +10,7 @@ use spine_core::{
 
 use super::{
     DnsAccess, DnsScope, DnsSource, dns,
-    list::{Row, RowSummary},
+    list::{self, Row},
     publisher::Published,
 };
 use crate::{
@@ -141,11 +141,11 @@ impl<'a> Reader<'a> {
                     dns::shown(&endpoint, scope.tag.as_deref(), settings.only_passing)?
                 }
                 None if checks.all(|(seen, listed)| Arc::ptr_eq(seen, listed)) => {
-                    return Some(ShownRow { endpoint, hash: row.summary().hash, is_unchanged: true });
+                    return Some(ShownRow { endpoint, hash: row.hash(), is_unchanged: true });
                 }
                 None => endpoint,
             };
-            Some(ShownRow { hash: RowSummary::of(&endpoint).hash, endpoint, is_unchanged: false })
+            Some(ShownRow { hash: list::hash(&endpoint), endpoint, is_unchanged: false })
         });
         // The index would tell a host of changes that DNS doesn't show.
         Ok((shown.collect(), if self.rights.dns.is_some() { Index(0) } else { answer.index }))
