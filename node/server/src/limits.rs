@@ -58,7 +58,7 @@ pub const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Time for a connection beyond a limit to send its first request.
 pub const RESERVE_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Blocking queries of a host agent that an address may have in progress besides its limits for requests. An
-/// agent has two, and for a moment those that it has given up.
+/// agent has two and a stream, and for a moment those that it has given up.
 pub const HOST_QUERIES_MAX: u32 = 4;
 /// Bytes of such a response: the keys of an issuer, or a service account.
 pub const LOGIN_ANSWER_BYTES_MAX: usize = 1 << 20;

@@ -113,6 +113,7 @@ impl Call {
     async fn take(&mut self, FollowRequest { subscribe, drop, sync }: FollowRequest) -> Result<(), Error> {
         for id in drop {
             self.follower.unsubscribe(id);
+            tokio::task::coop::consume_budget().await;
         }
         let prepared_by = Instant::now() + PREPARE_TIME;
         for encoded in subscribe {

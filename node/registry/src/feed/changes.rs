@@ -119,12 +119,12 @@ impl Outdated {
         }
     }
 
-    /// Adds the lists that change without an event: those that a hold decides on, and those of missing
-    /// services, whose index rises when the state forgets removed ones.
-    pub(super) fn add_unannounced(&mut self, state: &State, lists: &Lists) {
+    /// Adds the lists that change without an event: those that a hold decides on, and with `has_forgotten`
+    /// those of missing services.
+    pub(super) fn add_unannounced(&mut self, state: &State, lists: &Lists, has_forgotten: bool) {
         let is_hold = state.hold().is_some();
         for (service, list) in lists {
-            if list.len() == 0 || list.may_be_held(is_hold, 0) {
+            if has_forgotten && list.len() == 0 || list.may_be_held(is_hold, 0) {
                 self.add_whole(service.clone());
             }
         }

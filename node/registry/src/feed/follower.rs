@@ -8,11 +8,13 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 use spine_core::{Index, Rejection, ServiceName};
 use tokio::{
     sync::watch,
+    task::JoinSet,
     time::{Instant, sleep_until},
 };
 
@@ -39,6 +41,9 @@ const POSITION_BYTES: u64 = 384;
 /// Visited rows after which other tasks run. Each step counts as some, because it checks a credential.
 const WORK_BETWEEN_YIELDS: usize = 512;
 const WORK_OF_STEP: usize = 32;
+/// Rows of snapshots after which a stream waits for its client's turn, and the time that each counts for.
+const ROWS_PER_TURN: usize = 1_024;
+const ROW_TIME: Duration = Duration::from_micros(1);
 
 /// Stream of the feed.
 pub struct Follower {
@@ -64,6 +69,9 @@ pub struct Follower {
     ended: Vec<(u64, Error)>,
     beats: Beats,
     work: usize,
+    /// Rows of snapshots since the last turn, and the wait for the next one.
+    snapshot_rows: usize,
+    turn: JoinSet<()>,
     _waiter: Reservation,
 }
 
@@ -93,7 +101,7 @@ struct Tracked {
 }
 
 /// Result of a step.
-enum Outcome {
+enum NextAction {
     Send(Message),
     Continue,
     Wait,
@@ -127,6 +135,8 @@ impl Follower {
             ended: Vec::new(),
             beats: Beats::new(feed.epoch, Instant::now()),
             work: 0,
+            snapshot_rows: 0,
+            turn: JoinSet::new(),
             _waiter: waiter,
         })
     }
@@ -229,18 +239,22 @@ impl Follower {
                 self.work = 0;
                 tokio::task::yield_now().await;
             }
+            if self.turn.try_join_next().is_some() {
+                self.snapshot_rows = 0;
+            }
             self.confirmed.mark_unchanged();
             self.work += WORK_OF_STEP;
             match self.step(Instant::now())? {
-                Outcome::Send(message) => return Ok(message),
-                Outcome::Continue => {}
-                Outcome::Wait => {
+                NextAction::Send(message) => return Ok(message),
+                NextAction::Continue => {}
+                NextAction::Wait => {
                     self.work = 0;
                     let needs_leader = !self.waiting.is_empty() || self.beats.open_sync.is_some();
                     tokio::select! {
                         biased;
                         () = self.inbox.wake.notified() => {}
                         _ = self.confirmed.changed(), if needs_leader => {}
+                        Some(_) = self.turn.join_next() => self.snapshot_rows = 0,
                         () = sleep_until(self.beats.due) => {}
                     }
                 }
@@ -248,7 +262,7 @@ impl Follower {
         }
     }
 
-    fn step(&mut self, now: Instant) -> Result<Outcome, Error> {
+    fn step(&mut self, now: Instant) -> Result<NextAction, Error> {
         let feed = self.publisher.feed.clone();
         let published = &*feed.published.read();
         if let Some(end) = &published.end {
@@ -257,16 +271,16 @@ impl Follower {
         self.take_marks(published);
         self.begin_waiting(published);
         if let Some((id, error)) = self.ended.pop() {
-            return Ok(Outcome::Send(Message::Ended(id, error)));
+            return Ok(NextAction::Send(Message::Ended(id, error)));
         }
         if let Some(id) = self.unchecked.pop() {
             self.check_rights(id, published);
-            return Ok(Outcome::Continue);
+            return Ok(NextAction::Continue);
         }
         if let Some(checked) = self.checked_at.take() {
             let sent = self.sent(checked);
             let beat = self.beats.beat(sent, self.ends_sync(checked), &published.cluster, now);
-            return Ok(Outcome::Send(Message::Beat(beat)));
+            return Ok(NextAction::Send(Message::Beat(beat)));
         }
         let is_beat_due = now >= self.beats.due
             || self.ends_sync(published.progress)
@@ -280,20 +294,39 @@ impl Follower {
                 .filter(|(_, it)| it.rights.as_ref().is_some_and(|it| !is_current(it)));
             self.unchecked = outdated.map(|(id, _)| *id).collect();
             self.checked_at = is_beat_due.then_some(published.progress);
-            return Ok(Outcome::Continue);
+            return Ok(NextAction::Continue);
         }
-        self.is_snapshots_turn = self.changed.is_empty() || !self.is_snapshots_turn;
+        self.is_snapshots_turn = self.turn.is_empty() && (self.changed.is_empty() || !self.is_snapshots_turn);
         Ok(if let Some(id) = self.is_snapshots_turn.then(|| self.snapshots.pop_front()).flatten() {
-            self.continue_snapshot(id, published)
+            let before = self.work;
+            let action = self.continue_snapshot(id, published);
+            self.count_snapshot(WORK_OF_STEP + self.work - before);
+            action
         } else if let Some((list, since)) = self.changed.pop_front() {
-            let (outcome, is_done) = self.advance(&list, published);
+            let (action, is_done) = self.advance(&list, published);
             if !is_done {
                 self.changed.push_back((list, since));
             }
-            outcome
+            action
         } else {
-            Outcome::Wait
+            NextAction::Wait
         })
+    }
+
+    /// Counts rows of a snapshot. Flow control doesn't slow one that sends nothing, so clients take turns.
+    fn count_snapshot(&mut self, rows: usize) {
+        self.snapshot_rows += rows;
+        if self.snapshot_rows < ROWS_PER_TURN {
+            return;
+        }
+        let (feed, client) = (self.publisher.feed.clone(), self.client.clone());
+        let time = ROW_TIME * u32::try_from(self.snapshot_rows).unwrap_or(u32::MAX);
+        // A task takes the turn, because a client that stops reading would never return it.
+        self.turn.spawn(async move {
+            feed.registry.hub().workload().add_time(&client, time);
+            let _turn = feed.snapshot_turns.take(&client).await;
+            tokio::task::yield_now().await;
+        });
     }
 
     /// Progress up to which everything was sent, if all changes up to `seen` are known.
@@ -309,7 +342,7 @@ impl Follower {
             let is_earlier = |id: &u64| self.subscriptions.get(id).is_some_and(|it| it.ticket < ticket);
             seen.confirmations.confirmed >= ticket
                 && !self.waiting.iter().chain(&self.snapshots).any(is_earlier)
-                && self.sent(seen).confirmations.confirmed >= ticket
+                && self.changed.iter().all(|(_, since)| since.confirmations.confirmed >= ticket)
         })
     }
 
@@ -413,33 +446,33 @@ impl Follower {
         self.queue(id, self.services_of(id), Some(since));
     }
 
-    fn continue_snapshot(&mut self, id: u64, published: &Published) -> Outcome {
-        let Some(subscribed) = self.subscriptions.get_mut(&id) else { return Outcome::Continue };
+    fn continue_snapshot(&mut self, id: u64, published: &Published) -> NextAction {
+        let Some(subscribed) = self.subscriptions.get_mut(&id) else { return NextAction::Continue };
         let Some(service) = subscribed.unsent.pop_front() else {
             subscribed.unsent = VecDeque::new();
-            return Outcome::Send(Message::Synced(id));
+            return NextAction::Send(Message::Synced(id));
         };
         let list = (id, service);
-        let (outcome, is_done) = self.advance(&list, published);
+        let (action, is_done) = self.advance(&list, published);
         if let Some(subscribed) = self.subscriptions.get_mut(&id) {
             if !is_done {
                 subscribed.unsent.push_front(list.1);
             }
             self.snapshots.push_back(id);
         }
-        outcome
+        action
     }
 
     /// Makes the next piece of a queued list. Also returns true if the list leaves its queue.
-    fn advance(&mut self, list: &ListId, published: &Published) -> (Outcome, bool) {
+    fn advance(&mut self, list: &ListId, published: &Published) -> (NextAction, bool) {
         let (id, service) = (list.0, &list.1);
         self.check_rights(id, published);
         let (Some(subscribed), Some(tracked)) =
             (self.subscriptions.get_mut(&id), self.positions.get_mut(list))
         else {
-            return (Outcome::Continue, true);
+            return (NextAction::Continue, true);
         };
-        let Some(rights) = &subscribed.rights else { return (Outcome::Continue, true) };
+        let Some(rights) = &subscribed.rights else { return (NextAction::Continue, true) };
         let reader = Reader::new(published, self.publisher.feed.registry.access(), rights);
         let missing;
         let rows = if let Some(rows) = published.lists.get(service) {
@@ -455,7 +488,7 @@ impl Follower {
             Ok(step) => step,
             Err(error) => {
                 self.end(id, error);
-                return (Outcome::Continue, true);
+                return (NextAction::Continue, true);
             }
         };
         self.work += step.work;
@@ -465,7 +498,7 @@ impl Follower {
             subscribed.memory.resize(subscribed.memory.bytes() - position_bytes(service));
         }
         (
-            step.update.map_or(Outcome::Continue, |update| Outcome::Send(Message::Update(id, update))),
+            step.update.map_or(NextAction::Continue, |update| NextAction::Send(Message::Update(id, update))),
             step.is_done,
         )
     }

@@ -62,16 +62,36 @@ impl Followers {
     }
 
     pub(super) fn add(&mut self, inbox: &Arc<Inbox>, subscription: u64, selector: &Selector) {
-        let (groups, name) = self.groups(selector);
+        let (groups, name) = match selector {
+            Selector::Service(name) => (&mut self.by_service, name),
+            Selector::Prefix(prefix) => (&mut self.by_prefix, prefix),
+        };
+        // The lists of a group are kept current for as long as it exists.
+        if !groups.contains_key(name) {
+            self.wanted.insert(selector.clone());
+        }
         groups.entry(name.clone()).or_default().insert((inbox.id, subscription), inbox.clone());
-        self.wanted.insert(selector.clone());
     }
 
     pub(super) fn remove(&mut self, inbox: &Inbox, subscription: u64, selector: &Selector) {
-        let (groups, name) = self.groups(selector);
-        if remove(groups, name, (inbox.id, subscription)) {
-            self.wanted.remove(selector);
+        let member = (inbox.id, subscription);
+        match selector {
+            Selector::Service(name) => {
+                if remove_member(&mut self.by_service, name, member) {
+                    self.wanted.remove(selector);
+                }
+            }
+            // Its group stays for a while, so that subscribing again and again doesn't search all services each time.
+            Selector::Prefix(prefix) => {
+                if let Some(group) = self.by_prefix.get_mut(prefix) {
+                    group.remove(&member);
+                }
+            }
         }
+    }
+
+    pub(super) fn forget_unfollowed_prefixes(&mut self) {
+        self.by_prefix.retain(|_, group| !group.is_empty());
     }
 
     /// Changes the token whose changes wake a subscription.
@@ -83,17 +103,10 @@ impl Followers {
         new: Option<&Arc<str>>,
     ) {
         if let Some(old) = old {
-            remove(&mut self.by_token, old, (inbox.id, subscription));
+            remove_member(&mut self.by_token, old, (inbox.id, subscription));
         }
         if let Some(new) = new {
             self.by_token.entry(new.clone()).or_default().insert((inbox.id, subscription), inbox.clone());
-        }
-    }
-
-    fn groups<'a>(&mut self, selector: &'a Selector) -> (&mut BTreeMap<ServiceName, Group>, &'a ServiceName) {
-        match selector {
-            Selector::Service(name) => (&mut self.by_service, name),
-            Selector::Prefix(prefix) => (&mut self.by_prefix, prefix),
         }
     }
 
@@ -151,7 +164,7 @@ impl Followers {
 }
 
 /// Removes a member of a group. Returns true if the group is gone.
-fn remove<K: Ord>(groups: &mut BTreeMap<K, Group>, key: &K, member: (u64, u64)) -> bool {
+fn remove_member<K: Ord>(groups: &mut BTreeMap<K, Group>, key: &K, member: (u64, u64)) -> bool {
     let is_empty = groups.get_mut(key).is_some_and(|group| {
         group.remove(&member);
         group.is_empty()

@@ -202,7 +202,9 @@ impl Row {
     /// Encoded size.
     pub(super) fn bytes(&self) -> u64 {
         let Endpoint { node, instance, checks, .. } = &self.endpoint;
-        *self.bytes.get_or_init(|| encoded_len(node) + encoded_len(instance) + checks.iter().map(encoded_len).sum::<u64>())
+        *self.bytes.get_or_init(|| {
+            encoded_len(node) + encoded_len(instance) + checks.iter().map(encoded_len).sum::<u64>()
+        })
     }
 }
 
@@ -221,7 +223,8 @@ fn is_alike(old: &Endpoint, new: &Endpoint) -> bool {
     let is_same = |(old, new): (&Arc<Check>, &Arc<Check>)| {
         Arc::ptr_eq(old, new) || Check { output: new.output.clone(), ..Check::clone(old) } == **new
     };
-    (&old.node, &old.instance, old.held, old.checks.len()) == (&new.node, &new.instance, new.held, new.checks.len())
+    (&old.node, &old.instance, old.held, old.checks.len())
+        == (&new.node, &new.instance, new.held, new.checks.len())
         && old.checks.iter().zip(&new.checks).all(is_same)
 }
 

@@ -9,8 +9,8 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use spine_core::{
-    Change, Dialect, Event, EventsFrom, GovernanceRowId, HeadOf, Index, Members, Query, State, Topic,
-    access::Mode,
+    Change, Dialect, Event, EventsFrom, GovernanceRowId, HeadOf, Index, Members, Query, ServiceHealth,
+    ServiceName, State, Topic, access::Mode,
 };
 use tokio::{
     sync::{Notify, Semaphore, watch},
@@ -26,10 +26,13 @@ use super::{
 };
 use crate::{
     compiling::run_in_turn,
+    fair::Turns,
     limits::FEED_LAG_MAX,
     memory::{Reservation, Use},
     pace::Pace,
+    read::Read,
     registry::{Context, Error, Registry},
+    workers::half_of_the_processors,
 };
 
 /// Topics of all changes that concern lists or rights.
@@ -73,6 +76,8 @@ pub(super) struct Publisher {
 pub(super) struct Feed {
     pub(super) registry: Arc<dyn Registry>,
     pub(super) epoch: Instant,
+    /// Turns that clients take between the parts of long snapshots.
+    pub(super) snapshot_turns: Turns,
     /// Only the task writes it. It marks the followers under the same lock.
     pub(super) published: RwLock<Published>,
     pub(super) followers: Mutex<Followers>,
@@ -155,6 +160,7 @@ impl Publisher {
         let feed = Arc::new(Feed {
             registry: registry.clone(),
             epoch: Instant::now(),
+            snapshot_turns: Turns::new(half_of_the_processors(), 0),
             published: published.into(),
             followers: Mutex::default(),
             confirmations: Mutex::default(),
@@ -193,7 +199,12 @@ impl Feed {
         loop {
             let (ticket, began) = (self.confirmations.lock().given, Instant::now());
             let cx = Context { deadline: began + CONFIRM_TIME, ..Context::new(Dialect::Internal) };
-            let is_confirmed = self.registry.view(&cx).await.is_ok();
+            let is_confirmed = tokio::select! {
+                biased;
+                // Subscriptions at a server without a leader begin at once, with what it has.
+                () = self.registry.cut_off() => false,
+                view = self.registry.view(&cx) => view.is_ok(),
+            };
             {
                 let mut confirmations = self.confirmations.lock();
                 confirmations.attempted = ticket;
@@ -210,10 +221,16 @@ impl Feed {
 
 async fn run(feed: Arc<Feed>) {
     let memory = feed.registry.memory().count(Use::Watches, 0);
-    let turns = Turns { feed: feed.clone(), memory, swept: Instant::now(), had_leader: false };
+    let task = Task {
+        feed: feed.clone(),
+        memory,
+        swept: Instant::now(),
+        had_leader: false,
+        missing_index: Index(0),
+    };
     let end = tokio::select! {
         biased;
-        end = turns.run() => end,
+        end = task.run() => end,
         never = feed.confirm() => match never {},
     };
     feed.published.write().end = Some(end);
@@ -221,12 +238,14 @@ async fn run(feed: Arc<Feed>) {
 }
 
 /// State of the task between two turns.
-struct Turns {
+struct Task {
     feed: Arc<Feed>,
     /// Memory of the lists. They are a part of the state, so they aren't refused. Further subscriptions are.
     memory: Reservation,
     swept: Instant,
     had_leader: bool,
+    /// Index of the answer for a service that never existed, at the last sweep.
+    missing_index: Index,
 }
 
 /// Input of a turn.
@@ -238,9 +257,11 @@ struct Turn {
     events: Option<Vec<Event>>,
     is_new_history: bool,
     is_sweep: bool,
+    /// True if the index of missing services has risen, because the state has forgotten removed ones.
+    has_forgotten: bool,
 }
 
-impl Turns {
+impl Task {
     async fn run(mut self) -> Error {
         let feed = self.feed.clone();
         loop {
@@ -302,10 +323,13 @@ impl Turns {
             batch.ok().map(|batch| batch.events)
         };
         let is_sweep = self.swept.elapsed() >= SWEEP_EVERY;
+        let mut has_forgotten = false;
         if is_sweep {
             self.swept = Instant::now();
+            let missing_index = ServiceHealth(ServiceName::least()).head(&state).index;
+            has_forgotten = std::mem::replace(&mut self.missing_index, missing_index) != missing_index;
         }
-        Turn { state, cluster, confirmations, events, is_new_history, is_sweep }
+        Turn { state, cluster, confirmations, events, is_new_history, is_sweep, has_forgotten }
     }
 
     /// Changes the lists, and marks their followers. Returns those that must be woken.
@@ -313,7 +337,7 @@ impl Turns {
         let (feed, now) = (self.feed.clone(), Instant::now());
         let mut woken = Vec::new();
         let mut published = feed.published.write();
-        let followers = feed.followers.lock();
+        let mut followers = feed.followers.lock();
         let before = published.progress;
         let mut bytes = self.memory.bytes();
         for ListChange { service, index, rows } in changes {
@@ -341,7 +365,7 @@ impl Turns {
         self.memory.resize(bytes);
         mark_rights(turn.events.as_deref(), &followers, &mut woken);
         let dropped =
-            if turn.is_sweep { self.sweep(&mut published.lists, &followers, now) } else { Vec::new() };
+            if turn.is_sweep { self.sweep(&mut published.lists, &mut followers, now) } else { Vec::new() };
         published.history += u64::from(turn.is_new_history);
         published.governance = turn.state.without_rows().into();
         published.progress =
@@ -364,7 +388,8 @@ impl Turns {
     }
 
     /// Forgets old changes, and takes out the lists that nobody needs.
-    fn sweep(&mut self, lists: &mut Lists, followers: &Followers, now: Instant) -> Vec<List> {
+    fn sweep(&mut self, lists: &mut Lists, followers: &mut Followers, now: Instant) -> Vec<List> {
+        followers.forget_unfollowed_prefixes();
         let budget = self.feed.registry.memory();
         let has_room = budget.used(Use::Watches) <= budget.allowance(Use::Watches);
         let kept = if has_room { CHANGES_KEPT } else { SWEEP_EVERY };
@@ -398,7 +423,7 @@ fn outdated(turn: &Turn, lists: &Lists, followers: &mut Followers) -> Outdated {
         outdated.add_missing(&turn.state, lists, selector);
     }
     if turn.is_sweep {
-        outdated.add_unannounced(&turn.state, lists);
+        outdated.add_unannounced(&turn.state, lists, turn.has_forgotten);
     }
     outdated
 }

@@ -289,8 +289,8 @@ async fn connection(
         let backlog = backlog.clone();
         // Clients of etcd's gateway, such as etcd3gw, take each chunk of a watch for one message.
         let reads_chunks = etcd.is_some() && request.version() < Version::HTTP_2;
-        let admission = counted.admit(request.uri().path());
-        let reserved = memory.begin_request(&client, request.uri().path());
+        let admission = counted.admit(limited_path(protocol, &request));
+        let reserved = memory.begin_request(&client, limited_path(protocol, &request));
         request.extensions_mut().insert(client);
         let response = match (admission, &reserved) {
             (Admission::Refuse(excess), _) => {
@@ -388,5 +388,11 @@ fn answer(
         _ => request.map(|body| Body::new(TimeoutBody::new(BODY_PAUSE_MAX, body))),
     };
     // A router is always ready, so `poll_ready` isn't needed.
-    with_priority(has_priority(request.uri().path()), router.call(request))
+    with_priority(has_priority(limited_path(protocol, &request)), router.call(request))
+}
+
+/// Path by which the limits judge a request. On an HTTP port, the feed takes the place of an agent's beats.
+fn limited_path<B>(protocol: Protocol, request: &Request<B>) -> &str {
+    let path = request.uri().path();
+    if protocol == Protocol::Http1 && path == FOLLOW { spine_consul::host::path::SERVERS } else { path }
 }

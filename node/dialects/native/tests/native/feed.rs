@@ -37,9 +37,7 @@ const MOMENT: Duration = Duration::from_millis(20);
 /// Cluster with instances of `web`, each on a node of its own, and a client that follows them at the first server.
 async fn followed(instances: usize) -> (Cluster, Client) {
     let cluster = Cluster::new();
-    for number in 0..instances {
-        cluster.register(instance(&format!("n{number}"), "i", "web")).await;
-    }
+    cluster.register_all((0..instances).map(|number| instance(&format!("n{number}"), "i", "web")));
     let mut client = Client::open(&cluster.servers[0]).await;
     client.subscribe(vec![subscription(1, "web", "")]);
     client.sync().await;
@@ -173,6 +171,17 @@ async fn a_server_that_lags_takes_no_copy_back_in_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_server_that_is_not_ready_sends_what_it_has_at_once() {
+    let (cluster, mut client) = followed(2).await;
+    cluster.set_lagging(0, true);
+    sleep(Duration::from_secs(1)).await;
+    cluster.servers[0].local.set_leaderless(true);
+    client.subscribe(vec![subscription(2, "web", "")]);
+    assert!(matches!(client.news(MOMENT).await, Some(Kind::Update(update)) if update.stored.len() == 2));
+    assert!(!client.beat.has_leader && !client.beat.is_ready);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_beat_names_a_leader_only_while_one_vouches_for_all_that_was_sent() {
     let (cluster, mut client) = followed(2).await;
     for _ in 0..3 {
@@ -298,9 +307,8 @@ async fn a_prefix_follows_services_that_come_and_go_behind_a_stalled_reader() {
     cluster.register(instance("n0", "i", "s0")).await;
     client.sync().await;
     // More services than an inbox names.
-    for number in 1..1_100 {
-        cluster.register(instance(&format!("n{number}"), "i", &format!("s{number}"))).await;
-    }
+    cluster
+        .register_all((1..1_100).map(|number| instance(&format!("n{number}"), "i", &format!("s{number}"))));
     sleep(MOMENT).await;
     let (node, target) = (NodeName::parse("n0").unwrap(), Target::Instance(InstanceId::parse("i").unwrap()));
     cluster.apply(Command::Deregister(Deregister { node, target, scope: Scope::Node }));

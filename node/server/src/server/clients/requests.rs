@@ -114,7 +114,10 @@ impl ClientRequests {
 impl LimitedDialect {
     /// Takes one of the exempt places for a blocking query of a host. `None` if the request counts as usual.
     fn begin_host_query(&self, request: &Request) -> Option<ClientConnection> {
-        if !is_host_query(request) {
+        // Only agents follow the feed on an HTTP port.
+        let is_feed =
+            self.dialect == Dialect::Consul && request.uri().path() == spine_native::internal::feed::FOLLOW;
+        if !is_feed && !is_host_query(request) {
             return None;
         }
         let ConnectInfo(address) = request.extensions().get::<ConnectInfo<SocketAddr>>()?;

@@ -111,6 +111,21 @@ impl Cluster {
         self.replicate();
     }
 
+    /// Registers many instances quickly.
+    pub(super) fn register_all(&self, requests: impl Iterator<Item = v1::RegisterRequest>) {
+        let requests = requests.map(|request| {
+            let decoded =
+                spine_native::internal::decode::registration(request, NodeName::least(), None).unwrap();
+            Request::internal(Command::Register(decoded.main.registration.register.into()))
+        });
+        let mut history = self.history.lock().unwrap();
+        let entry =
+            Entry { time: history.time, wall: WallTime(history.time.0), requests: requests.collect() };
+        assert!(history.state.apply(&entry).applied.iter().all(|applied| applied.result.is_ok()));
+        drop(history);
+        self.replicate();
+    }
+
     pub(super) fn govern(&self, change: GovernanceChange) {
         self.apply(Command::Governance(Box::new(GovernanceUpdate::always(change))));
     }
