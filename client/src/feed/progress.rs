@@ -5,7 +5,7 @@
 //! | sends no beat | [`GRACE`] after it was due |
 //! | sends beats that have waited somewhere for longer than that | at once |
 //! | isn't ready | at once; by a stale client after the snapshot |
-//! | has no leader, or none has confirmed its snapshot | after [`LEADERLESS_MAX`], in which an election ends |
+//! | has no leader, or none has confirmed its snapshot | after [`LEADERLESS_MAX`], in which an election ends; by a stale client after the snapshot |
 //! | doesn't go on with its snapshot | after [`SNAPSHOT_PAUSE_MAX`] |
 
 use std::time::Duration;
@@ -24,6 +24,8 @@ const GRACE: Duration = Duration::from_millis(3_500);
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Longest silence of a stream at any interval.
 pub(super) const SILENCE_MAX: Duration = INTERVAL_MAX.saturating_add(GRACE);
+/// Difference between the rates of two clocks that is no delay: one in so many.
+const DRIFT_ONE_IN: u32 = 5_000;
 const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(30);
 
@@ -101,7 +103,8 @@ impl Progress {
         // Only the server's own durations are compared, so its clock needn't agree with this one.
         let made_after = Duration::from_millis(beat.since_sync_ms);
         let made_after = made_after.saturating_sub(*self.first_beat_after.get_or_insert(made_after));
-        let waited = now.saturating_duration_since(self.opened_at).saturating_sub(made_after);
+        let drift = made_after / DRIFT_ONE_IN;
+        let waited = now.saturating_duration_since(self.opened_at).saturating_sub(made_after.saturating_add(drift));
         if self.is_live && waited > GRACE {
             return Err(Error::Unreachable(format!("the feed is {} s behind", waited.as_secs()).into()));
         }
@@ -126,7 +129,9 @@ impl Progress {
 
     /// Time at which the server is left, unless a message changes it.
     pub(super) fn leave_at(&self) -> Instant {
-        let leaderless = self.leaderless_since.map(|since| since + self.leaderless_max);
+        // A server sends its own state only after it has looked for a leader in vain, and the next one would too.
+        let needs_leader = self.is_live || !self.accepts_stale;
+        let leaderless = self.leaderless_since.filter(|_| needs_leader).map(|since| since + self.leaderless_max);
         let stalled = (!self.is_live).then(|| self.updated_at.unwrap_or(self.opened_at) + SNAPSHOT_PAUSE_MAX);
         leaderless.into_iter().chain(stalled).fold(self.next_beat_by, Instant::min)
     }
@@ -186,6 +191,7 @@ mod tests {
             assert_eq!(play(false, script), expected, "{script}");
         }
         assert_eq!(play(true, "0:unready 900:update 1000:synced"), (true, 3_000));
+        assert_eq!(play(true, "0:unready 1500:unready"), (false, 6_500));
         assert_eq!(play(true, "0:led 10:synced"), (true, 5_000));
     }
 }

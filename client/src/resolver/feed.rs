@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use spine_proto::v1;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     Shared,
@@ -22,6 +22,8 @@ use crate::{
 
 /// Longest time after which a resolver with a watch asks for the feed again.
 const FEED_RETRY: Duration = Duration::from_mins(1);
+/// Time for which a stale client waits for the feed. Without a leader that takes seconds, and a read doesn't.
+const STALE_START_MAX: Duration = Duration::from_millis(500);
 /// Changes above which building the whole list is faster than inserting each.
 const SINGLE_CHANGES_MAX: usize = 64;
 
@@ -35,17 +37,24 @@ pub(super) enum Source {
 impl Source {
     /// Reads the service for the first time.
     pub(super) async fn start(client: &Client, wanted: &InstanceFilter) -> Result<(Self, Resolved)> {
-        match client.feed().service(&wanted.service).with_fallback().start().await {
-            Ok(feed) => {
+        let starting = client.feed().service(&wanted.service).with_fallback().start();
+        let is_stale = client.kv.caller().consistency == v1::Consistency::Stale;
+        let started = if is_stale {
+            timeout(STALE_START_MAX, starting).await.ok()
+        } else {
+            Some(starting.await)
+        };
+        match started {
+            Some(Ok(feed)) => {
                 let resolved = resolve(&feed, wanted);
                 Ok((Self::Feed(feed.into()), resolved))
             }
-            Err(error) if needs_watch(&error) => {
+            Some(Err(error)) if !needs_watch(&error) && !is_stale => Err(error),
+            Some(Err(_)) | None => {
                 let read = Follower::new(client.clone(), wanted.clone()).read().await?;
                 let resolved = read.resolved(wanted);
                 Ok((Self::Watch(Some(read)), resolved))
             }
-            Err(error) => Err(error),
         }
     }
 

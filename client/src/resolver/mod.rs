@@ -219,7 +219,7 @@ impl Resolver {
         self.shared.state().registered
     }
 
-    /// Time since a server last confirmed the instances. It stays below about two seconds while a server with a
+    /// Time since the last confirmation of the instances arrived. It stays below about two seconds while a server with a
     /// leader serves the resolver, or five above 1,000 hosts. The client gives up a silent server after at most 9 s
     /// and asks another one. The age grows until then, and while no server can be reached.
     pub fn age(&self) -> Duration {

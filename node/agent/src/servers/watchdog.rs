@@ -27,7 +27,7 @@ use futures::{
 };
 use http::{HeaderValue, Method};
 use hyper::client::conn::http2::SendRequest;
-use spine_consul::host::{FEED, ServerEntry, ServerNews, path};
+use spine_consul::host::{BEAT_INTERVAL, FEED, ServerEntry, ServerNews, path};
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep_until},
@@ -46,6 +46,8 @@ const TICK: Duration = Duration::from_millis(1_250);
 const PING_TIME: Duration = Duration::from_millis(1_500);
 /// Shortest interval, however many requests fail.
 const TICK_MIN: Duration = Duration::from_millis(200);
+/// Interval in which a host of a large fleet asks for the spread of reconnects, which the feed doesn't carry.
+const PACE_INTERVAL: Duration = Duration::from_mins(3);
 /// Interval in which servers that have failed are asked.
 const FAILED_INTERVAL: Duration = Duration::from_secs(30);
 /// Pause after a server whose feed runs has failed to list the members.
@@ -209,7 +211,7 @@ impl Servers {
         mut feed: Feed,
         beats: &mut u64,
     ) -> Result<Infallible, End> {
-        let (mut newest, mut known) = (None, None);
+        let (mut newest, mut known, opened_at) = (None, None, Instant::now());
         // The lists of services must not wait for that of the servers.
         let (mut fetching, mut fetch_at) = (pin!(Fuse::terminated()), Instant::now());
         loop {
@@ -230,8 +232,10 @@ impl Servers {
             };
             *beats += 1;
             server.has_rare_beats.store(feed.interval() > self.dialer.beat_max(), Relaxed);
-            // The spread of reconnects changes with the interval.
-            let version = (beat.members_index, beat.interval_ms);
+            // The spread of reconnects changes with the interval, and in a large fleet also without it.
+            let is_large = feed.interval() > BEAT_INTERVAL;
+            let period = is_large.then(|| opened_at.elapsed().as_secs() / PACE_INTERVAL.as_secs());
+            let version = (beat.members_index, beat.interval_ms, period);
             if known == Some(version) {
                 self.take_news(newest.as_ref());
             } else if fetching.is_terminated() && Instant::now() >= fetch_at {

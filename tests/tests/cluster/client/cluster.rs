@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use spine_client::{Client, Guard, Topic, proto::PutOutcome};
+use spine_client::{Client, Guard, Registration, Topic, proto::PutOutcome};
 use spine_core::NodeName;
 use spine_fixtures::wait::{until, until_true};
 use spine_node::{
@@ -173,5 +173,33 @@ async fn every_increment_counts_once_and_a_watch_sees_each_while_leaders_are_los
     };
     timeout(PATIENCE, told).await.unwrap();
     assert!(versions.iter().copied().eq(1..=counted), "{versions:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_feed_outlives_its_leader_and_a_stale_one_starts_without_a_quorum() {
+    let mut cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let [follower, last] = [1, 2].map(|step| (leader + step) % 3);
+    let addresses = [leader, follower, last].map(|number| cluster.members[number].api.to_string());
+    let client = Client::builder(&addresses.join(",")).deadline(PATIENCE).exactly_once(true).build().unwrap();
+    let mut feed = client.feed().service("photo").start().await.unwrap();
+    cluster.kill(leader).await;
+    client.catalog.register(Registration::new("photo", "10.0.0.7", 80)).await.unwrap();
+    let following = async {
+        while feed.instances("photo").len() == 0 {
+            feed.next().await.unwrap();
+        }
+    };
+    timeout(PATIENCE, following).await.unwrap();
+
+    let alone = Client::builder(&addresses[2]).deadline(PATIENCE).build().unwrap();
+    assert_eq!(alone.catalog.instances("photo").await.unwrap().len(), 1);
+    cluster.kill(follower).await;
+    let is_cut_off = async || !cluster.members[last].running.as_ref().unwrap().0.registry().status().ready;
+    until_true("it has no leader", PATIENCE, is_cut_off).await;
+    let stale = alone.stale().feed().service("photo").start().await.unwrap();
+    assert!(stale.instances("photo").len() == 1 && stale.problem().is_some());
+    assert_eq!(alone.stale().resolver("photo").start().await.unwrap().targets().len(), 1);
     cluster.stop().await;
 }
