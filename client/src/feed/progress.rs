@@ -104,7 +104,8 @@ impl Progress {
         let made_after = Duration::from_millis(beat.since_sync_ms);
         let made_after = made_after.saturating_sub(*self.first_beat_after.get_or_insert(made_after));
         let drift = made_after / DRIFT_ONE_IN;
-        let waited = now.saturating_duration_since(self.opened_at).saturating_sub(made_after.saturating_add(drift));
+        let waited =
+            now.saturating_duration_since(self.opened_at).saturating_sub(made_after.saturating_add(drift));
         if self.is_live && waited > GRACE {
             return Err(Error::Unreachable(format!("the feed is {} s behind", waited.as_secs()).into()));
         }
@@ -131,7 +132,8 @@ impl Progress {
     pub(super) fn leave_at(&self) -> Instant {
         // A server sends its own state only after it has looked for a leader in vain, and the next one would too.
         let needs_leader = self.is_live || !self.accepts_stale;
-        let leaderless = self.leaderless_since.filter(|_| needs_leader).map(|since| since + self.leaderless_max);
+        let leaderless =
+            self.leaderless_since.filter(|_| needs_leader).map(|since| since + self.leaderless_max);
         let stalled = (!self.is_live).then(|| self.updated_at.unwrap_or(self.opened_at) + SNAPSHOT_PAUSE_MAX);
         leaderless.into_iter().chain(stalled).fold(self.next_beat_by, Instant::min)
     }

@@ -39,11 +39,8 @@ impl Source {
     pub(super) async fn start(client: &Client, wanted: &InstanceFilter) -> Result<(Self, Resolved)> {
         let starting = client.feed().service(&wanted.service).with_fallback().start();
         let is_stale = client.kv.caller().consistency == v1::Consistency::Stale;
-        let started = if is_stale {
-            timeout(STALE_START_MAX, starting).await.ok()
-        } else {
-            Some(starting.await)
-        };
+        let started =
+            if is_stale { timeout(STALE_START_MAX, starting).await.ok() } else { Some(starting.await) };
         match started {
             Some(Ok(feed)) => {
                 let resolved = resolve(&feed, wanted);

@@ -111,17 +111,23 @@ impl ServiceView {
 
     fn instance_changed(&mut self, change: v1::InstanceChange) -> Effect {
         let key = (change.node, change.id);
+        let is_old = change.after.as_ref().is_some_and(|it| it.create_index != it.modify_index);
         let after = change.after.and_then(|instance| instance.service);
         match after.filter(|service| self.is_called(&service.name)) {
             Some(_) if !self.nodes.contains_key(&key.0) => Effect::Unknown,
             Some(_) if !self.instances.contains_key(&key) && self.instances.len() >= INSTANCES_MAX => {
                 Effect::None
             }
+            // It comes from another service, and no event names the checks that it brings along.
+            Some(_) if is_old && !self.instances.contains_key(&key) => Effect::Unknown,
             Some(service) => {
                 self.instances.insert(key, service);
                 Effect::Changed
             }
-            None if self.instances.remove(&key).is_some() => Effect::Changed,
+            None if self.instances.remove(&key).is_some() => {
+                self.checks.retain(|(node, _), check| *node != key.0 || check.instance != key.1);
+                Effect::Changed
+            }
             None => Effect::None,
         }
     }
@@ -392,6 +398,8 @@ mod tests {
         assert_eq!(view.apply(registered("n1", "b", None)), Effect::Changed);
         assert_eq!(view.apply(registered("n1", "b", None)), Effect::None);
         assert_eq!(ids(&view, &wanted()), [""; 0]);
+        let back = v1::Instance { modify_index: 9, ..instance("n1", "a", "1") };
+        assert_eq!(view.apply(registered("n1", "a", Some(back))), Effect::Unknown);
         // Events of other services change nothing.
         let foreign = Some(check("n1", "x", "x", Status::Critical));
         assert_eq!(view.apply(check_event("n1", "x", "other", foreign.clone())), Effect::None);

@@ -189,17 +189,17 @@ async fn changed_lists_equal_new_ones_and_resolvers_agree_with_and_without_the_f
     let mut feed = new.feed().service("photo").start().await.unwrap();
     let mut rng = StdRng::seed_from_u64(1);
     let mut targets_seen = 0;
-    for round in 0..15 {
+    for round in 0..20 {
         for _ in 0..rng.random_range(1..6) {
             change(&new, &mut rng).await;
         }
         let read = resolver(&old).await.unwrap();
         targets_seen += read.targets().len();
         let agrees = |it: &Resolver| it.targets() == read.targets() && it.registered() == read.registered();
-        until_true(&format!("the resolvers agree in round {round}"), SOON, async || {
-            running.iter().all(agrees)
-        })
-        .await;
+        for (resolver, source) in running.iter().zip(["feed", "watch"]) {
+            let what = format!("in round {round} the {source} gives {:?}", read.targets());
+            until_true(&what, SOON, async || agrees(resolver)).await;
+        }
         let listed = new.catalog.instances("photo").await.unwrap();
         let following = async {
             while !feed.instances("photo").map(|it| &**it).eq(&listed) {
