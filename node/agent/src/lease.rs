@@ -81,6 +81,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         is_described: false,
         lasts_until: Instant::now(),
         failed_syncs: 0,
+        has_failed: false,
     };
     let mut tokens = host.tokens.subscribe();
     let mut waiting = Waiting::default();
@@ -98,6 +99,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         };
         drop(sending);
         let is_done = outcome == Renewal::Done;
+        lease.has_failed = matches!(outcome, Renewal::Failed(_));
         let pause = match outcome {
             Renewal::Done => {
                 lease.boot.record().await;
@@ -151,6 +153,8 @@ struct Lease<'a> {
     lasts_until: Instant,
     /// Failures of [`Self::send_pending_changes`] since the last renewal.
     failed_syncs: u32,
+    /// True if the last renewal got no decision.
+    has_failed: bool,
 }
 
 impl Lease<'_> {
@@ -215,11 +219,15 @@ impl Lease<'_> {
 
     async fn renew_only(&self) -> Renewal {
         let timing = &self.host.repeats.timing;
-        let pending = timing.lock().begin_renewal(self.duration, self.host.moment());
-        let renewal = LeaseRenewal { problems: self.host.problems(), timing: Some(pending.request.clone()) };
+        // A change of the timed rows waits with other writes, and only a plain renewal has a capacity of its own.
+        // After half of the lease the window is over anyway.
+        let is_urgent = self.has_failed && Instant::now() + self.duration / 2 >= self.lasts_until;
+        let pending = (!is_urgent).then(|| timing.lock().begin_renewal(self.duration, self.host.moment()));
+        let request = pending.as_ref().map(|pending| pending.request.clone());
+        let renewal = LeaseRenewal { problems: self.host.problems(), timing: request };
         let answer = self.call(ServerRequest::put_json(path::LEASE, &renewal)).await;
         let outcome = renewal_outcome(&answer);
-        if let (Renewal::Done, Ok(answer)) = (&outcome, answer) {
+        if let (Renewal::Done, Ok(answer), Some(pending)) = (&outcome, answer, pending) {
             let response = serde_json::from_slice::<TimingResponse>(&answer.body).ok();
             timing.lock().end_renewal(&pending, response.as_ref());
         }

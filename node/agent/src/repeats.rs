@@ -96,9 +96,14 @@ impl Host {
     /// Returns true if a change needs no server. It then counts as made.
     pub(super) fn answer_repeat(&self, write: &ProgramWrite) -> bool {
         let (Some(repeat), now) = (self.repeat_of(write), self.moment()) else { return false };
+        let catalog = self.known_catalog();
+        let changed = match &repeat.row {
+            HostRowId::Check(id) => catalog.checks.get(id).map(|row| row.modify_index),
+            HostRowId::Instance(id) => catalog.instances.get(id).map(|row| row.modify_index),
+        };
         let is_answered = self.presence.borrow().is_registered()
             && self.is_known_to_change_nothing(write, &repeat.row)
-            && self.repeats.timing.lock().answer(&repeat, now);
+            && changed.is_some_and(|changed| self.repeats.timing.lock().answer(&repeat, changed, now));
         if let (true, HostWrite::Report { status, output, .. }, HostRowId::Check(id)) =
             (is_answered, &write.write, repeat.row)
         {
@@ -125,7 +130,7 @@ impl Host {
         Some(Repeat { row, credential: credential_of(token.as_ref()), content })
     }
 
-    /// True if the known rows have what a request says. They show a change sooner than the next renewal does.
+    /// True if the known rows have what a request says.
     fn is_known_to_change_nothing(
         &self,
         ProgramWrite { write, token, .. }: &ProgramWrite,

@@ -114,13 +114,15 @@ pub(super) struct PendingRenewal {
 }
 
 impl Timing {
-    /// Returns true if the agent may answer a request now, and records that it has.
-    pub(super) fn answer(&mut self, request: &Repeat, now: Moment) -> bool {
+    /// Returns true if the agent may answer a request now, and records that it has. `changed` is the version of
+    /// its row in the known catalog, which shows a change sooner than the next renewal does.
+    pub(super) fn answer(&mut self, request: &Repeat, changed: Index, now: Moment) -> bool {
         let is_open = self.window_end.is_some_and(|end| now.monotonic < end.monotonic && now.wall < end.wall);
         let Some(row) = self.rows.get_mut(&request.row) else { return false };
         let is_answered = is_open
             && row.stage == Stage::Vouched
             && row.request == *request
+            && changed <= row.accepted.after
             && !row.has_run_out(now.monotonic)
             && now.monotonic < row.accepted.at + AGENT_REPEATS_ANSWERED_FOR;
         if is_answered {
@@ -231,7 +233,8 @@ impl Timing {
             let timing = response.rows.get(position).copied().flatten();
             let rights_changed = response.credentials.get(*credential).copied().flatten();
             let Acceptance { after, expires, .. } = row.accepted;
-            row.ttl = timing.and_then(|timing| timing.ttl).map(Ttl::duration);
+            // A row whose repeats need a server may still be timed here, such as an instance with a critical check.
+            row.ttl = timing.map_or(row.ttl, |timing| timing.ttl.map(Ttl::duration));
             row.stage = Stage::Repeated;
             if timing.is_some_and(|timing| timing.changed <= after)
                 && rights_changed.is_some_and(|changed| changed <= after)

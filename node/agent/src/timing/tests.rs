@@ -163,7 +163,7 @@ impl Play {
             self.apply(Command::CheckUpdate(update));
         } else if fault == Fault::Paused {
             return;
-        } else if !self.timing.answer(&request, now) {
+        } else if !self.timing.answer(&request, Index(0), now) {
             self.forwarded += 1;
             if fault != Fault::Cut {
                 self.apply(Command::CheckUpdate(update));
@@ -297,7 +297,7 @@ fn start() -> Moment {
 fn only_the_same_request_with_unchanged_rights_to_an_unchanged_row_is_answered() {
     let (now, request) = (start(), [repeat("c", "token", 1)]);
     let is_answered =
-        |change: fn(&mut TimingResponse)| renewed(&request, now, change).answer(&request[0], now);
+        |change: fn(&mut TimingResponse)| renewed(&request, now, change).answer(&request[0], Index(0), now);
     assert!(is_answered(|response| response.credentials = vec![Some(Index(5))]));
     assert!(!is_answered(|response| response.credentials = vec![Some(Index(6))]));
     assert!(!is_answered(|response| response.credentials = vec![None]));
@@ -308,17 +308,30 @@ fn only_the_same_request_with_unchanged_rights_to_an_unchanged_row_is_answered()
     assert!(!is_answered(|response| response.is_applied = false));
 
     let mut timing = renewed(&request, now, |_| {});
+    assert!(timing.answer(&request[0], Index(0), now));
+    assert!(!timing.answer(&request[0], Index(1), now), "the row has changed since the response");
     for other in [repeat("c", "other", 1), repeat("c", "token", 2), repeat("d", "token", 1)] {
-        assert!(!timing.answer(&other, now), "{other:?}");
+        assert!(!timing.answer(&other, Index(0), now), "{other:?}");
     }
     assert!(
-        !timing.answer(&request[0], Moment { wall: WallTime(WINDOW), ..now }),
+        !timing.answer(&request[0], Index(0), Moment { wall: WallTime(WINDOW), ..now }),
         "the machine was suspended"
     );
     let pending = timing.begin_renewal(LEASE, now);
     timing.doubt(|_| true);
     timing.end_renewal(&pending, Some(&vouching(&pending.request)));
-    assert!(!timing.answer(&request[0], now), "the renewal was sent before the change");
+    assert!(!timing.answer(&request[0], Index(0), now), "the renewal was sent before the change");
+}
+
+#[test]
+fn a_miss_is_reported_also_while_the_repeats_need_a_server() {
+    let (now, ttl) = (start(), Ttl::seconds(30));
+    let timed = vec![Some(RowTiming { changed: Index(0), ttl: Some(ttl) })];
+    let mut timing = renewed(&[repeat("c", "", 1)], now, |response| response.rows.clone_from(&timed));
+    let pending = timing.begin_renewal(LEASE, now);
+    timing.end_renewal(&pending, Some(&TimingResponse { rows: vec![None], ..vouching(&pending.request) }));
+    let later = Moment { monotonic: now.monotonic + ttl.duration(), ..now };
+    assert_eq!(timing.begin_renewal(LEASE, later).request.missed.len(), 1);
 }
 
 #[test]
@@ -330,7 +343,7 @@ fn with_old_servers_nothing_is_answered_or_listed() {
     for _ in 0..2 {
         timing.accept(request[0].clone(), Acceptance { after: Index(0), expires: None, at: now.monotonic });
     }
-    assert!(!timing.answer(&request[0], now));
+    assert!(!timing.answer(&request[0], Index(0), now));
     assert_eq!(timing.next_renewal(now.monotonic), None);
 }
 
@@ -339,7 +352,7 @@ fn requests_beyond_the_bounds_go_to_a_server() {
     let now = start();
     let answered = |requests: Vec<Repeat>| {
         let mut timing = renewed(&requests, now, |_| {});
-        requests.iter().filter(|request| timing.answer(request, now)).count()
+        requests.iter().filter(|request| timing.answer(request, Index(0), now)).count()
     };
     let many = || (0..=HOST_TIMED_ROWS_MAX).map(|number| format!("c{number}"));
     assert_eq!(answered(many().map(|id| repeat(&id, "", 1)).collect()), HOST_TIMED_ROWS_MAX);
