@@ -15,6 +15,7 @@ use spine_registry::{
     access::{BodyMeter, Demand, precheck},
     client_address,
     fair::Client,
+    limits::BODY_ROOM_TIME_MAX,
     memory::Budget,
     registry::Consistency,
 };
@@ -369,6 +370,9 @@ pub(crate) fn check_realm(datacenter: &str, params: &Params) -> Result<(), Failu
     }
 }
 
+/// Bytes for each of which a body keeps its room for another [`BODY_ROOM_TIME_MAX`].
+const BODY_STEP_BYTES: usize = 32 << 10;
+
 /// Reads a body up to its size limit. A body that is somewhat too large is read to its end and dropped,
 /// because a client that is still sending would not read the error.
 ///
@@ -402,15 +406,12 @@ async fn read_body(
         return Err(refusal.into());
     }
     let began = tokio::time::Instant::now();
-    // A header costs its sender nothing, so it keeps room only for a short time.
+    // A header costs its sender nothing, so the room is kept only while the body keeps coming.
     let mut has_unused_room = meter.is_some();
     loop {
-        let until = began
-            + if has_unused_room {
-                spine_registry::limits::BODY_ROOM_TIME_MAX
-            } else {
-                limits::BODY_TIME_MAX
-            };
+        let steps = u32::try_from(1 + size / BODY_STEP_BYTES).unwrap_or(u32::MAX);
+        let room_time = if has_unused_room { BODY_ROOM_TIME_MAX * steps } else { limits::BODY_TIME_MAX };
+        let until = began + room_time.min(limits::BODY_TIME_MAX);
         let frame = match tokio::time::timeout_at(until, body.frame()).await {
             Ok(Some(Ok(frame))) => frame,
             Ok(Some(Err(error))) => return Err(Failure::BodyBroken(error.to_string())),

@@ -37,7 +37,7 @@ use spine_registry::{
     workers::long_responses,
 };
 use tokio::{
-    sync::{Mutex as AsyncMutex, MutexGuard, SetOnce},
+    sync::{Mutex as AsyncMutex, SetOnce, watch},
     time::Instant,
 };
 
@@ -112,8 +112,8 @@ struct SharedResponse {
     /// [`View::outputs_changed`] of the view in which the result was first seen.
     outputs: u64,
     reply: SetOnce<Reply>,
-    /// Held while the response is made.
-    maker: AsyncMutex<()>,
+    /// True while a request makes the response. A mutex would hand itself to a waiter that has no turn yet.
+    is_claimed: watch::Sender<bool>,
     /// A lock for each client that waits for the response. Only its holder asks for a turn, because a client may
     /// have thousands of watchers.
     askers: Mutex<HashMap<Client, Weak<AsyncMutex<()>>>>,
@@ -154,27 +154,40 @@ impl SharedResponse {
         asker
     }
 
-    /// Waits for a turn in which nobody else makes this response. A request that a change has woken is never
-    /// refused: one change may wake all of them at once.
-    async fn turn(
+    /// Waits until nobody else makes this response, and for a turn if there is a queue. A request that a change
+    /// has woken is never refused: one change may wake all of them at once.
+    async fn claim(
         &self,
-        queue: &WorkQueue,
+        queue: Option<&WorkQueue>,
         client: &Client,
         was_woken: bool,
-    ) -> Result<(Turn, MutexGuard<'_, ()>), Error> {
+    ) -> Result<(Option<Turn>, Claim<'_>), Error> {
         loop {
-            let turn = if was_woken { queue.turn(client).await } else { queue.try_turn(client).await? };
-            if let Ok(making) = self.maker.try_lock() {
-                return Ok((turn, making));
+            let turn = match queue {
+                Some(queue) if was_woken => Some(queue.turn(client).await),
+                Some(queue) => Some(queue.try_turn(client).await?),
+                None => None,
+            };
+            if self.is_claimed.send_if_modified(|is_claimed| !std::mem::replace(is_claimed, true)) {
+                return Ok((turn, Claim(self)));
             }
             drop(turn);
-            drop(self.maker.lock().await);
+            let _ = self.is_claimed.subscribe().wait_for(|is_claimed| !is_claimed).await;
         }
     }
 
     /// Answer to the query without its value.
     fn head(&self) -> Answer<()> {
         Answer { value: (), index: self.index, interest: self.interest.clone(), is_restricted: false }
+    }
+}
+
+/// Right to make a shared response.
+struct Claim<'a>(&'a SharedResponse);
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.0.is_claimed.send_replace(false);
     }
 }
 
@@ -238,7 +251,7 @@ impl SharedResponses {
             holds_at: AtomicU64::new(view.index().0),
             outputs: view.outputs_changed(),
             reply: SetOnce::new(),
-            maker: AsyncMutex::default(),
+            is_claimed: watch::Sender::default(),
             askers: Mutex::default(),
             longer_than: AtomicUsize::new(0),
         };
@@ -394,12 +407,8 @@ impl<Q: Query + 'static, E: FnOnce(&Call, Q::Value) -> Reply + Send + 'static> O
         let queue = filter.and_then(|filter| answers.filters.queue(filter, is_large));
         let asker = shared.asker(&client);
         let _asking = asker.lock().await;
-        let (turn, _making) = match queue.or(is_large.then_some(&answers.making)) {
-            Some(queue) => {
-                shared.turn(queue, &client, was_woken).await.map(|(turn, making)| (Some(turn), making))?
-            }
-            None => (None, shared.maker.lock().await),
-        };
+        let queue = queue.or(is_large.then_some(&answers.making));
+        let (turn, _claim) = shared.claim(queue, &client, was_woken).await?;
         if let Some(reply) = shared.reply.get() {
             return Ok(reply.clone());
         }
@@ -460,10 +469,23 @@ mod tests {
             holds_at: AtomicU64::new(holds_at),
             outputs,
             reply: SetOnce::new(),
-            maker: AsyncMutex::default(),
+            is_claimed: watch::Sender::default(),
             askers: Mutex::default(),
             longer_than: AtomicUsize::new(0),
         }
+    }
+
+    #[tokio::test]
+    async fn a_claim_that_ends_without_a_response_passes_to_each_waiting_client() {
+        let (shared, queue) = (found(1, 1, 0), long_responses(&spine_registry::fair::Workload::default()));
+        let (turn, first) = shared.claim(Some(&queue), &Client::Local, false).await.expect("a turn");
+        drop(turn);
+        let claim = async |address: u8| {
+            let client = Client::Address([10, 0, 0, address].into());
+            shared.claim(Some(&queue), &client, false).await.is_ok()
+        };
+        let all = async { tokio::join!(biased; claim(1), claim(2), async { drop(first) }) };
+        assert_eq!(tokio::time::timeout(Duration::from_mins(1), all).await, Ok((true, true, ())));
     }
 
     #[test]

@@ -29,7 +29,7 @@ impl v1::overview_server::Overview for Api {
         let (status, wall) = (self.registry.status(), view.wall());
         let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());
         let stale = status.leader.is_none();
-        let (client, clients) = (view.client(), overview::clients(&view, self.registry.hub().workload()));
+        let (client, clients) = (view.client(), overview::clients(&view, &*self.registry));
         let read = move || overview::of(&view, &status, servers.as_ref(), upkeep.as_ref());
         // It mustn't wait behind clients' costly work, least of all while many checks fail.
         let found = self.workers.make(&client, Effort::Brief, read).await?;

@@ -123,7 +123,7 @@ impl<T, C: Ord + Clone> FairQueue<T, C> {
     pub fn pop(&mut self) -> Option<T> {
         let (turn, client) = self.by_turn.first_key_value()?;
         let client = client.clone();
-        self.clock = turn.due;
+        self.clock = self.clock.max(turn.due);
         self.change(&client, |backlog| {
             let first = backlog.items.pop_front()?;
             backlog.size -= first.cost.size;
@@ -148,6 +148,13 @@ impl<T, C: Ord + Clone> FairQueue<T, C> {
         if self.backlogs.contains_key(client) {
             self.change(client, |backlog| backlog.due += u128::from(work));
         }
+    }
+
+    /// Advances the clock for work whose amount wasn't known when its item was queued. Otherwise clients that come
+    /// and go would keep those waiting that were charged.
+    pub fn count_done(&mut self, client: &C, work: u64) {
+        let clients = self.backlogs.len() + usize::from(!self.backlogs.contains_key(client));
+        self.clock += u128::from(work) / clients as u128;
     }
 
     /// Removes and returns the items for which `is_removed` holds. It looks at each item.

@@ -16,12 +16,12 @@ const REFUSABLE_SIZE: u64 = 1 << 32;
 /// Clients that wait get equal time, however many requests each has. A client that is alone gets all turns.
 #[derive(Clone, Debug)]
 pub struct Turns {
-    line: Arc<Mutex<Line>>,
+    waiters: Arc<Mutex<Waiters>>,
     workload: Option<Workload>,
 }
 
 #[derive(Debug)]
-struct Line {
+struct Waiters {
     /// Number of turns that nobody has. It is zero while anybody waits.
     free: usize,
     queue: FairQueue<Waiter>,
@@ -53,9 +53,9 @@ impl Turns {
     /// Creates `at_once` turns, for which up to `waiting_max` requests of [`try_take`](Self::try_take) may wait.
     pub fn new(at_once: usize, waiting_max: usize) -> Self {
         let capacity = (waiting_max as u64).min(1 << 24) * REFUSABLE_SIZE + (REFUSABLE_SIZE - 1);
-        let line =
-            Line { free: at_once, queue: FairQueue::new(capacity), cancelled: 0, debts: BTreeMap::new() };
-        Self { line: Arc::new(Mutex::new(line)), workload: None }
+        let waiters =
+            Waiters { free: at_once, queue: FairQueue::new(capacity), cancelled: 0, debts: BTreeMap::new() };
+        Self { waiters: Arc::new(Mutex::new(waiters)), workload: None }
     }
 
     /// The same turns, whose time counts as the work of their clients.
@@ -78,13 +78,13 @@ impl Turns {
     async fn wait(&self, client: &Client, is_refusable: bool) -> Option<Turn> {
         let mut cancellation = Cancellation(None);
         let granted = {
-            let mut line = self.line.lock();
-            if line.free > 0 {
-                line.free -= 1;
+            let mut waiters = self.waiters.lock();
+            if waiters.free > 0 {
+                waiters.free -= 1;
                 return Some(self.turn_of(client.clone()));
             }
             let (turn, granted) = oneshot::channel();
-            line.join(Waiter { client: client.clone(), is_refusable, turn }, Instant::now());
+            waiters.join(Waiter { client: client.clone(), is_refusable, turn }, Instant::now());
             granted
         };
         cancellation.0 = Some(self);
@@ -103,12 +103,12 @@ impl Turns {
     /// Gives a turn that has ended to the next request.
     fn pass_on(&self) {
         loop {
-            let mut line = self.line.lock();
-            let Some(Waiter { client, turn, .. }) = line.queue.pop() else {
-                line.free += 1;
+            let mut waiters = self.waiters.lock();
+            let Some(Waiter { client, turn, .. }) = waiters.queue.pop() else {
+                waiters.free += 1;
                 return;
             };
-            drop(line);
+            drop(waiters);
             match turn.send(self.turn_of(client)) {
                 Ok(()) => return,
                 Err(mut unwanted) => unwanted.turns = None,
@@ -117,7 +117,7 @@ impl Turns {
     }
 }
 
-impl Line {
+impl Waiters {
     fn join(&mut self, waiter: Waiter, now: Instant) {
         let debt = self.debts.remove(&waiter.client).map_or(Duration::ZERO, |until| until - now);
         let pushed_out = self.push(waiter, debt);
@@ -135,6 +135,7 @@ impl Line {
 
     fn charge(&mut self, client: &Client, took: Duration, now: Instant) {
         self.debts.retain(|_, until| *until > now);
+        self.queue.count_done(client, micros(took));
         if self.queue.backlog(client) > 0 {
             self.queue.charge(client, micros(took));
         } else if !self.queue.is_empty() {
@@ -152,7 +153,7 @@ impl Drop for Turn {
         let Some(turns) = self.turns.take() else { return };
         let now = Instant::now();
         let took = now - self.began;
-        turns.line.lock().charge(&self.client, took, now);
+        turns.waiters.lock().charge(&self.client, took, now);
         turns.pass_on();
         if let Some(workload) = &turns.workload {
             workload.add_time(&self.client, took);
@@ -166,12 +167,12 @@ struct Cancellation<'a>(Option<&'a Turns>);
 impl Drop for Cancellation<'_> {
     fn drop(&mut self) {
         let Some(turns) = self.0 else { return };
-        let mut line = turns.line.lock();
-        line.cancelled += 1;
+        let mut waiters = turns.waiters.lock();
+        waiters.cancelled += 1;
         // Clearing looks at each request, so not for each one that leaves.
-        if 2 * line.cancelled > line.queue.len() {
-            line.cancelled = 0;
-            line.queue.extract(|waiter| waiter.turn.is_closed());
+        if 2 * waiters.cancelled > waiters.queue.len() {
+            waiters.cancelled = 0;
+            waiters.queue.extract(|waiter| waiter.turn.is_closed());
         }
     }
 }
@@ -226,6 +227,29 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn clients_that_pause_between_requests_keep_nobody_waiting() {
+        let (turns, mut pausing) = (Turns::new(1, 0), JoinSet::new());
+        for number in 1..=4 {
+            let turns = turns.clone();
+            pausing.spawn(async move {
+                loop {
+                    let turn = turns.take(&client(number)).await;
+                    sleep(Duration::from_millis(100)).await;
+                    drop(turn);
+                    sleep(Duration::from_millis(101)).await;
+                }
+            });
+        }
+        let began = Instant::now();
+        let request = async || {
+            let _turn = turns.take(&client(0)).await;
+            sleep(Duration::from_millis(5)).await;
+        };
+        futures::future::join_all((0..4).map(|_| request())).await;
+        assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn the_largest_backlog_loses_its_newest_request_that_may_be_refused() {
         unconstrained(async {
             let (turns, flooder, other) = (Turns::new(1, 3), client(1), client(2));
@@ -256,10 +280,10 @@ mod tests {
         assert!((&mut staying).now_or_never().is_none());
         for _ in 0..1_001 {
             assert!(turns.take(&flooder).now_or_never().is_none());
-            assert!(turns.line.lock().queue.len() <= 2);
+            assert!(turns.waiters.lock().queue.len() <= 2);
         }
         drop(running);
         drop(staying);
-        assert_eq!(turns.line.lock().free, 1);
+        assert_eq!(turns.waiters.lock().free, 1);
     }
 }

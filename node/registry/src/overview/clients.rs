@@ -4,7 +4,7 @@ use spine_core::{NewestAuditRecords, Status};
 
 use super::Finding;
 use crate::{
-    View,
+    Registry, View,
     fair::{BusyClient, Workload},
 };
 
@@ -16,8 +16,8 @@ pub fn busiest_clients(view: &View, workload: &Workload) -> Option<Vec<BusyClien
 }
 
 /// Finding that names them. A busy client is no fault, so it is never a warning.
-pub fn clients(view: &View, workload: &Workload) -> Finding {
-    let Some(busiest) = busiest_clients(view, workload) else {
+pub fn clients(view: &View, registry: &dyn Registry) -> Finding {
+    let Some(busiest) = busiest_clients(view, registry.hub().workload()) else {
         return Finding::new(SUBJECT, None, "unknown without the right to read governance");
     };
     let described = |BusyClient { client, share, requests }: &BusyClient| {
@@ -26,5 +26,6 @@ pub fn clients(view: &View, workload: &Workload) -> Finding {
     };
     let list: Vec<_> = busiest.iter().map(described).collect();
     let list = if list.is_empty() { "none".to_owned() } else { list.join(", ") };
-    Finding::new(SUBJECT, Status::Passing, format!("at this server in the last minute: {list}"))
+    let server = registry.status().name;
+    Finding::new(SUBJECT, Status::Passing, format!("at {server} in the last minute: {list}"))
 }

@@ -398,7 +398,7 @@ async fn the_busiest_clients_are_named_only_to_those_who_may_read_the_audit_trai
         let busiest = async |token| overview_for(&served, token).await.unwrap().findings.pop().unwrap().text;
         assert_eq!(
             busiest("admin").await,
-            "at this server in the last minute: token:admin (75 %, 0 requests), 10.0.0.7 (25 %, 0 requests)"
+            "at n1 in the last minute: token:admin (75 %, 0 requests), 10.0.0.7 (25 %, 0 requests)"
         );
         assert_eq!(busiest("reader").await, "unknown without the right to read governance");
     }

@@ -68,7 +68,7 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
         None => page.paragraph(quiet("The chart needs the right to read all services and nodes.")),
     }
     page.half_heading("Cluster");
-    let clients = overview::clients(&visit.view, visit.site.registry.hub().workload());
+    let clients = overview::clients(&visit.view, &*visit.site.registry);
     page.blocks.push(Block::Facts(
         overview
             .upkeep

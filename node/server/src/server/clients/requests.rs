@@ -174,7 +174,7 @@ pub(in crate::server) fn client_of<B>(
             spine_consul::credential_of(request.uri(), request.headers())
         }
     };
-    if credential.is_none() {
+    if credential.is_none() || matches!(request.uri().path(), "/livez" | "/readyz" | "/metrics") {
         // Without a look at the state, for which `/livez` would wait while a snapshot is installed.
         let address = request.extensions().get::<ConnectInfo<SocketAddr>>();
         return address
