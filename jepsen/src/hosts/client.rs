@@ -137,12 +137,20 @@ impl Clients {
             let machines = self.machines(at_server);
             let at = *machines.choose(&mut rng).expect("there are servers and agents");
             let service = SERVICES[rng.random_range(0..SERVICES.len())];
-            let may_use_copy = self.agents_answer_locally && at.uses_tls() && way != Way::Plain;
-            let action =
-                HostAction::Lookup { service: service.to_owned(), dns: way == Way::Dns, may_use_copy };
             let clients = self.clone();
-            lookups.spawn(async move { clients.read(at, action, clients.passing(at, service, way)).await });
+            lookups.spawn(async move { clients.look_up_once(at, service, way).await });
         }
+    }
+
+    /// Reads at an agent right after it has acknowledged a change, which its copy must have.
+    pub(super) async fn read_own_change(&self, agent: Machine, service: &str) {
+        self.look_up_once(agent, service, Way::Blocking).await;
+    }
+
+    async fn look_up_once(&self, at: Machine, service: &str, way: Way) {
+        let may_use_copy = self.agents_answer_locally && at.uses_tls() && way != Way::Plain;
+        let action = HostAction::Lookup { service: service.to_owned(), dns: way == Way::Dns, may_use_copy };
+        self.read(at, action, self.passing(at, service, way)).await;
     }
 
     async fn passing(&self, at: Machine, service: &str, way: Way) -> Result<Response, String> {

@@ -157,6 +157,7 @@ impl Program {
         while !self.clients.change(self.agent, HostAction::Deregister(id.clone()), request()).await {
             sleep(RETRY_PAUSE).await;
         }
+        self.clients.read_own_change(self.agent, &self.offer.service).await;
     }
 
     /// Reloads after a change of a file. If that fails, the agent may still read the file later.
@@ -175,6 +176,7 @@ impl Program {
         while !self.clients.change(self.agent, action.clone(), request()).await {
             sleep(RETRY_PAUSE).await;
         }
+        self.clients.read_own_change(self.agent, &self.offer.service).await;
     }
 
     fn die_or_recover(&mut self, rng: &mut StdRng) {

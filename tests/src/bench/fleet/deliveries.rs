@@ -94,10 +94,10 @@ impl Deliveries {
     /// Records a response to a watcher that has `seen` changes. Returns the number that it has now.
     pub(super) fn record(&self, service: usize, seen: usize, response: Watched) -> Outcome<usize> {
         let (now, index, is_from_copy) = (Instant::now(), response.index(), response.is_from_copy());
-        // Real hosts have processors of their own. Here equal responses are unpacked once for all.
+        // Real hosts have processors of their own. Here equal responses of servers are unpacked once for all.
         let last_read = self.ledger().services[service].last_read;
         let count = match last_read {
-            Some((read, count)) if read == index => count,
+            Some((read, count)) if read == index && !is_from_copy => count,
             Some(_) | None => changes_in(response)?,
         };
         let ledger = &mut *self.ledger();
