@@ -16,6 +16,7 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::{
     access::AccessControl,
+    fair::Workload,
     hub::Hub,
     memory::Budget,
     seal::{MemberSealKeys, SealKeys},
@@ -54,6 +55,12 @@ pub trait Registry: Send + Sync + 'static {
     #[doc(hidden)]
     fn memory(&self) -> &Budget {
         self.hub().memory()
+    }
+
+    /// Recent work of this server's clients.
+    #[doc(hidden)]
+    fn workload(&self) -> &Workload {
+        self.hub().workload()
     }
 
     /// Access control of this server. A [`View`](crate::View) restricts its answers with it.

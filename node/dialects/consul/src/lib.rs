@@ -199,7 +199,7 @@ impl ConsulService {
     fn with_encoding(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encoding) -> Self {
         Self(Arc::new(Dialect {
             answers: SharedResponses::new(registry.hub()),
-            sending: Turns::new(half_of_the_processors(), 0).counted_in(registry.hub().workload()),
+            sending: Turns::new(half_of_the_processors(), 0).counted_in(registry.workload()),
             registry,
             settings,
             root_encoding,

@@ -47,7 +47,7 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
     if call.params.first("format") == Some("prometheus") {
         let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
         let view = call.registry().newest_view(&call.context(Consistency::Stale));
-        let busiest = busiest_clients(&view, call.registry().hub().workload()).unwrap_or_default();
+        let busiest = busiest_clients(&view, call.registry().workload()).unwrap_or_default();
         let page = with_names(host.metrics(), &busiest);
         return Ok(Reply::bytes(StatusCode::OK, media_type, Bytes::from(page)));
     }

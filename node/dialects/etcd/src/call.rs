@@ -72,7 +72,7 @@ impl Api {
     pub(crate) fn new(registry: Arc<dyn Registry>, host: Arc<dyn Host>, settings: Settings) -> Self {
         let status = registry.status();
         Self {
-            workers: Workers::new(registry.hub().workload()),
+            workers: Workers::new(registry.workload()),
             registry,
             host,
             settings,

@@ -177,7 +177,7 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
 
 /// The same with further services, which get the same guards. Each of their calls must take a single message.
 pub fn services_with(registry: Arc<dyn Registry>, settings: Settings, more: Routes) -> Routes {
-    let workload = registry.hub().workload().clone();
+    let workload = registry.workload().clone();
     let api = Api {
         registry: Arc::new(FailFast(registry)),
         settings: Arc::new(settings),

@@ -90,7 +90,7 @@ pub fn router(registry: Arc<dyn Registry>) -> Router {
 
 /// Like [`router`], with data about the server's machine.
 pub fn router_with_host(registry: Arc<dyn Registry>, host: Option<Arc<dyn Host>>) -> Router {
-    let rendering = Turns::new(RENDERED_AT_ONCE, 0).counted_in(registry.hub().workload());
+    let rendering = Turns::new(RENDERED_AT_ONCE, 0).counted_in(registry.workload());
     Router::new()
         .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
         .route("/ui/", get(show))
