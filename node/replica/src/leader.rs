@@ -448,13 +448,14 @@ mod tests {
     #[test]
     fn a_deadline_that_was_moved_at_the_last_moment_waits_for_renewals_again() {
         let (mut state, mut duties) = (with_lease(), duties());
-        for time in [10_000, 20_000] {
-            duties.entry_made(Duration::from_millis(time));
-            assert_eq!(duties.due(View { renewal_batches: 1, ..view(&state, time) }), None);
-            renew(&mut state, 7, time);
-            duties.renewals_applied();
-            assert_eq!(duties.due(view(&state, time + 1)), None);
-        }
+        duties.entry_made(Duration::from_secs(20));
+        assert_eq!(duties.due(View { renewal_batches: 1, ..view(&state, 10_000) }), None);
+        renew(&mut state, 7, 10_000);
+        duties.renewals_applied();
+        assert_eq!(duties.due(view(&state, 10_001)), None);
+        assert_eq!(duties.due(View { renewal_batches: 1, ..view(&state, 20_000) }), None);
+        duties.renewals_applied();
+        assert_eq!(duties.due(view(&state, 20_001)), Some(Duty::Propose(Command::Pulse)));
     }
 
     #[test]

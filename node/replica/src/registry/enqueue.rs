@@ -2,7 +2,7 @@
 //!
 //! All of this is found on the task of the request, because there is only one task for all writes.
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 use parking_lot::Mutex;
 use spine_core::{Command, State, limits::ENTRY_WORK_MAX, work::Work};
@@ -24,6 +24,8 @@ use crate::limits::SUBMIT_SHARES;
 
 /// Estimated work of a config entry. Counting it would compile discovery chains.
 const CONFIG_ENTRY_WORK: Work = Work(ENTRY_WORK_MAX / 32);
+/// Time that a write must have had for its turn. With less, its deadline is the cause of its failure.
+const TURN_WAIT_MIN: Duration = Duration::from_millis(100);
 
 impl NodeRegistry {
     /// Queues a request for the task that handles writes.
@@ -83,12 +85,10 @@ impl LastWrite {
             *self.0.lock() = Some(now);
         } else if matches!(answer, Err(Error::NoLeader))
             && now >= wait.end
+            && wait.end >= wait.start + TURN_WAIT_MIN
             && *self.0.lock() > Some(wait.start + (now - wait.start) / 2)
         {
-            return Err(Error::Overloaded {
-                what: COMMANDS.into(),
-                limit: SUBMIT_SHARES as u64,
-            });
+            return Err(Error::Overloaded { what: COMMANDS.into(), limit: SUBMIT_SHARES as u64 });
         }
         answer
     }
@@ -105,18 +105,18 @@ fn expected_work(command: &Command, state: &State) -> Work {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
     fn a_write_that_had_no_turn_while_others_succeeded_is_told_of_the_overload() {
         let began = Instant::now();
         let at = |seconds| began + Duration::from_secs(seconds);
-        for (written, ended, is_overload) in [(4, 5, true), (1, 5, false), (3, 4, false)] {
+        for (written, deadline, ended, is_overload) in
+            [(4, 5, 5, true), (1, 5, 5, false), (3, 5, 4, false), (1, 0, 1, false)]
+        {
             let last = LastWrite::default();
             last.explain(Ok(()), began..at(5), at(written)).unwrap();
-            let answer = last.explain::<()>(Err(Error::NoLeader), began..at(5), at(ended));
+            let answer = last.explain::<()>(Err(Error::NoLeader), began..at(deadline), at(ended));
             assert_eq!(matches!(answer, Err(Error::Overloaded { .. })), is_overload, "{written} {ended}");
         }
     }
