@@ -36,7 +36,7 @@ use spine_core::{Endpoint, Index, InstanceKey, NodeName, ServiceName, WallTime};
 
 pub use self::follower::Follower;
 pub(crate) use self::publisher::PublisherSlot;
-use crate::registry::{Context, Credential, Error};
+use crate::registry::{Context, Credential, Error, Registry};
 
 /// Services of a subscription, by names in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,6 +73,17 @@ pub struct Subscription {
     pub dns: Option<DnsScope>,
     /// Copies that the client has.
     pub resume: Resume,
+}
+
+impl Subscription {
+    /// Fetches the keys that its credential needs. A fetch that is given up goes on, for the client's next attempt.
+    pub async fn prepare(&self, registry: &dyn Registry) {
+        if let Some(credential) = &self.cx.credential {
+            let state = registry.hub().newest();
+            registry.access().begin_to_prepare(&state, &credential.0);
+            registry.access().prepare(&state, Some(credential)).await;
+        }
+    }
 }
 
 /// Encoding of instances. Followers with the same one share the bytes of a change.

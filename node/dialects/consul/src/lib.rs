@@ -198,7 +198,7 @@ impl ConsulService {
 
     fn with_encoding(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encoding) -> Self {
         Self(Arc::new(Dialect {
-            answers: SharedResponses::new(registry.hub()),
+            answers: SharedResponses::new(&*registry),
             sending: Turns::new(half_of_the_processors(), 0).counted_in(registry.workload()),
             registry,
             settings,

@@ -28,11 +28,10 @@ use spine_registry::{
     access::RightsId,
     compiling::{WorkQueue, run_in_turn},
     fair::{Client, Turn},
-    hub::Hub,
     internal::filter::FilterThreads,
     memory::{Budget, HeldState, Reservation, Use},
     read::Read,
-    registry::{Consistency, Error},
+    registry::{Consistency, Error, Registry},
     view::View,
     workers::long_responses,
 };
@@ -218,11 +217,11 @@ struct RecentResponses {
 }
 
 impl SharedResponses {
-    pub(super) fn new(hub: &Hub) -> Self {
+    pub(super) fn new(registry: &dyn Registry) -> Self {
         Self {
-            recent: Mutex::new(RecentResponses::new(hub.memory())),
-            making: long_responses(hub.workload()),
-            filters: FilterThreads::new(hub.workload()),
+            recent: Mutex::new(RecentResponses::new(registry.memory())),
+            making: long_responses(registry.workload()),
+            filters: FilterThreads::new(registry.workload()),
         }
     }
 
@@ -446,7 +445,7 @@ impl<Q: Query + 'static, E: FnOnce(&Call, Q::Value) -> Reply + Send + 'static> O
 #[cfg(test)]
 mod tests {
     use spine_core::{Command, Dialect, GetKey, Guard, NodeName, Put, Repeat, Topic};
-    use spine_registry::{Context, Registry, local::Local};
+    use spine_registry::{Context, local::Local};
 
     use super::*;
 
@@ -519,7 +518,7 @@ mod tests {
             local.newest_view(&cx)
         };
         let (older, newer) = (view_after_put().await, view_after_put().await);
-        let answers = SharedResponses::new(local.hub());
+        let answers = SharedResponses::new(&local);
         for view in [&newer, &older, &newer] {
             let found = answers.find(&key(1), &GetKey("k".into()), view, true);
             assert_eq!(found.expect("no rights are needed").1.index, view.index());

@@ -125,11 +125,8 @@ impl Call {
                 );
             }
             let subscription = requests::subscription(wire, &self.cx);
-            if let Some(credential) = subscription.as_ref().ok().and_then(|it| it.cx.credential.as_ref()) {
-                let (access, state) = (self.registry.access(), self.registry.hub().newest());
-                // A fetch that takes too long goes on, for the client's next attempt.
-                access.begin_to_prepare(&state, &credential.0);
-                let _ = timeout_at(prepared_by, access.prepare(&state, Some(credential))).await;
+            if let Ok(subscription) = &subscription {
+                let _ = timeout_at(prepared_by, subscription.prepare(&*self.registry)).await;
             }
             if let Err(error) =
                 subscription.and_then(|subscription| self.follower.subscribe(id, subscription))

@@ -17,7 +17,7 @@ pub fn busiest_clients(view: &View, workload: &Workload) -> Option<Vec<BusyClien
 
 /// Finding that names them. A busy client is no fault, so it is never a warning.
 pub fn clients(view: &View, registry: &dyn Registry) -> Finding {
-    let Some(busiest) = busiest_clients(view, registry.hub().workload()) else {
+    let Some(busiest) = busiest_clients(view, registry.workload()) else {
         return Finding::new(SUBJECT, None, "unknown without the right to read governance");
     };
     let described = |BusyClient { client, share, requests }: &BusyClient| {
