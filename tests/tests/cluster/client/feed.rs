@@ -9,6 +9,7 @@ use spine_client::{
     proto::{NodeDefinition, RegisterRequest, Status},
 };
 use spine_fixtures::wait::until_true;
+use spine_testbed::relay::Relay;
 use spine_tests::{
     local_api::{LocalApi, local},
     spine_process::free_address,
@@ -89,10 +90,14 @@ async fn a_feed_needs_valid_names() {
 
 #[tokio::test]
 async fn a_hung_server_is_left() {
-    let site = Site::start().await;
-    let mut feed = client(&[site.relay.address(), site.address()]).feed().prefix("p").start().await.unwrap();
-    site.relay.hold(true);
-    site.direct.catalog.register(instance("photo", 80)).await.unwrap();
+    let registry = local("").await;
+    let api = LocalApi::serve(registry.clone());
+    // The other server starts later, so that the feed begins at the relay.
+    let (relay, later) = (Relay::start(api.address()).unwrap(), free_address());
+    let mut feed = client(&[relay.address(), later]).feed().prefix("p").start().await.unwrap();
+    let _other = LocalApi::serve_at(registry, later);
+    relay.hold(true);
+    client(&[later]).catalog.register(instance("photo", 80)).await.unwrap();
     assert_eq!(next_change(&mut feed).await, (1, "photo-80".into()));
 }
 
@@ -106,15 +111,17 @@ async fn only_a_stale_client_takes_lists_from_a_server_without_a_leader() {
     }
     let photo = |client: Client| client.feed().service("photo").start();
     let mut feed = photo(client(&addresses)).await.unwrap();
-    assert_eq!(ids(&feed), "photo-80");
+    // A client begins at a random server.
+    let (used, own, other) =
+        if ids(&feed) == "photo-80" { (0, "photo-80", "photo-81") } else { (1, "photo-81", "photo-80") };
 
-    registries[0].set_leaderless(true);
-    assert_eq!(next_change(&mut feed).await, (2, "photo-81".into()));
-    assert_eq!(ids(&photo(client(&addresses)).await.unwrap()), "photo-81");
-    let alone = client(&addresses[..1]);
+    registries[used].set_leaderless(true);
+    assert_eq!(next_change(&mut feed).await, (2, other.into()));
+    assert_eq!(ids(&photo(client(&addresses)).await.unwrap()), other);
+    let alone = client(&[addresses[used]]);
     assert_eq!(photo(alone.within(Duration::from_secs(4))).await.unwrap_err(), Error::NoLeader);
     let stale = photo(alone.stale()).await.unwrap();
-    assert_eq!((ids(&stale), stale.problem()), ("photo-80".into(), Some(Error::NoLeader)));
+    assert_eq!((ids(&stale), stale.problem()), (own.into(), Some(Error::NoLeader)));
 }
 
 #[tokio::test]
@@ -138,8 +145,10 @@ async fn until_ports(resolver: &Resolver, ports: &[u32]) {
 async fn a_resolver_goes_on_when_only_an_old_server_is_left() {
     let registry = local("").await;
     let new = LocalApi::serve(registry.clone());
-    let old = LocalApi::serve_without_feed(registry, free_address());
-    let resolver = client(&[new.address(), old.address()]).resolver("photo").start().await.unwrap();
+    // The old server starts later, so that the resolver begins with the feed.
+    let later = free_address();
+    let resolver = client(&[new.address(), later]).resolver("photo").start().await.unwrap();
+    let old = LocalApi::serve_without_feed(registry, later);
     drop(new);
     let writer = client(&[old.address()]).catalog;
     writer.register(instance("photo", 80)).await.unwrap();
