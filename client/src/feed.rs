@@ -329,7 +329,8 @@ impl Feed {
                 let Caller { pool, consistency } = &self.settings.caller;
                 let accepts_stale = *consistency == v1::Consistency::Stale;
                 let count = self.settings.subscriptions.len();
-                let progress = Progress::new(count, accepts_stale, pool.deadline(), arrived);
+                let progress =
+                    Progress::new(count, accepts_stale, pool.deadline(), arrived).after(self.lists.index);
                 self.stream = Some(OpenStream { progress, incoming: Incoming::default() });
                 self.old_servers = 0;
                 message

@@ -35,6 +35,8 @@ pub(super) struct Progress {
     /// Subscriptions whose snapshot hasn't ended.
     unsynced: usize,
     accepts_stale: bool,
+    /// Set if the client has lists, which a server that is behind them can't continue without a leader.
+    is_resumed: bool,
     is_live: bool,
     leaderless_max: Duration,
     opened_at: Instant,
@@ -56,6 +58,7 @@ impl Progress {
         Self {
             unsynced: subscriptions,
             accepts_stale,
+            is_resumed: false,
             is_live: false,
             leaderless_max: (deadline / 2).clamp(READ_ATTEMPT_MIN, LEADERLESS_MAX),
             opened_at: now,
@@ -67,6 +70,11 @@ impl Progress {
             leaderless_since: None,
             confirmation: None,
         }
+    }
+
+    /// The same for a stream that continues lists which the client has up to `index`. 0: it has none.
+    pub(super) fn after(self, index: u64) -> Self {
+        Self { is_resumed: index > 0, ..self }
     }
 
     /// Returns true once the snapshot may be used, and with it each further update.
@@ -131,7 +139,7 @@ impl Progress {
     /// Time at which the server is left, unless a message changes it.
     pub(super) fn leave_at(&self) -> Instant {
         // A server sends its own state only after it has looked for a leader in vain, and the next one would too.
-        let needs_leader = self.is_live || !self.accepts_stale;
+        let needs_leader = self.is_live || self.is_resumed || !self.accepts_stale;
         let leaderless =
             self.leaderless_since.filter(|_| needs_leader).map(|since| since + self.leaderless_max);
         let stalled = (!self.is_live).then(|| self.updated_at.unwrap_or(self.opened_at) + SNAPSHOT_PAUSE_MAX);
@@ -195,5 +203,15 @@ mod tests {
         assert_eq!(play(true, "0:unready 900:update 1000:synced"), (true, 3_000));
         assert_eq!(play(true, "0:unready 1500:unready"), (false, 6_500));
         assert_eq!(play(true, "0:led 10:synced"), (true, 5_000));
+    }
+
+    #[test]
+    fn a_stale_client_with_lists_leaves_a_server_that_has_no_leader() {
+        for (index, stays) in [(0, GRACE + Duration::from_millis(1_500)), (7, LEADERLESS_MAX)] {
+            let start = Instant::now();
+            let mut progress = Progress::new(1, true, Duration::from_secs(5), start).after(index);
+            progress.beat(&v1::FeedBeat { interval_ms: 1_500, ..Default::default() }, start).unwrap();
+            assert_eq!(progress.leave_at() - start, stays);
+        }
     }
 }

@@ -22,6 +22,8 @@ use crate::{
 
 /// Longest time after which a resolver with a watch asks for the feed again.
 const FEED_RETRY: Duration = Duration::from_mins(1);
+/// The same if the feed was only too slow for a stale client's start.
+const SLOW_FEED_RETRY: Duration = Duration::from_secs(2);
 /// Time for which a stale client waits for the feed. Without a leader that takes seconds, and a read doesn't.
 const STALE_START_MAX: Duration = Duration::from_millis(500);
 /// Changes above which building the whole list is faster than inserting each.
@@ -30,8 +32,12 @@ const SINGLE_CHANGES_MAX: usize = 64;
 /// Source of a resolver's instances.
 pub(super) enum Source {
     Feed(Box<Feed>),
-    /// Without a read, the watch begins with one.
-    Watch(Option<CompleteRead>),
+    Watch {
+        /// Without a read, the watch begins with one.
+        read: Option<CompleteRead>,
+        /// Time after which the feed is first asked for.
+        retry: Duration,
+    },
 }
 
 impl Source {
@@ -41,6 +47,7 @@ impl Source {
         let is_stale = client.kv.caller().consistency == v1::Consistency::Stale;
         let started =
             if is_stale { timeout(STALE_START_MAX, starting).await.ok() } else { Some(starting.await) };
+        let retry = if started.is_none() { SLOW_FEED_RETRY } else { FEED_RETRY };
         match started {
             Some(Ok(feed)) => {
                 let resolved = resolve(&feed, wanted);
@@ -50,7 +57,7 @@ impl Source {
             Some(Err(_)) | None => {
                 let read = Follower::new(client.clone(), wanted.clone()).read().await?;
                 let resolved = read.resolved(wanted);
-                Ok((Self::Watch(Some(read)), resolved))
+                Ok((Self::Watch { read: Some(read), retry }, resolved))
             }
         }
     }
@@ -62,13 +69,13 @@ impl Source {
                 self = match self {
                     Self::Feed(feed) => {
                         follow(*feed, &shared).await;
-                        Self::Watch(None)
+                        Self::Watch { read: None, retry: FEED_RETRY }
                     }
-                    Self::Watch(read) => {
+                    Self::Watch { read, retry } => {
                         let watch = Follower::new(client.clone(), shared.wanted.clone());
                         let feed = tokio::select! {
                             () = watch.run(read, shared.clone()) => return,
-                            feed = await_feed(&client, &shared.wanted.service) => feed,
+                            feed = await_feed(&client, &shared.wanted.service, retry) => feed,
                         };
                         shared.publish(resolve(&feed, &shared.wanted));
                         Self::Feed(feed.into())
@@ -84,9 +91,10 @@ fn needs_watch(error: &Error) -> bool {
     lacks_feed(error) || matches!(error, Error::Refused(refusal) if refusal.code == "too_large")
 }
 
-async fn await_feed(client: &Client, service: &str) -> Feed {
+async fn await_feed(client: &Client, service: &str, mut retry: Duration) -> Feed {
     loop {
-        sleep(jittered(FEED_RETRY)).await;
+        sleep(jittered(retry)).await;
+        retry = FEED_RETRY.min(2 * retry);
         if let Ok(feed) = client.feed().service(service).start().await {
             return feed;
         }

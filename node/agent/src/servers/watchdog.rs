@@ -211,7 +211,7 @@ impl Servers {
         mut feed: Feed,
         beats: &mut u64,
     ) -> Result<Infallible, End> {
-        let (mut newest, mut known, opened_at) = (None, None, Instant::now());
+        let (mut newest, mut known, opened_at) = (None, None::<(u64, u32, Option<u64>)>, Instant::now());
         // The lists of services must not wait for that of the servers.
         let (mut fetching, mut fetch_at) = (pin!(Fuse::terminated()), Instant::now());
         loop {
@@ -236,9 +236,11 @@ impl Servers {
             let is_large = feed.interval() > BEAT_INTERVAL;
             let period = is_large.then(|| opened_at.elapsed().as_secs() / PACE_INTERVAL.as_secs());
             let version = (beat.members_index, beat.interval_ms, period);
-            if known == Some(version) {
+            // A list of other members than the beat's must not replace a newer one.
+            if known.is_some_and(|(members_index, ..)| members_index == beat.members_index) {
                 self.take_news(newest.as_ref());
-            } else if fetching.is_terminated() && Instant::now() >= fetch_at {
+            }
+            if known != Some(version) && fetching.is_terminated() && Instant::now() >= fetch_at {
                 fetching.set(self.fetch_news(server).map(move |news| (news, version)).fuse());
             }
         }

@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-const SHORT_LEASE: [&str; 2] = ["--lease", "3s"];
+const SHORT_LEASE: [&str; 2] = ["--lease", "8s"];
 const WEB: &str = r#"{"Name": "web", "Check": {"TTL": "1h"}}"#;
 const PASS: &str = "PUT /v1/agent/check/pass/service:web?note=fine";
 

@@ -489,7 +489,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_body_that_stalls_keeps_only_the_room_of_what_has_arrived() {
-        use spine_registry::{Registry, limits, local::Local, memory::Use};
+        use spine_registry::{Registry, local::Local, memory::Use};
 
         let registry = Arc::new(Local::new(spine_core::NodeName::parse("n1").unwrap()));
         let meter = || BodyMeter::new(registry.clone(), Context::new(spine_core::Dialect::Consul));
@@ -499,7 +499,7 @@ mod tests {
         let sending = async {
             sender.send(Ok(vec![0; 10].into())).unwrap();
             for bytes in [300_000, 30] {
-                tokio::time::sleep(limits::BODY_ROOM_TIME_MAX * 2 / 3).await;
+                tokio::time::sleep(BODY_ROOM_TIME_MAX * 2 / 3).await;
                 assert_eq!(registry.memory().used(Use::Bodies), bytes);
             }
             sender.send(Ok(vec![0; 99_990].into())).unwrap();

@@ -150,11 +150,10 @@ impl<T, C: Ord + Clone> FairQueue<T, C> {
         }
     }
 
-    /// Advances the clock for work whose amount wasn't known when its item was queued. Otherwise clients that come
-    /// and go would keep those waiting that were charged.
-    pub fn count_done(&mut self, client: &C, work: u64) {
-        let clients = self.backlogs.len() + usize::from(!self.backlogs.contains_key(client));
-        self.clock += u128::from(work) / clients as u128;
+    /// Advances the clock for the work of a client that has no item left to charge. Otherwise clients that come and
+    /// go would keep those waiting that were charged.
+    pub fn count_departed(&mut self, work: u64) {
+        self.clock += u128::from(work) / (self.backlogs.len() as u128 + 1);
     }
 
     /// Removes and returns the items for which `is_removed` holds. It looks at each item.

@@ -135,10 +135,10 @@ impl Waiters {
 
     fn charge(&mut self, client: &Client, took: Duration, now: Instant) {
         self.debts.retain(|_, until| *until > now);
-        self.queue.count_done(client, micros(took));
         if self.queue.backlog(client) > 0 {
             self.queue.charge(client, micros(took));
         } else if !self.queue.is_empty() {
+            self.queue.count_departed(micros(took));
             self.debts.insert(client.clone(), now + took);
         }
     }
