@@ -150,7 +150,7 @@ impl<T, C: Ord + Clone> FairQueue<T, C> {
         }
     }
 
-    /// Advances the clock for the work of a client that has no item left to charge. Otherwise clients that come and
+    /// Advances the clock for work that wasn't charged, because its client has left. Otherwise clients that come and
     /// go would keep those waiting that were charged.
     pub fn count_departed(&mut self, work: u64) {
         self.clock += u128::from(work) / (self.backlogs.len() as u128 + 1);

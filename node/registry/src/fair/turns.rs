@@ -27,9 +27,16 @@ struct Waiters {
     queue: FairQueue<Waiter>,
     /// Number of requests that have left since the queue was last cleared of them.
     cancelled: usize,
-    /// Clients whose last request has just had a turn, with the time at which the others have had as much.
-    /// The queue forgets them, so a client could otherwise send costly requests one by one at no cost.
-    debts: BTreeMap<Client, Instant>,
+    /// Clients whose last request has just had a turn. The queue forgets them, so a client could otherwise send
+    /// costly requests one by one at no cost.
+    debts: BTreeMap<Client, Debt>,
+}
+
+/// Time of a turn that its client still owes to the others. It lapses while the client stays away.
+#[derive(Debug)]
+struct Debt {
+    took: Duration,
+    lapsed_at: Instant,
 }
 
 #[derive(Debug)]
@@ -119,8 +126,12 @@ impl Turns {
 
 impl Waiters {
     fn join(&mut self, waiter: Waiter, now: Instant) {
-        let debt = self.debts.remove(&waiter.client).map_or(Duration::ZERO, |until| until - now);
-        let pushed_out = self.push(waiter, debt);
+        let mut owed = Duration::ZERO;
+        if let Some(debt) = self.debts.remove(&waiter.client) {
+            owed = debt.lapsed_at - now;
+            self.queue.count_departed(micros(debt.took.saturating_sub(owed)));
+        }
+        let pushed_out = self.push(waiter, owed);
         // The queue gives up the newest requests of a client, of whichever kind.
         for kept in pushed_out.into_iter().rev().filter(|waiter| !waiter.is_refusable) {
             let further = self.push(kept, Duration::ZERO);
@@ -134,12 +145,13 @@ impl Waiters {
     }
 
     fn charge(&mut self, client: &Client, took: Duration, now: Instant) {
-        self.debts.retain(|_, until| *until > now);
+        for (_, debt) in self.debts.extract_if(.., |_, debt| debt.lapsed_at <= now) {
+            self.queue.count_departed(micros(debt.took));
+        }
         if self.queue.backlog(client) > 0 {
             self.queue.charge(client, micros(took));
         } else if !self.queue.is_empty() {
-            self.queue.count_departed(micros(took));
-            self.debts.insert(client.clone(), now + took);
+            self.debts.insert(client.clone(), Debt { took, lapsed_at: now + took });
         }
     }
 }
