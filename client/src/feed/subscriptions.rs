@@ -52,7 +52,7 @@ impl Subscriptions {
     pub(super) fn request(&self, lists: &Lists) -> v1::FollowRequest {
         let names = self.services.iter().chain(&self.prefixes);
         let resumed_bytes = SUBSCRIPTION_BYTES + lists.cluster_id.len();
-        let mut room = FEED_REQUEST_BYTES_MAX.saturating_sub(names.map(|name| name.len()).sum());
+        let mut room = FEED_REQUEST_BYTES_MAX.saturating_sub(names.map(String::len).sum());
         // Names that leave no room for their positions are read anew.
         let resumes = !lists.cluster_id.is_empty() && room >= self.len() * resumed_bytes;
         room = room.saturating_sub(self.len() * resumed_bytes);

@@ -372,8 +372,9 @@ impl Shared {
     /// Records why the instances may be outdated.
     fn report(&self, error: Error) {
         let mut state = self.state();
-        state.problem = Some(error.clone());
-        if state.warned_at.is_none_or(|at| at.elapsed() >= WARNING_GAP_MIN) {
+        let warned = state.warned_at.is_none_or(|at| at.elapsed() >= WARNING_GAP_MIN).then(|| error.clone());
+        state.problem = Some(error);
+        if let Some(error) = warned {
             state.warned_at = Some(Instant::now());
             drop(state);
             tracing::warn!(service = self.wanted.service, %error, "can't follow the service; keeping the known instances");

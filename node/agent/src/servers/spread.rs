@@ -18,7 +18,7 @@ use tokio::{
 pub(super) struct Spread {
     /// Position of this host among the others, from 0 to 1.
     share: f64,
-    spread_max: Duration,
+    longest: Duration,
     /// Length of the next pause. Zero from a loss until a server answers, so the pauses of an outage don't add up.
     next: Mutex<Duration>,
     ends_at: watch::Sender<Option<Instant>>,
@@ -28,12 +28,12 @@ impl Spread {
     pub(super) fn new(host: &NodeName, lease: Duration) -> Self {
         let hash = Sha256::digest(host.as_str());
         let share = f64::from(u16::from_be_bytes([hash[0], hash[1]])) / f64::from(u16::MAX);
-        Self { share, spread_max: lease / 3, next: Mutex::default(), ends_at: watch::Sender::new(None) }
+        Self { share, longest: lease / 3, next: Mutex::default(), ends_at: watch::Sender::new(None) }
     }
 
     /// Records the time that a ready server has announced.
     pub(super) fn announce(&self, spread: Duration) {
-        *self.next.lock() = spread.min(self.spread_max).mul_f64(self.share);
+        *self.next.lock() = spread.min(self.longest).mul_f64(self.share);
     }
 
     /// Begins the pause, because the server in use has failed.

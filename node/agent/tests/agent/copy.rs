@@ -361,7 +361,7 @@ impl Play {
                 self.put("catalog/deregister", &body).await;
             }
             Step::RemoveNode(node) => {
-                self.put("catalog/deregister", &json!({"Node": format!("n{node}")})).await
+                self.put("catalog/deregister", &json!({"Node": format!("n{node}")})).await;
             }
             Step::MassFailure => {
                 for id in 0..FARM {
@@ -414,7 +414,7 @@ impl Play {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_settled_answer_of_the_copy_equals_the_servers_after_any_history() {
-    let mut play = Play::start(true).await;
+    let mut play = Box::pin(Play::start(true)).await;
     let mut runner = TestRunner::deterministic();
     let mut batches: Vec<_> = (0..12)
         .map(|_| prop::collection::vec(step(), 1..6).new_tree(&mut runner).unwrap().current())
@@ -495,7 +495,7 @@ async fn dns_follows_the_settings_of_the_server_and_leaves_aliases_to_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_without_a_default_token_copies_what_the_servers_credential_for_dns_shows() {
-    let play = Play::start(false).await;
+    let play = Box::pin(Play::start(false)).await;
     let (pair, at_server) = (&play.pair, play.pair.server.locations().dns.unwrap());
     play.put("agent/token/dns", &json!({"Token": play.narrow})).await;
     for (node, tag) in [(1, "blue"), (2, "green")] {
@@ -606,13 +606,13 @@ async fn lag_is_bounded(fault: fn(Instant) -> Fault, time: Duration) -> Pair {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn beats_that_have_waited_in_a_buffer_are_not_timely() {
-    let pair = lag_is_bounded(Fault::Backlog, 3 * LAG_MAX).await;
+    let pair = Box::pin(lag_is_bounded(Fault::Backlog, 3 * LAG_MAX)).await;
     assert_eq!(pair.status().await["IsCurrent"], false);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_hears_nothing_stops_using_its_copy_until_the_feed_is_back() {
-    let pair = lag_is_bounded(|_| Fault::Deaf, LAG_MAX + Duration::from_secs(1)).await;
+    let pair = Box::pin(lag_is_bounded(|_| Fault::Deaf, LAG_MAX + Duration::from_secs(1))).await;
     assert_eq!(pair.status().await["IsCurrent"], false);
     pair.set(Fault::None);
     pair.wires.cut.notify_waiters();
@@ -621,7 +621,7 @@ async fn an_agent_that_hears_nothing_stops_using_its_copy_until_the_feed_is_back
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_is_not_heard_stops_using_its_copy_after_a_write() {
-    let pair = lag_is_bounded(|_| Fault::Mute, Duration::from_secs(1)).await;
+    let pair = Box::pin(lag_is_bounded(|_| Fault::Mute, Duration::from_secs(1))).await;
     ask(pair.local(), &format!("PUT {REGISTER}"), r#"{"Name": "web"}"#).await;
     assert_eq!(pair.status().await["IsCurrent"], false);
 }

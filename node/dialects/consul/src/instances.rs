@@ -49,7 +49,6 @@ pub(crate) enum Form {
 
 #[derive(Serialize)]
 #[serde(untagged)]
-#[expect(clippy::large_enum_variant, reason = "a row lives only while it is written")]
 enum Row<'a> {
     Health(EndpointWire<'a>),
     Catalog(CatalogServiceWire<'a>),

@@ -165,7 +165,7 @@ impl Position {
         let mut pairs = BTreeMap::new();
         let (mut work, mut bytes) = (0, 0);
         let size = |key: &InstanceKey, row: Option<&Row>| {
-            (key.node.as_str().len() + key.id.as_str().len()) as u64 + row.map_or(0, |row| row.bytes())
+            (key.node.as_str().len() + key.id.as_str().len()) as u64 + row.map_or(0, Row::bytes)
         };
         let is_full = |work, bytes| work >= STEP_ROWS || bytes >= FEED_PIECE_BYTES;
         for change in list.changes_after(self.number) {

@@ -416,7 +416,9 @@ fn outdated(turn: &Turn, lists: &Lists, followers: &mut Followers) -> Outdated {
         let is_followed = |service: &_| lists.contains_key(service) || followers.follows_by_prefix(service);
         outdated = Outdated::by_events(&turn.state, events, is_followed);
     } else {
-        lists.keys().for_each(|service| outdated.add_whole(service.clone()));
+        for service in lists.keys() {
+            outdated.add_whole(service.clone());
+        }
         wanted.extend(followers.prefixes());
     }
     for selector in &wanted {
@@ -434,7 +436,7 @@ fn mark_rights(events: Option<&[Event]>, followers: &Followers, woken: &mut Vec<
     for event in events.into_iter().flatten() {
         match &event.change {
             Change::Governance(GovernanceRowId::Token(accessor)) => {
-                followers.mark_rights(Some(accessor), woken)
+                followers.mark_rights(Some(accessor), woken);
             }
             change => concerns_all |= matches!(change, Change::Governance(row) if row.concerns_rights()),
         }
