@@ -111,7 +111,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_write_delays_the_next_large_one_and_no_short_one() {
         let (excess, large) = (MemoryLimit::LEAST.0, 6 * limits::BRAKED_BYTES_PER_SECOND_MIN);
-        assert_eq!(time_with(excess, [large].into_iter().chain([100; 1_000])).await, Duration::ZERO);
+        assert_eq!(time_with(excess, [large].into_iter().chain(vec![100; 1_000])).await, Duration::ZERO);
         assert_eq!(time_with(excess, [large, 100, large]).await.as_secs(), 6);
     }
 }
