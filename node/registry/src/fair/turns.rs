@@ -216,7 +216,7 @@ mod tests {
                 let (turns, times) = (turns.clone(), times.clone());
                 connections.spawn(async move {
                     loop {
-                        let _turn = turns.take(&client(number.try_into().unwrap())).await;
+                        let _turn = turns.take(&client(number.try_into().expect("few clients"))).await;
                         sleep(Duration::from_millis(ms)).await;
                         times.lock()[number] += ms;
                     }

@@ -239,7 +239,7 @@ async fn changed_rights_take_effect_at_once_and_an_expiry_by_the_next_beat() {
     let lists: Vec<_> = client.copies.keys().map(|(id, service)| (*id, &**service)).collect();
     assert_eq!(lists, [(1, "web"), (2, "web")], "the name of a hidden service isn't sent");
     assert_eq!(client.copies[&(2, "web".into())].1.credential_expires_ms, 1_000);
-    assert_eq!(Vec::from_iter(client.ended.keys()), [&3]);
+    assert_eq!(client.ended.keys().collect::<Vec<_>>(), [&3]);
 
     for (nodes, expected) in [("", (false, 0)), ("a", (true, 1))] {
         cluster.set_policy("t1", &[(Read, Node, nodes), (Read, Service, "w")]);
@@ -278,7 +278,7 @@ async fn a_host_learns_no_more_than_dns_shows() {
     let mut client = Client::open(&cluster.servers[0]).await;
     client.subscribe(vec![dns(1, "web", "h1"), dns(2, "web", "h2"), dns(3, "*", "h1")]);
     let updates = client.sync().await;
-    assert_eq!(Vec::from_iter(client.ended.keys()), [&2, &3]);
+    assert_eq!(client.ended.keys().collect::<Vec<_>>(), [&2, &3]);
     assert!(!String::from_utf8_lossy(&updates[0].encode_to_vec()).contains("private"));
     let records = |client: &Client| {
         let rows = client.rows(1, "web").values();
@@ -375,7 +375,10 @@ async fn bad_requests_get_their_errors() {
         v1::Subscription { resume: Some(resume), ..subscription(5, "web", "") },
     ]);
     client.sync().await;
-    assert_eq!(Vec::from_iter(client.ended.values()), ["invalid", "invalid_name", "invalid_name", "invalid"]);
+    assert_eq!(
+        client.ended.values().collect::<Vec<_>>(),
+        ["invalid", "invalid_name", "invalid_name", "invalid"]
+    );
     client.subscribe(vec![subscription(1, "db", "")]);
     assert_eq!(client.failure().await.message(), "a subscription has the id 1 already");
 

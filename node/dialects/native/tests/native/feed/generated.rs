@@ -134,7 +134,7 @@ impl Play {
                 self.cluster.apply(report(node, check, status, output));
             }
             11..15 => {
-                self.cluster.apply(report(NODES[number % 4], &format!("big{}", number % 12), status, ""))
+                self.cluster.apply(report(NODES[number % 4], &format!("big{}", number % 12), status, ""));
             }
             15..17 => self.cluster.apply(deregister(Target::Instance(InstanceId::parse(id).unwrap()))),
             17 => self.cluster.apply(deregister(Target::Check(CheckId::parse("c-node").unwrap()))),
