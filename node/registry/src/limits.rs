@@ -27,7 +27,7 @@ pub const WAITERS_MAX: usize = 100_000;
 /// Longest time for which a request waits for memory before it is refused.
 pub const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Time for which the room of a body is kept before its bytes arrive. After it, the body holds only what has come.
+/// Time for which the room of a body is kept while its bytes don't arrive. After it, it holds only what has come.
 pub const BODY_ROOM_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Longest wait for a lock or an election; a longer one is reduced to it.

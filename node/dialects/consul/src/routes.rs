@@ -15,7 +15,6 @@ use spine_registry::{
     access::{BodyMeter, Demand, precheck},
     client_address,
     fair::Client,
-    limits::BODY_ROOM_TIME_MAX,
     memory::Budget,
     registry::Consistency,
 };
@@ -370,7 +369,7 @@ pub(crate) fn check_realm(datacenter: &str, params: &Params) -> Result<(), Failu
     }
 }
 
-/// Bytes for each of which a body keeps its room for another [`BODY_ROOM_TIME_MAX`].
+/// Bytes for each of which a body keeps its room for another [`spine_registry::limits::BODY_ROOM_TIME_MAX`].
 const BODY_STEP_BYTES: usize = 32 << 10;
 
 /// Reads a body up to its size limit. A body that is somewhat too large is read to its end and dropped,
@@ -410,7 +409,8 @@ async fn read_body(
     let mut has_unused_room = meter.is_some();
     loop {
         let steps = u32::try_from(1 + size / BODY_STEP_BYTES).unwrap_or(u32::MAX);
-        let room_time = if has_unused_room { BODY_ROOM_TIME_MAX * steps } else { limits::BODY_TIME_MAX };
+        let kept_for = spine_registry::limits::BODY_ROOM_TIME_MAX * steps;
+        let room_time = if has_unused_room { kept_for } else { limits::BODY_TIME_MAX };
         let until = began + room_time.min(limits::BODY_TIME_MAX);
         let frame = match tokio::time::timeout_at(until, body.frame()).await {
             Ok(Some(Ok(frame))) => frame,
@@ -489,7 +489,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_body_that_stalls_keeps_only_the_room_of_what_has_arrived() {
-        use spine_registry::{Registry, local::Local, memory::Use};
+        use spine_registry::{Registry, limits, local::Local, memory::Use};
 
         let registry = Arc::new(Local::new(spine_core::NodeName::parse("n1").unwrap()));
         let meter = || BodyMeter::new(registry.clone(), Context::new(spine_core::Dialect::Consul));
@@ -499,7 +499,7 @@ mod tests {
         let sending = async {
             sender.send(Ok(vec![0; 10].into())).unwrap();
             for bytes in [300_000, 30] {
-                tokio::time::sleep(BODY_ROOM_TIME_MAX * 2 / 3).await;
+                tokio::time::sleep(limits::BODY_ROOM_TIME_MAX * 2 / 3).await;
                 assert_eq!(registry.memory().used(Use::Bodies), bytes);
             }
             sender.send(Ok(vec![0; 99_990].into())).unwrap();
