@@ -121,7 +121,7 @@ impl Host {
     /// Returns the list of a service if it may be used now. The second lookup subscribes to it.
     pub(super) fn look_up_copy(&self, key: &CopyKey) -> Option<Snapshot> {
         let written = self.servers.copies.table().written();
-        match self.find_copy(key, Lookup { seen: 0, written, is_watch: false }) {
+        match self.find_copy(key, Lookup { seen: 0, written, is_watch: false, has_waited: false }) {
             Availability::Ready(snapshot) => Some(snapshot),
             Availability::Quiet { .. } | Availability::Expected { .. } | Availability::Missing => None,
         }

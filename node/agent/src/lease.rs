@@ -20,7 +20,7 @@ use super::{
     boot::Boot,
     disk,
     host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
-    servers::{Answer, NoAnswer, ServerRequest},
+    servers::{Answer, Lane, NoAnswer, ServerRequest},
     sync::{self, Interruption},
 };
 
@@ -86,6 +86,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
     let mut tokens = host.tokens.subscribe();
     let mut waiting = Waiting::default();
     loop {
+        host.servers.await_turn(lease.lane()).await;
         let began = Instant::now();
         let synced = lease.send_pending_changes().await;
         // A removal of the node waits for this, so no registration follows it.
@@ -126,7 +127,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
                 // The watchdog has logged the reason of each server. Here they would differ at each attempt.
                 let reason = if host.servers.are_lost() { "no server answers".to_owned() } else { reason };
                 waiting.because("the agent waits, because it can't renew the lease of this host", reason);
-                RETRY_DELAY.min(duration / 10)
+                host.servers.unhurried(RETRY_DELAY).min(duration / 10)
             }
         };
         tokio::select! {
@@ -179,7 +180,14 @@ impl Lease<'_> {
 
     /// A hung server must leave time to ask two others before the lease ends.
     fn answer_time(&self) -> Duration {
-        ANSWER_TIME.min(self.duration / 4)
+        self.host.servers.unhurried(ANSWER_TIME.min(self.duration / 4)).min(self.duration / 2)
+    }
+
+    /// In a large fleet a renewal stays with its server, unless one has failed at a server that isn't slow.
+    fn lane(&self) -> Lane {
+        let servers = &self.host.servers;
+        let may_wait = servers.is_large_fleet() && (!self.has_failed || servers.may_be_overloaded());
+        if may_wait { Lane::Background } else { Lane::Agent }
     }
 
     async fn renew(&mut self) -> Renewal {
@@ -229,13 +237,13 @@ impl Lease<'_> {
         let outcome = renewal_outcome(&answer);
         if let (Renewal::Done, Ok(answer), Some(pending)) = (&outcome, answer, pending) {
             let response = serde_json::from_slice::<TimingResponse>(&answer.body).ok();
-            timing.lock().end_renewal(&pending, response.as_ref());
+            self.host.end_renewal(&pending, response.as_ref());
         }
         outcome
     }
 
     async fn call(&self, request: ServerRequest) -> Result<Answer, NoAnswer> {
-        self.host.call(ServerRequest { within: self.answer_time(), ..request }).await
+        self.host.call(ServerRequest { within: self.answer_time(), lane: self.lane(), ..request }).await
     }
 
     /// Returns true if the presence has changed.

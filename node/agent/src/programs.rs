@@ -117,10 +117,8 @@ impl Host {
         let catalog = self.known_catalog();
         let hash = TokenHash::of(token.as_ref());
         let rights = stored.offers.rights_for(&write, &catalog);
-        let now = self.clock.wall();
         let host_refusal = self.refusal_of_host();
-        let may_defer = host_refusal.is_none()
-            && rights.as_ref().is_some_and(|all| all.iter().all(|it| stored.rights.allows(&hash, it, now)));
+        let may_defer = host_refusal.is_none() && self.has_known_rights(&write, &hash);
         let source = Source::new(Origin::Api, token, None).native(form == WriteForm::Native);
         let presence = self.presence.borrow().clone();
         if presence == Presence::Left {
@@ -192,6 +190,13 @@ impl Host {
             Ok(answer) => Err(WriteError::Refused(answer)),
             Err(error) => Err(WriteError::NoAnswer(error)),
         }
+    }
+
+    /// True if a server has stated that a token may make a change.
+    pub(super) fn has_known_rights(&self, write: &HostWrite, token: &TokenHash) -> bool {
+        let (stored, now) = (self.store.get(), self.clock.wall());
+        let needed = stored.offers.rights_for(write, &self.known_catalog());
+        needed.is_some_and(|all| all.iter().all(|it| stored.rights.allows(token, it, now)))
     }
 
     /// Refusal while the cluster refuses the agent's credential, as after a revocation. A change that is kept
@@ -296,14 +301,20 @@ impl Host {
         }
     }
 
+    /// Keeps the service of a check whose report no server has got.
+    pub(super) fn record_unheard_report(&self, check: &CheckId, status: Status) {
+        // If a server says that the check is gone, its tombstone decides.
+        if status != Status::Critical && !self.servers.may_have_leader() {
+            self.store.change(|stored| stored.offers.mark_alive(check));
+        }
+    }
+
     /// Records a change that arrived at this time.
     fn record(&self, write: &HostWrite, source: &Source, at: Instant) {
         if let HostWrite::Report { check, status, output } = write {
             let check = self.reported_check(check);
-            // If a server says that the check is gone, its tombstone decides.
-            if source.accepted_on.is_none() && *status != Status::Critical && !self.servers.may_have_leader()
-            {
-                self.store.change(|stored| stored.offers.mark_alive(&check));
+            if source.accepted_on.is_none() {
+                self.record_unheard_report(&check, *status);
             }
             self.results.set(
                 check,

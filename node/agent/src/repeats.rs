@@ -6,29 +6,31 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use parking_lot::Mutex;
 use spine_consul::{
-    host::{ANSWERED_BY, ProgramCredential},
+    host::{ANSWERED_BY, ProgramCredential, TimingResponse},
     offer::{CheckOffer, HostWrite, ServiceOffer},
 };
-use spine_core::{Check, Status, catalog::HostRowId, codec::content_hash};
+use spine_core::{Check, Index, Status, catalog::HostRowId, codec::content_hash};
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep_until},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{
-    host::Host,
+    host::{ANSWER_TIME, Host},
     programs::{ProgramWrite, WriteError, Written},
     reports::CheckResult,
     servers::Answer,
-    timing::{Acceptance, Moment, Repeat, Timing},
-    tokens::Token,
+    timing::{Acceptance, Moment, PendingRenewal, Repeat, Timing},
+    tokens::{Token, TokenHash},
 };
 
 /// Repeated requests of a host's programs.
 #[derive(Default)]
 pub(super) struct Repeats {
     pub(super) timing: Mutex<Timing>,
-    accepted: Notify,
+    /// Notified when the rows may need a renewal earlier.
+    changed: Notify,
+    renewed: Notify,
 }
 
 impl Repeats {
@@ -39,8 +41,8 @@ impl Repeats {
             match next {
                 Some(at) if at <= Instant::now() => return,
                 // A repeat may move it meanwhile.
-                Some(at) => sleep_until(at).await,
-                None => self.accepted.notified().await,
+                Some(at) => _ = timeout_at(at, self.changed.notified()).await,
+                None => self.changed.notified().await,
             }
         }
     }
@@ -63,7 +65,20 @@ impl Host {
         if let Some(refusal) = self.own_refusal(&write.write) {
             return Err(refusal.into());
         }
-        if self.answer_repeat(&write) {
+        let mut is_answered = self.answer_repeat(&write);
+        let renewed = self.repeats.renewed.notified();
+        if !is_answered && self.postpone_report(&write) {
+            // It is stored in the same cases as a report that is sent: no server has a leader, or answers in time.
+            if !self.servers.may_have_leader() || timeout(ANSWER_TIME, renewed).await.is_err() {
+                return Ok(Written::Deferred);
+            }
+            is_answered = self.answer_repeat(&write);
+            // The renewal took longer than its window.
+            if !is_answered && self.postpone_report(&write) {
+                return Ok(Written::Deferred);
+            }
+        }
+        if is_answered {
             let headers = HeaderMap::from_iter([(ANSWERED_BY, HeaderValue::from_static("agent"))]);
             return Ok(Written::Accepted(Answer { status: StatusCode::OK, headers, body: "".into() }));
         }
@@ -85,7 +100,7 @@ impl Host {
         match (repeat, accepted) {
             (Some(repeat), Some(statement)) => {
                 timing.accept(repeat, Acceptance { after, expires: statement.expires, at: Instant::now() });
-                self.repeats.accepted.notify_one();
+                self.repeats.changed.notify_one();
             }
             (Some(repeat), None) => timing.give_up(&repeat.row),
             (None, _) => {}
@@ -95,21 +110,54 @@ impl Host {
 
     /// Returns true if a change needs no server. It then counts as made.
     pub(super) fn answer_repeat(&self, write: &ProgramWrite) -> bool {
+        self.take_repeat(write, Timing::answer)
+    }
+
+    /// Returns true if the next renewal carries a report. Only a large fleet needs that.
+    fn postpone_report(&self, write: &ProgramWrite) -> bool {
+        let HostWrite::Report { check, status, .. } = &write.write else { return false };
+        let is_postponed = self.servers.is_large_fleet()
+            && self.has_known_rights(&write.write, &TokenHash::of(write.token.as_ref()))
+            && self.take_repeat(write, Timing::postpone);
+        if is_postponed {
+            self.record_unheard_report(&self.reported_check(check), *status);
+            self.repeats.changed.notify_one();
+        }
+        is_postponed
+    }
+
+    /// Records the acknowledgement of a renewal, and wakes the reports that wait for it.
+    pub(super) fn end_renewal(&self, renewal: &PendingRenewal, response: Option<&TimingResponse>) {
+        let unsent = self.repeats.timing.lock().end_renewal(renewal, response);
+        for row in unsent {
+            if let HostRowId::Check(id) = row {
+                self.results.mark_unsent(&id);
+            }
+        }
+        self.repeats.renewed.notify_waiters();
+    }
+
+    /// Returns true if a request changes nothing, and `take` records it.
+    fn take_repeat(
+        &self,
+        write: &ProgramWrite,
+        take: fn(&mut Timing, &Repeat, Index, Moment) -> bool,
+    ) -> bool {
         let (Some(repeat), now) = (self.repeat_of(write), self.moment()) else { return false };
         let catalog = self.known_catalog();
         let changed = match &repeat.row {
             HostRowId::Check(id) => catalog.checks.get(id).map(|row| row.modify_index),
             HostRowId::Instance(id) => catalog.instances.get(id).map(|row| row.modify_index),
         };
-        let is_answered = self.presence.borrow().is_registered()
+        let is_taken = self.presence.borrow().is_registered()
             && self.is_known_to_change_nothing(write, &repeat.row)
-            && changed.is_some_and(|changed| self.repeats.timing.lock().answer(&repeat, changed, now));
+            && changed.is_some_and(|changed| take(&mut self.repeats.timing.lock(), &repeat, changed, now));
         if let (true, HostWrite::Report { status, output, .. }, HostRowId::Check(id)) =
-            (is_answered, &write.write, repeat.row)
+            (is_taken, &write.write, repeat.row)
         {
             self.results.set(id, CheckResult::new(*status, output.clone(), now.monotonic), true);
         }
-        is_answered
+        is_taken
     }
 
     pub(super) fn moment(&self) -> Moment {

@@ -3,7 +3,7 @@
 //! A status is reported whenever the catalog has another one. So it returns after a restore, and after a time
 //! without servers.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -11,11 +11,11 @@ use spine_consul::{
     host::{ProbeReport, path},
     offer::Put,
 };
-use spine_core::{Check, CheckId, CheckKind, Index, Status};
+use spine_core::{Check, CheckId, CheckKind, Index, Status, Ttl};
 use spine_replica::probe::OUTPUT_REPORT_INTERVAL;
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep},
+    time::{Instant, sleep_until},
 };
 
 use super::{
@@ -30,6 +30,8 @@ use super::{
 pub(super) const TTL_EXPIRED: &str = "TTL expired";
 /// Reports that are sent at the same time.
 const CONCURRENT_REPORTS: usize = 4;
+/// Longest time between two looks at results that the catalog has.
+const IDLE_TIME: Duration = Duration::from_mins(1);
 
 /// Result of a probe or a script, or a program's report.
 #[derive(Clone, Debug, PartialEq)]
@@ -108,8 +110,17 @@ impl CheckResults {
         };
         let output_at = before.map_or(now + OUTPUT_REPORT_INTERVAL, |before| before.output_at);
         let reported = before.and_then(|before| before.reported.clone());
+        let has_new_output = before.is_some_and(|before| before.result.output != result.output);
         entries.insert(id, Entry { result, is_sent, quiet_until, output_at, reported, age: Age::Known });
-        if is_news {
+        if is_news || has_new_output {
+            self.news.notify_one();
+        }
+    }
+
+    /// Records that no server has got the last report to a TTL check after all.
+    pub(super) fn mark_unsent(&self, id: &CheckId) {
+        if let Some(entry) = self.entries.lock().get_mut(id) {
+            entry.is_sent = false;
             self.news.notify_one();
         }
     }
@@ -153,6 +164,13 @@ impl CheckResults {
         due.collect()
     }
 
+    /// Time at which a result may become due, unless the results or the catalog change before.
+    fn next_look(&self, catalog: &Catalog, now: Instant) -> Instant {
+        let entries = self.entries.lock();
+        let times = entries.iter().filter_map(|(id, entry)| entry.next_look(catalog.checks.get(id)?, now));
+        times.fold(now + IDLE_TIME, Instant::min).max(now + RETRY_DELAY)
+    }
+
     fn record_attempt(&self, row: &Check, sent: &CheckResult, is_accepted: bool) {
         let id = &row.definition.id;
         let now = Instant::now();
@@ -175,8 +193,7 @@ impl Entry {
     /// Lets a report to a TTL check age. Returns false if it says nothing any more.
     fn update(&mut self, row: &Check, now: Instant) -> bool {
         let CheckKind::Ttl(ttl) = row.definition.kind else { return true };
-        // The servers' time began with their response, and they end it first.
-        let is_old = now > self.result.at + ttl.duration() + ANSWER_TIME;
+        let is_old = now > self.old_at(ttl);
         match self.age {
             Age::Known if is_old => {
                 if self.result.status != Status::Critical {
@@ -194,15 +211,38 @@ impl Entry {
     }
 
     fn is_due(&self, row: &Check, now: Instant) -> bool {
+        self.due_at(row, now).is_some_and(|at| now >= at)
+    }
+
+    /// Time from which the result is to be sent. `None` if the row has it, or it says nothing about the row.
+    fn due_at(&self, row: &Check, now: Instant) -> Option<Instant> {
         let CheckResult { status, output, probe, .. } = &self.result;
         let stored = match &self.reported {
             Some((version, reported)) if *version == row.modify_index => reported,
             Some(_) | None => &row.output,
         };
-        let has_new_output = stored != output && (stored.is_empty() || now >= self.output_at);
-        self.result.holds_for(&row.definition.kind, now)
-            && now >= self.quiet_until
-            && (row.status != *status || !self.is_sent || (probe.is_some() && has_new_output))
+        let has_new_output = probe.is_some() && stored != output;
+        if !self.result.holds_for(&row.definition.kind, now) {
+            None
+        } else if row.status != *status || !self.is_sent || has_new_output && stored.is_empty() {
+            Some(self.quiet_until)
+        } else {
+            has_new_output.then(|| self.quiet_until.max(self.output_at))
+        }
+    }
+
+    fn next_look(&self, row: &Check, now: Instant) -> Option<Instant> {
+        let old_at = match row.definition.kind {
+            CheckKind::Ttl(ttl) if self.age != Age::Expired => Some(self.old_at(ttl)),
+            _ => None,
+        };
+        self.due_at(row, now).into_iter().chain(old_at).min()
+    }
+
+    /// Time after which a report to a TTL check says nothing. The servers' time began with their response, and they
+    /// end it first.
+    fn old_at(&self, ttl: Ttl) -> Instant {
+        self.result.at + ttl.duration() + ANSWER_TIME
     }
 }
 
@@ -233,10 +273,18 @@ pub(super) async fn run(host: Arc<Host>) {
             }
         }
         drop(sent);
+        let (known, now) = (host.known_catalog(), Instant::now());
+        // Nothing wakes this task when a server returns, or when the offers change.
+        let next = if can_report && known.is_complete {
+            host.results.next_look(&known, now)
+        } else {
+            now + RETRY_DELAY
+        };
+        drop(known);
         tokio::select! {
             _ = catalog.changed() => {}
             () = host.results.news.notified() => {}
-            () = sleep(RETRY_DELAY) => {}
+            () = sleep_until(next) => {}
         }
     }
 }
@@ -280,8 +328,6 @@ pub(super) async fn send(host: &Host, row: &Check, result: &CheckResult) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use spine_consul::offer::CheckOffer;
     use tokio::time::advance;
 

@@ -142,7 +142,8 @@ pub(super) struct ServerRequest {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lane {
     Agent,
-    /// Requests of the agent for which nobody waits. They [pause](spread) after the loss of a server.
+    /// Requests of the agent for which nobody waits, and which it repeats. They [pause](spread) after the loss of a
+    /// server.
     Background,
     Programs,
     /// Reads of programs whose response may be long. They stay off the multiplexed connection, because a server
@@ -352,10 +353,37 @@ impl Servers {
         let mut list = self.list.lock();
         let in_use = list.iter().find(|known| known.health == Health::Ready);
         if health != Health::Ready && in_use.is_some_and(|known| Arc::ptr_eq(&known.server, server)) {
-            self.spread.begin();
+            self.begin_pause();
         }
         let known = list.iter_mut().find(|known| Arc::ptr_eq(&known.server, server))?;
         Some(std::mem::replace(&mut known.health, health))
+    }
+
+    /// Records the failure of the server in use. In a large fleet the others are about to get thousands of
+    /// reconnects, and with the usual timeouts their own hosts would leave them.
+    fn begin_pause(&self) {
+        self.spread.begin();
+        self.expect_reconnects();
+    }
+
+    fn expect_reconnects(&self) {
+        if self.is_large_fleet() {
+            self.dialer.back_off();
+        }
+    }
+
+    pub(super) fn is_large_fleet(&self) -> bool {
+        self.spread.is_large_fleet()
+    }
+
+    /// True if the servers of a large fleet are slow, or about to be. Haste would then add to their load.
+    pub(super) fn may_be_overloaded(&self) -> bool {
+        self.is_large_fleet() && self.dialer.is_backing_off()
+    }
+
+    /// Length of a timeout or a pause of the agent's own work. It grows while the servers may be overloaded.
+    pub(super) fn unhurried(&self, usual: Duration) -> Duration {
+        if self.is_large_fleet() { self.dialer.allowed(usual) } else { usual }
     }
 
     fn has_health(&self, server: &Arc<Server>, health: Health) -> bool {
@@ -396,7 +424,10 @@ impl Servers {
         while !servers.is_empty() {
             let server = servers.remove(0);
             let began = Instant::now();
-            match server.exchange(&self.dialer, request, intake).await {
+            let outcome = server.exchange(&self.dialer, request, intake).await;
+            let may_stay = matches!(request.lane, Lane::Background)
+                || self.may_be_overloaded() && outcome.as_ref().is_err_and(|it| it.kind == FailureKind::Late);
+            match outcome {
                 Ok(Reply::Whole(answer)) if answer.has_no_leader() => {
                     // A server that is cut off from the others finds no leader, while they may have one.
                     self.set_health(&server, Health::NotReady);
@@ -437,8 +468,12 @@ impl Servers {
             // The watchdog may have found meanwhile that others are silent, too. The client waits for one
             // only.
             let has_waited = began.elapsed() > QUICK_FAILURE;
-            self.spread.begin();
+            self.begin_pause();
             self.await_turn(request.lane).await;
+            // A server that the watchdog still prefers is only busy. Another would be as busy, and need a handshake.
+            if may_stay && self.is_large_fleet() && self.is_best(&server) {
+                break;
+            }
             let is_silent = |server: &Arc<Server>| self.has_health(server, Health::Silent);
             servers.sort_by_key(is_silent);
             if has_waited && servers.first().is_some_and(is_silent) {

@@ -34,6 +34,9 @@ use super::{
 const INTERVAL: Duration = Duration::from_mins(1);
 /// Pause after each change, so that a burst of them is read and compared once.
 const SETTLE_TIME: Duration = Duration::from_millis(50);
+/// Wait of a read that is answered at once. Only a blocking query can ask for the changes alone, and a wait of 0
+/// means its default.
+const NO_WAIT: Duration = Duration::from_millis(1);
 /// Steps that are sent at the same time.
 const CONCURRENT_STEPS: usize = 4;
 
@@ -42,15 +45,15 @@ pub(super) async fn follow(host: Arc<Host>) {
     let mut presence = host.presence.subscribe();
     let mut waiting = Waiting::default();
     let mut tokens = host.tokens.subscribe();
-    let mut seen = 0;
+    let (mut seen, mut wait) = (0, INTERVAL);
     while presence.wait_for(Presence::is_registered).await.is_ok() {
         let read = tokio::select! {
-            read = read(&host, seen) => read,
+            read = read(&host, seen, wait) => read,
             _ = presence.changed() => Ok(0),
         };
         let pause = match read {
             Ok(index) => {
-                seen = index;
+                (seen, wait) = (index, INTERVAL);
                 waiting.end();
                 SETTLE_TIME
             }
@@ -59,9 +62,9 @@ pub(super) async fn follow(host: Arc<Host>) {
                 REFUSED_DELAY
             }
             Err(Interruption::Failed(_)) => {
-                // The next answer may come from a new cluster, whose indexes say nothing about this one.
-                seen = 0;
-                RETRY_DELAY / 2
+                // The next answer may come from a new cluster, which could take long to reach this index.
+                wait = NO_WAIT;
+                host.servers.unhurried(RETRY_DELAY / 2)
             }
         };
         tokio::select! {
@@ -82,9 +85,9 @@ pub(super) enum Interruption {
 
 /// Reads the host's rows and publishes them. With an index other than 0, waits for newer ones. Returns the index
 /// for the next read.
-async fn read(host: &Host, seen: u64) -> Result<u64, Interruption> {
+async fn read(host: &Host, seen: u64, wait: Duration) -> Result<u64, Interruption> {
     let began = host.reads.lock().tick();
-    let (catalog, index) = fetch(host, seen, INTERVAL).await?;
+    let (catalog, index) = fetch(host, RowsQuery { seen, wait, lane: Lane::Background }).await?;
     let may_be_restored = index < seen || catalog.node_created != host.known_catalog().node_created;
     // Rows that look older may be those after a restore. Only a read of all rows tells.
     Ok(if publish(host, began, catalog, index) || !may_be_restored { index } else { 0 })
@@ -96,8 +99,7 @@ pub(super) async fn refresh(host: &Host) -> Result<(Arc<Catalog>, u64), Interrup
         let mut reads = host.reads.lock();
         (reads.tick(), reads.published_index())
     };
-    // Only a blocking query can ask for the changes alone, and a wait of 0 means its default.
-    let (catalog, index) = fetch(host, seen, Duration::from_millis(1)).await?;
+    let (catalog, index) = fetch(host, RowsQuery { seen, ..RowsQuery::ALL }).await?;
     publish(host, began, catalog.clone(), index);
     Ok((catalog, index))
 }
@@ -112,13 +114,25 @@ fn publish(host: &Host, began: Tick, catalog: Arc<Catalog>, index: u64) -> bool 
     is_admitted
 }
 
-/// Returns the host's rows with their index. An index other than 0 must be that of rows that were published,
-/// and the server then waits for newer ones.
-async fn fetch(host: &Host, seen: u64, wait: Duration) -> Result<(Arc<Catalog>, u64), Interruption> {
+/// Request for the host's rows.
+#[derive(Clone, Copy)]
+struct RowsQuery {
+    /// 0, or the index of rows that were published. The server then waits for newer ones.
+    seen: u64,
+    wait: Duration,
+    lane: Lane,
+}
+
+impl RowsQuery {
+    const ALL: Self = Self { seen: 0, wait: NO_WAIT, lane: Lane::Agent };
+}
+
+/// Returns the host's rows with their index.
+async fn fetch(host: &Host, query: RowsQuery) -> Result<(Arc<Catalog>, u64), Interruption> {
     if !host.presence.borrow().is_registered() {
         return Err(Interruption::Failed("this host isn't registered yet".to_owned()));
     }
-    fetch_if_listed(host, seen, wait).await?.ok_or_else(|| {
+    fetch_if_listed(host, query).await?.ok_or_else(|| {
         host.node_is_lost.notify_one();
         Interruption::Failed("the catalog doesn't have this host".to_owned())
     })
@@ -127,8 +141,7 @@ async fn fetch(host: &Host, seen: u64, wait: Duration) -> Result<(Arc<Catalog>, 
 /// The same, also before the host is registered. `None` if the catalog lacks its node, or has another host's.
 async fn fetch_if_listed(
     host: &Host,
-    seen: u64,
-    wait: Duration,
+    RowsQuery { seen, wait, lane }: RowsQuery,
 ) -> Result<Option<(Arc<Catalog>, u64)>, Interruption> {
     let known = host.known_catalog();
     let changes = if seen > 0 && known.is_complete { "&changes" } else { "" };
@@ -136,10 +149,8 @@ async fn fetch_if_listed(
         let target = format!("{route}?index={seen}&wait={}ms{changes}", wait.as_millis());
         // The server adds up to a sixteenth to the time that it waits.
         let wait = if seen == 0 { Duration::ZERO } else { wait * 17 / 16 };
-        // Only `follow` waits for changes that long.
-        let lane = if wait >= INTERVAL { Lane::Background } else { Lane::Agent };
-        let request =
-            ServerRequest { within: wait + ANSWER_TIME, lane, ..ServerRequest::own(Method::GET, target, "") };
+        let within = wait + host.servers.unhurried(ANSWER_TIME);
+        let request = ServerRequest { within, lane, ..ServerRequest::own(Method::GET, target, "") };
         host.call(request).await.map_err(|error| Interruption::Failed(error.to_string()))
     };
     let mut answer = get(path::STATE).await?;
@@ -160,7 +171,7 @@ async fn fetch_if_listed(
         } else if let Some(catalog) = known.with_changes(state) {
             catalog
         } else {
-            return Box::pin(fetch_if_listed(host, 0, INTERVAL)).await;
+            return Box::pin(fetch_if_listed(host, RowsQuery { lane, ..RowsQuery::ALL })).await;
         }
     };
     Ok(Some((catalog.into(), index_of(&answer.headers).unwrap_or(0))))
@@ -211,11 +222,11 @@ pub(super) async fn before_return(host: &Host) -> Result<(), Interruption> {
         catalog.checks.values().any(|row| row.details.host_lease && row.status == Status::Critical)
     };
     // Programs would wait for the lock while no server answers. And a lease that still runs must not wait.
-    if !fetch_if_listed(host, 0, INTERVAL).await?.is_some_and(|(catalog, _)| is_lost(&catalog)) {
+    if !fetch_if_listed(host, RowsQuery::ALL).await?.is_some_and(|(catalog, _)| is_lost(&catalog)) {
         return Ok(());
     }
     let _lock = host.sync_lock.write().await;
-    if let Some((catalog, _)) = fetch_if_listed(host, 0, INTERVAL).await? {
+    if let Some((catalog, _)) = fetch_if_listed(host, RowsQuery::ALL).await? {
         send_differences(host, &catalog, Removals::Always).await?;
     }
     Ok(())
@@ -248,7 +259,7 @@ pub(super) async fn round(
     removals: Removals,
 ) -> Result<Option<(Row, String)>, Interruption> {
     // Publishing these rows would wake `run` for another round.
-    let (catalog, _) = fetch(host, 0, INTERVAL).await?;
+    let (catalog, _) = fetch(host, RowsQuery::ALL).await?;
     send_differences(host, &catalog, removals).await
 }
 
@@ -495,7 +506,7 @@ mod tests {
             (vec![check("b", 6)], 5, vec![5, 0]),
         ] {
             rows.lock().clone_from(&now);
-            read(&host, seen).await.unwrap();
+            read(&host, seen, INTERVAL).await.unwrap();
             assert_eq!(host.known_catalog().checks.values().cloned().collect::<Vec<_>>(), now);
             assert_eq!(std::mem::take(&mut *asked.lock()), requests);
         }

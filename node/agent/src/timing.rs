@@ -10,6 +10,9 @@
 //! its TTL to the agent, and say whether the row or the rights of the request's credential have changed. If a repeat
 //! is missed, the next renewal goes at once and says so.
 //!
+//! If a renewal is late, reports can be *postponed*: the next renewal carries them all. Sent one by one, they would
+//! multiply the load of servers that are already slow.
+//!
 //! Invariants:
 //! - A request is answered only within the window after the last acknowledged renewal was *sent*. The servers count
 //!   theirs from its arrival, so theirs ends later.
@@ -19,7 +22,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, mem, time::Duration};
 
 use spine_consul::{
     host::{ProgramCredential, RowAge, TimingRequest, TimingResponse},
@@ -52,6 +55,8 @@ pub(super) struct Timing {
     stamp: Option<Time>,
     /// True if the last response came from servers that leave nothing to agents.
     is_unsupported: bool,
+    /// True if the server has renewed only the lease, because it refuses other writes. Reports still pass.
+    is_declined: bool,
 }
 
 /// Reading of both clocks. The monotonic one may stand still while the machine is suspended.
@@ -89,6 +94,8 @@ struct Row {
     repeated: Instant,
     ttl: Option<Duration>,
     stage: Stage,
+    /// True if a repeat since the last response has reached no server, and wasn't within the window.
+    is_postponed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,18 +124,34 @@ impl Timing {
     /// Returns true if the agent may answer a request now, and records that it has. `changed` is the version of
     /// its row in the known catalog, which shows a change sooner than the next renewal does.
     pub(super) fn answer(&mut self, request: &Repeat, changed: Index, now: Moment) -> bool {
-        let is_open = self.window_end.is_some_and(|end| now.monotonic < end.monotonic && now.wall < end.wall);
-        let Some(row) = self.rows.get_mut(&request.row) else { return false };
-        let is_answered = is_open
-            && row.stage == Stage::Vouched
-            && row.request == *request
-            && changed <= row.accepted.after
-            && !row.has_run_out(now.monotonic)
-            && now.monotonic < row.accepted.at + AGENT_REPEATS_ANSWERED_FOR;
-        if is_answered {
-            row.repeated = now.monotonic;
+        self.is_open(now) && self.record_repeat(request, changed, now.monotonic).is_some()
+    }
+
+    /// Returns true if only the end of the window keeps the agent from answering a request. The next renewal then
+    /// counts it as a repeat.
+    pub(super) fn postpone(&mut self, request: &Repeat, changed: Index, now: Moment) -> bool {
+        let is_timed = self.rows.get(&request.row).is_some_and(|row| row.ttl.is_some());
+        if !is_timed || self.is_open(now) || self.is_declined {
+            return false;
         }
-        is_answered
+        self.record_repeat(request, changed, now.monotonic).map(|row| row.is_postponed = true).is_some()
+    }
+
+    fn is_open(&self, now: Moment) -> bool {
+        self.window_end.is_some_and(|end| now.monotonic < end.monotonic && now.wall < end.wall)
+    }
+
+    /// Records a request, if the servers have vouched for it.
+    fn record_repeat(&mut self, request: &Repeat, changed: Index, now: Instant) -> Option<&mut Row> {
+        let row = self.rows.get_mut(&request.row).filter(|row| {
+            row.stage == Stage::Vouched
+                && row.request == *request
+                && changed <= row.accepted.after
+                && !row.has_run_out(now)
+                && now < row.accepted.at + AGENT_REPEATS_ANSWERED_FOR
+        })?;
+        row.repeated = now;
+        Some(row)
     }
 
     pub(super) fn index(&self) -> Index {
@@ -154,8 +177,8 @@ impl Timing {
             None => (Stage::Single, None),
         };
         if self.rows.contains_key(&request.row) || self.make_room() {
-            self.rows
-                .insert(request.row.clone(), Row { request, accepted, repeated: accepted.at, ttl, stage });
+            let row = Row { request, accepted, repeated: accepted.at, ttl, stage, is_postponed: false };
+            self.rows.insert(row.request.row.clone(), row);
         }
     }
 
@@ -180,7 +203,12 @@ impl Timing {
     pub(super) fn next_renewal(&self, last: Instant) -> Option<Instant> {
         let (earliest, latest) = (last + RENEWAL_PAUSE, last + RENEWAL_INTERVAL);
         let rows = self.rows.values().filter(|row| !matches!(row.stage, Stage::Single | Stage::Missed));
-        rows.map(|row| row.ttl.map_or(latest, |ttl| (row.repeated + ttl).clamp(earliest, latest))).min()
+        let needed = |row: &Row| match row.ttl {
+            _ if row.is_postponed => earliest,
+            Some(ttl) => (row.repeated + ttl).clamp(earliest, latest),
+            None => latest,
+        };
+        rows.map(needed).min()
     }
 
     /// Makes the next renewal of a lease of this length. The one before must have ended.
@@ -209,13 +237,32 @@ impl Timing {
         PendingRenewal { request, listed, sent: now }
     }
 
-    /// Records the acknowledgement of a renewal. `None` if the servers leave nothing to agents.
-    pub(super) fn end_renewal(&mut self, renewal: &PendingRenewal, response: Option<&TimingResponse>) {
+    /// Records the acknowledgement of a renewal. `response` is `None` if the servers leave nothing to agents. Returns
+    /// the rows whose postponed repeats it hasn't carried.
+    pub(super) fn end_renewal(
+        &mut self,
+        renewal: &PendingRenewal,
+        response: Option<&TimingResponse>,
+    ) -> Vec<HostRowId> {
+        let timings = response.into_iter().flat_map(|response| &response.rows);
+        let is_timed = |id: &HostRowId| {
+            let mut listed = renewal.listed.iter().zip(timings.clone());
+            listed.any(|((row, _), timing)| row == id && timing.is_some_and(|it| it.ttl.is_some()))
+        };
+        let postponed =
+            self.rows.iter_mut().filter_map(|(id, row)| mem::take(&mut row.is_postponed).then_some(id));
+        let unsent = postponed.filter(|id| !is_timed(id)).cloned().collect();
+        self.take_response(renewal, response);
+        unsent
+    }
+
+    fn take_response(&mut self, renewal: &PendingRenewal, response: Option<&TimingResponse>) {
         let Some(response) = response else {
             *self = Self { is_unsupported: true, ..Self::default() };
             return;
         };
-        if !response.is_applied {
+        self.is_declined = !response.is_applied;
+        if self.is_declined {
             return;
         }
         let (window, sent) = (renewal.request.window, renewal.sent);

@@ -7,7 +7,7 @@
 //!  other servers ─────► PeerStatus::peers ──┘
 //! ```
 //!
-//! The condition has six uses:
+//! The condition has these uses:
 //! - `spine doctor` shows it, as each server sees it.
 //! - A leader whose disk is far slower than those of the other servers [hands leadership over](decide), as
 //!   long as that has no cost. All writes go through the leader's log. They wait for its disk as soon as
@@ -18,11 +18,13 @@
 //!   sealing keys.
 //! - Certificates of the mesh are dated by the majority's wall clock if that of this server is far off.
 //! - The state may grow as far as the memory of most voters allows. Each server reports its limit.
+//! - The leases of hosts are extended while a server is too busy to hear them. Each server reports that.
 
 mod clocks;
 pub mod decide;
 mod flushes;
 pub(crate) mod heartbeats;
+mod overload;
 pub mod peers;
 pub mod root_key;
 pub(crate) mod steward;
@@ -34,7 +36,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use spine_core::{Time, WallTime};
+use spine_core::{State, Time, WallTime};
 use spine_registry::{
     memory::{Budget, MemoryLimit},
     seal::{KeyId, MemberSealKeys, SealKeys},
@@ -44,14 +46,20 @@ use spine_storage::log::{Flush, LogObserver};
 pub use self::flushes::{Flushes, Pace, WINDOW};
 use self::{
     clocks::PeerClocks,
+    overload::{LATE, LateRequests},
     root_key::{RootKeyFile, RootKeyRequest},
 };
 use crate::{
     metrics_sink::NodeMetrics,
     raft::{ApplyProgress, Consensus, Timing},
+    registry::has_many_hosts,
     startup::identity::Identity,
     world::clock::Clock,
 };
+
+/// Time for which a server counts as overloaded after its last late request. Hosts that it has kept waiting may
+/// have backed off for as long.
+const OVERLOAD_LASTS: Duration = Duration::from_secs(10);
 
 /// Status of this server and of the other members, as far as this server knows it: disk speed, clock, release
 /// and keys.
@@ -76,6 +84,9 @@ pub struct PeerStatus {
     memory: Budget,
     /// Limits that the other members have reported last. One that is down keeps its limit.
     peer_memory: Mutex<BTreeMap<u64, MemoryLimit>>,
+    late_requests: Mutex<LateRequests>,
+    /// Last time at which another member was overloaded, as far as it has reported.
+    peer_overloaded_at: Mutex<Option<Duration>>,
 }
 
 /// Earlier name of [`PeerStatus`].
@@ -150,6 +161,8 @@ impl PeerStatus {
             seal_keys: OnceLock::new(),
             memory: Budget::unlimited(),
             peer_memory: Mutex::default(),
+            late_requests: Mutex::default(),
+            peer_overloaded_at: Mutex::default(),
         }
     }
 
@@ -166,6 +179,32 @@ impl PeerStatus {
         let limit =
             |id: &u64| if *id == own.node { Some(self.memory.limit()) } else { peers.get(id).copied() };
         MemoryLimit::of_majority(voters.map(|(id, _)| limit(id)))
+    }
+
+    /// Records the time for which the renewal of a host or a TLS handshake has waited at this server.
+    #[doc(hidden)]
+    pub fn record_wait(&self, waited: Duration) {
+        if waited >= LATE {
+            self.late_requests.lock().record(self.clock.monotonic());
+        }
+    }
+
+    /// Time since this server was last too busy to hear the hosts in time. `None` if it never was, and in a small
+    /// cluster, whose few renewals pass any flood.
+    #[doc(hidden)]
+    pub fn host_overload_ago(&self, state: &State) -> Option<Duration> {
+        self.overloaded_ago().filter(|_| has_many_hosts(state))
+    }
+
+    /// Returns true if this server or another one is too busy for that now.
+    pub(crate) fn has_host_overload(&self, state: &State) -> bool {
+        let at = self.late_requests.lock().overloaded_at().max(*self.peer_overloaded_at.lock());
+        at.is_some_and(|at| self.clock.monotonic() < at + OVERLOAD_LASTS) && has_many_hosts(state)
+    }
+
+    fn overloaded_ago(&self) -> Option<Duration> {
+        let at = self.late_requests.lock().overloaded_at()?;
+        Some(self.clock.monotonic().saturating_sub(at))
     }
 
     /// Sets the sealing keys of this server. A second call has no effect.

@@ -17,6 +17,7 @@ mod follow;
 mod forwarded;
 mod gather;
 mod governed;
+mod host_extension;
 mod intake;
 mod lead;
 mod numbers;
@@ -56,6 +57,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
+pub(crate) use self::gather::has_many_hosts;
 use self::{
     admission::{Admission, Authorized},
     ask::{AnswerReceiver, Envelope, Pending, PendingRequest, RequestQueue},
@@ -304,6 +306,7 @@ impl NodeRegistry {
         let content_bytes = codec::encoded_len(&content) + ID_BYTES_MAX;
         // Otherwise the request would fit into no message to the leader either.
         admission::check_size(content_bytes, self.settings.entry_bytes_max - ENTRY_OVERHEAD)?;
+        let renews_host = gather::renews_host(&self.hub.newest(), content.write());
         let envelope = Envelope {
             requester,
             content_bytes,
@@ -314,7 +317,12 @@ impl NodeRegistry {
         };
         let began = Instant::now();
         let answer = self.submit_retrying_for_jwt_keys(content, envelope).await;
-        self.last_write.explain(answer, began..deadline, Instant::now())
+        let answer = self.last_write.explain(answer, began..deadline, Instant::now());
+        // Other failures show an outage, in which cluster time stands still.
+        if renews_host && matches!(answer, Ok(_) | Err(Error::Overloaded { .. })) {
+            self.condition.record_wait(began.elapsed());
+        }
+        answer
     }
 
     /// Submits a command as a renewal if it only repeats what is registered already. Returns `None` if it is

@@ -38,6 +38,10 @@ use std::{error::Error, path::PathBuf, process::Command};
 
 use self::paired::Peer;
 
+/// The load shares its processors with the servers, and thousands of simulated agents allocate much.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
 const USAGE: &str = "[--consul | --etcd | --watchers | --grants | --scale [--only install|fanout] | --mesh | \

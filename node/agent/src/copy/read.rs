@@ -136,29 +136,30 @@ impl<'a> CopyRead<'a> {
         self.request.wait.is_some_and(|(_, wait)| self.began.elapsed() < wait)
     }
 
-    fn look(&self, is_watch: bool) -> Availability {
+    fn look(&self, is_watch: bool, has_waited: bool) -> Availability {
         let seen = self.request.wait.map_or(0, |(seen, _)| seen.0);
         if self.host.servers.copies.table().datacenter().is_some_and(|name| !self.request.is_for(name)) {
             return Availability::Missing;
         }
-        self.host.find_copy(&self.key, Lookup { seen, written: self.written, is_watch })
+        self.host.find_copy(&self.key, Lookup { seen, written: self.written, is_watch, has_waited })
     }
 
     /// Waits as a server would. `None` if the copy can't be used.
     async fn wait(&self) -> Option<Snapshot> {
         let end = self.began + self.request.wait.map_or(Duration::ZERO, |(_, wait)| wait);
-        let mut expected_since = None;
+        let (mut expected_since, mut has_waited) = (None, false);
         loop {
             let changed = pin!(self.host.servers.copies.table().changes(&self.key));
             let now = Instant::now();
-            let until = match self.look(now < end) {
+            let until = match self.look(now < end, has_waited) {
                 Availability::Ready(snapshot) => return Some(snapshot),
                 Availability::Missing => return None,
                 Availability::Quiet { until } => {
-                    expected_since = None;
+                    (expected_since, has_waited) = (None, true);
                     until
                 }
                 Availability::Expected { within, returns_by } => {
+                    has_waited |= returns_by.is_some();
                     let answered_by = *expected_since.get_or_insert(now) + within;
                     let until = returns_by.map_or(answered_by, |returns_by| returns_by.max(answered_by));
                     if now >= until.min(end) {
@@ -175,7 +176,7 @@ impl<'a> CopyRead<'a> {
     async fn until_usable(&self) {
         loop {
             let changed = self.host.servers.copies.table().changes(&self.key);
-            match self.look(true) {
+            match self.look(true, false) {
                 Availability::Ready(_) | Availability::Quiet { .. } => return,
                 Availability::Expected { .. } | Availability::Missing => changed.await,
             }

@@ -40,10 +40,15 @@ const SYNC_TIME: Duration = Duration::from_secs(1);
 /// Time for which a blocking query without news waits for the feed to return. Otherwise each election would
 /// send all queries of all hosts to the servers, and hosts would not spread their reconnects.
 const RETURN_TIME: Duration = Duration::from_secs(8);
+/// The same in a large fleet. Its hosts take longer to reconnect, and its queries would overload the servers.
+const LARGE_FLEET_RETURN_TIME: Duration = Duration::from_secs(30);
 /// Two clocks differ by at most one part in this many. NTP slews each by up to one in 2,000.
 const DRIFT_PARTS: u32 = 1_000;
 /// Apparent delay of a beat above which a new sync is sent. The last one may have been slow, or is long ago.
 const SYNC_AGAIN_ABOVE: Duration = Duration::from_millis(700);
+/// Shortest time between two such syncs in a large fleet. A busy server answers each of them late, so they would
+/// never end.
+const LARGE_FLEET_SYNC_PAUSE: Duration = Duration::from_secs(15);
 /// Gain of the wall clock on the monotonic one that shows a suspended machine.
 const SUSPENSION: Duration = Duration::from_millis(500);
 /// Pause before a subscription that a server has ended is tried again.
@@ -67,7 +72,10 @@ pub(crate) struct Table {
     /// Greatest index that a list or a beat of this cluster has had.
     index: u64,
     promise: Option<Freshness>,
-    /// Time at which the last promise ended or will end. `None` if no further one is expected.
+    /// The newest promise, also after its end. `None` if the lists may lack a change that the agent knows of.
+    last_promise: Option<Freshness>,
+    /// Time at which the last promise ended or will end, or a later change arrived in a large fleet. `None` if no
+    /// further promise is expected.
     promised_until: Option<Instant>,
     /// End of the last write through this agent.
     written: Option<Instant>,
@@ -75,6 +83,7 @@ pub(crate) struct Table {
     clocks: Option<(Instant, WallTime)>,
     /// Wakes the queries that have no entry.
     changed: Arc<Notify>,
+    pub(crate) is_large_fleet: bool,
     pub(crate) http_answers: u64,
     pub(crate) dns_answers: u64,
 }
@@ -147,6 +156,8 @@ pub(super) struct Lookup {
     pub(super) written: Option<Instant>,
     /// True while it waits for a greater index.
     pub(super) is_watch: bool,
+    /// True if it has already waited while the list had no news.
+    pub(super) has_waited: bool,
 }
 
 /// Result of a lookup.
@@ -191,10 +202,12 @@ impl Default for Table {
             cluster_id: String::new(),
             index: 0,
             promise: None,
+            last_promise: None,
             promised_until: None,
             written: None,
             clocks: None,
             changed: Arc::default(),
+            is_large_fleet: false,
             http_answers: 0,
             dns_answers: 0,
         }
@@ -224,8 +237,12 @@ impl Table {
         let covers = |promise: &Freshness| {
             now < promise.until && entry.first_sync.is_some_and(|it| it <= promise.sync)
         };
+        // The change has come while the query waited. A server's answer would take as long, and hold the whole list.
+        let is_awaited = self.is_large_fleet && demand.is_watch && demand.has_waited && !is_quiet;
+        let ended = self.last_promise.filter(|_| is_awaited && entry.first_sync.is_some());
+        let ended = ended.map(|promise| Freshness { last_contact: now - promise.complete, ..promise });
         let (Some(promise), Some(feed), Some(head)) =
-            (self.promise.filter(covers), &mut self.feed, entry.list.head)
+            (self.promise.filter(covers).or(ended), &mut self.feed, entry.list.head)
         else {
             return self.expected(is_quiet);
         };
@@ -313,6 +330,7 @@ impl Table {
             (feed.open_sync, feed.done_sync) = (None, None);
             feed.ask_for_sync();
         }
+        self.last_promise = None;
         self.end_promise(now);
     }
 
@@ -339,7 +357,8 @@ impl Table {
     fn expected(&self, is_quiet: bool) -> Availability {
         let within =
             if self.feed.as_ref().is_some_and(|feed| feed.has_leader) { SYNC_TIME } else { Duration::ZERO };
-        let returns_by = self.promised_until.filter(|_| is_quiet).map(|end| end + RETURN_TIME);
+        let patience = if self.is_large_fleet { LARGE_FLEET_RETURN_TIME } else { RETURN_TIME };
+        let returns_by = self.promised_until.filter(|_| is_quiet).map(|end| end + patience);
         Availability::Expected { within, returns_by }
     }
 
@@ -401,7 +420,7 @@ impl Table {
         self.detach(now);
         if self.cluster_id != cluster_id {
             cluster_id.clone_into(&mut self.cluster_id);
-            (self.index, self.bytes) = (0, 0);
+            (self.index, self.bytes, self.last_promise) = (0, 0, None);
             for entry in self.entries.values_mut() {
                 (entry.list, entry.forwarded, entry.shown) = (List::default(), None, 0);
             }
@@ -503,6 +522,9 @@ impl Table {
             entry.version = self.counter;
             self.index = self.index.max(update.index);
             entry.changed.notify_waiters();
+            if self.is_large_fleet {
+                self.promised_until = self.promised_until.map(|end| end.max(now));
+            }
         }
         while self.bytes > AGENT_COPIES_BYTES_MAX
             && let Some(largest) = self.entries.values().max_by_key(|entry| entry.list.bytes())
@@ -531,7 +553,9 @@ impl Table {
         };
         let since_sync = Duration::from_millis(beat.since_sync_ms).min(now - sync.at);
         let since_sync = since_sync.saturating_sub(since_sync / DRIFT_PARTS);
-        if now - (sync.at + since_sync) > SYNC_AGAIN_ABOVE && feed.open_sync.is_none() {
+        let may_sync =
+            feed.open_sync.is_none() && (!self.is_large_fleet || now - sync.at > LARGE_FLEET_SYNC_PAUSE);
+        if may_sync && now - (sync.at + since_sync) > SYNC_AGAIN_ABOVE {
             feed.ask_for_sync();
         }
         let last_contact = Duration::from_millis(beat.lag_ms.into());
@@ -547,7 +571,7 @@ impl Table {
             last_contact,
             allows_by_default: beat.allows_by_default,
         });
-        self.promised_until = Some(until);
+        (self.last_promise, self.promised_until) = (self.promise, Some(until));
         if answered.is_some() || before.is_none_or(|before| before.until <= now) {
             self.wake_all();
         }

@@ -183,7 +183,11 @@ impl Server {
         request: &ServerRequest,
         is_sent: &AtomicBool,
     ) -> Result<Option<Response<Incoming>>, NoAnswer> {
-        let connection = self.multiplexed.open(dialer, &self.address).await.map_err(NoAnswer::Unreachable)?;
+        let connection = self
+            .multiplexed
+            .open(dialer, &self.address, request.lane)
+            .await
+            .map_err(NoAnswer::Unreachable)?;
         let Some(connection) = connection else { return Ok(None) };
         is_sent.store(true, Ordering::Relaxed);
         self.send_over(connection, request).await

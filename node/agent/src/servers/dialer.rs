@@ -72,6 +72,11 @@ impl Dialer {
         self.patience.lock().record(delay, Instant::now());
     }
 
+    /// Backs off as far as the lease allows.
+    pub(super) fn back_off(&self) {
+        self.record_delay(self.lease);
+    }
+
     /// The error names the server.
     pub(crate) async fn dial(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
         let host = address.at.host.as_str();

@@ -98,6 +98,9 @@ impl Feed {
                 Some(Kind::Beat(beat)) if !beat.is_ready => return Err(End::Closed),
                 Some(Kind::Beat(beat)) => {
                     servers.dialer.record_delay((now - began).saturating_sub(self.interval));
+                    if !beat.has_leader {
+                        servers.expect_reconnects();
+                    }
                     self.interval = Duration::from_millis(beat.interval_ms.into()).min(AGENT_COPY_LAG_MAX);
                     let datacenter = self.datacenter.get_or_insert_with(|| beat.datacenter.as_str().into());
                     if is_best && !is_carrier {
@@ -105,6 +108,7 @@ impl Feed {
                         self.has_carried = true;
                     }
                     if self.has_carried {
+                        table.is_large_fleet = servers.is_large_fleet();
                         table.beat(&beat, now);
                     }
                     return Ok(beat);

@@ -87,6 +87,7 @@ impl Multiplexed {
         &self,
         dialer: &Dialer,
         address: &ServerAddress,
+        lane: Lane,
     ) -> Result<Option<SendRequest<Body>>, String> {
         if !address.tls {
             return Ok(None);
@@ -102,7 +103,10 @@ impl Multiplexed {
             }
             attempt.outcome.clone()
         };
-        let outcome = fair_timeout(dialer.allowed(CONNECT_TIME_MAX), outcome).await;
+        // Whoever stops waiting begins a second handshake, with the next server.
+        let has_time = matches!(lane, Lane::Background) && dialer.is_backing_off();
+        let within = if has_time { HANDSHAKE_TIME } else { CONNECT_TIME_MAX };
+        let outcome = fair_timeout(dialer.allowed(within), outcome).await;
         outcome.unwrap_or_else(|| Err(format!("{address}: no connection")))
     }
 

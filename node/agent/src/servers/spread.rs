@@ -4,7 +4,11 @@
 //! each host pauses for its own share of the time that the server has announced. Only work for which nobody
 //! waits pauses. Any other request connects at once, and thereby ends the pause.
 
-use std::{mem, time::Duration};
+use std::{
+    mem,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -22,18 +26,31 @@ pub(super) struct Spread {
     /// Length of the next pause. Zero from a loss until a server answers, so the pauses of an outage don't add up.
     next: Mutex<Duration>,
     ends_at: watch::Sender<Option<Instant>>,
+    is_large_fleet: AtomicBool,
 }
 
 impl Spread {
     pub(super) fn new(host: &NodeName, lease: Duration) -> Self {
         let hash = Sha256::digest(host.as_str());
         let share = f64::from(u16::from_be_bytes([hash[0], hash[1]])) / f64::from(u16::MAX);
-        Self { share, longest: lease / 3, next: Mutex::default(), ends_at: watch::Sender::new(None) }
+        Self {
+            share,
+            longest: lease / 3,
+            next: Mutex::default(),
+            ends_at: watch::Sender::new(None),
+            is_large_fleet: false.into(),
+        }
     }
 
     /// Records the time that a ready server has announced.
     pub(super) fn announce(&self, spread: Duration) {
         *self.next.lock() = spread.min(self.longest).mul_f64(self.share);
+        self.is_large_fleet.store(!spread.is_zero(), Ordering::Relaxed);
+    }
+
+    /// True if the hosts are so many that they could overload the servers by doing the same at once.
+    pub(super) fn is_large_fleet(&self) -> bool {
+        self.is_large_fleet.load(Ordering::Relaxed)
     }
 
     /// Begins the pause, because the server in use has failed.
@@ -47,6 +64,10 @@ impl Spread {
     /// Ends the pause, because a request connects anyway.
     pub(super) fn end(&self) {
         self.ends_at.send_if_modified(|ends_at| ends_at.take().is_some());
+    }
+
+    pub(super) fn is_pausing(&self) -> bool {
+        self.ends_at.borrow().is_some_and(|ends_at| Instant::now() < ends_at)
     }
 
     /// Waits until the pause is over.

@@ -6,7 +6,8 @@
 //! request at every tick. Another server is asked when it becomes the best one. Those that have failed are
 //! asked now and then, so that a host returns to the server that it prefers. Ready servers that aren't in use
 //! keep no connection. The timeouts [grow](super::patience) while the servers are slow. After the loss of the
-//! server in use, no other is asked until this host's [turn](super::spread).
+//! server in use, no other is asked until this host's [turn](super::spread). If that server still has its connection,
+//! it is asked meanwhile: a slow one, or one in an election, keeps its hosts.
 
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ mod tests;
 use std::{
     collections::HashMap,
     convert::Infallible,
+    future::pending,
     mem,
     pin::pin,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -30,11 +32,11 @@ use hyper::client::conn::http2::SendRequest;
 use spine_consul::host::{BEAT_INTERVAL, FEED, ServerEntry, ServerNews, path};
 use tokio::{
     task::{AbortHandle, JoinSet},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout_at},
 };
 
 use super::{
-    Health, QUICK_FAILURE, Remembered, Server, ServerRequest, Servers,
+    Health, Lane, QUICK_FAILURE, Remembered, Server, ServerRequest, Servers,
     beats::{Beats, End},
     feed::Feed,
     patience::BEAT_DELAY_MAX,
@@ -50,6 +52,8 @@ const TICK_MIN: Duration = Duration::from_millis(200);
 const PACE_INTERVAL: Duration = Duration::from_mins(3);
 /// Interval in which servers that have failed are asked.
 const FAILED_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval in which the server that has failed last is asked, until it is this host's turn to leave it.
+const RETURN_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after a server whose feed runs has failed to list the members.
 const FETCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -90,8 +94,10 @@ impl Servers {
         let mut readers = BeatReaders::default();
         let mut ask_failed_at = Instant::now();
         let mut last_best: Option<Arc<Server>> = None;
+        // A request that has asked for a round may connect to another server only after it.
+        let mut was_quiet = false;
         loop {
-            self.spread.wait().await;
+            self.await_turn_or_return(last_best.as_ref()).await;
             let began = Instant::now();
             let best = self.best();
             // After a timeout the others may be cut off too, and clients can't wait for each in turn. But
@@ -116,15 +122,50 @@ impl Servers {
                 join_all(asked.map(async |known| (self.ask(&known.server).await, known.server))).await;
             last_best = if asks_all { self.best() } else { best };
             self.record(results, &mut reasons).await;
-            readers.set(&self, &self.release_unused());
+            let used = self.release_unused();
+            readers.set(&self, &used);
             if !is_same(self.best().as_ref(), last_best.as_ref()) {
                 continue;
             }
             sleep_until(began + TICK_MIN).await;
-            tokio::select! {
-                () = sleep_until(began + TICK) => {}
-                () = self.recheck.notified() => {}
+            let has_only_beats =
+                matches!(&used[..], [only] if readers.reads(only) && !only.has_rare_beats.load(Relaxed));
+            let next_round = async {
+                if has_only_beats && was_quiet {
+                    let _ = timeout_at(ask_failed_at, readers.tasks.join_next()).await;
+                }
+                sleep_until(began + TICK).await;
+            };
+            was_quiet = tokio::select! {
+                () = next_round => true,
+                () = self.recheck.notified() => false,
+            };
+        }
+    }
+
+    /// Waits until this host may leave a server that has failed, or that server is ready again.
+    async fn await_turn_or_return(&self, last: Option<&Arc<Server>>) {
+        let is_failed = |server: &&Arc<Server>| !self.has_health(server, Health::Ready);
+        let Some(last) = last.filter(is_failed).filter(|_| self.is_large_fleet()) else {
+            return self.spread.wait().await;
+        };
+        let returned = async {
+            while last.multiplexed.current().is_some() {
+                let began = Instant::now();
+                if self.ask(last).await.is_ok() {
+                    return self.spread.end();
+                }
+                sleep_until(began + RETURN_INTERVAL).await;
             }
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            () = self.spread.wait() => {}
+            () = returned => {}
+        }
+        if is_failed(&last) && self.best_health() == Health::Ready {
+            last.abandon();
         }
     }
 
@@ -231,7 +272,10 @@ impl Servers {
                 }
             };
             *beats += 1;
-            server.has_rare_beats.store(feed.interval() > self.dialer.beat_max(), Relaxed);
+            let is_rare = feed.interval() > self.dialer.beat_max();
+            if server.has_rare_beats.swap(is_rare, Relaxed) != is_rare {
+                self.recheck.notify_one();
+            }
             // The spread of reconnects changes with the interval, and in a large fleet also without it.
             let is_large = feed.interval() > BEAT_INTERVAL;
             let period = is_large.then(|| opened_at.elapsed().as_secs() / PACE_INTERVAL.as_secs());
@@ -263,15 +307,21 @@ impl Servers {
         }
     }
 
-    fn is_best(&self, server: &Arc<Server>) -> bool {
+    pub(super) fn is_best(&self, server: &Arc<Server>) -> bool {
         is_same(Some(server), self.best().as_ref())
     }
 
     /// Records the health of a server.
     async fn ask(&self, server: &Arc<Server>) -> Finding {
-        let (began, within) = (Instant::now(), self.dialer.allowed(PING_TIME));
+        let began = Instant::now();
+        let (lane, usual) = if self.may_be_overloaded() && server.multiplexed.current().is_none() {
+            (Lane::Background, 2 * PING_TIME)
+        } else {
+            (Lane::Agent, PING_TIME)
+        };
+        let within = self.dialer.allowed(usual);
         let get = async |path| {
-            let mut request = ServerRequest { within, ..ServerRequest::own(Method::GET, path, "") };
+            let mut request = ServerRequest { within, lane, ..ServerRequest::own(Method::GET, path, "") };
             request.headers.insert(FEED, HeaderValue::from_static("true"));
             let answer = server.ask(&self.dialer, &request, &self.for_agent).await;
             answer.inspect_err(|_| self.call_silent(server, began.elapsed()))
@@ -287,7 +337,7 @@ impl Servers {
         let news = serde_json::from_slice::<ServerNews>(&answer.body).ok();
         if news.as_ref().map_or(answer.status.is_server_error(), |news| !news.list.is_ready) {
             self.set_health(server, Health::NotReady);
-            if self.best_health() == Health::Ready {
+            if self.best_health() == Health::Ready && !self.spread.is_pausing() {
                 // Its blocking queries would miss what the others see.
                 server.abandon();
                 server.release();
@@ -305,7 +355,11 @@ impl Servers {
     fn call_silent(&self, server: &Arc<Server>, waited: Duration) {
         *server.unanswered.lock() = waited;
         self.set_health(server, Health::Silent);
-        server.abandon();
+        if self.spread.is_pausing() {
+            server.went_silent.notify_waiters();
+        } else {
+            server.abandon();
+        }
         // One silent server may be dead. If all are silent, no haste finds a better one.
         if self.are_lost() {
             self.dialer.record_delay(waited);

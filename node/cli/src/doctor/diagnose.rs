@@ -46,6 +46,7 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         feature_level::short_sessions,
         feature_level::definitions,
         agents::silent_hosts,
+        agents::overload,
         agents::old_agents,
         agents::host_problems,
         login::audiences,

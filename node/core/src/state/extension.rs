@@ -1,4 +1,4 @@
-//! Extensions of deadlines after an outage.
+//! Extensions of deadlines after an outage, and of the hosts' leases during an overload.
 //!
 //! Cluster time stands still while no write is possible, so each holder of a lease, a TTL check or a
 //! heartbeat keeps the time that it had left. That may be too little to reconnect. So the leader renews on
@@ -47,12 +47,35 @@ impl State {
     /// Returns the next extensions after an outage that ended at `now`. They take at most `bytes_max`, unless
     /// there is only one. No pulse may be applied between two batches, because it reorders the deadlines.
     pub fn extensions(&self, now: Time, from: &ExtensionCursor, bytes_max: u64) -> ExtensionBatch {
-        let soon = now.after(RECONNECT_TIME);
+        // An empty window gives each of a host's rows its full TTL.
+        self.extensions_before(now.after(RECONNECT_TIME), from, bytes_max, |key| self.extension(key, Ttl(0)))
+    }
+
+    /// Returns the next extensions for hosts whose leases or windows end before `soon`.
+    pub fn host_extensions(&self, soon: Time, from: &ExtensionCursor, bytes_max: u64) -> ExtensionBatch {
+        self.extensions_before(soon, from, bytes_max, |key| {
+            let is_of_host = matches!(key, DeadlineKey::HostTiming(_))
+                || matches!(key, DeadlineKey::CheckTtl(check) if self.is_host_lease(check));
+            is_of_host.then(|| self.extension(key, limits::HOST_TIMING_WINDOW_MAX))?
+        })
+    }
+
+    /// Extensions of the deadlines that are before `soon`, weren't extended yet, and have a `renewal`.
+    fn extensions_before(
+        &self,
+        soon: Time,
+        from: &ExtensionCursor,
+        bytes_max: u64,
+        renewal: impl Fn(&DeadlineKey) -> Option<Renewal>,
+    ) -> ExtensionBatch {
+        let is_open = |key: &&DeadlineKey| {
+            self.deadlines.get(key).is_some_and(|at| at < soon) && !self.deadlines.is_extended(key)
+        };
         let positions = self.deadlines.queued_after(from.after.as_ref()).take_while(|(at, _)| *at < soon);
         let (mut renewals, mut bytes) = (Vec::new(), 0);
         let mut last: Option<&(Time, DeadlineKey)> = None;
         for (examined, position) in positions.enumerate() {
-            let request = self.extension(&position.1, soon);
+            let request = Some(&position.1).filter(is_open).and_then(&renewal).map(as_extension);
             bytes += request.as_ref().map_or(0, |it| codec::encoded_len(&(&it.authorization, &it.renewal)));
             if examined == limits::ENTRY_RENEWALS_MAX || (bytes > bytes_max && !renewals.is_empty()) {
                 return ExtensionBatch { renewals, next: Some(ExtensionCursor { after: last.cloned() }) };
@@ -63,12 +86,9 @@ impl State {
         ExtensionBatch { renewals, next: None }
     }
 
-    /// Extension of a deadline that is before `soon`, has a holder, and wasn't extended yet.
-    fn extension(&self, key: &DeadlineKey, soon: Time) -> Option<RenewalRequest> {
-        if self.deadlines.get(key)? >= soon || self.deadlines.is_extended(key) {
-            return None;
-        }
-        let renewal = match key {
+    /// Renewal that extends a deadline, if that has a holder. A host that times its rows gets this `window`.
+    fn extension(&self, key: &DeadlineKey, window: Ttl) -> Option<Renewal> {
+        Some(match key {
             DeadlineKey::Lease(id) => self.leases.holds(*id).then_some(Renewal::Lease(*id))?,
             DeadlineKey::CheckTtl(check) => {
                 let row = self.health.check(check)?;
@@ -78,11 +98,10 @@ impl State {
                 let content = self.catalog.instance(instance)?.content;
                 Renewal::Instance { instance: instance.clone(), content }
             }
-            // An empty window gives each of the host's rows its full TTL.
             DeadlineKey::HostTiming(node) => Renewal::HostTiming {
                 lease: self.host_lease(node)?.key(),
                 content: None,
-                window: Ttl(0),
+                window,
                 stamp: self.deadlines.get(key)?,
             },
             DeadlineKey::Critical(_)
@@ -94,13 +113,10 @@ impl State {
             | DeadlineKey::Hold
             | DeadlineKey::CaRoot(_)
             | DeadlineKey::UserToken(_) => return None,
-        };
-        let author =
-            RequestAuthor { principal: PRINCIPAL.into(), ..RequestAuthor::new(Dialect::Internal, None) };
-        Some(RenewalRequest { authorization: Authorization::from(author), renewal })
+        })
     }
 
-    /// Applies a renewal that the leader made after an outage, and records that.
+    /// Applies a renewal that the leader has made, and records that.
     pub(super) fn apply_extension(&mut self, renewal: &Renewal) -> Renewed {
         let key = match renewal {
             Renewal::Lease(id) | Renewal::DoubledLease(id) => DeadlineKey::Lease(*id),
@@ -124,6 +140,11 @@ impl State {
         }
         renewed
     }
+}
+
+fn as_extension(renewal: Renewal) -> RenewalRequest {
+    let author = RequestAuthor { principal: PRINCIPAL.into(), ..RequestAuthor::new(Dialect::Internal, None) };
+    RenewalRequest { authorization: Authorization::from(author), renewal }
 }
 
 /// True for the author of extensions. No client is `is_cluster`.

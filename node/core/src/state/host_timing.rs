@@ -154,7 +154,7 @@ impl State {
         self.heartbeats.contains(instance)
     }
 
-    fn is_host_lease(&self, key: &CheckKey) -> bool {
+    pub(super) fn is_host_lease(&self, key: &CheckKey) -> bool {
         self.health.check(key).is_some_and(|check| check.is_host_lease())
     }
 

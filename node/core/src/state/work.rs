@@ -62,6 +62,7 @@ impl State {
             }
             Command::Registration(detailed) => &detailed.register.node,
             Command::PartialRegistration(partial) => &partial.registration.register.node,
+            Command::HostTiming(timing) => &timing.lease.node,
             _ => return Work(0),
         };
         let sessions = self.leases.count_on_node(&self.resolve_node(node));

@@ -186,12 +186,17 @@ impl Script {
         lines.join("\n")
     }
 
-    /// `extend [bytes=N]`: applies the extensions after an outage, in entries of at most N bytes.
+    /// `extend [bytes=N] [hosts=yes]`: applies the extensions after an outage, in entries of at most N bytes. With
+    /// `hosts`, applies those of an overload for the next two seconds.
     fn extend(&mut self, args: &mut ArgumentConsumer<'_>) -> CommandOutput {
         let bytes_max = args.take_key("bytes").map_or(Ok(u64::MAX), str::parse)?;
+        let hosts_until = args.take_key("hosts").map(|_| self.now.after(spine_core::Ttl::seconds(2)));
         let (mut cursor, mut output) = (Some(spine_core::ExtensionCursor::default()), String::new());
         while let Some(from) = cursor {
-            let batch = self.state.extensions(self.now, &from, bytes_max);
+            let batch = match hosts_until {
+                Some(soon) => self.state.host_extensions(soon, &from, bytes_max),
+                None => self.state.extensions(self.now, &from, bytes_max),
+            };
             if !batch.renewals.is_empty() {
                 let _ = writeln!(output, "{}", self.renew(batch.renewals));
             }

@@ -60,6 +60,7 @@ impl ConditionApi for ConditionService {
                 ids: condition.seal_keys().ids().map(ToString::to_string).collect(),
             }),
             memory_limit: Some(condition.memory.limit().0),
+            overloaded_ms: condition.overloaded_ago().map(millis),
         }))
     }
 }
@@ -129,6 +130,10 @@ impl ConditionPoller {
             Some(limit) => self.condition.peer_memory.lock().insert(id, MemoryLimit(limit)),
             None => self.condition.peer_memory.lock().remove(&id),
         };
+        if let Some(ago) = answer.overloaded_ms {
+            let mut newest = self.condition.peer_overloaded_at.lock();
+            *newest = clock.monotonic().checked_sub(Duration::from_millis(ago)).max(*newest);
+        }
         let seal_keys = answer.seal_keys.as_ref();
         let seal_keys = seal_keys.map(|keys| keys.ids.iter().map(|id| KeyId::from_text(id)).collect());
         let wall = WallTime(answer.wall_ms);
@@ -214,6 +219,7 @@ mod tests {
         let request = RootKeyRequest { key: [7; 32], replaces: Index(3) };
         let answer = proto::AskResponse {
             memory_limit: None,
+            overloaded_ms: None,
             wall_ms: 10_500,
             log: Some(pace_message(Pace { writes: 3, median: Duration::from_millis(2), ..Pace::default() })),
             stepped_aside_ms: Some(1_000),
@@ -250,6 +256,7 @@ mod tests {
         use prost::Message;
         let longest = proto::AskResponse {
             memory_limit: Some(u64::MAX),
+            overloaded_ms: Some(u64::MAX),
             wall_ms: u64::MAX,
             log: Some(pace_message(Pace {
                 writes: u32::MAX,

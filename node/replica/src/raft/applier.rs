@@ -297,6 +297,7 @@ fn steps(state: &State, entry: &Entry) -> Option<u64> {
                 | Command::PartialRegistration(_)
                 | Command::Deregister(_)
                 | Command::CheckUpdate(_)
+                | Command::HostTiming(_)
         );
         if !is_frequent || steps > SHORT_APPLY_STEPS_MAX {
             return None;

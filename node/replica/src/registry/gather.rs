@@ -135,35 +135,48 @@ impl Gathering {
     }
 }
 
-/// Time for which a write may wait for those of other hosts. `None` if it waits for none.
-pub(super) fn host_delay(state: &State, write: Write<'_>) -> Option<Duration> {
-    if state.catalog().node_count() < MANY_NODES {
-        return None;
-    }
-    let (key, is_renewal) = match write {
+/// Returns true for a large fleet. Each node counts as a host.
+pub(crate) fn has_many_hosts(state: &State) -> bool {
+    state.catalog().node_count() >= MANY_NODES
+}
+
+/// Returns true if a write renews the lease of a host.
+pub(super) fn renews_host(state: &State, write: Write<'_>) -> bool {
+    let is_lease = |(key, _)| state.health().check(&key).is_some_and(|check| check.details.host_lease);
+    reported_check(write).is_some_and(is_lease)
+}
+
+/// Check to which a write reports, and whether it is a renewal.
+fn reported_check(write: Write<'_>) -> Option<(CheckKey, bool)> {
+    match write {
         Write::Renewal(
             Renewal::Check { check, .. }
             | Renewal::HostCheck { check, .. }
             | Renewal::HostTiming { lease: check, .. },
-        ) => (check, true),
-        Write::Command(Command::HostTiming(timing)) => (&timing.lease, false),
+        ) => Some((check.clone(), true)),
+        Write::Command(Command::HostTiming(timing)) => Some((timing.lease.clone(), false)),
         Write::Command(Command::CheckUpdate(update)) => {
-            (&CheckKey { node: update.node.clone(), id: update.check.clone() }, false)
+            Some((CheckKey { node: update.node.clone(), id: update.check.clone() }, false))
         }
-        Write::Renewal(_) | Write::Command(_) => return None,
-    };
+        Write::Renewal(_) | Write::Command(_) => None,
+    }
+}
+
+/// Time for which a write may wait for those of other hosts. `None` if it waits for none.
+pub(super) fn host_delay(state: &State, write: Write<'_>) -> Option<Duration> {
+    let (key, is_renewal) = &has_many_hosts(state).then(|| reported_check(write))??;
     let is_lease = state.health().check(key)?.details.host_lease;
     if state.check_deadline(key).is_some_and(|deadline| deadline.since(state.time()) < DEADLINE_MARGIN) {
         return None;
     }
-    if is_lease && is_renewal {
+    if is_lease && *is_renewal {
         return Some(HOST_LEASE_DELAY);
     }
     state.is_host(&key.node).then_some(HOST_REPORT_DELAY)
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use spine_core::{
         CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Entry, ExistingChecks, LeaseId,
         NodeDefinition, NodeName, RULES_KNOWN, Register, Registration, Request, Scope, Status, Thresholds,
@@ -172,13 +185,13 @@ mod tests {
 
     use super::*;
 
-    fn apply(state: &mut State, time: u64, command: Command) {
+    pub(crate) fn apply(state: &mut State, time: u64, command: Command) {
         let entry = Entry { time: Time(time), wall: WallTime(0), requests: vec![Request::internal(command)] };
         state.apply(&entry).applied.remove(0).result.unwrap();
     }
 
     /// Registers a node with two TTL checks of 30 s, of which `lease` may be a host's lease.
-    fn add_node(state: &mut State, name: &str, is_host: bool) {
+    pub(crate) fn add_node(state: &mut State, name: &str, is_host: bool) {
         let checks = [("lease", is_host), ("disk", false)].map(|(id, is_lease)| {
             let mut details = CheckDetails::default();
             details.host_lease = is_lease;

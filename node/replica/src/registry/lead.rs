@@ -17,6 +17,7 @@ use super::{
     ask::{Pending, PendingRenewal, PendingRequest, TURN_EVERY, WaitingClient, outcome_unknown, put_back},
     batcher::{Batcher, SentCommands},
     clock::Lag,
+    host_extension::HostExtensions,
     intake::BatchSize,
     numbers::{self, CommandFate, RequestNumbering},
     outage::{Delays, OutageClock},
@@ -56,6 +57,8 @@ enum EntryKind {
     Renewals(usize),
     /// Renewals by the leader after an outage.
     Extensions,
+    /// Renewals by the leader during an overload.
+    HostExtensions,
     Duty,
     /// A timestamp alone, or the opening of a session.
     Other,
@@ -89,6 +92,7 @@ pub(super) struct LeaderWriter {
     clock: Arc<dyn Clock>,
     condition: Arc<PeerStatus>,
     time: OutageClock,
+    host_extensions: HostExtensions,
     lag: Lag,
     duties: Duties,
     heard: LastContacts,
@@ -128,6 +132,7 @@ impl LeaderWriter {
             clock: submitter.clock.clone(),
             condition: submitter.condition.clone(),
             time,
+            host_extensions: HostExtensions::default(),
             lag: Lag::default(),
             duties: Duties::new(node, policy, now),
             heard: LastContacts::new(),
@@ -178,6 +183,7 @@ impl LeaderWriter {
             self.send_commands(&mut batcher, numbering).await;
             self.do_duties(&mut batcher).await;
             self.send_extensions(&batcher).await;
+            self.send_host_extensions(&batcher).await;
             if batcher.queue.is_done() && self.in_flight == 0 {
                 return StopReason::Drained;
             }
@@ -332,6 +338,17 @@ impl LeaderWriter {
         }
     }
 
+    async fn send_host_extensions(&mut self, batcher: &Batcher<'_>) {
+        if batcher.is_paused() {
+            return;
+        }
+        let (now, bytes_max) = (self.time.stamp(), self.admission.request_bytes_max);
+        if let Some(renewals) = self.host_extensions.due(&self.hub.newest(), now, bytes_max) {
+            let request = Request::internal(Command::Renew(renewals));
+            self.propose(EntryKind::HostExtensions, vec![request], |_, _| {}).await;
+        }
+    }
+
     /// Updates cluster time and sends it to the followers.
     fn update_time(&mut self) -> Duration {
         let now = self.clock.monotonic();
@@ -358,6 +375,7 @@ impl LeaderWriter {
         self.members = self.consensus.member_names();
         self.releases = self.condition.releases(self.node);
         self.root_key = self.requested_root_key();
+        self.host_extensions.set_overloaded(self.condition.has_host_overload(&self.hub.newest()));
         self.refresh_memory();
     }
 
@@ -396,7 +414,9 @@ impl LeaderWriter {
             wall: self.clock.wall(),
             now,
             renewal_batches: batcher.renewal_batches(),
-            lags: self.lag.is_over() || self.time.defers(deadline),
+            lags: self.lag.is_over()
+                || self.time.defers(deadline)
+                || self.host_extensions.defers(self.time.stamp()),
             heard: &self.heard,
             members: &self.members,
             releases: &self.releases,
@@ -476,6 +496,7 @@ impl LeaderWriter {
                 self.duties.renewals_applied();
             }
             EntryKind::Extensions => self.time.extensions_landed(landed.refused),
+            EntryKind::HostExtensions => self.host_extensions.landed(landed.refused),
             EntryKind::Duty => self.duties.done(),
         }
     }

@@ -151,6 +151,7 @@ impl spine_native::Host for Host {
                 state_fitting: limit.state_capacity(),
                 state_capacity: self.registry.state_capacity(),
             }),
+            host_overload_ms: self.condition.host_overload_ago(&state).map(millis),
             short_sessions,
             short_sessions_total,
             name: status.name.to_string(),

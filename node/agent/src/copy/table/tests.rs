@@ -75,7 +75,7 @@ impl Rig {
         let wall = WallTime((self.now - self.start + self.suspended).as_millis().try_into().unwrap());
         self.table.find(
             &key(service),
-            Lookup { seen: 0, written: self.table.written(), is_watch },
+            Lookup { seen: 0, written: self.table.written(), is_watch, has_waited: false },
             self.now,
             wall,
         )

@@ -1,6 +1,13 @@
 //! Checks of the agents on hosts.
 
+use std::time::Duration;
+
+use spine_core::span;
+
 use super::{ClusterFacts, Finding, some_of};
+
+/// Time for which an overload is shown after its end.
+const OVERLOAD_SHOWN: Duration = Duration::from_mins(10);
 
 /// Names the hosts whose agents don't renew their lease.
 pub(super) fn silent_hosts(facts: &ClusterFacts) -> Vec<Finding> {
@@ -21,6 +28,21 @@ pub(super) fn silent_hosts(facts: &ClusterFacts) -> Vec<Finding> {
         ),
         "start the agents of these hosts, or check their network; deregister the node of a host that is gone",
     )]
+}
+
+/// Names the servers that were too busy to hear the hosts. There is no finding without such a server.
+pub(super) fn overload(facts: &ClusterFacts) -> Vec<Finding> {
+    let overloaded = facts.reached().filter_map(|(name, reached)| {
+        let ago = Duration::from_millis(reached.answer.host_overload_ms?);
+        let measured = format!(
+            "many renewals or handshakes waited over a second, last {} ago; leases of hosts are extended meanwhile, so \
+             a dead host may be noticed one lease later",
+            span(ago)
+        );
+        let remedy = "give the servers more processors or faster disks; `spine overview` names the busiest clients";
+        (ago < OVERLOAD_SHOWN).then(|| Finding::warn("overload", name, measured, remedy))
+    });
+    overloaded.collect()
 }
 
 /// Names the hosts whose agents are recognized by their address. There is no finding without such a host.

@@ -599,6 +599,16 @@ fn problems_of_hosts_are_shown() {
 }
 
 #[test]
+fn an_overload_is_shown_for_ten_minutes() {
+    let mut facts = three();
+    for (server, ago) in facts.servers.iter_mut().zip([Some(4_000), Some(600_000), None]) {
+        server.answer.as_mut().unwrap().answer.host_overload_ms = ago;
+    }
+    let [finding] = &agents::overload(&facts)[..] else { panic!("one server is overloaded") };
+    assert!(finding.measured.contains("last 4 s ago; leases of hosts are extended"), "{}", finding.measured);
+}
+
+#[test]
 fn old_agents_are_named() {
     let mut facts = three();
     answer(|answer| {

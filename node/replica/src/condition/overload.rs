@@ -1,0 +1,65 @@
+//! Finds out whether this server is too busy to hear the hosts in time.
+//!
+//! It counts the renewals of hosts and the TLS handshakes that had to wait long. An election lets many wait, too,
+//! but those end together. So only waits that go on for some seconds are an overload.
+
+use std::{collections::VecDeque, time::Duration};
+
+/// Wait from which a request is late.
+pub(super) const LATE: Duration = Duration::from_secs(1);
+/// Seconds for which a late request counts.
+const COUNTED_SECONDS: u64 = 10;
+/// Number of late requests that are an overload, and the seconds over which they must be spread.
+const LATE_REQUESTS_MIN: u32 = 64;
+const SPREAD_SECONDS_MIN: u64 = 3;
+
+/// Recent late requests of one server.
+#[derive(Debug, Default)]
+pub(super) struct LateRequests {
+    /// Seconds of the monotonic clock, each with the number of those that ended in it.
+    counts: VecDeque<(u64, u32)>,
+    overloaded_at: Option<Duration>,
+}
+
+impl LateRequests {
+    /// Records that a late request has ended.
+    pub(super) fn record(&mut self, now: Duration) {
+        let second = now.as_secs();
+        self.counts.retain(|(at, _)| at + COUNTED_SECONDS > second);
+        match self.counts.back_mut() {
+            Some((at, count)) if *at >= second => *count += 1,
+            Some(_) | None => self.counts.push_back((second, 1)),
+        }
+        let total: u32 = self.counts.iter().map(|(_, count)| count).sum();
+        if total >= LATE_REQUESTS_MIN && self.counts[0].0 + SPREAD_SECONDS_MIN <= second {
+            self.overloaded_at = Some(now);
+        }
+    }
+
+    /// Time of the last late request that was part of an overload.
+    pub(super) fn overloaded_at(&self) -> Option<Duration> {
+        self.overloaded_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_many_late_requests_over_several_seconds_are_an_overload() {
+        let overloaded_at = |bursts: &[(u64, u32)]| {
+            let mut late = LateRequests::default();
+            for (second, count) in bursts {
+                (0..*count).for_each(|_| late.record(Duration::from_secs(*second)));
+            }
+            late.overloaded_at().map(|at| at.as_secs())
+        };
+        let trickle: Vec<_> = (0..100).map(|second| (second, 6)).collect();
+        assert_eq!(overloaded_at(&trickle), None);
+        assert_eq!(overloaded_at(&[(5, 2_000), (6, 500)]), None, "an election");
+        assert_eq!(overloaded_at(&[(5, 2_000), (15, 2_000)]), None, "two elections");
+        assert_eq!(overloaded_at(&[(5, 32), (8, 32)]), Some(8));
+        assert_eq!(overloaded_at(&[(5, 32), (8, 32), (60, 1)]), Some(8));
+    }
+}
