@@ -100,7 +100,8 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         };
         drop(sending);
         let is_done = outcome == Renewal::Done;
-        lease.has_failed = matches!(outcome, Renewal::Failed(_));
+        let is_one_of_many = matches!(outcome, Renewal::Busy(_)) && host.servers.is_large_fleet();
+        lease.has_failed = matches!(outcome, Renewal::Failed(_) | Renewal::Busy(_)) && !is_one_of_many;
         let pause = match outcome {
             Renewal::Done => {
                 lease.boot.record().await;
@@ -123,11 +124,16 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
                 lease.report(Presence::Refused { status, reason });
                 REFUSED_DELAY.min(duration / 3)
             }
-            Renewal::Failed(reason) => {
+            Renewal::Failed(reason) | Renewal::Busy(reason) => {
                 // The watchdog has logged the reason of each server. Here they would differ at each attempt.
                 let reason = if host.servers.are_lost() { "no server answers".to_owned() } else { reason };
                 waiting.because("the agent waits, because it can't renew the lease of this host", reason);
-                host.servers.unhurried(RETRY_DELAY).min(duration / 10)
+                // Its turn comes when its lease is about to end, however often it asks.
+                if is_one_of_many {
+                    duration / 3
+                } else {
+                    host.servers.unhurried(RETRY_DELAY).min(duration / 10)
+                }
             }
         };
         tokio::select! {
@@ -154,7 +160,7 @@ struct Lease<'a> {
     lasts_until: Instant,
     /// Failures of [`Self::send_pending_changes`] since the last renewal.
     failed_syncs: u32,
-    /// True if the last renewal got no decision.
+    /// True if the last renewal got no decision, for another reason than the load of a large fleet.
     has_failed: bool,
 }
 
@@ -183,11 +189,10 @@ impl Lease<'_> {
         self.host.servers.unhurried(ANSWER_TIME.min(self.duration / 4)).min(self.duration / 2)
     }
 
-    /// In a large fleet a renewal stays with its server, unless one has failed at a server that isn't slow.
+    /// In a large fleet a renewal stays with its server, until failures have left it a third of the lease.
     fn lane(&self) -> Lane {
-        let servers = &self.host.servers;
-        let may_wait = servers.is_large_fleet() && (!self.has_failed || servers.may_be_overloaded());
-        if may_wait { Lane::Background } else { Lane::Agent }
+        let is_urgent = self.has_failed && Instant::now() + self.duration / 3 >= self.lasts_until;
+        if self.host.servers.is_large_fleet() && !is_urgent { Lane::Background } else { Lane::Agent }
     }
 
     async fn renew(&mut self) -> Renewal {
@@ -299,12 +304,15 @@ enum Renewal {
     Refused(StatusCode, String),
     /// No server has answered, or there is no leader. The renewal is sent again.
     Failed(String),
+    /// A server has too much to do. The renewal is sent again.
+    Busy(String),
 }
 
 fn renewal_outcome(answer: &Result<Answer, NoAnswer>) -> Renewal {
     match answer {
         Ok(answer) if answer.status.is_success() => Renewal::Done,
         Ok(answer) if answer.status == StatusCode::NOT_FOUND => Renewal::Missing,
+        Ok(answer) if answer.status == StatusCode::TOO_MANY_REQUESTS => Renewal::Busy(answer.text()),
         Ok(answer) if answer.is_transient_failure() => Renewal::Failed(answer.text()),
         Ok(answer) => Renewal::Refused(answer.status, answer.text()),
         Err(error) => Renewal::Failed(error.to_string()),
@@ -378,7 +386,7 @@ mod tests {
             (400, refused(400)),
             (403, refused(403)),
             (501, refused(501)),
-            (429, Renewal::Failed(String::new())),
+            (429, Renewal::Busy(String::new())),
             (500, Renewal::Failed(String::new())),
         ];
         for (status, expected) in cases {

@@ -15,7 +15,7 @@ use spine_core::{Check, CheckId, CheckKind, Index, Status, Ttl};
 use spine_replica::probe::OUTPUT_REPORT_INTERVAL;
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
@@ -249,7 +249,7 @@ impl Entry {
 /// Reports results while the host is registered, until it is dropped.
 pub(super) async fn run(host: Arc<Host>) {
     let mut catalog = host.catalog.subscribe();
-    let mut waiting = Waiting::default();
+    let (mut waiting, mut failures) = (Waiting::default(), 0);
     if let Ok(Some(first)) = catalog.wait_for(Option::is_some).await.map(|first| first.clone()) {
         host.results.adopt(&first);
     }
@@ -259,7 +259,7 @@ pub(super) async fn run(host: Arc<Host>) {
             if can_report { host.results.due(&reported_rows(&host), Instant::now()) } else { Vec::new() };
         let sent =
             stream::iter(due).map(async |(row, result)| (send(&host, &row, &result).await, row, result));
-        let mut sent = sent.buffer_unordered(CONCURRENT_REPORTS);
+        let (mut sent, mut is_overloaded) = (sent.buffer_unordered(CONCURRENT_REPORTS), false);
         while let Some((answer, row, result)) = sent.next().await {
             let is_accepted = answer.as_ref().is_ok_and(|answer| answer.status.is_success());
             host.results.record_attempt(&row, &result, is_accepted);
@@ -268,11 +268,19 @@ pub(super) async fn run(host: Arc<Host>) {
                     waiting.because("can't report the status of a check", answer.text());
                 }
                 // The check has another definition now, or it is gone. The next catalog will say so.
-                Ok(answer) if !answer.is_transient_failure() => {}
+                Ok(answer) if !answer.is_transient_failure() => failures = 0,
+                Ok(answer) if answer.status == http::StatusCode::TOO_MANY_REQUESTS => {
+                    is_overloaded = true;
+                    break;
+                }
                 Ok(_) | Err(_) => break,
             }
         }
         drop(sent);
+        if is_overloaded {
+            failures += 1;
+            sleep(host.servers.retry_delay(failures)).await;
+        }
         let (known, now) = (host.known_catalog(), Instant::now());
         // Nothing wakes this task when a server returns, or when the offers change.
         let next = if can_report && known.is_complete {
@@ -364,6 +372,19 @@ mod tests {
         results.record_attempt(&row, &revived[0].1, true);
         advance(RETRY_DELAY).await;
         assert_eq!(due(Status::Passing), 0, "another way of reporting isn't fought");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_result_that_the_catalog_has_needs_no_look_until_it_is_old() {
+        let check = r#"{"Name": "c", "TTL": "10s"}"#;
+        let (id, results, now) = (CheckId::parse("c").unwrap(), CheckResults::default(), Instant::now());
+        let pause = |status| results.next_look(&catalog(check, status), now) - now;
+        assert_eq!(pause(Status::Passing), IDLE_TIME);
+        results.set(id.clone(), CheckResult::new(Status::Passing, "ok".into(), now), true);
+        assert_eq!(pause(Status::Passing), Duration::from_secs(10) + ANSWER_TIME);
+        assert_eq!(pause(Status::Critical), RETRY_DELAY);
+        results.mark_unsent(&id);
+        assert_eq!(pause(Status::Passing), RETRY_DELAY);
     }
 
     #[tokio::test(start_paused = true)]

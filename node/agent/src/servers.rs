@@ -51,7 +51,7 @@ use self::{
     reply::Intake,
     spread::Spread,
 };
-use super::{copy::Copies, disk};
+use super::{copy::Copies, disk, host::RETRY_DELAY};
 
 pub(super) const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 /// Response header of a write that may have been applied.
@@ -61,8 +61,12 @@ pub(super) const X_SPINE_OUTCOME: HeaderName = HeaderName::from_static("x-spine-
 const FILE: &str = "servers.json";
 /// Time within which a closed port refuses a connection.
 const QUICK_FAILURE: Duration = Duration::from_millis(200);
+/// Number of times that the pause before a retry doubles.
+const RETRY_DOUBLINGS_MAX: u32 = 4;
 /// Text of a server without a leader.
 const NO_LEADER: &[u8] = b"No cluster leader";
+/// Text of a server that hasn't got a whole request in time, because it or this host has stalled.
+const BODY_LOST: &[u8] = b"Request body could not be read";
 /// Error for a response that the agent needs whole, and has no room for.
 const TOO_LARGE: &str = "the response is too large for a host agent; ask a server";
 
@@ -195,6 +199,7 @@ impl Answer {
     /// True if the same request may succeed later, without an operator's help.
     pub(super) fn is_transient_failure(&self) -> bool {
         self.status == StatusCode::TOO_MANY_REQUESTS
+            || (self.status == StatusCode::BAD_REQUEST && self.body.starts_with(BODY_LOST))
             || (self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED)
     }
 
@@ -384,6 +389,13 @@ impl Servers {
     /// Length of a timeout or a pause of the agent's own work. It grows while the servers may be overloaded.
     pub(super) fn unhurried(&self, usual: Duration) -> Duration {
         if self.is_large_fleet() { self.dialer.allowed(usual) } else { usual }
+    }
+
+    /// Pause before a call that has failed so many times in a row is sent again. In a large fleet it doubles, because
+    /// a refusal costs an overloaded server half as much as a success.
+    pub(super) fn retry_delay(&self, failures: u32) -> Duration {
+        let doublings = if self.is_large_fleet() { failures.min(RETRY_DOUBLINGS_MAX) } else { 0 };
+        RETRY_DELAY * (1 << doublings)
     }
 
     fn has_health(&self, server: &Arc<Server>, health: Health) -> bool {

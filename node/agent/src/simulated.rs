@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clap::{Args, Command, FromArgMatches};
 use flate2::read::MultiGzDecoder;
 use futures::future::try_join_all;
-use http::{HeaderMap, Request, Uri, header::CONTENT_ENCODING};
+use http::{HeaderMap, Request, StatusCode, Uri, header::CONTENT_ENCODING};
 use spine_consul::{HOST, host::ANSWERED_BY, instances::CopyRequest, offer::HostWrite};
 use spine_core::{CheckId, Endpoint, Status};
 use spine_file::limits::SAVED_FILE_BYTES_MAX;
@@ -115,7 +115,7 @@ impl SimulatedAgent {
         let row = row.ok_or("the host has no such check")?;
         let result = CheckResult::new(status, output.into(), Instant::now());
         let result = result.of_probe(row.definition.kind.clone());
-        answered(|| reports::send(&self.host, &row, &result)).await.map(drop)
+        answered(&self.host, || reports::send(&self.host, &row, &result)).await.map(drop)
     }
 
     /// Waits like a program's blocking query for the instances of a service, in the copy or at a server. With an
@@ -131,7 +131,7 @@ impl SimulatedAgent {
         let read = Read::of(&target, &headers);
         let forward = |read: Read| {
             let request = read.request(headers.clone());
-            async move { answered(|| self.host.send(&request)).await }
+            async move { answered(&self.host, || self.host.send(&request)).await }
         };
         let found = match CopyRead::of(&self.host, &read, &headers, token) {
             Some(local) => local.find(forward).await,
@@ -192,12 +192,20 @@ impl Watched {
 }
 
 /// Repeats a request while no server answers or has a leader. A refusal is an error.
-async fn answered<F: Future<Output = Result<Answer, NoAnswer>>>(send: impl Fn() -> F) -> Outcome<Answer> {
+async fn answered<F: Future<Output = Result<Answer, NoAnswer>>>(
+    host: &Host,
+    send: impl Fn() -> F,
+) -> Outcome<Answer> {
+    let mut failures = 0;
     loop {
         match send().await {
             Ok(answer) if answer.status.is_success() => return Ok(answer),
             Ok(answer) if !answer.is_transient_failure() => {
                 return Err(format!("{}: {}", answer.status, answer.text()).into());
+            }
+            Ok(answer) if answer.status == StatusCode::TOO_MANY_REQUESTS => {
+                failures += 1;
+                sleep(host.servers.retry_delay(failures)).await;
             }
             Ok(_) | Err(_) => sleep(RETRY_DELAY).await,
         }

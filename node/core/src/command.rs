@@ -533,6 +533,16 @@ impl Status {
         }
     }
 
+    /// True if DNS and prepared queries list an instance with this status.
+    #[doc(hidden)]
+    pub const fn is_served(self, only_passing: bool) -> bool {
+        match self {
+            Self::Passing => true,
+            Self::Warning => !only_passing,
+            Self::Critical => false,
+        }
+    }
+
     /// Parses the name of a status.
     pub fn parse(word: &str) -> Option<Self> {
         [Self::Passing, Self::Warning, Self::Critical].into_iter().find(|status| status.as_str() == word)

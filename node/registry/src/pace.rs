@@ -9,6 +9,8 @@ use std::time::Duration;
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(1_500);
 /// Interval of beats above [`MANY_HOSTS`].
 pub const SLOW_BEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// Beats are due at multiples of this time, so that one wake-up of a thread sends many.
+const BEAT_GRID: Duration = Duration::from_millis(50);
 /// Number of hosts above which beats become rarer.
 const MANY_HOSTS: usize = 1_000;
 /// Hosts of one server for each [`SPREAD_STEP`]. A reconnect costs the servers about 2 ms.
@@ -46,6 +48,13 @@ impl Pace {
     pub fn within(self, beat_max: Duration) -> Self {
         Self { beat: if self.beat <= beat_max { self.beat } else { BEAT_INTERVAL }, ..self }
     }
+}
+
+/// Time until the next beat, which is at most `interval`. `now` counts from a moment that all streams share.
+#[must_use]
+pub fn until_next_beat(now: Duration, interval: Duration) -> Duration {
+    let late = u64::try_from(now.as_nanos() % BEAT_GRID.as_nanos()).unwrap_or_default();
+    interval.saturating_sub(Duration::from_nanos(late))
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ mod forwarded;
 mod gather;
 mod governed;
 mod host_extension;
+mod host_turns;
 mod intake;
 mod lead;
 mod numbers;
@@ -65,6 +66,7 @@ use self::{
     enqueue::LastWrite,
     follow::Forwarder,
     governed::{GovernanceAuthorizer, RefusalLog},
+    host_turns::HostTurns,
     intake::Intake,
     lead::ENTRY_OVERHEAD,
     numbers::RequestNumbering,
@@ -123,6 +125,7 @@ pub struct NodeRegistry {
     barrier: ReadBarrier,
     /// Requests that wait for the task that handles writes.
     intake: Arc<Intake>,
+    host_turns: HostTurns,
     last_write: LastWrite,
     ready: watch::Receiver<bool>,
     caught_up: Arc<AtomicBool>,
@@ -232,6 +235,7 @@ impl NodeRegistry {
             barrier,
             consensus,
             intake,
+            host_turns: HostTurns::default(),
             last_write: LastWrite::default(),
             ready,
             caught_up,
@@ -306,7 +310,12 @@ impl NodeRegistry {
         let content_bytes = codec::encoded_len(&content) + ID_BYTES_MAX;
         // Otherwise the request would fit into no message to the leader either.
         admission::check_size(content_bytes, self.settings.entry_bytes_max - ENTRY_OVERHEAD)?;
-        let renews_host = gather::renews_host(&self.hub.newest(), content.write());
+        let began = Instant::now();
+        let of_host = self.host_write(content.write(), &requester);
+        let renews_host = of_host.as_ref().is_some_and(|write| write.is_lease);
+        // A write whose turn comes at its deadline would get an unknown outcome.
+        let turn_by = began + deadline.saturating_duration_since(began) * 2 / 3;
+        let turn = self.take_host_turn(of_host, turn_by).await;
         let envelope = Envelope {
             requester,
             content_bytes,
@@ -315,9 +324,11 @@ impl NodeRegistry {
             received_at: self.hub.newest().index(),
             forwarded: false,
         };
-        let began = Instant::now();
-        let answer = self.submit_retrying_for_jwt_keys(content, envelope).await;
-        let answer = self.last_write.explain(answer, began..deadline, Instant::now());
+        let (answer, end) = match turn {
+            Ok(_turn) => (self.submit_retrying_for_jwt_keys(content, envelope).await, deadline),
+            Err(error) => (Err(error), turn_by),
+        };
+        let answer = self.last_write.explain(answer, began..end, Instant::now());
         // Other failures show an outage, in which cluster time stands still.
         if renews_host && matches!(answer, Ok(_) | Err(Error::Overloaded { .. })) {
             self.condition.record_wait(began.elapsed());

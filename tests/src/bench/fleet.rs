@@ -27,7 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{Pid, Resource, getrlimit, setpriority_process};
 use spine_tests::cluster::{Cluster, SERVERS};
 use tokio::{runtime::Runtime, time::timeout};
 
@@ -52,6 +52,8 @@ type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// Time for the agents' tasks to end. Leases are counted soon afterwards, before they expire.
 const STOPPED_WITHIN: Duration = Duration::from_secs(3);
+/// Niceness at which the servers get only the CPU that the hosts leave.
+const SERVERS_NICENESS: i32 = 10;
 
 /// Runs the steps until one fails, and prints their figures.
 pub(crate) fn measure(arguments: &[&str]) -> BenchResult {
@@ -124,6 +126,7 @@ impl Run {
     }
 
     fn lose_leader(&mut self, hosts: &mut Hosts) -> BenchResult {
+        self.yield_to_hosts()?;
         let leader = self.cluster.leader();
         self.cluster.kill(leader);
         self.measure_changes(hosts, "leader killed", self.plan.lease * 7 / 6)?;
@@ -136,6 +139,7 @@ impl Run {
 
     fn starve(&mut self, hosts: &mut Hosts, cores: f64) -> BenchResult {
         let (phase, duration) = ("half of the CPU", self.plan.starved);
+        self.yield_to_hosts()?;
         let throttle = Throttle::start(self.process_ids().collect(), cores)?;
         // Deliveries may fall behind. They are awaited once the servers have their CPU back.
         self.measure(hosts, phase, duration, async |hosts| {
@@ -146,6 +150,18 @@ impl Run {
         // A lease that no renewal has reached meanwhile ends within this time.
         self.measure_changes(hosts, "CPU is back", self.plan.lease.min(duration))?;
         self.count_leases("CPU is back");
+        Ok(())
+    }
+
+    /// Lowers the priority of the servers. Real hosts have processors of their own, so a busy cluster doesn't slow them.
+    fn yield_to_hosts(&self) -> BenchResult {
+        for process in self.process_ids() {
+            for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
+                let id = thread?.file_name().to_str().and_then(|id| Pid::from_raw(id.parse().ok()?));
+                // A thread may just have ended.
+                let _ = setpriority_process(Some(id.ok_or("a thread has no id")?), SERVERS_NICENESS);
+            }
+        }
         Ok(())
     }
 

@@ -48,6 +48,8 @@ const TICK: Duration = Duration::from_millis(1_250);
 const PING_TIME: Duration = Duration::from_millis(1_500);
 /// Shortest interval, however many requests fail.
 const TICK_MIN: Duration = Duration::from_millis(200);
+/// Interval of the requests in a large fleet, while no server is ready.
+const OUTAGE_TICK: Duration = Duration::from_secs(4);
 /// Interval in which a host of a large fleet asks for the spread of reconnects, which the feed doesn't carry.
 const PACE_INTERVAL: Duration = Duration::from_mins(3);
 /// Interval in which servers that have failed are asked.
@@ -127,7 +129,9 @@ impl Servers {
             if !is_same(self.best().as_ref(), last_best.as_ref()) {
                 continue;
             }
-            sleep_until(began + TICK_MIN).await;
+            // Without a ready server, each host asks all of them in each round.
+            let is_crowded = self.is_large_fleet() && self.best_health() != Health::Ready;
+            sleep_until(began + if is_crowded { OUTAGE_TICK } else { TICK_MIN }).await;
             let has_only_beats =
                 matches!(&used[..], [only] if readers.reads(only) && !only.has_rare_beats.load(Relaxed));
             let next_round = async {

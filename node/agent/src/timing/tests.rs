@@ -62,6 +62,10 @@ struct Play {
     faulty: Option<u64>,
     overtaken: u64,
     forwarded: usize,
+    /// True in a large fleet.
+    postpones: bool,
+    /// Time of the last postponed report that no response has followed.
+    postponed: Option<u64>,
 }
 
 fn key(id: &str) -> CheckKey {
@@ -89,6 +93,8 @@ impl Play {
             faulty: None,
             overtaken: 0,
             forwarded: 0,
+            postpones: false,
+            postponed: None,
         };
         let check = |id: &str, ttl: u64, is_lease| {
             let offer = CheckOffer::decode(format!(r#"{{"Name": "{id}", "TTL": "{ttl}ms"}}"#).as_bytes());
@@ -127,6 +133,7 @@ impl Play {
             }
             if fault == Fault::Restarts && self.now.is_multiple_of(7_000) {
                 (self.timing, self.arriving, self.is_acknowledged) = (Timing::default(), None, false);
+                self.postponed = None;
             }
             if let Some((_, request)) = self.kept.take_if(|(at, _)| *at <= self.now) {
                 self.serve(&request);
@@ -163,6 +170,9 @@ impl Play {
             self.apply(Command::CheckUpdate(update));
         } else if fault == Fault::Paused {
             return;
+        } else if self.postpones && self.timing.postpone(&request, Index(0), now) {
+            self.postponed = Some(self.now);
+            return;
         } else if !self.timing.answer(&request, Index(0), now) {
             self.forwarded += 1;
             if fault != Fault::Cut {
@@ -197,7 +207,8 @@ impl Play {
             }
         }
         if let Some((_, pending, response)) = self.arriving.take_if(|(at, ..)| *at <= self.now) {
-            self.timing.end_renewal(&pending, Some(&response));
+            let is_carried = self.timing.end_renewal(&pending, Some(&response)).is_empty();
+            self.answered = self.answered.max(self.postponed.take().filter(|_| is_carried));
             self.is_acknowledged = true;
         }
     }
@@ -234,18 +245,19 @@ impl Play {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 400, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn no_answered_report_ends_early_and_a_dead_program_fails_in_time(
         ttl in select(&[10_000, 12_000, 30_000][..]),
+        postpones: bool,
         phases in prop::collection::vec((
             select(&[Fault::None, Fault::None, Fault::None, Fault::Cut, Fault::Deaf, Fault::Slow, Fault::Hung, Fault::Paused, Fault::Restarts][..]),
             select(&[Program::Repeats, Program::Repeats, Program::Repeats, Program::ChangesOutput, Program::UsesBoth, Program::UsesServer, Program::Dead, Program::Dead][..]),
             select(&[2, 7, 13, 24, 80][..]),
         ), 1..10),
     ) {
-        let mut play = Play::new(ttl);
+        let mut play = Play { postpones, ..Play::new(ttl) };
         play.run(Fault::None, Program::Repeats, 25);
         for (fault, program, seconds) in phases {
             play.run(fault, program, seconds);
@@ -263,6 +275,33 @@ fn repeats_reach_no_server_until_the_window_of_a_cut_off_agent_ends() {
     assert_eq!(play.forwarded, 0);
     play.run(Fault::Cut, Program::Repeats, 3);
     assert_eq!(play.forwarded, 1);
+}
+
+#[test]
+fn in_a_large_fleet_one_late_renewal_carries_the_reports() {
+    let mut play = Play { postpones: true, ..Play::new(30_000) };
+    play.run(Fault::None, Program::Repeats, 20);
+    play.forwarded = 0;
+    play.run(Fault::Cut, Program::Repeats, 40);
+    assert!(play.postponed.is_some());
+    play.run(Fault::None, Program::Repeats, 60);
+    assert_eq!((play.forwarded, play.postponed, play.answered), (0, None, Some(play.now)));
+}
+
+#[test]
+fn a_postponed_report_is_sent_if_the_renewal_does_not_carry_it() {
+    let (now, request) = (start(), [repeat("c", "", 1)]);
+    let late = Moment { monotonic: now.monotonic + Duration::from_millis(WINDOW), ..now };
+    let timed = vec![Some(RowTiming { changed: Index(0), ttl: Some(Ttl::seconds(30)) })];
+    for (is_applied, rows) in [(true, vec![None]), (false, Vec::new())] {
+        let mut timing = renewed(&request, now, |response| response.rows.clone_from(&timed));
+        assert!(!timing.postpone(&request[0], Index(0), now) && timing.postpone(&request[0], Index(0), late));
+        assert_eq!(timing.next_renewal(now.monotonic), Some(now.monotonic + RENEWAL_PAUSE));
+        let pending = timing.begin_renewal(LEASE, now);
+        let response = TimingResponse { is_applied, rows, ..vouching(&pending.request) };
+        assert_eq!(timing.end_renewal(&pending, Some(&response)), [request[0].row.clone()]);
+        assert!(!timing.postpone(&request[0], Index(0), late));
+    }
 }
 
 /// Response of servers at which nothing has ever changed.

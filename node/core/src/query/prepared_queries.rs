@@ -6,7 +6,6 @@ use super::{Answer, Endpoint, HoldsChecks, Query, ServiceHealth, VisitChecks};
 use crate::{
     access::{Access, Need, Principal, Reader, Reason, Resource},
     catalog::Instance,
-    command::Status,
     event::Topic,
     health::worst,
     id::{NodeName, ServiceName},
@@ -300,13 +299,9 @@ impl QueryTarget {
     fn finds(&self, endpoint: &Endpoint, only_passing: bool) -> bool {
         let counts = |id| !self.ignored_checks.contains(id);
         let checks = endpoint.checks.iter().filter(|check| counts(&check.definition.id));
-        let is_healthy = match worst(checks.map(|check| check.status)) {
-            Status::Passing => true,
-            Status::Warning => !(self.only_passing || only_passing),
-            Status::Critical => false,
-        };
+        let is_healthy = worst(checks.map(|check| check.status)).is_served(self.only_passing || only_passing);
         let service = &endpoint.instance.service;
-        let has_tag = |asked: &str| service.tags.iter().any(|tag| tag.eq_ignore_ascii_case(asked));
+        let has_tag = |asked: &str| service.has_dns_tag(asked);
         is_healthy
             && self.tags.iter().all(|tag| match tag.strip_prefix('!') {
                 Some(unwanted) => !has_tag(unwanted),

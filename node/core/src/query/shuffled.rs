@@ -46,8 +46,7 @@ impl ShuffledInstances {
     }
 
     fn has_tag(&self, instance: &Instance) -> bool {
-        let tags = &instance.service.tags;
-        self.tag.as_ref().is_none_or(|tag| tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
+        self.tag.as_ref().is_none_or(|tag| instance.service.has_dns_tag(tag))
     }
 }
 

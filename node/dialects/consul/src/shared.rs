@@ -160,7 +160,7 @@ impl SharedResponse {
         queue: Option<&WorkQueue>,
         client: &Client,
         was_woken: bool,
-    ) -> Result<(Option<Turn>, Claim<'_>), Error> {
+    ) -> Result<(Option<Turn>, RightToMake<'_>), Error> {
         loop {
             let turn = match queue {
                 Some(queue) if was_woken => Some(queue.turn(client).await),
@@ -168,7 +168,7 @@ impl SharedResponse {
                 None => None,
             };
             if self.is_claimed.send_if_modified(|is_claimed| !std::mem::replace(is_claimed, true)) {
-                return Ok((turn, Claim(self)));
+                return Ok((turn, RightToMake(self)));
             }
             drop(turn);
             let _ = self.is_claimed.subscribe().wait_for(|is_claimed| !is_claimed).await;
@@ -182,9 +182,9 @@ impl SharedResponse {
 }
 
 /// Right to make a shared response.
-struct Claim<'a>(&'a SharedResponse);
+struct RightToMake<'a>(&'a SharedResponse);
 
-impl Drop for Claim<'_> {
+impl Drop for RightToMake<'_> {
     fn drop(&mut self) {
         self.0.is_claimed.send_replace(false);
     }

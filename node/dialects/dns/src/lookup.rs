@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 use hickory_proto::rr::{Name, RData, Record, RecordType, rdata::CNAME};
 use spine_core::{
     AddressHolder, AddressHolders, Endpoint, ExecutePreparedQuery, ExecutionPage, HasOnlyIpv4, Members, Node,
-    NodeName, NodeServices, ServiceName, ShuffledInstances, ShuffledPage, Status, Ttl, member::MemberStatus,
+    NodeName, NodeServices, ServiceName, ShuffledInstances, ShuffledPage, Ttl, member::MemberStatus,
 };
 use spine_registry::{registry::Error, view::View};
 
@@ -252,7 +252,10 @@ impl<S: Instances> Lookup<'_, S> {
             let query =
                 ShuffledInstances { service: service.clone(), tag: tag.clone(), seed: self.order, positions };
             let page = self.view.page(&query)?;
-            let served = page.endpoints.iter().filter(|endpoint| self.is_served(endpoint.status()));
+            let served = page
+                .endpoints
+                .iter()
+                .filter(|endpoint| endpoint.status().is_served(self.settings.only_passing));
             choice.add(served.map(|endpoint| self.item(endpoint, ttl)));
             if !page.has_more || self.is_complete(&choice, name)? {
                 return Ok(choice.found());
@@ -278,14 +281,6 @@ impl<S: Instances> Lookup<'_, S> {
         match self.wanted {
             RecordType::SRV => self.place(endpoint, ttl),
             _ => self.location(endpoint, ttl).map(Item::from),
-        }
-    }
-
-    fn is_served(&self, status: Status) -> bool {
-        match status {
-            Status::Passing => true,
-            Status::Warning => !self.settings.only_passing,
-            Status::Critical => false,
         }
     }
 

@@ -50,6 +50,12 @@ impl AccessControl {
         self.certain_refusal(state, sender, &Demand::AnyWrite).is_none()
     }
 
+    /// False if a request that needs this right would be refused.
+    #[doc(hidden)]
+    pub fn has_right(&self, state: &State, sender: Sender<'_>, need: Need) -> bool {
+        self.certain_refusal(state, sender, &Demand::Right(need)).is_none()
+    }
+
     /// Refusal that a request gets whatever else it contains. It isn't reported.
     pub(super) fn certain_refusal(
         &self,

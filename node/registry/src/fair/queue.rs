@@ -29,7 +29,7 @@ pub struct Cost {
 pub struct FairQueue<T, C = Client> {
     capacity: u64,
     backlogs: BTreeMap<C, Backlog<T>>,
-    by_turn: BTreeMap<Turn, C>,
+    by_turn: BTreeMap<ServicePosition, C>,
     by_size: BTreeMap<Rank, C>,
     /// Work that a client has had if it was always waiting.
     clock: u128,
@@ -57,7 +57,7 @@ struct Waiting<T> {
 
 /// Position in the order of service. Of two items that are due together, the older one goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
+struct ServicePosition {
     due: u128,
     arrival: u64,
 }
@@ -70,8 +70,8 @@ struct Rank {
 }
 
 impl<T> Backlog<T> {
-    fn positions(&self) -> Option<(Turn, Rank)> {
-        let turn = Turn { due: self.due, arrival: self.items.front()?.arrival };
+    fn positions(&self) -> Option<(ServicePosition, Rank)> {
+        let turn = ServicePosition { due: self.due, arrival: self.items.front()?.arrival };
         Some((turn, Rank { size: self.size, arrival: self.items.back()?.arrival }))
     }
 }

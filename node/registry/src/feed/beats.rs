@@ -1,13 +1,11 @@
 //! Beats of one stream: when the next one is due, and what it says.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::{Beat, ClusterFacts, publisher::Progress};
-
-/// Beats are due at multiples of this time, so that one wake-up of a thread sends many.
-const GRID: Duration = Duration::from_millis(50);
+use crate::pace::until_next_beat;
 
 /// State of a stream's beats.
 #[derive(Debug)]
@@ -58,9 +56,7 @@ impl Beats {
         now: Instant,
     ) -> Beat {
         self.complete_sync = self.open_sync.take_if(|_| ends_sync).unwrap_or(self.complete_sync);
-        let late = (now - self.epoch).as_nanos() % GRID.as_nanos();
-        let late = Duration::from_nanos(u64::try_from(late).unwrap_or_default());
-        self.due = now + cluster.beat_interval.saturating_sub(late);
+        self.due = now + until_next_beat(now - self.epoch, cluster.beat_interval);
         self.stated = sent;
         let lag = sent.lag(cluster, now);
         Beat {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use spine_core::{
     Endpoint, Index, Instance, InstanceId, Node, NodeDefinition, NodeDetails, NodeName, Service,
-    ServiceAddress, ServiceDetails, Status, Weights, codec::content_hash,
+    ServiceAddress, ServiceDetails, Weights, codec::content_hash,
 };
 
 /// Tagged addresses from which DNS takes the address of a family.
@@ -15,12 +15,7 @@ const FAMILIES: [&str; 2] = ["lan_ipv4", "lan_ipv6"];
 pub(super) fn shown(endpoint: &Endpoint, tag: Option<&str>, only_passing: bool) -> Option<Endpoint> {
     let Endpoint { node, instance, .. } = endpoint;
     let service = &instance.service;
-    let is_served = match endpoint.status() {
-        Status::Passing => true,
-        Status::Warning => !only_passing,
-        Status::Critical => false,
-    };
-    if !is_served || tag.is_some_and(|tag| !service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))) {
+    if !endpoint.status().is_served(only_passing) || tag.is_some_and(|tag| !service.has_dns_tag(tag)) {
         return None;
     }
     let alias = format!("{:016x}", content_hash(&(&node.name, &service.id, instance.create_index)));

@@ -249,7 +249,7 @@ struct Task {
 }
 
 /// Input of a turn.
-struct Turn {
+struct TurnInput {
     state: Arc<State>,
     cluster: ClusterFacts,
     confirmations: Confirmations,
@@ -308,7 +308,7 @@ impl Task {
         held_rows
     }
 
-    fn begin(&mut self) -> Turn {
+    fn begin(&mut self) -> TurnInput {
         // Read before the state, which then includes what they confirm.
         let confirmations = Confirmations { given: 0, ..*self.feed.confirmations.lock() };
         let state = self.feed.registry.hub().newest();
@@ -329,11 +329,11 @@ impl Task {
             let missing_index = ServiceHealth(ServiceName::least()).head(&state).index;
             has_forgotten = std::mem::replace(&mut self.missing_index, missing_index) != missing_index;
         }
-        Turn { state, cluster, confirmations, events, is_new_history, is_sweep, has_forgotten }
+        TurnInput { state, cluster, confirmations, events, is_new_history, is_sweep, has_forgotten }
     }
 
     /// Changes the lists, and marks their followers. Returns those that must be woken.
-    fn publish(&mut self, turn: Turn, changes: Vec<ListChange>) -> Vec<Arc<Inbox>> {
+    fn publish(&mut self, turn: TurnInput, changes: Vec<ListChange>) -> Vec<Arc<Inbox>> {
         let (feed, now) = (self.feed.clone(), Instant::now());
         let mut woken = Vec::new();
         let mut published = feed.published.write();
@@ -409,7 +409,7 @@ impl Task {
 }
 
 /// Finds the parts of the lists that a turn must read.
-fn outdated(turn: &Turn, lists: &Lists, followers: &mut Followers) -> Outdated {
+fn outdated(turn: &TurnInput, lists: &Lists, followers: &mut Followers) -> Outdated {
     let mut wanted = std::mem::take(&mut followers.wanted);
     let mut outdated = Outdated::default();
     if let Some(events) = &turn.events {

@@ -143,7 +143,7 @@ struct Account {
     /// Part of them whose clients are known.
     holders: [Holders; Use::ALL.len()],
     /// Requests that wait for room. One that has left stays until its turn, or until the queue is cleared.
-    claims: [FairQueue<Claim>; Use::ALL.len()],
+    claims: [FairQueue<WaitingClaim>; Use::ALL.len()],
     /// Number of requests that have begun to wait since the queues were last cleared.
     new_claims: usize,
     /// Number of requests that wait for a change.
@@ -157,7 +157,7 @@ struct Account {
 
 /// Request that waits for room.
 #[derive(Debug)]
-struct Claim {
+struct WaitingClaim {
     client: Client,
     bytes: u64,
     has_priority: bool,
@@ -223,7 +223,7 @@ impl Account {
         bytes <= (pool / by.parts_of_the_rest()).max(by.own_bytes(pool))
     }
 
-    fn add_claim(&mut self, by: Use, claim: Claim) {
+    fn add_claim(&mut self, by: Use, claim: WaitingClaim) {
         self.new_claims += 1;
         // Clearing looks at each request, so not for each new one.
         if 2 * self.new_claims > self.claims.iter().map(FairQueue::len).sum() {
@@ -238,7 +238,7 @@ impl Account {
     }
 
     /// Reserves the bytes of the request whose turn it is, if there is room. Returns it with those of the margin.
-    fn grant(&mut self, by: Use) -> Option<(Claim, u64)> {
+    fn grant(&mut self, by: Use) -> Option<(WaitingClaim, u64)> {
         while self.claims[by as usize].peek()?.granted.is_closed() {
             self.claims[by as usize].pop();
         }
@@ -361,7 +361,7 @@ impl Budget {
                 }
             }
             let (granted, room) = oneshot::channel();
-            account.add_claim(by, Claim { client: client.clone(), bytes, has_priority, granted });
+            account.add_claim(by, WaitingClaim { client: client.clone(), bytes, has_priority, granted });
             room
         };
         // Those behind this request may fit once it has left.

@@ -5,20 +5,27 @@
 use std::{ops::Range, time::Duration};
 
 use parking_lot::Mutex;
-use spine_core::{Command, State, limits::ENTRY_WORK_MAX, work::Work};
+use spine_core::{
+    Command, State,
+    access::{Access, Need, Resource},
+    limits::ENTRY_WORK_MAX,
+    work::Work,
+};
 use spine_registry::{
     Error,
     access::{Sender, Write},
     fair::Client,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     NodeRegistry, PendingAnswer,
     admission::{self, Authorized},
     ask::{Envelope, Pending, PendingRequest},
     gather,
+    host_turns::{HostTurn, HostWrite},
     intake::{COMMANDS, QueuePlace},
+    requester::Requester,
 };
 use crate::limits::SUBMIT_SHARES;
 
@@ -57,6 +64,27 @@ impl NodeRegistry {
         let (pending, waiting) = Pending::new(content, envelope);
         self.intake.push(pending.into(), place)?;
         Ok(PendingAnswer { waiting, deadline })
+    }
+
+    /// Describes the write of a host's agent. Others get no turn: by naming many hosts, they could hold all.
+    pub(super) fn host_write(&self, write: Write<'_>, requester: &Requester) -> Option<HostWrite> {
+        let state = self.hub.newest();
+        gather::host_write(&state, write).filter(|write| {
+            let need = Need::named(Access::Write, Resource::Node, write.host.as_str());
+            self.access.has_right(&state, Sender::from(requester), need)
+        })
+    }
+
+    /// Waits for the turn of a host's write, if it needs one.
+    pub(super) async fn take_host_turn(
+        &self,
+        write: Option<HostWrite>,
+        deadline: Instant,
+    ) -> Result<Option<HostTurn>, Error> {
+        let Some(write) = write else { return Ok(None) };
+        let hosts = self.hub.newest().catalog().node_count();
+        // `LastWrite` tells an overload from an outage.
+        timeout_at(deadline, self.host_turns.take(write, hosts)).await.map_err(|_| Error::NoLeader)
     }
 
     /// Counting is work too. Beyond a few lookups it is done only for a valid command of a sender who may write.

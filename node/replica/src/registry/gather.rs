@@ -14,6 +14,8 @@ use spine_core::{CheckKey, Command, Renewal, State, Ttl};
 use spine_registry::access::Write;
 use tokio::time::Instant;
 
+use super::host_turns::HostWrite;
+
 /// Number of nodes from which the requests of hosts gather. Fewer would seldom meet in the same wait.
 const MANY_NODES: usize = 256;
 /// Longest wait of the renewal of a host's lease.
@@ -22,6 +24,9 @@ const HOST_LEASE_DELAY: Duration = Duration::from_millis(250);
 const HOST_REPORT_DELAY: Duration = Duration::from_millis(50);
 /// Time that a TTL check must have left for its report to wait.
 const DEADLINE_MARGIN: Ttl = Ttl::seconds(3);
+
+/// A probe's report takes its turn before the renewals of leases that have more than this time left.
+const REPORT_DUE_IN: Ttl = Ttl::seconds(10);
 
 /// Number of mean times between two requests after which no more are expected, and the shortest such silence.
 const SILENCE_GAPS: u32 = 8;
@@ -140,10 +145,17 @@ pub(crate) fn has_many_hosts(state: &State) -> bool {
     state.catalog().node_count() >= MANY_NODES
 }
 
-/// Returns true if a write renews the lease of a host.
-pub(super) fn renews_host(state: &State, write: Write<'_>) -> bool {
-    let is_lease = |(key, _)| state.health().check(&key).is_some_and(|check| check.details.host_lease);
-    reported_check(write).is_some_and(is_lease)
+/// Describes a write that renews the lease of a host, or reports a probe of its agent. `None` for any other write, and
+/// in a small cluster.
+pub(super) fn host_write(state: &State, write: Write<'_>) -> Option<HostWrite> {
+    let (key, _) = has_many_hosts(state).then(|| reported_check(write))??;
+    let details = &state.health().check(&key)?.details;
+    let due = if details.host_lease {
+        state.renewal_due(&key).unwrap_or(state.time())
+    } else {
+        details.on_host.then(|| state.time().after(REPORT_DUE_IN))?
+    };
+    Some(HostWrite { due, host: key.node, is_lease: details.host_lease })
 }
 
 /// Check to which a write reports, and whether it is a renewal.

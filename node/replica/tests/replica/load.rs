@@ -1,8 +1,10 @@
-//! One client's flood harms no other client, and the renewals of many hosts gather.
+//! One client's flood harms no other client, the renewals of many hosts gather, and an overload costs
+//! no host its lease.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -10,9 +12,10 @@ use std::{
 use bytes::Bytes;
 use futures::future::join_all;
 use spine_core::{
-    CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Command, Dialect, ExistingChecks, GetKey,
-    Guard, LeaseGrant, LeaseId, NodeDefinition, NodeName, Outcome, Put, Query, RULES_KNOWN, Register,
-    Registration, Renewal, Renewed, Repeat, Scope, Status, Thresholds, Ttl, UpdateSource,
+    CheckDefinition, CheckDetails, CheckId, CheckKey, CheckKind, CheckUpdate, Command, Dialect,
+    ExistingChecks, GetKey, Guard, LeaseGrant, LeaseId, NodeDefinition, NodeName, Outcome, Put, Query,
+    RULES_KNOWN, Register, Registration, Renewal, Renewed, Repeat, Scope, Status, Thresholds, Ttl,
+    UpdateSource,
 };
 use spine_fixtures::{
     cluster::{Cluster, patient_timing},
@@ -115,6 +118,10 @@ async fn a_flood_of_large_puts_neither_refuses_nor_holds_up_another_client() {
 }
 
 fn host(number: usize) -> Registration {
+    host_with_lease(number, Ttl::seconds(600))
+}
+
+fn host_with_lease(number: usize, ttl: Ttl) -> Registration {
     let lease = CheckDefinition {
         id: CheckId::parse("serfHealth").unwrap(),
         name: "lease".into(),
@@ -122,7 +129,7 @@ fn host(number: usize) -> Registration {
         service: None,
         status: Some(Status::Passing),
         output: "".into(),
-        kind: CheckKind::Ttl(Ttl::seconds(600)),
+        kind: CheckKind::Ttl(ttl),
         deregister_after: None,
         thresholds: Thresholds::default(),
     };
@@ -163,4 +170,34 @@ async fn in_a_large_fleet_the_renewal_of_a_host_waits_for_others() {
     assert!(matches!(applied.result, Ok(Outcome::Renewed(_))), "{applied:?}");
     assert!(began.elapsed() >= Duration::from_millis(250), "{:?}", began.elapsed());
     node.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_overload_of_a_follower_extends_the_lease_of_a_host_once() {
+    const TTL: Ttl = Ttl::seconds(4);
+    let cluster = Cluster::start_with(|settings| settings.timing = patient_timing()).await;
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    let (registry, follower) = (cluster.registry(leader), cluster.node((leader + 1) % 3).condition());
+    cluster.until_state(leader, |state| state.rules() == RULES_KNOWN).await;
+    let patient = Context { deadline: Instant::now() + 2 * PATIENCE, ..cx() };
+    let hosts = (0..256).map(|number| registry.propose(&patient, host(number).into_command(RULES_KNOWN)));
+    assert!(join_all(hosts).await.into_iter().all(|applied| applied.unwrap().result.is_ok()));
+    let keep_waiting = || (0..64).for_each(|_| follower.record_wait(Duration::from_secs(1)));
+    until_true("the follower is overloaded", PATIENCE, async || {
+        keep_waiting();
+        follower.host_overload_ago(&cluster.state(leader)).is_some()
+    })
+    .await;
+
+    let dead = host_with_lease(256, TTL);
+    let lease = CheckKey { node: dead.register.node.clone(), id: CheckId::parse("serfHealth").unwrap() };
+    registry.propose(&patient, dead.into_command(RULES_KNOWN)).await.unwrap().result.unwrap();
+    let mut deadlines = BTreeSet::new();
+    until_true("the lease has ended", PATIENCE, async || {
+        keep_waiting();
+        cluster.state(leader).check_deadline(&lease).map(|deadline| deadlines.insert(deadline)).is_none()
+    })
+    .await;
+    assert_eq!(deadlines.len(), 2, "{deadlines:?}");
+    cluster.stop().await;
 }

@@ -300,3 +300,39 @@ fn lists_beyond_the_limits_and_unreadable_ones_are_left_to_the_servers() {
     assert_eq!(rig.index(), None);
     assert_eq!((rig.lists(), rig.table.status(rig.now).bytes), (AGENT_COPIES_MAX - 2, 0));
 }
+
+#[test]
+fn in_a_large_fleet_late_beats_keep_no_change_from_a_query_that_has_waited_for_it() {
+    let age = |is_large_fleet, has_waited, meanwhile: fn(&mut Table, Instant)| {
+        let (mut rig, subscription, _) = Rig::with_web();
+        rig.table.is_large_fleet = is_large_fleet;
+        rig.now += 2 * AGENT_COPY_LAG_MAX;
+        meanwhile(&mut rig.table, rig.now);
+        rig.table.update(&update(subscription, 8, vec![row("b")]), rig.now);
+        let lookup = Lookup { seen: 7, written: rig.table.written(), is_watch: true, has_waited };
+        match rig.table.find(&key("web"), lookup, rig.now, WallTime(0)) {
+            Availability::Ready(list) => Some((list.age.as_secs(), list.promise.last_contact.as_secs())),
+            Availability::Quiet { .. } | Availability::Expected { .. } | Availability::Missing => None,
+        }
+    };
+    assert_eq!(age(true, true, |_, _| {}), Some((14, 14)));
+    assert_eq!(age(false, true, |_, _| {}), None);
+    assert_eq!(age(true, false, |_, _| {}), None);
+    assert_eq!(age(true, true, Table::record_write), None);
+    assert_eq!(age(true, true, Table::record_deferred), None);
+}
+
+#[test]
+fn a_busy_server_of_a_large_fleet_gets_few_syncs() {
+    let (mut rig, _, mut sync) = Rig::with_web();
+    rig.table.is_large_fleet = true;
+    let mut syncs = 0;
+    for _ in 0..60 {
+        rig.now += ms(1_000);
+        rig.table.beat(&beat(sync, 0), rig.now);
+        if let (_, next @ 1..) = rig.requests() {
+            (sync, syncs) = (next, syncs + 1);
+        }
+    }
+    assert_eq!(syncs, 3);
+}

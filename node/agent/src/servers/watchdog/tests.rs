@@ -332,7 +332,7 @@ async fn in_a_large_fleet_a_host_reconnects_in_its_turn() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_program_or_a_renewal_waits_for_no_turn_and_ends_the_pause() {
+async fn a_program_or_an_urgent_renewal_waits_for_no_turn_and_ends_the_pause() {
     for lane in [Lane::Programs, Lane::Agent] {
         let pool = Pool::of_large_fleet().await;
         pool.kill_first();
@@ -345,4 +345,41 @@ async fn a_program_or_a_renewal_waits_for_no_turn_and_ends_the_pause() {
         assert!(paused.is_ok() && urgent.is_ok());
         assert!(began.elapsed() < TICK_MIN, "{lane:?}: {:?}", began.elapsed());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_server_that_stalls_until_shortly_before_the_turn_keeps_its_host() {
+    let pool = Pool::of_large_fleet().await;
+    pool.delay_all(Duration::from_secs(3));
+    pool.first_becomes(Health::Silent, Duration::from_secs(12)).await;
+    pool.first_becomes(Health::Ready, TURN).await;
+    sleep(MINUTE).await;
+    assert_eq!(pool.handshakes(), [1; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_late_request_stays_with_a_server_that_beats() {
+    for (lane, is_backing_off, handshakes) in [
+        (Lane::Background, false, [1, 1, 1]),
+        (Lane::Programs, true, [1, 1, 1]),
+        (Lane::Programs, false, [1, 2, 1]),
+    ] {
+        let pool = Pool::of_large_fleet().await;
+        if is_backing_off {
+            pool.servers.dialer.back_off();
+        }
+        pool.mocks[0].lock().delay = Duration::from_secs(1);
+        let request = ServerRequest { lane, within: TICK_MIN, ..ServerRequest::own(Method::GET, "/", "") };
+        assert_eq!(pool.servers.send(&request).await.is_ok(), handshakes[1] == 2);
+        assert_eq!(pool.handshakes(), handshakes, "{lane:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_host_waits_for_a_slow_handshake_after_the_loss_of_its_server() {
+    let pool = Pool::of_large_fleet().await;
+    pool.delay_all(Duration::from_millis(4_500));
+    pool.kill_first();
+    sleep(MINUTE).await;
+    assert_eq!(pool.handshakes(), [1, 2, 1]);
 }

@@ -1,12 +1,15 @@
 //! Renewal of a host whose agent answers repeated reports and registrations itself. The response vouches for the
 //! rows and the credentials of those requests.
 
+use std::time::Duration;
+
 use spine_core::{CheckKey, CheckUpdate, Command, Dialect, Index, TimedRows};
 use spine_registry::{
     read::Read,
     registry::{Consistency, Context, Credential, Error},
     view::View,
 };
+use tokio::time::Instant;
 
 use crate::{
     call::Call,
@@ -14,6 +17,9 @@ use crate::{
     host::{ProgramCredential, TimingRequest, TimingResponse},
     limits::HOST_CREDENTIALS_MAX,
 };
+
+/// Time that a refusal must leave for a plain renewal. After a longer wait, the renewals themselves are too many.
+const RENEWAL_TIME: Duration = Duration::from_secs(3);
 
 /// Renews a lease with this report, and the timing of the host's rows with it.
 pub(super) async fn renew(
@@ -33,9 +39,10 @@ pub(super) async fn renew(
     let is_empty = timing.timed.is_empty() && timing.missed.is_empty();
     let command =
         if is_empty { Command::CheckUpdate(report.clone()) } else { Command::HostTiming(timing.into()) };
-    let applied = match call.registry().propose(&call.context(Consistency::Linearizable), command).await {
+    let cx = call.context(Consistency::Linearizable);
+    let applied = match call.registry().propose(&cx, command).await {
         // A change of the marks waits with the other writes. It must not cost the host its lease.
-        Err(Error::Overloaded { .. }) if !is_empty => {
+        Err(Error::Overloaded { .. }) if !is_empty && Instant::now() + RENEWAL_TIME < cx.deadline => {
             call.propose(Command::CheckUpdate(report)).await?;
             return Ok(TimingResponse::default());
         }

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::HeaderValue;
 use spine_core::{Dialect as Api, Members};
-use spine_registry::{Consistency, Context, memory::with_priority, read::Read, registry::Error};
+use spine_registry::{
+    Consistency, Context, memory::with_priority, pace::until_next_beat, read::Read, registry::Error,
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -18,9 +20,6 @@ use crate::{
     host::{FEED, FOLLOW, ServerEntry, ServerList, ServerNews},
     reply::Reply,
 };
-
-/// Beats are sent at multiples of this many milliseconds, so that one wake-up of a thread sends many.
-const BEAT_GRID_MS: u64 = 50;
 
 /// Lists the servers as this one knows them, once or as a stream. Like the members, the list is public.
 pub(super) async fn answer(call: Call) -> HandlerResult {
@@ -43,8 +42,8 @@ async fn next_line((dialect, sent): BeatStream, beat_max: Duration) -> Option<(B
     if !sent.list.is_ready {
         return None;
     }
-    let late = Duration::from_millis(dialect.settings.host.wall().0 % BEAT_GRID_MS);
-    let beat_at = Instant::now() + sent.pace().beat.saturating_sub(late);
+    let wall = Duration::from_millis(dialect.settings.host.wall().0);
+    let beat_at = Instant::now() + until_next_beat(wall, sent.pace().beat);
     // A wait for no change counts the stream among the waiters, and fails when the server stops.
     let view = dialect.registry.newest_view(&stale());
     with_priority(true, dialect.registry.view_when(view, beat_at, &|_| Ok(Some(Vec::new())))).await.ok()?;
