@@ -22,6 +22,7 @@ use super::{
     host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
     servers::{Answer, Lane, NoAnswer, ServerRequest},
     sync::{self, Interruption},
+    urgency::{Setback, Urgency},
 };
 
 /// File with the id of the node.
@@ -81,7 +82,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         is_described: false,
         lasts_until: Instant::now(),
         failed_syncs: 0,
-        has_failed: false,
+        setback: None,
     };
     let mut tokens = host.tokens.subscribe();
     let mut waiting = Waiting::default();
@@ -100,12 +101,16 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         };
         drop(sending);
         let is_done = outcome == Renewal::Done;
-        let is_one_of_many = matches!(outcome, Renewal::Busy(_)) && host.servers.is_large_fleet();
-        lease.has_failed = matches!(outcome, Renewal::Failed(_) | Renewal::Busy(_)) && !is_one_of_many;
+        lease.setback = match outcome {
+            Renewal::Busy(_) if host.servers.is_large_fleet() => Some(Setback::Crowded),
+            Renewal::Busy(_) | Renewal::Failed(_) => Some(Setback::Failed),
+            Renewal::Done | Renewal::Missing | Renewal::Refused(..) => None,
+        };
         let pause = match outcome {
             Renewal::Done => {
                 lease.boot.record().await;
                 lease.lasts_until = began + duration;
+                host.servers.record_lease(lease.lasts_until);
                 lease.failed_syncs = 0;
                 if lease.report(Presence::Registered) | waiting.end() {
                     tracing::info!(node = %host.name, "this host is registered");
@@ -128,12 +133,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
                 // The watchdog has logged the reason of each server. Here they would differ at each attempt.
                 let reason = if host.servers.are_lost() { "no server answers".to_owned() } else { reason };
                 waiting.because("the agent waits, because it can't renew the lease of this host", reason);
-                // Its turn comes when its lease is about to end, however often it asks.
-                if is_one_of_many {
-                    duration / 3
-                } else {
-                    host.servers.unhurried(RETRY_DELAY).min(duration / 10)
-                }
+                lease.urgency(began).retry_delay(host.servers.unhurried(RETRY_DELAY))
             }
         };
         tokio::select! {
@@ -160,8 +160,7 @@ struct Lease<'a> {
     lasts_until: Instant,
     /// Failures of [`Self::send_pending_changes`] since the last renewal.
     failed_syncs: u32,
-    /// True if the last renewal got no decision, for another reason than the load of a large fleet.
-    has_failed: bool,
+    setback: Option<Setback>,
 }
 
 impl Lease<'_> {
@@ -184,15 +183,26 @@ impl Lease<'_> {
         }
     }
 
-    /// A hung server must leave time to ask two others before the lease ends.
-    fn answer_time(&self) -> Duration {
-        self.host.servers.unhurried(ANSWER_TIME.min(self.duration / 4)).min(self.duration / 2)
+    fn urgency(&self, now: Instant) -> Urgency {
+        Urgency {
+            lease: self.duration,
+            left: self.lasts_until.saturating_duration_since(now),
+            setback: self.setback,
+        }
     }
 
-    /// In a large fleet a renewal stays with its server, until failures have left it a third of the lease.
+    /// A hung server must leave time to ask two others before the lease ends.
+    fn answer_time(&self) -> Duration {
+        let usual = ANSWER_TIME.min(self.duration / 4);
+        match self.lane() {
+            Lane::Background => self.host.servers.unhurried(usual).min(self.duration / 3),
+            Lane::Agent | Lane::Programs | Lane::LongReads => usual,
+        }
+    }
+
     fn lane(&self) -> Lane {
-        let is_urgent = self.has_failed && Instant::now() + self.duration / 3 >= self.lasts_until;
-        if self.host.servers.is_large_fleet() && !is_urgent { Lane::Background } else { Lane::Agent }
+        let may_stay = self.host.servers.is_large_fleet() && self.urgency(Instant::now()).may_stay();
+        if may_stay { Lane::Background } else { Lane::Agent }
     }
 
     async fn renew(&mut self) -> Renewal {
@@ -232,9 +242,8 @@ impl Lease<'_> {
 
     async fn renew_only(&self) -> Renewal {
         let timing = &self.host.repeats.timing;
-        // A change of the timed rows waits with other writes, and only a plain renewal has a capacity of its own.
-        // After half of the lease the window is over anyway.
-        let is_urgent = self.has_failed && Instant::now() + self.duration / 2 >= self.lasts_until;
+        let now = Instant::now();
+        let is_urgent = self.urgency(now).needs_plain_renewal(timing.lock().changes_marks(now));
         let pending = (!is_urgent).then(|| timing.lock().begin_renewal(self.duration, self.host.moment()));
         let request = pending.as_ref().map(|pending| pending.request.clone());
         let renewal = LeaseRenewal { problems: self.host.problems(), timing: request };

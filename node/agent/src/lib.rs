@@ -24,7 +24,7 @@
 //!
 //! `room` bounds the bodies that are held whole: those of requests in `upload`, those of responses in `servers`.
 //!
-//! `offers`, `read`, `kept`, `suspicion` and `corrections` decide and change nothing outside. Everything runs on one
+//! `offers`, `read`, `kept`, `suspicion`, `urgency` and `corrections` decide and change nothing outside. Everything runs on one
 //! thread, except for writes to the disk.
 //!
 //! The crate depends on `spine-server` for options, definition files and ports, on `spine-replica` for probes
@@ -70,6 +70,7 @@ mod sync;
 mod timing;
 mod tokens;
 mod upload;
+mod urgency;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 

@@ -110,54 +110,57 @@ impl Host {
 
     /// Returns true if a change needs no server. It then counts as made.
     pub(super) fn answer_repeat(&self, write: &ProgramWrite) -> bool {
-        self.take_repeat(write, Timing::answer)
+        self.take_repeat(write, |timing, repeat, changed, now| {
+            timing.answer(repeat, changed, now).then_some(())
+        })
+        .is_some()
     }
 
     /// Returns true if the next renewal carries a report. Only a large fleet needs that.
     fn postpone_report(&self, write: &ProgramWrite) -> bool {
         let HostWrite::Report { check, status, .. } = &write.write else { return false };
-        let is_postponed = self.servers.is_large_fleet()
-            && self.has_known_rights(&write.write, &TokenHash::of(write.token.as_ref()))
-            && self.take_repeat(write, Timing::postpone);
-        if is_postponed {
-            self.record_unheard_report(&self.reported_check(check), *status);
-            self.repeats.changed.notify_one();
-        }
-        is_postponed
+        let may_postpone = self.servers.is_large_fleet()
+            && self.has_known_rights(&write.write, &TokenHash::of(write.token.as_ref()));
+        let Some(send_by) = may_postpone.then(|| self.take_repeat(write, Timing::postpone)).flatten() else {
+            return false;
+        };
+        let check = self.reported_check(check);
+        self.results.send_at(&check, Some(send_by));
+        self.record_unheard_report(&check, *status);
+        self.repeats.changed.notify_one();
+        true
     }
 
     /// Records the acknowledgement of a renewal, and wakes the reports that wait for it.
     pub(super) fn end_renewal(&self, renewal: &PendingRenewal, response: Option<&TimingResponse>) {
-        let unsent = self.repeats.timing.lock().end_renewal(renewal, response);
-        for row in unsent {
+        let postponed = self.repeats.timing.lock().end_renewal(renewal, response);
+        for (row, is_carried) in postponed {
             if let HostRowId::Check(id) = row {
-                self.results.mark_unsent(&id);
+                self.results.send_at(&id, (!is_carried).then(Instant::now));
             }
         }
         self.repeats.renewed.notify_waiters();
     }
 
-    /// Returns true if a request changes nothing, and `take` records it.
-    fn take_repeat(
+    /// Offers a request that changes nothing to `take`. If that takes it, it counts as made.
+    fn take_repeat<T>(
         &self,
         write: &ProgramWrite,
-        take: fn(&mut Timing, &Repeat, Index, Moment) -> bool,
-    ) -> bool {
-        let (Some(repeat), now) = (self.repeat_of(write), self.moment()) else { return false };
-        let catalog = self.known_catalog();
+        take: fn(&mut Timing, &Repeat, Index, Moment) -> Option<T>,
+    ) -> Option<T> {
+        let (repeat, now, catalog) = (self.repeat_of(write)?, self.moment(), self.known_catalog());
         let changed = match &repeat.row {
-            HostRowId::Check(id) => catalog.checks.get(id).map(|row| row.modify_index),
-            HostRowId::Instance(id) => catalog.instances.get(id).map(|row| row.modify_index),
+            HostRowId::Check(id) => catalog.checks.get(id)?.modify_index,
+            HostRowId::Instance(id) => catalog.instances.get(id)?.modify_index,
         };
-        let is_taken = self.presence.borrow().is_registered()
-            && self.is_known_to_change_nothing(write, &repeat.row)
-            && changed.is_some_and(|changed| take(&mut self.repeats.timing.lock(), &repeat, changed, now));
-        if let (true, HostWrite::Report { status, output, .. }, HostRowId::Check(id)) =
-            (is_taken, &write.write, repeat.row)
-        {
+        if !self.presence.borrow().is_registered() || !self.is_known_to_change_nothing(write, &repeat.row) {
+            return None;
+        }
+        let taken = take(&mut self.repeats.timing.lock(), &repeat, changed, now)?;
+        if let (HostWrite::Report { status, output, .. }, HostRowId::Check(id)) = (&write.write, repeat.row) {
             self.results.set(id, CheckResult::new(*status, output.clone(), now.monotonic), true);
         }
-        is_taken
+        Some(taken)
     }
 
     pub(super) fn moment(&self) -> Moment {

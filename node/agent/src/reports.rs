@@ -15,7 +15,7 @@ use spine_core::{Check, CheckId, CheckKind, Index, Status, Ttl};
 use spine_replica::probe::OUTPUT_REPORT_INTERVAL;
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 
 use super::{
@@ -117,10 +117,10 @@ impl CheckResults {
         }
     }
 
-    /// Records that no server has got the last report to a TTL check after all.
-    pub(super) fn mark_unsent(&self, id: &CheckId) {
+    /// Sets the time at which the last report to a TTL check is sent. `None` if the servers have it.
+    pub(super) fn send_at(&self, id: &CheckId, at: Option<Instant>) {
         if let Some(entry) = self.entries.lock().get_mut(id) {
-            entry.is_sent = false;
+            (entry.is_sent, entry.quiet_until) = (at.is_none(), at.unwrap_or_else(Instant::now));
             self.news.notify_one();
         }
     }
@@ -169,6 +169,16 @@ impl CheckResults {
         let entries = self.entries.lock();
         let times = entries.iter().filter_map(|(id, entry)| entry.next_look(catalog.checks.get(id)?, now));
         times.fold(now + IDLE_TIME, Instant::min).max(now + RETRY_DELAY)
+    }
+
+    /// Delays the next attempt to send the result of a probe. A heartbeat can't wait, and another status doesn't.
+    fn pause(&self, id: &CheckId, sent: &CheckResult, time: Duration) {
+        let mut entries = self.entries.lock();
+        if let Some(entry) =
+            entries.get_mut(id).filter(|it| it.result.status == sent.status && sent.probe.is_some())
+        {
+            entry.quiet_until = Instant::now() + time;
+        }
     }
 
     fn record_attempt(&self, row: &Check, sent: &CheckResult, is_accepted: bool) {
@@ -259,7 +269,7 @@ pub(super) async fn run(host: Arc<Host>) {
             if can_report { host.results.due(&reported_rows(&host), Instant::now()) } else { Vec::new() };
         let sent =
             stream::iter(due).map(async |(row, result)| (send(&host, &row, &result).await, row, result));
-        let (mut sent, mut is_overloaded) = (sent.buffer_unordered(CONCURRENT_REPORTS), false);
+        let mut sent = sent.buffer_unordered(CONCURRENT_REPORTS);
         while let Some((answer, row, result)) = sent.next().await {
             let is_accepted = answer.as_ref().is_ok_and(|answer| answer.status.is_success());
             host.results.record_attempt(&row, &result, is_accepted);
@@ -270,17 +280,14 @@ pub(super) async fn run(host: Arc<Host>) {
                 // The check has another definition now, or it is gone. The next catalog will say so.
                 Ok(answer) if !answer.is_transient_failure() => failures = 0,
                 Ok(answer) if answer.status == http::StatusCode::TOO_MANY_REQUESTS => {
-                    is_overloaded = true;
+                    failures += 1;
+                    host.results.pause(&row.definition.id, &result, host.servers.retry_delay(failures));
                     break;
                 }
                 Ok(_) | Err(_) => break,
             }
         }
         drop(sent);
-        if is_overloaded {
-            failures += 1;
-            sleep(host.servers.retry_delay(failures)).await;
-        }
         let (known, now) = (host.known_catalog(), Instant::now());
         // Nothing wakes this task when a server returns, or when the offers change.
         let next = if can_report && known.is_complete {
@@ -383,8 +390,8 @@ mod tests {
         results.set(id.clone(), CheckResult::new(Status::Passing, "ok".into(), now), true);
         assert_eq!(pause(Status::Passing), Duration::from_secs(10) + ANSWER_TIME);
         assert_eq!(pause(Status::Critical), RETRY_DELAY);
-        results.mark_unsent(&id);
-        assert_eq!(pause(Status::Passing), RETRY_DELAY);
+        results.send_at(&id, Some(now + 3 * RETRY_DELAY));
+        assert_eq!(pause(Status::Passing), 3 * RETRY_DELAY);
     }
 
     #[tokio::test(start_paused = true)]

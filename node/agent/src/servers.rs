@@ -371,6 +371,11 @@ impl Servers {
         self.expect_reconnects();
     }
 
+    /// Records the time until which the host's lease lasts. A pause leaves a sixth of it for another server.
+    pub(super) fn record_lease(&self, lasts_until: Instant) {
+        self.spread.set_latest_end(lasts_until - self.dialer.lease / 6);
+    }
+
     fn expect_reconnects(&self) {
         if self.is_large_fleet() {
             self.dialer.back_off();
@@ -437,8 +442,13 @@ impl Servers {
             let server = servers.remove(0);
             let began = Instant::now();
             let outcome = server.exchange(&self.dialer, request, intake).await;
-            let may_stay = matches!(request.lane, Lane::Background)
-                || self.may_be_overloaded() && outcome.as_ref().is_err_and(|it| it.kind == FailureKind::Late);
+            let may_stay = match request.lane {
+                Lane::Agent => false,
+                Lane::Background => true,
+                Lane::Programs | Lane::LongReads => {
+                    self.may_be_overloaded() && outcome.as_ref().is_err_and(|it| it.kind == FailureKind::Late)
+                }
+            };
             match outcome {
                 Ok(Reply::Whole(answer)) if answer.has_no_leader() => {
                     // A server that is cut off from the others finds no leader, while they may have one.

@@ -35,7 +35,10 @@ use spine_core::{
 };
 use tokio::time::Instant;
 
-use crate::limits::{AGENT_REPEATS_ANSWERED_FOR, AGENT_REPEATS_CREDENTIAL_BYTES_MAX};
+use crate::{
+    host::ANSWER_TIME,
+    limits::{AGENT_REPEATS_ANSWERED_FOR, AGENT_REPEATS_CREDENTIAL_BYTES_MAX},
+};
 
 /// Longest time between two renewals while rows repeat, whatever the lease is.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
@@ -127,14 +130,22 @@ impl Timing {
         self.is_open(now) && self.record_repeat(request, changed, now.monotonic).is_some()
     }
 
-    /// Returns true if only the end of the window keeps the agent from answering a request. The next renewal then
-    /// counts it as a repeat.
-    pub(super) fn postpone(&mut self, request: &Repeat, changed: Index, now: Moment) -> bool {
-        let is_timed = self.rows.get(&request.row).is_some_and(|row| row.ttl.is_some());
-        if !is_timed || self.is_open(now) || self.is_declined {
-            return false;
+    /// Lets the next renewal count a request as a repeat, if only the end of the window keeps the agent from answering
+    /// it. Returns the time at which it must be sent after all, because the servers would soon end its row.
+    pub(super) fn postpone(&mut self, request: &Repeat, changed: Index, now: Moment) -> Option<Instant> {
+        let row_ends = self.window_end?.monotonic + self.rows.get(&request.row)?.ttl?;
+        if self.is_open(now) || self.is_declined || now.monotonic + ANSWER_TIME >= row_ends {
+            return None;
         }
-        self.record_repeat(request, changed, now.monotonic).map(|row| row.is_postponed = true).is_some()
+        self.record_repeat(request, changed, now.monotonic)?.is_postponed = true;
+        Some(row_ends - ANSWER_TIME)
+    }
+
+    /// True if the next renewal would list other rows than those that the servers leave to the agent.
+    pub(super) fn changes_marks(&self, now: Instant) -> bool {
+        self.rows
+            .values()
+            .any(|row| row.has_run_out(now) || !matches!(row.stage, Stage::Single | Stage::Vouched))
     }
 
     fn is_open(&self, now: Moment) -> bool {
@@ -238,12 +249,12 @@ impl Timing {
     }
 
     /// Records the acknowledgement of a renewal. `response` is `None` if the servers leave nothing to agents. Returns
-    /// the rows whose postponed repeats it hasn't carried.
+    /// the rows with postponed repeats, each with true if it has carried those.
     pub(super) fn end_renewal(
         &mut self,
         renewal: &PendingRenewal,
         response: Option<&TimingResponse>,
-    ) -> Vec<HostRowId> {
+    ) -> Vec<(HostRowId, bool)> {
         let timings = response.into_iter().flat_map(|response| &response.rows);
         let is_timed = |id: &HostRowId| {
             let mut listed = renewal.listed.iter().zip(timings.clone());
@@ -251,9 +262,9 @@ impl Timing {
         };
         let postponed =
             self.rows.iter_mut().filter_map(|(id, row)| mem::take(&mut row.is_postponed).then_some(id));
-        let unsent = postponed.filter(|id| !is_timed(id)).cloned().collect();
+        let postponed = postponed.map(|id| (id.clone(), is_timed(id))).collect();
         self.take_response(renewal, response);
-        unsent
+        postponed
     }
 
     fn take_response(&mut self, renewal: &PendingRenewal, response: Option<&TimingResponse>) {

@@ -181,7 +181,7 @@ impl PeerStatus {
         MemoryLimit::of_majority(voters.map(|(id, _)| limit(id)))
     }
 
-    /// Records the time for which the renewal of a host or a TLS handshake has waited at this server.
+    /// Records the time for which the renewal of a host has waited at this server.
     #[doc(hidden)]
     pub fn record_wait(&self, waited: Duration) {
         if waited >= LATE {

@@ -310,12 +310,6 @@ impl NodeRegistry {
         let content_bytes = codec::encoded_len(&content) + ID_BYTES_MAX;
         // Otherwise the request would fit into no message to the leader either.
         admission::check_size(content_bytes, self.settings.entry_bytes_max - ENTRY_OVERHEAD)?;
-        let began = Instant::now();
-        let of_host = self.host_write(content.write(), &requester);
-        let renews_host = of_host.as_ref().is_some_and(|write| write.is_lease);
-        // A write whose turn comes at its deadline would get an unknown outcome.
-        let turn_by = began + deadline.saturating_duration_since(began) * 2 / 3;
-        let turn = self.take_host_turn(of_host, turn_by).await;
         let envelope = Envelope {
             requester,
             content_bytes,
@@ -324,16 +318,7 @@ impl NodeRegistry {
             received_at: self.hub.newest().index(),
             forwarded: false,
         };
-        let (answer, end) = match turn {
-            Ok(_turn) => (self.submit_retrying_for_jwt_keys(content, envelope).await, deadline),
-            Err(error) => (Err(error), turn_by),
-        };
-        let answer = self.last_write.explain(answer, began..end, Instant::now());
-        // Other failures show an outage, in which cluster time stands still.
-        if renews_host && matches!(answer, Ok(_) | Err(Error::Overloaded { .. })) {
-            self.condition.record_wait(began.elapsed());
-        }
-        answer
+        self.submit_in_turn(content, envelope).await
     }
 
     /// Submits a command as a renewal if it only repeats what is registered already. Returns `None` if it is

@@ -339,9 +339,7 @@ impl Server {
         let (in_process, pipes) = PipeConnector::new(&config);
         let enrollment = &identity.enrollment;
         let described = settings::starting(&config, &locations, &settings);
-        let handshakes = &Handshakes::default();
-        let ports =
-            Ports { listeners, pipes, routers: &routers, dns: &dns, enrollment, handshakes, described };
+        let ports = Ports { listeners, pipes, routers: &routers, dns: &dns, enrollment, described };
         let ports = ports.serve(&wait_status, &config, &memory.budget, &metrics, &stop);
 
         identity.find_cluster(&mut settings, &certificates, &wait_status).await?;
@@ -352,7 +350,6 @@ impl Server {
             Node::start_with_memory(settings, memory, world.clone(), metrics.clone(), &wait_status).await?;
         identity.enrollment.set_member();
         node.condition().set_seal_keys(seal_keys);
-        handshakes.report_to(&node.condition());
         let registry = node.registry();
         memory::warn_if_too_small(registry.hub().memory(), registry.hub().newest().memory().live);
         let hint = peer_address_hint(&config);
@@ -525,7 +522,6 @@ struct Ports<'a> {
     routers: &'a PortRouters,
     dns: &'a Arc<dns::Parts>,
     enrollment: &'a Enrollment,
-    handshakes: &'a Handshakes,
     described: spine_consul::StartingServer,
 }
 
@@ -539,12 +535,13 @@ impl Ports<'_> {
         metrics: &Arc<Metrics>,
         stop: &watch::Receiver<bool>,
     ) -> Vec<port::RunningPort> {
-        let Self { listeners, pipes, routers, dns, enrollment, handshakes, described } = self;
+        let Self { listeners, pipes, routers, dns, enrollment, described } = self;
         let http = routers.http(wait_status, described);
         let grpc = routers.grpc(wait_status, enrollment);
         let clients = ClientConnections::new(config.client_limits.connections);
         let unsent = Arc::new(UnsentResponses::within(UNSENT_BYTES_MAX, memory.clone()));
         let memory = ClientMemory::new(memory.clone());
+        let handshakes = Handshakes::default();
         let ports = [
             ("http", listeners.http, Protocol::Http1, &http),
             ("https", listeners.https, Protocol::Http1, &http),

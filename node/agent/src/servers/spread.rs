@@ -26,6 +26,8 @@ pub(super) struct Spread {
     /// Length of the next pause. Zero from a loss until a server answers, so the pauses of an outage don't add up.
     next: Mutex<Duration>,
     ends_at: watch::Sender<Option<Instant>>,
+    /// Time after which the host's lease allows no pause.
+    latest_end: Mutex<Option<Instant>>,
     is_large_fleet: AtomicBool,
 }
 
@@ -38,6 +40,7 @@ impl Spread {
             longest: lease / 3,
             next: Mutex::default(),
             ends_at: watch::Sender::new(None),
+            latest_end: Mutex::default(),
             is_large_fleet: false.into(),
         }
     }
@@ -53,11 +56,16 @@ impl Spread {
         self.is_large_fleet.load(Ordering::Relaxed)
     }
 
+    pub(super) fn set_latest_end(&self, at: Instant) {
+        *self.latest_end.lock() = Some(at);
+    }
+
     /// Begins the pause, because the server in use has failed.
     pub(super) fn begin(&self) {
         let pause = mem::take(&mut *self.next.lock());
         if !pause.is_zero() {
-            self.ends_at.send_replace(Some(Instant::now() + pause));
+            let end = Instant::now() + pause;
+            self.ends_at.send_replace(Some(self.latest_end.lock().map_or(end, |latest| latest.min(end))));
         }
     }
 

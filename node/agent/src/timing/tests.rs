@@ -170,7 +170,7 @@ impl Play {
             self.apply(Command::CheckUpdate(update));
         } else if fault == Fault::Paused {
             return;
-        } else if self.postpones && self.timing.postpone(&request, Index(0), now) {
+        } else if self.postpones && self.timing.postpone(&request, Index(0), now).is_some() {
             self.postponed = Some(self.now);
             return;
         } else if !self.timing.answer(&request, Index(0), now) {
@@ -207,7 +207,8 @@ impl Play {
             }
         }
         if let Some((_, pending, response)) = self.arriving.take_if(|(at, ..)| *at <= self.now) {
-            let is_carried = self.timing.end_renewal(&pending, Some(&response)).is_empty();
+            let is_carried =
+                self.timing.end_renewal(&pending, Some(&response)).iter().all(|(_, is_carried)| *is_carried);
             self.answered = self.answered.max(self.postponed.take().filter(|_| is_carried));
             self.is_acknowledged = true;
         }
@@ -282,7 +283,7 @@ fn in_a_large_fleet_one_late_renewal_carries_the_reports() {
     let mut play = Play { postpones: true, ..Play::new(30_000) };
     play.run(Fault::None, Program::Repeats, 20);
     play.forwarded = 0;
-    play.run(Fault::Cut, Program::Repeats, 40);
+    play.run(Fault::Cut, Program::Repeats, 28);
     assert!(play.postponed.is_some());
     play.run(Fault::None, Program::Repeats, 60);
     assert_eq!((play.forwarded, play.postponed, play.answered), (0, None, Some(play.now)));
@@ -295,12 +296,15 @@ fn a_postponed_report_is_sent_if_the_renewal_does_not_carry_it() {
     let timed = vec![Some(RowTiming { changed: Index(0), ttl: Some(Ttl::seconds(30)) })];
     for (is_applied, rows) in [(true, vec![None]), (false, Vec::new())] {
         let mut timing = renewed(&request, now, |response| response.rows.clone_from(&timed));
-        assert!(!timing.postpone(&request[0], Index(0), now) && timing.postpone(&request[0], Index(0), late));
+        let send_by = Moment { monotonic: now.monotonic + Duration::from_secs(39), ..now };
+        assert_eq!(timing.postpone(&request[0], Index(0), now), None);
+        assert_eq!(timing.postpone(&request[0], Index(0), late), Some(send_by.monotonic));
+        assert_eq!(timing.postpone(&request[0], Index(0), send_by), None);
         assert_eq!(timing.next_renewal(now.monotonic), Some(now.monotonic + RENEWAL_PAUSE));
         let pending = timing.begin_renewal(LEASE, now);
         let response = TimingResponse { is_applied, rows, ..vouching(&pending.request) };
-        assert_eq!(timing.end_renewal(&pending, Some(&response)), [request[0].row.clone()]);
-        assert!(!timing.postpone(&request[0], Index(0), late));
+        assert_eq!(timing.end_renewal(&pending, Some(&response)), [(request[0].row.clone(), false)]);
+        assert_eq!(timing.postpone(&request[0], Index(0), late), None);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Finds out whether this server is too busy to hear the hosts in time.
 //!
-//! It counts the renewals of hosts and the TLS handshakes that had to wait long. An election lets many wait, too,
+//! It counts the renewals of hosts that had to wait long. An election lets many wait, too,
 //! but those end together. So only waits that go on for some seconds are an overload.
 
 use std::{collections::VecDeque, time::Duration};

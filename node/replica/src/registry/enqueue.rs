@@ -23,7 +23,7 @@ use super::{
     admission::{self, Authorized},
     ask::{Envelope, Pending, PendingRequest},
     gather,
-    host_turns::{HostTurn, HostWrite},
+    host_turns::HostWrite,
     intake::{COMMANDS, QueuePlace},
     requester::Requester,
 };
@@ -66,25 +66,46 @@ impl NodeRegistry {
         Ok(PendingAnswer { waiting, deadline })
     }
 
-    /// Describes the write of a host's agent. Others get no turn: by naming many hosts, they could hold all.
-    pub(super) fn host_write(&self, write: Write<'_>, requester: &Requester) -> Option<HostWrite> {
-        let state = self.hub.newest();
-        gather::host_write(&state, write).filter(|write| {
-            let need = Need::named(Access::Write, Resource::Node, write.host.as_str());
-            self.access.has_right(&state, Sender::from(requester), need)
-        })
+    /// Queues a request of this node's own client, and waits for the answer. That of a host first waits for its turn.
+    pub(super) async fn submit_in_turn<Q: Authorized + Clone, A>(
+        &self,
+        content: Q,
+        envelope: Envelope,
+    ) -> Result<A, Error>
+    where
+        PendingRequest: From<Pending<Q, A>>,
+    {
+        let (began, deadline) = (Instant::now(), envelope.deadline);
+        let submit = |content, envelope| async move {
+            let answer = self.submit_retrying_for_jwt_keys(content, envelope).await;
+            self.last_write.explain(answer, began..deadline, Instant::now())
+        };
+        let Some((client, write, hosts)) = self.host_write(content.write(), &envelope.requester) else {
+            return submit(content, envelope).await;
+        };
+        // A write whose turn comes at its deadline would get an unknown outcome.
+        let (turn_by, is_lease) = (began + deadline.saturating_duration_since(began) * 2 / 3, write.is_lease);
+        let answer = match timeout_at(turn_by, self.host_turns.take(client, write, hosts)).await {
+            Ok(None) => return submit(content, envelope).await,
+            Ok(Some(_turn)) => submit(content, envelope).await,
+            Err(_) => self.last_write.explain(Err(Error::NoLeader), began..turn_by, Instant::now()),
+        };
+        // Other failures show an outage, in which cluster time stands still.
+        if is_lease && matches!(answer, Ok(_) | Err(Error::Overloaded { .. })) {
+            self.condition.record_wait(began.elapsed());
+        }
+        answer
     }
 
-    /// Waits for the turn of a host's write, if it needs one.
-    pub(super) async fn take_host_turn(
-        &self,
-        write: Option<HostWrite>,
-        deadline: Instant,
-    ) -> Result<Option<HostTurn>, Error> {
-        let Some(write) = write else { return Ok(None) };
-        let hosts = self.hub.newest().catalog().node_count();
-        // `LastWrite` tells an overload from an outage.
-        timeout_at(deadline, self.host_turns.take(write, hosts)).await.map_err(|_| Error::NoLeader)
+    /// Describes a write of a host's agent, with its client and the number of hosts. A sender without the right to the
+    /// node gets `None`, so that it takes no host's place.
+    fn host_write(&self, write: Write<'_>, requester: &Requester) -> Option<(Client, HostWrite, usize)> {
+        let (state, sender) = (self.hub.newest(), Sender::from(requester));
+        let write = gather::host_write(&state, write)?;
+        let need = Need::named(Access::Write, Resource::Node, write.host.as_str());
+        let describe =
+            || (Client::of_sender(&self.access, &state, sender), write, state.catalog().node_count());
+        self.access.has_right(&state, sender, need).then(describe)
     }
 
     /// Counting is work too. Beyond a few lookups it is done only for a valid command of a sender who may write.

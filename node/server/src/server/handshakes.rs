@@ -5,19 +5,11 @@
 //! addresses take turns. A handshake waits only between its client's greeting and the server's signature: a silent
 //! connection has no turn, and one that has cost work is finished.
 
-use std::{
-    future::poll_fn,
-    io,
-    num::NonZero,
-    pin::pin,
-    sync::{Arc, OnceLock, Weak},
-    time::Duration,
-};
+use std::{future::poll_fn, io, num::NonZero, pin::pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use rustls::server::Acceptor;
 use spine_registry::fair::{Client, Turns};
-use spine_replica::condition::PeerStatus;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::{Instant, sleep_until, timeout},
@@ -41,8 +33,6 @@ pub(super) struct Handshakes {
     processors: u32,
     /// Time at which the work so far is within the share.
     paid_at: Arc<Mutex<Instant>>,
-    /// Learns how long handshakes wait. Unset until the node runs.
-    condition: Arc<OnceLock<Weak<PeerStatus>>>,
 }
 
 impl Default for Handshakes {
@@ -57,12 +47,7 @@ impl Handshakes {
             turns: Turns::new(READY_AT_ONCE * processors, 0),
             processors: u32::try_from(processors).unwrap_or(u32::MAX),
             paid_at: Arc::new(Mutex::new(Instant::now())),
-            condition: Arc::default(),
         }
-    }
-
-    pub(super) fn report_to(&self, condition: &Arc<PeerStatus>) {
-        self.condition.get_or_init(|| Arc::downgrade(condition));
     }
 
     /// Performs the handshake of a connection.
@@ -90,12 +75,7 @@ impl Handshakes {
             }
         };
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, "too many TLS handshakes wait");
-        let began = Instant::now();
-        let turn = timeout(limits::HANDSHAKE_WAIT_MAX, waiting).await;
-        if let Some(condition) = self.condition.get().and_then(Weak::upgrade) {
-            condition.record_wait(began.elapsed());
-        }
-        let _turn = turn.map_err(late)?;
+        let _turn = timeout(limits::HANDSHAKE_WAIT_MAX, waiting).await.map_err(late)?;
         Ok(self.counted(step))
     }
 

@@ -363,6 +363,7 @@ async fn in_a_large_fleet_a_late_request_stays_with_a_server_that_beats() {
         (Lane::Background, false, [1, 1, 1]),
         (Lane::Programs, true, [1, 1, 1]),
         (Lane::Programs, false, [1, 2, 1]),
+        (Lane::Agent, true, [1, 2, 1]),
     ] {
         let pool = Pool::of_large_fleet().await;
         if is_backing_off {
@@ -382,4 +383,15 @@ async fn in_a_large_fleet_a_host_waits_for_a_slow_handshake_after_the_loss_of_it
     pool.kill_first();
     sleep(MINUTE).await;
     assert_eq!(pool.handshakes(), [1, 2, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pause_leaves_time_to_renew_the_lease() {
+    let pool = Pool::of_large_fleet().await;
+    let began = Instant::now();
+    pool.servers.record_lease(began + Duration::from_secs(6));
+    pool.kill_first();
+    let request = ServerRequest { lane: Lane::Background, ..ServerRequest::own(Method::GET, "/", "") };
+    pool.servers.send(&request).await.unwrap();
+    assert_eq!(began.elapsed().as_secs(), 1);
 }

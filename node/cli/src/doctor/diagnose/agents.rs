@@ -35,7 +35,7 @@ pub(super) fn overload(facts: &ClusterFacts) -> Vec<Finding> {
     let overloaded = facts.reached().filter_map(|(name, reached)| {
         let ago = Duration::from_millis(reached.answer.host_overload_ms?);
         let measured = format!(
-            "many renewals or handshakes waited over a second, last {} ago; leases of hosts are extended meanwhile, so \
+            "many renewals of hosts waited over a second, last {} ago; leases of hosts are extended meanwhile, so \
              a dead host may be noticed one lease later",
             span(ago)
         );
