@@ -89,6 +89,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
     loop {
         host.servers.await_turn(lease.lane()).await;
         let began = Instant::now();
+        let has_tried_all = !lease.urgency(began).may_stay();
         let synced = lease.send_pending_changes().await;
         // A removal of the node waits for this, so no registration follows it.
         let sending = host.leaving.lock().await;
@@ -106,6 +107,9 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
             Renewal::Busy(_) | Renewal::Failed(_) => Some(Setback::Failed),
             Renewal::Done | Renewal::Missing | Renewal::Refused(..) => None,
         };
+        // In a small cluster, a report may as well find a server that the renewal has missed.
+        host.repeats.timing.lock().is_blocked = host.servers.is_large_fleet()
+            && lease.setback.is_some_and(|setback| setback == Setback::Crowded || has_tried_all);
         let pause = match outcome {
             Renewal::Done => {
                 lease.boot.record().await;
@@ -133,7 +137,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
                 // The watchdog has logged the reason of each server. Here they would differ at each attempt.
                 let reason = if host.servers.are_lost() { "no server answers".to_owned() } else { reason };
                 waiting.because("the agent waits, because it can't renew the lease of this host", reason);
-                lease.urgency(began).retry_delay(host.servers.unhurried(RETRY_DELAY))
+                lease.urgency(began).retry_delay(host.servers.may_be_overloaded())
             }
         };
         tokio::select! {

@@ -264,7 +264,7 @@ pub(super) async fn run(host: Arc<Host>) {
         host.results.adopt(&first);
     }
     loop {
-        let can_report = host.presence.borrow().is_registered() && !host.servers.are_lost();
+        let can_report = can_report(&host);
         let due =
             if can_report { host.results.due(&reported_rows(&host), Instant::now()) } else { Vec::new() };
         let sent =
@@ -302,6 +302,13 @@ pub(super) async fn run(host: Arc<Host>) {
             () = sleep_until(next) => {}
         }
     }
+}
+
+/// False while a report would fail, or take a turn that the host's lease needs.
+pub(super) fn can_report(host: &Host) -> bool {
+    host.presence.borrow().is_registered()
+        && !host.servers.are_lost()
+        && !host.repeats.timing.lock().is_blocked
 }
 
 /// Rows to which results are reported. A server of release 0.4.0 lists no TTL checks, so the offered ones are

@@ -12,6 +12,7 @@ mod dialer;
 mod feed;
 mod grpc_link;
 mod multiplexed;
+mod overload;
 mod patience;
 mod reply;
 mod search;
@@ -51,7 +52,7 @@ use self::{
     reply::Intake,
     spread::Spread,
 };
-use super::{copy::Copies, disk, host::RETRY_DELAY};
+use super::{copy::Copies, disk};
 
 pub(super) const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 /// Response header of a write that may have been applied.
@@ -61,8 +62,6 @@ pub(super) const X_SPINE_OUTCOME: HeaderName = HeaderName::from_static("x-spine-
 const FILE: &str = "servers.json";
 /// Time within which a closed port refuses a connection.
 const QUICK_FAILURE: Duration = Duration::from_millis(200);
-/// Number of times that the pause before a retry doubles.
-const RETRY_DOUBLINGS_MAX: u32 = 4;
 /// Text of a server without a leader.
 const NO_LEADER: &[u8] = b"No cluster leader";
 /// Text of a server that hasn't got a whole request in time, because it or this host has stalled.
@@ -364,8 +363,7 @@ impl Servers {
         Some(std::mem::replace(&mut known.health, health))
     }
 
-    /// Records the failure of the server in use. In a large fleet the others are about to get thousands of
-    /// reconnects, and with the usual timeouts their own hosts would leave them.
+    /// Records the failure of the server in use.
     fn begin_pause(&self) {
         self.spread.begin();
         self.expect_reconnects();
@@ -374,33 +372,6 @@ impl Servers {
     /// Records the time until which the host's lease lasts. A pause leaves a sixth of it for another server.
     pub(super) fn record_lease(&self, lasts_until: Instant) {
         self.spread.set_latest_end(lasts_until - self.dialer.lease / 6);
-    }
-
-    fn expect_reconnects(&self) {
-        if self.is_large_fleet() {
-            self.dialer.back_off();
-        }
-    }
-
-    pub(super) fn is_large_fleet(&self) -> bool {
-        self.spread.is_large_fleet()
-    }
-
-    /// True if the servers of a large fleet are slow, or about to be. Haste would then add to their load.
-    pub(super) fn may_be_overloaded(&self) -> bool {
-        self.is_large_fleet() && self.dialer.is_backing_off()
-    }
-
-    /// Length of a timeout or a pause of the agent's own work. It grows while the servers may be overloaded.
-    pub(super) fn unhurried(&self, usual: Duration) -> Duration {
-        if self.is_large_fleet() { self.dialer.allowed(usual) } else { usual }
-    }
-
-    /// Pause before a call that has failed so many times in a row is sent again. In a large fleet it doubles, because
-    /// a refusal costs an overloaded server half as much as a success.
-    pub(super) fn retry_delay(&self, failures: u32) -> Duration {
-        let doublings = if self.is_large_fleet() { failures.min(RETRY_DOUBLINGS_MAX) } else { 0 };
-        RETRY_DELAY * (1 << doublings)
     }
 
     fn has_health(&self, server: &Arc<Server>, health: Health) -> bool {

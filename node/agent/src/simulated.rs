@@ -115,7 +115,13 @@ impl SimulatedAgent {
         let row = row.ok_or("the host has no such check")?;
         let result = CheckResult::new(status, output.into(), Instant::now());
         let result = result.of_probe(row.definition.kind.clone());
-        answered(&self.host, || reports::send(&self.host, &row, &result)).await.map(drop)
+        let send = || async {
+            while !reports::can_report(&self.host) {
+                sleep(RETRY_DELAY).await;
+            }
+            reports::send(&self.host, &row, &result).await
+        };
+        answered(&self.host, send).await.map(drop)
     }
 
     /// Waits like a program's blocking query for the instances of a service, in the copy or at a server. With an

@@ -60,6 +60,8 @@ pub(super) struct Timing {
     is_unsupported: bool,
     /// True if the server has renewed only the lease, because it refuses other writes. Reports still pass.
     is_declined: bool,
+    /// True while no server takes a renewal. None would take a report either.
+    pub(super) is_blocked: bool,
 }
 
 /// Reading of both clocks. The monotonic one may stand still while the machine is suspended.
@@ -134,7 +136,8 @@ impl Timing {
     /// it. Returns the time at which it must be sent after all, because the servers would soon end its row.
     pub(super) fn postpone(&mut self, request: &Repeat, changed: Index, now: Moment) -> Option<Instant> {
         let row_ends = self.window_end?.monotonic + self.rows.get(&request.row)?.ttl?;
-        if self.is_open(now) || self.is_declined || now.monotonic + ANSWER_TIME >= row_ends {
+        let is_urgent = now.monotonic + ANSWER_TIME >= row_ends && !self.is_blocked;
+        if self.is_open(now) || self.is_declined || is_urgent {
             return None;
         }
         self.record_repeat(request, changed, now.monotonic)?.is_postponed = true;

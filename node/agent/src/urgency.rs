@@ -3,6 +3,10 @@
 
 use std::time::Duration;
 
+use crate::host::RETRY_DELAY;
+
+/// Longest pause after the end of a lease. An outage leaves each lease at least 10 s.
+const OVERLOAD_DELAY_MAX: Duration = Duration::from_secs(8);
 /// Shortest lease whose renewals can wait for a slow server.
 const PATIENT_LEASE_MIN: Duration = Duration::from_secs(26);
 
@@ -37,12 +41,17 @@ impl Urgency {
     }
 
     /// Time from the start of a renewal that had this setback to the next one.
-    pub(super) fn retry_delay(self, usual: Duration) -> Duration {
-        match self.setback {
-            // The lease is extended by now, or it has ended.
-            Some(Setback::Crowded) if self.left < self.lease / 10 => self.lease / 4,
-            Some(Setback::Crowded) => (self.left / 2).min(self.lease / 3),
-            Some(Setback::Failed) | None => usual.min(self.lease / 10),
+    pub(super) fn retry_delay(self, may_be_overloaded: bool) -> Duration {
+        let is_crowded = self.setback == Some(Setback::Crowded);
+        if !is_crowded && !may_be_overloaded {
+            RETRY_DELAY.min(self.lease / 10)
+        } else if self.left < self.lease / 5 {
+            // After this attempt the lease is extended, or stands still, or has ended.
+            (self.lease / 4).min(OVERLOAD_DELAY_MAX)
+        } else if is_crowded {
+            (self.left / 2).min(self.lease / 3)
+        } else {
+            (4 * RETRY_DELAY).min(self.lease / 10)
         }
     }
 }
@@ -63,15 +72,15 @@ mod tests {
             let plain = if urgency.needs_plain_renewal(changes_marks) { "p" } else { "" };
             attempts.push(format!("{}{stays}{plain}", at.as_secs()));
             before = Some(setback);
-            at += Urgency { setback: before, ..urgency }.retry_delay(Duration::from_secs(4));
+            at += Urgency { setback: before, ..urgency }.retry_delay(true);
         }
         attempts.join(" ")
     }
 
     #[test]
     fn a_crowded_server_is_asked_seldom_but_in_time_and_a_failing_one_is_left() {
-        assert_eq!(attempts(Setback::Crowded, false), "10s 20s 25s 27s 35s 42s");
-        assert_eq!(attempts(Setback::Crowded, true), "10s 20sp 25sp 27sp 35sp 42sp");
+        assert_eq!(attempts(Setback::Crowded, false), "10s 20s 25s 32s 40s 47s");
+        assert_eq!(attempts(Setback::Crowded, true), "10s 20sp 25sp 32sp 40sp 47sp");
         assert_eq!(attempts(Setback::Failed, false), "10s 13s 16sp 19sp 22p 25p");
         assert!(!Urgency { lease: LEASE / 3, left: LEASE / 3, setback: None }.may_stay());
     }

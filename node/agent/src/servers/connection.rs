@@ -18,7 +18,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use spine_replica::{limits::HEAD_BYTES_MAX, world::net::Stream};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::{
     Answer, Dialer, Lane, NoAnswer, ServerAddress, ServerRequest, TOO_LARGE,
@@ -41,6 +41,8 @@ pub(super) struct Server {
     pub(super) went_silent: Notify,
     /// Time for which the watchdog has last waited in vain. Zero once the server has answered again.
     pub(super) unanswered: Mutex<Duration>,
+    /// Time at which it was first called silent. `None` once it has answered again.
+    pub(super) silent_since: Mutex<Option<Instant>>,
     /// True if its last answer to the watchdog has offered the feed.
     pub(super) has_feed: AtomicBool,
     /// True if the beats of its feed are too rare for this host's lease.
@@ -87,6 +89,7 @@ impl Server {
             open: Arc::default(),
             went_silent: Notify::new(),
             unanswered: Mutex::default(),
+            silent_since: Mutex::default(),
             has_feed: AtomicBool::new(false),
             has_rare_beats: AtomicBool::new(false),
         }
@@ -99,6 +102,10 @@ impl Server {
 
     pub(super) fn has_open_requests(&self) -> bool {
         self.open.load(Ordering::Relaxed) > 0
+    }
+
+    pub(super) fn silent_for(&self) -> Duration {
+        self.silent_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Gives up a server that doesn't answer. Its connections may lead nowhere.

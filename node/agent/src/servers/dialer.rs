@@ -92,10 +92,18 @@ impl Dialer {
         within(self.allowed(CONNECT_TIME_MAX), address, pin!(dial)).await
     }
 
-    /// Opens a multiplexed connection. `None` if the server declines: it is of release 0.4.0, or a proxy. The
+    /// Connects without a handshake. The error names the server.
+    pub(super) async fn reach(&self, address: &ServerAddress) -> Result<Box<dyn Stream>, String> {
+        within(self.allowed(CONNECT_TIME_MAX), address, pin!(self.connect(address))).await
+    }
+
+    /// Makes a connection a multiplexed one. `None` if the server declines: it is of release 0.4.0, or a proxy. The
     /// error names the server.
-    pub(super) async fn negotiate(&self, address: &ServerAddress) -> Result<Option<Prefaced>, String> {
-        let stream = within(self.allowed(CONNECT_TIME_MAX), address, pin!(self.connect(address))).await?;
+    pub(super) async fn negotiate(
+        &self,
+        address: &ServerAddress,
+        stream: Box<dyn Stream>,
+    ) -> Result<Option<Prefaced>, String> {
         let handshake = async {
             let config = self.tls.config(&[MULTIPLEXED, "http/1.1"]).map_err(|error| error.to_string())?;
             let stream = TlsConnector::from(config).connect(self.tls.name_of(&address.at.host)?, stream);

@@ -5,7 +5,13 @@
 //!
 //! A response that a program doesn't read fills the window of its own stream, and never that of the connection.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use axum::body::Body;
 use futures::{
@@ -40,6 +46,17 @@ pub(super) struct Multiplexed {
     newest: Mutex<Option<Attempt>>,
     /// Permits for the requests of programs.
     programs: Arc<Semaphore>,
+    /// True if the server's machine has accepted the newest attempt.
+    was_reached: Arc<AtomicBool>,
+    pause: Mutex<Option<Pause>>,
+}
+
+/// Time in which no attempt begins.
+#[derive(Clone, Copy)]
+struct Pause {
+    until: Instant,
+    /// Number of those before it.
+    count: u32,
 }
 
 /// Attempt to connect. It runs in a task, so it outlasts the requests that stop waiting for it.
@@ -61,7 +78,12 @@ pub(super) struct Slot {
 
 impl Multiplexed {
     pub(super) fn new() -> Self {
-        Self { newest: Mutex::default(), programs: Semaphore::new(AGENT_SHARED_REQUESTS_MAX).into() }
+        Self {
+            newest: Mutex::default(),
+            programs: Semaphore::new(AGENT_SHARED_REQUESTS_MAX).into(),
+            was_reached: Arc::default(),
+            pause: Mutex::default(),
+        }
     }
 
     /// `None` if the request needs a connection of its own.
@@ -96,8 +118,12 @@ impl Multiplexed {
             let mut newest = self.newest.lock();
             let last = newest.take_if(|attempt| attempt.is_over());
             let follows_decline = last.is_some_and(|attempt| attempt.is_declined());
-            let attempt = newest
-                .get_or_insert_with(|| Attempt::begin(dialer.clone(), address.clone(), follows_decline));
+            if newest.is_none() && self.pause.lock().is_some_and(|pause| Instant::now() < pause.until) {
+                return Err(format!("{address}: it is overloaded"));
+            }
+            let attempt = newest.get_or_insert_with(|| {
+                Attempt::begin(dialer.clone(), address.clone(), follows_decline, self.was_reached.clone())
+            });
             if attempt.is_declined() {
                 return Ok(None);
             }
@@ -116,6 +142,22 @@ impl Multiplexed {
         (!connection.is_closed()).then_some(connection)
     }
 
+    pub(super) fn was_reached(&self) -> bool {
+        self.was_reached.load(Ordering::Relaxed)
+    }
+
+    /// Gives up the connection, and begins no new one for a time. `length` gets the number of the pauses so far.
+    pub(super) fn pause(&self, length: impl FnOnce(u32) -> Duration) {
+        self.close();
+        let mut pause = self.pause.lock();
+        let count = pause.map_or(0, |before| before.count + 1);
+        *pause = Some(Pause { until: Instant::now() + length(count), count });
+    }
+
+    pub(super) fn end_pause(&self) {
+        *self.pause.lock() = None;
+    }
+
     /// Lets the connection end with its last request.
     pub(super) fn close(&self) {
         self.newest.lock().take_if(|attempt| !attempt.is_declined());
@@ -129,10 +171,16 @@ impl Multiplexed {
 }
 
 impl Attempt {
-    fn begin(dialer: Dialer, address: ServerAddress, follows_decline: bool) -> Self {
+    fn begin(
+        dialer: Dialer,
+        address: ServerAddress,
+        follows_decline: bool,
+        was_reached: Arc<AtomicBool>,
+    ) -> Self {
+        was_reached.store(false, Ordering::Relaxed);
         let handshake_time = dialer.allowed(HANDSHAKE_TIME);
         let task = tokio::spawn(async move {
-            connect(&dialer, &address)
+            connect(&dialer, &address, &was_reached)
                 .await
                 .or_else(|reason| if follows_decline { Ok(None) } else { Err(reason) })
         });
@@ -161,8 +209,14 @@ impl Attempt {
     }
 }
 
-async fn connect(dialer: &Dialer, address: &ServerAddress) -> Result<Option<SendRequest<Body>>, String> {
-    let Some(stream) = dialer.negotiate(address).await? else { return Ok(None) };
+async fn connect(
+    dialer: &Dialer,
+    address: &ServerAddress,
+    was_reached: &AtomicBool,
+) -> Result<Option<SendRequest<Body>>, String> {
+    let stream = dialer.reach(address).await?;
+    was_reached.store(true, Ordering::Relaxed);
+    let Some(stream) = dialer.negotiate(address, stream).await? else { return Ok(None) };
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .max_header_list_size(HEAD_BYTES_MAX)

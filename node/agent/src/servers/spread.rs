@@ -56,6 +56,11 @@ impl Spread {
         self.is_large_fleet.load(Ordering::Relaxed)
     }
 
+    /// Lengthens a pause by up to itself, so that those of all hosts end at different times.
+    pub(super) fn stagger(&self, pause: Duration) -> Duration {
+        pause.mul_f64(1.0 + self.share)
+    }
+
     pub(super) fn set_latest_end(&self, at: Instant) {
         *self.latest_end.lock() = Some(at);
     }

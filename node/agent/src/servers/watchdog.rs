@@ -124,6 +124,7 @@ impl Servers {
                 join_all(asked.map(async |known| (self.ask(&known.server).await, known.server))).await;
             last_best = if asks_all { self.best() } else { best };
             self.record(results, &mut reasons).await;
+            self.review_connections();
             let used = self.release_unused();
             readers.set(&self, &used);
             if !is_same(self.best().as_ref(), last_best.as_ref()) {
@@ -168,7 +169,7 @@ impl Servers {
             () = self.spread.wait() => {}
             () = returned => {}
         }
-        if is_failed(&last) && self.best_health() == Health::Ready {
+        if self.has_health(last, Health::NotReady) && self.best_health() == Health::Ready {
             last.abandon();
         }
     }
@@ -318,7 +319,7 @@ impl Servers {
     /// Records the health of a server.
     async fn ask(&self, server: &Arc<Server>) -> Finding {
         let began = Instant::now();
-        let (lane, usual) = if self.may_be_overloaded() && server.multiplexed.current().is_none() {
+        let (lane, usual) = if self.may_be_overloaded() {
             (Lane::Background, 2 * PING_TIME)
         } else {
             (Lane::Agent, PING_TIME)
@@ -335,6 +336,8 @@ impl Servers {
             answer = get("/readyz").await?;
         }
         server.has_feed.store(answer.headers.contains_key(FEED), Relaxed);
+        *server.silent_since.lock() = None;
+        server.multiplexed.end_pause();
         // A server that answers after a timeout was only slow.
         let unanswered = mem::take(&mut *server.unanswered.lock());
         self.dialer.record_delay(began.elapsed().max(unanswered));
@@ -359,11 +362,8 @@ impl Servers {
     fn call_silent(&self, server: &Arc<Server>, waited: Duration) {
         *server.unanswered.lock() = waited;
         self.set_health(server, Health::Silent);
-        if self.spread.is_pausing() {
-            server.went_silent.notify_waiters();
-        } else {
-            server.abandon();
-        }
+        server.silent_since.lock().get_or_insert_with(Instant::now);
+        self.leave_silent(server, waited);
         // One silent server may be dead. If all are silent, no haste finds a better one.
         if self.are_lost() {
             self.dialer.record_delay(waited);

@@ -395,3 +395,25 @@ async fn the_pause_leaves_time_to_renew_the_lease() {
     pool.servers.send(&request).await.unwrap();
     assert_eq!(began.elapsed().as_secs(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_host_keeps_its_connection_and_dials_seldom_while_all_servers_are_slow() {
+    let pool = Pool::of_large_fleet().await;
+    pool.delay_all(Duration::from_secs(25));
+    sleep(2 * MINUTE).await;
+    pool.delay_all(Duration::ZERO);
+    pool.first_becomes(Health::Ready, Duration::from_secs(15)).await;
+    let handshakes = pool.handshakes();
+    assert!(handshakes[0] == 1 && handshakes[1] <= 4 && handshakes[2] <= 4, "{handshakes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_slow_server_is_tried_at_once_when_no_connection_is_left() {
+    let pool = Pool::of_large_fleet().await;
+    pool.delay_all(HUNG);
+    sleep(2 * MINUTE).await;
+    pool.delay_all(Duration::ZERO);
+    pool.kill_first();
+    let is_served = async || pool.servers.best_health() == Health::Ready;
+    wait::until_true("a server is ready", 3 * OUTAGE_TICK, is_served).await;
+}
