@@ -6,7 +6,7 @@ mod forward;
 mod local;
 mod message;
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use http::{HeaderValue, Method};
 use parking_lot::Mutex;
@@ -43,6 +43,8 @@ use crate::limits::AGENT_DNS_QUESTIONS_MAX;
 
 /// Time that a client may let pass between two questions on a TCP connection.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+/// Time after which a kept response replaces that of an overloaded server. Resolvers give up after 5 s.
+const OVERLOAD_WAIT_MAX: Duration = Duration::from_millis(3_500);
 
 /// Transport of a question. Responses over UDP may be cut, so they are kept apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -207,7 +209,18 @@ impl DnsRelay {
         {
             return kept;
         }
-        match self.ask_servers(transport, question).await {
+        let mut asking = pin!(self.ask_servers(transport, question));
+        let response = match timeout(OVERLOAD_WAIT_MAX, &mut asking).await {
+            Ok(response) => response,
+            Err(_)
+                if host.servers.may_be_overloaded()
+                    && let Some(kept) = kept() =>
+            {
+                return kept;
+            }
+            Err(_) => asking.await,
+        };
+        match response {
             Some(response) if message::code(&response) != SERVFAIL => {
                 let new = kept_response(host, &response);
                 // A server without a leader doesn't have the host's last changes either.

@@ -1,7 +1,7 @@
 //! The host's node in the catalog: its id on disk, its registration, and the lease that the agent renews.
 
 use std::{
-    io,
+    io, mem,
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::Arc,
@@ -85,11 +85,15 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         setback: None,
     };
     let mut tokens = host.tokens.subscribe();
-    let mut waiting = Waiting::default();
+    let (mut waiting, mut has_tried_all) = (Waiting::default(), false);
     loop {
         host.servers.await_turn(lease.lane()).await;
         let began = Instant::now();
-        let has_tried_all = !lease.urgency(began).may_stay();
+        let tries_all = !lease.urgency(began).may_stay();
+        // The connection that made the others needless may be dead. Once for each lease adds little load.
+        if tries_all && !mem::replace(&mut has_tried_all, true) {
+            host.servers.end_dial_pauses();
+        }
         let synced = lease.send_pending_changes().await;
         // A removal of the node waits for this, so no registration follows it.
         let sending = host.leaving.lock().await;
@@ -107,14 +111,14 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
             Renewal::Busy(_) | Renewal::Failed(_) => Some(Setback::Failed),
             Renewal::Done | Renewal::Missing | Renewal::Refused(..) => None,
         };
-        // In a small cluster, a report may as well find a server that the renewal has missed.
-        host.repeats.timing.lock().is_blocked = host.servers.is_large_fleet()
-            && lease.setback.is_some_and(|setback| setback == Setback::Crowded || has_tried_all);
+        let is_refused_everywhere = lease.setback.is_some_and(|it| it == Setback::Crowded || tries_all);
+        host.repeats.timing.lock().set_blocked(is_refused_everywhere && host.servers.may_be_overloaded());
         let pause = match outcome {
             Renewal::Done => {
                 lease.boot.record().await;
                 lease.lasts_until = began + duration;
                 host.servers.record_lease(lease.lasts_until);
+                has_tried_all = false;
                 lease.failed_syncs = 0;
                 if lease.report(Presence::Registered) | waiting.end() {
                     tracing::info!(node = %host.name, "this host is registered");
@@ -137,7 +141,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
                 // The watchdog has logged the reason of each server. Here they would differ at each attempt.
                 let reason = if host.servers.are_lost() { "no server answers".to_owned() } else { reason };
                 waiting.because("the agent waits, because it can't renew the lease of this host", reason);
-                lease.urgency(began).retry_delay(host.servers.may_be_overloaded())
+                lease.urgency(began).retry_delay()
             }
         };
         tokio::select! {
@@ -192,6 +196,7 @@ impl Lease<'_> {
             lease: self.duration,
             left: self.lasts_until.saturating_duration_since(now),
             setback: self.setback,
+            may_be_overloaded: self.host.servers.may_be_overloaded(),
         }
     }
 

@@ -132,7 +132,7 @@ pub struct Options {
     #[arg(long, env = "SPINE_AGENT_GRPC_ADDR", value_name = "HOST:PORT|off", help_heading = PORTS)]
     grpc_addr: Option<Listen>,
     /// Pass every lookup on to a server. Without this, the agent answers DNS for services, and lists of instances
-    /// that block or have `?stale` or `?cached`, from a copy that lags by at most 7 s
+    /// that block or have `?stale` or `?cached`, from a copy that a new lookup finds at most 7 s old
     #[arg(
         long,
         env = "SPINE_AGENT_NO_SERVICE_COPY",

@@ -308,7 +308,7 @@ pub(super) async fn run(host: Arc<Host>) {
 pub(super) fn can_report(host: &Host) -> bool {
     host.presence.borrow().is_registered()
         && !host.servers.are_lost()
-        && !host.repeats.timing.lock().is_blocked
+        && !host.repeats.timing.lock().holds_reports(Instant::now())
 }
 
 /// Rows to which results are reported. A server of release 0.4.0 lists no TTL checks, so the offered ones are

@@ -24,6 +24,7 @@ mod watchdog;
 
 use std::{
     path::{Path, PathBuf},
+    pin::pin,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
@@ -52,7 +53,7 @@ use self::{
     reply::Intake,
     spread::Spread,
 };
-use super::{copy::Copies, disk};
+use super::{copy::Copies, disk, host::ANSWER_TIME};
 
 pub(super) const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 /// Response header of a write that may have been applied.
@@ -92,6 +93,8 @@ pub(super) struct Servers {
     /// Asks the watchdog to look at once.
     recheck: Notify,
     spread: Spread,
+    /// Time of the last [sign of load](overload).
+    load_seen_at: Mutex<Option<Instant>>,
     for_agent: Intake,
     for_programs: Intake,
 }
@@ -100,6 +103,13 @@ pub(super) struct Servers {
 struct PoolEntry {
     server: Arc<Server>,
     health: Health,
+}
+
+impl PoolEntry {
+    /// The least is the best. Among failed servers, that is one which needs no handshake.
+    fn rank(&self) -> (Health, bool) {
+        (self.health, self.health > Health::Untried && self.server.multiplexed.current().is_none())
+    }
 }
 
 /// State of a server, from the best to the worst.
@@ -275,6 +285,7 @@ impl Servers {
             announced: Mutex::default(),
             list: Mutex::default(),
             recheck: Notify::new(),
+            load_seen_at: Mutex::default(),
             for_agent: Intake::for_agent(),
             for_programs: Intake::for_programs(),
         };
@@ -329,7 +340,7 @@ impl Servers {
     /// The best server first.
     fn in_order(&self) -> Vec<Arc<Server>> {
         let mut list = self.list.lock().clone();
-        list.sort_by_key(|known| known.health);
+        list.sort_by_cached_key(PoolEntry::rank);
         list.into_iter().map(|known| known.server).collect()
     }
 
@@ -357,16 +368,10 @@ impl Servers {
         let mut list = self.list.lock();
         let in_use = list.iter().find(|known| known.health == Health::Ready);
         if health != Health::Ready && in_use.is_some_and(|known| Arc::ptr_eq(&known.server, server)) {
-            self.begin_pause();
+            self.spread.begin();
         }
         let known = list.iter_mut().find(|known| Arc::ptr_eq(&known.server, server))?;
         Some(std::mem::replace(&mut known.health, health))
-    }
-
-    /// Records the failure of the server in use.
-    fn begin_pause(&self) {
-        self.spread.begin();
-        self.expect_reconnects();
     }
 
     /// Records the time until which the host's lease lasts. A pause leaves a sixth of it for another server.
@@ -412,14 +417,7 @@ impl Servers {
         while !servers.is_empty() {
             let server = servers.remove(0);
             let began = Instant::now();
-            let outcome = server.exchange(&self.dialer, request, intake).await;
-            let may_stay = match request.lane {
-                Lane::Agent => false,
-                Lane::Background => true,
-                Lane::Programs | Lane::LongReads => {
-                    self.may_be_overloaded() && outcome.as_ref().is_err_and(|it| it.kind == FailureKind::Late)
-                }
-            };
+            let (outcome, may_stay) = self.try_at(&server, request, intake).await;
             match outcome {
                 Ok(Reply::Whole(answer)) if answer.has_no_leader() => {
                     // A server that is cut off from the others finds no leader, while they may have one.
@@ -461,7 +459,7 @@ impl Servers {
             // The watchdog may have found meanwhile that others are silent, too. The client waits for one
             // only.
             let has_waited = began.elapsed() > QUICK_FAILURE;
-            self.begin_pause();
+            self.spread.begin();
             self.await_turn(request.lane).await;
             // A server that the watchdog still prefers is only busy. Another would be as busy, and need a handshake.
             if may_stay && self.is_large_fleet() && self.is_best(&server) {
@@ -479,6 +477,35 @@ impl Servers {
         } else {
             leaderless.ok_or(NoAnswer::Unreachable(reasons))
         }
+    }
+
+    /// Sends a request to one server. Also returns true if a failure is no reason to leave that server.
+    async fn try_at(
+        &self,
+        server: &Server,
+        request: &ServerRequest,
+        intake: &Intake,
+    ) -> (Result<Reply, Failure>, bool) {
+        let began = Instant::now();
+        let exchange = pin!(server.exchange(&self.dialer, request, intake));
+        let is_brief = request.within <= ANSWER_TIME && !matches!(request.lane, Lane::Background);
+        let outcome = if is_brief { self.doubting(server, exchange).await } else { exchange.await };
+        // A program may exceed limits of its own.
+        let is_own = matches!(request.lane, Lane::Agent | Lane::Background);
+        if let Ok(Reply::Whole(answer)) = &outcome
+            && (answer.has_no_leader() || is_own && answer.status == StatusCode::TOO_MANY_REQUESTS)
+        {
+            self.expect_load();
+        }
+        let may_stay = match request.lane {
+            Lane::Agent => false,
+            Lane::Background => true,
+            Lane::Programs | Lane::LongReads => {
+                outcome.as_ref().is_err_and(|it| it.kind == FailureKind::Late)
+                    && *server.heard_at.lock() > began
+            }
+        };
+        (outcome, may_stay)
     }
 
     /// Waits until a request of this lane may connect after the loss of a server.

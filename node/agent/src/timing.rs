@@ -60,8 +60,8 @@ pub(super) struct Timing {
     is_unsupported: bool,
     /// True if the server has renewed only the lease, because it refuses other writes. Reports still pass.
     is_declined: bool,
-    /// True while no server takes a renewal. None would take a report either.
-    pub(super) is_blocked: bool,
+    /// True while overloaded servers take no renewal. They would take no report either.
+    is_blocked: bool,
 }
 
 /// Reading of both clocks. The monotonic one may stand still while the machine is suspended.
@@ -136,12 +136,21 @@ impl Timing {
     /// it. Returns the time at which it must be sent after all, because the servers would soon end its row.
     pub(super) fn postpone(&mut self, request: &Repeat, changed: Index, now: Moment) -> Option<Instant> {
         let row_ends = self.window_end?.monotonic + self.rows.get(&request.row)?.ttl?;
-        let is_urgent = now.monotonic + ANSWER_TIME >= row_ends && !self.is_blocked;
+        let is_urgent = now.monotonic + ANSWER_TIME >= row_ends && !self.holds_reports(now.monotonic);
         if self.is_open(now) || self.is_declined || is_urgent {
             return None;
         }
         self.record_repeat(request, changed, now.monotonic)?.is_postponed = true;
         Some(row_ends - ANSWER_TIME)
+    }
+
+    pub(super) fn set_blocked(&mut self, is_blocked: bool) {
+        self.is_blocked = is_blocked;
+    }
+
+    /// True if reports must wait for a renewal. One that changes marks may leave out the rows, and carries none.
+    pub(super) fn holds_reports(&self, now: Instant) -> bool {
+        self.is_blocked && !self.changes_marks(now)
     }
 
     /// True if the next renewal would list other rows than those that the servers leave to the agent.

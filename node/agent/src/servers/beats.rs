@@ -10,7 +10,7 @@ use spine_consul::host::{BEAT_INTERVAL, FOLLOW, ServerNews, path};
 use tokio::time::Instant;
 
 use super::{
-    Dialer, Server, ServerRequest,
+    Dialer, Server, ServerRequest, Servers,
     patience::{BEAT_DELAY_MAX, fair_timeout},
 };
 use crate::limits;
@@ -51,11 +51,12 @@ impl Beats {
     }
 
     /// Waits for the next beat. Returns the list if it has changed.
-    pub(super) async fn next(&mut self, dialer: &Dialer) -> Result<Option<ServerNews>, End> {
+    pub(super) async fn next(&mut self, servers: &Servers) -> Result<Option<ServerNews>, End> {
+        let dialer = &servers.dialer;
         let (began, within) = (Instant::now(), self.interval + dialer.allowed(BEAT_DELAY_MAX));
         let lines = fair_timeout(within, pin!(whole_lines(&mut self.lines))).await.ok_or(End::Silent)?;
         let lines = lines.ok_or(End::Closed)?;
-        dialer.record_delay(began.elapsed().saturating_sub(self.interval));
+        servers.record_lateness(began.elapsed().saturating_sub(self.interval));
         let newest = lines.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
         let news = newest.map(serde_json::from_slice::<ServerNews>).transpose().map_err(|_| End::Closed)?;
         if let Some(news) = &news {

@@ -43,6 +43,10 @@ pub(super) struct Server {
     pub(super) unanswered: Mutex<Duration>,
     /// Time at which it was first called silent. `None` once it has answered again.
     pub(super) silent_since: Mutex<Option<Instant>>,
+    /// Time of its last beat.
+    pub(super) heard_at: Mutex<Instant>,
+    /// True if a call is late, until the watchdog asks.
+    pub(super) is_doubted: AtomicBool,
     /// True if its last answer to the watchdog has offered the feed.
     pub(super) has_feed: AtomicBool,
     /// True if the beats of its feed are too rare for this host's lease.
@@ -90,6 +94,8 @@ impl Server {
             went_silent: Notify::new(),
             unanswered: Mutex::default(),
             silent_since: Mutex::default(),
+            heard_at: Instant::now().into(),
+            is_doubted: AtomicBool::new(false),
             has_feed: AtomicBool::new(false),
             has_rare_beats: AtomicBool::new(false),
         }

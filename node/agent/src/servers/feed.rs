@@ -97,9 +97,9 @@ impl Feed {
                 Some(Kind::Ended(end)) if is_carrier => table.end(end.subscription, now),
                 Some(Kind::Beat(beat)) if !beat.is_ready => return Err(End::Closed),
                 Some(Kind::Beat(beat)) => {
-                    servers.dialer.record_delay((now - began).saturating_sub(self.interval));
+                    servers.record_lateness((now - began).saturating_sub(self.interval));
                     if !beat.has_leader {
-                        servers.expect_reconnects();
+                        servers.expect_load();
                     }
                     self.interval = Duration::from_millis(beat.interval_ms.into()).min(AGENT_COPY_LAG_MAX);
                     let datacenter = self.datacenter.get_or_insert_with(|| beat.datacenter.as_str().into());

@@ -3,16 +3,32 @@
 //! A busy server looks like a hung one, so the agent tries the others. If those are reached and as slow, all are
 //! overloaded, and a handshake costs them as much as several renewals. The agent then keeps the one connection that it
 //! has, and tries the others less and less often.
+//!
+//! That patience would cost a lease after a failure of the network. So it needs a *sign of load*, which only a living
+//! server or the end of its process gives. Silence is none.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use tokio::time::{Instant, timeout};
 
 use super::{Health, QUICK_FAILURE, Server, Servers};
 use crate::host::RETRY_DELAY;
 
-/// Number of times that a pause doubles.
-const DOUBLINGS_MAX: u32 = 4;
-/// First pause between two connections to a slow server.
-const SLOW_SERVER_PAUSE: Duration = Duration::from_secs(15);
+/// Time for which a sign of load counts.
+const SIGN_LASTS: Duration = Duration::from_mins(2);
+/// Delay of a beat or an answer that is such a sign.
+const LATE: Duration = Duration::from_secs(1);
+/// Time after which an open call makes the watchdog ask its server.
+const DOUBT_AFTER: Duration = Duration::from_millis(1_500);
+/// Longest pause before a refused call is sent again.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+/// First and longest pause between two connections to a slow server. Each host adds up to as much.
+const DIAL_PAUSE: Duration = Duration::from_secs(4);
+const DIAL_PAUSE_MAX: Duration = Duration::from_secs(32);
 /// Longest time for which the connection to a silent server is kept. It may lead nowhere.
 const SILENCE_MAX: Duration = Duration::from_mins(3);
 
@@ -23,46 +39,80 @@ impl Servers {
 
     /// True if the servers of a large fleet are slow, or about to be. Haste would then add to their load.
     pub(crate) fn may_be_overloaded(&self) -> bool {
-        self.is_large_fleet() && self.dialer.is_backing_off()
+        self.is_large_fleet() && self.load_seen_at.lock().is_some_and(|at| at.elapsed() < SIGN_LASTS)
     }
 
     /// Length of a timeout or a pause of the agent's own work. It grows while the servers may be overloaded.
     pub(crate) fn unhurried(&self, usual: Duration) -> Duration {
-        if self.is_large_fleet() { self.dialer.allowed(usual) } else { usual }
+        if self.may_be_overloaded() { self.dialer.allowed(usual) } else { usual }
     }
 
     /// Pause before a call that was refused so many times in a row is sent again. In a large fleet it doubles, because
     /// a refusal costs an overloaded server half as much as a success.
     pub(crate) fn retry_delay(&self, refusals: u32) -> Duration {
-        doubled(RETRY_DELAY, if self.is_large_fleet() { refusals } else { 0 })
+        doubled(RETRY_DELAY, if self.is_large_fleet() { refusals } else { 0 }, RETRY_DELAY_MAX)
     }
 
-    /// Backs off before thousands of hosts reconnect. With the usual timeouts, this one would leave a server that is
-    /// busy with them.
-    pub(super) fn expect_reconnects(&self) {
+    /// Records a sign of load, or of the reconnects that follow the death of a server.
+    pub(super) fn expect_load(&self) {
         if self.is_large_fleet() {
+            *self.load_seen_at.lock() = Some(Instant::now());
             self.dialer.back_off();
         }
+    }
+
+    /// Records the delay of a beat or an answer that has arrived.
+    pub(super) fn record_lateness(&self, delay: Duration) {
+        self.dialer.record_delay(delay);
+        if delay > LATE {
+            self.expect_load();
+        }
+    }
+
+    /// Waits for a call that should be answered soon. Rare beats would show a hung server too late for a short TTL.
+    pub(super) async fn doubting<T>(&self, server: &Server, call: impl Future<Output = T>) -> T {
+        let mut call = pin!(call);
+        if let Ok(outcome) = timeout(DOUBT_AFTER, &mut call).await {
+            return outcome;
+        }
+        if self.is_large_fleet() && !self.may_be_overloaded() {
+            server.is_doubted.store(true, Ordering::Relaxed);
+            self.recheck.notify_one();
+        }
+        call.await
     }
 
     /// Ends the requests to a server for which the watchdog has waited so long in vain, and decides about its
     /// connection.
     pub(super) fn leave_silent(&self, server: &Arc<Server>, waited: Duration) {
-        if !self.is_large_fleet() {
+        if !self.may_be_overloaded() && !self.spread.is_pausing() {
             return server.abandon();
         }
-        let is_slow = waited > QUICK_FAILURE && server.multiplexed.was_reached();
-        let others = self.in_order().into_iter().filter(|other| !Arc::ptr_eq(other, server));
-        let others: Vec<_> = others.collect();
-        if others.iter().any(|other| other.multiplexed.current().is_some()) {
-            server.abandon();
-            if is_slow {
-                server.multiplexed.pause(|count| self.spread.stagger(doubled(SLOW_SERVER_PAUSE, count)));
-            }
-        } else if !others.is_empty() && server.silent_for() < SILENCE_MAX {
+        let others: Vec<_> =
+            self.in_order().into_iter().filter(|other| !Arc::ptr_eq(other, server)).collect();
+        let connected: Vec<_> = others.iter().filter(|other| other.multiplexed.current().is_some()).collect();
+        if connected.is_empty() && !others.is_empty() && server.silent_for() < SILENCE_MAX {
             server.went_silent.notify_waiters();
+            return server.close_idle();
+        }
+        server.abandon();
+        if connected.is_empty() || waited <= QUICK_FAILURE {
+            return;
+        }
+        if server.multiplexed.was_reached() {
+            server.multiplexed.pause(|count| self.spread.stagger(doubled(DIAL_PAUSE, count, DIAL_PAUSE_MAX)));
         } else {
-            server.abandon();
+            // The network has failed. A new connection finds its return sooner than the retransmissions of an old one.
+            for kept in connected.into_iter().filter(|other| self.has_health(other, Health::Silent)) {
+                kept.abandon();
+            }
+        }
+    }
+
+    /// Lets the next request connect to any server.
+    pub(crate) fn end_dial_pauses(&self) {
+        for known in &*self.list.lock() {
+            known.server.multiplexed.end_pause();
         }
     }
 
@@ -71,7 +121,7 @@ impl Servers {
         let list = self.list.lock().clone();
         let connected = || list.iter().filter(|known| known.server.multiplexed.current().is_some());
         if connected().next().is_none() {
-            list.iter().for_each(|known| known.server.multiplexed.end_pause());
+            self.end_dial_pauses();
         } else if self.is_large_fleet() && connected().any(|known| known.health == Health::Ready) {
             connected()
                 .filter(|known| known.health == Health::Silent)
@@ -80,6 +130,6 @@ impl Servers {
     }
 }
 
-fn doubled(pause: Duration, times: u32) -> Duration {
-    pause * (1 << times.min(DOUBLINGS_MAX))
+fn doubled(pause: Duration, times: u32, longest: Duration) -> Duration {
+    pause.saturating_mul(2_u32.saturating_pow(times)).min(longest)
 }

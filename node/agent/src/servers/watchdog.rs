@@ -112,7 +112,9 @@ impl Servers {
                 ask_failed_at = began + FAILED_INTERVAL;
             }
             let asked = self.list.lock().clone().into_iter().filter(|known| match known.health {
-                Health::Ready if readers.reads(&known.server) => known.server.has_rare_beats.load(Relaxed),
+                Health::Ready if readers.reads(&known.server) => {
+                    known.server.is_doubted.swap(false, Relaxed) || known.server.has_rare_beats.load(Relaxed)
+                }
                 Health::Untried => true,
                 Health::NotReady | Health::Silent if asks_failed => true,
                 Health::Ready | Health::NotReady | Health::Silent => {
@@ -157,7 +159,8 @@ impl Servers {
         let returned = async {
             while last.multiplexed.current().is_some() {
                 let began = Instant::now();
-                if self.ask(last).await.is_ok() {
+                // The end of the pause ends the wait.
+                if self.ask_within(last, self.dialer.lease).await.is_ok() {
                     return self.spread.end();
                 }
                 sleep_until(began + RETURN_INTERVAL).await;
@@ -175,7 +178,7 @@ impl Servers {
     }
 
     fn best(&self) -> Option<Arc<Server>> {
-        self.list.lock().iter().min_by_key(|known| known.health).map(|known| known.server.clone())
+        self.list.lock().iter().min_by_key(|known| known.rank()).map(|known| known.server.clone())
     }
 
     /// Closes the connections to the servers that are ready and not in use. Returns those in use.
@@ -230,7 +233,8 @@ impl Servers {
             let (began, mut newest) = (Instant::now(), None);
             // A server that has refused the feed may have room for it later.
             while !server.has_feed.load(Relaxed) || began.elapsed() < FAILED_INTERVAL {
-                newest = beats.next(&self.dialer).await?.or(newest);
+                newest = beats.next(&self).await?.or(newest);
+                *server.heard_at.lock() = Instant::now();
                 lines += 1;
                 self.take_news(newest.as_ref());
                 if self.is_best(&server) {
@@ -277,6 +281,7 @@ impl Servers {
                 }
             };
             *beats += 1;
+            *server.heard_at.lock() = Instant::now();
             let is_rare = feed.interval() > self.dialer.beat_max();
             if server.has_rare_beats.swap(is_rare, Relaxed) != is_rare {
                 self.recheck.notify_one();
@@ -318,13 +323,13 @@ impl Servers {
 
     /// Records the health of a server.
     async fn ask(&self, server: &Arc<Server>) -> Finding {
+        let usual = if self.may_be_overloaded() { 2 * PING_TIME } else { PING_TIME };
+        self.ask_within(server, self.dialer.allowed(usual)).await
+    }
+
+    async fn ask_within(&self, server: &Arc<Server>, within: Duration) -> Finding {
         let began = Instant::now();
-        let (lane, usual) = if self.may_be_overloaded() {
-            (Lane::Background, 2 * PING_TIME)
-        } else {
-            (Lane::Agent, PING_TIME)
-        };
-        let within = self.dialer.allowed(usual);
+        let lane = if self.may_be_overloaded() { Lane::Background } else { Lane::Agent };
         let get = async |path| {
             let mut request = ServerRequest { within, lane, ..ServerRequest::own(Method::GET, path, "") };
             request.headers.insert(FEED, HeaderValue::from_static("true"));
@@ -340,7 +345,8 @@ impl Servers {
         server.multiplexed.end_pause();
         // A server that answers after a timeout was only slow.
         let unanswered = mem::take(&mut *server.unanswered.lock());
-        self.dialer.record_delay(began.elapsed().max(unanswered));
+        self.dialer.record_delay(unanswered);
+        self.record_lateness(began.elapsed());
         let news = serde_json::from_slice::<ServerNews>(&answer.body).ok();
         if news.as_ref().map_or(answer.status.is_server_error(), |news| !news.list.is_ready) {
             self.set_health(server, Health::NotReady);
@@ -360,6 +366,10 @@ impl Servers {
 
     /// Gives up a server for which the watchdog has waited so long in vain.
     fn call_silent(&self, server: &Arc<Server>, waited: Duration) {
+        // A port that refuses at once has lost its process.
+        if waited <= QUICK_FAILURE && self.has_health(server, Health::Ready) {
+            self.expect_load();
+        }
         *server.unanswered.lock() = waited;
         self.set_health(server, Health::Silent);
         server.silent_since.lock().get_or_insert_with(Instant::now);

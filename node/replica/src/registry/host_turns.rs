@@ -2,8 +2,8 @@
 //!
 //! Each host has at most one renewal open, but together they can ask for more than the processors do. If all were in
 //! progress at once, each step of each would wait behind thousands of tasks, until all miss their deadlines and beats
-//! come late. So only some are in progress. Of the others, the one whose lease ends first is next, among the clients
-//! that have the fewest turns: one client may speak for many hosts, and keep its turns long by flooding its own queue.
+//! come late. So only some are in progress. Of the others, the one whose lease ends first is next, but a client
+//! with many turns comes last: it may speak for many hosts, and keep its turns long by flooding its own queue.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,6 +19,8 @@ use crate::limits::HOST_WRITES_AT_ONCE;
 
 /// Number of hosts for each turn, if that gives more than [`HOST_WRITES_AT_ONCE`].
 const HOSTS_PER_TURN: usize = 32;
+/// Number of turns from which a client comes last. Thousands of hosts that share a token can do with them.
+const MANY_TURNS: usize = HOST_WRITES_AT_ONCE / 4;
 
 /// Write of a host's agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +42,7 @@ struct TurnQueue {
     hosts: BTreeSet<(NodeName, bool)>,
     clients: BTreeMap<Client, ClientTurns>,
     /// Clients that wait, by [`ClientTurns::rank`].
-    order: BTreeMap<(usize, HostWrite), Client>,
+    order: BTreeMap<(bool, HostWrite), Client>,
 }
 
 #[derive(Debug, Default)]
@@ -104,8 +106,8 @@ impl TurnQueue {
 }
 
 impl ClientTurns {
-    fn rank(&self) -> Option<(usize, HostWrite)> {
-        Some((self.held, self.waiting.keys().next()?.clone()))
+    fn rank(&self) -> Option<(bool, HostWrite)> {
+        Some((self.held >= MANY_TURNS, self.waiting.keys().next()?.clone()))
     }
 }
 

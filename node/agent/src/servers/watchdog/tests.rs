@@ -45,6 +45,8 @@ struct Mock {
     refuses_connections: bool,
     /// True if it answers each request with 429.
     is_full: bool,
+    /// True if it answers only the watchdog.
+    ignores_requests: bool,
     beats: BeatMode,
     pace: Pace,
     connections: JoinSet<Option<()>>,
@@ -110,6 +112,9 @@ async fn serve(mock: SharedMock, acceptor: TlsAcceptor, stream: DuplexStream) ->
 
 async fn respond(mock: SharedMock, request: Request<Incoming>) -> http::Result<Response<Body>> {
     lag(&mock).await;
+    if mock.lock().ignores_requests && request.uri().path() != path::SERVERS {
+        sleep(HUNG).await;
+    }
     if mock.lock().is_full {
         return Response::builder().status(StatusCode::TOO_MANY_REQUESTS).body(Body::empty());
     }
@@ -359,21 +364,41 @@ async fn in_a_large_fleet_a_server_that_stalls_until_shortly_before_the_turn_kee
 
 #[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_late_request_stays_with_a_server_that_beats() {
-    for (lane, is_backing_off, handshakes) in [
-        (Lane::Background, false, [1, 1, 1]),
-        (Lane::Programs, true, [1, 1, 1]),
-        (Lane::Programs, false, [1, 2, 1]),
-        (Lane::Agent, true, [1, 2, 1]),
+    let (short, long) = (TICK_MIN, Duration::from_secs(7));
+    for (lane, within, handshakes) in [
+        (Lane::Background, short, [1, 1, 1]),
+        (Lane::Programs, long, [1, 1, 1]),
+        (Lane::Programs, short, [1, 2, 1]),
+        (Lane::Agent, long, [1, 2, 1]),
     ] {
         let pool = Pool::of_large_fleet().await;
-        if is_backing_off {
-            pool.servers.dialer.back_off();
-        }
-        pool.mocks[0].lock().delay = Duration::from_secs(1);
-        let request = ServerRequest { lane, within: TICK_MIN, ..ServerRequest::own(Method::GET, "/", "") };
+        pool.mocks[0].lock().ignores_requests = true;
+        let request = ServerRequest { lane, within, ..ServerRequest::own(Method::GET, "/", "") };
         assert_eq!(pool.servers.send(&request).await.is_ok(), handshakes[1] == 2);
         assert_eq!(pool.handshakes(), handshakes, "{lane:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_call_leaves_a_hung_server_as_soon_as_in_a_small_one() {
+    let pool = Pool::of_large_fleet().await;
+    pool.mocks[0].lock().delay = HUNG;
+    let began = Instant::now();
+    let request = ServerRequest { lane: Lane::Programs, ..ServerRequest::own(Method::GET, "/", "") };
+    pool.servers.send(&request).await.unwrap();
+    assert_eq!(began.elapsed().as_secs(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_silence_alone_keeps_no_dead_connection() {
+    let pool = Pool::of_large_fleet().await;
+    pool.delay_all(HUNG);
+    sleep(Duration::from_secs(15)).await;
+    // What has begun to wait for a mock goes on waiting.
+    pool.delay_all(Duration::ZERO);
+    let is_served = async || pool.servers.send(&ServerRequest::own(Method::GET, "/", "")).await.is_ok();
+    wait::until_true("a server answers", Duration::from_secs(8), is_served).await;
+    assert!(pool.handshakes()[0] > 1 && !pool.servers.may_be_overloaded());
 }
 
 #[tokio::test(start_paused = true)]
@@ -399,21 +424,36 @@ async fn the_pause_leaves_time_to_renew_the_lease() {
 #[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_host_keeps_its_connection_and_dials_seldom_while_all_servers_are_slow() {
     let pool = Pool::of_large_fleet().await;
+    pool.servers.expect_load();
     pool.delay_all(Duration::from_secs(25));
-    sleep(2 * MINUTE).await;
+    sleep(MINUTE * 3 / 2).await;
     pool.delay_all(Duration::ZERO);
     pool.first_becomes(Health::Ready, Duration::from_secs(15)).await;
     let handshakes = pool.handshakes();
-    assert!(handshakes[0] == 1 && handshakes[1] <= 4 && handshakes[2] <= 4, "{handshakes:?}");
+    assert!(handshakes[0] == 1 && handshakes[1] <= 6 && handshakes[2] <= 6, "{handshakes:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_slow_server_is_tried_at_once_when_no_connection_is_left() {
     let pool = Pool::of_large_fleet().await;
+    pool.servers.expect_load();
     pool.delay_all(HUNG);
-    sleep(2 * MINUTE).await;
+    sleep(MINUTE).await;
     pool.delay_all(Duration::ZERO);
     pool.kill_first();
     let is_served = async || pool.servers.best_health() == Health::Ready;
     wait::until_true("a server is ready", 3 * OUTAGE_TICK, is_served).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_urgent_renewal_leaves_the_kept_connection_of_a_server_that_stays_hung() {
+    let pool = Pool::of_large_fleet().await;
+    pool.servers.expect_load();
+    pool.delay_all(HUNG);
+    sleep(MINUTE).await;
+    pool.mocks[1].lock().delay = Duration::ZERO;
+    pool.servers.end_dial_pauses();
+    wait::until_true("a server is ready", 20 * TICK, async || pool.servers.best_health() == Health::Ready)
+        .await;
+    assert!(pool.servers.send(&ServerRequest::own(Method::GET, "/", "")).await.is_ok());
 }
