@@ -49,14 +49,37 @@ impl DirLocks for OsDirLocks {
         // The process id is only for people. Nothing reads it.
         file.set_len(0)?;
         writeln!(file, "{}", std::process::id())?;
-        Ok(Box::new(OsDirLock { _file: file }))
+        Ok(Box::new(OsDirLock { file }))
     }
 }
 
-/// The system releases the lock when the last descriptor of the file is closed.
 #[derive(Debug)]
 struct OsDirLock {
-    _file: fs::File,
+    file: fs::File,
 }
 
 impl DirLock for OsDirLock {}
+
+impl Drop for OsDirLock {
+    fn drop(&mut self) {
+        // Closing isn't enough: a child that another thread is starting has a copy of the descriptor for a moment.
+        let _ = rustix::fs::flock(&self.file, FlockOperation::Unlock);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_descriptor_keeps_no_lock() {
+        let place = tempfile::tempdir().unwrap();
+        let file = tempfile::NamedTempFile::new_in(&place).unwrap().persist(place.path().join(FILE)).unwrap();
+        rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).unwrap();
+        let _of_child = file.try_clone().unwrap();
+        let lock = OsDirLock { file };
+        assert!(OsDirLocks.is_locked(place.path()));
+        drop(lock);
+        assert!(!OsDirLocks.is_locked(place.path()));
+    }
+}
