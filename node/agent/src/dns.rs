@@ -6,8 +6,9 @@ mod forward;
 mod local;
 mod message;
 
-use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use http::{HeaderValue, Method};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -153,7 +154,7 @@ impl DnsRelay {
     }
 
     /// Answers the questions of a TCP connection.
-    async fn converse(&self, mut stream: Box<dyn Stream>) -> io::Result<()> {
+    async fn converse(self: &Arc<Self>, mut stream: Box<dyn Stream>) -> io::Result<()> {
         loop {
             let question = timeout(IDLE_TIME_MAX, read_message(&mut stream)).await??;
             let response = match self.of_copy(Transport::Tcp, &question) {
@@ -179,7 +180,7 @@ impl DnsRelay {
     }
 
     /// Answers a question with the help of other servers. `None` if it isn't one.
-    async fn answer(&self, transport: Transport, question: &[u8]) -> Option<Vec<u8>> {
+    async fn answer(self: &Arc<Self>, transport: Transport, question: &[u8]) -> Option<Vec<u8>> {
         // Answering a response could start an endless exchange with another server.
         if question.len() < HEADER_BYTES || question[2] & 0x80 != 0 {
             return None;
@@ -198,38 +199,48 @@ impl DnsRelay {
     }
 
     /// Response of a server, or the last one that a server gave.
-    async fn of_cluster(&self, transport: Transport, question: &[u8]) -> Vec<u8> {
+    async fn of_cluster(self: &Arc<Self>, transport: Transport, question: &[u8]) -> Vec<u8> {
         let key = (transport, message::recognizable(question).unwrap_or_else(|| question[2..].into()));
         let host = &*self.host;
-        let corrected =
-            |kept: KeptResponse| message::answering(question, kept.corrected(&host.store.get().offers));
-        let kept = || host.memory.dns(&key).map(corrected);
+        let kept = || host.memory.dns(&key).map(|kept| corrected(host, question, kept));
         if host.servers.are_lost()
             && let Some(kept) = kept()
         {
             return kept;
         }
-        let mut asking = pin!(self.ask_servers(transport, question));
+        let mut asking = Box::pin(self.clone().ask_and_keep(key.clone(), question.to_vec()));
         let response = match timeout(OVERLOAD_WAIT_MAX, &mut asking).await {
             Ok(response) => response,
             Err(_)
                 if host.servers.may_be_overloaded()
-                    && let Some(kept) = kept() =>
+                    && let Some(kept) = kept()
+                    && let Some(permit) = self.admit() =>
             {
+                // The late response must replace the kept one, or that would be repeated throughout the overload.
+                tokio::spawn(asking.map(|_| drop(permit)));
                 return kept;
             }
             Err(_) => asking.await,
         };
         match response {
-            Some(response) if message::code(&response) != SERVFAIL => {
-                let new = kept_response(host, &response);
-                // A server without a leader doesn't have the host's last changes either.
-                let response = if host.servers.may_have_leader() { response } else { corrected(new.clone()) };
-                host.memory.keep_dns(key, new);
-                response
-            }
+            Some(response) if message::code(&response) != SERVFAIL => response,
             failure => kept().or(failure).unwrap_or_else(|| message::failure(question)),
         }
+    }
+
+    /// Asks the servers, and keeps their response unless it is a failure.
+    async fn ask_and_keep(self: Arc<Self>, key: QuestionKey, question: Vec<u8>) -> Option<Vec<u8>> {
+        let host = &*self.host;
+        let response = self.ask_servers(key.0, &question).await?;
+        if message::code(&response) == SERVFAIL {
+            return Some(response);
+        }
+        let new = kept_response(host, &response);
+        // A server without a leader doesn't have the host's last changes either.
+        let response =
+            if host.servers.may_have_leader() { response } else { corrected(host, &question, new.clone()) };
+        host.memory.keep_dns(key, new);
+        Some(response)
     }
 
     async fn ask_servers(&self, transport: Transport, question: &[u8]) -> Option<Vec<u8>> {
@@ -265,6 +276,11 @@ impl DnsRelay {
     }
 }
 
+/// Answers a question with a kept response, and with the changes that this host has made since.
+fn corrected(host: &Host, question: &[u8], kept: KeptResponse) -> Vec<u8> {
+    message::answering(question, kept.corrected(&host.store.get().offers))
+}
+
 fn kept_response(host: &Host, response: &[u8]) -> KeptResponse {
     KeptResponse::new(response, &host.node.address, &host.store.get().offers, &host.known_catalog())
 }
@@ -288,7 +304,7 @@ mod tests {
         let line = ["--join", "127.0.0.1", "--data-dir", place.path().to_str().unwrap()];
         let settings = crate::options::tests::parse(&line).unwrap();
         let host = crate::open_host(&settings, &World::real()).await.unwrap();
-        let relay = DnsRelay::new(host.into(), settings.dns, &*World::real().rng);
+        let relay = Arc::new(DnsRelay::new(host.into(), settings.dns, &*World::real().rng));
         let mut admitted: Vec<_> = (0..AGENT_DNS_QUESTIONS_MAX).map_while(|_| relay.admit()).collect();
         assert_eq!(admitted.len(), AGENT_DNS_QUESTIONS_MAX);
         assert!(relay.admit().is_none());

@@ -90,9 +90,9 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         host.servers.await_turn(lease.lane()).await;
         let began = Instant::now();
         let tries_all = !lease.urgency(began).may_stay();
-        // The connection that made the others needless may be dead. Once for each lease adds little load.
+        // The kept connection may be dead, so the other servers are dialled again. Once for each lease adds little load.
         if tries_all && !mem::replace(&mut has_tried_all, true) {
-            host.servers.end_dial_pauses();
+            host.servers.end_dial_backoffs();
         }
         let synced = lease.send_pending_changes().await;
         // A removal of the node waits for this, so no registration follows it.

@@ -60,7 +60,7 @@ pub(super) struct Timing {
     is_unsupported: bool,
     /// True if the server has renewed only the lease, because it refuses other writes. Reports still pass.
     is_declined: bool,
-    /// True while overloaded servers take no renewal. They would take no report either.
+    /// True while overloaded servers take no renewal. Reports would add to their load, and the leader extends the window.
     is_blocked: bool,
 }
 

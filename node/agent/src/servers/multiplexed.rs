@@ -5,13 +5,7 @@
 //!
 //! A response that a program doesn't read fills the window of its own stream, and never that of the connection.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use axum::body::Body;
 use futures::{
@@ -46,14 +40,24 @@ pub(super) struct Multiplexed {
     newest: Mutex<Option<Attempt>>,
     /// Permits for the requests of programs.
     programs: Arc<Semaphore>,
-    /// True if the server's machine has accepted the newest attempt.
-    was_reached: Arc<AtomicBool>,
-    pause: Mutex<Option<Pause>>,
+    reach: Arc<Mutex<Reach>>,
+    backoff: Mutex<Option<DialBackoff>>,
+}
+
+/// Tells whether the server's machine accepts connections. It does so however slow the server is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// It has accepted the newest attempt.
+    Accepts,
+    /// It has accepted an earlier one, and this change hasn't been [taken](Multiplexed::take_reach).
+    Stopped,
+    #[default]
+    Unreachable,
 }
 
 /// Time in which no attempt begins.
 #[derive(Clone, Copy)]
-struct Pause {
+struct DialBackoff {
     until: Instant,
     /// Number of those before it.
     count: u32,
@@ -81,8 +85,8 @@ impl Multiplexed {
         Self {
             newest: Mutex::default(),
             programs: Semaphore::new(AGENT_SHARED_REQUESTS_MAX).into(),
-            was_reached: Arc::default(),
-            pause: Mutex::default(),
+            reach: Arc::default(),
+            backoff: Mutex::default(),
         }
     }
 
@@ -118,11 +122,12 @@ impl Multiplexed {
             let mut newest = self.newest.lock();
             let last = newest.take_if(|attempt| attempt.is_over());
             let follows_decline = last.is_some_and(|attempt| attempt.is_declined());
-            if newest.is_none() && self.pause.lock().is_some_and(|pause| Instant::now() < pause.until) {
-                return Err(format!("{address}: it is overloaded"));
+            if newest.is_none() && self.backoff.lock().is_some_and(|it| Instant::now() < it.until) {
+                // In the words of a timeout, so that the log doesn't alternate between two reasons.
+                return Err(format!("{address} doesn't answer"));
             }
             let attempt = newest.get_or_insert_with(|| {
-                Attempt::begin(dialer.clone(), address.clone(), follows_decline, self.was_reached.clone())
+                Attempt::begin(dialer.clone(), address.clone(), follows_decline, self.reach.clone())
             });
             if attempt.is_declined() {
                 return Ok(None);
@@ -142,20 +147,32 @@ impl Multiplexed {
         (!connection.is_closed()).then_some(connection)
     }
 
-    pub(super) fn was_reached(&self) -> bool {
-        self.was_reached.load(Ordering::Relaxed)
+    /// Time at which the open connection was begun.
+    pub(super) fn open_since(&self) -> Option<Instant> {
+        self.current()?;
+        Some(self.newest.lock().as_ref()?.began)
     }
 
-    /// Gives up the connection, and begins no new one for a time. `length` gets the number of the pauses so far.
-    pub(super) fn pause(&self, length: impl FnOnce(u32) -> Duration) {
+    /// Returns [`Reach::Stopped`] only once for each loss.
+    pub(super) fn take_reach(&self) -> Reach {
+        let mut reach = self.reach.lock();
+        let taken = *reach;
+        if taken == Reach::Stopped {
+            *reach = Reach::Unreachable;
+        }
+        taken
+    }
+
+    /// Gives up the connection, and begins no new one for a time. `length` gets the number of the backoffs so far.
+    pub(super) fn back_off(&self, length: impl FnOnce(u32) -> Duration) {
         self.close();
-        let mut pause = self.pause.lock();
-        let count = pause.map_or(0, |before| before.count + 1);
-        *pause = Some(Pause { until: Instant::now() + length(count), count });
+        let mut backoff = self.backoff.lock();
+        let count = backoff.map_or(0, |before| before.count + 1);
+        *backoff = Some(DialBackoff { until: Instant::now() + length(count), count });
     }
 
-    pub(super) fn end_pause(&self) {
-        *self.pause.lock() = None;
+    pub(super) fn end_backoff(&self) {
+        *self.backoff.lock() = None;
     }
 
     /// Lets the connection end with its last request.
@@ -175,12 +192,14 @@ impl Attempt {
         dialer: Dialer,
         address: ServerAddress,
         follows_decline: bool,
-        was_reached: Arc<AtomicBool>,
+        reach: Arc<Mutex<Reach>>,
     ) -> Self {
-        was_reached.store(false, Ordering::Relaxed);
+        if *reach.lock() == Reach::Accepts {
+            *reach.lock() = Reach::Stopped;
+        }
         let handshake_time = dialer.allowed(HANDSHAKE_TIME);
         let task = tokio::spawn(async move {
-            connect(&dialer, &address, &was_reached)
+            connect(&dialer, &address, &reach)
                 .await
                 .or_else(|reason| if follows_decline { Ok(None) } else { Err(reason) })
         });
@@ -212,10 +231,10 @@ impl Attempt {
 async fn connect(
     dialer: &Dialer,
     address: &ServerAddress,
-    was_reached: &AtomicBool,
+    reach: &Mutex<Reach>,
 ) -> Result<Option<SendRequest<Body>>, String> {
     let stream = dialer.reach(address).await?;
-    was_reached.store(true, Ordering::Relaxed);
+    *reach.lock() = Reach::Accepts;
     let Some(stream) = dialer.negotiate(address, stream).await? else { return Ok(None) };
     let mut builder = Builder::new(TokioExecutor::new());
     builder

@@ -13,9 +13,10 @@ use std::{
     time::Duration,
 };
 
+use spine_registry::pace::SLOW_BEAT_INTERVAL;
 use tokio::time::{Instant, timeout};
 
-use super::{Health, QUICK_FAILURE, Server, Servers};
+use super::{Health, QUICK_FAILURE, Server, Servers, multiplexed::Reach};
 use crate::host::RETRY_DELAY;
 
 /// Time for which a sign of load counts.
@@ -26,9 +27,9 @@ const LATE: Duration = Duration::from_secs(1);
 const DOUBT_AFTER: Duration = Duration::from_millis(1_500);
 /// Longest pause before a refused call is sent again.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
-/// First and longest pause between two connections to a slow server. Each host adds up to as much.
-const DIAL_PAUSE: Duration = Duration::from_secs(4);
-const DIAL_PAUSE_MAX: Duration = Duration::from_secs(32);
+/// First and longest time between two connections to a slow server. Each host adds up to as much.
+const DIAL_BACKOFF: Duration = Duration::from_secs(4);
+const DIAL_BACKOFF_MAX: Duration = Duration::from_secs(32);
 /// Longest time for which the connection to a silent server is kept. It may lead nowhere.
 const SILENCE_MAX: Duration = Duration::from_mins(3);
 
@@ -58,6 +59,14 @@ impl Servers {
         if self.is_large_fleet() {
             *self.load_seen_at.lock() = Some(Instant::now());
             self.dialer.back_off();
+        }
+    }
+
+    /// Expects the reconnects of other hosts if a server has sent beats until it refused a request at once: its process
+    /// has died. An idle server that refuses may only be cut off.
+    pub(super) fn expect_load_if_dead(&self, server: &Server, waited: Duration) {
+        if waited <= QUICK_FAILURE && server.heard_at.lock().elapsed() < SLOW_BEAT_INTERVAL + LATE {
+            self.expect_load();
         }
     }
 
@@ -91,7 +100,14 @@ impl Servers {
         let others: Vec<_> =
             self.in_order().into_iter().filter(|other| !Arc::ptr_eq(other, server)).collect();
         let connected: Vec<_> = others.iter().filter(|other| other.multiplexed.current().is_some()).collect();
-        if connected.is_empty() && !others.is_empty() && server.silent_for() < SILENCE_MAX {
+        // Among the connections to silent servers, the oldest is kept.
+        let own_since = server.multiplexed.open_since();
+        let is_better = |other: &&Arc<Server>| {
+            self.has_health(other, Health::Ready)
+                || own_since
+                    .is_none_or(|own| other.multiplexed.open_since().is_some_and(|since| since <= own))
+        };
+        if !connected.iter().any(is_better) && !others.is_empty() && server.silent_for() < SILENCE_MAX {
             server.went_silent.notify_waiters();
             return server.close_idle();
         }
@@ -99,29 +115,33 @@ impl Servers {
         if connected.is_empty() || waited <= QUICK_FAILURE {
             return;
         }
-        if server.multiplexed.was_reached() {
-            server.multiplexed.pause(|count| self.spread.stagger(doubled(DIAL_PAUSE, count, DIAL_PAUSE_MAX)));
-        } else {
-            // The network has failed. A new connection finds its return sooner than the retransmissions of an old one.
-            for kept in connected.into_iter().filter(|other| self.has_health(other, Health::Silent)) {
-                kept.abandon();
-            }
+        match server.multiplexed.take_reach() {
+            Reach::Accepts => server
+                .multiplexed
+                .back_off(|count| self.spread.stagger(doubled(DIAL_BACKOFF, count, DIAL_BACKOFF_MAX))),
+            // The network may have failed. A new connection finds its return sooner than the retransmissions of an old
+            // one.
+            Reach::Stopped => connected
+                .into_iter()
+                .filter(|other| self.has_health(other, Health::Silent))
+                .for_each(|kept| kept.abandon()),
+            Reach::Unreachable => {}
         }
     }
 
     /// Lets the next request connect to any server.
-    pub(crate) fn end_dial_pauses(&self) {
+    pub(crate) fn end_dial_backoffs(&self) {
         for known in &*self.list.lock() {
-            known.server.multiplexed.end_pause();
+            known.server.multiplexed.end_backoff();
         }
     }
 
-    /// Closes the connections that were kept in want of a better one, or ends all pauses if none is left.
+    /// Closes the connections to silent servers once a ready one is connected. Ends all backoffs if no connection is left.
     pub(super) fn review_connections(&self) {
         let list = self.list.lock().clone();
         let connected = || list.iter().filter(|known| known.server.multiplexed.current().is_some());
         if connected().next().is_none() {
-            self.end_dial_pauses();
+            self.end_dial_backoffs();
         } else if self.is_large_fleet() && connected().any(|known| known.health == Health::Ready) {
             connected()
                 .filter(|known| known.health == Health::Silent)

@@ -159,7 +159,7 @@ impl Servers {
         let returned = async {
             while last.multiplexed.current().is_some() {
                 let began = Instant::now();
-                // The end of the pause ends the wait.
+                // No short timeout is needed: this is cancelled when the pause ends.
                 if self.ask_within(last, self.dialer.lease).await.is_ok() {
                     return self.spread.end();
                 }
@@ -342,7 +342,7 @@ impl Servers {
         }
         server.has_feed.store(answer.headers.contains_key(FEED), Relaxed);
         *server.silent_since.lock() = None;
-        server.multiplexed.end_pause();
+        server.multiplexed.end_backoff();
         // A server that answers after a timeout was only slow.
         let unanswered = mem::take(&mut *server.unanswered.lock());
         self.dialer.record_delay(unanswered);
@@ -366,9 +366,8 @@ impl Servers {
 
     /// Gives up a server for which the watchdog has waited so long in vain.
     fn call_silent(&self, server: &Arc<Server>, waited: Duration) {
-        // A port that refuses at once has lost its process.
-        if waited <= QUICK_FAILURE && self.has_health(server, Health::Ready) {
-            self.expect_load();
+        if self.has_health(server, Health::Ready) {
+            self.expect_load_if_dead(server, waited);
         }
         *server.unanswered.lock() = waited;
         self.set_health(server, Health::Silent);

@@ -19,7 +19,7 @@ use crate::limits::HOST_WRITES_AT_ONCE;
 
 /// Number of hosts for each turn, if that gives more than [`HOST_WRITES_AT_ONCE`].
 const HOSTS_PER_TURN: usize = 32;
-/// Number of turns from which a client comes last. Thousands of hosts that share a token can do with them.
+/// Number of turns from which a client comes last. So many are enough for thousands of hosts that share a token.
 const MANY_TURNS: usize = HOST_WRITES_AT_ONCE / 4;
 
 /// Write of a host's agent.
@@ -130,6 +130,8 @@ impl Drop for HostTurn {
 #[cfg(test)]
 mod tests {
     use futures::{FutureExt, poll};
+    // Tokio would make a test wait after 128 turns.
+    use tokio::task::unconstrained;
 
     use super::*;
     use crate::limits;
@@ -141,7 +143,7 @@ mod tests {
     #[tokio::test]
     async fn the_lease_that_ends_first_gets_the_next_turn() {
         let turns = HostTurns::default();
-        let take = |host, due| Box::pin(turns.take(Client::Others, lease(host, due), 0));
+        let take = |host, due| Box::pin(unconstrained(turns.take(Client::Others, lease(host, due), 0)));
         let mut held: Vec<_> = (0..).map_while(|host| take(host, 0).now_or_never()).collect();
         assert_eq!(held.len(), limits::HOST_WRITES_AT_ONCE);
         let [mut late, mut early, mut left] =
@@ -159,7 +161,7 @@ mod tests {
         held.push(late.await);
         assert!(take(2_000, 0).now_or_never().is_none());
         assert!(
-            turns.take(Client::Others, lease(2_000, 0), 10_000).now_or_never().is_some(),
+            unconstrained(turns.take(Client::Others, lease(2_000, 0), 10_000)).now_or_never().is_some(),
             "a larger fleet has more turns"
         );
         drop(held);
@@ -170,7 +172,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_with_many_urgent_hosts_keeps_no_other_from_the_next_turn() {
         let turns = HostTurns::default();
-        let take = |client, host, due| Box::pin(turns.take(client, lease(host, due), 0));
+        let take = |client, host, due| Box::pin(unconstrained(turns.take(client, lease(host, due), 0)));
         let mut held: Vec<_> = (0..).map_while(|host| take(Client::Others, host, 0).now_or_never()).collect();
         let (mut same, mut other) = (take(Client::Others, 1_000, 0), take(Client::Local, 1_001, 30));
         assert!(poll!(&mut same).is_pending() && poll!(&mut other).is_pending());

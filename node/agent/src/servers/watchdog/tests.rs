@@ -43,6 +43,8 @@ struct Mock {
     /// Time by which each handshake, response and beat is late.
     delay: Duration,
     refuses_connections: bool,
+    /// True if attempts to connect get no answer.
+    is_off: bool,
     /// True if it answers each request with 429.
     is_full: bool,
     /// True if it answers only the watchdog.
@@ -79,6 +81,9 @@ impl Net for MockNet {
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
         let shared = &self.mocks[usize::from(address.port()) - 1];
+        if shared.lock().is_off {
+            sleep(HUNG).await;
+        }
         let mut mock = shared.lock();
         if mock.refuses_connections {
             return Err(io::ErrorKind::ConnectionRefused.into());
@@ -434,6 +439,46 @@ async fn in_a_large_fleet_a_host_keeps_its_connection_and_dials_seldom_while_all
 }
 
 #[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_machine_that_is_off_costs_the_connection_to_a_slow_server_only_once() {
+    let pool = Pool::of_large_fleet().await;
+    pool.mocks[2].lock().is_off = true;
+    pool.servers.expect_load();
+    pool.delay_all(Duration::from_secs(15));
+    sleep(MINUTE * 3 / 2).await;
+    let is_reached = pool.servers.in_order().iter().any(|server| server.multiplexed.current().is_some());
+    assert!(is_reached);
+    pool.delay_all(Duration::from_secs(8));
+    let is_served = async || pool.servers.best_health() == Health::Ready;
+    wait::until_true("a server is ready", Duration::from_secs(25), is_served).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_late_handshake_with_another_slow_server_replaces_no_connection() {
+    let pool = Pool::of_large_fleet().await;
+    pool.servers.expect_load();
+    pool.mocks[0].lock().delay = Duration::from_secs(25);
+    pool.mocks[1].lock().delay = Duration::from_secs(8);
+    pool.mocks[2].lock().delay = Duration::from_secs(8);
+    let kept = pool.servers.best().unwrap();
+    let since = kept.multiplexed.open_since();
+    pool.first_becomes(Health::Silent, MINUTE).await;
+    pool.delay_all(Duration::from_secs(15));
+    sleep(MINUTE).await;
+    assert_eq!(kept.multiplexed.open_since(), since);
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_cut_that_refuses_connections_is_no_sign_of_load() {
+    let pool = Pool::of_large_fleet().await;
+    pool.delay_all(HUNG);
+    for mock in &pool.mocks {
+        mock.lock().refuses_connections = true;
+    }
+    wait::until_true("all are silent", MINUTE, async || pool.servers.are_lost()).await;
+    assert!(!pool.servers.may_be_overloaded());
+}
+
+#[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_slow_server_is_tried_at_once_when_no_connection_is_left() {
     let pool = Pool::of_large_fleet().await;
     pool.servers.expect_load();
@@ -452,7 +497,7 @@ async fn an_urgent_renewal_leaves_the_kept_connection_of_a_server_that_stays_hun
     pool.delay_all(HUNG);
     sleep(MINUTE).await;
     pool.mocks[1].lock().delay = Duration::ZERO;
-    pool.servers.end_dial_pauses();
+    pool.servers.end_dial_backoffs();
     wait::until_true("a server is ready", 20 * TICK, async || pool.servers.best_health() == Health::Ready)
         .await;
     assert!(pool.servers.send(&ServerRequest::own(Method::GET, "/", "")).await.is_ok());
