@@ -11,6 +11,7 @@ use serde_json::json;
 use spine_core::Status;
 use spine_node::{World, agent::simulated::SimulatedAgent};
 use tokio::{
+    sync::Mutex,
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until},
 };
@@ -29,6 +30,9 @@ const CONCURRENT_HOSTS: usize = 128;
 pub(super) struct Hosts {
     plan: Plan,
     agents: Vec<Arc<SimulatedAgent>>,
+    /// Keeps the reports of each host in order, as a real agent does. A recovery that overtook its failure would
+    /// never be delivered.
+    reporting: Vec<Arc<Mutex<()>>>,
     pub(super) deliveries: Arc<Deliveries>,
     /// Watches end only with an error.
     watches: JoinSet<Outcome>,
@@ -64,6 +68,7 @@ impl Hosts {
         Ok(Self {
             plan,
             agents,
+            reporting: (0..plan.hosts()).map(|_| Arc::default()).collect(),
             deliveries,
             watches: JoinSet::new(),
             reports: JoinSet::new(),
@@ -113,10 +118,14 @@ impl Hosts {
     /// Changes the status of an instance of a service.
     pub(super) fn change(&self, service: usize) -> impl Future<Output = Outcome> + use<> {
         let (number, output) = self.deliveries.begin_change(service);
-        let agent = self.agents[self.plan.changed(service, number).host].clone();
+        let host = self.plan.changed(service, number).host;
+        let (agent, reporting) = (self.agents[host].clone(), self.reporting[host].clone());
         let status = if number.is_multiple_of(2) { Status::Critical } else { Status::Passing };
         let check = check(service);
-        async move { agent.report(&check, status, &output).await }
+        async move {
+            let _turn = reporting.lock().await;
+            agent.report(&check, status, &output).await
+        }
     }
 
     /// Waits until all watchers know all changes.
