@@ -258,9 +258,13 @@ impl Lease<'_> {
         let renewal = LeaseRenewal { problems: self.host.problems(), timing: request };
         let answer = self.call(ServerRequest::put_json(path::LEASE, &renewal)).await;
         let outcome = renewal_outcome(&answer);
-        if let (Renewal::Done, Ok(answer), Some(pending)) = (&outcome, answer, pending) {
-            let response = serde_json::from_slice::<TimingResponse>(&answer.body).ok();
-            self.host.end_renewal(&pending, response.as_ref());
+        match (&outcome, answer, pending) {
+            (Renewal::Done, Ok(answer), Some(pending)) => {
+                let response = serde_json::from_slice::<TimingResponse>(&answer.body).ok();
+                self.host.end_renewal(&pending, response.as_ref());
+            }
+            (Renewal::Done, _, None) => timing.lock().end_plain_renewal(),
+            _ => {}
         }
         outcome
     }

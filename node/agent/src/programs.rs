@@ -292,13 +292,21 @@ impl Host {
             return Err(OwnRefusal::NotTtl(check.id.clone()).into());
         }
         self.record(write, source, Instant::now());
-        self.servers.copies.table().record_deferred(Instant::now());
+        // Otherwise each heartbeat that fails would send all watches of the host to the servers.
+        if !self.repeats_known_status(write) {
+            self.servers.copies.table().record_deferred(Instant::now());
+        }
         match self.store.flush().await {
             Ok(()) => Ok(Written::Deferred),
             Err(error) => Err(WriteError::unknown(format!(
                 "no server answers, and the agent can't write its store: {error}"
             ))),
         }
+    }
+
+    fn repeats_known_status(&self, write: &HostWrite) -> bool {
+        let HostWrite::Report { check, status, .. } = write else { return false };
+        self.known_catalog().checks.get(&self.reported_check(check)).is_some_and(|row| row.status == *status)
     }
 
     /// Keeps the service of a check whose report no server has got.

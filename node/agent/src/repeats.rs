@@ -121,7 +121,13 @@ impl Host {
         let HostWrite::Report { check, status, .. } = &write.write else { return false };
         let may_postpone = self.servers.is_large_fleet()
             && self.has_known_rights(&write.write, &TokenHash::of(write.token.as_ref()));
-        let Some(send_by) = may_postpone.then(|| self.take_repeat(write, Timing::postpone)).flatten() else {
+        let is_overloaded = self.servers.may_be_overloaded();
+        let postpone = || {
+            self.take_repeat(write, |timing, repeat, changed, now| {
+                timing.postpone(repeat, changed, now, is_overloaded)
+            })
+        };
+        let Some(send_by) = may_postpone.then(postpone).flatten() else {
             return false;
         };
         let check = self.reported_check(check);
@@ -146,7 +152,7 @@ impl Host {
     fn take_repeat<T>(
         &self,
         write: &ProgramWrite,
-        take: fn(&mut Timing, &Repeat, Index, Moment) -> Option<T>,
+        take: impl FnOnce(&mut Timing, &Repeat, Index, Moment) -> Option<T>,
     ) -> Option<T> {
         let (repeat, now, catalog) = (self.repeat_of(write)?, self.moment(), self.known_catalog());
         let changed = match &repeat.row {

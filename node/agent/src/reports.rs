@@ -11,7 +11,7 @@ use spine_consul::{
     host::{ProbeReport, path},
     offer::Put,
 };
-use spine_core::{Check, CheckId, CheckKind, Index, Status, Ttl};
+use spine_core::{Check, CheckId, CheckKind, Index, Status, Ttl, catalog::HostRowId};
 use spine_replica::probe::OUTPUT_REPORT_INTERVAL;
 use tokio::{
     sync::Notify,
@@ -22,7 +22,7 @@ use super::{
     catalog::Catalog,
     checks::row_of,
     host::{ANSWER_TIME, Host, RETRY_DELAY, Waiting},
-    servers::{Answer, NoAnswer, ServerRequest},
+    servers::{Answer, Lane, NoAnswer, ServerRequest},
     tokens::TokenKind,
 };
 
@@ -267,6 +267,12 @@ pub(super) async fn run(host: Arc<Host>) {
         let can_report = can_report(&host);
         let due =
             if can_report { host.results.due(&reported_rows(&host), Instant::now()) } else { Vec::new() };
+        let (held, due): (Vec<_>, Vec<_>) =
+            due.into_iter().partition(|(row, result)| awaits_renewal(&host, row, result));
+        if !held.is_empty() {
+            // The renewal goes in their place, so it must not wait for this host's turn to reconnect.
+            host.servers.await_turn(Lane::Agent).await;
+        }
         let sent =
             stream::iter(due).map(async |(row, result)| (send(&host, &row, &result).await, row, result));
         let mut sent = sent.buffer_unordered(CONCURRENT_REPORTS);
@@ -309,6 +315,13 @@ pub(super) fn can_report(host: &Host) -> bool {
     host.presence.borrow().is_registered()
         && !host.servers.are_lost()
         && !host.repeats.timing.lock().holds_reports(Instant::now())
+}
+
+/// True for an unchanged status that the next renewal carries to overloaded servers.
+fn awaits_renewal(host: &Host, row: &Check, result: &CheckResult) -> bool {
+    row.status == result.status
+        && host.servers.may_be_overloaded()
+        && host.repeats.timing.lock().awaits_renewal(&HostRowId::Check(row.definition.id.clone()))
 }
 
 /// Rows to which results are reported. A server of release 0.4.0 lists no TTL checks, so the offered ones are

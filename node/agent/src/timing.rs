@@ -11,7 +11,8 @@
 //! is missed, the next renewal goes at once and says so.
 //!
 //! If a renewal is late, reports can be *postponed*: the next renewal carries them all. Sent one by one, they would
-//! multiply the load of servers that are already slow.
+//! multiply the load of servers that are already slow. Each failure would also take a row from the agent, so that load
+//! would outlast its cause.
 //!
 //! Invariants:
 //! - A request is answered only within the window after the last acknowledged renewal was *sent*. The servers count
@@ -41,7 +42,7 @@ use crate::{
 };
 
 /// Longest time between two renewals while rows repeat, whatever the lease is.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// Shortest time between two renewals, so that the misses of many rows share one.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
 /// Time after which a row without a known TTL is forgotten, if nothing repeats it.
@@ -60,7 +61,9 @@ pub(super) struct Timing {
     is_unsupported: bool,
     /// True if the server has renewed only the lease, because it refuses other writes. Reports still pass.
     is_declined: bool,
-    /// True while overloaded servers take no renewal. Reports would add to their load, and the leader extends the window.
+    /// True if the agent has left the rows out of the last acknowledged renewal.
+    was_left_out: bool,
+    /// True while overloaded servers take no renewal. Reports would add to their load.
     is_blocked: bool,
 }
 
@@ -134,14 +137,36 @@ impl Timing {
 
     /// Lets the next renewal count a request as a repeat, if only the end of the window keeps the agent from answering
     /// it. Returns the time at which it must be sent after all, because the servers would soon end its row.
-    pub(super) fn postpone(&mut self, request: &Repeat, changed: Index, now: Moment) -> Option<Instant> {
+    pub(super) fn postpone(
+        &mut self,
+        request: &Repeat,
+        changed: Index,
+        now: Moment,
+        is_overloaded: bool,
+    ) -> Option<Instant> {
         let row_ends = self.window_end?.monotonic + self.rows.get(&request.row)?.ttl?;
-        let is_urgent = now.monotonic + ANSWER_TIME >= row_ends && !self.holds_reports(now.monotonic);
+        let is_urgent =
+            now.monotonic + ANSWER_TIME >= row_ends && !(is_overloaded && self.renewals_carry_rows());
         if self.is_open(now) || self.is_declined || is_urgent {
             return None;
         }
         self.record_repeat(request, changed, now.monotonic)?.is_postponed = true;
         Some(row_ends - ANSWER_TIME)
+    }
+
+    /// True if a row has a postponed report that overloaded servers should get only with a renewal.
+    pub(super) fn awaits_renewal(&self, row: &HostRowId) -> bool {
+        self.renewals_carry_rows()
+            && self.rows.get(row).is_some_and(|row| row.is_postponed && row.stage != Stage::Single)
+    }
+
+    fn renewals_carry_rows(&self) -> bool {
+        !self.is_declined && !self.was_left_out
+    }
+
+    /// Records the acknowledgement of a renewal without the rows.
+    pub(super) fn end_plain_renewal(&mut self) {
+        self.was_left_out = true;
     }
 
     pub(super) fn set_blocked(&mut self, is_blocked: bool) {
@@ -284,7 +309,7 @@ impl Timing {
             *self = Self { is_unsupported: true, ..Self::default() };
             return;
         };
-        self.is_declined = !response.is_applied;
+        (self.is_declined, self.was_left_out) = (!response.is_applied, false);
         if self.is_declined {
             return;
         }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::host::RETRY_DELAY;
+use crate::{host::RETRY_DELAY, timing::RENEWAL_INTERVAL};
 
 /// Time that a lease has left at the last attempt to renew it in time.
 const LAST_ATTEMPT_LEFT: Duration = Duration::from_secs(2);
@@ -56,7 +56,7 @@ impl Urgency {
             return (self.lease / 4).min(OVERLOAD_DELAY_MAX);
         }
         let delay = if is_crowded { (self.left / 2).max(4 * RETRY_DELAY) } else { 3 * RETRY_DELAY };
-        delay.min(until_last).min(self.lease / 3)
+        delay.min(until_last).min(self.lease / 3).min(RENEWAL_INTERVAL)
     }
 }
 
@@ -88,6 +88,9 @@ mod tests {
         assert_eq!(attempts(Setback::Crowded, true, true), "10s 20sp 25sp 28sp 35sp 43sp 50sp 58sp");
         assert_eq!(attempts(Setback::Failed, false, true), "10s 13s 16s 19s 22 25 28 35");
         assert_eq!(attempts(Setback::Failed, false, false), "10s 11 12 13 14 15p 16p 17p");
+        let setback = Some(Setback::Crowded);
+        let long = Urgency { lease: 4 * LEASE, left: 3 * LEASE, setback, may_be_overloaded: true };
+        assert_eq!(long.retry_delay(), RENEWAL_INTERVAL, "the timed rows can't wait for a long lease");
         assert!(
             !Urgency { lease: LEASE / 3, left: LEASE / 3, setback: None, may_be_overloaded: true }.may_stay()
         );

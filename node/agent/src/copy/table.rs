@@ -465,6 +465,14 @@ impl Table {
         }
     }
 
+    /// Records that all servers are too busy to answer. Watches go on waiting for the feed: at the servers, each would
+    /// ask for a whole list.
+    pub(crate) fn await_return(&mut self, now: Instant) {
+        self.detach(now);
+        self.drop_idle(now);
+        self.promised_until = self.promised_until.map(|_| now);
+    }
+
     /// Requests that the stream must send now.
     pub(crate) fn take_requests(&mut self, now: Instant) -> Vec<v1::FollowRequest> {
         let Some(feed) = &mut self.feed else { return Vec::new() };

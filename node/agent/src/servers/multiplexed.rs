@@ -153,6 +153,10 @@ impl Multiplexed {
         Some(self.newest.lock().as_ref()?.began)
     }
 
+    pub(super) fn reach(&self) -> Reach {
+        *self.reach.lock()
+    }
+
     /// Returns [`Reach::Stopped`] only once for each loss.
     pub(super) fn take_reach(&self) -> Reach {
         let mut reach = self.reach.lock();

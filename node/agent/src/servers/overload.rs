@@ -4,8 +4,8 @@
 //! overloaded, and a handshake costs them as much as several renewals. The agent then keeps the one connection that it
 //! has, and tries the others less and less often.
 //!
-//! That patience would cost a lease after a failure of the network. So it needs a *sign of load*, which only a living
-//! server or the end of its process gives. Silence is none.
+//! That patience would cost a lease after a failure of the network. So it needs a *sign of load*: a late answer, the end
+//! of a server's process, or a second silent server whose machine accepts connections. Silence alone is none.
 
 use std::{
     pin::pin,
@@ -70,6 +70,14 @@ impl Servers {
         }
     }
 
+    /// Lets a sign of load last while all servers are silent, but their machines accept connections. They may be too
+    /// busy to give a new one.
+    pub(super) fn prolong_sign(&self, silent: &Server) {
+        if self.may_be_overloaded() && silent.multiplexed.reach() == Reach::Accepts {
+            self.expect_load();
+        }
+    }
+
     /// Records the delay of a beat or an answer that has arrived.
     pub(super) fn record_lateness(&self, delay: Duration) {
         self.dialer.record_delay(delay);
@@ -94,7 +102,7 @@ impl Servers {
     /// Ends the requests to a server for which the watchdog has waited so long in vain, and decides about its
     /// connection.
     pub(super) fn leave_silent(&self, server: &Arc<Server>, waited: Duration) {
-        if !self.may_be_overloaded() && !self.spread.is_pausing() {
+        if !self.is_large_fleet() {
             return server.abandon();
         }
         let others: Vec<_> =
@@ -112,20 +120,37 @@ impl Servers {
             return server.close_idle();
         }
         server.abandon();
-        if connected.is_empty() || waited <= QUICK_FAILURE {
+        if !connected.is_empty() {
+            let kept = connected.into_iter().filter(|other| self.has_health(other, Health::Silent));
+            self.tell_load_from_cut(server, waited, &kept.collect::<Vec<_>>());
+        }
+    }
+
+    /// Decides by the failure of a further server whether the connections to silent ones are still worth keeping.
+    fn tell_load_from_cut(&self, failed: &Server, waited: Duration, kept: &[&Arc<Server>]) {
+        let is_quick = waited <= QUICK_FAILURE;
+        if is_quick && self.may_be_overloaded() {
             return;
         }
-        match server.multiplexed.take_reach() {
-            Reach::Accepts => server
-                .multiplexed
-                .back_off(|count| self.spread.stagger(doubled(DIAL_BACKOFF, count, DIAL_BACKOFF_MAX))),
+        match failed.multiplexed.take_reach() {
+            Reach::Accepts if is_quick => {}
+            Reach::Accepts => {
+                if !kept.is_empty() {
+                    self.expect_load();
+                }
+                if self.may_be_overloaded() {
+                    let length = |count| self.spread.stagger(doubled(DIAL_BACKOFF, count, DIAL_BACKOFF_MAX));
+                    failed.multiplexed.back_off(length);
+                }
+            }
+            Reach::Unreachable if self.may_be_overloaded() => {}
             // The network may have failed. A new connection finds its return sooner than the retransmissions of an old
             // one.
-            Reach::Stopped => connected
-                .into_iter()
-                .filter(|other| self.has_health(other, Health::Silent))
-                .for_each(|kept| kept.abandon()),
-            Reach::Unreachable => {}
+            Reach::Stopped | Reach::Unreachable => {
+                for server in kept {
+                    server.abandon();
+                }
+            }
         }
     }
 

@@ -376,7 +376,12 @@ impl Servers {
         // One silent server may be dead. If all are silent, no haste finds a better one.
         if self.are_lost() {
             self.dialer.record_delay(waited);
-            self.copies.table().give_up(Instant::now());
+            self.prolong_sign(server);
+            if self.may_be_overloaded() {
+                self.copies.table().await_return(Instant::now());
+            } else {
+                self.copies.table().give_up(Instant::now());
+            }
         }
     }
 

@@ -64,6 +64,7 @@ struct Play {
     forwarded: usize,
     /// True in a large fleet.
     postpones: bool,
+    is_overloaded: bool,
     /// Time of the last postponed report that no response has followed.
     postponed: Option<u64>,
 }
@@ -94,6 +95,7 @@ impl Play {
             overtaken: 0,
             forwarded: 0,
             postpones: false,
+            is_overloaded: false,
             postponed: None,
         };
         let check = |id: &str, ttl: u64, is_lease| {
@@ -170,7 +172,9 @@ impl Play {
             self.apply(Command::CheckUpdate(update));
         } else if fault == Fault::Paused {
             return;
-        } else if self.postpones && self.timing.postpone(&request, Index(0), now).is_some() {
+        } else if self.postpones
+            && self.timing.postpone(&request, Index(0), now, self.is_overloaded).is_some()
+        {
             self.postponed = Some(self.now);
             return;
         } else if !self.timing.answer(&request, Index(0), now) {
@@ -252,13 +256,14 @@ proptest! {
     fn no_answered_report_ends_early_and_a_dead_program_fails_in_time(
         ttl in select(&[10_000, 12_000, 30_000][..]),
         postpones: bool,
+        is_overloaded: bool,
         phases in prop::collection::vec((
             select(&[Fault::None, Fault::None, Fault::None, Fault::Cut, Fault::Deaf, Fault::Slow, Fault::Hung, Fault::Paused, Fault::Restarts][..]),
             select(&[Program::Repeats, Program::Repeats, Program::Repeats, Program::ChangesOutput, Program::UsesBoth, Program::UsesServer, Program::Dead, Program::Dead][..]),
             select(&[2, 7, 13, 24, 80][..]),
         ), 1..10),
     ) {
-        let mut play = Play { postpones, ..Play::new(ttl) };
+        let mut play = Play { postpones, is_overloaded, ..Play::new(ttl) };
         play.run(Fault::None, Program::Repeats, 25);
         for (fault, program, seconds) in phases {
             play.run(fault, program, seconds);
@@ -297,15 +302,38 @@ fn a_postponed_report_is_sent_if_the_renewal_does_not_carry_it() {
     for (is_applied, rows) in [(true, vec![None]), (false, Vec::new())] {
         let mut timing = renewed(&request, now, |response| response.rows.clone_from(&timed));
         let send_by = Moment { monotonic: now.monotonic + Duration::from_secs(39), ..now };
-        assert_eq!(timing.postpone(&request[0], Index(0), now), None);
-        assert_eq!(timing.postpone(&request[0], Index(0), late), Some(send_by.monotonic));
-        assert_eq!(timing.postpone(&request[0], Index(0), send_by), None);
+        assert_eq!(timing.postpone(&request[0], Index(0), now, false), None);
+        assert_eq!(timing.postpone(&request[0], Index(0), late, false), Some(send_by.monotonic));
+        assert_eq!(timing.postpone(&request[0], Index(0), send_by, false), None);
         assert_eq!(timing.next_renewal(now.monotonic), Some(now.monotonic + RENEWAL_PAUSE));
         let pending = timing.begin_renewal(LEASE, now);
         let response = TimingResponse { is_applied, rows, ..vouching(&pending.request) };
         assert_eq!(timing.end_renewal(&pending, Some(&response)), [(request[0].row.clone(), false)]);
-        assert_eq!(timing.postpone(&request[0], Index(0), late), None);
+        assert_eq!(timing.postpone(&request[0], Index(0), late, false), None);
     }
+}
+
+#[test]
+fn overloaded_servers_get_a_postponed_report_alone_only_if_renewals_leave_it_out() {
+    let (now, request) = (start(), [repeat("c", "", 1)]);
+    let after = |seconds| Moment { monotonic: now.monotonic + Duration::from_secs(seconds), ..now };
+    let timed = vec![Some(RowTiming { changed: Index(0), ttl: Some(Ttl::seconds(30)) })];
+    let mut timing = renewed(&request, now, |response| response.rows.clone_from(&timed));
+    assert!(!timing.awaits_renewal(&request[0].row));
+    for seconds in [20, 40, 60] {
+        assert!(timing.postpone(&request[0], Index(0), after(seconds), true).is_some(), "{seconds}");
+        assert!(timing.awaits_renewal(&request[0].row));
+    }
+    timing.end_plain_renewal();
+    assert!(!timing.awaits_renewal(&request[0].row));
+    assert_eq!(timing.postpone(&request[0], Index(0), after(61), true), None);
+
+    let pending = timing.begin_renewal(LEASE, after(62));
+    timing.end_renewal(&pending, Some(&TimingResponse { rows: timed, ..vouching(&pending.request) }));
+    timing.postpone(&request[0], Index(0), after(80), true).unwrap();
+    assert!(timing.awaits_renewal(&request[0].row));
+    timing.give_up(&request[0].row);
+    assert!(!timing.awaits_renewal(&request[0].row), "no renewal lists it");
 }
 
 /// Response of servers at which nothing has ever changed.

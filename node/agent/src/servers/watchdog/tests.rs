@@ -208,6 +208,13 @@ impl Pool {
         }
     }
 
+    fn cut(&self, is_cut: bool) {
+        self.delay_all(if is_cut { HUNG } else { Duration::ZERO });
+        for mock in &self.mocks {
+            mock.lock().is_off = is_cut;
+        }
+    }
+
     /// Waits until the server that the host prefers has this health.
     async fn first_becomes(&self, health: Health, within: Duration) {
         let has_it = async || self.servers.list.lock()[0].health == health;
@@ -397,10 +404,10 @@ async fn in_a_large_fleet_a_call_leaves_a_hung_server_as_soon_as_in_a_small_one(
 #[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_silence_alone_keeps_no_dead_connection() {
     let pool = Pool::of_large_fleet().await;
-    pool.delay_all(HUNG);
+    pool.cut(true);
     sleep(Duration::from_secs(15)).await;
     // What has begun to wait for a mock goes on waiting.
-    pool.delay_all(Duration::ZERO);
+    pool.cut(false);
     let is_served = async || pool.servers.send(&ServerRequest::own(Method::GET, "/", "")).await.is_ok();
     wait::until_true("a server answers", Duration::from_secs(8), is_served).await;
     assert!(pool.handshakes()[0] > 1 && !pool.servers.may_be_overloaded());
@@ -429,7 +436,6 @@ async fn the_pause_leaves_time_to_renew_the_lease() {
 #[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_host_keeps_its_connection_and_dials_seldom_while_all_servers_are_slow() {
     let pool = Pool::of_large_fleet().await;
-    pool.servers.expect_load();
     pool.delay_all(Duration::from_secs(25));
     sleep(MINUTE * 3 / 2).await;
     pool.delay_all(Duration::ZERO);
@@ -465,6 +471,20 @@ async fn in_a_large_fleet_a_late_handshake_with_another_slow_server_replaces_no_
     pool.delay_all(Duration::from_secs(15));
     sleep(MINUTE).await;
     assert_eq!(kept.multiplexed.open_since(), since);
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_sign_of_load_lasts_while_all_servers_are_reached_and_silent() {
+    for (hung, is_off, lasts) in [(3, false, true), (3, true, false), (1, false, false)] {
+        let pool = Pool::of_large_fleet().await;
+        pool.servers.expect_load();
+        for mock in &pool.mocks[..hung] {
+            let mut mock = mock.lock();
+            (mock.delay, mock.is_off) = (HUNG, is_off);
+        }
+        sleep(6 * MINUTE).await;
+        assert_eq!(pool.servers.may_be_overloaded(), lasts, "{hung} {is_off}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
