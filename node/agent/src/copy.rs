@@ -128,7 +128,9 @@ impl Host {
     }
 
     fn find_copy(&self, key: &CopyKey, demand: Lookup) -> Availability {
-        if !self.keeps_copies || self.servers.are_lost() {
+        // While the servers are only busy, a watch goes on waiting for their feed.
+        let awaits_feed = demand.is_watch && self.servers.may_be_overloaded();
+        if !self.keeps_copies || (self.servers.are_lost() && !awaits_feed) {
             return Availability::Missing;
         }
         let found = self.servers.copies.table().find(key, demand, Instant::now(), self.clock.wall());

@@ -73,7 +73,9 @@ impl Servers {
     /// Lets a sign of load last while all servers are silent, but their machines accept connections. They may be too
     /// busy to give a new one.
     pub(super) fn prolong_sign(&self, silent: &Server) {
-        if self.may_be_overloaded() && silent.multiplexed.reach() == Reach::Accepts {
+        // An open connection was accepted long ago, perhaps before a cut.
+        let accepts = silent.multiplexed.reach() == Reach::Accepts && silent.multiplexed.current().is_none();
+        if accepts && self.may_be_overloaded() {
             self.expect_load();
         }
     }
@@ -128,12 +130,9 @@ impl Servers {
 
     /// Decides by the failure of a further server whether the connections to silent ones are still worth keeping.
     fn tell_load_from_cut(&self, failed: &Server, waited: Duration, kept: &[&Arc<Server>]) {
-        let is_quick = waited <= QUICK_FAILURE;
-        if is_quick && self.may_be_overloaded() {
-            return;
-        }
         match failed.multiplexed.take_reach() {
-            Reach::Accepts if is_quick => {}
+            // It wasn't dialled, because of its backoff.
+            Reach::Accepts if waited <= QUICK_FAILURE => {}
             Reach::Accepts => {
                 if !kept.is_empty() {
                     self.expect_load();

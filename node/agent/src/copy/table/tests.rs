@@ -323,6 +323,28 @@ fn in_a_large_fleet_late_beats_keep_no_change_from_a_query_that_has_waited_for_i
 }
 
 #[test]
+fn a_watch_waits_for_the_feed_of_overloaded_servers_but_not_for_that_of_lost_ones() {
+    let (mut rig, ..) = Rig::with_web();
+    let returns_by = |rig: &mut Rig| {
+        let watch = Lookup { seen: 7, written: None, is_watch: true, has_waited: true };
+        let wall = WallTime((rig.now - rig.start).as_millis().try_into().unwrap());
+        match rig.table.find(&key("web"), watch, rig.now, wall) {
+            Availability::Expected { returns_by, .. } => returns_by,
+            Availability::Ready(_) | Availability::Quiet { .. } | Availability::Missing => None,
+        }
+    };
+    rig.table.is_large_fleet = true;
+    for _ in 0..4 {
+        rig.now += ms(12_000);
+        rig.table.await_return(rig.now);
+        assert_eq!(returns_by(&mut rig), Some(rig.now + LARGE_FLEET_RETURN_TIME));
+        assert_eq!(rig.index(), None);
+    }
+    rig.table.give_up(rig.now);
+    assert_eq!(returns_by(&mut rig), None);
+}
+
+#[test]
 fn a_busy_server_of_a_large_fleet_gets_few_syncs() {
     let (mut rig, _, mut sync) = Rig::with_web();
     rig.table.is_large_fleet = true;

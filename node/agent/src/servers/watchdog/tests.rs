@@ -488,6 +488,19 @@ async fn in_a_large_fleet_a_sign_of_load_lasts_while_all_servers_are_reached_and
 }
 
 #[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_cut_that_refuses_connections_ends_the_kept_one_despite_a_sign_of_load() {
+    let pool = Pool::of_large_fleet().await;
+    let first = pool.servers.best().unwrap();
+    pool.servers.expect_load();
+    pool.delay_all(HUNG);
+    for mock in &pool.mocks {
+        mock.lock().refuses_connections = true;
+    }
+    let is_closed = async || first.multiplexed.current().is_none();
+    wait::until_true("the connection is closed", Duration::from_secs(16), is_closed).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn in_a_large_fleet_a_cut_that_refuses_connections_is_no_sign_of_load() {
     let pool = Pool::of_large_fleet().await;
     pool.delay_all(HUNG);
