@@ -220,6 +220,8 @@ async fn it_is_listed_once_after_lost_responses_and_the_loss_of_its_server() {
     for number in 0..3 {
         cluster.until_ready(number).await;
     }
+    // The leader adds the servers' nodes a moment later.
+    until_true("the servers are listed", SOON, async || cluster.state(0).catalog().node_count() == 3).await;
     let mut apis = [0, 1, 2].map(|number| Some(LocalApi::serve(cluster.registry(number))));
     let addresses = apis.each_ref().map(|api| api.as_ref().unwrap().address());
     let direct = connect(&addresses.map(|address| address.to_string()).join(","));
