@@ -59,12 +59,20 @@ pub(super) struct Timing {
     stamp: Option<Time>,
     /// True if the last response came from servers that leave nothing to agents.
     is_unsupported: bool,
-    /// True if the server has renewed only the lease, because it refuses other writes. Reports still pass.
-    is_declined: bool,
-    /// True if the agent has left the rows out of the last acknowledged renewal.
-    was_left_out: bool,
+    last_renewal: RowsInRenewal,
     /// True while overloaded servers take no renewal. Reports would add to their load.
     is_blocked: bool,
+}
+
+/// Fate of the rows in the last acknowledged renewal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum RowsInRenewal {
+    #[default]
+    Carried,
+    /// The agent has sent it without them.
+    LeftOut,
+    /// The server has renewed only the lease, because it refuses other writes. Reports still pass.
+    Declined,
 }
 
 /// Reading of both clocks. The monotonic one may stand still while the machine is suspended.
@@ -147,7 +155,7 @@ impl Timing {
         let row_ends = self.window_end?.monotonic + self.rows.get(&request.row)?.ttl?;
         let is_urgent =
             now.monotonic + ANSWER_TIME >= row_ends && !(is_overloaded && self.renewals_carry_rows());
-        if self.is_open(now) || self.is_declined || is_urgent {
+        if self.is_open(now) || self.last_renewal == RowsInRenewal::Declined || is_urgent {
             return None;
         }
         self.record_repeat(request, changed, now.monotonic)?.is_postponed = true;
@@ -161,12 +169,14 @@ impl Timing {
     }
 
     fn renewals_carry_rows(&self) -> bool {
-        !self.is_declined && !self.was_left_out
+        self.last_renewal == RowsInRenewal::Carried
     }
 
     /// Records the acknowledgement of a renewal without the rows.
     pub(super) fn end_plain_renewal(&mut self) {
-        self.was_left_out = true;
+        if self.last_renewal == RowsInRenewal::Carried {
+            self.last_renewal = RowsInRenewal::LeftOut;
+        }
     }
 
     pub(super) fn set_blocked(&mut self, is_blocked: bool) {
@@ -309,8 +319,9 @@ impl Timing {
             *self = Self { is_unsupported: true, ..Self::default() };
             return;
         };
-        (self.is_declined, self.was_left_out) = (!response.is_applied, false);
-        if self.is_declined {
+        self.last_renewal =
+            if response.is_applied { RowsInRenewal::Carried } else { RowsInRenewal::Declined };
+        if !response.is_applied {
             return;
         }
         let (window, sent) = (renewal.request.window, renewal.sent);

@@ -165,7 +165,7 @@ impl Servers {
                 }
                 sleep_until(began + RETURN_INTERVAL).await;
             }
-            pending().await
+            pending::<()>().await;
         };
         tokio::select! {
             biased;

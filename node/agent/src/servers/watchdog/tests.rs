@@ -39,6 +39,7 @@ const LIST: &str = "{\"IsReady\": true, \"Servers\": []}\n";
 
 /// Behaviour of a mock server, and what it has received.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "tests combine these faults")]
 struct Mock {
     /// Time by which each handshake, response and beat is late.
     delay: Duration,
@@ -385,7 +386,7 @@ async fn in_a_large_fleet_a_late_request_stays_with_a_server_that_beats() {
     ] {
         let pool = Pool::of_large_fleet().await;
         pool.mocks[0].lock().ignores_requests = true;
-        let request = ServerRequest { lane, within, ..ServerRequest::own(Method::GET, "/", "") };
+        let request = ServerRequest { within, lane, ..ServerRequest::own(Method::GET, "/", "") };
         assert_eq!(pool.servers.send(&request).await.is_ok(), handshakes[1] == 2);
         assert_eq!(pool.handshakes(), handshakes, "{lane:?}");
     }
