@@ -15,12 +15,12 @@ use spine_core::{NodeName, Time};
 use spine_registry::fair::Client;
 use tokio::sync::oneshot;
 
-use crate::limits::HOST_WRITES_AT_ONCE;
+use crate::limits;
 
-/// Number of hosts for each turn, if that gives more than [`HOST_WRITES_AT_ONCE`].
+/// Number of hosts for each turn, if that gives more than [`limits::HOST_WRITES_AT_ONCE`].
 const HOSTS_PER_TURN: usize = 32;
 /// Number of turns from which a client comes last. So many are enough for thousands of hosts that share a token.
-const MANY_TURNS: usize = HOST_WRITES_AT_ONCE / 4;
+const MANY_TURNS: usize = limits::HOST_WRITES_AT_ONCE / 4;
 
 /// Write of a host's agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,7 +70,7 @@ impl HostTurns {
                 return None;
             }
             queue.change(&client, |own| own.waiting.insert(write.clone(), sender));
-            if queue.in_progress < HOST_WRITES_AT_ONCE.max(hosts / HOSTS_PER_TURN) {
+            if queue.in_progress < limits::HOST_WRITES_AT_ONCE.max(hosts / HOSTS_PER_TURN) {
                 queue.grant_next();
             }
         }
@@ -134,7 +134,6 @@ mod tests {
     use tokio::task::unconstrained;
 
     use super::*;
-    use crate::limits;
 
     fn lease(host: usize, due: u64) -> HostWrite {
         HostWrite { due: Time(due), host: NodeName::parse(&format!("h{host}")).unwrap(), is_lease: true }
