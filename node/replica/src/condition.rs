@@ -36,7 +36,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use spine_core::{State, Time, WallTime};
+use spine_core::{NodeName, State, Time, WallTime};
 use spine_registry::{
     memory::{Budget, MemoryLimit},
     seal::{KeyId, MemberSealKeys, SealKeys},
@@ -183,9 +183,9 @@ impl PeerStatus {
 
     /// Records the time for which the renewal of a host has waited at this server.
     #[doc(hidden)]
-    pub fn record_wait(&self, waited: Duration) {
+    pub fn record_wait(&self, host: NodeName, waited: Duration) {
         if waited >= LATE {
-            self.late_requests.lock().record(self.clock.monotonic());
+            self.late_requests.lock().record(host, self.clock.monotonic());
         }
     }
 

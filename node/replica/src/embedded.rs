@@ -1,8 +1,8 @@
 //! Main runtime of a node or a server in another program.
 //!
-//! Raft's thread keeps a leader in office, but writes, reads and renewals pass the main runtime. If that were
-//! the program's, a busy program would stop the whole cluster. So it is a separate one, with real time, which
-//! lives exactly as long as its node.
+//! The replication has threads of its own, but requests, probes and the writes of other servers pass the main
+//! runtime. If that were the program's, a busy program would stop the whole cluster. So it is a separate one, with
+//! real time, which lives exactly as long as its node.
 
 pub(crate) mod occupancy;
 mod repeats;
@@ -28,7 +28,7 @@ const WORKERS_MAX: usize = 8;
 /// Time for the threads to end after a stop. One that waits for a disk ends later by itself.
 const THREADS_END_WITHIN: Duration = Duration::from_millis(250);
 
-/// Runtime of all tasks but Raft's. The default is the caller's. A separate one ends in the background when
+/// Runtime of all tasks but the replication's. The default is the caller's. A separate one ends in the background when
 /// this is dropped, with all its tasks.
 #[derive(Debug, Default)]
 pub struct MainRuntime(Option<SeparateRuntime>);

@@ -17,9 +17,6 @@ pub const PING_EVERY: Duration = Duration::from_secs(30);
 pub const HEAD_BYTES_MAX: u32 = 64 << 10;
 /// Concurrent calls on one gRPC connection.
 pub const STREAMS_MAX: u32 = 1_000;
-/// Renewals and probe reports of hosts that are in progress at a server, in a fleet of up to 8,192 hosts. Further ones
-/// wait. Each takes up to 250 ms to gather, so these allow 1,000 a second.
-pub const HOST_WRITES_AT_ONCE: usize = 256;
 /// Commands in progress, in shares of 1 KiB: one limit covers their number and their bytes.
 pub const SUBMIT_SHARES: usize = 65_536;
 /// Bytes of one such share.

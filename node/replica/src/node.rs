@@ -390,7 +390,7 @@ impl Node {
         let condition = PeerStatus::new(world.clock.clone(), settings.timing);
         let condition = Arc::new(condition.with_memory(memory.budget.clone()));
         let raft_runtime = world.raft_home.open(settings.name.as_str());
-        let raft_runtime = raft_runtime.map_err(StartError::io("starting Raft's thread"))?;
+        let raft_runtime = raft_runtime.map_err(StartError::io("starting Raft's threads"))?;
         let start = StartSequence {
             settings: &settings,
             world: &world,
@@ -449,7 +449,7 @@ impl Node {
         let hub = Arc::new(Hub::with_memory(loaded.applied.state.clone(), memory.budget));
         hub.spools().keep_in(crate::spool::in_directory(world.files.clone(), settings.data_dir.clone()));
         let (hand_over_state, received) = mpsc::channel(STATES_RECEIVED_MAX);
-        let consensus = Consensus::start(ConsensusParts {
+        let consensus_parts = ConsensusParts {
             identity,
             boot_number,
             first_voters,
@@ -470,8 +470,9 @@ impl Node {
                 lock: Arc::downgrade(&opened.lock),
             },
             metrics: metrics.clone(),
-        });
-        let consensus = match consensus.await {
+        };
+        let consensus = match Consensus::start_applying_on(raft_runtime.apply.clone(), consensus_parts).await
+        {
             Ok(consensus) => consensus,
             Err(error) => return abandon(raft_runtime, error).await,
         };
@@ -495,7 +496,11 @@ impl Node {
             rng: world.rng.clone(),
             metrics: metrics.clone(),
         };
-        let (registry, submitter, read_tasks) = NodeRegistry::new(registry_settings, parts);
+        let (registry, submitting, read_tasks) = {
+            let _entered = raft_runtime.submit.enter();
+            let (registry, submitter, read_tasks) = NodeRegistry::new(registry_settings, parts);
+            (registry, fatal.spawn("submitting writes", submitter), read_tasks)
+        };
 
         // Until here, these services have answered UNAVAILABLE.
         services.raft.begin(consensus.service());
@@ -503,7 +508,7 @@ impl Node {
         services.digests.begin(peers::service(identity, gate.clone(), marks.clone()));
         services.condition.begin(condition::peers::service(identity, gate.clone(), condition.clone()));
         let forward = ForwardHandler::new(registry.clone(), identity, gate.clone());
-        services.forward.begin(ForwardService::new(forward));
+        services.forward.begin(ForwardService::new(forward.renewing_on(raft_runtime.submit.clone())));
 
         let checkpoint_writer = CheckpointWriter {
             consensus: consensus.clone(),
@@ -537,7 +542,7 @@ impl Node {
             tasks,
             peer_probes: PeerProbes::new(links.clone(), (identity, boot_number), gate, services.probes),
             shared: SharedHandles { registry, links },
-            submitting: fatal.spawn("submitting writes", submitter),
+            submitting,
             keeping: fatal.spawn("writing checkpoints", checkpoint_writer.run(stop)),
             read_tasks,
             members,

@@ -18,7 +18,6 @@ mod forwarded;
 mod gather;
 mod governed;
 mod host_extension;
-mod host_turns;
 mod intake;
 mod lead;
 mod numbers;
@@ -66,7 +65,6 @@ use self::{
     enqueue::LastWrite,
     follow::Forwarder,
     governed::{GovernanceAuthorizer, RefusalLog},
-    host_turns::HostTurns,
     intake::Intake,
     lead::ENTRY_OVERHEAD,
     numbers::RequestNumbering,
@@ -125,7 +123,6 @@ pub struct NodeRegistry {
     barrier: ReadBarrier,
     /// Requests that wait for the task that handles writes.
     intake: Arc<Intake>,
-    host_turns: HostTurns,
     last_write: LastWrite,
     ready: watch::Receiver<bool>,
     caught_up: Arc<AtomicBool>,
@@ -159,8 +156,8 @@ pub struct RegistryParts {
 }
 
 impl NodeRegistry {
-    /// Creates the registry, the task that handles its writes, and the tasks that its reads need. The first
-    /// task ends after [`close`](Self::close).
+    /// Creates the registry, the task that handles its writes, and the tasks that its reads need. Those run on the
+    /// current runtime. The first task ends after [`close`](Self::close).
     pub(crate) fn new(
         settings: RegistrySettings,
         parts: RegistryParts,
@@ -235,7 +232,6 @@ impl NodeRegistry {
             barrier,
             consensus,
             intake,
-            host_turns: HostTurns::default(),
             last_write: LastWrite::default(),
             ready,
             caught_up,
@@ -318,7 +314,7 @@ impl NodeRegistry {
             received_at: self.hub.newest().index(),
             forwarded: false,
         };
-        self.submit_in_turn(content, envelope).await
+        self.submit_and_wait(content, envelope).await
     }
 
     /// Submits a command as a renewal if it only repeats what is registered already. Returns `None` if it is
@@ -519,7 +515,7 @@ impl Registry for NodeRegistry {
             rules: state.rules(),
             state_bytes: state.bytes(),
             state_quota: state.quota(),
-            // The task that finds out may be waiting for the thread on which the apply loop is stuck.
+            // The task that finds out checks only now and then.
             ready: *self.ready.borrow() && self.condition.apply_stuck_for().is_none(),
         }
     }

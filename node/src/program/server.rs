@@ -38,7 +38,7 @@ pub(crate) fn serve(
     }
     raise_open_files();
     super::memory::return_when_idle();
-    // Listeners, dialects and probes share this runtime. Raft has its own, so that it never waits for them.
+    // Listeners, dialects and probes share this runtime. The replication has threads of its own.
     let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("spine").enable_all().build();
     match runtime {
         Ok(runtime) => {

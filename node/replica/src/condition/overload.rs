@@ -5,6 +5,8 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use spine_core::NodeName;
+
 /// Wait from which a request is late.
 pub(super) const LATE: Duration = Duration::from_secs(1);
 /// Seconds for which a late request counts.
@@ -18,13 +20,20 @@ const SPREAD_SECONDS_MIN: u64 = 3;
 pub(super) struct LateRequests {
     /// Seconds of the monotonic clock, each with the number of those that ended in it.
     counts: VecDeque<(u64, u32)>,
+    /// Seconds and hosts of the newest ones. Those don't count again, so that no host makes an overload by flooding its own queue.
+    hosts: VecDeque<(u64, NodeName)>,
     overloaded_at: Option<Duration>,
 }
 
 impl LateRequests {
     /// Records that a late request has ended.
-    pub(super) fn record(&mut self, now: Duration) {
+    pub(super) fn record(&mut self, host: NodeName, now: Duration) {
         let second = now.as_secs();
+        if self.hosts.iter().any(|(at, known)| *known == host && at + COUNTED_SECONDS > second) {
+            return;
+        }
+        self.hosts.push_front((second, host));
+        self.hosts.truncate(LATE_REQUESTS_MIN as usize);
         self.counts.retain(|(at, _)| at + COUNTED_SECONDS > second);
         match self.counts.back_mut() {
             Some((at, count)) if *at >= second => *count += 1,
@@ -46,15 +55,33 @@ impl LateRequests {
 mod tests {
     use super::*;
 
+    /// Second of the overload after bursts of late requests, which this number of hosts send in turn.
+    fn overloaded_at_with(hosts: usize, bursts: &[(u64, usize)]) -> Option<u64> {
+        let mut late = LateRequests::default();
+        let seconds = bursts.iter().flat_map(|(second, count)| std::iter::repeat_n(*second, *count));
+        for (number, second) in seconds.enumerate() {
+            late.record(
+                NodeName::parse(&format!("h{}", number % hosts)).unwrap(),
+                Duration::from_secs(second),
+            );
+        }
+        late.overloaded_at().map(|at| at.as_secs())
+    }
+
+    #[test]
+    fn a_few_hosts_make_no_overload_however_often_they_renew() {
+        let flood = [(5, 2_000), (8, 2_000)];
+        assert_eq!([1, 63, 65].map(|hosts| overloaded_at_with(hosts, &flood)), [None, None, Some(8)]);
+        assert_eq!(
+            overloaded_at_with(64, &[(5, 64), (60, 32), (63, 32)]),
+            Some(63),
+            "they count again later"
+        );
+    }
+
     #[test]
     fn only_many_late_requests_over_several_seconds_are_an_overload() {
-        let overloaded_at = |bursts: &[(u64, u32)]| {
-            let mut late = LateRequests::default();
-            for (second, count) in bursts {
-                (0..*count).for_each(|_| late.record(Duration::from_secs(*second)));
-            }
-            late.overloaded_at().map(|at| at.as_secs())
-        };
+        let overloaded_at = |bursts: &[(u64, usize)]| overloaded_at_with(usize::MAX, bursts);
         let trickle: Vec<_> = (0..100).map(|second| (second, 6)).collect();
         assert_eq!(overloaded_at(&trickle), None);
         assert_eq!(overloaded_at(&[(5, 2_000), (6, 500)]), None, "an election");

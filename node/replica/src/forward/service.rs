@@ -1,7 +1,8 @@
 //! Leader's side of forwarding. Requests from followers are treated like those of this node's own clients,
 //! but are never forwarded again.
 //!
-//! The port uses Raft's runtime, and only moves bytes there. The work is done on the node's own runtime.
+//! The port uses Raft's runtime, and only moves bytes there. Commands are decoded and counted on the node's
+//! main runtime, like those of its own clients. Renewals and read indexes are short, and don't wait behind those.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -34,7 +35,9 @@ pub struct ForwardHandler {
     registry: Arc<NodeRegistry>,
     identity: Identity,
     gate: Arc<dyn Gate>,
-    runtime: Handle,
+    main: Handle,
+    /// Runtime for renewals and read indexes.
+    urgent: Handle,
     /// Limits for concurrent calls, by node id of the peer. The gate admits only members, so there are few.
     calls: Mutex<BTreeMap<u64, Arc<Semaphore>>>,
 }
@@ -46,10 +49,16 @@ impl fmt::Debug for ForwardHandler {
 }
 
 impl ForwardHandler {
-    /// Creates a service that submits the followers' requests to `registry`. To be called on the node's own
+    /// Creates a service that submits the followers' requests to `registry`. To be called on the node's main
     /// runtime.
     pub fn new(registry: Arc<NodeRegistry>, identity: Identity, gate: Arc<dyn Gate>) -> Self {
-        Self { registry, identity, gate, runtime: Handle::current(), calls: Mutex::default() }
+        let main = Handle::current();
+        Self { registry, identity, gate, urgent: main.clone(), main, calls: Mutex::default() }
+    }
+
+    /// The same service, with another runtime for renewals and read indexes.
+    pub(crate) fn renewing_on(self, urgent: Handle) -> Self {
+        Self { urgent, ..self }
     }
 
     /// Admits a call if it is from a peer to this node, and that peer has not too many calls in progress.
@@ -67,27 +76,27 @@ impl ForwardHandler {
             Status::resource_exhausted(format!("at most {limit} calls at once"))
         })
     }
+}
 
-    /// Runs `work` on the node's own runtime. Aborts it when the caller is gone.
-    async fn run_on_node_runtime<T: Send + 'static>(
-        &self,
-        permit: OwnedSemaphorePermit,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> Result<Response<T>, Status> {
-        let mut task = JoinSet::new();
-        task.spawn_on(
-            async move {
-                let done = work.await;
-                drop(permit);
-                done
-            },
-            &self.runtime,
-        );
-        match task.join_next().await {
-            Some(Ok(done)) => Ok(Response::new(done)),
-            // Not UNAVAILABLE: the request may have been proposed.
-            Some(Err(_)) | None => Err(Status::unknown("the server ended")),
-        }
+/// Runs `work` on `runtime`. Aborts it when the caller is gone.
+async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    permit: OwnedSemaphorePermit,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<Response<T>, Status> {
+    let mut task = JoinSet::new();
+    task.spawn_on(
+        async move {
+            let done = work.await;
+            drop(permit);
+            done
+        },
+        runtime,
+    );
+    match task.join_next().await {
+        Some(Ok(done)) => Ok(Response::new(done)),
+        // Not UNAVAILABLE: the request may have been proposed.
+        Some(Err(_)) | None => Err(Status::unknown("the server ended")),
     }
 }
 
@@ -113,7 +122,7 @@ impl Forward for ForwardHandler {
             let answers = registry.propose_forwarded(requests).await;
             proto::ProposeResponse { answers }
         };
-        self.run_on_node_runtime(permit, work).await
+        run_on(&self.main, permit, work).await
     }
 
     async fn renew(
@@ -128,7 +137,7 @@ impl Forward for ForwardHandler {
             let answers = registry.propose_forwarded_renewals(renewals).await;
             proto::RenewResponse { answers }
         };
-        self.run_on_node_runtime(permit, work).await
+        run_on(&self.urgent, permit, work).await
     }
 
     async fn read_index(
@@ -154,7 +163,7 @@ impl Forward for ForwardHandler {
             };
             proto::ReadIndexResponse { result: Some(result) }
         };
-        self.run_on_node_runtime(permit, work).await
+        run_on(&self.urgent, permit, work).await
     }
 }
 

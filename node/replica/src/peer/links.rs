@@ -1,7 +1,7 @@
 //! Connections to peers: one for each lane and address, made when it is first used.
 //!
 //! A channel's tasks belong to the runtime on which the channel was first requested. So Raft's lanes are used
-//! from Raft's own runtime, the other lanes from the node's. An embedding program uses
+//! from Raft's own runtime, and [`Lane::Forward`] from that of the task for writes. An embedding program uses
 //! [`Lane::Hello`] too, so that one always belongs to the runtime on which the links were created.
 //!
 //! tonic reopens a connection that breaks. A connection that only falls silent would block its lane until TCP

@@ -214,6 +214,14 @@ impl Consensus {
     ///
     /// The only voter of a cluster campaigns at once.
     pub async fn start(parts: ConsensusParts) -> Result<Arc<Self>, StartError> {
+        Self::start_applying_on(Handle::current(), parts).await
+    }
+
+    /// Starts Raft with a runtime for long entries.
+    pub(crate) async fn start_applying_on(
+        apply: Handle,
+        parts: ConsensusParts,
+    ) -> Result<Arc<Self>, StartError> {
         let ConsensusParts {
             identity,
             first_voters,
@@ -240,7 +248,8 @@ impl Consensus {
         let applied = applier.applied();
         let apply_progress = applier.progress();
         let log = RaftLog::new(log, submitted.clone(), home);
-        let machine = StateMachine::new(applier, checkpoint_receiver, offers.clone(), log.clone(), home);
+        let machine =
+            StateMachine::new(applier, checkpoint_receiver, offers.clone(), log.clone(), home, apply);
         let (leader_sender, leader) = watch::channel(None);
         let (end_sender, end_reason) = watch::channel(None);
         let (raft_sender, raft) = oneshot::channel();

@@ -1,7 +1,7 @@
 //! State machine of openraft: passes committed entries and received states to the [`Applier`].
 //!
 //! openraft calls it on Raft's thread. Short work is done right there, because a change of threads takes
-//! longer than a put. Everything else goes to the node's main runtime, so that it delays no heartbeat.
+//! longer than a put. Everything else goes to another runtime, so that it delays no heartbeat.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -76,12 +76,14 @@ impl Applied {
 
 /// Interface of the state machine for openraft.
 pub(super) struct StateMachine {
-    /// `None` while it works on the main runtime, and after it has failed there.
+    /// `None` while it works on another runtime, and after it has failed there.
     applier: Option<Applier>,
     /// Steps of work that this task may still do before it lets Raft's other tasks run.
     steps_left: u64,
     brake: WriteBrake,
     main: Handle,
+    /// Runtime for long entries.
+    apply: Handle,
     applied: watch::Receiver<Applied>,
     checkpointed: watch::Receiver<Option<SnapshotMeta>>,
     offers: Arc<SnapshotOffers>,
@@ -98,6 +100,7 @@ impl StateMachine {
         offers: Arc<SnapshotOffers>,
         log: RaftLog,
         home: RaftHome,
+        apply: Handle,
     ) -> Self {
         Self {
             applied: applier.applied(),
@@ -105,6 +108,7 @@ impl StateMachine {
             applier: Some(applier),
             steps_left: SHORT_APPLY_STEPS_MAX,
             main: Handle::current(),
+            apply,
             checkpointed,
             offers,
             log,
@@ -151,16 +155,16 @@ impl StateMachine {
         // openraft would notice a panic only with the next entry.
         let decoded = catch_unwind(AssertUnwindSafe(apply)).map_err(|_| ended())??;
         if !entries.is_empty() {
-            self.on_main(
-                |mut applier| async move { applier.apply_all(entries, decoded).await.map(|()| applier) },
-            )
+            self.lend_applier(self.apply.clone(), |mut applier| async move {
+                applier.apply_all(entries, decoded).await.map(|()| applier)
+            })
             .await?;
         }
         Ok(())
     }
 
-    /// Lends the applier to a task on the main runtime.
-    async fn on_main<F>(&mut self, work: impl FnOnce(Applier) -> F) -> io::Result<()>
+    /// Lends the applier to a task on `runtime`.
+    async fn lend_applier<F>(&mut self, runtime: Handle, work: impl FnOnce(Applier) -> F) -> io::Result<()>
     where
         F: Future<Output = io::Result<Applier>> + Send + 'static,
     {
@@ -168,7 +172,7 @@ impl StateMachine {
         let progress = applier.progress();
         // The time in which the task gets no thread counts, too.
         progress.advance();
-        let returned = self.main.spawn(work(applier)).await;
+        let returned = runtime.spawn(work(applier)).await;
         progress.rest();
         self.applier = Some(returned.map_err(|_| ended())??);
         Ok(())
@@ -221,7 +225,7 @@ impl RaftStateMachine<Types> for StateMachine {
             return Err(io::Error::other("a snapshot must be durable before it is installed"));
         };
         let (position, home, offers) = (meta.last_log_id, self.home, self.offers.clone());
-        self.on_main(|applier| async move {
+        self.lend_applier(self.main.clone(), |applier| async move {
             // This node may have led until a moment ago.
             offers.withdraw();
             snapshot::install(applier, checkpoints, position, home).await

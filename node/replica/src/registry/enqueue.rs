@@ -16,16 +16,14 @@ use spine_registry::{
     access::{Sender, Write},
     fair::Client,
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::{
     NodeRegistry, PendingAnswer,
     admission::{self, Authorized},
     ask::{Envelope, Pending, PendingRequest},
     gather,
-    host_turns::HostWrite,
     intake::{COMMANDS, QueuePlace},
-    requester::Requester,
 };
 use crate::limits::SUBMIT_SHARES;
 
@@ -66,8 +64,8 @@ impl NodeRegistry {
         Ok(PendingAnswer { waiting, deadline })
     }
 
-    /// Queues a request of this node's own client, and waits for the answer. That of a host first waits for its turn.
-    pub(super) async fn submit_in_turn<Q: Authorized + Clone, A>(
+    /// Queues a request of this node's own client, and waits for the answer.
+    pub(super) async fn submit_and_wait<Q: Authorized + Clone, A>(
         &self,
         content: Q,
         envelope: Envelope,
@@ -76,36 +74,26 @@ impl NodeRegistry {
         PendingRequest: From<Pending<Q, A>>,
     {
         let (began, deadline) = (Instant::now(), envelope.deadline);
-        let submit = |content, envelope| async move {
-            let answer = self.submit_retrying_for_jwt_keys(content, envelope).await;
-            self.last_write.explain(answer, began..deadline, Instant::now())
-        };
-        let Some((client, write, hosts)) = self.host_write(content.write(), &envelope.requester) else {
-            return submit(content, envelope).await;
-        };
-        // A write whose turn comes at its deadline would get an unknown outcome.
-        let (turn_by, is_lease) = (began + deadline.saturating_duration_since(began) * 2 / 3, write.is_lease);
-        let answer = match timeout_at(turn_by, self.host_turns.take(client, write, hosts)).await {
-            Ok(None) => return submit(content, envelope).await,
-            Ok(Some(_turn)) => submit(content, envelope).await,
-            Err(_) => self.last_write.explain(Err(Error::NoLeader), began..turn_by, Instant::now()),
-        };
-        // Other failures show an outage, in which cluster time stands still.
-        if is_lease && matches!(answer, Ok(_) | Err(Error::Overloaded { .. })) {
-            self.condition.record_wait(began.elapsed());
+        let host = gather::renewing_host(&self.hub.newest(), content.write());
+        let host = host.map(|host| (host, envelope.requester.clone()));
+        let answer = self.submit_retrying_for_jwt_keys(content, envelope).await;
+        let answer = self.last_write.explain(answer, began..deadline, Instant::now());
+        if let Some((host, requester)) = host {
+            let need = || Need::named(Access::Write, Resource::Node, host.as_str());
+            let shows_load = match answer {
+                Ok(_) => true,
+                // Its rights may not have been checked yet.
+                Err(Error::Overloaded { .. }) => {
+                    self.access.has_right(&self.hub.newest(), Sender::from(&requester), need())
+                }
+                // In an outage cluster time stands still.
+                Err(_) => false,
+            };
+            if shows_load {
+                self.condition.record_wait(host, began.elapsed());
+            }
         }
         answer
-    }
-
-    /// Describes a write of a host's agent, with its client and the number of hosts. A sender without the right to the
-    /// node gets `None`, so that it takes no host's place.
-    fn host_write(&self, write: Write<'_>, requester: &Requester) -> Option<(Client, HostWrite, usize)> {
-        let (state, sender) = (self.hub.newest(), Sender::from(requester));
-        let write = gather::host_write(&state, write)?;
-        let need = Need::named(Access::Write, Resource::Node, write.host.as_str());
-        let describe =
-            || (Client::of_sender(&self.access, &state, sender), write, state.catalog().node_count());
-        self.access.has_right(&state, sender, need).then(describe)
     }
 
     /// Counting is work too. Beyond a few lookups it is done only for a valid command of a sender who may write.

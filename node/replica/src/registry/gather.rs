@@ -10,11 +10,9 @@
 
 use std::time::Duration;
 
-use spine_core::{CheckKey, Command, Renewal, State, Ttl};
+use spine_core::{CheckKey, Command, NodeName, Renewal, State, Ttl};
 use spine_registry::access::Write;
 use tokio::time::Instant;
-
-use super::host_turns::HostWrite;
 
 /// Number of nodes from which the requests of hosts gather. Fewer would seldom meet in the same wait.
 const MANY_NODES: usize = 256;
@@ -24,9 +22,6 @@ const HOST_LEASE_DELAY: Duration = Duration::from_millis(250);
 const HOST_REPORT_DELAY: Duration = Duration::from_millis(50);
 /// Time that a TTL check must have left for its report to wait.
 const DEADLINE_MARGIN: Ttl = Ttl::seconds(3);
-
-/// A probe's report takes its turn before the renewals of leases that have more than this time left.
-const REPORT_DUE_IN: Ttl = Ttl::seconds(10);
 
 /// Number of mean times between two requests after which no more are expected, and the shortest such silence.
 const SILENCE_GAPS: u32 = 8;
@@ -145,17 +140,10 @@ pub(crate) fn has_many_hosts(state: &State) -> bool {
     state.catalog().node_count() >= MANY_NODES
 }
 
-/// Describes a write that renews the lease of a host, or reports a probe of its agent. `None` for any other write, and
-/// in a small cluster.
-pub(super) fn host_write(state: &State, write: Write<'_>) -> Option<HostWrite> {
+/// Host whose lease a write renews. `None` for any other write, and in a small cluster.
+pub(super) fn renewing_host(state: &State, write: Write<'_>) -> Option<NodeName> {
     let (key, _) = has_many_hosts(state).then(|| reported_check(write))??;
-    let details = &state.health().check(&key)?.details;
-    let due = if details.host_lease {
-        state.renewal_due(&key).unwrap_or(state.time())
-    } else {
-        details.on_host.then(|| state.time().after(REPORT_DUE_IN))?
-    };
-    Some(HostWrite { due, host: key.node, is_lease: details.host_lease })
+    state.health().check(&key)?.details.host_lease.then_some(key.node)
 }
 
 /// Check to which a write reports, and whether it is a renewal.
@@ -191,8 +179,8 @@ pub(super) fn host_delay(state: &State, write: Write<'_>) -> Option<Duration> {
 pub(super) mod tests {
     use spine_core::{
         CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Entry, ExistingChecks, LeaseId,
-        NodeDefinition, NodeName, RULES_KNOWN, Register, Registration, Request, Scope, Status, Thresholds,
-        Time, UpdateSource, WallTime,
+        NodeDefinition, RULES_KNOWN, Register, Registration, Request, Scope, Status, Thresholds, Time,
+        UpdateSource, WallTime,
     };
 
     use super::*;

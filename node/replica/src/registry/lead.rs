@@ -240,6 +240,8 @@ impl LeaderWriter {
             let admitted = self.restore_room.admit(admitted, &state, capacity, now);
             drop(state);
             if admitted.is_empty() {
+                // Refusals take time too, and reads share this thread.
+                tokio::task::yield_now().await;
                 continue;
             }
             let bytes: u64 = admitted.iter().map(|pending| pending.client.envelope.bytes()).sum();

@@ -1,27 +1,37 @@
-//! Runtime for Raft's tasks.
+//! Threads of the replication, each with a runtime of its own.
 //!
-//! Heartbeats and votes must never wait for a disk, for entries that are being applied, or for busy dialects.
-//! Therefore openraft's tasks have a thread with a separate runtime. A simulated world has a single runtime
-//! for everything.
+//! Tokio has no priorities: on a runtime with thousands of busy clients, each step of a task waits for all of them.
+//! So whatever all clients depend on runs elsewhere.
+//!
+//! | thread | runs | is spared |
+//! |---|---|---|
+//! | `raft` | openraft, the port for peers, short entries | clients, a disk, long entries, the admission of writes |
+//! | `submit` | the task for all writes with cluster time, read indexes, readiness | clients, a disk, long entries |
+//! | `apply` | long entries | clients, a disk |
+//!
+//! A simulated world has a single runtime for everything.
 
-use std::{io, thread};
+use std::{io, sync::mpsc, thread};
 
-use tokio::{runtime::Handle, sync::oneshot};
+use tokio::{
+    runtime::{Builder, Handle},
+    sync::oneshot,
+};
 
 use crate::embedded::as_part_of_node;
 
-/// Choice of the runtime for openraft's tasks.
+/// Choice of the runtimes for the replication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaftHome {
-    /// A separate thread with its own runtime. The node's other tasks have a separate runtime too, so the
-    /// program that starts the node can't hold it up.
+    /// Threads of its own. The node's other tasks have a separate runtime too, so the program that starts the
+    /// node can't hold it up.
     #[default]
     OwnThread,
     /// The runtime that starts the node. Disk operations run directly on it, because simulated disks don't
     /// block.
     Here,
-    /// Like [`OwnThread`](Self::OwnThread), but only Raft gets a separate runtime. The node's other tasks run on
-    /// the one that starts it, which must never be blocked.
+    /// Like [`OwnThread`](Self::OwnThread), but only the replication gets threads. The node's other tasks run on
+    /// the runtime that starts it, which must never be blocked.
     OwnThreadOnly,
 }
 
@@ -39,55 +49,76 @@ impl RaftHome {
         }
     }
 
-    /// Starts the runtime for Raft. It runs until [`RaftRuntime::end`].
-    #[expect(clippy::disallowed_methods, reason = "Raft's own thread; `RaftRuntime::end` joins it")]
+    /// Starts the runtimes of the node with this name. They run until [`RaftRuntime::end`].
     pub fn open(self, name: &str) -> io::Result<RaftRuntime> {
-        match self {
+        let mut threads = Vec::new();
+        let mut start = |job: &str| match self {
             Self::OwnThread | Self::OwnThreadOnly => {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-                let handle = runtime.handle().clone();
-                let (leave, left) = oneshot::channel::<()>();
-                // Dropping a `RaftRuntime` drops the sender, which ends the runtime as well.
-                let body = as_part_of_node(move || {
-                    let _ = runtime.block_on(left);
-                });
-                // In a debug build, openraft's frames alone come close to the default of 2 MiB.
-                let thread =
-                    thread::Builder::new().name(format!("raft-{name}")).stack_size(8 << 20).spawn(body)?;
-                Ok(RaftRuntime { home: self, handle, own: Some((leave, thread)) })
+                let (handle, thread) = RuntimeThread::start(format!("{job}-{name}"))?;
+                threads.push(thread);
+                io::Result::Ok(handle)
             }
-            Self::Here => Ok(RaftRuntime { home: self, handle: Handle::current(), own: None }),
-        }
+            Self::Here => Ok(Handle::current()),
+        };
+        let (raft, submit, apply) = (start("raft")?, start("submit")?, start("apply")?);
+        Ok(RaftRuntime { home: self, raft, submit, apply, threads })
     }
 }
 
-/// Running runtime of Raft's tasks: openraft, the port for peers and the connections to them.
+/// Running runtimes of the replication. They also end when this is dropped.
 #[derive(Debug)]
 pub struct RaftRuntime {
     home: RaftHome,
-    handle: Handle,
-    /// Sender whose drop ends the thread, and the thread's handle.
-    own: Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>,
+    raft: Handle,
+    pub(crate) submit: Handle,
+    pub(crate) apply: Handle,
+    threads: Vec<RuntimeThread>,
 }
 
 impl RaftRuntime {
-    /// Kind of this runtime.
+    /// Kind of these runtimes.
     pub fn home(&self) -> RaftHome {
         self.home
     }
 
     /// Handle to spawn Raft's tasks with.
     pub fn handle(&self) -> &Handle {
-        &self.handle
+        &self.raft
     }
 
-    /// Ends the thread and all tasks that still run on it.
+    /// Ends the threads and all tasks that still run on them.
     pub async fn end(self) {
-        if let Some((leave, thread)) = self.own {
+        for RuntimeThread { leave, thread } in self.threads {
             drop(leave);
             // The thread ends as soon as the task that it is polling returns.
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
+    }
+}
+
+#[derive(Debug)]
+struct RuntimeThread {
+    /// Sender whose drop ends the runtime.
+    leave: oneshot::Sender<()>,
+    thread: thread::JoinHandle<()>,
+}
+
+impl RuntimeThread {
+    #[expect(clippy::disallowed_methods, reason = "`RaftRuntime::end` joins the thread")]
+    fn start(name: String) -> io::Result<(Handle, Self)> {
+        let (leave, left) = oneshot::channel::<()>();
+        let (built, handle) = mpsc::channel();
+        // Built on its thread: if that can't start, a task would have to drop the runtime, which tokio forbids.
+        let body = as_part_of_node(move || match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let _ = built.send(Ok(runtime.handle().clone()));
+                let _ = runtime.block_on(left);
+            }
+            Err(error) => drop(built.send(Err(error))),
+        });
+        // In a debug build, openraft's frames alone come close to the default of 2 MiB.
+        let thread = thread::Builder::new().name(name).stack_size(8 << 20).spawn(body)?;
+        Ok((handle.recv().map_err(io::Error::other)??, Self { leave, thread }))
     }
 }
 

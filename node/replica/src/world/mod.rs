@@ -45,7 +45,7 @@ pub struct World {
     pub locks: Arc<dyn lock::DirLocks>,
     /// Function that opens the storage engine of the checkpoints.
     pub engine: OpenEngine,
-    /// Runtime for Raft's tasks.
+    /// Runtimes for the replication.
     pub raft_home: RaftHome,
 }
 
@@ -66,8 +66,8 @@ impl World {
         }
     }
 
-    /// Lets a node use the runtime that starts it, for all but Raft. It is for the program `spine`, and for
-    /// tests that move a node's clock.
+    /// Lets a node use the runtime that starts it, for all but the replication. It is for the program `spine`,
+    /// and for tests that move a node's clock.
     #[doc(hidden)]
     pub fn on_callers_runtime(self) -> Self {
         Self { raft_home: RaftHome::OwnThreadOnly, ..self }

@@ -182,7 +182,9 @@ async fn the_overload_of_a_follower_extends_the_lease_of_a_host_once() {
     let patient = Context { deadline: Instant::now() + 2 * PATIENCE, ..cx() };
     let hosts = (0..256).map(|number| registry.propose(&patient, host(number).into_command(RULES_KNOWN)));
     assert!(join_all(hosts).await.into_iter().all(|applied| applied.unwrap().result.is_ok()));
-    let keep_waiting = || (0..64).for_each(|_| follower.record_wait(Duration::from_secs(1)));
+    let late_host = |number| NodeName::parse(&format!("late{number}")).unwrap();
+    let keep_waiting =
+        || (0..100).for_each(|number| follower.record_wait(late_host(number), Duration::from_secs(1)));
     until_true("the follower is overloaded", PATIENCE, async || {
         keep_waiting();
         follower.host_overload_ago(&cluster.state(leader)).is_some()

@@ -27,4 +27,5 @@ mod recovery;
 mod registry;
 mod root_key;
 mod snapshot;
+mod threads;
 mod wall_clocks;

@@ -21,7 +21,11 @@ use spine_fixtures::{
     wait::until_true,
 };
 use spine_registry::{AdminCommand, Consistency, Context, Error, Registry};
-use spine_replica::{Node, World, limits, metrics_sink::Uncounted, world::clock::Clock};
+use spine_replica::{
+    Node, World, limits,
+    metrics_sink::Uncounted,
+    world::{RaftHome, clock::Clock},
+};
 use spine_storage::files::{File, Files, Open, OsFiles};
 use tokio::time::Instant;
 
@@ -289,7 +293,7 @@ async fn while_the_disk_stands_still_only_so_many_entries_are_proposed() {
     node.stop().await.unwrap();
 }
 
-/// The clock is paused meanwhile. It advances to the deadline, because there is no earlier timer.
+/// The clock is paused once the write is proposed. It advances to the deadline, because there is no earlier timer.
 #[tokio::test]
 async fn a_request_that_names_no_deadline_has_the_usual_one() {
     let directory = tempfile::tempdir().unwrap();
@@ -299,9 +303,13 @@ async fn a_request_that_names_no_deadline_has_the_usual_one() {
     let registry = node.registry();
     announced(&*registry).await;
     gate.set_shut(true);
-    tokio::time::pause();
-    let began = Instant::now();
-    let unknown = registry.propose(&Context::new(Dialect::Consul), put("a", "1")).await;
+    let (last_log, began) = (registry.status().last_log, Instant::now());
+    let context = Context::new(Dialect::Consul);
+    let (unknown, ()) = tokio::join!(registry.propose(&context, put("a", "1")), async {
+        until_true("it is proposed", Duration::from_secs(4), async || registry.status().last_log > last_log)
+            .await;
+        tokio::time::pause();
+    });
     assert!(matches!(unknown, Err(Error::Unknown(_))), "{unknown:?}");
     let (took, bound) = (began.elapsed(), spine_registry::limits::REQUEST_DEADLINE);
     assert!(took >= bound && took < bound + Duration::from_millis(10), "{took:?}");
@@ -498,7 +506,7 @@ async fn an_entry_holds_so_much_and_the_rest_comes_in_the_next() {
 #[tokio::test]
 async fn what_is_too_much_at_once_is_refused_and_the_rest_is_done() {
     let directory = tempfile::tempdir().unwrap();
-    let node = start_in(directory.path(), World::real().on_callers_runtime()).await;
+    let node = start_in(directory.path(), World { raft_home: RaftHome::Here, ..World::real() }).await;
     let registry = node.registry();
     let context = cx();
 

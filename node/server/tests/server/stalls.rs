@@ -17,7 +17,6 @@ use spine_server::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    runtime::{Handle, RuntimeFlavor},
     time::{sleep, timeout},
 };
 
@@ -30,12 +29,7 @@ struct Brake(Mutex<Option<mpsc::Receiver<()>>>);
 impl NodeMetrics for Brake {
     fn applied(&self, _requests: usize) {
         let held = self.0.lock().take();
-        let wait = || held.map(|held| held.recv());
-        match Handle::current().runtime_flavor() {
-            // The other tasks of this thread move to another one, so the test doesn't depend on which those are.
-            RuntimeFlavor::MultiThread => tokio::task::block_in_place(wait),
-            _ => wait(),
-        };
+        let _ = held.map(|held| held.recv());
     }
 }
 
@@ -52,7 +46,7 @@ async fn a_node_is_not_ready_while_its_apply_loop_is_stuck() {
         changed.await.unwrap().unwrap();
         assert_eq!(registry.status().ready, wanted);
     };
-    // Raft's thread applies the first entry, and the main runtime the second.
+    // Raft's thread applies the first entry, and the thread for long entries the second.
     for bytes in [1, limits::SHORT_APPLY_BYTES_MAX] {
         let (holds, held) = mpsc::channel();
         *brake.0.lock() = Some(held);
