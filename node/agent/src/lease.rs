@@ -1,7 +1,8 @@
 //! The host's node in the catalog: its id on disk, its registration, and the lease that the agent renews.
 
 use std::{
-    io, mem,
+    convert::Infallible,
+    io,
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::Arc,
@@ -14,7 +15,7 @@ use spine_core::Ttl;
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_model::duration::GoDuration;
 use spine_replica::world::rng::Rng;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{
     boot::Boot,
@@ -22,7 +23,7 @@ use super::{
     host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
     servers::{Answer, Lane, NoAnswer, ServerRequest},
     sync::{self, Interruption},
-    urgency::{Setback, Urgency},
+    urgency::{Setback, Urgency, busy_interval},
 };
 
 /// File with the id of the node.
@@ -33,6 +34,9 @@ const OTHER_TOKEN: &str = " (a token that the agent is given, as with --token, S
 /// Failed attempts to send pending changes, after which a host returns without them. Only those count for which
 /// a server had a leader.
 const SYNC_ATTEMPTS_MAX: u32 = 3;
+
+/// Time of a renewal that shows a busy server.
+const SLOW_RENEWAL: Duration = Duration::from_millis(1_500);
 
 /// True if an agent has run in this directory before.
 pub(super) fn has_node_id(directory: &Path) -> bool {
@@ -90,10 +94,6 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         host.servers.await_turn(lease.lane()).await;
         let began = Instant::now();
         let tries_all = !lease.urgency(began).may_stay();
-        // The kept connection may be dead, so the other servers are dialled again. Once for each lease adds little load.
-        if tries_all && !mem::replace(&mut has_tried_all, true) {
-            host.servers.end_dial_backoffs();
-        }
         let synced = lease.send_pending_changes().await;
         // A removal of the node waits for this, so no registration follows it.
         let sending = host.leaving.lock().await;
@@ -101,13 +101,24 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
             return;
         }
         let outcome = match synced {
-            Ok(()) => lease.renew().await,
+            Ok(()) => {
+                let urgent_at = if tries_all { began } else { lease.lasts_until - duration / 6 };
+                tokio::select! {
+                    biased;
+                    never = dial_others_once(&host, urgent_at, &mut has_tried_all) => match never {},
+                    outcome = lease.renew() => outcome,
+                }
+            }
             Err(reason) => Renewal::Failed(reason),
         };
         drop(sending);
-        let is_done = outcome == Renewal::Done;
+        let (is_done, is_slow) = (outcome == Renewal::Done, began.elapsed() > SLOW_RENEWAL);
+        if is_done && is_slow {
+            host.servers.record_busy();
+        }
         lease.setback = match outcome {
             Renewal::Busy(_) if host.servers.is_large_fleet() => Some(Setback::Crowded),
+            Renewal::Failed(_) if is_slow && host.servers.are_others_as_slow() => Some(Setback::Crowded),
             Renewal::Busy(_) | Renewal::Failed(_) => Some(Setback::Failed),
             Renewal::Done | Renewal::Missing | Renewal::Refused(..) => None,
         };
@@ -145,8 +156,8 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
             }
         };
         tokio::select! {
-            () = sleep_until(began + pause) => {}
-            () = host.repeats.need_renewal(began), if is_done => {}
+            () = sleep_until(began + pause), if !is_done => {}
+            () = lease.until_due(began, pause), if is_done => {}
             _ = tokens.changed() => {}
             () = host.node_is_lost.notified() => {
                 lease.is_described = false;
@@ -156,6 +167,22 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
             }
         }
     }
+}
+
+/// Lets the agent dial the other servers again, once a renewal is urgent and none answers: the kept connection may be
+/// dead. Once for each lease adds little load.
+async fn dial_others_once(host: &Host, urgent_at: Instant, is_done: &mut bool) -> Infallible {
+    if urgent_at > Instant::now() {
+        sleep_until(urgent_at).await;
+    }
+    while !*is_done {
+        if host.servers.are_lost() {
+            host.servers.end_dial_backoffs();
+            *is_done = true;
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    std::future::pending().await
 }
 
 struct Lease<'a> {
@@ -188,6 +215,20 @@ impl Lease<'_> {
                 self.failed_syncs += u32::from(self.host.servers.may_have_leader());
                 Err(reason)
             }
+        }
+    }
+
+    /// Waits until the renewal after a successful one is due.
+    async fn until_due(&self, last: Instant, interval: Duration) {
+        let Host { repeats, servers, .. } = self.host;
+        let _ = timeout_at(last + interval, repeats.need_renewal(last)).await;
+        while servers.are_busy() {
+            let latest = repeats.timing.lock().latest_renewal(last, Instant::now());
+            let due = latest.into_iter().fold(last + busy_interval(self.duration), Instant::min);
+            if due <= Instant::now() {
+                return;
+            }
+            sleep_until(due.min(Instant::now() + RETRY_DELAY)).await;
         }
     }
 

@@ -285,7 +285,9 @@ pub(super) async fn run(host: Arc<Host>) {
                 }
                 // The check has another definition now, or it is gone. The next catalog will say so.
                 Ok(answer) if !answer.is_transient_failure() => failures = 0,
-                Ok(answer) if answer.status == http::StatusCode::TOO_MANY_REQUESTS => {
+                Ok(answer)
+                    if answer.status == http::StatusCode::TOO_MANY_REQUESTS || host.servers.are_busy() =>
+                {
                     failures += 1;
                     host.results.pause(&row.definition.id, &result, host.servers.retry_delay(failures));
                     break;
@@ -342,6 +344,7 @@ fn reported_rows(host: &Host) -> Arc<Catalog> {
 
 pub(super) async fn send(host: &Host, row: &Check, result: &CheckResult) -> Result<Answer, NoAnswer> {
     let id = &row.definition.id;
+    let lane = if host.servers.are_busy() { Lane::Background } else { Lane::Agent };
     if result.probe.is_some() {
         let report = ProbeReport {
             check: id.to_string(),
@@ -349,10 +352,10 @@ pub(super) async fn send(host: &Host, row: &Check, result: &CheckResult) -> Resu
             status: result.status.as_str().to_owned(),
             output: result.output.to_string(),
         };
-        return host.call(ServerRequest::put_json(path::REPORT, &report)).await;
+        return host.call(ServerRequest { lane, ..ServerRequest::put_json(path::REPORT, &report) }).await;
     }
     let report = Put::report(id, result.status, &result.output);
-    let answer = host.call(report.clone().into()).await?;
+    let answer = host.call(ServerRequest { lane, ..report.clone().into() }).await?;
     if answer.status != http::StatusCode::FORBIDDEN {
         return Ok(answer);
     }

@@ -95,6 +95,8 @@ pub(super) struct Servers {
     spread: Spread,
     /// Time of the last [sign of load](overload).
     load_seen_at: Mutex<Option<Instant>>,
+    /// Time of the last late answer or 429.
+    busy_seen_at: Mutex<Option<Instant>>,
     for_agent: Intake,
     for_programs: Intake,
 }
@@ -286,6 +288,7 @@ impl Servers {
             list: Mutex::default(),
             recheck: Notify::new(),
             load_seen_at: Mutex::default(),
+            busy_seen_at: Mutex::default(),
             for_agent: Intake::for_agent(),
             for_programs: Intake::for_programs(),
         };
@@ -419,6 +422,13 @@ impl Servers {
             let began = Instant::now();
             let (outcome, may_stay) = self.try_at(&server, request, intake).await;
             match outcome {
+                // A busy server says so, too. The watchdog asks whether it is ready.
+                Ok(Reply::Whole(answer))
+                    if answer.has_no_leader() && may_stay && !may_have_arrived && self.is_large_fleet() =>
+                {
+                    self.doubt(&server);
+                    return Ok(Reply::Whole(answer));
+                }
                 Ok(Reply::Whole(answer)) if answer.has_no_leader() => {
                     // A server that is cut off from the others finds no leader, while they may have one.
                     self.set_health(&server, Health::NotReady);
@@ -459,7 +469,10 @@ impl Servers {
             // The watchdog may have found meanwhile that others are silent, too. The client waits for one
             // only.
             let has_waited = began.elapsed() > QUICK_FAILURE;
-            self.spread.begin();
+            // For a silent server the watchdog has begun the pause.
+            if !self.has_health(&server, Health::Silent) {
+                self.spread.begin();
+            }
             self.await_turn(request.lane).await;
             // A server that the watchdog still prefers is only busy. Another would be as busy, and need a handshake.
             if may_stay && self.is_large_fleet() && self.is_best(&server) {
@@ -487,22 +500,25 @@ impl Servers {
         intake: &Intake,
     ) -> (Result<Reply, Failure>, bool) {
         let began = Instant::now();
-        let exchange = pin!(server.exchange(&self.dialer, request, intake));
+        let is_slow = || matches!(request.lane, Lane::Background) && self.may_be_only_slow(server);
+        let exchange = pin!(server.exchange_patiently(&self.dialer, request, intake, is_slow));
         let is_brief = request.within <= ANSWER_TIME && !matches!(request.lane, Lane::Background);
         let outcome = if is_brief { self.doubting(server, exchange).await } else { exchange.await };
         // A program may exceed limits of its own.
         let is_own = matches!(request.lane, Lane::Agent | Lane::Background);
-        if let Ok(Reply::Whole(answer)) = &outcome
-            && (answer.has_no_leader() || is_own && answer.status == StatusCode::TOO_MANY_REQUESTS)
-        {
-            self.expect_load();
+        match &outcome {
+            Ok(Reply::Whole(answer)) if answer.has_no_leader() => self.expect_load(),
+            Ok(Reply::Whole(answer)) if is_own && answer.status == StatusCode::TOO_MANY_REQUESTS => {
+                self.record_busy()
+            }
+            Ok(_) | Err(_) => {}
         }
+        let is_late = outcome.as_ref().is_err_and(|it| it.kind == FailureKind::Late);
         let may_stay = match request.lane {
             Lane::Agent => false,
             Lane::Background => true,
             Lane::Programs | Lane::LongReads => {
-                outcome.as_ref().is_err_and(|it| it.kind == FailureKind::Late)
-                    && *server.heard_at.lock() > began
+                is_late && (self.are_busy() || *server.heard_at.lock() > began)
             }
         };
         (outcome, may_stay)

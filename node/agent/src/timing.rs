@@ -43,6 +43,8 @@ use crate::{
 
 /// Longest time between two renewals while rows repeat, whatever the lease is.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// The same while the servers are busy.
+const BUSY_RENEWAL_INTERVAL: Duration = Duration::from_secs(18);
 /// Shortest time between two renewals, so that the misses of many rows share one.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
 /// Time after which a row without a known TTL is forgotten, if nothing repeats it.
@@ -255,6 +257,15 @@ impl Timing {
                 row.stage = Stage::Repeated;
             }
         }
+    }
+
+    /// Time until which the renewal after `last` can be put off for busy servers. `None` if no row needs one.
+    pub(super) fn latest_renewal(&self, last: Instant, now: Instant) -> Option<Instant> {
+        if self.changes_marks(now) {
+            return Some(now);
+        }
+        let shortest = self.rows.values().filter_map(|row| row.ttl).min()?;
+        Some((self.window_end?.monotonic + shortest - ANSWER_TIME).min(last + BUSY_RENEWAL_INTERVAL))
     }
 
     /// Time at which the rows need a renewal, if the last one was sent at `last`.

@@ -26,8 +26,14 @@ pub(super) struct Urgency {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Setback {
     Failed,
-    /// A server of a large fleet has too many. It serves the leases first that end first.
+    /// A server of a large fleet has too many, or all servers are slow.
     Crowded,
+}
+
+/// Time between two renewals while the servers are busy. With the usual one, they would spend theirs on refusals. The
+/// rest of the lease is enough to notice a hung server.
+pub(super) fn busy_interval(lease: Duration) -> Duration {
+    if lease >= PATIENT_LEASE_MIN { lease * 3 / 5 } else { lease / 3 }
 }
 
 impl Urgency {

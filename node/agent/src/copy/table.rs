@@ -465,12 +465,11 @@ impl Table {
         }
     }
 
-    /// Records that all servers are too busy to answer. Watches go on waiting for the feed: at the servers, each would
+    /// Records that the servers may be too busy to answer in time. Watches go on waiting for the feed: at the servers, each would
     /// ask for a whole list.
     pub(crate) fn await_return(&mut self, now: Instant) {
-        self.detach(now);
         self.drop_idle(now);
-        self.promised_until = self.promised_until.map(|_| now);
+        self.promised_until = self.promised_until.map(|until| until.max(now));
     }
 
     /// Requests that the stream must send now.

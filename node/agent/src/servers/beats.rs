@@ -1,6 +1,6 @@
 //! Stream on which a server tells that it is alive, and which members there are.
 
-use std::{pin::pin, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use axum::body::Body;
 use http::{HeaderValue, Method};
@@ -9,10 +9,7 @@ use hyper::{body::Incoming, client::conn::http2::SendRequest};
 use spine_consul::host::{BEAT_INTERVAL, FOLLOW, ServerNews, path};
 use tokio::time::Instant;
 
-use super::{
-    Dialer, Server, ServerRequest, Servers,
-    patience::{BEAT_DELAY_MAX, fair_timeout},
-};
+use super::{Server, ServerRequest, Servers, patience::BEAT_DELAY_MAX};
 use crate::limits;
 
 /// Open stream of a server's beats.
@@ -22,43 +19,43 @@ pub(super) struct Beats {
     interval: Duration,
 }
 
-/// Reason for which no further beat comes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
-    Silent,
-    /// The server has ended or refused the stream, or the connection is broken. A request shows why.
-    Closed,
-}
+/// The server has ended or refused the stream, or the connection is broken. A request shows why.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Closed;
 
 impl Beats {
     pub(super) async fn open(
-        dialer: &Dialer,
-        server: &Server,
+        servers: &Servers,
+        server: &Arc<Server>,
         connection: SendRequest<Body>,
-    ) -> Result<Self, End> {
+    ) -> Result<Self, Closed> {
+        let dialer = &servers.dialer;
         let mut request = ServerRequest::own(Method::GET, path::SERVERS, "");
         request
             .headers
             .insert(FOLLOW, HeaderValue::from(u64::try_from(dialer.beat_max().as_millis()).unwrap_or(0)));
-        let sent = pin!(server.send_over(connection, &request));
-        match fair_timeout(dialer.allowed(BEAT_INTERVAL), sent).await {
-            Some(Ok(Some(response))) if response.status().is_success() => {
+        let sent = server.send_over(connection, &request);
+        match servers.await_message(server, dialer.allowed(BEAT_INTERVAL), sent).await {
+            Ok(Some(response)) if response.status().is_success() => {
                 Ok(Self { lines: response.into_body(), interval: BEAT_INTERVAL })
             }
-            Some(_) => Err(End::Closed),
-            None => Err(End::Silent),
+            Ok(_) | Err(_) => Err(Closed),
         }
     }
 
     /// Waits for the next beat. Returns the list if it has changed.
-    pub(super) async fn next(&mut self, servers: &Servers) -> Result<Option<ServerNews>, End> {
+    pub(super) async fn next(
+        &mut self,
+        servers: &Servers,
+        server: &Arc<Server>,
+    ) -> Result<Option<ServerNews>, Closed> {
         let dialer = &servers.dialer;
         let (began, within) = (Instant::now(), self.interval + dialer.allowed(BEAT_DELAY_MAX));
-        let lines = fair_timeout(within, pin!(whole_lines(&mut self.lines))).await.ok_or(End::Silent)?;
-        let lines = lines.ok_or(End::Closed)?;
+        let lines =
+            servers.await_message(server, within, whole_lines(&mut self.lines)).await.ok_or(Closed)?;
         servers.record_lateness(began.elapsed().saturating_sub(self.interval));
         let newest = lines.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
-        let news = newest.map(serde_json::from_slice::<ServerNews>).transpose().map_err(|_| End::Closed)?;
+        let news = newest.map(serde_json::from_slice::<ServerNews>).transpose().map_err(|_| Closed)?;
         if let Some(news) = &news {
             self.interval = news.pace().within(dialer.beat_max()).beat;
         }

@@ -29,6 +29,9 @@ use super::{
 };
 use crate::limits::AGENT_IDLE_CONNECTIONS_MAX;
 
+/// Interval in which a late request checks whether its server is still slow.
+const SLOWNESS_CHECK_EVERY: Duration = Duration::from_secs(2);
+
 /// Server with its open connections.
 pub(super) struct Server {
     pub(super) address: ServerAddress,
@@ -37,14 +40,18 @@ pub(super) struct Server {
     idle: [Mutex<Vec<SendRequest<Body>>>; 2],
     /// Requests that wait for it.
     open: Arc<AtomicUsize>,
-    /// Ends those requests.
+    /// Ends those requests, except in [`Lane::Background`].
     pub(super) went_silent: Notify,
+    /// Ends its background requests, and the stream of its beats.
+    pub(super) was_left: Notify,
     /// Time for which the watchdog has last waited in vain. Zero once the server has answered again.
     pub(super) unanswered: Mutex<Duration>,
     /// Time at which it was first called silent. `None` once it has answered again.
     pub(super) silent_since: Mutex<Option<Instant>>,
-    /// Time of its last beat.
+    /// Time of its last beat, or of another message of its feed.
     pub(super) heard_at: Mutex<Instant>,
+    /// True if it was called silent because its next beat is missing.
+    pub(super) owes_beat: AtomicBool,
     /// True if a call is late, until the watchdog asks.
     pub(super) is_doubted: AtomicBool,
     /// True if its last answer to the watchdog has offered the feed.
@@ -92,9 +99,11 @@ impl Server {
             idle: Default::default(),
             open: Arc::default(),
             went_silent: Notify::new(),
+            was_left: Notify::new(),
             unanswered: Mutex::default(),
             silent_since: Mutex::default(),
             heard_at: Instant::now().into(),
+            owes_beat: AtomicBool::new(false),
             is_doubted: AtomicBool::new(false),
             has_feed: AtomicBool::new(false),
             has_rare_beats: AtomicBool::new(false),
@@ -117,6 +126,8 @@ impl Server {
     /// Gives up a server that doesn't answer. Its connections may lead nowhere.
     pub(super) fn abandon(&self) {
         self.went_silent.notify_waiters();
+        self.was_left.notify_waiters();
+        self.owes_beat.store(false, Ordering::Relaxed);
         self.multiplexed.close_unless_new();
         self.close_idle();
     }
@@ -140,10 +151,22 @@ impl Server {
         request: &ServerRequest,
         intake: &Intake,
     ) -> Result<Reply, Failure> {
+        self.exchange_patiently(dialer, request, intake, || false).await
+    }
+
+    /// The same, but it waits up to a lease longer while the server `is_slow`. A repetition would be as late, and add to
+    /// the load.
+    pub(super) async fn exchange_patiently(
+        &self,
+        dialer: &Dialer,
+        request: &ServerRequest,
+        intake: &Intake,
+        is_slow: impl Fn() -> bool,
+    ) -> Result<Reply, Failure> {
         let is_sent = AtomicBool::new(false);
         let unreadable =
             |error| NoAnswer::Unknown(format!("{}: the response can't be read: {error}", self.address));
-        let exchange = pin!(async {
+        let mut exchange = pin!(async {
             let mut open = self.begin_request();
             open.slot = self.multiplexed.slot_for(request);
             if open.slot.is_some()
@@ -161,15 +184,25 @@ impl Server {
             }
             Ok(reply)
         });
+        let in_time = async {
+            let mut outcome = fair_timeout(request.within, &mut exchange).await;
+            let late_since = Instant::now();
+            while outcome.is_none() && is_slow() && late_since.elapsed() < dialer.lease {
+                outcome = fair_timeout(SLOWNESS_CHECK_EVERY, &mut exchange).await;
+            }
+            outcome
+        };
+        let given_up =
+            if matches!(request.lane, Lane::Background) { &self.was_left } else { &self.went_silent };
         let kind = tokio::select! {
-            outcome = fair_timeout(request.within, exchange) => match outcome {
+            outcome = in_time => match outcome {
                 Some(Ok(reply)) => return Ok(reply),
                 Some(Err(NoAnswer::Unknown(reason))) => return Err(Failure { kind: FailureKind::Broken, reason }),
                 Some(Err(error)) => return Err(Failure { kind: FailureKind::Unsent, reason: error.into_reason() }),
                 None => FailureKind::Late,
             },
             // A write that can't be repeated waits, because its outcome would be unknown otherwise.
-            () = self.went_silent.notified(), if request.is_repeatable => FailureKind::Abandoned,
+            () = given_up.notified(), if request.is_repeatable => FailureKind::Abandoned,
         };
         let kind = if is_sent.load(Ordering::Relaxed) { kind } else { FailureKind::Unsent };
         Err(Failure { kind, reason: format!("{} doesn't answer", self.address) })

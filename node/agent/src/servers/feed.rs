@@ -1,7 +1,6 @@
 //! The feed of a server: its beats, and on the server in use the lists for the agent's [copy](crate::copy).
 
 use std::{
-    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -19,11 +18,7 @@ use spine_proto::v1::{self, feed_client::FeedClient, follow_response::Kind};
 use tokio::time::Instant;
 use tonic::{Streaming, codegen::Service};
 
-use super::{
-    Server, Servers,
-    beats::End,
-    patience::{BEAT_DELAY_MAX, fair_timeout},
-};
+use super::{Server, Servers, beats::Closed, patience::BEAT_DELAY_MAX};
 use crate::{copy::FeedWaker, limits::AGENT_COPY_LAG_MAX};
 
 /// Open stream of the feed.
@@ -53,15 +48,15 @@ impl Feed {
     /// `None` if the server refuses the stream.
     pub(super) async fn open(
         servers: &Arc<Servers>,
-        server: &Server,
+        server: &Arc<Server>,
         connection: SendRequest<Body>,
-    ) -> Result<Option<Self>, End> {
-        let origin: Uri = server.address.to_string().parse().map_err(|_| End::Closed)?;
+    ) -> Result<Option<Self>, Closed> {
+        let origin: Uri = server.address.to_string().parse().map_err(|_| Closed)?;
         let mut client = FeedClient::with_origin(SharedConnection { connection }, origin);
         let requests =
             Requests { servers: servers.clone(), carrier: FeedWaker::default(), is_closed: Arc::default() };
         let call = Box::pin(client.follow(requests.stream()));
-        let response = fair_timeout(servers.dialer.allowed(BEAT_INTERVAL), call).await.ok_or(End::Silent)?;
+        let response = servers.await_message(server, servers.dialer.allowed(BEAT_INTERVAL), call).await;
         Ok(response.ok().map(|response| Self {
             responses: response.into_inner(),
             requests,
@@ -77,25 +72,29 @@ impl Feed {
 
     /// Waits for the next beat, and passes the lists on to the copy meanwhile. The stream takes over the
     /// subscriptions once its server is the best one.
-    pub(super) async fn next(&mut self, is_best: impl Fn() -> bool) -> Result<v1::FeedBeat, End> {
+    pub(super) async fn next(&mut self, server: &Arc<Server>) -> Result<v1::FeedBeat, Closed> {
         let Requests { servers, carrier, .. } = &self.requests;
         let began = Instant::now();
         loop {
             // Any message shows that the server is alive. On a slow network, a beat waits behind a long list.
             let within = self.interval + servers.dialer.allowed(BEAT_DELAY_MAX);
-            let message = fair_timeout(within, pin!(self.responses.message())).await.ok_or(End::Silent)?;
-            let message = message.ok().flatten().ok_or(End::Closed)?;
-            let (is_best, now) = (matches!(message.kind, Some(Kind::Beat(_))) && is_best(), Instant::now());
+            let message = servers.await_message(server, within, self.responses.message()).await;
+            let message = message.ok().flatten().ok_or(Closed)?;
+            if matches!(&message.kind, Some(Kind::Beat(beat)) if !beat.is_ready) {
+                return Err(Closed);
+            }
+            servers.record_message(server);
+            let is_beat = matches!(message.kind, Some(Kind::Beat(_)));
+            let (is_best, now) = (is_beat && servers.is_best(server), Instant::now());
             let mut table = servers.copies.table();
             let is_carrier = table.is_carried_by(carrier);
             if self.has_carried && !is_carrier {
                 // The end of the stream ends its subscriptions.
-                return Err(End::Closed);
+                return Err(Closed);
             }
             match message.kind {
                 Some(Kind::Update(update)) if is_carrier => table.update(&update, now),
                 Some(Kind::Ended(end)) if is_carrier => table.end(end.subscription, now),
-                Some(Kind::Beat(beat)) if !beat.is_ready => return Err(End::Closed),
                 Some(Kind::Beat(beat)) => {
                     servers.record_lateness((now - began).saturating_sub(self.interval));
                     if !beat.has_leader {
@@ -110,6 +109,9 @@ impl Feed {
                     if self.has_carried {
                         table.is_large_fleet = servers.is_large_fleet();
                         table.beat(&beat, now);
+                        if servers.may_be_overloaded() {
+                            table.await_return(now);
+                        }
                     }
                     return Ok(beat);
                 }

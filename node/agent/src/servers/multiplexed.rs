@@ -42,6 +42,7 @@ pub(super) struct Multiplexed {
     programs: Arc<Semaphore>,
     reach: Arc<Mutex<Reach>>,
     backoff: Mutex<Option<DialBackoff>>,
+    backoff_ended_at: Mutex<Option<Instant>>,
 }
 
 /// Tells whether the server's machine accepts connections. It does so however slow the server is.
@@ -87,6 +88,7 @@ impl Multiplexed {
             programs: Semaphore::new(AGENT_SHARED_REQUESTS_MAX).into(),
             reach: Arc::default(),
             backoff: Mutex::default(),
+            backoff_ended_at: Mutex::default(),
         }
     }
 
@@ -167,9 +169,14 @@ impl Multiplexed {
         taken
     }
 
-    /// Gives up the connection, and begins no new one for a time. `length` gets the number of the backoffs so far.
-    pub(super) fn back_off(&self, length: impl FnOnce(u32) -> Duration) {
+    /// Gives up a connection for which the agent has `waited` in vain, and begins no new one for a time. `length` gets
+    /// the number of the backoffs so far.
+    pub(super) fn back_off(&self, waited: Duration, length: impl FnOnce(u32) -> Duration) {
         self.close();
+        // Whoever has ended the backoff wants an attempt that begins after that.
+        if self.backoff_ended_at.lock().is_some_and(|at| at.elapsed() < waited) {
+            return;
+        }
         let mut backoff = self.backoff.lock();
         let count = backoff.map_or(0, |before| before.count + 1);
         *backoff = Some(DialBackoff { until: Instant::now() + length(count), count });
@@ -177,6 +184,7 @@ impl Multiplexed {
 
     pub(super) fn end_backoff(&self) {
         *self.backoff.lock() = None;
+        *self.backoff_ended_at.lock() = Some(Instant::now());
     }
 
     /// Lets the connection end with its last request.

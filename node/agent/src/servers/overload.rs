@@ -21,6 +21,8 @@ use crate::host::RETRY_DELAY;
 
 /// Time for which a sign of load counts.
 const SIGN_LASTS: Duration = Duration::from_mins(2);
+/// Time for which a server counts as busy. One that still is answers late again within it.
+const BUSY_LASTS: Duration = Duration::from_secs(15);
 /// Delay of a beat or an answer that is such a sign.
 const LATE: Duration = Duration::from_secs(1);
 /// Time after which an open call makes the watchdog ask its server.
@@ -28,8 +30,8 @@ const DOUBT_AFTER: Duration = Duration::from_millis(1_500);
 /// Longest pause before a refused call is sent again.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
 /// First and longest time between two connections to a slow server. Each host adds up to as much.
-const DIAL_BACKOFF: Duration = Duration::from_secs(4);
-const DIAL_BACKOFF_MAX: Duration = Duration::from_secs(32);
+const DIAL_BACKOFF: Duration = Duration::from_secs(16);
+const DIAL_BACKOFF_MAX: Duration = Duration::from_secs(64);
 /// Longest time for which the connection to a silent server is kept. It may lead nowhere.
 const SILENCE_MAX: Duration = Duration::from_mins(3);
 
@@ -41,6 +43,29 @@ impl Servers {
     /// True if the servers of a large fleet are slow, or about to be. Haste would then add to their load.
     pub(crate) fn may_be_overloaded(&self) -> bool {
         self.is_large_fleet() && self.load_seen_at.lock().is_some_and(|at| at.elapsed() < SIGN_LASTS)
+    }
+
+    /// True if any server of a large fleet has just answered late, or refused work. Unlike other signs of load, that is
+    /// no guess, so the agent asks for less.
+    pub(crate) fn are_busy(&self) -> bool {
+        self.is_large_fleet() && self.busy_seen_at.lock().is_some_and(|at| at.elapsed() < BUSY_LASTS)
+    }
+
+    /// True if a server is busy, or silent on a connection that is kept. The watchdog looks for a better one meanwhile.
+    pub(super) fn may_be_only_slow(&self, server: &Server) -> bool {
+        self.are_busy() || server.owes_beat.load(Ordering::Relaxed)
+    }
+
+    /// True in an overload in which no server but the one in use has answered.
+    pub(crate) fn are_others_as_slow(&self) -> bool {
+        self.may_be_overloaded()
+            && self.in_order().iter().skip(1).all(|it| self.has_health(it, Health::Silent))
+    }
+
+    /// Records that a server has answered late, or refused work.
+    pub(crate) fn record_busy(&self) {
+        *self.busy_seen_at.lock() = Some(Instant::now());
+        self.expect_load();
     }
 
     /// Length of a timeout or a pause of the agent's own work. It grows while the servers may be overloaded.
@@ -84,7 +109,7 @@ impl Servers {
     pub(super) fn record_lateness(&self, delay: Duration) {
         self.dialer.record_delay(delay);
         if delay > LATE {
-            self.expect_load();
+            self.record_busy();
         }
     }
 
@@ -95,14 +120,19 @@ impl Servers {
             return outcome;
         }
         if self.is_large_fleet() && !self.may_be_overloaded() {
-            server.is_doubted.store(true, Ordering::Relaxed);
-            self.recheck.notify_one();
+            self.doubt(server);
         }
         call.await
     }
 
-    /// Ends the requests to a server for which the watchdog has waited so long in vain, and decides about its
-    /// connection.
+    /// Makes the watchdog ask a server, although its beats aren't late.
+    pub(super) fn doubt(&self, server: &Server) {
+        server.is_doubted.store(true, Ordering::Relaxed);
+        self.recheck.notify_one();
+    }
+
+    /// Gives up a server for which the watchdog has waited so long in vain. If its connection is the best that the host
+    /// has, that stays, with the beats and the background requests on it.
     pub(super) fn leave_silent(&self, server: &Arc<Server>, waited: Duration) {
         if !self.is_large_fleet() {
             return server.abandon();
@@ -119,6 +149,9 @@ impl Servers {
         };
         if !connected.iter().any(is_better) && !others.is_empty() && server.silent_for() < SILENCE_MAX {
             server.went_silent.notify_waiters();
+            if own_since.is_none() {
+                server.was_left.notify_waiters();
+            }
             return server.close_idle();
         }
         server.abandon();
@@ -139,7 +172,7 @@ impl Servers {
                 }
                 if self.may_be_overloaded() {
                     let length = |count| self.spread.stagger(doubled(DIAL_BACKOFF, count, DIAL_BACKOFF_MAX));
-                    failed.multiplexed.back_off(length);
+                    failed.multiplexed.back_off(waited, length);
                 }
             }
             Reach::Unreachable if self.may_be_overloaded() => {}
@@ -160,16 +193,17 @@ impl Servers {
         }
     }
 
-    /// Closes the connections to silent servers once a ready one is connected. Ends all backoffs if no connection is left.
+    /// Leaves the silent servers once a ready one is connected. Ends all backoffs if no connection is left.
     pub(super) fn review_connections(&self) {
         let list = self.list.lock().clone();
         let connected = || list.iter().filter(|known| known.server.multiplexed.current().is_some());
         if connected().next().is_none() {
             self.end_dial_backoffs();
         } else if self.is_large_fleet() && connected().any(|known| known.health == Health::Ready) {
-            connected()
-                .filter(|known| known.health == Health::Silent)
-                .for_each(|known| known.server.release());
+            for known in connected().filter(|known| known.health == Health::Silent) {
+                known.server.abandon();
+                known.server.release();
+            }
         }
     }
 }

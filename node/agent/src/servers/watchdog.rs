@@ -7,7 +7,7 @@
 //! asked now and then, so that a host returns to the server that it prefers. Ready servers that aren't in use
 //! keep no connection. The timeouts [grow](super::patience) while the servers are slow. After the loss of the
 //! server in use, no other is asked until this host's [turn](super::spread). If that server still has its connection,
-//! it is asked meanwhile: a slow one, or one in an election, keeps its hosts.
+//! it may return meanwhile, by a late beat or an answer: a slow one, or one in an election, keeps its hosts.
 
 #[cfg(test)]
 mod tests;
@@ -37,9 +37,9 @@ use tokio::{
 
 use super::{
     Health, Lane, QUICK_FAILURE, Remembered, Server, ServerRequest, Servers,
-    beats::{Beats, End},
+    beats::{Beats, Closed},
     feed::Feed,
-    patience::BEAT_DELAY_MAX,
+    patience::{BEAT_DELAY_MAX, fair_timeout},
 };
 use crate::disk;
 
@@ -71,11 +71,18 @@ impl BeatReaders {
         self.by_server.iter().any(|(read, task)| Arc::ptr_eq(read, server) && !task.is_finished())
     }
 
-    /// Reads the beats of exactly those of these servers that have a multiplexed connection.
+    /// True if a silent server needn't be asked: its next beat will say that it is back.
+    fn awaits_beat(&self, server: &Arc<Server>) -> bool {
+        server.owes_beat.load(Relaxed) && self.reads(server)
+    }
+
+    /// Reads the beats of those of these servers that have a multiplexed connection. Of the others, only a silent one
+    /// keeps its reader, until it is left.
     fn set(&mut self, servers: &Arc<Servers>, wanted: &[Arc<Server>]) {
         while self.tasks.try_join_next().is_some() {}
         let is_over = |(server, task): &mut (_, AbortHandle)| {
-            task.is_finished() || !wanted.iter().any(|it| Arc::ptr_eq(it, server))
+            let is_wanted = wanted.iter().any(|it| Arc::ptr_eq(it, server));
+            task.is_finished() || !(is_wanted || servers.has_health(server, Health::Silent))
         };
         self.by_server.extract_if(.., is_over).for_each(|(_, task)| task.abort());
         for server in wanted {
@@ -99,7 +106,7 @@ impl Servers {
         // A request that has asked for a round may connect to another server only after it.
         let mut was_quiet = false;
         loop {
-            self.await_turn_or_return(last_best.as_ref()).await;
+            self.await_turn_or_return(last_best.as_ref().filter(|last| !readers.awaits_beat(last))).await;
             let began = Instant::now();
             let best = self.best();
             // After a timeout the others may be cut off too, and clients can't wait for each in turn. But
@@ -115,6 +122,7 @@ impl Servers {
                 Health::Ready if readers.reads(&known.server) => {
                     known.server.is_doubted.swap(false, Relaxed) || known.server.has_rare_beats.load(Relaxed)
                 }
+                Health::Silent if readers.awaits_beat(&known.server) => false,
                 Health::Untried => true,
                 Health::NotReady | Health::Silent if asks_failed => true,
                 Health::Ready | Health::NotReady | Health::Silent => {
@@ -220,7 +228,7 @@ impl Servers {
         reasons.retain(|key, _| self.addresses().iter().any(|address| address.to_string() == *key));
     }
 
-    /// Reads the beats of a server while it is ready.
+    /// Reads the beats of a server until it ends them, or is left.
     async fn read_beats(self: Arc<Self>, server: Arc<Server>, connection: SendRequest<Body>) {
         let mut lines = 0_u64;
         let read = async {
@@ -229,29 +237,72 @@ impl Servers {
             {
                 return Box::pin(self.read_feed(&server, feed, &mut lines)).await;
             }
-            let mut beats = Beats::open(&self.dialer, &server, connection).await?;
+            let mut beats = Beats::open(&self, &server, connection).await?;
             let (began, mut newest) = (Instant::now(), None);
             // A server that has refused the feed may have room for it later.
             while !server.has_feed.load(Relaxed) || began.elapsed() < FAILED_INTERVAL {
-                newest = beats.next(&self).await?.or(newest);
-                *server.heard_at.lock() = Instant::now();
+                newest = beats.next(&self, &server).await?.or(newest);
+                if newest.as_ref().is_none_or(|news| news.list.is_ready) {
+                    self.record_message(&server);
+                }
                 lines += 1;
                 self.take_news(newest.as_ref());
                 if self.is_best(&server) {
                     self.copies.table().give_up(Instant::now());
                 }
             }
-            Err(End::Closed)
+            Err(Closed)
         };
-        let Err(end): Result<Infallible, End> = read.await;
-        if end == End::Silent {
-            self.call_silent(&server, self.dialer.allowed(BEAT_DELAY_MAX));
+        tokio::select! {
+            biased;
+            () = server.was_left.notified() => return,
+            Err(Closed) = read => {}
         }
         // A server that refuses the stream, or has no room for it after its first line, is asked at every tick
         // and not more often.
-        if lines > 1 || end == End::Silent {
+        if lines > 1 {
             self.recheck.notify_one();
         }
+    }
+
+    /// Waits for the next message of a server's stream, and calls the server silent whenever that takes so long. The
+    /// stream stays open: a slow server would have to open it again.
+    pub(super) async fn await_message<T>(
+        &self,
+        server: &Arc<Server>,
+        within: Duration,
+        message: impl Future<Output = T>,
+    ) -> T {
+        let mut message = pin!(message);
+        loop {
+            if let Some(message) = fair_timeout(within, &mut message).await {
+                return message;
+            }
+            server.owes_beat.store(true, Relaxed);
+            self.call_silent(server, self.dialer.allowed(BEAT_DELAY_MAX));
+            self.recheck.notify_one();
+        }
+    }
+
+    /// Records a message on the stream of a ready server. It ends a silence for which the stream was the reason. After
+    /// an unanswered request it proves nothing: the network may work in one direction only.
+    pub(super) fn record_message(&self, server: &Arc<Server>) {
+        *server.heard_at.lock() = Instant::now();
+        if server.owes_beat.swap(false, Relaxed) && self.has_health(server, Health::Silent) {
+            self.end_silence(server);
+            self.record_busy();
+            self.set_health(server, Health::Ready);
+            self.spread.end();
+            self.recheck.notify_one();
+        }
+    }
+
+    fn end_silence(&self, server: &Server) {
+        *server.silent_since.lock() = None;
+        server.owes_beat.store(false, Relaxed);
+        server.multiplexed.end_backoff();
+        // A server that answers after a timeout was only slow.
+        self.dialer.record_delay(mem::take(&mut *server.unanswered.lock()));
     }
 
     /// Reads the feed of a server, and counts its beats.
@@ -260,13 +311,13 @@ impl Servers {
         server: &Arc<Server>,
         mut feed: Feed,
         beats: &mut u64,
-    ) -> Result<Infallible, End> {
+    ) -> Result<Infallible, Closed> {
         let (mut newest, mut known, opened_at) = (None, None::<(u64, u32, Option<u64>)>, Instant::now());
         // The lists of services must not wait for that of the servers.
         let (mut fetching, mut fetch_at) = (pin!(Fuse::terminated()), Instant::now());
         loop {
             let beat = {
-                let mut next = pin!(feed.next(|| self.is_best(server)));
+                let mut next = pin!(feed.next(server));
                 loop {
                     tokio::select! {
                         beat = &mut next => break beat?,
@@ -281,7 +332,6 @@ impl Servers {
                 }
             };
             *beats += 1;
-            *server.heard_at.lock() = Instant::now();
             let is_rare = feed.interval() > self.dialer.beat_max();
             if server.has_rare_beats.swap(is_rare, Relaxed) != is_rare {
                 self.recheck.notify_one();
@@ -341,11 +391,7 @@ impl Servers {
             answer = get("/readyz").await?;
         }
         server.has_feed.store(answer.headers.contains_key(FEED), Relaxed);
-        *server.silent_since.lock() = None;
-        server.multiplexed.end_backoff();
-        // A server that answers after a timeout was only slow.
-        let unanswered = mem::take(&mut *server.unanswered.lock());
-        self.dialer.record_delay(unanswered);
+        self.end_silence(server);
         self.record_lateness(began.elapsed());
         let news = serde_json::from_slice::<ServerNews>(&answer.body).ok();
         if news.as_ref().map_or(answer.status.is_server_error(), |news| !news.list.is_ready) {
@@ -358,6 +404,8 @@ impl Servers {
             return Err(format!("{} isn't ready: it starts, or has no leader", server.address));
         }
         self.set_health(server, Health::Ready);
+        // Requests that wait at a silent server needn't wait for the rest of the round, too.
+        self.review_connections();
         if let Some(news) = &news {
             self.spread.announce(news.pace().spread);
         }

@@ -437,3 +437,24 @@ fn requests_beyond_the_bounds_go_to_a_server() {
     play.run(Fault::None, Program::Repeats, AGENT_REPEATS_ANSWERED_FOR.as_secs() + 10);
     assert_eq!(play.forwarded, 1);
 }
+
+#[test]
+fn a_renewal_is_put_off_for_busy_servers_only_as_long_as_the_rows_allow() {
+    let now = start();
+    let latest = |timing: Timing| {
+        timing.latest_renewal(now.monotonic, now.monotonic).map(|at| (at - now.monotonic).as_secs())
+    };
+    let with_ttl = |seconds| {
+        renewed(&[repeat("c", "", 1)], now, |response| {
+            response.rows = vec![Some(RowTiming { changed: Index(0), ttl: Some(Ttl::seconds(seconds)) })];
+        })
+    };
+    assert_eq!(latest(Timing::default()), None);
+    assert_eq!(latest(with_ttl(60)), Some(18));
+    let mut with_new_row = with_ttl(60);
+    for _ in 0..2 {
+        with_new_row
+            .accept(repeat("d", "", 1), Acceptance { after: Index(5), expires: None, at: now.monotonic });
+    }
+    assert_eq!(latest(with_new_row), Some(0));
+}

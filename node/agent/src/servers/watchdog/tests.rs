@@ -55,6 +55,7 @@ struct Mock {
     connections: JoinSet<Option<()>>,
     handshakes: usize,
     pings: usize,
+    streams: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -126,8 +127,11 @@ async fn respond(mock: SharedMock, request: Request<Incoming>) -> http::Result<R
     }
     if !request.headers().contains_key(FOLLOW) {
         mock.lock().pings += 1;
-        return Ok(Response::new(LIST.into()));
+        let body =
+            if request.uri().path() == path::SERVERS { news(mock.lock().pace) } else { LIST.to_owned() };
+        return Ok(Response::new(body.into()));
     }
+    mock.lock().streams += 1;
     let mode = mock.lock().beats;
     let beat_max = Duration::from_millis(request.headers()[FOLLOW].to_str().unwrap().parse().unwrap());
     let pace = mock.lock().pace.within(beat_max);
@@ -136,14 +140,22 @@ async fn respond(mock: SharedMock, request: Request<Incoming>) -> http::Result<R
         lag(&mock).await;
         Some(("\n".to_owned(), mock))
     });
-    let news = ServerNews::new(ServerList { is_ready: true, servers: Vec::new() }, pace);
-    let lines =
-        stream::iter([serde_json::to_string(&news).unwrap() + "\n"]).chain(beats).map(Ok::<_, Infallible>);
+    let lines = stream::iter([news(pace)]).chain(beats).map(Ok::<_, Infallible>);
     match mode {
         BeatMode::Sent => Ok(Response::new(Body::from_stream(lines))),
         BeatMode::Refused => Response::builder().status(StatusCode::TOO_MANY_REQUESTS).body(Body::empty()),
         BeatMode::EndedAfterFirstLine => Ok(Response::new(LIST.into())),
     }
+}
+
+fn news(pace: Pace) -> String {
+    let news = ServerNews::new(ServerList { is_ready: true, servers: Vec::new() }, pace);
+    serde_json::to_string(&news).unwrap() + "\n"
+}
+
+/// Request like those for the host's rows.
+fn background(within: Duration) -> ServerRequest {
+    ServerRequest { within, lane: Lane::Background, ..ServerRequest::own(Method::GET, "/", "") }
 }
 
 /// Pool of a host with a lease of 30 s.
@@ -186,11 +198,17 @@ impl Pool {
 
     /// The same in a cluster of 10,000 hosts.
     async fn of_large_fleet() -> Self {
-        let pool = Self::new(3, MULTIPLEXED);
-        pool.mocks[0].lock().pace = Pace::new(10_000, 3);
+        Self::of_large_fleet_with(MULTIPLEXED).await
+    }
+
+    async fn of_large_fleet_with(protocol: &str) -> Self {
+        let pool = Self::new(3, protocol);
+        for mock in &pool.mocks {
+            mock.lock().pace = Pace::new(10_000, 3);
+        }
         tokio::spawn(pool.servers.clone().watch());
         sleep(12 * SLOW_BEAT_INTERVAL + TICK_MIN).await;
-        assert_eq!(pool.handshakes(), [1; 3]);
+        assert!(protocol != MULTIPLEXED || pool.handshakes() == [1; 3], "{:?}", pool.handshakes());
         pool
     }
 
@@ -535,4 +553,48 @@ async fn an_urgent_renewal_leaves_the_kept_connection_of_a_server_that_stays_hun
     wait::until_true("a server is ready", 20 * TICK, async || pool.servers.best_health() == Health::Ready)
         .await;
     assert!(pool.servers.send(&ServerRequest::own(Method::GET, "/", "")).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_server_whose_beats_are_all_too_late_gets_no_request_twice() {
+    let pool = Pool::of_large_fleet().await;
+    // With the longest backoff, a beat may be 5.6 s late.
+    pool.delay_all(Duration::from_secs(7));
+    sleep(MINUTE).await;
+    for _ in 0..20 {
+        assert_eq!(pool.servers.send(&background(TICK)).await.unwrap().body, LIST);
+    }
+    let own = pool.mocks[0].lock();
+    assert_eq!([own.handshakes, own.streams, own.pings], [1, 1, 21]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_large_fleet_a_background_request_leaves_a_hung_server_in_the_hosts_turn() {
+    for (protocol, is_busy, seconds) in
+        [(MULTIPLEXED, false, 10), (MULTIPLEXED, true, 14), ("http/1.1", false, 7)]
+    {
+        let pool = Pool::of_large_fleet_with(protocol).await;
+        if is_busy {
+            pool.servers.record_busy();
+        }
+        pool.mocks[0].lock().delay = HUNG;
+        let began = Instant::now();
+        assert_eq!(pool.servers.send(&background(5 * MINUTE)).await.unwrap().body, LIST);
+        assert!(
+            began.elapsed() < Duration::from_secs(seconds),
+            "{protocol} {is_busy}: {:?}",
+            began.elapsed()
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_background_request_waits_at_most_a_lease_longer_while_all_servers_are_silent() {
+    let pool = Pool::of_large_fleet().await;
+    pool.servers.record_busy();
+    pool.delay_all(HUNG);
+    let (first, began) = (pool.servers.best().unwrap(), Instant::now());
+    let (outcome, _) = pool.servers.try_at(&first, &background(TICK), &pool.servers.for_agent).await;
+    assert!(outcome.is_err() && pool.servers.are_others_as_slow());
+    assert_eq!(began.elapsed().as_secs(), 31);
 }
