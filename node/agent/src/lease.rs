@@ -1,10 +1,10 @@
 //! The host's node in the catalog: its id on disk, its registration, and the lease that the agent renews.
 
 use std::{
-    convert::Infallible,
-    io,
+    io, mem,
     net::{IpAddr, SocketAddr},
     path::Path,
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -15,7 +15,7 @@ use spine_core::Ttl;
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_model::duration::GoDuration;
 use spine_replica::world::rng::Rng;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
     boot::Boot,
@@ -94,6 +94,16 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         host.servers.await_turn(lease.lane()).await;
         let began = Instant::now();
         let tries_all = !lease.urgency(began).may_stay();
+        // The kept connection may be dead, so the other servers are dialled again. Once for each lease adds little load.
+        let mut dial_others = || {
+            if !mem::replace(&mut has_tried_all, true) {
+                host.servers.end_dial_backoffs();
+            }
+        };
+        let urgent_at = lease.lasts_until - duration / 6;
+        if tries_all || began >= urgent_at {
+            dial_others();
+        }
         let synced = lease.send_pending_changes().await;
         // A removal of the node waits for this, so no registration follows it.
         let sending = host.leaving.lock().await;
@@ -102,11 +112,12 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
         }
         let outcome = match synced {
             Ok(()) => {
-                let urgent_at = if tries_all { began } else { lease.lasts_until - duration / 6 };
-                tokio::select! {
-                    biased;
-                    never = dial_others_once(&host, urgent_at, &mut has_tried_all) => match never {},
-                    outcome = lease.renew() => outcome,
+                let mut renewal = pin!(lease.renew());
+                if let Ok(outcome) = timeout_at(urgent_at, &mut renewal).await {
+                    outcome
+                } else {
+                    dial_others();
+                    renewal.await
                 }
             }
             Err(reason) => Renewal::Failed(reason),
@@ -167,22 +178,6 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
             }
         }
     }
-}
-
-/// Lets the agent dial the other servers again, once a renewal is urgent and none answers: the kept connection may be
-/// dead. Once for each lease adds little load.
-async fn dial_others_once(host: &Host, urgent_at: Instant, is_done: &mut bool) -> Infallible {
-    if urgent_at > Instant::now() {
-        sleep_until(urgent_at).await;
-    }
-    while !*is_done {
-        if host.servers.are_lost() {
-            host.servers.end_dial_backoffs();
-            *is_done = true;
-        }
-        sleep(RETRY_DELAY).await;
-    }
-    std::future::pending().await
 }
 
 struct Lease<'a> {

@@ -509,7 +509,7 @@ impl Servers {
         match &outcome {
             Ok(Reply::Whole(answer)) if answer.has_no_leader() => self.expect_load(),
             Ok(Reply::Whole(answer)) if is_own && answer.status == StatusCode::TOO_MANY_REQUESTS => {
-                self.record_busy()
+                self.record_busy();
             }
             Ok(_) | Err(_) => {}
         }

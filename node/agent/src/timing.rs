@@ -264,8 +264,9 @@ impl Timing {
         if self.changes_marks(now) {
             return Some(now);
         }
-        let shortest = self.rows.values().filter_map(|row| row.ttl).min()?;
-        Some((self.window_end?.monotonic + shortest - ANSWER_TIME).min(last + BUSY_RENEWAL_INTERVAL))
+        let window_end = self.window_end.filter(|_| !self.rows.is_empty())?.monotonic;
+        let row_ends = self.rows.values().filter_map(|row| Some(window_end + row.ttl? - ANSWER_TIME));
+        Some(row_ends.fold(last + BUSY_RENEWAL_INTERVAL, Instant::min))
     }
 
     /// Time at which the rows need a renewal, if the last one was sent at `last`.

@@ -51,7 +51,7 @@ impl Servers {
         self.is_large_fleet() && self.busy_seen_at.lock().is_some_and(|at| at.elapsed() < BUSY_LASTS)
     }
 
-    /// True if a server is busy, or silent on a connection that is kept. The watchdog looks for a better one meanwhile.
+    /// True if a server is busy, or silent on a connection that is kept. A silent one is left once another is ready.
     pub(super) fn may_be_only_slow(&self, server: &Server) -> bool {
         self.are_busy() || server.owes_beat.load(Ordering::Relaxed)
     }

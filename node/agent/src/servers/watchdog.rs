@@ -404,8 +404,10 @@ impl Servers {
             return Err(format!("{} isn't ready: it starts, or has no leader", server.address));
         }
         self.set_health(server, Health::Ready);
-        // Requests that wait at a silent server needn't wait for the rest of the round, too.
-        self.review_connections();
+        // Requests that wait at a server without beats needn't wait for the rest of the round, too.
+        for silent in self.in_order().iter().filter(|other| other.owes_beat.load(Relaxed)) {
+            silent.abandon();
+        }
         if let Some(news) = &news {
             self.spread.announce(news.pace().spread);
         }

@@ -1,7 +1,5 @@
 //! The replication goes on while the runtime of a server's clients gets no time.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use std::time::Duration;
 
 use spine_core::{Command, LeaseGrant, LeaseId, Renewal, Renewed, Ttl};
