@@ -12,6 +12,8 @@ pub(crate) const CLIENT_LIMIT: u64 = 128 * MIB;
 pub(crate) struct Plan {
     /// Limit of a server, in bytes.
     pub(crate) limit: u64,
+    /// Bytes by which a server may pass it.
+    pub(crate) tolerance: u64,
     pub(crate) fillings: Vec<Filling>,
     pub(crate) steps: Vec<&'static str>,
     /// Parts of the names of the routes that are read. An empty one selects all.
@@ -38,6 +40,7 @@ impl Plan {
         };
         let routes = env::var("SPINE_MEMORY_ROUTES").unwrap_or_default();
         Self {
+            tolerance: 0,
             limit: number("SPINE_MEMORY_LIMIT", 512) as u64 * MIB,
             fillings: selected(
                 "SPINE_MEMORY_FILLINGS",
@@ -55,6 +58,8 @@ impl Plan {
         Self {
             // A debug build takes 30 MiB more, for which the least limit has little room.
             limit: 320 * MIB,
+            // Its checkpoint takes up to 50 s instead of a few. Meanwhile braked writes add half a MiB a second.
+            tolerance: 24 * MIB,
             fillings: vec![Filling::Large],
             steps: vec!["lists", "crowds", "commands", "restore", "catch-up"],
             routes: vec!["GET /v1/kv/".to_owned()],

@@ -159,7 +159,8 @@ impl Site {
         let dns = format!("--dns-addr={}", self.servers[at].dns);
         cluster.set_binary(at, binary(), &[options, &[&dns]].concat());
         cluster.spawn(at);
-        self.watchdog.watch(cluster.name(at), cluster.process_id(at).unwrap(), self.plan.limit, false);
+        let limit = self.plan.limit + self.plan.tolerance;
+        self.watchdog.watch(cluster.name(at), cluster.process_id(at).unwrap(), limit, false);
     }
 
     /// Runs a step, whose peaks are a row of the table.
