@@ -13,10 +13,9 @@ use super::{State, renew::report_hash};
 use crate::{
     access::{Authorization, RequestAuthor},
     codec,
-    command::{CheckKind, Dialect, Renewal, RenewalRequest},
+    command::{Dialect, Renewal, RenewalRequest},
     deadline::DeadlineKey,
     feature::Feature,
-    id::CheckKey,
     limits,
     outcome::Renewed,
     time::{Time, Ttl},
@@ -59,16 +58,6 @@ impl State {
                 || matches!(key, DeadlineKey::CheckTtl(check) if self.is_host_lease(check));
             is_of_host.then(|| self.extension(key, limits::HOST_TIMING_WINDOW_MAX))?
         })
-    }
-
-    /// Time by which a TTL check must be renewed. If its deadline is extended, that was the time of the extension.
-    pub fn renewal_due(&self, check: &CheckKey) -> Option<Time> {
-        let key = DeadlineKey::CheckTtl(check.clone());
-        let at = self.deadlines.get(&key)?;
-        match self.health.check(check)?.definition.kind {
-            CheckKind::Ttl(ttl) if self.deadlines.is_extended(&key) => Some(Time(at.0.saturating_sub(ttl.0))),
-            _ => Some(at),
-        }
     }
 
     /// Extensions of the deadlines that are before `soon`, weren't extended yet, and have a `renewal`.
