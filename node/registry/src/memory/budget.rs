@@ -179,6 +179,10 @@ impl Account {
         }
     }
 
+    fn counted(&self) -> u64 {
+        self.state_bytes + Use::ALL.into_iter().map(|by| self.used(by)).sum::<u64>()
+    }
+
     /// Bytes that a use may have in all: what the others leave, and at least its own part.
     fn allowance(&self, of: Use) -> u64 {
         let pool = self.pool();
@@ -295,8 +299,7 @@ impl Budget {
     /// buffers and the gaps in the heap, makes the pool smaller while it lasts.
     pub fn set_resident(&self, bytes: u64) {
         let mut account = self.0.account.lock();
-        let counted = account.state_bytes + Use::ALL.into_iter().map(|by| account.used(by)).sum::<u64>();
-        account.uncounted_bytes = bytes.saturating_sub(counted);
+        account.uncounted_bytes = bytes.saturating_sub(account.counted());
         drop(account);
         self.share_room();
     }
@@ -309,6 +312,15 @@ impl Budget {
     /// Bytes that a use may have now, those that it has included.
     pub fn allowance(&self, of: Use) -> u64 {
         self.0.account.lock().allowance(of)
+    }
+
+    /// Shortage of memory while old states exceed their allowance: their excess, or that of the process over seven
+    /// eighths of its limit, whichever is greater. `None` while they are within it.
+    pub fn shortage_for_old_states(&self) -> Option<u64> {
+        let account = self.0.account.lock();
+        let excess = account.used(Use::OldStates).saturating_sub(account.allowance(Use::OldStates));
+        let outgrown = (account.counted() + account.uncounted_bytes).saturating_sub(account.limit.planned());
+        (excess > 0).then(|| excess.max(outgrown))
     }
 
     /// Counts bytes that are never refused. They leave less for the others.

@@ -47,8 +47,12 @@ impl MemoryLimit {
     /// process has beyond all that is counted. A state that is too large leaves some room all the same, so that it
     /// can be read and deleted.
     pub(super) fn pool(self, state_bytes: u64, uncounted_bytes: u64) -> u64 {
-        let reserve = FIXED_BYTES.max(uncounted_bytes) + self.0 / 8;
-        self.0.saturating_sub(reserve + state_bytes).max(self.0 / 16)
+        self.planned().saturating_sub(FIXED_BYTES.max(uncounted_bytes) + state_bytes).max(self.0 / 16)
+    }
+
+    /// Size of a process whose pool is full. The rest is for what grows before it is measured.
+    pub(super) fn planned(self) -> u64 {
+        self.0 - self.0 / 8
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use spine_registry::memory::{Budget, Use};
+use spine_registry::memory::Budget;
 use tokio::time::{Instant, sleep};
 
 use crate::limits;
@@ -17,7 +17,7 @@ use crate::limits;
 /// Longest delay before the memory is checked again.
 const PAUSE: Duration = Duration::from_millis(25);
 /// The rate is halved each time that the excess grows by one in this many parts of the memory limit.
-const LIMIT_PARTS: u64 = 64;
+const LIMIT_PARTS: u64 = 128;
 /// Bytes that pass between two delays, so that renewals and short writes pass after a large one.
 const STEP_BYTES: usize = 256 << 10;
 
@@ -69,9 +69,7 @@ impl WriteBrake {
 
     /// Rate for the present excess of memory. `None` if there is no excess.
     fn bytes_per_second(&self) -> Option<usize> {
-        let allowance = self.memory.allowance(Use::OldStates);
-        let excess = self.memory.used(Use::OldStates).checked_sub(allowance + 1)?;
-        let halvings = excess / (self.memory.limit().0 / LIMIT_PARTS).max(1);
+        let halvings = self.memory.shortage_for_old_states()? / (self.memory.limit().0 / LIMIT_PARTS).max(1);
         Some(
             (limits::BRAKED_BYTES_PER_SECOND_MAX >> halvings.min(31))
                 .max(limits::BRAKED_BYTES_PER_SECOND_MIN),
@@ -81,7 +79,7 @@ impl WriteBrake {
 
 #[cfg(test)]
 mod tests {
-    use spine_registry::memory::MemoryLimit;
+    use spine_registry::memory::{MemoryLimit, Use};
 
     use super::*;
 
@@ -106,6 +104,15 @@ mod tests {
         assert_eq!(time_with(MemoryLimit::LEAST.0 / LIMIT_PARTS + 1, fast()).await.as_secs(), 4);
         let slow = two_seconds_at(limits::BRAKED_BYTES_PER_SECOND_MIN);
         assert_eq!(time_with(MemoryLimit::LEAST.0, slow).await.as_secs(), 2);
+    }
+
+    #[test]
+    fn a_process_near_its_limit_brakes_hard_from_the_first_byte_of_excess() {
+        let brake = WriteBrake::new(Budget::new(MemoryLimit::LEAST));
+        brake.memory.set_resident(MemoryLimit::LEAST.0);
+        assert_eq!(brake.bytes_per_second(), None);
+        let _old_states = brake.memory.count(Use::OldStates, brake.memory.allowance(Use::OldStates) + 1);
+        assert_eq!(brake.bytes_per_second(), Some(limits::BRAKED_BYTES_PER_SECOND_MIN));
     }
 
     #[tokio::test(start_paused = true)]
