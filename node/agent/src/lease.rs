@@ -100,7 +100,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
                 host.servers.end_dial_backoffs();
             }
         };
-        let urgent_at = lease.lasts_until - duration / 6;
+        let urgent_at = lease.urgent_at();
         if tries_all || began >= urgent_at {
             dial_others();
         }
@@ -139,7 +139,7 @@ pub(super) async fn run(host: Arc<Host>, duration: Duration, boot: Boot) {
             Renewal::Done => {
                 lease.boot.record().await;
                 lease.lasts_until = began + duration;
-                host.servers.record_lease(lease.lasts_until);
+                host.servers.end_pauses_by(lease.urgent_at());
                 has_tried_all = false;
                 lease.failed_syncs = 0;
                 if lease.report(Presence::Registered) | waiting.end() {
@@ -225,6 +225,11 @@ impl Lease<'_> {
             }
             sleep_until(due.min(Instant::now() + RETRY_DELAY)).await;
         }
+    }
+
+    /// Time from which the rest of the lease is just enough to reach another server.
+    fn urgent_at(&self) -> Instant {
+        self.lasts_until - self.duration / 6
     }
 
     fn urgency(&self, now: Instant) -> Urgency {

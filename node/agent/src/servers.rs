@@ -377,9 +377,9 @@ impl Servers {
         Some(std::mem::replace(&mut known.health, health))
     }
 
-    /// Records the time until which the host's lease lasts. A pause leaves a sixth of it for another server.
-    pub(super) fn record_lease(&self, lasts_until: Instant) {
-        self.spread.set_latest_end(lasts_until - self.dialer.lease / 6);
+    /// Sets the time beyond which no [pause](spread) may last, because the host's lease needs a server.
+    pub(super) fn end_pauses_by(&self, latest: Instant) {
+        self.spread.set_latest_end(latest);
     }
 
     fn has_health(&self, server: &Arc<Server>, health: Health) -> bool {

@@ -445,7 +445,7 @@ async fn in_a_large_fleet_a_host_waits_for_a_slow_handshake_after_the_loss_of_it
 async fn the_pause_leaves_time_to_renew_the_lease() {
     let pool = Pool::of_large_fleet().await;
     let began = Instant::now();
-    pool.servers.record_lease(began + Duration::from_secs(6));
+    pool.servers.end_pauses_by(began + Duration::from_secs(1));
     pool.kill_first();
     let request = ServerRequest { lane: Lane::Background, ..ServerRequest::own(Method::GET, "/", "") };
     pool.servers.send(&request).await.unwrap();
