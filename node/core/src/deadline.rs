@@ -59,9 +59,12 @@ impl Stamped for Deadline {
     }
 }
 
-/// Mark of a deadline that was extended after an outage, and has not been set since.
+/// Mark of a deadline that the leader has extended, and that nothing else has set since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Extended;
+pub(crate) struct Extended {
+    /// Time of the first extension.
+    since: Time,
+}
 
 impl Stamped for Extended {
     fn index(&self) -> Index {
@@ -133,14 +136,19 @@ impl Deadlines {
         self.queue.range((start, Bound::Unbounded)).map(|(position, ())| position)
     }
 
-    /// True if a deadline was extended after an outage, and has not been set since.
-    pub(crate) fn is_extended(&self, key: &DeadlineKey) -> bool {
-        self.extended.contains(key) || self.extended_in_memory.contains(key)
+    /// Time of the first extension since anything else has set a deadline.
+    pub(crate) fn extended_since(&self, key: &DeadlineKey) -> Option<Time> {
+        self.stored_extension(key).or_else(|| Some(self.extended_in_memory.get(key)?.since))
     }
 
-    pub(crate) fn record_extension(&mut self, key: DeadlineKey, is_stored: bool) {
+    /// The same among the extensions that all servers know.
+    pub(crate) fn stored_extension(&self, key: &DeadlineKey) -> Option<Time> {
+        Some(self.extended.get(key)?.since)
+    }
+
+    pub(crate) fn record_extension(&mut self, key: DeadlineKey, since: Time, is_stored: bool) {
         let table = if is_stored { &mut self.extended } else { &mut self.extended_in_memory };
-        table.put(key, Extended);
+        table.put(key, Extended { since });
     }
 
     fn forget_extension(&mut self, key: &DeadlineKey) {

@@ -5,9 +5,10 @@
 //! behalf of those that have less than [`RECONNECT_TIME`] left. An extension is an ordinary renewal with a
 //! special author, which servers of every release can apply.
 //!
-//! *Invariant: a deadline is extended once between two renewals by its holder.* So no series of outages keeps
-//! a dead holder alive. Every server records the extensions, so that the next leader knows them. Below level 9
-//! they are in no snapshot, so a leader that has loaded one since may extend a deadline again.
+//! *Invariant: until its holder renews it, an outage extends a deadline only if nothing has yet, and an overload only
+//! within [`limits::HOST_EXTENSIONS_FOR`] after the first extension.* So no series of them keeps a dead holder alive.
+//! Every server records the extensions, so that the next leader knows them. Below level 9 they are in no snapshot, so
+//! a leader that has loaded one since may begin again.
 
 use super::{State, renew::report_hash};
 use crate::{
@@ -47,8 +48,10 @@ impl State {
     /// Returns the next extensions after an outage that ended at `now`. They take at most `bytes_max`, unless
     /// there is only one. No pulse may be applied between two batches, because it reorders the deadlines.
     pub fn extensions(&self, now: Time, from: &ExtensionCursor, bytes_max: u64) -> ExtensionBatch {
-        // An empty window gives each of a host's rows its full TTL.
-        self.extensions_before(now.after(RECONNECT_TIME), from, bytes_max, |key| self.extension(key, Ttl(0)))
+        self.extensions_before(now.after(RECONNECT_TIME), from, bytes_max, |key| {
+            // An empty window gives each of a host's rows its full TTL.
+            self.deadlines.extended_since(key).is_none().then(|| self.extension(key, Ttl(0)))?
+        })
     }
 
     /// Returns the next extensions for hosts whose leases or windows end before `soon`.
@@ -56,11 +59,13 @@ impl State {
         self.extensions_before(soon, from, bytes_max, |key| {
             let is_of_host = matches!(key, DeadlineKey::HostTiming(_))
                 || matches!(key, DeadlineKey::CheckTtl(check) if self.is_host_lease(check));
-            is_of_host.then(|| self.extension(key, limits::HOST_TIMING_WINDOW_MAX))?
+            let since = self.deadlines.extended_since(key);
+            let has_patience = since.is_none_or(|since| soon < since.after(limits::HOST_EXTENSIONS_FOR));
+            (is_of_host && has_patience).then(|| self.extension(key, limits::HOST_TIMING_WINDOW_MAX))?
         })
     }
 
-    /// Extensions of the deadlines that are before `soon`, weren't extended yet, and have a `renewal`.
+    /// Extensions of the deadlines that are before `soon` and have a `renewal`.
     fn extensions_before(
         &self,
         soon: Time,
@@ -68,14 +73,12 @@ impl State {
         bytes_max: u64,
         renewal: impl Fn(&DeadlineKey) -> Option<Renewal>,
     ) -> ExtensionBatch {
-        let is_open = |key: &&DeadlineKey| {
-            self.deadlines.get(key).is_some_and(|at| at < soon) && !self.deadlines.is_extended(key)
-        };
+        let is_near = |key: &&DeadlineKey| self.deadlines.get(key).is_some_and(|at| at < soon);
         let positions = self.deadlines.queued_after(from.after.as_ref()).take_while(|(at, _)| *at < soon);
         let (mut renewals, mut bytes) = (Vec::new(), 0);
         let mut last: Option<&(Time, DeadlineKey)> = None;
         for (examined, position) in positions.enumerate() {
-            let request = Some(&position.1).filter(is_open).and_then(&renewal).map(as_extension);
+            let request = Some(&position.1).filter(is_near).and_then(&renewal).map(as_extension);
             bytes += request.as_ref().map_or(0, |it| codec::encoded_len(&(&it.authorization, &it.renewal)));
             if examined == limits::ENTRY_RENEWALS_MAX || (bytes > bytes_max && !renewals.is_empty()) {
                 return ExtensionBatch { renewals, next: Some(ExtensionCursor { after: last.cloned() }) };
@@ -134,9 +137,18 @@ impl State {
         {
             return Renewed::Until(before.map(|at| at.since(self.time)));
         }
+        let is_stored = self.has(Feature::ExtensionsStored);
+        // A stored row must not depend on what only some servers remember.
+        let since = if is_stored {
+            self.deadlines.stored_extension(&key)
+        } else {
+            self.deadlines.extended_since(&key)
+        };
         let renewed = self.apply_renewal(renewal);
-        if self.deadlines.get(&key) > before {
-            self.deadlines.record_extension(key, self.has(Feature::ExtensionsStored));
+        let after = self.deadlines.get(&key);
+        // The renewal has dropped the record, even if it has left the deadline as it was.
+        if after > before || (after.is_some() && since.is_some()) {
+            self.deadlines.record_extension(key, since.unwrap_or(self.time), is_stored);
         }
         renewed
     }

@@ -7,6 +7,8 @@ use std::{collections::VecDeque, time::Duration};
 
 use spine_core::NodeName;
 
+use super::OVERLOAD_LASTS;
+
 /// Wait from which a request is late.
 pub(super) const LATE: Duration = Duration::from_secs(1);
 /// Seconds for which a late request counts.
@@ -45,6 +47,14 @@ impl LateRequests {
         }
     }
 
+    /// Records that a request has failed. That begins no overload, because in an outage cluster time stands still. But
+    /// it keeps one going: an outage doesn't extend a lease again, so it would end right afterwards.
+    pub(super) fn record_failed(&mut self, host: NodeName, now: Duration) {
+        if self.overloaded_at.is_some_and(|at| now < at + OVERLOAD_LASTS) {
+            self.record(host, now);
+        }
+    }
+
     /// Time of the last late request that was part of an overload.
     pub(super) fn overloaded_at(&self) -> Option<Duration> {
         self.overloaded_at
@@ -53,6 +63,8 @@ impl LateRequests {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
 
     /// Second of the overload after bursts of late requests, which this number of hosts send in turn.
@@ -77,6 +89,24 @@ mod tests {
             Some(63),
             "they count again later"
         );
+    }
+
+    #[test]
+    fn an_outage_keeps_an_overload_going_and_begins_none() {
+        let overloaded_at = |late_seconds: u64, outage: Range<u64>| {
+            let mut late = LateRequests::default();
+            let host = |tick| NodeName::parse(&format!("h{tick}")).unwrap();
+            for tick in 0..late_seconds * 100 {
+                late.record(host(tick), Duration::from_millis(10 * tick));
+            }
+            for tick in outage.start * 100..outage.end * 100 {
+                late.record_failed(host(tick), Duration::from_millis(10 * tick));
+            }
+            late.overloaded_at().map(|at| at.as_secs())
+        };
+        assert_eq!(overloaded_at(5, 8..60), Some(59));
+        assert_eq!(overloaded_at(5, 20..60), Some(4));
+        assert_eq!(overloaded_at(0, 8..60), None);
     }
 
     #[test]

@@ -80,17 +80,13 @@ impl NodeRegistry {
         let answer = self.last_write.explain(answer, began..deadline, Instant::now());
         if let Some((host, requester)) = host {
             let need = || Need::named(Access::Write, Resource::Node, host.as_str());
-            let shows_load = match answer {
-                Ok(_) => true,
-                // Its rights may not have been checked yet.
-                Err(Error::Overloaded { .. }) => {
-                    self.access.has_right(&self.hub.newest(), Sender::from(&requester), need())
-                }
-                // In an outage cluster time stands still.
-                Err(_) => false,
-            };
-            if shows_load {
-                self.condition.record_wait(host, began.elapsed());
+            // The rights of a failed request may not have been checked yet.
+            let has_right = || self.access.has_right(&self.hub.newest(), Sender::from(&requester), need());
+            match answer {
+                Ok(_) => self.condition.record_wait(host, began.elapsed()),
+                Err(_) if !has_right() => {}
+                Err(Error::Overloaded { .. }) => self.condition.record_wait(host, began.elapsed()),
+                Err(_) => self.condition.record_failed_renewal(host),
             }
         }
         answer

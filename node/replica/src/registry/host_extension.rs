@@ -1,8 +1,8 @@
 //! Extensions of the hosts' leases while a server is [overloaded](crate::condition::PeerStatus::host_overload_ago).
 //!
 //! The renewal of a living host may then wait in a socket, where the leader can't see it. So the leader renews each
-//! lease that is about to end, once between two renewals of its host. Cluster time keeps its rate, and no other
-//! deadline moves. This module only decides, from what it is given.
+//! lease that is about to end, as long as [the state allows](State::host_extensions). Cluster time keeps its rate, and
+//! no other deadline moves. This module only decides, from what it is given.
 
 use spine_core::{ExtensionCursor, RenewalRequest, State, Time, Ttl};
 
@@ -25,7 +25,7 @@ pub(super) struct HostExtensions {
 impl HostExtensions {
     pub(super) fn set_overloaded(&mut self, is_overloaded: bool) {
         if is_overloaded && !self.is_overloaded {
-            tracing::warn!("a server is too busy to hear all hosts in time: their leases are extended once");
+            tracing::warn!("a server is too busy to hear all hosts in time: their leases are extended");
         } else if self.is_overloaded && !is_overloaded {
             tracing::info!("the servers hear all hosts in time again");
             self.unfinished = None;
@@ -88,7 +88,7 @@ mod tests {
         }
         apply(&mut state, 0, Command::LeaseGrant(LeaseGrant { id: LeaseId(7), ttl: Ttl::seconds(30) }));
         let (mut extensions, mut ends) = (HostExtensions::default(), [0; 3]);
-        for now in (0..200_000).step_by(50) {
+        for now in (0..300_000).step_by(50) {
             extensions.landed(false);
             extensions.set_overloaded(overload.contains(&now));
             if let Some(renewals) = extensions.due(&state, Time(now), 1) {
@@ -104,7 +104,8 @@ mod tests {
                 };
                 hosts.iter().filter(|host| state.check_deadline(&key(host)).is_some()).count()
             };
-            assert!(now > 55_000 || [0, HOSTS].contains(&running("lease")), "some hosts are lost at {now}");
+            let may_end = now > overload.end.clamp(55_000, 200_000);
+            assert!(may_end || [0, HOSTS].contains(&running("lease")), "some hosts are lost at {now}");
             let runs =
                 [running("lease") > 0, running("disk") > 0, state.lease_deadline(LeaseId(7)).is_some()];
             for (end, runs) in ends.iter_mut().zip(runs) {
@@ -115,10 +116,10 @@ mod tests {
     }
 
     #[test]
-    fn an_overload_extends_the_leases_of_hosts_once_and_nothing_else() {
+    fn an_overload_extends_the_leases_of_hosts_for_three_minutes_and_nothing_else() {
         assert_eq!(ends(0..0), [30_000; 3]);
         assert_eq!(ends(0..25_000), [30_000; 3]);
-        assert_eq!(ends(0..u64::MAX), [59_450, 30_000, 30_000]);
+        assert_eq!(ends(0..u64::MAX), [230_450, 30_000, 30_000]);
     }
 
     #[test]

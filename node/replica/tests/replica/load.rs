@@ -173,7 +173,7 @@ async fn in_a_large_fleet_the_renewal_of_a_host_waits_for_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_overload_of_a_follower_extends_the_lease_of_a_host_once() {
+async fn the_overload_of_a_follower_extends_the_lease_of_a_host_while_it_lasts() {
     const TTL: Ttl = Ttl::seconds(4);
     let cluster = Cluster::start_with(|settings| settings.timing = patient_timing()).await;
     let leader = cluster.leader_among(&[0, 1, 2]).await;
@@ -195,11 +195,15 @@ async fn the_overload_of_a_follower_extends_the_lease_of_a_host_once() {
     let lease = CheckKey { node: dead.register.node.clone(), id: CheckId::parse("serfHealth").unwrap() };
     registry.propose(&patient, dead.into_command(RULES_KNOWN)).await.unwrap().result.unwrap();
     let mut deadlines = BTreeSet::new();
-    until_true("the lease has ended", PATIENCE, async || {
+    until_true("the lease is extended twice", PATIENCE, async || {
         keep_waiting();
-        cluster.state(leader).check_deadline(&lease).map(|deadline| deadlines.insert(deadline)).is_none()
+        deadlines.insert(cluster.state(leader).check_deadline(&lease).expect("the lease runs"));
+        deadlines.len() == 3
     })
     .await;
-    assert_eq!(deadlines.len(), 2, "{deadlines:?}");
+    until_true("the lease ends after the overload", 2 * PATIENCE, async || {
+        cluster.state(leader).check_deadline(&lease).is_none()
+    })
+    .await;
     cluster.stop().await;
 }

@@ -36,7 +36,7 @@ pub(super) fn overload(facts: &ClusterFacts) -> Vec<Finding> {
         let ago = Duration::from_millis(reached.answer.host_overload_ms?);
         let measured = format!(
             "many renewals of hosts waited over a second, last {} ago; leases of hosts are extended meanwhile, so \
-             a dead host may be noticed one lease later",
+             a dead host may be noticed three minutes and one lease later",
             span(ago)
         );
         let remedy = "give the servers more processors or faster disks; `spine overview` names the busiest clients";
