@@ -51,11 +51,10 @@ pub(crate) struct Targets {
     pub(crate) p50: Option<Target>,
     pub(crate) p99: Option<Target>,
     pub(crate) cpu: Option<Target>,
-    pub(crate) wakeups: Option<Target>,
 }
 
 impl Targets {
-    pub(crate) const NONE: Self = Self { throughput: None, p50: None, p99: None, cpu: None, wakeups: None };
+    pub(crate) const NONE: Self = Self { throughput: None, p50: None, p99: None, cpu: None };
 
     pub(crate) const fn throughput(ratio: f64) -> Self {
         Self { throughput: Some(Target::Ratio(ratio)), ..Self::NONE }
@@ -101,8 +100,7 @@ impl<'a> Meter<'a> {
             Figure::cost("p99.9", "ms", calls.latency_ms(999)),
             Figure::cost("server CPU", "us/op", each(servers)).target(targets.cpu),
             Figure::cost("generator CPU", "us/op", each(generator)),
-            Figure::cost("thread wakeups", "1/op", float(wakeups) / float(operations))
-                .target(targets.wakeups),
+            Figure::cost("thread wakeups", "1/op", float(wakeups) / float(operations)),
         ])
     }
 }

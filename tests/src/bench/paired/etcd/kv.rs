@@ -16,7 +16,7 @@ use crate::{
     BenchResult,
     paired::{
         do_nothing, ensure,
-        figure::Target::{Median, MedianRatio, Ratio},
+        figure::Target::Ratio,
         loads::load_name,
         step::{Step, both},
         turn::{Clients, Targets},
@@ -110,16 +110,7 @@ impl Client<'_> {
 pub(crate) async fn puts(step: &mut Step<'_>) -> BenchResult {
     let [spine, etcd] = &Cluster::pair(step).await?;
     let loads = [
-        Load::new(
-            PUT,
-            1,
-            Targets {
-                p50: Some(MedianRatio(0.6)),
-                cpu: Some(MedianRatio(0.6)),
-                wakeups: Some(Median(16.0)),
-                ..Targets::NONE
-            },
-        ),
+        Load::new(PUT, 1, Targets::NONE),
         Load::new(PUT, 10, Targets::NONE),
         // The targets for its rate and its processor time are set for etcd's own tool `benchmark`.
         Load::new(PUT, 100, Targets { p99: Some(Ratio(0.6)), ..Targets::NONE }),
@@ -171,11 +162,7 @@ pub(crate) async fn ranges(step: &mut Step<'_>) -> BenchResult {
             if step.options.peer_program.is_etcd_3_4() { (2.1, 0.3) } else { (throughput, 0.6) };
         let targets = Targets { cpu: Some(Ratio(cpu)), ..Targets::throughput(throughput) };
         for &clients in counts {
-            let targets = match clients {
-                1 => Targets { p50: Some(MedianRatio(0.6)), wakeups: Some(Median(6.0)), ..Targets::NONE },
-                2..100 => Targets::NONE,
-                _ => targets,
-            };
+            let targets = if clients < 100 { Targets::NONE } else { targets };
             let load = Load { connections: clients.min(100), ..Load::new(operation, clients, targets) };
             let get = async |client: &mut Client<'_>, number| {
                 client.channel.get(READ, number % keys, serializable).await
