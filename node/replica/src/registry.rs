@@ -388,8 +388,13 @@ impl<A> PendingAnswer<A> {
             Ok(Ok(answer)) => answer,
             // The request was not proposed, and won't be.
             _ if stage.withdraw() => Err(Error::NoLeader),
-            Ok(Err(_)) => Err(Error::Unknown("the node stopped before the write was committed".into())),
-            Err(_) => Err(Error::Unknown("the write was not committed before the deadline".into())),
+            // Other tasks drop a request at its deadline, too.
+            Ok(Err(_)) if Instant::now() < self.deadline => {
+                Err(Error::Unknown("the node stopped before the write was committed".into()))
+            }
+            Ok(Err(_)) | Err(_) => {
+                Err(Error::Unknown("the write was not committed before the deadline".into()))
+            }
         }
     }
 }

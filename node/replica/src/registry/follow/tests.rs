@@ -354,6 +354,21 @@ async fn a_request_with_an_unknown_outcome_is_sent_again_until_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_request_that_is_dropped_at_its_deadline_blames_no_stop() {
+    let reason_after = async |time| {
+        let envelope = envelope(100, WITHIN);
+        let deadline = envelope.deadline;
+        let (pending, waiting) = Pending::<(), ()>::new((), envelope);
+        assert!(pending.client.propose());
+        tokio::time::sleep(time).await;
+        drop(pending);
+        PendingAnswer { waiting, deadline }.answer().await.unwrap_err().to_string()
+    };
+    assert!(reason_after(WITHIN / 2).await.contains("the node stopped"));
+    assert!(reason_after(WITHIN).await.contains("before the deadline"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_that_was_not_proposed_has_no_unknown_outcome() {
     let mut node = Node::with_session(7).await;
     let asked = node.ask(Duration::from_secs(1), false);
