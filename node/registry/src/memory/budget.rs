@@ -314,13 +314,15 @@ impl Budget {
         self.0.account.lock().allowance(of)
     }
 
-    /// Shortage of memory while old states exceed their allowance: their excess, or that of the process over seven
-    /// eighths of its limit, whichever is greater. `None` while they are within it.
+    /// Shortage of memory that old states cause: their excess over their allowance, or that of the process over seven
+    /// eighths of its limit, whichever is greater. The second counts from the start of a checkpoint or a transfer:
+    /// their state keeps overwritten rows, which show in the first only once the history has dropped them.
     pub fn shortage_for_old_states(&self) -> Option<u64> {
         let account = self.0.account.lock();
         let excess = account.used(Use::OldStates).saturating_sub(account.allowance(Use::OldStates));
         let outgrown = (account.counted() + account.uncounted_bytes).saturating_sub(account.limit.planned());
-        (excess > 0).then(|| excess.max(outgrown))
+        let has_kept_state = account.held.len() > account.of_readers.len();
+        (excess > 0 || (outgrown > 0 && has_kept_state)).then(|| excess.max(outgrown))
     }
 
     /// Counts bytes that are never refused. They leave less for the others.

@@ -35,6 +35,10 @@ impl HeldStates {
         }
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.states.len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.states.is_empty()
     }

@@ -1,4 +1,4 @@
-//! Slows large writes down while old states take more memory than they may.
+//! Slows large writes down while old states take more memory than they may, or than the process has left.
 //!
 //! A checkpoint and a snapshot for a follower keep each row in memory that is replaced while they run. Fast
 //! writes would double the state within a second. Ending such work instead would mean that it never finishes
@@ -107,12 +107,15 @@ mod tests {
     }
 
     #[test]
-    fn a_process_near_its_limit_brakes_hard_from_the_first_byte_of_excess() {
+    fn a_process_near_its_limit_brakes_hard_during_a_checkpoint_and_not_for_a_reader() {
         let brake = WriteBrake::new(Budget::new(MemoryLimit::LEAST));
         brake.memory.set_resident(MemoryLimit::LEAST.0);
+        let _reader = brake.memory.hold(&spine_core::State::new());
         assert_eq!(brake.bytes_per_second(), None);
-        let _old_states = brake.memory.count(Use::OldStates, brake.memory.allowance(Use::OldStates) + 1);
+        let _checkpoint = brake.memory.keep(&spine_core::State::new());
         assert_eq!(brake.bytes_per_second(), Some(limits::BRAKED_BYTES_PER_SECOND_MIN));
+        brake.memory.set_resident(MemoryLimit::LEAST.0 / 8 * 7);
+        assert_eq!(brake.bytes_per_second(), None);
     }
 
     #[tokio::test(start_paused = true)]
