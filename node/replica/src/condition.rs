@@ -191,7 +191,8 @@ impl PeerStatus {
 
     /// Records that a host's renewal has got no decision.
     pub(crate) fn record_failed_renewal(&self, host: NodeName) {
-        self.late_requests.lock().record_failed(host, self.clock.monotonic());
+        let of_peers = *self.peer_overloaded_at.lock();
+        self.late_requests.lock().record_failed(host, self.clock.monotonic(), of_peers);
     }
 
     /// Time since this server was last too busy to hear the hosts in time. `None` if it never was, and in a small

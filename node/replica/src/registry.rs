@@ -393,7 +393,7 @@ impl<A> PendingAnswer<A> {
                 Err(Error::Unknown("the node stopped before the write was committed".into()))
             }
             Ok(Err(_)) | Err(_) => {
-                Err(Error::Unknown("the write was not committed before the deadline".into()))
+                Err(Error::Unknown("the write was not confirmed before the deadline".into()))
             }
         }
     }

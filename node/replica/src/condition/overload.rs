@@ -48,9 +48,10 @@ impl LateRequests {
     }
 
     /// Records that a request has failed. That begins no overload, because in an outage cluster time stands still. But
-    /// it keeps one going: an outage doesn't extend a lease again, so it would end right afterwards.
-    pub(super) fn record_failed(&mut self, host: NodeName, now: Duration) {
-        if self.overloaded_at.is_some_and(|at| now < at + OVERLOAD_LASTS) {
+    /// it keeps one going: an outage doesn't extend a lease again, so it would end right afterwards. `of_peers` is
+    /// the time at which another server was last overloaded.
+    pub(super) fn record_failed(&mut self, host: NodeName, now: Duration, of_peers: Option<Duration>) {
+        if self.overloaded_at.max(of_peers).is_some_and(|at| now < at + OVERLOAD_LASTS) {
             self.record(host, now);
         }
     }
@@ -93,20 +94,21 @@ mod tests {
 
     #[test]
     fn an_outage_keeps_an_overload_going_and_begins_none() {
-        let overloaded_at = |late_seconds: u64, outage: Range<u64>| {
+        let overloaded_at = |late_seconds: u64, outage: Range<u64>, of_peers| {
             let mut late = LateRequests::default();
             let host = |tick| NodeName::parse(&format!("h{tick}")).unwrap();
             for tick in 0..late_seconds * 100 {
                 late.record(host(tick), Duration::from_millis(10 * tick));
             }
             for tick in outage.start * 100..outage.end * 100 {
-                late.record_failed(host(tick), Duration::from_millis(10 * tick));
+                late.record_failed(host(tick), Duration::from_millis(10 * tick), of_peers);
             }
             late.overloaded_at().map(|at| at.as_secs())
         };
-        assert_eq!(overloaded_at(5, 8..60), Some(59));
-        assert_eq!(overloaded_at(5, 20..60), Some(4));
-        assert_eq!(overloaded_at(0, 8..60), None);
+        assert_eq!(overloaded_at(5, 8..60, None), Some(59));
+        assert_eq!(overloaded_at(0, 8..60, Some(Duration::from_secs(5))), Some(59));
+        assert_eq!(overloaded_at(5, 20..60, None), Some(4));
+        assert_eq!(overloaded_at(0, 8..60, None), None);
     }
 
     #[test]

@@ -84,9 +84,13 @@ impl NodeRegistry {
             let has_right = || self.access.has_right(&self.hub.newest(), Sender::from(&requester), need());
             match answer {
                 Ok(_) => self.condition.record_wait(host, began.elapsed()),
-                Err(_) if !has_right() => {}
-                Err(Error::Overloaded { .. }) => self.condition.record_wait(host, began.elapsed()),
-                Err(_) => self.condition.record_failed_renewal(host),
+                Err(Error::Overloaded { .. }) if has_right() => {
+                    self.condition.record_wait(host, began.elapsed())
+                }
+                Err(Error::NoLeader | Error::Unknown(_) | Error::Deadline(_)) if has_right() => {
+                    self.condition.record_failed_renewal(host);
+                }
+                Err(_) => {}
             }
         }
         answer
