@@ -85,7 +85,7 @@ impl NodeRegistry {
             match answer {
                 Ok(_) => self.condition.record_wait(host, began.elapsed()),
                 Err(Error::Overloaded { .. }) if has_right() => {
-                    self.condition.record_wait(host, began.elapsed())
+                    self.condition.record_wait(host, began.elapsed());
                 }
                 Err(Error::NoLeader | Error::Unknown(_) | Error::Deadline(_)) if has_right() => {
                     self.condition.record_failed_renewal(host);
