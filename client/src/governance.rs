@@ -63,6 +63,12 @@ impl Governance {
         Ok(revoked.index)
     }
 
+    /// Lists the grants, and the tokens that expire, which one server has seen: the first that answers.
+    pub async fn used_credentials(&self) -> Result<Vec<v1::UsedCredential>> {
+        let listed = self.0.pool.call(Kind::Read, v1::ListUsedCredentialsRequest {}).await;
+        Ok(listed.map_err(|error| error.lacking("the list of credentials in use"))?.credentials)
+    }
+
     /// Asks whether this client's credential allows an access, such as `write` of the `service` `photo`, and
     /// why.
     pub async fn explain(
@@ -113,6 +119,16 @@ impl Governance {
             credential: credential.into(),
             description: String::new(),
         };
+        self.0.pool.call(Kind::Write, request).await
+    }
+
+    /// Begins the login of a person with a browser.
+    pub async fn begin_login(&self, request: v1::BeginLoginRequest) -> Result<v1::BeginLoginResponse> {
+        self.0.pool.call(Kind::Read, request).await.map_err(|error| error.lacking("the login with a browser"))
+    }
+
+    /// Ends that login, with the code from the provider.
+    pub async fn finish_login(&self, request: v1::FinishLoginRequest) -> Result<v1::FinishLoginResponse> {
         self.0.pool.call(Kind::Write, request).await
     }
 

@@ -1,5 +1,6 @@
 //! Invitations, those that have joined with them, and the cluster's CA.
 
+use bytes::Bytes;
 use spine_proto::v1::{self, IdentityRole};
 
 use crate::{
@@ -38,8 +39,33 @@ impl Identities {
 
     /// Ends the identity of a host or an operator, with its token and its authority.
     pub async fn revoke(&self, role: IdentityRole, name: impl Into<String>) -> Result<()> {
-        let request = v1::RevokeIdentityRequest { role: role.into(), name: name.into() };
+        let request =
+            v1::RevokeIdentityRequest { role: role.into(), name: name.into(), kept_grants: Vec::new() };
         self.0.pool.call(Kind::Write, request).await.map(drop)
+    }
+
+    /// Ends the identity of an operator, except for the grants with these ids. A repeated call adds to them.
+    pub async fn revoke_operator(&self, name: impl Into<String>, kept_grants: Vec<Bytes>) -> Result<()> {
+        let request =
+            v1::RevokeIdentityRequest { role: IdentityRole::Operator.into(), name: name.into(), kept_grants };
+        self.0.pool.call(Kind::Write, request).await.map(drop)
+    }
+
+    /// Lists the invitations, tokens and operators that stem from an operator.
+    pub async fn describe_operator(&self, name: impl Into<String>) -> Result<v1::DescribeOperatorResponse> {
+        let described = self.0.pool.call(Kind::Read, v1::DescribeOperatorRequest { name: name.into() }).await;
+        described.map_err(|error| error.lacking("the call that describes an operator"))
+    }
+
+    /// Creates a user of etcd's API, or gives one further prefixes. Returns its password, if it has got a new one.
+    pub async fn put_etcd_user(&self, request: v1::PutEtcdUserRequest) -> Result<Option<String>> {
+        let user = self
+            .0
+            .pool
+            .call(Kind::Write, request)
+            .await
+            .map_err(|error| error.lacking("the call for users of etcd's API"))?;
+        Ok(Some(user.password).filter(|password| !password.is_empty()))
     }
 
     /// Reads the state of the cluster's CA, and which former servers have known its keys.
@@ -50,5 +76,12 @@ impl Identities {
     /// Replaces the cluster's CA. Returns the number of the new one.
     pub async fn rotate_ca(&self) -> Result<u32> {
         Ok(self.0.pool.call(Kind::Write, v1::RotateClusterCaRequest {}).await?.generation)
+    }
+
+    /// Begins to replace the cluster's CA and its sealing key. Returns the number of the new CA;
+    /// [`ca`](Self::ca) shows the progress.
+    pub async fn rotate_keys(&self, request: v1::RotateKeysRequest) -> Result<u32> {
+        let begun = self.0.pool.call(Kind::Write, request).await;
+        Ok(begun.map_err(|error| error.lacking("the rotation of both keys"))?.generation)
     }
 }

@@ -151,6 +151,16 @@ impl Kv {
         self.0.pool.call(Kind::Read, request).await.map(Scan)
     }
 
+    /// Reads a page of the revisions that have changed a range, the oldest first. 0 begins with the oldest that is kept.
+    pub async fn history(&self, range: KeyRange, from_revision: u64) -> Result<v1::HistoryResponse> {
+        let request = v1::HistoryRequest {
+            range: Some(range.into()),
+            from_revision,
+            consistency: self.0.consistency(),
+        };
+        self.0.pool.call(Kind::Read, request).await.map_err(|error| error.lacking("the history of keys"))
+    }
+
     /// Counts the keys of a range.
     pub async fn count(&self, range: KeyRange) -> Result<u64> {
         let request = v1::CountRequest { range: Some(range.into()), consistency: self.0.consistency() };

@@ -28,24 +28,45 @@ impl Admin {
     /// Those of every write. After [`Error::Unknown`](crate::Error::Unknown) the file may be partly restored:
     /// restore it again.
     pub async fn restore_snapshot(&self, file: impl Into<Bytes>) -> Result<()> {
+        self.restore(SnapshotFile { bytes: file.into(), is_partial: false }).await
+    }
+
+    /// The same for a file of another cluster whose tokens, policies or secrets this one lacks. They aren't restored, so
+    /// [`restore_snapshot`](Self::restore_snapshot) refuses such a file.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn restore_part_of_snapshot(&self, file: impl Into<Bytes>) -> Result<()> {
+        self.restore(SnapshotFile { bytes: file.into(), is_partial: true }).await
+    }
+
+    async fn restore(&self, file: SnapshotFile) -> Result<()> {
         let pool = self.0.pool.within(self.0.pool.deadline().max(DEADLINE_MIN));
         // It isn't repeated by itself: the first attempt may still run, and undo writes after the second.
-        let restored = pool.call(Kind::Write, SnapshotFile(file.into())).await;
+        let restored = pool.call(Kind::Write, file).await;
         restored.map(drop).map_err(|error| error.lacking("the call for restoring a snapshot"))
     }
 }
 
 /// Request of a restore, which is sent as a stream.
 #[derive(Clone)]
-struct SnapshotFile(Bytes);
+struct SnapshotFile {
+    bytes: Bytes,
+    is_partial: bool,
+}
 
 impl Rpc for SnapshotFile {
     type Response = v1::RestoreSnapshotResponse;
 
     const TRAFFIC: Traffic = Traffic::Transfers;
 
-    fn send(channel: Channel, request: Request<Self>) -> ResponseFuture<Self::Response> {
-        let request = request.map(|Self(file)| {
+    fn send(channel: Channel, mut request: Request<Self>) -> ResponseFuture<Self::Response> {
+        if request.get_ref().is_partial {
+            request
+                .metadata_mut()
+                .insert("spine-partial", tonic::metadata::MetadataValue::from_static("true"));
+        }
+        let request = request.map(|Self { bytes: file, .. }| {
             let pieces = file
                 .chunks(PIECE_BYTES)
                 .map(|piece| v1::RestoreSnapshotRequest { data: file.slice_ref(piece) });

@@ -138,9 +138,12 @@ methods! {
     governance_client::GovernanceClient {
         create_first_token(v1::CreateFirstTokenRequest) -> v1::CreateFirstTokenResponse;
         explain(v1::ExplainRequest) -> v1::ExplainResponse;
+        begin_login(v1::BeginLoginRequest) -> v1::BeginLoginResponse;
+        finish_login(v1::FinishLoginRequest) -> v1::FinishLoginResponse;
         explain_for(v1::ExplainForRequest) -> v1::ExplainForResponse;
         governance_status(v1::GovernanceStatusRequest) -> v1::GovernanceStatusResponse;
         list_authorities(v1::ListAuthoritiesRequest) -> v1::ListAuthoritiesResponse;
+        list_used_credentials(v1::ListUsedCredentialsRequest) -> v1::ListUsedCredentialsResponse;
         login(v1::LoginRequest) -> v1::LoginResponse;
         logout(v1::LogoutRequest) -> v1::LogoutResponse;
         may_call(v1::MayCallRequest) -> v1::MayCallResponse;
@@ -161,6 +164,7 @@ methods! {
     kv_client::KvClient {
         compact(v1::CompactRequest) -> v1::CompactResponse;
         count(v1::CountRequest) -> v1::CountResponse;
+        history(v1::HistoryRequest) -> v1::HistoryResponse;
         delete(v1::DeleteRequest) -> v1::DeleteResponse;
         get(v1::GetRequest) -> v1::GetResponse;
         list(v1::ListRequest) -> v1::ListResponse;
@@ -235,13 +239,16 @@ methods! {
         seal_status(v1::SealStatusRequest) -> v1::SealStatusResponse;
     }
     identities_client::IdentitiesClient {
+        describe_operator(v1::DescribeOperatorRequest) -> v1::DescribeOperatorResponse;
         get_cluster_ca(v1::GetClusterCaRequest) -> v1::GetClusterCaResponse;
         invite(v1::InviteRequest) -> v1::InviteResponse;
         list_identities(v1::ListIdentitiesRequest) -> v1::ListIdentitiesResponse;
         list_invitations(v1::ListInvitationsRequest) -> v1::ListInvitationsResponse;
+        put_etcd_user(v1::PutEtcdUserRequest) -> v1::PutEtcdUserResponse;
         revoke_identity(v1::RevokeIdentityRequest) -> v1::RevokeIdentityResponse;
         revoke_invitation(v1::RevokeInvitationRequest) -> v1::RevokeInvitationResponse;
         rotate_cluster_ca(v1::RotateClusterCaRequest) -> v1::RotateClusterCaResponse;
+        rotate_keys(v1::RotateKeysRequest) -> v1::RotateKeysResponse;
     }
     objects_client::ObjectsClient {
         delete_object(v1::DeleteObjectRequest) -> v1::DeleteObjectResponse;

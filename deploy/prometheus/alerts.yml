@@ -135,6 +135,13 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }} can't write backups."
 
+      - alert: SpineCredentialExpiresSoon
+        expr: max by (cluster) (spine_credentials_expiring{job="spine"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A credential that is in use at {{ $labels.cluster }} expires soon, or has expired. `spine doctor` names it."
+
       - alert: SpineCertificateExpiresSoon
         expr: spine_certificate_expiry_timestamp_seconds{job="spine"} - time() < 14 * 86400
         labels:

@@ -249,3 +249,15 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: spine, cluster: dc1, instance: n1, port: peer }
             exp_annotations: { summary: "The peer certificate of n1 expires within 24 hours, or has expired." }
+
+  - interval: 1m
+    input_series:
+      - series: spine_credentials_expiring{job="spine", cluster="dc1", instance="n1"}
+        values: 0 0 1
+    alert_rule_test:
+      - { alertname: SpineCredentialExpiresSoon, eval_time: 1m, exp_alerts: [] }
+      - alertname: SpineCredentialExpiresSoon
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: dc1 }
+            exp_annotations: { summary: "A credential that is in use at dc1 expires soon, or has expired. `spine doctor` names it." }

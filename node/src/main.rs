@@ -19,11 +19,11 @@ use spine_cli::{
 };
 use spine_server::{
     Exit,
-    config::{Config, Mode, Options},
+    config::{Config, ConfigError, Mode, Options},
     probe,
 };
 
-use self::program::{agent, fail, on_one_thread, server, setup};
+use self::program::{agent, fail, on_one_thread, restore, server, setup};
 
 /// Service registry and configuration store: register, find and check services
 #[derive(Debug, Parser)]
@@ -43,6 +43,10 @@ enum Command {
     Init(setup::InitArgs),
     /// Run a server that joins a cluster with an invitation
     Join(setup::JoinArgs),
+    /// Restore a secure cluster from a backup, and run its first server
+    Restore(restore::RestoreArgs),
+    /// Give this machine's server a new address
+    Move(spine_server::setup::Move),
     /// Run a host's agent: Consul's API, DNS and health checks
     Agent(spine_agent::Options),
     /// Ask a server's plain HTTP port, for the probes of a container. The exit code is 0 for status 200
@@ -68,7 +72,14 @@ struct ServerArgs {
 }
 
 impl ServerArgs {
-    fn serve(self, mode: Mode, when_ready: impl FnOnce()) -> Exit {
+    fn serve(mut self, mode: Mode, when_ready: impl FnOnce()) -> Exit {
+        // Without a mode and a directory, this can only mean the server of `spine init` or `spine join`.
+        let is_plain = self.options.data_dir.is_none() && self.config.is_none();
+        if is_plain
+            && matches!(Config::resolve(mode, self.options.clone(), None), Err(ConfigError::Ungoverned))
+        {
+            self.options.data_dir = spine_server::setup::default_identity();
+        }
         let resolve = || Config::resolve(mode, self.options.clone(), self.config.as_deref());
         server::serve(resolve, async |_| when_ready())
     }
@@ -121,6 +132,8 @@ fn main() -> ExitCode {
         Command::Serve(serving) => serving.serve(Mode::Serve, || {}),
         Command::Init(arguments) => setup::init(arguments),
         Command::Join(arguments) => setup::join(arguments),
+        Command::Restore(arguments) => restore::run(arguments),
+        Command::Move(options) => setup::move_server(options),
         Command::Agent(options) => agent::run(options),
         Command::Probe { url } => on_one_thread(async {
             probe::get(&url).await.map_or_else(|problem| fail(Exit::Error, &problem), |()| Exit::Ok)

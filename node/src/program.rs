@@ -2,6 +2,7 @@
 
 pub(crate) mod agent;
 mod memory;
+pub(crate) mod restore;
 pub(crate) mod server;
 pub(crate) mod setup;
 mod summary;

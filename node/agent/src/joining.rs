@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
-use spine_identity::{Enrolled, Error, Fingerprint, IdentityDirectory, Invitation};
+use spine_identity::{
+    Enrolled, Error, Fingerprint, IdentityDirectory, Invitation, internal::renew_or_enroll,
+};
 use spine_replica::tls::PemFile;
 use tokio::time::sleep;
 
@@ -88,7 +90,7 @@ async fn may_be_of_same_cluster(
         return Ok(true);
     }
     // The CA may have been rotated while this host was off.
-    match spine_identity::renew(directory, &invitation.servers).await {
+    match renew_or_enroll(directory, &invitation.servers, Some(invitation)).await {
         // The host's programs need the agent also while its servers are away.
         Err(error) if error.is_temporary() => {
             tracing::warn!(%error, "the invitation names an unknown CA, and is ignored");

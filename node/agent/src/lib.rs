@@ -231,7 +231,8 @@ impl Agent {
         tasks.spawn(lease::run(host.clone(), settings.lease, Boot::read(&settings.data_dir)));
         if enrolled.is_some() {
             let (directory, clock) = (IdentityDirectory::within(&settings.data_dir), world.clock.clone());
-            tasks.spawn(Renewer { host: host.clone(), directory, clock, sets_servers }.run());
+            let invitation = settings.invitation.clone();
+            tasks.spawn(Renewer { host: host.clone(), directory, invitation, clock, sets_servers }.run());
         }
         let has_identity_token = enrolled.is_some() && !host.tokens.overrides_identity();
         let is_registered = first_answer(&host, is_first_start, has_identity_token).await?;
@@ -426,7 +427,8 @@ fn bound<T>(option: &'static str, at: &HostPort, bound: io::Result<T>) -> Result
 /// Waits until a server has registered the host. Returns false if none does in time.
 ///
 /// A refusal ends only a first start, at which somebody reads the error. Later the host's programs depend on
-/// the agent, and an agent without a token waits for one. The token of an identity comes back by a renewal.
+/// the agent, and an agent without a token waits for one. A host with an identity waits, too: its token comes
+/// back by a renewal, and the lease of a host that it replaces ends.
 async fn first_answer(
     host: &Host,
     is_first_start: bool,
@@ -448,10 +450,12 @@ async fn first_answer(
         // The host's programs wait for the kept answers.
         () = all_lost, if !is_first_start => {}
     }
-    let has_fixed_token = !has_identity_token && !matches!(host.tokens.of_agent(), Ok(None));
+    let has_fixed_token = !matches!(host.tokens.of_agent(), Ok(None));
     match &*host.presence.borrow() {
         Presence::Refused { status, reason }
-            if is_first_start && (has_fixed_token || *status != StatusCode::FORBIDDEN) =>
+            if is_first_start
+                && !has_identity_token
+                && (has_fixed_token || *status != StatusCode::FORBIDDEN) =>
         {
             Err(AgentError::Refused(reason.clone()))
         }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
-use spine_identity::{Error, IdentityDirectory};
+use spine_identity::{Error, IdentityDirectory, Invitation, internal::renew_or_enroll};
 use spine_replica::world::clock::Clock;
 use tokio::{
     sync::Notify,
@@ -33,6 +33,8 @@ pub(super) struct RenewalState {
 pub(super) struct Renewer {
     pub(super) host: Arc<Host>,
     pub(super) directory: IdentityDirectory,
+    /// With this the host joins again if a restore has made it unknown.
+    pub(super) invitation: Option<Invitation>,
     pub(super) clock: Arc<dyn Clock>,
     /// True if the options name no server, so the pool takes those of the identity.
     pub(super) sets_servers: bool,
@@ -77,7 +79,9 @@ impl Renewer {
 
     async fn renew(&self) -> Result<(), Error> {
         let servers = &self.host.servers;
-        let enrolled = spine_identity::renew(&self.directory, &servers.grpc_addresses()).await?;
+        let mut addresses = servers.grpc_addresses();
+        addresses.extend(self.invitation.iter().flat_map(|invitation| invitation.servers.clone()));
+        let enrolled = renew_or_enroll(&self.directory, &addresses, self.invitation.as_ref()).await?;
         servers.dialer.tls.load().map_err(|error| Error::Malformed(error.to_string()))?;
         let addresses = joining::addresses(&enrolled);
         if self.sets_servers && !addresses.is_empty() {

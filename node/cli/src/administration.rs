@@ -1,5 +1,6 @@
 //! Commands that administer access control, prepared queries, intentions and maintenance.
 
+mod app;
 mod definitions;
 pub(crate) mod files;
 mod habits;
@@ -24,6 +25,8 @@ const UUID_CHARS: usize = 36;
 #[derive(Debug, Subcommand)]
 #[expect(private_interfaces, reason = "only clap and this module look into the variants")]
 pub enum Administration {
+    /// Give an application a token, or a user for etcd's API
+    App(Box<app::App>),
     /// Manage policies: named sets of access rules
     Policy(Box<Objects<definitions::Policy>>),
     /// Manage roles: named sets of policies
@@ -50,6 +53,7 @@ pub enum Administration {
 impl Administration {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         match self {
+            Self::App(app) => app.run(streams).await,
             Self::Policy(policy) => policy.run(streams).await,
             Self::Role(role) => role.run(streams).await,
             Self::Token(token) => token.run(streams).await,

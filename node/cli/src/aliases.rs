@@ -37,6 +37,7 @@ const COMMANDS: &[(&[&str], &[&str])] = &[
 const HINTS: &[(&str, &str)] = &[
     ("agent", "`spine agent` runs the agent of a host; start a server with `spine serve`"),
     ("server", "start a server with `spine serve`, or one for development with `spine dev`"),
+    ("backup", "`spine snapshot save` writes a backup, and a server does so regularly with --backup-to"),
     ("txn", "transactions are in the APIs: `PUT /v1/txn`, or `KV.Txn` over gRPC"),
     (
         "acl",

@@ -12,11 +12,11 @@
 //! Invariants:
 //! - Nothing is written before all items are checked.
 //! - A set owns an item only while the item has the create index in the set's record. Only such items are
-//!   pruned.
+//!   pruned, and none that another set owns too, or that a token, a role or an invitation has.
 
 pub(super) mod cluster;
 pub(super) mod config_order;
-mod diff;
+pub(super) mod diff;
 pub(super) mod document;
 mod external;
 mod fields;
@@ -182,6 +182,27 @@ struct ChangeRow<'a> {
     name: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     diff: Option<Vec<String>>,
+}
+
+/// Items that files define for this command, and their problems. `None` if they have no such item.
+pub(super) fn read_offline(
+    paths: &[PathBuf],
+    streams: &mut Streams<'_>,
+) -> Option<(Vec<String>, Vec<String>)> {
+    // The warnings about other files are for those who apply them.
+    let quiet =
+        &mut Streams { err: &mut io::sink(), out: &mut *streams.out, input: &mut io::empty(), ..*streams };
+    let files::Files { documents, mut problems, .. } =
+        files::read(paths, quiet).ok().filter(|it| !it.documents.is_empty())?;
+    let items = item::read_all(documents, &mut problems);
+    let unreadable = items.iter().filter(|item| match &item.content {
+        item::Content::Object(_, fields) => {
+            fields["Rules"].as_str().is_some_and(|it| spine_model::rules::decode_rules(it).is_none())
+        }
+        _ => false,
+    });
+    problems.extend(unreadable.map(|item| format!("{}: the rules of {} are invalid", item.place, item.id)));
+    Some((items.iter().map(|item| item.id.to_string()).collect(), problems))
 }
 
 /// Prints the problems that a check has found, and fails if there are any.

@@ -15,14 +15,21 @@ pub(super) async fn status(
     format: Format,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let keys = ClusterKeys::read(client).await?;
-    if keys.ca.generation == 0 {
+    let keys = client.identities().ca().await?;
+    if keys.generation == 0 {
         return Err(Failure::NotFound("this cluster has no CA of its own; `spine init` sets one up".into()));
     }
-    keys.warn_of_former_servers(streams)?;
-    let v1::GetClusterCaResponse { generation, fingerprint, waiting_for, ca_key_known_to, seal_key_known_to } =
-        keys.ca;
-    let report = CaReport { generation, fingerprint, waiting_for, ca_key_known_to, seal_key_known_to };
+    warn_of_former_servers(&keys, streams)?;
+    let step = crate::rotate::step(&keys);
+    let v1::GetClusterCaResponse {
+        generation,
+        fingerprint,
+        waiting_for,
+        ca_key_known_to,
+        seal_key_known_to,
+        ..
+    } = keys;
+    let report = CaReport { generation, fingerprint, waiting_for, ca_key_known_to, seal_key_known_to, step };
     print_report(streams, format, &report)
 }
 
@@ -31,11 +38,11 @@ pub(super) async fn rotate(
     format: Format,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let before = ClusterKeys::read(client).await;
+    let before = client.identities().ca().await;
     let generation = client.identities().rotate_ca().await?;
     // The new CA is only as secret as the key that seals it, and as the invitations that fetch it.
-    for step in before.iter().flat_map(ClusterKeys::steps_before_rotation) {
-        writeln!(streams.err, "warning: {step}; then rotate the CA again")?;
+    if let Ok(before) = before {
+        warn_of_former_servers(&before, streams)?;
     }
     if format != Format::Table {
         return Ok(print::data(streams, format, &serde_json::json!({ "generation": generation }))?);
@@ -43,54 +50,29 @@ pub(super) async fn rotate(
     writeln!(streams.out, "the cluster has a new CA, number {generation}")?;
     Ok(writeln!(
         streams.err,
-        "note: the old one is trusted until every server has a new certificate; `spine tls status` shows that. \
-         Operators then run `spine context refresh`, so that their machines stop trusting it"
+        "note: the old one is trusted until every server has a new certificate; `spine tls status` shows that"
     )?)
 }
 
-/// Keys of a cluster, and the ways to them.
-pub(super) struct ClusterKeys {
-    pub(super) ca: v1::GetClusterCaResponse,
-    /// Ids of the invitations that founding secrets open.
-    founding: Vec<String>,
+/// Says which former servers have known keys that are still in use.
+pub(super) fn warn_of_former_servers(
+    keys: &v1::GetClusterCaResponse,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let servers = former_servers(keys);
+    if !servers.is_empty() {
+        writeln!(
+            streams.err,
+            "warning: the cluster's keys are known to {servers}; replace them: spine rotate"
+        )?;
+    }
+    Ok(())
 }
 
-impl ClusterKeys {
-    pub(super) async fn read(client: &Client) -> Result<Self, Failure> {
-        let ca = client.identities().ca().await?;
-        let mut founding = Vec::new();
-        if ca.generation > 0 {
-            // Whoever may not list the invitations can't revoke one either.
-            let invitations = client.identities().invitations().await.unwrap_or_default();
-            founding.extend(invitations.into_iter().filter(|it| it.founding && !it.revoked).map(|it| it.id));
-        }
-        Ok(Self { ca, founding })
-    }
-
-    /// Says which former servers have known keys that are still in use, and the steps that shut them out, in order.
-    pub(super) fn warn_of_former_servers(&self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let last = known_key(&self.ca.ca_key_known_to, "the key of the cluster's CA", "spine tls rotate");
-        for step in self.steps_before_rotation().into_iter().chain(last) {
-            writeln!(streams.err, "warning: {step}")?;
-        }
-        Ok(())
-    }
-
-    /// Ways in which a former server could get a new CA, each with the command that closes it.
-    fn steps_before_rotation(&self) -> Vec<String> {
-        let Self { ca, founding } = self;
-        if ca.ca_key_known_to.is_empty() && ca.seal_key_known_to.is_empty() {
-            return Vec::new();
-        }
-        let founding = founding.iter().map(|id| {
-            format!("a former server that had the founding secret can fetch new keys; end that: spine invite revoke {id}")
-        });
-        founding.chain(known_key(&ca.seal_key_known_to, "the sealing key", "spine seal rotate")).collect()
-    }
-}
-
-fn known_key(servers: &[String], key: &str, command: &str) -> Option<String> {
-    (!servers.is_empty()).then(|| format!("{key} is known to {}; replace it: {command}", servers.join(", ")))
+/// Former servers that have known a key in use.
+pub(crate) fn former_servers(keys: &v1::GetClusterCaResponse) -> String {
+    let all = keys.ca_key_known_to.iter().chain(&keys.seal_key_known_to).map(String::as_str);
+    Vec::from_iter(all.collect::<std::collections::BTreeSet<_>>()).join(", ")
 }
 
 #[derive(Serialize)]
@@ -100,12 +82,15 @@ struct CaReport {
     waiting_for: Vec<String>,
     ca_key_known_to: Vec<String>,
     seal_key_known_to: Vec<String>,
+    /// Step of a rotation of both keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    step: Option<String>,
 }
 
 impl Report for CaReport {
     fn facts(&self) -> Vec<Fact> {
         let rotation = match &self.waiting_for[..] {
-            [] => "none is under way".to_owned(),
+            [] => self.step.clone().unwrap_or_else(|| "none is under way".to_owned()),
             servers => format!("waits for {}", servers.join(", ")),
         };
         vec![

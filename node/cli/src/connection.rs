@@ -9,9 +9,10 @@ use std::{path::PathBuf, time::Duration};
 use spine_client::{Builder, Client, Context, Error, TlsFiles, read_token_file};
 
 use crate::{
-    Streams,
-    exit::Failure,
+    Streams, context,
+    exit::{Failure, tls_error},
     known_servers::{self, KnownServers},
+    login::ContextLogin,
 };
 
 /// Default address of the native API on this machine.
@@ -42,9 +43,17 @@ impl Connection {
         Self { token: Some(token.to_owned()), token_file: Ok(None), ..self }
     }
 
-    /// The same connection for a call that needs no credential. An empty variable for one is no error then.
-    pub(crate) fn or_anonymous(self) -> Self {
-        Self { token_file: self.token_file.or(Ok(None)), ..self }
+    /// The same connection without a credential.
+    pub(crate) fn anonymous(self) -> Self {
+        Self { token: None, token_file: Ok(None), ..self }
+    }
+
+    /// Login of the context, if the credential comes from there.
+    pub(crate) fn context_login(&self) -> Option<ContextLogin> {
+        let context = self.context().ok()??;
+        let is_its_token =
+            self.token.is_none() && self.token_file.as_ref().is_ok_and(|file| *file == context.token_file());
+        ContextLogin::of(context).filter(|_| is_its_token)
     }
 
     /// The same connection without `--stale`.
@@ -90,10 +99,17 @@ impl Connection {
                 client = self.client_for(&others)?;
             }
         }
-        if client.servers().len() > 1 {
+        let is_old = context::is_old(self);
+        if client.servers().len() > 1 || is_old.is_some() {
             // A write that a hung server has accepted can't be repeated at another, but this read can. The
             // client stays with the server that answers it. If none does, the command's own call says why.
-            let _ = client.within(SEARCH_TIMEOUT.min(self.timeout)).members.server_status().await;
+            let status = client.within(SEARCH_TIMEOUT.min(self.timeout)).members.server_status().await;
+            // An unknown CA may be that of a restore.
+            let needs_renewal =
+                status.map_or_else(|error| tls_error(&error).is_some(), |_| is_old == Some(true));
+            if needs_renewal && let Some(addresses) = context::renew(self, streams).await? {
+                client = self.client_for(&addresses)?;
+            }
         }
         Ok(if self.stale { client.stale() } else { client })
     }
@@ -107,6 +123,7 @@ impl Connection {
                 "note: --context {name} overrides SPINE_ADDR, and the variables for its credential and TLS"
             )?;
         }
+        self.context_login().as_ref().map_or(Ok(()), ContextLogin::check)?;
         let Some(found) = ports::find_native(self).await else {
             return Ok(self.addr.clone());
         };
@@ -151,7 +168,7 @@ impl Connection {
         builder.tls_files(&self.tls)
     }
 
-    fn context(&self) -> Result<Option<&Context>, Error> {
+    pub(crate) fn context(&self) -> Result<Option<&Context>, Error> {
         self.context.as_ref().map(Option::as_deref).map_err(Clone::clone)
     }
 }

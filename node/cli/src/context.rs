@@ -3,7 +3,7 @@
 mod add;
 mod variables;
 
-use std::{env, fs};
+use std::{env, fs, time::Duration};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -11,12 +11,16 @@ use spine_client::Context;
 use spine_identity::{Enrolled, IdentityDirectory};
 
 use crate::{
-    Format, Printing, Streams,
+    Connection, Format, Printing, Streams,
     exit::Failure,
     facts::Fact,
     print::{self, Row},
 };
 
+/// Age after which a command renews an operator's context.
+const RENEW_AFTER: Duration = Duration::from_hours(24);
+/// Longest time that a command spends on that.
+const RENEW_WITHIN: Duration = Duration::from_secs(10);
 /// Variables that take precedence over the current context.
 const OVERRIDING: [&str; 4] = ["SPINE_CONTEXT", "SPINE_ADDR", "SPINE_TOKEN", "SPINE_TOKEN_FILE"];
 
@@ -188,6 +192,38 @@ async fn refresh(context: &Context, also: &[String], streams: &mut Streams<'_>) 
     let enrolled = spine_identity::renew(&directory, also).await?;
     add::write_settings(&directory, &enrolled)?;
     Ok(writeln!(streams.out, "the context {name} has the servers {}", enrolled.grpc_addresses.join(", "))?)
+}
+
+/// Fetches the present CAs and addresses, if a connection uses an operator's context. Returns the addresses. A failure
+/// is only noted, because the command may work without them.
+pub(crate) async fn renew(
+    connection: &Connection,
+    streams: &mut Streams<'_>,
+) -> Result<Option<String>, Failure> {
+    let Some(directory) = operator_of(connection) else { return Ok(None) };
+    let renewed = match tokio::time::timeout(RENEW_WITHIN, spine_identity::renew(&directory, &[])).await {
+        Ok(Ok(enrolled)) => enrolled,
+        // A context may be on a read-only volume, and the command's own call names a cluster that is away.
+        Ok(Err(spine_identity::Error::File { .. } | spine_identity::Error::Unreachable(_))) | Err(_) => {
+            return Ok(None);
+        }
+        Ok(Err(error)) => {
+            writeln!(streams.err, "note: the context can't be refreshed: {error}")?;
+            return Ok(None);
+        }
+    };
+    add::write_settings(&directory, &renewed)?;
+    Ok(Some(renewed.grpc_addresses.join(",")))
+}
+
+/// Whether an operator's context should be renewed. `None` if the connection uses none.
+pub(crate) fn is_old(connection: &Connection) -> Option<bool> {
+    Some(operator_of(connection)?.age().is_some_and(|age| age > RENEW_AFTER))
+}
+
+fn operator_of(connection: &Connection) -> Option<IdentityDirectory> {
+    let context = connection.context().ok()?.filter(|_| connection.has_addresses_of_context())?;
+    Some(enrolled(context).ok()??.0)
 }
 
 /// Identity of a context that was added by an invitation.

@@ -143,7 +143,7 @@ fn remedy_of_refusal(refusal: &Refusal) -> Option<&str> {
 }
 
 /// Error of TLS that has caused an error.
-fn tls_error(error: &Error) -> Option<&rustls::Error> {
+pub(crate) fn tls_error(error: &Error) -> Option<&rustls::Error> {
     let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
     causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())
 }

@@ -2,6 +2,7 @@
 
 mod init;
 mod replace_root;
+mod switch;
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -30,8 +31,8 @@ pub struct Governance {
 enum GovernanceCommand {
     /// Set the mode of the whole cluster
     ///
-    /// Before you lower the mode, restart the servers with the lower --governance: a server whose setting is
-    /// stricter than the cluster's mode takes no writes.
+    /// The command says first what would stop. It refuses a mode below the --governance of a server, which would take no
+    /// writes in it.
     Mode {
         /// Requests that need rights
         mode: Mode,
@@ -39,7 +40,10 @@ enum GovernanceCommand {
         /// of the present mode, so use it only to leave the mode open
         #[arg(long)]
         dry_run: bool,
-        /// Don't ask for confirmation before access control is turned off
+        /// With the mode all: let DNS and clients without a credential go on finding services
+        #[arg(long)]
+        keep_discovery: bool,
+        /// Don't ask before something stops, or access control is turned off
         #[arg(long)]
         yes: bool,
     },
@@ -68,7 +72,7 @@ enum Mode {
     All,
 }
 
-pub(super) use self::init::failed;
+pub(super) use self::{init::failed, switch::takes_writes};
 
 /// Settings of the cluster.
 #[derive(Serialize)]
@@ -108,18 +112,17 @@ impl Governance {
             Some(GovernanceCommand::ReplaceRoot(replace)) => return replace.run(streams),
             command => command,
         };
-        let governance = self.connection.client(streams).await?.governance;
+        let client = self.connection.client(streams).await?;
+        let governance = &client.governance;
         match command {
-            Some(GovernanceCommand::Mode { mode, dry_run, yes }) => {
-                if dry_run || matches!(mode, Mode::Open) {
-                    confirm_no_protection(&governance.status().await?, yes, streams)?;
-                }
+            Some(GovernanceCommand::Mode { mode, dry_run, keep_discovery, yes }) => {
                 let mode = match mode {
                     Mode::Open => v1::GovernanceMode::Open,
                     Mode::Writes => v1::GovernanceMode::Writes,
                     Mode::All => v1::GovernanceMode::All,
                 };
-                governance.set_mode(mode, dry_run).await?;
+                let change = ModeChange { mode, dry_run, keep_discovery };
+                change.make(&self.connection, &client, yes, streams).await?;
             }
             Some(GovernanceCommand::RefuseGrantsBefore { time }) => {
                 governance.refuse_grants_before(time.0).await?;
@@ -142,6 +145,51 @@ impl Governance {
     }
 }
 
+/// Change of the mode.
+struct ModeChange {
+    mode: v1::GovernanceMode,
+    dry_run: bool,
+    keep_discovery: bool,
+}
+
+impl ModeChange {
+    async fn make(
+        self,
+        connection: &Connection,
+        client: &spine_client::Client,
+        yes: bool,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        use v1::GovernanceMode::{All, Open, Writes};
+        let Self { mode, dry_run, keep_discovery } = self;
+        if keep_discovery && mode != All {
+            return Err(Failure::Usage(
+                "only the mode all hides services: leave out --keep-discovery".into(),
+            ));
+        }
+        let present = client.governance.status().await?;
+        let enforced = if present.dry_run { Open } else { present.mode() };
+        if dry_run || mode == Open {
+            confirm_no_protection(&present, yes, streams)?;
+        }
+        if !dry_run && mode != All && mode != enforced {
+            switch::check_servers(connection, client, mode).await?;
+        }
+        let mut effects = switch::what_stops(client, enforced, mode).await;
+        effects.retain(|effect| !(keep_discovery && effect.contains("--keep-discovery")));
+        // A dry run stops nothing yet.
+        streams.announce(&effects, yes || dry_run)?;
+        if keep_discovery {
+            // The mode open takes no policies.
+            if present.mode() == Open {
+                client.governance.set_mode(Writes, true).await?;
+            }
+            switch::keep_discovery(client).await?;
+        }
+        Ok(client.governance.set_mode(mode, dry_run).await?)
+    }
+}
+
 /// Warns if the cluster enforces a mode, and asks on a terminal. Scripts that lower the mode keep working.
 fn confirm_no_protection(
     present: &v1::GovernanceStatusResponse,
@@ -153,8 +201,7 @@ fn confirm_no_protection(
     }
     writeln!(
         streams.err,
-        "warning: this turns access control off: every client may then write, read secrets and create tokens\n\
-         warning: a server with --governance writes or all, as after `spine init`, then takes no writes"
+        "warning: this turns access control off: every client may then write, read secrets and create tokens"
     )?;
     if !yes && streams.terminal && !streams.confirm("Go on?")? {
         return Err(Failure::Other("the mode wasn't changed".into()));

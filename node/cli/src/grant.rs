@@ -19,7 +19,7 @@ use spine_replica::world::clock::{Clock, OsClock};
 pub(super) use self::restrictions::{Rights, lifetime, time};
 use self::{
     inspection::GrantReport,
-    online::{Explain, Revoke},
+    online::{Explain, List, Revoke},
     restrictions::{Conditions, resources_help},
 };
 use super::{Printing, Streams, administration::SecretFile, exit::Failure, facts::print_report, governance};
@@ -43,7 +43,9 @@ enum Command {
     Inspect(Inspect),
     /// Ask the cluster whether a credential allows an access, and why
     Explain(Explain),
-    /// Revoke a grant, with all grants that were narrowed from it
+    /// List the grants that clients have presented to the servers since these started
+    List(List),
+    /// Revoke a grant or its ID, with all grants that were narrowed from it
     Revoke(Revoke),
 }
 
@@ -117,6 +119,7 @@ impl Grant {
             Command::Narrow(narrow) => narrow.run(streams),
             Command::Inspect(inspect) => inspect.run(streams),
             Command::Explain(explain) => explain.run(streams).await,
+            Command::List(list) => list.run(streams).await,
             Command::Revoke(revoke) => revoke.run(streams).await,
         }
     }

@@ -24,7 +24,7 @@ const FIRST_STEPS: [&str; 4] = [
 
 /// Commands by task. The help lists those that are missing here under "Other".
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
-    ("Run a server or an agent", &["dev", "init", "join", "serve", "agent"]),
+    ("Run a server or an agent", &["dev", "init", "join", "serve", "move", "agent"]),
     ("Find out what is wrong", &["overview", "doctor", "audit", "health", "debug"]),
     ("Services", &["service", "nodes", "maint", "query"]),
     ("Keys, locks and secrets", &["kv", "watch", "lock", "lease", "secret"]),
@@ -33,10 +33,20 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Your credential", &["context", "login", "logout", "whoami", "can"]),
     (
         "Access control",
-        &["policy", "role", "token", "auth-method", "binding-rule", "grant", "authority", "governance"],
+        &[
+            "app",
+            "policy",
+            "role",
+            "token",
+            "auth-method",
+            "binding-rule",
+            "grant",
+            "authority",
+            "governance",
+        ],
     ),
-    ("Cluster", &["members", "invite", "identity", "leave", "upgrade", "tls", "seal"]),
-    ("Backup and migration", &["snapshot", "recover", "mirror"]),
+    ("Cluster", &["members", "invite", "identity", "leave", "upgrade", "rotate", "tls", "seal"]),
+    ("Backup and migration", &["snapshot", "restore", "recover", "mirror"]),
     ("This program", &["completion", "version"]),
 ];
 

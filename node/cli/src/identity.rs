@@ -1,11 +1,14 @@
 //! `spine identity`: lists and revokes the servers, hosts and operators that have joined.
 
+pub(crate) mod departure;
+
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
-use spine_client::proto as v1;
+use spine_client::{Client, Error, proto as v1};
 use spine_core::WallTime;
 use spine_identity::Role;
 
+use self::departure::{Departure, KeptGrants};
 use crate::{
     Connection, Printing, Streams,
     exit::Failure,
@@ -27,13 +30,24 @@ pub struct Identity {
 enum IdentityCommand {
     /// List the servers, hosts and operators
     List,
-    /// End the identity of a host or an operator, with its credential and the grants that it has signed
-    Revoke {
-        /// Role
-        role: RevokedRole,
-        /// Name of the host's node, or of the operator
-        name: String,
-    },
+    /// End the identity of a host or an operator. An operator's grants and open invitations end with it
+    Revoke(Revoke),
+}
+
+#[derive(Args, Debug)]
+struct Revoke {
+    /// Role
+    role: RevokedRole,
+    /// Name of the host's node, or of the operator
+    name: String,
+    #[command(flatten)]
+    kept: KeptGrants,
+    /// Delete the tokens that the operator has made, too
+    #[arg(long)]
+    end_tokens: bool,
+    /// Don't ask before credentials in use end
+    #[arg(long)]
+    yes: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -46,26 +60,65 @@ enum RevokedRole {
 
 impl Identity {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let identities = self.connection.client(streams).await?.identities();
+        let client = self.connection.client(streams).await?;
         match self.command {
             IdentityCommand::List => {
-                let rows: Vec<_> = identities.list().await?.into_iter().map(IdentityRow::of).collect();
+                let rows: Vec<_> =
+                    client.identities().list().await?.into_iter().map(IdentityRow::of).collect();
                 Ok(print::rows(streams, self.printing.output, &rows)?)
             }
-            IdentityCommand::Revoke { role, name } => {
-                let role = match role {
-                    RevokedRole::Host => Role::Host,
-                    RevokedRole::Operator => Role::Operator,
-                    RevokedRole::Server => {
-                        let remedy =
-                            format!("the identity of a server ends with `spine members remove {name}`");
-                        return Err(Failure::Usage(remedy));
-                    }
-                };
-                identities.revoke(role.into(), &name).await.map_err(Failure::or_not_found)?;
-                Ok(writeln!(streams.out, "revoked the {} {name}", role.as_str())?)
-            }
+            IdentityCommand::Revoke(revoke) => revoke.run(&self.connection, &client, streams).await,
         }
+    }
+}
+
+impl Revoke {
+    async fn run(
+        self,
+        connection: &Connection,
+        client: &Client,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        let (name, has_options) = (&self.name, self.end_tokens || !self.kept.is_empty());
+        let role = match self.role {
+            RevokedRole::Server => {
+                return Err(Failure::Usage(format!(
+                    "the identity of a server ends with `spine members remove {name}`"
+                )));
+            }
+            RevokedRole::Host if has_options => {
+                return Err(Failure::Usage(
+                    "only an operator has grants and tokens to keep or to end".into(),
+                ));
+            }
+            RevokedRole::Host => Role::Host,
+            RevokedRole::Operator => match Departure::read(connection, client, name).await {
+                Ok(departure) => return self.revoke_operator(&departure, client, streams).await,
+                // Servers before release 0.6.0 know nothing more about an operator.
+                Err(Error::Refused(refusal)) if !has_options && !refusal.not_found => Role::Operator,
+                Err(error) => return Err(Failure::or_not_found(error)),
+            },
+        };
+        client.identities().revoke(role.into(), name).await.map_err(Failure::or_not_found)?;
+        Ok(writeln!(streams.out, "revoked the {} {name}", role.as_str())?)
+    }
+
+    async fn revoke_operator(
+        &self,
+        departure: &Departure,
+        client: &Client,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        let kept = departure.kept(&self.kept)?;
+        let mut effects = departure.ending_grants(&kept);
+        effects.extend(departure.ending_tokens().filter(|_| self.end_tokens));
+        streams.announce(&effects, self.yes)?;
+        client.identities().revoke_operator(&self.name, kept).await.map_err(Failure::or_not_found)?;
+        writeln!(streams.out, "revoked the operator {}", self.name)?;
+        if self.end_tokens {
+            departure.end_tokens(client, streams).await?;
+        }
+        departure.report(self.end_tokens, streams)
     }
 }
 

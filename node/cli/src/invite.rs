@@ -13,6 +13,7 @@ use crate::{
     Connection, Format, Printing, Streams,
     exit::Failure,
     grant,
+    identity::departure::{Departure, KeptGrants},
     print::{self, Row},
 };
 
@@ -35,9 +36,15 @@ enum InviteCommand {
     /// Print an invitation for `spine join`
     Server(Terms),
     /// Print an invitation for `spine agent --join`
+    #[command(alias = "agent")]
     Host(Terms),
     /// Print an invitation for `spine context add`
-    Operator(Terms),
+    Operator {
+        #[command(flatten)]
+        terms: Terms,
+        #[command(flatten)]
+        kept: KeptGrants,
+    },
     /// List the invitations, with those that have ended recently
     List,
     /// Revoke an invitation. Servers, hosts and operators that have used it stay
@@ -75,9 +82,16 @@ impl Invite {
         let client = self.connection.client(streams).await?;
         let format = self.printing.output;
         match self.command {
-            InviteCommand::Server(terms) => terms.invite(Role::Server, &client, format, streams).await,
-            InviteCommand::Host(terms) => terms.invite(Role::Host, &client, format, streams).await,
-            InviteCommand::Operator(terms) => terms.invite(Role::Operator, &client, format, streams).await,
+            InviteCommand::Server(terms) => {
+                terms.invite(Role::Server, Vec::new(), &client, format, streams).await
+            }
+            InviteCommand::Host(terms) => {
+                terms.invite(Role::Host, Vec::new(), &client, format, streams).await
+            }
+            InviteCommand::Operator { terms, kept } => {
+                let kept = terms.kept_grants(&kept, &self.connection, &client, streams).await?;
+                terms.invite(Role::Operator, kept, &client, format, streams).await
+            }
             InviteCommand::List => {
                 let invitations = client.identities().invitations().await?;
                 let rows: Vec<_> = invitations.into_iter().map(InvitationRow::of).collect();
@@ -97,9 +111,35 @@ impl Invite {
 }
 
 impl Terms {
+    /// Grants that outlive the operator whom the newcomer replaces. Warns of the others.
+    async fn kept_grants(
+        &self,
+        options: &KeptGrants,
+        connection: &Connection,
+        client: &Client,
+        streams: &mut Streams<'_>,
+    ) -> Result<Vec<bytes::Bytes>, Failure> {
+        let Some(name) = self.name.as_ref().filter(|_| self.replace) else {
+            let problem = || Failure::Usage("grants are kept only with --replace".into());
+            return options.is_empty().then(Vec::new).ok_or_else(problem);
+        };
+        let departure = match Departure::read(connection, client, name).await {
+            Ok(departure) => departure,
+            // There is nobody to replace, or the servers can't tell.
+            Err(_) if options.is_empty() => return Ok(Vec::new()),
+            Err(error) => return Err(Failure::or_not_found(error)),
+        };
+        let kept = departure.kept(options)?;
+        for line in departure.ending_grants(&kept) {
+            writeln!(streams.err, "warning: once the invitation is used, {line}")?;
+        }
+        Ok(kept)
+    }
+
     async fn invite(
         self,
         role: Role,
+        kept_grants: Vec<bytes::Bytes>,
         client: &Client,
         format: Format,
         streams: &mut Streams<'_>,
@@ -116,6 +156,7 @@ impl Terms {
             ttl_ms: self.ttl,
             uses: self.uses,
             replace: self.replace,
+            kept_grants,
         };
         let v1::InviteResponse { text, invitation } = client.identities().invite(request).await?;
         let mut row = InvitationRow::of(invitation.unwrap_or_default());
@@ -141,6 +182,11 @@ impl Terms {
         }
         Ok(writeln!(streams.err, "Keep it secret. On the newcomer's machine, run:\n  {command}")?)
     }
+}
+
+/// True if a newcomer could still use an invitation that somebody has made.
+pub(crate) fn is_open(invitation: &v1::Invitation) -> bool {
+    InvitationRow::of(invitation.clone()).state == "open"
 }
 
 /// Parses a time to live into milliseconds. 0 is the API's word for never.
@@ -175,6 +221,7 @@ struct InvitationRow {
     uses_max: Option<u32>,
     expires: Option<String>,
     replace: bool,
+    creator: String,
 }
 
 impl InvitationRow {
@@ -203,6 +250,7 @@ impl InvitationRow {
             uses_max,
             expires: expires.map(|time| WallTime(time).to_string()),
             replace: invitation.replace,
+            creator: invitation.creator,
         }
     }
 
@@ -234,8 +282,9 @@ impl InvitationRow {
 }
 
 impl Row for InvitationRow {
-    const HEADER: &'static [&'static str] = &["ID", "ROLE", "STATE", "NAMES", "USES", "EXPIRES", "POLICIES"];
-    const OPTIONAL: &'static [&'static str] = &["USES", "POLICIES"];
+    const HEADER: &'static [&'static str] =
+        &["ID", "ROLE", "STATE", "NAMES", "USES", "EXPIRES", "POLICIES", "CREATOR"];
+    const OPTIONAL: &'static [&'static str] = &["USES", "POLICIES", "CREATOR"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -246,6 +295,7 @@ impl Row for InvitationRow {
             self.uses_max.map_or_else(|| self.uses.to_string(), |max| format!("{} of {max}", self.uses)),
             self.expires.clone().unwrap_or_else(|| "never".to_owned()),
             self.policies.join(","),
+            self.creator.clone(),
         ]
     }
 }

@@ -12,8 +12,14 @@ use spine_client::{
     Client, Error,
     proto::{self as v1, ObjectKind},
 };
-use spine_core::ConfigKind;
-use spine_model::objects::Stored;
+use spine_core::{
+    ConfigKind,
+    access::{Access, NamePattern, Resource, Rule},
+};
+use spine_model::{
+    objects::{Policy, Stored},
+    rules::decode_rules,
+};
 
 /// Identity of an item.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,6 +160,32 @@ pub(crate) fn warnings(response: &v1::PutObjectResponse) -> impl Iterator<Item =
         };
         format!("the field {path} has no effect{reason}")
     })
+}
+
+/// Names the rules of a written policy that do less than they seem to.
+pub(crate) async fn policy_warnings(client: &Client, response: &v1::PutObjectResponse) -> Vec<String> {
+    let policy = response.object.as_ref().filter(|_| response.changed).and_then(stored::<Policy>);
+    let rules = policy.and_then(|it| decode_rules(&it.object.rules?)).unwrap_or_default();
+    let mut warnings = Vec::new();
+    for rule in &rules {
+        let (NamePattern::Exact(name) | NamePattern::Prefix(name)) = &rule.names else { continue };
+        if let Some(start) = name.strip_suffix(b"*").map(String::from_utf8_lossy) {
+            let resource = rule.resource.as_str();
+            warnings.push(format!(
+                "in a policy, the * of \"{start}*\" is only that character; write {resource}_prefix {start:?}"
+            ));
+        }
+    }
+    let hides = |rule: &Rule| {
+        rule.access == Access::Deny
+            && matches!(rule.resource, Resource::Key | Resource::Service | Resource::Node)
+    };
+    if rules.iter().any(hides)
+        && client.governance.status().await.is_ok_and(|it| it.mode() == v1::GovernanceMode::Writes)
+    {
+        warnings.push("in the mode writes a deny stops only writes, and everybody reads; see `spine governance mode all`".to_owned());
+    }
+    warnings
 }
 
 /// Reads an object of a response. Its JSON form is the one that the servers of every release send.

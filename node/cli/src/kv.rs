@@ -1,7 +1,9 @@
 //! `spine kv`: reads and writes keys.
 
+mod history;
 mod import;
 mod listing;
+mod restore;
 mod transfer;
 
 use std::path::{Path, PathBuf};
@@ -94,12 +96,22 @@ enum KvCommand {
         /// Print only the keys
         #[arg(long)]
         keys_only: bool,
+        /// List them as they were at this revision
+        #[arg(long)]
+        revision: Option<u64>,
     },
+    /// Show who changed the keys with a prefix, and when
+    History(history::History),
+    /// Make the keys with a prefix as they were at an earlier moment, or in a backup
+    Restore(restore::Restore),
     /// Print keys with their values as JSON, in Consul's format
     Export {
         /// Only keys with this prefix
         #[arg(default_value = "")]
         prefix: String,
+        /// Print them as they were at this revision
+        #[arg(long)]
+        revision: Option<u64>,
     },
     /// Store keys that `spine kv export` or `consul kv export` has printed
     Import {
@@ -151,7 +163,7 @@ impl Kv {
         let format = self.printing.output;
         match self.command {
             KvCommand::Get { key, prefix, keys_only, .. } if prefix || keys_only => {
-                list(&client, streams, format, key, keys_only).await
+                list(&client, streams, format, key, keys_only, None).await
             }
             KvCommand::Get { key, revision, .. } => get(&client, streams, format, &key, revision).await,
             KvCommand::Put { key, value, file, flags, condition } => {
@@ -183,8 +195,14 @@ impl Kv {
                 delete(&client, streams, format, key, guard).await
             }
             KvCommand::Compact { revision } => compact(&client, streams, format, revision).await,
-            KvCommand::List { prefix, keys_only } => list(&client, streams, format, prefix, keys_only).await,
-            KvCommand::Export { prefix } => transfer::export(&client, streams, prefix).await,
+            KvCommand::List { prefix, keys_only, revision } => {
+                list(&client, streams, format, prefix, keys_only, revision).await
+            }
+            KvCommand::History(history) => history.run(&client, format, streams).await,
+            KvCommand::Restore(restore) => restore.run(&self.connection, format, streams).await,
+            KvCommand::Export { prefix, revision } => {
+                transfer::export(&client, streams, prefix, revision).await
+            }
             KvCommand::Import { file } => import::import(&client, streams, &file).await,
         }
     }
@@ -337,8 +355,9 @@ async fn list(
     format: Format,
     prefix: String,
     keys_only: bool,
+    revision: Option<u64>,
 ) -> Result<(), Failure> {
-    let listing = Listing::begin(client, streams, prefix, keys_only).await?;
+    let listing = Listing::begin(client, streams, prefix, keys_only, revision).await?;
     if keys_only {
         listing.print::<KeyName>(streams, format).await
     } else {

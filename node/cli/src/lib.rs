@@ -47,6 +47,7 @@ mod overview;
 mod print;
 mod progress;
 mod recover;
+mod rotate;
 mod rows;
 mod seal;
 mod secret;
@@ -55,11 +56,12 @@ mod snapshot;
 mod split;
 mod tls;
 mod upgrade;
+mod used_credentials;
 mod validate;
 mod watch;
 
 use std::{
-    io::{Read, Write},
+    io::{IsTerminal, Read, Write},
     path::Path,
     time::Duration,
 };
@@ -152,6 +154,8 @@ pub enum ClientCommand {
     Secret(secret::Secret),
     /// Show or replace the key that protects secrets
     Seal(seal::Seal),
+    /// Replace the cluster's CA and its sealing key
+    Rotate(rotate::Rotate),
     /// Exchange a JWT or a Kubernetes service account for a token
     Login(login::Login),
     /// Revoke the token of a login
@@ -236,6 +240,23 @@ pub struct Streams<'a> {
 }
 
 impl Streams<'_> {
+    /// Warns of the side effects of a command, and asks if there are any and a person is there to answer. A script
+    /// goes on.
+    fn announce(&mut self, effects: &[String], yes: bool) -> Result<(), Failure> {
+        for effect in effects {
+            writeln!(self.err, "warning: {effect}")?;
+        }
+        if !effects.is_empty() && !yes && self.has_person() && !self.confirm("Go on?")? {
+            return Err(Failure::Other("nothing was changed".into()));
+        }
+        Ok(())
+    }
+
+    /// True if a question would be seen, and could be answered.
+    fn has_person(&self) -> bool {
+        self.terminal && std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+    }
+
     /// Asks a question before a dangerous step. Only `y` and `yes` agree.
     fn confirm(&mut self, question: &str) -> Result<bool, Failure> {
         write!(self.err, "{question} [y/N] ")?;
@@ -268,7 +289,7 @@ pub fn run<'a>(
             input: streams.input,
             ..*streams
         };
-        let Err(failure) = dispatch(command, program, streams).await else {
+        let Err(failure) = Box::pin(dispatch(command, program, streams)).await else {
             return Exit::Ok;
         };
         if let Some(line) = failure.line() {
@@ -316,6 +337,7 @@ async fn dispatch(
         ClientCommand::Audit(audit) => audit.run(streams).await,
         ClientCommand::Secret(secret) => secret.run(streams).await,
         ClientCommand::Seal(seal) => seal.run(streams).await,
+        ClientCommand::Rotate(rotate) => rotate.run(streams).await,
         ClientCommand::Login(login) => login.run(streams).await,
         ClientCommand::Logout(logout) => logout.run(streams).await,
         ClientCommand::Connect(connect) => connect.run(streams).await,

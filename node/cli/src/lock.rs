@@ -127,6 +127,7 @@ impl Lock {
                 });
             }
         };
+        self.warn_of_sessions(&client, streams).await;
         let ended = self.run_command(&guard, &mut signals, &mut watchdog, streams).await;
         watchdog.dismiss();
         match (lease.revoke().await, &ended) {
@@ -139,6 +140,22 @@ impl Lock {
             }
         }
         ended
+    }
+
+    /// Says so if a session holds a lock of the same name in Consul's way. The two kinds don't exclude each other.
+    async fn warn_of_sessions(&self, client: &Client, streams: &mut Streams<'_>) {
+        let client = client.within(Duration::from_millis(500)).stale();
+        let keys = [self.name.clone(), format!("{}/.lock", self.name.trim_end_matches('/'))];
+        let rows = futures::future::join_all(keys.map(async |key| client.kv.get(key).await)).await;
+        for row in rows.into_iter().flatten().flatten().filter(|row| row.lock.is_some()) {
+            let key = String::from_utf8_lossy(&row.key);
+            // The lock is held, so a closed pipe must not end the command.
+            let _ = writeln!(
+                streams.err,
+                "warning: a session holds the key {key:?}, as `consul lock` does. That lock and this one don't exclude each \
+                 other; use one kind for all programs"
+            );
+        }
     }
 
     /// Time that the command needs to end.

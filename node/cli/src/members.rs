@@ -6,7 +6,7 @@ use spine_client::{Client, Error, proto as v1};
 
 use super::{
     Connection, Format, Printing, Streams,
-    cluster_ca::ClusterKeys,
+    cluster_ca::warn_of_former_servers,
     exit::Failure,
     print::{self, Row},
     rows::MemberRow,
@@ -137,24 +137,20 @@ async fn list(client: &Client, format: Format, streams: &mut Streams<'_>) -> Res
 
 /// State of the cluster's own CA, if it has one and the user may read it. It is read before a removal, which
 /// may end the only server that the client knows.
-async fn own_ca(client: &Client) -> Option<ClusterKeys> {
-    ClusterKeys::read(client).await.ok().filter(|keys| keys.ca.generation > 0)
+async fn own_ca(client: &Client) -> Option<v1::GetClusterCaResponse> {
+    client.identities().ca().await.ok().filter(|keys| keys.generation > 0)
 }
 
 /// Says that a removed server has known the keys, as those that were removed before it may have.
 fn warn_of_keys(
-    before: Option<ClusterKeys>,
+    before: Option<v1::GetClusterCaResponse>,
     removed: &str,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let Some(mut keys) = before else {
-        return Ok(());
-    };
-    for servers in [&mut keys.ca.ca_key_known_to, &mut keys.ca.seal_key_known_to] {
-        servers.retain(|name| name != removed);
-        servers.push(removed.to_owned());
-    }
-    keys.warn_of_former_servers(streams)
+    before.map_or(Ok(()), |mut keys| {
+        keys.ca_key_known_to.push(removed.to_owned());
+        warn_of_former_servers(&keys, streams)
+    })
 }
 
 /// Member of a cluster with HTTPS.

@@ -13,10 +13,6 @@ use super::{
 /// Warning after a rotation.
 const RECOVERY_FILE: &str =
     "the recovery file doesn't have this key, which a restore of later snapshots needs; keep a copy with it";
-/// Remedy after a rotation to the key that was in use already.
-const NEW_KEY_FIRST: &str =
-    "first give all servers a new one: see \"Replace the sealing key\" in docs/secrets.md";
-
 /// Show which servers have which sealing keys, or seal everything with the newest one.
 #[derive(Args, Debug)]
 pub struct Seal {
@@ -63,12 +59,23 @@ impl Seal {
                 }
                 // Only a cluster with a CA of its own has a recovery file.
                 let Some(ca) = client.identities().ca().await.ok().filter(|ca| ca.generation > 0) else {
+                    if done.resealed == 0 {
+                        writeln!(
+                            streams.err,
+                            "warning: nothing was replaced; first restart the servers with a new --seal-key"
+                        )?;
+                    }
                     return Ok(());
                 };
                 if !ca.seal_key_known_to.is_empty() {
                     let servers = ca.seal_key_known_to.join(", ");
-                    writeln!(streams.err, "warning: this key is known to {servers}; {NEW_KEY_FIRST}")?;
-                } else if done.resealed > 0 {
+                    writeln!(
+                        streams.err,
+                        "warning: this key is known to {servers}; replace it: spine rotate"
+                    )?;
+                } else if done.resealed == 0 {
+                    writeln!(streams.err, "note: the servers have no newer key; `spine rotate` makes one")?;
+                } else if ca.recovery_key.is_empty() {
                     writeln!(streams.err, "warning: {RECOVERY_FILE}")?;
                 }
                 Ok(())

@@ -1,6 +1,7 @@
 //! `spine service` and `spine nodes`: register, find and remove services.
 
 mod placement;
+mod replaced;
 mod update;
 
 use std::time::Duration;
@@ -259,6 +260,9 @@ fn warn_of_agent(
     Ok(())
 }
 
+/// Time for a look at the instance that a registration replaces.
+const LOOK_WITHIN: Duration = Duration::from_secs(2);
+
 async fn register(
     client: &Client,
     streams: &mut Streams<'_>,
@@ -275,23 +279,23 @@ async fn register(
         !arguments.node.is_empty() && [http, tcp, grpc].into_iter().flatten().any(|it| is_loopback(it));
     let request = v1::RegisterRequest::from(registration(arguments));
     let v1::Service { name, id, port, .. } = request.service.clone().unwrap_or_default();
-    let before = if is_named_for_service {
-        // Only needed for a note, so an error doesn't matter.
-        client.stale().catalog.instances(&name).await.unwrap_or_default()
-    } else {
-        Vec::new()
-    };
+    // Only needed for warnings, so an error doesn't matter.
+    let before = client.within(LOOK_WITHIN).stale().catalog.instances(&name).await.unwrap_or_default();
+    let replacement = request.clone();
     let (v1::RegisterResponse { index, node, changed, .. }, warning) =
         client.catalog.register_with_warning(request).await?;
     warn_of_agent(client, streams, &node, warning)?;
-    let mut before = before.into_iter().filter_map(|endpoint| endpoint.instance);
-    let replaced = before.find_map(|instance| {
-        let service = instance.service.filter(|service| service.id == id)?;
-        (instance.node == node && service.port != port).then_some(service.port)
-    });
-    if let Some(port) = replaced {
-        let line = format!("it replaces the instance on port {port}, which had the same ID; --id keeps both");
-        writeln!(streams.err, "note: {line}")?;
+    if let Some(replaced) = replaced::find(&before, &node, &id).filter(|_| changed) {
+        let old_port = replaced.instance.as_ref().and_then(|it| Some(it.service.as_ref()?.port));
+        if let Some(port) = old_port.filter(|old| is_named_for_service && *old != port) {
+            writeln!(
+                streams.err,
+                "note: it replaces the instance on port {port}, which had the same ID; --id keeps both"
+            )?;
+        }
+        for line in replaced::losses(replaced, &replacement) {
+            writeln!(streams.err, "warning: {line}")?;
+        }
     }
     note_if_deferred(streams, index)?;
     if index != 0 && has_nodes_address {

@@ -3,6 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 
 mod etcd;
+mod export;
 
 use std::{
     fs::File,
@@ -18,6 +19,7 @@ use spine_core::{State, WallTime, identity::IdentityRole};
 use spine_replica::{
     World,
     raft::{checkpoint::Step, recovery::NUMBERS_SKIPPED},
+    world::clock::{Clock, OsClock},
 };
 use spine_server::backup::{
     self, LoadedSnapshot, RestoreError, Restored, SnapshotReadError,
@@ -35,6 +37,8 @@ use super::{
 
 /// File name that stands for the standard output.
 const OUTPUT: &str = "-";
+/// Time for a former server to say that it still runs.
+const ASK_WITHIN: Duration = Duration::from_secs(2);
 /// Upper limit of `--skip-numbers`. Even after several restores, indexes and revisions must stay within the
 /// numbers that JSON parsers represent exactly.
 const NUMBERS_SKIPPED_MAX: u64 = NUMBERS_SKIPPED * 100_000;
@@ -67,6 +71,8 @@ enum SnapshotCommand {
     /// From a file of etcd, the new cluster gets the keys with their revisions, the leases, the users and the
     /// roles. If etcd had authentication enabled, its mode is all.
     Restore(Restore),
+    /// Print policies, roles, config entries and the like from a file, for `spine apply`
+    Export(export::Export),
     /// Verify a file of Spine or of etcd, and show its content
     Inspect {
         /// Path of the file
@@ -84,9 +90,10 @@ struct Restore {
     /// Number of indexes and revisions to skip. Add what was skipped since the file was saved, so that
     /// those numbers aren't reused either: one billion by each `spine recover`, at least that by each restore,
     /// and one billion plus the old registry's index or revision by the first `spine mirror`
-    #[arg(long, value_name = "N", default_value_t = NUMBERS_SKIPPED,
+    /// [default: one billion, and for a file of Spine 100,000 for each second of its age]
+    #[arg(long, value_name = "N",
           value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=NUMBERS_SKIPPED_MAX))]
-    skip_numbers: u64,
+    skip_numbers: Option<u64>,
     /// Refuse all grants that were issued before this time, such as 2026-12-24T08:00:00Z. Revocations
     /// that were made after the snapshot are missing in it, so revoked grants would be valid again
     #[arg(long, value_parser = grant::time, value_name = "TIME")]
@@ -128,7 +135,7 @@ impl Snapshot {
             }
             SnapshotCommand::Restore(options) => match open(&options.file, streams)? {
                 Opened::Spine(loaded) => {
-                    let report = restore(&options, *loaded, streams)?;
+                    let report = restore(&options, *loaded, streams).await?;
                     print_report(streams, self.printing.output, &report)
                 }
                 Opened::Etcd(file) => {
@@ -136,6 +143,7 @@ impl Snapshot {
                     print_report(streams, self.printing.output, &report)
                 }
             },
+            SnapshotCommand::Export(export) => export.run(streams),
             SnapshotCommand::Inspect { file: path } => match open(&path, streams)? {
                 Opened::Spine(loaded) => {
                     print_report(streams, self.printing.output, &InspectReport::of(&path, &loaded))
@@ -291,7 +299,7 @@ impl Report for RestoreReport {
 }
 
 /// Restores a file of Spine.
-fn restore(
+async fn restore(
     options: &Restore,
     mut loaded: LoadedSnapshot,
     streams: &mut Streams<'_>,
@@ -306,8 +314,26 @@ fn restore(
     if let Some(time) = refuse_grants_before {
         loaded.state = loaded.state.refusing_grants_before(*time);
     }
-    let resumed = loaded.state.resumed(options.skip_numbers);
+    // A copy for tests is as common as a restore, so a cluster that still runs is no reason to refuse.
+    let running = running_members(&loaded).await;
+    let by_age = || backup::numbers_to_skip(&loaded.state, OsClock.wall());
+    let resumed = loaded.state.resumed(options.skip_numbers.unwrap_or_else(by_age));
     let restored = write_directory(&resumed, loaded.totals.state_bytes, directory, streams)?;
+    if !running.is_empty() {
+        let remedy = "stop them before clients use the new one, or both clusters take writes";
+        writeln!(
+            streams.err,
+            "warning: servers of the snapshot's cluster still answer: {}; {remedy}",
+            running.join(", ")
+        )?;
+    }
+    if loaded.state.identities().recovery().is_some() {
+        let command = "spine restore BACKUP --recovery-file FILE --replace-data";
+        writeln!(
+            streams.err,
+            "warning: this keeps the former keys, and works only if they were never rotated; use: {command}"
+        )?;
+    }
     if loaded.state.has_credentials() {
         writeln!(streams.err, "warning: {}", missing_revocations(*refuse_grants_before))?;
     }
@@ -331,6 +357,23 @@ fn restore(
         revision: restored.revision.0,
         has_identities: loaded.state.identities().ca().is_some(),
     })
+}
+
+/// Members of a snapshot's cluster that still answer.
+async fn running_members(loaded: &LoadedSnapshot) -> Vec<String> {
+    if loaded.state.identities().ca().is_some() {
+        let answering = spine_server::setup::answering_members(&loaded.state, None).await;
+        return answering.into_iter().map(|(member, _)| member).collect();
+    }
+    let ask = async |member: &spine_core::Member| {
+        let client =
+            spine_client::Client::builder(&member.grpc_address).deadline(ASK_WITHIN).wait_for_server(false);
+        let status = client.build().ok()?.members.server_status().await.ok()?;
+        (status.cluster_id == loaded.head.cluster)
+            .then(|| format!("{} ({})", status.name, member.grpc_address))
+    };
+    let asked: Vec<_> = loaded.state.members().map(|member| ask(member)).collect();
+    futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// Creates the data directory of a new cluster. `bytes` is about the size of the state's chunks.
@@ -440,6 +483,16 @@ impl Report for InspectReport {
             Fact::new("sha256", &self.sha256),
         ]);
         facts
+    }
+}
+
+/// Reads a file of Spine.
+pub(crate) fn read_backup(path: &Path, streams: &Streams<'_>) -> Result<Box<LoadedSnapshot>, Failure> {
+    match open(path, streams)? {
+        Opened::Spine(loaded) => Ok(loaded),
+        Opened::Etcd(_) => {
+            Err(Failure::Usage(format!("{} is a file of etcd, and this needs one of Spine", path.display())))
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{Format, Printing, Streams, exit::Failure, print};
 /// Files to validate.
 #[derive(Args, Debug)]
 pub struct Validate {
-    /// Definition files (.json, .hcl) of one host, directories with them, or the file of a server (.toml)
+    /// Definition files (.json, .hcl) of one host, directories with them, the file of a server (.toml), or files for `spine apply`
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Read the files as an agent with this option does
@@ -26,6 +26,22 @@ impl Validate {
             return Err(Failure::NotFound(format!("{} doesn't exist", path.display())));
         }
         let validation = Validation::of(&self.paths, self.enable_local_script_checks);
+        if validation.defined.is_empty()
+            && self.printing.output == Format::Table
+            && let Some((items, problems)) = crate::apply::read_offline(&self.paths, streams)
+        {
+            for problem in &problems {
+                writeln!(streams.err, "error: {problem}")?;
+            }
+            if !problems.is_empty() {
+                return Err(Failure::Other("the files for `spine apply` are wrong".to_owned()));
+            }
+            items.iter().try_for_each(|item| writeln!(streams.out, "{item}"))?;
+            return Ok(writeln!(
+                streams.out,
+                "valid for `spine apply`, as far as that shows without a cluster"
+            )?);
+        }
         let printed = match self.printing.output {
             Format::Table => print_text(streams, &validation),
             format @ (Format::Json | Format::Yaml) => print::data(streams, format, &validation),

@@ -166,6 +166,13 @@ pub enum Feature {
     RestoreSteps,
     /// The agent of a host can time its TTL checks and heartbeats.
     HostsTimeTheirRows,
+    /// The cluster has a recovery key, and replaces its CA and its sealing key in one rotation.
+    KeysRotate,
+    /// Tokens and invitations record their creator. An operator's invitations end with the identity, and chosen
+    /// grants outlive it.
+    CreatorsRecorded,
+    /// Auth methods of the type `oidc`, by which people log in with a browser.
+    BrowserLogins,
 }
 
 impl Feature {
@@ -245,6 +252,9 @@ impl Feature {
             | Self::PartialWrites
             | Self::RestoreSteps
             | Self::HostsTimeTheirRows
+            | Self::KeysRotate
+            | Self::CreatorsRecorded
+            | Self::BrowserLogins
             | Self::NewInstancesGetAMinute
             | Self::ShortHeartbeatsCount
             | Self::QueuesHaveLockDelays

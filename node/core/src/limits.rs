@@ -347,6 +347,14 @@ pub const SERVER_IDENTITIES_MAX: usize = bound(256, 3);
 pub const FORMER_SERVERS_MAX: usize = bound(64, 2);
 /// Greatest size of the cluster's CA in its sealed form, in bytes.
 pub const CLUSTER_CA_BYTES_MAX: usize = bound(32 << 10, 64);
+/// Greatest number of wrapped sealing keys: for the members, and for the recovery key.
+pub const WRAPPED_KEYS_MAX: usize = bound(64, 2);
+/// Greatest size of a wrapped key or of a public key for wrapping, in bytes.
+pub const WRAPPED_KEY_BYTES_MAX: usize = bound(1 << 10, 16);
+/// Greatest number of grants that outlive an operator's identity.
+pub const KEPT_GRANTS_MAX: usize = bound(1_024, 2);
+/// Greatest number of an operator's earlier identities by which audit records are still found.
+pub const PREDECESSORS_MAX: usize = bound(16, 2);
 
 // The timeline isn't replicated, so the following bounds may change with any release.
 /// Greatest number of rows in the timeline. A further one replaces the oldest.

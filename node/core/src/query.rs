@@ -20,6 +20,7 @@ mod held_checks;
 mod host_timing;
 mod hosts;
 mod identities;
+mod key_revisions;
 mod keys;
 mod leases;
 mod maintenance;
@@ -63,6 +64,7 @@ pub use self::{
     host_timing::{TimedRow, TimedRows, TimingView},
     hosts::{AgentProof, HostAgent, HostProblems, HostRows, HostView, OldHostAgents, host_lease_output},
     identities::{ClusterCaStatus, ClusterCaView, ListIdentities, ListInvitations},
+    key_revisions::{KeyRevisions, RevisionPage, RevisionSummary},
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, KeysAndFolders, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease, TtlTexts, WithTtlTexts},
     mesh::{IntentionsFor, MatchingIntentions, MayCall, MeshCa, MeshEndpoints},

@@ -361,7 +361,7 @@ impl State {
             Command::MemberAddresses(addresses) => self.member_addresses(addresses),
             Command::Operation(_) => Ok(Outcome::OperationRecorded),
             Command::HoldRelease => Ok(self.release_hold(w)),
-            Command::Governance(update) => self.update_governance(w, update),
+            Command::Governance(update) => self.update_governance(w, author, update),
             Command::AuditKeep(retention) => Ok(self.set_audit_retention(*retention)),
             Command::Secret(update) => self.update_secrets(w, update),
             Command::PreparedQuery(update) => self.update_prepared_query(w, update),

@@ -22,9 +22,12 @@ use rcgen::{
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
+use spine_core::WallTime;
 use time::OffsetDateTime;
 
-use crate::{Error, Fingerprint, Role, checksum, random, sha256, x509};
+use crate::{
+    Error, Fingerprint, FoundingSecret, Role, checksum, random, recovery::RecoveryFile, sha256, x509,
+};
 
 /// A certificate is valid from this long before its creation, because the clocks of machines differ.
 const CLOCK_SKEW: Duration = Duration::from_mins(5);
@@ -47,6 +50,33 @@ pub struct ClusterAuthority {
     previous_root: Option<String>,
     /// This CA and the earlier ones, each certified by the next. The first CA has certified itself.
     chain: Vec<String>,
+    /// One of these CAs, certified by that of a later founding secret, and the root of that one. Like the next
+    /// field, it is left out if empty, because release 0.5.0 computes the checksum without them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    founding_chain: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restore: Option<Restore>,
+}
+
+/// Restore that has made a CA, or an earlier one of its chain.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Restore {
+    time_ms: u64,
+    /// In hexadecimal.
+    vouchers: Vec<String>,
+    /// Root of the backup's CA, if hosts may return by its certificates.
+    hosts_root: Option<String>,
+}
+
+/// Trust that a restored cluster asks for, and gives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreTerms {
+    /// The hosts and operators of the backup follow it.
+    KnownHosts,
+    /// So do the hosts that have joined since the backup.
+    LaterHostsToo,
+    /// Nobody follows it, because the original goes on.
+    BesideOriginal,
 }
 
 /// Stored form of a CA. Without the checksum, a server would spread a damaged generation or chain.
@@ -83,6 +113,8 @@ impl ClusterAuthority {
             chain: vec![root.clone()],
             root,
             previous_root: None,
+            founding_chain: Vec::new(),
+            restore: None,
         })
     }
 
@@ -92,16 +124,80 @@ impl ClusterAuthority {
     /// Its key or its certificates can't be made.
     pub fn next(&self) -> Result<Self, Error> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let mut certified = authority_params(&key);
-        certified.use_authority_key_identifier_extension = true;
-        let certified = certified.signed_by(&key, &self.issuer()?)?.pem();
+        let certified = self.certify_authority(&key)?;
         Ok(Self {
             generation: self.generation + 1,
             root: authority_params(&key).self_signed(&key)?.pem(),
             previous_root: Some(self.root.clone()),
             chain: [certified].into_iter().chain(self.chain.iter().cloned()).take(CHAIN_CAS_MAX).collect(),
             key: key.serialize_pem(),
+            founding_chain: self.founding_chain.clone(),
+            restore: self.restore.clone().map(|restore| Restore { hosts_root: None, ..restore }),
         })
+    }
+
+    /// Creates the CA of a cluster that is restored from a backup with this one. It trusts no earlier CA.
+    ///
+    /// # Errors
+    /// As for [`next`](Self::next).
+    #[doc(hidden)]
+    pub fn restored(&self, file: &RecoveryFile, now: WallTime, terms: RestoreTerms) -> Result<Self, Error> {
+        let mut next = Self { previous_root: None, ..self.next()? };
+        let time = now.max(WallTime(self.restored_at().0 + 1));
+        let mut vouchers = file.vouchers(next.fingerprint(), time);
+        if terms == RestoreTerms::BesideOriginal {
+            next.chain = vec![next.root.clone()];
+            vouchers.clear();
+        }
+        next.restore = Some(Restore {
+            time_ms: time.0,
+            vouchers: vouchers.iter().map(hex::encode).collect(),
+            hosts_root: (terms == RestoreTerms::LaterHostsToo).then(|| self.root.clone()),
+        });
+        Ok(next)
+    }
+
+    /// Lets the servers that have this founding secret recognize the CA, and those of an earlier secret no longer.
+    ///
+    /// # Errors
+    /// The certificate can't be made.
+    #[doc(hidden)]
+    pub fn with_founding(self, secret: Option<&FoundingSecret>) -> Result<Self, Error> {
+        let Some(first) = secret.map(FoundingSecret::authority).transpose()? else {
+            return Ok(Self { founding_chain: Vec::new(), ..self });
+        };
+        let certified = first.certify_authority(&KeyPair::from_pem(&self.key)?)?;
+        Ok(Self { founding_chain: vec![certified, first.root], ..self })
+    }
+
+    /// Time of the restore from which the cluster comes. 0 if there was none.
+    #[doc(hidden)]
+    pub fn restored_at(&self) -> WallTime {
+        WallTime(self.restore.as_ref().map_or(0, |restore| restore.time_ms))
+    }
+
+    /// Statements of the recovery file about that restore.
+    #[doc(hidden)]
+    pub fn vouchers(&self) -> Vec<Vec<u8>> {
+        let texts = self.restore.iter().flat_map(|restore| &restore.vouchers);
+        texts.filter_map(|text| hex::decode(text).ok()).collect()
+    }
+
+    /// Whether this CA or an earlier one of its cluster has a fingerprint. `None` if the chain is too short to tell.
+    #[doc(hidden)]
+    pub fn descends_from(&self, fingerprint: Fingerprint) -> Option<bool> {
+        let mut keys = self.chain.iter().chain(&self.founding_chain).filter_map(|ca| public_key_of(ca));
+        if keys.any(|key| sha256(&key) == fingerprint.0) {
+            return Some(true);
+        }
+        let oldest = CertificateDer::from_pem_slice(self.chain.last()?.as_bytes()).ok()?;
+        x509::is_signed_by(&oldest, &x509::public_key(&oldest)?).then_some(false)
+    }
+
+    fn certify_authority(&self, key: &KeyPair) -> Result<String, Error> {
+        let mut params = authority_params(key);
+        params.use_authority_key_identifier_extension = true;
+        Ok(params.signed_by(key, &self.issuer()?)?.pem())
     }
 
     /// Reads the form that [`expose`](Self::expose) returns.
@@ -185,16 +281,28 @@ impl ClusterAuthority {
     pub fn read_host(&self, certificate: &[u8], is_rotating: bool) -> Option<HostCertificate> {
         let certificate = CertificateDer::from(certificate);
         let mut keys = self.trusted(is_rotating).filter_map(public_key_of);
-        let is_genuine = keys.any(|key| x509::is_signed_by(&certificate, &key));
-        let attribute = |kind| x509::subject_attribute(&certificate, kind);
-        if !is_genuine || attribute(&ROLE)? != Role::Host.as_str() {
-            return None;
+        keys.any(|key| x509::is_signed_by(&certificate, &key)).then(|| host_of(&certificate))?
+    }
+
+    /// Reads the certificate of a host that has joined after the backup from which the cluster was restored.
+    /// `None` unless the restore admits such hosts, and `chain` leads to the backup's CA.
+    #[doc(hidden)]
+    pub fn read_later_host(&self, certificate: &[u8], chain: &[&[u8]]) -> Option<HostCertificate> {
+        let root = public_key_of(self.restore.as_ref()?.hosts_root.as_ref()?)?;
+        let certificate = CertificateDer::from(certificate);
+        let mut signed = certificate.clone();
+        for issuer in chain.iter().take(CHAIN_CAS_MAX).map(|ca| CertificateDer::from(*ca)) {
+            if x509::is_signed_by(&signed, &root) {
+                break;
+            }
+            // Only servers and hosts have a role, and their keys certify nothing.
+            let is_ca = x509::subject_attribute(&issuer, &ROLE).is_none();
+            if !is_ca || !x509::is_signed_by(&signed, &x509::public_key(&issuer)?) {
+                return None;
+            }
+            signed = issuer;
         }
-        Some(HostCertificate {
-            name: attribute(&NAME)?,
-            public_key: x509::public_key(&certificate)?,
-            policies: attribute(&POLICIES).iter().flat_map(|ids| ids.split(',')).map(str::to_owned).collect(),
-        })
+        x509::is_signed_by(&signed, &root).then(|| host_of(&certificate))?
     }
 
     fn trusted(&self, is_rotating: bool) -> impl Iterator<Item = &str> {
@@ -213,7 +321,9 @@ impl ClusterAuthority {
         params.serial_number = Some(serial_number());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(&Point(public_key), &self.issuer()?)?.pem() + &self.chain.concat())
+        Ok(params.signed_by(&Point(public_key), &self.issuer()?)?.pem()
+            + &self.chain.concat()
+            + &self.founding_chain.concat())
     }
 
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, Error> {
@@ -260,6 +370,17 @@ fn subject(role: Role, name: &str) -> DistinguishedName {
     subject.push(DnType::from_oid(&ROLE), role.as_str());
     subject.push(DnType::from_oid(&NAME), name);
     subject
+}
+
+/// Content of a certificate. `None` if it isn't that of a host.
+fn host_of(certificate: &CertificateDer<'_>) -> Option<HostCertificate> {
+    let attribute = |kind| x509::subject_attribute(certificate, kind);
+    attribute(&ROLE).filter(|role| role == Role::Host.as_str())?;
+    Some(HostCertificate {
+        name: attribute(&NAME)?,
+        public_key: x509::public_key(certificate)?,
+        policies: attribute(&POLICIES).iter().flat_map(|ids| ids.split(',')).map(str::to_owned).collect(),
+    })
 }
 
 fn public_key_of(certificate: &str) -> Option<Vec<u8>> {

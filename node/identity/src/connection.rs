@@ -32,6 +32,8 @@ pub(crate) enum Trust {
     /// The CA with this fingerprint. The server shows its certificate.
     Pinned(Fingerprint),
     Roots(Vec<CertificateDer<'static>>),
+    /// Any. Such a server is only asked who it is.
+    Unverified,
 }
 
 impl Trust {
@@ -49,6 +51,7 @@ impl Trust {
     ) -> Result<(), rustls::Error> {
         let mut roots = RootCertStore::empty();
         match self {
+            Self::Unverified => return Ok(()),
             Self::Pinned(Fingerprint(pinned)) => {
                 let is_pinned = |ca: &&CertificateDer<'_>| {
                     x509::public_key(ca).is_some_and(|key| sha256(&key) == *pinned)

@@ -3,12 +3,13 @@
 use std::{
     io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_grant::SigningKey;
 
-use crate::{Enrolled, Error, IdentityKey, random, trimmed, write_private};
+use crate::{Enrolled, Error, IdentityKey, random, trimmed, wrapping::WrappingKey, write_private};
 
 /// Directory with the identity of a server, a host or an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +89,27 @@ impl IdentityDirectory {
         self.read_or_create(&self.token_file(), parse, create)
     }
 
+    /// Reads the key for which a server's sealing keys are wrapped, or creates it.
+    ///
+    /// # Errors
+    /// Its file can't be used, or is damaged.
+    #[doc(hidden)]
+    pub fn wrapping_key(&self) -> Result<WrappingKey, Error> {
+        let parse =
+            |text: &str| Some(WrappingKey::from_seed(hex::decode(trimmed(text)).ok()?.try_into().ok()?));
+        self.read_or_create(&self.0.join("wrapping.key"), parse, || Ok(hex::encode(random::<32>())))
+    }
+
+    /// Time since a host or an operator has last renewed. `None` if that isn't known.
+    #[doc(hidden)]
+    pub fn age(&self) -> Option<Duration> {
+        self.cluster_file().metadata().ok()?.modified().ok()?.elapsed().ok()
+    }
+
+    pub(crate) fn lineage_file(&self) -> PathBuf {
+        self.0.join("recovery.json")
+    }
+
     pub(crate) fn signing_key(&self) -> Result<SigningKey, Error> {
         let parse = |text: &str| SigningKey::from_pem(text).ok();
         self.read_or_create(&self.signing_key_file(), parse, || Ok(SigningKey::generate().to_pem()))
@@ -137,6 +159,6 @@ impl IdentityDirectory {
 }
 
 pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
-    spine_file::read_text(path, SMALL_FILE_BYTES_MAX)
-        .map_err(|source| Error::File { path: path.to_owned(), source })
+    let text = spine_file::read(path, SMALL_FILE_BYTES_MAX).and_then(spine_model::encoding::decode);
+    text.map_err(|source| Error::File { path: path.to_owned(), source })
 }

@@ -3,8 +3,9 @@
 //! Keys and the token are on the disk before the cluster hears of them, so a call whose answer was lost can
 //! be repeated.
 
-use rustls::pki_types::{CertificateDer, pem::PemObject};
+use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
 use serde::{Deserialize, Serialize};
+use spine_core::WallTime;
 use spine_proto::v1::{self, IdentityRole, enrollment_client::EnrollmentClient};
 use tonic::{Code, Response, Status, transport::Channel};
 
@@ -12,6 +13,7 @@ use crate::{
     Error, Fingerprint, IdentityDirectory, Invitation, Role,
     connection::{Trust, connect},
     directory::read_text,
+    lineage::Lineage,
     sha256, update_private,
 };
 
@@ -79,21 +81,77 @@ pub async fn enroll_server(
 /// # Errors
 /// [`Error`]. The stored identity then stays as it is.
 pub async fn renew(directory: &IdentityDirectory, also: &[String]) -> Result<Enrolled, Error> {
+    renew_or_enroll(directory, also, None).await
+}
+
+/// Renews like [`renew`]. If a restore has made the identity unknown, this joins again with the invitation.
+///
+/// # Errors
+/// As there.
+pub async fn renew_or_enroll(
+    directory: &IdentityDirectory,
+    also: &[String],
+    invitation: Option<&Invitation>,
+) -> Result<Enrolled, Error> {
     let absent = || Error::Malformed(format!("{} holds no identity", directory.path().display()));
     let enrolled = directory.enrolled()?.ok_or_else(absent)?;
-    let first = |text: &str| CertificateDer::from_pem_slice(text.as_bytes()).ok();
-    let certificate = directory.read(&directory.certificate_file(), first)?;
-    let request = v1::RenewIdentityRequest {
-        proof: Some(proof(directory, enrolled.role, &enrolled.name)?),
-        certificate: certificate.map(|certificate| certificate.to_vec().into()).unwrap_or_default(),
+    let all = |text: &str| {
+        let found: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect();
+        Some(found).filter(|found| !found.is_empty())
     };
-    let trust = Trust::roots(&read_text(&directory.ca_file())?);
+    let certificates = directory.read(&directory.certificate_file(), all)?.unwrap_or_default();
+    let mut certificates = certificates.into_iter().map(|certificate| certificate.to_vec().into());
+    let proof = Some(proof(directory, enrolled.role, &enrolled.name)?);
+    let renewal = v1::RenewIdentityRequest {
+        proof: proof.clone(),
+        certificate: certificates.next().unwrap_or_default(),
+        chain: certificates.collect(),
+    };
+    let enrollment = invitation.map(|it| v1::EnrollRequest { secret: it.secret.0.to_vec().into(), proof });
+    let call = |mut client: EnrollmentClient<Channel>| {
+        let (renewal, enrollment) = (renewal.clone(), enrollment.clone());
+        async move {
+            match (client.renew(renewal).await, enrollment) {
+                (Err(status), Some(enrollment)) if is_unknown_identity(&status) => {
+                    client.enroll(enrollment).await
+                }
+                (answer, _) => answer,
+            }
+        }
+    };
     let servers = [&enrolled.grpc_addresses, also].concat();
-    let response = ask_any(&servers, &trust, |mut client| {
-        let request = request.clone();
-        async move { client.renew(request).await }
-    });
-    store(directory, enrolled.role, &enrolled.name, response.await?)
+    let response = ask_own_cluster(directory, &servers, call).await?;
+    store(directory, enrolled.role, &enrolled.name, response)
+}
+
+/// Makes a call at the cluster of an identity, or else at one that was restored from its backup.
+async fn ask_own_cluster<F: Future<Output = Result<Response<v1::EnrollResponse>, Status>>>(
+    directory: &IdentityDirectory,
+    servers: &[String],
+    call: impl Fn(EnrollmentClient<Channel>) -> F,
+) -> Result<v1::EnrollResponse, Error> {
+    let lineage = Lineage::read(directory)?;
+    let trust = Trust::roots(&read_text(&directory.ca_file())?);
+    let (mut failures, mut restored) = (Failures::default(), None);
+    for address in grpc_addresses(servers) {
+        match failures.ask(&address, &trust, &call).await? {
+            // The backup's CA has certified its CA. The original has precedence, if it still has a quorum.
+            Some(response) if lineage.is_newly_restored(&response) => restored = Some(response),
+            Some(response) => return Ok(response),
+            None => {}
+        }
+    }
+    if let Some(response) = restored {
+        return Ok(response);
+    }
+    for (address, _) in &failures.foreign {
+        let vouchers = describe_unverified(address).await.map(|server| server.vouchers).unwrap_or_default();
+        let now = WallTime(UnixTime::now().as_secs().saturating_mul(1_000));
+        if let Some(ca) = lineage.vouched_ca(&vouchers, now) {
+            return ask_any(std::slice::from_ref(address), &Trust::Pinned(ca), call).await;
+        }
+    }
+    Err(failures.into())
 }
 
 /// Asks the server at `HOST:PORT` who it is.
@@ -101,8 +159,19 @@ pub async fn renew(directory: &IdentityDirectory, also: &[String]) -> Result<Enr
 /// # Errors
 /// It doesn't answer, speaks no TLS, or has the certificate of another CA.
 pub async fn describe(address: &str, fingerprint: Fingerprint) -> Result<v1::DescribeResponse, Error> {
-    let mut client = connect(address, &Trust::Pinned(fingerprint)).await?;
-    let response = client.describe(v1::DescribeRequest {}).await;
+    describe_with(address, &Trust::Pinned(fingerprint)).await
+}
+
+/// Asks the same whatever certificate the server has, so anybody may have answered.
+///
+/// # Errors
+/// It doesn't answer, or speaks no TLS.
+pub async fn describe_unverified(address: &str) -> Result<v1::DescribeResponse, Error> {
+    describe_with(address, &Trust::Unverified).await
+}
+
+async fn describe_with(address: &str, trust: &Trust) -> Result<v1::DescribeResponse, Error> {
+    let response = connect(address, trust).await?.describe(v1::DescribeRequest {}).await;
     response
         .map(Response::into_inner)
         .map_err(|status| Error::Unreachable(format!("{address}: {}", status.message())))
@@ -132,6 +201,8 @@ fn store(
     if !response.certificate.is_empty() {
         update_private(&directory.certificate_file(), &response.certificate)?;
     }
+    // After the roots: with this file alone, the voucher that has led here would be refused.
+    Lineage::store(directory, &response)?;
     let v1::EnrollResponse { datacenter, grpc_addresses, https_addresses, etcd_urls, .. } = response;
     let enrolled =
         Enrolled { role, name: name.to_owned(), datacenter, grpc_addresses, https_addresses, etcd_urls };
@@ -146,26 +217,60 @@ async fn ask_any<T, F: Future<Output = Result<Response<T>, Status>>>(
     trust: &Trust,
     call: impl Fn(EnrollmentClient<Channel>) -> F,
 ) -> Result<T, Error> {
-    let (mut silent, mut foreign) = (Vec::new(), None);
+    let mut failures = Failures::default();
     for address in grpc_addresses(servers) {
-        match connect(&address, trust).await {
+        if let Some(response) = failures.ask(&address, trust, &call).await? {
+            return Ok(response);
+        }
+    }
+    Err(failures.into())
+}
+
+/// Servers that haven't answered a call.
+#[derive(Default)]
+struct Failures {
+    /// Reasons that may pass.
+    silent: Vec<String>,
+    /// Addresses with the certificate of another CA.
+    foreign: Vec<(String, Error)>,
+}
+
+impl Failures {
+    /// Makes a call at one server. `None` if another server should be asked.
+    async fn ask<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &mut self,
+        address: &str,
+        trust: &Trust,
+        call: &impl Fn(EnrollmentClient<Channel>) -> F,
+    ) -> Result<Option<T>, Error> {
+        match connect(address, trust).await {
             Ok(client) => match call(client).await {
-                Ok(response) => return Ok(response.into_inner()),
+                Ok(response) => return Ok(Some(response.into_inner())),
                 Err(status) if is_final(&status) => return Err(Error::Refused(status.message().to_owned())),
-                Err(status) => silent.push(format!("{address}: {}", status.message())),
+                Err(status) => self.silent.push(format!("{address}: {}", status.message())),
             },
-            Err(error @ Error::OtherCluster(_)) => foreign = foreign.or(Some(error)),
-            Err(error) => silent.push(error.to_string()),
+            Err(error @ Error::OtherCluster(_)) => self.foreign.push((address.to_owned(), error)),
+            Err(error) => self.silent.push(error.to_string()),
+        }
+        Ok(None)
+    }
+}
+
+impl From<Failures> for Error {
+    fn from(Failures { silent, foreign }: Failures) -> Self {
+        match foreign.into_iter().next() {
+            // One address may have gone to another cluster while the right servers restart.
+            Some((_, error)) if !silent.is_empty() => {
+                Self::Unreachable(format!("{error}; {}", silent.join("; ")))
+            }
+            Some((_, error)) => error,
+            None => Self::Unreachable(format!("no server answers: {}", silent.join("; "))),
         }
     }
-    match foreign {
-        // One address may have gone to another cluster while the right servers restart.
-        Some(error) if !silent.is_empty() => {
-            Err(Error::Unreachable(format!("{error}; {}", silent.join("; "))))
-        }
-        Some(error) => Err(error),
-        None => Err(Error::Unreachable(format!("no server answers: {}", silent.join("; ")))),
-    }
+}
+
+fn is_unknown_identity(status: &Status) -> bool {
+    status.metadata().get("spine-code").is_some_and(|code| code == "unknown_identity")
 }
 
 /// Returns true if no other server and no later attempt would give another answer.

@@ -3,14 +3,15 @@
 
 use std::{fmt, path::Path, str::FromStr};
 
-use ring::hmac;
 use spine_grant::{PublicKey, SigningKey};
 
 use crate::{
-    ClusterAuthority, Error, Invitation, InvitationSecret, Role,
+    ClusterAuthority, Error, Invitation, InvitationSecret, Role, derive,
     directory::read_text,
     invitation::{self, decode, encode},
-    random, sha256, trimmed,
+    random,
+    recovery::{self, RecoveryFile, RecoveryKey},
+    sha256, trimmed,
 };
 
 pub(crate) const PREFIX: &str = "spine1-founding-";
@@ -22,27 +23,22 @@ const TEXT_BYTES_MIN: usize = 32;
 pub struct FoundingSecret {
     seed: [u8; 32],
     root: Option<PublicKey>,
+    /// Public half only. Secrets of release 0.5.0 have none.
+    recovery: Option<RecoveryKey>,
 }
 
 impl FoundingSecret {
     /// Creates a secret with a root authority. Returns it with the text of its recovery file, which alone has
-    /// the root's signing key.
+    /// the root's signing key and the private recovery key.
     pub fn create() -> (Self, String) {
         let root = SigningKey::generate();
-        let secret = Self { seed: random(), root: Some(root.public()) };
+        let public = root.public();
+        let file = RecoveryFile::create(None, Some(root));
+        let secret = Self { seed: random(), root: Some(public), recovery: file.key() };
         let recovery = format!(
-            "# Recovery file of a Spine cluster. Whoever has it may do everything there. Keep it away from the servers\n\
-             # and from the backups.\n\
-             #\n\
-             # The founding secret holds the first sealing key, which opens the secrets in a backup:\n\
-             #   spine snapshot restore BACKUP --data-dir DIR; spine init --data-dir DIR --founding-secret-file FILE\n\
-             {}\n\
-             #\n\
-             # The signing key of the root authority issues grants:\n\
-             #   spine grant issue --authority FILE --subject repair --write governance --write operator --ttl 1h\n\
-             {}",
-            secret.expose(),
-            root.to_pem()
+            "{}#\n# The cluster's first keys follow from its founding secret:\n{}\n",
+            file.text("It was written when the cluster was founded."),
+            secret.expose()
         );
         (secret, recovery)
     }
@@ -55,10 +51,24 @@ impl FoundingSecret {
         read_text(path)?.parse().map_err(|error| Error::Malformed(format!("{}: {error}", path.display())))
     }
 
+    /// Creates a secret without a root authority and a recovery key, for a cluster that has both already.
+    #[doc(hidden)]
+    pub fn plain() -> Self {
+        Self { seed: random(), root: None, recovery: None }
+    }
+
     /// Line that the servers get.
     pub fn expose(&self) -> String {
         let root = self.root.map(PublicKey::to_bytes);
-        format!("{PREFIX}{}", encode(&[&self.seed[..], root.as_ref().map_or(&[], |root| &root[..])].concat()))
+        let root = root.as_ref().map_or(&[][..], |root| &root[..]);
+        let recovery = self.recovery.as_ref().map_or(&[][..], RecoveryKey::as_bytes);
+        format!("{PREFIX}{}", encode(&[&self.seed[..], root, recovery].concat()))
+    }
+
+    /// Public recovery key of the cluster that is founded with this secret.
+    #[doc(hidden)]
+    pub fn recovery_key(&self) -> Option<RecoveryKey> {
+        self.recovery.clone()
     }
 
     /// Public key of the root authority. A secret that is only a random text has none.
@@ -71,17 +81,17 @@ impl FoundingSecret {
     /// # Errors
     /// Its certificate can't be made.
     pub fn authority(&self) -> Result<ClusterAuthority, Error> {
-        ClusterAuthority::first(self.derive("certificate authority"))
+        ClusterAuthority::first(derive(&self.seed, "certificate authority"))
     }
 
     /// First sealing key of the cluster.
     pub fn seal_key(&self) -> [u8; 32] {
-        self.derive("sealing key")
+        derive(&self.seed, "sealing key")
     }
 
     /// Secret of the invitation with which a server that has the founding secret joins a running cluster.
     pub fn invitation_secret(&self) -> InvitationSecret {
-        InvitationSecret(*self.derive("invitation").first_chunk().expect("there are 32 bytes"))
+        InvitationSecret(*derive(&self.seed, "invitation").first_chunk().expect("there are 32 bytes"))
     }
 
     /// That invitation, for the cluster at these addresses.
@@ -99,16 +109,13 @@ impl FoundingSecret {
         })
     }
 
-    fn derive(&self, purpose: &str) -> [u8; 32] {
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.seed), purpose.as_bytes());
-        tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
-    }
-
     fn decode(text: &str) -> Option<Self> {
         let content = decode(text)?;
-        let (seed, root) = content.split_first_chunk()?;
+        let (seed, keys) = content.split_first_chunk()?;
+        let (root, recovery) = keys.split_at(keys.len().min(32));
         let root = if root.is_empty() { None } else { Some(PublicKey::from_bytes(root).ok()?) };
-        Some(Self { seed: *seed, root })
+        let recovery = if recovery.is_empty() { None } else { Some(RecoveryKey::from_bytes(recovery)?) };
+        Some(Self { seed: *seed, root, recovery })
     }
 }
 
@@ -123,6 +130,9 @@ impl FromStr for FoundingSecret {
             return Self::decode(content)
                 .ok_or_else(|| malformed("the founding secret is cut or mistyped; copy its whole line"));
         }
+        if text.contains(recovery::KEY) {
+            return Err(malformed("this recovery file has no founding secret; give it to `spine restore`"));
+        }
         if text.starts_with(invitation::PREFIX) {
             return Err(malformed("this is an invitation and no founding secret; give it to `spine join`"));
         }
@@ -132,7 +142,7 @@ impl FromStr for FoundingSecret {
                  least 32 characters",
             ));
         }
-        Ok(Self { seed: sha256(text.as_bytes()), root: None })
+        Ok(Self { seed: sha256(text.as_bytes()), root: None, recovery: None })
     }
 }
 

@@ -165,7 +165,8 @@ impl Invitation {
         let (fingerprint, rest) = content.split_first_chunk()?;
         let (secret, name) = rest.split_first_chunk()?;
         let servers: Vec<_> = servers.split(',').map(str::to_owned).collect();
-        let is_address = |text: &String| !text.is_empty() && !text.contains(char::is_whitespace);
+        // Two invitations in one file would run into each other.
+        let is_address = |text: &String| !text.is_empty() && !text.contains('@');
         servers.iter().all(is_address).then_some(Self {
             role: Role::ALL.into_iter().find(|known| known.as_str() == role)?,
             name: Some(String::from_utf8(name.to_vec()).ok()?).filter(|name| !name.is_empty()),
@@ -181,8 +182,9 @@ impl FromStr for Invitation {
 
     /// The error doesn't repeat the text.
     fn from_str(text: &str) -> Result<Self, Error> {
-        let text = trimmed(text);
-        Self::parse(text).ok_or_else(|| {
+        // Mail programs and terminals break so long a line.
+        let text: String = trimmed(text).split_whitespace().collect();
+        Self::parse(&text).ok_or_else(|| {
             Error::Malformed(if text.starts_with(crate::founding::PREFIX) {
                 "this is a founding secret and no invitation; give it to `spine init --founding-secret-file`"
                     .into()

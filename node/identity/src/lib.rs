@@ -19,7 +19,10 @@ mod enrollment;
 mod founding;
 mod invitation;
 mod key;
+mod lineage;
 mod private_file;
+mod recovery;
+mod wrapping;
 pub mod x509;
 
 pub use self::{
@@ -36,8 +39,12 @@ pub use self::{
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
+        authority::RestoreTerms,
         development::{Authority, IssuedCertificate},
+        enrollment::{describe_unverified, renew_or_enroll},
         private_file::PrivateDraft,
+        recovery::{RecoveryFile, RecoveryKey},
+        wrapping::{WrappingKey, wrap},
     };
 }
 
@@ -90,6 +97,12 @@ fn random<const N: usize>() -> [u8; N] {
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
         .expect("the operating system has random numbers");
     bytes
+}
+
+/// Derives the key for one purpose from a secret.
+fn derive(seed: &[u8; 32], purpose: &str) -> [u8; 32] {
+    let tag = ring::hmac::sign(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, seed), purpose.as_bytes());
+    tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 fn sha256(bytes: &[u8]) -> [u8; 32] {

@@ -11,6 +11,7 @@ mod identity;
 mod precheck;
 mod principals;
 mod screening;
+mod used;
 
 use std::{
     fmt,
@@ -27,6 +28,7 @@ use spine_core::{
         Reader, Reason, Refusal, RequestAuthor, Resource, RuleSet, SecretHash, needs, needs_no_credential,
         registered_addresses,
     },
+    identity::IdentityRole,
 };
 use tokio::sync::Semaphore;
 
@@ -35,6 +37,7 @@ pub use self::{
     bodies::BodyMeter,
     identities::{ExternalIdentities, IdentityError},
     precheck::{Demand, precheck},
+    used::UsedCredential,
 };
 use crate::{
     limits::{PREPARED_MAX, STRANGER_BODIES_BYTES_MAX},
@@ -144,11 +147,13 @@ impl Write<'_> {
     }
 }
 
+type WallClock = dyn Fn() -> WallTime + Send + Sync;
+
 /// Decides about the requests that reach one server.
 pub struct AccessControl {
     /// Allowed difference between the clocks of this server and of the one that issued a credential.
     clock_skew: Ttl,
-    wall: Box<dyn Fn() -> WallTime + Send + Sync>,
+    wall: Arc<WallClock>,
     observer: Arc<dyn RefusalObserver>,
     holders: Holders,
     /// Limits the credentials for which keys are fetched in the background.
@@ -171,19 +176,27 @@ impl AccessControl {
         wall: impl Fn() -> WallTime + Send + Sync + 'static,
         observer: Arc<dyn RefusalObserver>,
     ) -> Self {
+        let wall = Arc::new(wall);
         Self {
             clock_skew,
-            wall: Box::new(wall),
             observer,
-            holders: Holders::new(datacenter),
+            holders: Holders::new(datacenter, wall.clone()),
+            wall,
             preparing: Arc::new(Semaphore::new(PREPARED_MAX)),
             stranger_bytes: Arc::new(Semaphore::new(STRANGER_BODIES_BYTES_MAX)),
         }
     }
 
     /// Wall time of this server.
-    pub(crate) fn wall(&self) -> WallTime {
+    pub fn wall(&self) -> WallTime {
         (self.wall)()
+    }
+
+    /// Grants, and tokens that expire, which this server has seen and which aren't revoked.
+    pub fn used_credentials(&self, governance: &Governance) -> Vec<UsedCredential> {
+        let mut used = self.holders.used.list();
+        used.retain(|used| governance.accepts(&used.id, used.authority.as_ref()));
+        used
     }
 
     /// Accepts credentials of other systems from now on. Only the first call has an effect.
@@ -347,7 +360,7 @@ impl AccessControl {
         let principal = principal(&holder);
         let mut authorizer = state.governance().authorizer(self.clock_skew);
         (authorizer.settings.mode, authorizer.settings.dry_run) = (Mode::Writes, false);
-        self.carry_out(authorizer.decide(principal, needs, self.wall()), principal, sender.dialect)
+        self.carry_out(state, authorizer.decide(principal, needs, self.wall()), principal, sender.dialect)
     }
 
     /// Decides whether a credential would allow an access if everything needed a right. Nothing is counted or
@@ -420,12 +433,13 @@ impl AccessControl {
         needs: &[Need],
     ) -> Result<(), Rejection> {
         let authorizer = state.governance().authorizer(self.clock_skew);
-        self.carry_out(authorizer.decide(principal, needs, self.wall()), principal, dialect)
+        self.carry_out(state, authorizer.decide(principal, needs, self.wall()), principal, dialect)
     }
 
     /// Reports a decision if it is a refusal, and fails unless it allows the request.
     fn carry_out(
         &self,
+        state: &State,
         decision: Decision,
         principal: Result<&Principal, Reason>,
         dialect: Dialect,
@@ -435,7 +449,8 @@ impl AccessControl {
         }
         let refusal = Refusal {
             reason: decision.reason,
-            principal: principal.map_or_else(|_| "".into(), |principal| principal.id.clone()),
+            principal: principal
+                .map_or_else(|_| "".into(), |principal| refused_name(state, principal, dialect)),
             need: decision.need,
         };
         self.refuse(refusal, dialect, decision.allowed)
@@ -453,6 +468,18 @@ impl AccessControl {
 fn guards_governance(governance: &Governance) -> bool {
     let settings = &governance.settings().content;
     (settings.mode == Mode::Open || settings.dry_run) && governance.has_server_identity()
+}
+
+/// Name of a principal in a refusal. Consul's texts call it an accessor id, so they get one also for an operator.
+fn refused_name(state: &State, principal: &Principal, dialect: Dialect) -> Arc<str> {
+    let operator = match principal.credentials.first() {
+        Some(CredentialId::Token(accessor)) if dialect != Dialect::Consul => {
+            state.identities().with_token(accessor)
+        }
+        Some(_) | None => None,
+    };
+    let operator = operator.filter(|identity| identity.role == IdentityRole::Operator);
+    operator.map_or_else(|| principal.id.clone(), |operator| format!("operator {}", operator.name).into())
 }
 
 /// Principal of a holder, or the reason why its credential isn't accepted.

@@ -315,6 +315,6 @@ fn code_of_identity_rejection(rejection: &spine_core::identity::IdentityRejectio
         | Refused::NameNotInvited { .. }
         | Refused::IdentityRevoked { .. } => Code::PermissionDenied,
         Refused::NameTaken(_) | Refused::NameOfOtherRole { .. } => Code::AlreadyExists,
-        Refused::CaRotating(_) | Refused::CaConflict(_) => Code::FailedPrecondition,
+        Refused::CaRotating(_) | Refused::CaConflict(_) | Refused::KeysRotating => Code::FailedPrecondition,
     }
 }

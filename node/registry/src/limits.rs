@@ -116,3 +116,7 @@ pub const CUT_OFF_LEAF_TTL_MAX: Ttl = Ttl::seconds(3_600);
 /// Time for which a native call waits at a server that is cut off from its cluster. A slow election may end
 /// meanwhile, and a client without another server doesn't use up its retries at once.
 pub const CUT_OFF_WAIT_MAX: Duration = Duration::from_millis(500);
+/// Number of grants and tokens whose last use a server remembers.
+pub const USED_CREDENTIALS_MAX: usize = 4_096;
+/// Number of logins for which a server waits for an OIDC provider at the same time.
+pub const PROVIDER_CALLS_MAX: usize = 8;

@@ -177,12 +177,28 @@ impl<'a> ObjectStore<'a> {
     /// Fails unless the sender may change the governance tables. An API decodes nothing of a change before
     /// this check.
     pub async fn check_writer(&self) -> Result<(), ObjectError> {
+        self.check_access(Access::Write).await
+    }
+
+    /// Fails unless the sender may write an object of a kind, or have it checked. A check changes nothing, so the right
+    /// to read is enough. Only that of a token would tell whether a secret is in use.
+    pub async fn check_sender(&self, kind: ObjectKind, check_only: bool) -> Result<(), ObjectError> {
+        match kind {
+            ObjectKind::PreparedQuery => Ok(()),
+            ObjectKind::Governance(kind) if check_only && kind != GovernanceKind::Token => {
+                self.check_access(Access::Read).await
+            }
+            ObjectKind::Governance(_) => self.check_writer().await,
+        }
+    }
+
+    async fn check_access(&self, access: Access) -> Result<(), ObjectError> {
         if self.check_enabled().await.is_err() {
             // The mode may just have been set through another server.
             self.registry.consistent_view(&self.cx).await?;
             self.check_enabled().await?;
         }
-        let need = Need::unnamed(Access::Write, Resource::Governance);
+        let need = Need::unnamed(access, Resource::Governance);
         Ok(precheck(self.registry, &self.cx, &Demand::Right(need)).await?)
     }
 

@@ -22,7 +22,7 @@ use chacha20poly1305::{
 use sha2::{Digest, Sha256};
 use spine_core::EncryptedValue;
 
-use crate::registry::Error;
+use crate::registry::{Error, Registry};
 
 /// Length of a key in bytes.
 pub const KEY_BYTES: usize = 32;
@@ -99,6 +99,12 @@ impl SecretKey {
     /// Id of the key.
     pub fn id(&self) -> &KeyId {
         &self.id
+    }
+
+    /// The key itself, to wrap it for a server or for the recovery file.
+    #[doc(hidden)]
+    pub fn expose(&self) -> &[u8] {
+        &self.key
     }
 
     /// Encrypts `plain`. Returns the nonce and the ciphertext.
@@ -217,6 +223,18 @@ impl SealKeys {
         self.keys.first().ok_or_else(|| Error::NoSealKey(NO_KEY.into()))
     }
 
+    /// All keys, the newest first.
+    #[doc(hidden)]
+    pub fn all(&self) -> &[SecretKey] {
+        &self.keys
+    }
+
+    /// Creates a random key, which isn't one of these.
+    #[doc(hidden)]
+    pub fn generate(&self) -> SecretKey {
+        SecretKey::random(&*self.bits)
+    }
+
     /// Ids of the keys, the newest first.
     pub fn ids(&self) -> impl Iterator<Item = &KeyId> {
         self.keys.iter().map(|key| &key.id)
@@ -236,9 +254,7 @@ impl SealKeys {
         chosen.map_or_else(|| self.newest(), Ok)
     }
 
-    /// Key with which something was sealed, if this server has it. The next CA of the cluster is sealed with
-    /// the key of the last one, so that only a rotation of the sealing key moves it to a new key, and ends
-    /// the warning about former servers.
+    /// Key with which something was sealed, if this server has it.
     pub fn key_of(&self, sealed: &[u8]) -> Option<&SecretKey> {
         let id = sealing_key(sealed)?;
         self.keys.iter().find(|key| key.id == id)
@@ -285,6 +301,16 @@ impl SealKeys {
         }
     }
 
+    /// Encrypts the state of a login at a cluster, which its client carries.
+    pub(crate) fn seal_login(&self, by: &SecretKey, cluster: &str, plain: &[u8]) -> Vec<u8> {
+        by.encrypt(&*self.bits, plain, format!("login at {cluster}").as_bytes())
+    }
+
+    /// Decrypts that state. `None` if this cluster hasn't made it.
+    pub(crate) fn open_login(&self, cluster: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        self.keys.iter().find_map(|key| key.decrypt(sealed, format!("login at {cluster}").as_bytes()))
+    }
+
     /// Creates a data key. Returns it with its sealed form.
     pub(crate) fn new_data_key(&self, by: &SecretKey) -> (SecretKey, Vec<u8>) {
         let key = SecretKey::random(&*self.bits);
@@ -312,6 +338,17 @@ impl SealKeys {
     pub(crate) fn random_text(&self) -> String {
         hex(&random_bytes::<KEY_BYTES>(&*self.bits))
     }
+}
+
+/// Key with which a server seals something new. If the cluster has a CA, that is its key: only a rotation moves on
+/// to a newer one, and nothing returns to an older one, which former servers know.
+///
+/// # Errors
+/// [`Error::NoSealKey`] if the server has none.
+pub fn key_in_use(registry: &dyn Registry) -> Result<&SecretKey, Error> {
+    let keys = registry.seal_keys();
+    let of_ca = registry.hub().newest().identities().ca().and_then(|ca| keys.key_of(&ca.sealed));
+    of_ca.map_or_else(|| keys.common(&registry.member_seal_keys()), Ok)
 }
 
 /// Decrypts a version of a secret.

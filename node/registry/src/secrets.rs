@@ -7,8 +7,8 @@
 use std::{fmt, sync::Arc};
 
 use spine_core::{
-    Command, Dialect, NewDataKey, NodeName, OneSecret, Outcome, Rejection, ResealedKey, SealedKeys,
-    SealedKeysView, SecretDelete, SecretDone, SecretPut, SecretUpdate, SecretVersion,
+    Command, Dialect, NewDataKey, NodeName, OneSecret, Outcome, Query, Rejection, ResealedKey, SealedKeys,
+    SealedKeysView, SecretDelete, SecretDone, SecretPut, SecretUpdate, SecretVersion, State,
     access::{Access, Need, Resource},
     identity::{ClusterCaStatus, ClusterCaView, IdentityChange},
 };
@@ -17,7 +17,7 @@ use crate::{
     limits,
     read::Read,
     registry::{Context, Error, Registry},
-    seal::{self, KeyId, MemberSealKeys, Sealed, SecretKey},
+    seal::{self, KeyId, MemberSealKeys, SealKeys, Sealed, SecretKey, UnsealError},
 };
 
 /// Attempts to write the next version while others write the same secret.
@@ -171,8 +171,7 @@ async fn data_key(registry: &dyn Registry, own: &Context) -> Result<SecretKey, E
             let (id, sealed) = found.expect("the newest key is one of them");
             return Ok(registry.seal_keys().data_key(id, sealed)?);
         }
-        let by = registry.seal_keys().common(&registry.member_seal_keys())?;
-        add_data_key(registry, own, by, None).await?;
+        add_data_key(registry, own, seal::key_in_use(registry)?, None).await?;
     }
 }
 
@@ -183,9 +182,12 @@ async fn add_data_key(
     by: &SecretKey,
     after: Option<Arc<str>>,
 ) -> Result<(), Error> {
-    let (key, sealed) = registry.seal_keys().new_data_key(by);
-    let key = NewDataKey { id: key.id().as_str().into(), sealed: sealed.into(), after };
-    propose(registry, own, SecretUpdate::AddDataKey(key)).await.map(drop)
+    propose(registry, own, new_data_key(registry.seal_keys(), by, after)).await.map(drop)
+}
+
+fn new_data_key(keys: &SealKeys, by: &SecretKey, after: Option<Arc<str>>) -> SecretUpdate {
+    let (key, sealed) = keys.new_data_key(by);
+    SecretUpdate::AddDataKey(NewDataKey { id: key.id().as_str().into(), sealed: sealed.into(), after })
 }
 
 async fn propose(registry: &dyn Registry, cx: &Context, update: SecretUpdate) -> Result<SecretDone, Error> {
@@ -310,10 +312,39 @@ async fn reseal(registry: &dyn Registry, own: &Context, by: &SecretKey) -> Resul
 async fn resealing(registry: &dyn Registry, own: &Context, by: &SecretKey) -> Result<Vec<Command>, Error> {
     let sealed = registry.read(own, &SealedKeys, None).await?.value;
     let ca = sealed_ca(registry.read(own, &ClusterCaStatus, None).await?.value);
-    let keys = registry.seal_keys();
+    Ok(resealing_commands(registry.seal_keys(), &sealed, ca.as_ref(), by)?)
+}
+
+/// Commands that seal the mesh's roots and the data keys of a state with `by`. If it has data keys, the last command
+/// adds one, and is refused if too many are in use.
+///
+/// # Errors
+/// `keys` don't open one of them.
+#[doc(hidden)]
+pub fn reseal_state(state: &State, keys: &SealKeys, by: &SecretKey) -> Result<Vec<Command>, UnsealError> {
+    let sealed = SealedKeys.ask(state).value;
+    let mut commands = resealing_commands(keys, &sealed, None, by)?;
+    let added = sealed.newest_data_key.map(|newest| new_data_key(keys, by, Some(newest)));
+    commands.extend(added.map(|update| Command::Secret(update.into())));
+    Ok(commands)
+}
+
+/// True if the sealing key with this id seals everything in a state.
+#[doc(hidden)]
+pub fn is_sealed_by(state: &State, key: &KeyId) -> bool {
+    let (sealed, ca) = (SealedKeys.ask(state).value, sealed_ca(ClusterCaStatus.ask(state).value));
+    each(&sealed, ca.as_ref()).all(|(_, sealed)| seal::sealing_key(sealed).as_ref() == Some(key))
+}
+
+fn resealing_commands(
+    keys: &SealKeys,
+    sealed: &SealedKeysView,
+    ca: Option<&SealedCa>,
+    by: &SecretKey,
+) -> Result<Vec<Command>, UnsealError> {
     let mut updates = Vec::new();
     for (what, before) in
-        each(&sealed, ca.as_ref()).filter(|(_, sealed)| seal::sealing_key(sealed).as_ref() != Some(by.id()))
+        each(sealed, ca).filter(|(_, sealed)| seal::sealing_key(sealed).as_ref() != Some(by.id()))
     {
         let after = keys.seal(by, what, &keys.open(what, before)?);
         let key =

@@ -456,7 +456,7 @@ pub(crate) trait ChunkSink {
 
 /// File that was read to its end, with what a [`ChunkSink`] has made of it.
 pub(crate) struct Scanned<T> {
-    head: Head,
+    pub(crate) head: Head,
     header: snapshot::Header,
     totals: Totals,
     pub(crate) content: T,

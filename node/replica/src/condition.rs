@@ -31,7 +31,10 @@ pub(crate) mod steward;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, LazyLock, OnceLock},
+    sync::{
+        Arc, LazyLock, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -79,7 +82,9 @@ pub struct PeerStatus {
     root_key_file: OnceLock<RootKeyFile>,
     root_key_request: Mutex<Option<RootKeyRequest>>,
     /// Sealing keys of this server. Not set: it has none.
-    seal_keys: OnceLock<SealKeys>,
+    seal_keys: OnceLock<SealKeysLink>,
+    /// Set once the configured mode no longer keeps this server from taking writes in a lower one.
+    follows_mode: AtomicBool,
     /// Memory of this server.
     memory: Budget,
     /// Limits that the other members have reported last. One that is down keeps its limit.
@@ -143,6 +148,13 @@ pub struct Answer {
     pub root_key: Option<RootKeyRequest>,
 }
 
+/// Sealing keys, and those that a rotation has put in their place. Requests borrow them, so none are dropped.
+#[derive(Debug)]
+struct SealKeysLink {
+    keys: SealKeys,
+    next: Box<OnceLock<Self>>,
+}
+
 impl PeerStatus {
     /// Creates the condition of a server that expects responses of other servers within `timing`. Nothing is
     /// known of them yet.
@@ -159,6 +171,7 @@ impl PeerStatus {
             root_key_file: OnceLock::new(),
             root_key_request: Mutex::default(),
             seal_keys: OnceLock::new(),
+            follows_mode: AtomicBool::new(false),
             memory: Budget::unlimited(),
             peer_memory: Mutex::default(),
             late_requests: Mutex::default(),
@@ -213,15 +226,31 @@ impl PeerStatus {
         Some(self.clock.monotonic().saturating_sub(at))
     }
 
-    /// Sets the sealing keys of this server. A second call has no effect.
+    /// Sets the sealing keys of this server, or replaces them.
     pub fn set_seal_keys(&self, keys: SealKeys) {
-        let _ = self.seal_keys.set(keys);
+        let (mut link, mut place) = (SealKeysLink { keys, next: Box::default() }, &self.seal_keys);
+        while let Err(refused) = place.set(link) {
+            link = refused;
+            place = &place.get().expect("the place is taken").next;
+        }
+    }
+
+    /// Lets this server take writes in whichever mode its cluster is, although it is configured more strictly.
+    pub fn follow_mode(&self) {
+        self.follows_mode.store(true, Ordering::Relaxed);
+    }
+
+    /// True after [`follow_mode`](Self::follow_mode).
+    pub fn follows_mode(&self) -> bool {
+        self.follows_mode.load(Ordering::Relaxed)
     }
 
     /// Sealing keys of this server.
     pub(crate) fn seal_keys(&self) -> &SealKeys {
         static NONE: LazyLock<SealKeys> = LazyLock::new(SealKeys::none);
-        self.seal_keys.get().unwrap_or(&NONE)
+        std::iter::successors(self.seal_keys.get(), |link| link.next.get())
+            .last()
+            .map_or(&NONE, |link| &link.keys)
     }
 
     /// Sealing keys of these members. Those of a member that doesn't answer at the moment aren't known.

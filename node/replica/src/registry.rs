@@ -425,7 +425,7 @@ impl Registry for NodeRegistry {
         let began = self.clock.monotonic();
         let result = async {
             self.check_mode_matches_config(cx, rights::is_governance(&command)).await?;
-            self.check_dry_run(&command)?;
+            self.check_lowering(&command)?;
             // The leader checks the command again. Here an invalid one costs no call, and needs no leader.
             admission::check(&command, &self.hub.newest())?;
             self.prepare(cx).await;

@@ -168,6 +168,13 @@ impl Trust {
         Ok(trust)
     }
 
+    /// Trusts the CAs in another file as well.
+    #[doc(hidden)]
+    pub fn and(mut self, authorities: &PemFile) -> Result<Self, TlsError> {
+        Arc::make_mut(&mut self.roots).roots.extend(authorities.authorities()?.roots.iter().cloned());
+        Ok(self)
+    }
+
     /// Builder of a verifier for the side that connects. Building it can't fail.
     pub fn clients(&self) -> ClientCertVerifierBuilder {
         WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider())

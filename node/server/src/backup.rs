@@ -29,11 +29,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use spine_core::{Index, Revision, State};
+use spine_core::{Index, Revision, State, WallTime};
 pub use spine_etcd::snapshot_file as etcd_file;
 pub use spine_registry::snapshot_file::{self as file, LoadedSnapshot, SnapshotReadError, read};
 use spine_replica::{
-    raft::checkpoint::{Checkpoints, Progress},
+    raft::{
+        checkpoint::{Checkpoints, Progress},
+        recovery::NUMBERS_SKIPPED,
+    },
     startup::{
         data_directory::{self, RESTORING},
         identity::Identity,
@@ -91,6 +94,12 @@ impl RestoreError {
 const ALWAYS_ALLOWED: [&str; 2] = ["lost+found", "lock"];
 /// Subdirectory of the checkpoints.
 const CHECKPOINT: &str = "checkpoint";
+/// Subdirectories that a restore writes.
+const RESTORED: [&str; 2] = [CHECKPOINT, "identity"];
+/// Beginning of the name of a folder with data that were set aside.
+const SET_ASIDE: &str = "replaced-";
+/// Numbers that a restore skips for each millisecond of a backup's age. No cluster gives out as many.
+const SKIPPED_PER_MS: u64 = 100;
 
 /// Result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +129,17 @@ pub fn restore(
     create_directory(world, &saved.resumed(skipped), directory, progress)
 }
 
+/// Numbers to skip in a restore at this time. They grow with the age of the state's last recorded change, so a
+/// second restore of one backup begins beyond the numbers of the first.
+#[doc(hidden)]
+pub fn numbers_to_skip(saved: &State, now: WallTime) -> u64 {
+    // A change from a clock that was far behind must not use up the numbers that JSON has.
+    const AGE_MS_MAX: u64 = 20 * 366 * 24 * 60 * 60 * 1_000;
+    let last = saved.audit().records(saved.audit().newest()).next();
+    let age = last.map_or(0, |last| now.0.saturating_sub(last.record.wall.0));
+    NUMBERS_SKIPPED + age.min(AGE_MS_MAX) * SKIPPED_PER_MS
+}
+
 /// Creates the data directory of a new cluster with one server, which continues the numbers of `state`.
 ///
 /// The directory may be a mount point, so all work is done within it. A marker file exists from before the
@@ -134,19 +154,33 @@ pub fn create_directory(
     directory: &Path,
     progress: Progress<'_>,
 ) -> Result<Restored, RestoreError> {
+    create_with(world, state, directory, progress, || Ok(()))
+}
+
+/// The same. `complete` writes an identity, before a server can start.
+pub(crate) fn create_with<E: From<RestoreError>>(
+    world: &World,
+    state: &State,
+    directory: &Path,
+    progress: Progress<'_>,
+    complete: impl FnOnce() -> Result<(), E>,
+) -> Result<Restored, E> {
     // Checked before locking, so that no lock file is left in a directory with other content.
     check_empty(world, directory)?;
     world
         .files
         .create_dir(directory)
         .map_err(|source| RestoreError::Directory { directory: directory.to_owned(), source })?;
-    let _lock = world.locks.lock(directory).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => RestoreError::InUse(directory.to_owned()),
-        _ => RestoreError::io("locking the data directory")(error),
-    })?;
+    let _lock = lock(world, directory)?;
     check_empty(world, directory)?;
     let state = state.clone().with_newest_rules();
-    let identity = write(world, &state, directory, progress).inspect_err(|_| {
+    let written = write(world, &state, directory, progress).map_err(E::from).and_then(|identity| {
+        complete()?;
+        let finished = world.files.sync_dir(directory).and_then(|()| unmark(world, directory));
+        finished.map_err(RestoreError::io("finishing the restore"))?;
+        Ok(identity)
+    });
+    let identity = written.inspect_err(|_| {
         // Files that can't be removed now, as after a crash, are removed by the next attempt. The marker file
         // permits it.
         let _ = clear_away(world, directory);
@@ -154,17 +188,64 @@ pub fn create_directory(
     Ok(Restored { identity, index: state.index(), revision: state.revision() })
 }
 
-fn check_empty(world: &World, directory: &Path) -> Result<(), RestoreError> {
-    let names = world.files.names(directory).map_err(RestoreError::io("listing the data directory"))?;
-    let is_marked = names.iter().any(|name| name == RESTORING);
-    let counts = |name: &OsString| {
-        let own = is_marked && (name == RESTORING || name == CHECKPOINT);
-        !own && !ALWAYS_ALLOWED.iter().any(|allowed| name == allowed)
+/// Moves a server's data into a new folder within their directory, which may be a mount point. Returns the folder,
+/// or `None` if there are no data. After a crash no server starts there, and the call can be repeated.
+pub(crate) fn set_aside(world: &World, directory: &Path) -> Result<Option<PathBuf>, RestoreError> {
+    if !has_data(world, directory) {
+        return Ok(None);
+    }
+    let _lock = lock(world, directory)?;
+    let folder = directory.join(format!("{SET_ASIDE}{}", world.clock.wall().0));
+    let moving = || {
+        let mut names = data_names(world, directory)?;
+        // These go first. If only they were left, the next attempt would take them for its own and remove them.
+        names.sort_by_key(|name| !RESTORED.iter().any(|own| name == own));
+        mark(world, directory)?;
+        world.files.create_dir(&folder)?;
+        for name in names.iter().filter(|name| *name != RESTORING) {
+            world.files.rename(&directory.join(name), &folder.join(name))?;
+        }
+        world.files.sync_dir(&folder)?;
+        world.files.sync_dir(directory)?;
+        unmark(world, directory)
     };
-    if names.iter().any(counts) {
+    moving().map_err(RestoreError::io("setting the data aside"))?;
+    Ok(Some(folder))
+}
+
+/// True if a directory has something that a restore would refuse.
+pub(crate) fn has_data(world: &World, directory: &Path) -> bool {
+    matches!(check_empty(world, directory), Err(RestoreError::NotEmpty(_)))
+}
+
+fn lock(world: &World, directory: &Path) -> Result<impl Sized + use<>, RestoreError> {
+    world.locks.lock(directory).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => RestoreError::InUse(directory.to_owned()),
+        _ => RestoreError::io("locking the data directory")(error),
+    })
+}
+
+fn check_empty(world: &World, directory: &Path) -> Result<(), RestoreError> {
+    let names = data_names(world, directory).map_err(RestoreError::io("listing the data directory"))?;
+    let is_marked = names.iter().any(|name| name == RESTORING);
+    let is_own = |name: &OsString| is_marked && (name == RESTORING || RESTORED.iter().any(|own| name == own));
+    if !names.iter().all(is_own) {
         return Err(RestoreError::NotEmpty(directory.to_owned()));
     }
     Ok(())
+}
+
+/// Names in a data directory, without those that stay in a restore. A unit of systemd can write its backups only there.
+fn data_names(world: &World, directory: &Path) -> io::Result<Vec<OsString>> {
+    let is_backup =
+        |name: &OsString| name.to_str().is_some_and(|name| name.parse::<names::BackupName>().is_ok());
+    let stays = |name: &OsString| {
+        ALWAYS_ALLOWED.iter().any(|allowed| name == allowed)
+            || name.as_encoded_bytes().starts_with(SET_ASIDE.as_bytes())
+            || is_backup(name)
+            || world.files.names(&directory.join(name)).is_ok_and(|inner| inner.iter().any(is_backup))
+    };
+    Ok(world.files.names(directory)?.into_iter().filter(|name| !stays(name)).collect())
 }
 
 fn write(
@@ -175,16 +256,11 @@ fn write(
 ) -> Result<Identity, RestoreError> {
     mark(world, directory).map_err(RestoreError::io("marking the data directory"))?;
     let path = directory.join(CHECKPOINT);
-    world.files.remove_all(&path).map_err(RestoreError::io("removing the files of an earlier attempt"))?;
+    remove_restored(world, directory)
+        .map_err(RestoreError::io("removing the files of an earlier attempt"))?;
     let identity = Identity::random(&*world.rng);
     let checkpoints = Checkpoints::new((world.engine)(&path)?);
     data_directory::write_first_checkpoint(state, identity, &checkpoints, progress)?;
-    drop(checkpoints);
-    world
-        .files
-        .sync_dir(directory)
-        .and_then(|()| unmark(world, directory))
-        .map_err(RestoreError::io("finishing the restore"))?;
     Ok(identity)
 }
 
@@ -205,8 +281,12 @@ fn unmark(world: &World, directory: &Path) -> io::Result<()> {
     world.files.sync_dir(directory)
 }
 
+fn remove_restored(world: &World, directory: &Path) -> io::Result<()> {
+    RESTORED.iter().try_for_each(|name| world.files.remove_all(&directory.join(name)))
+}
+
 fn clear_away(world: &World, directory: &Path) -> io::Result<()> {
-    world.files.remove_all(&directory.join(CHECKPOINT))?;
+    remove_restored(world, directory)?;
     world.files.sync_dir(directory)?;
     unmark(world, directory)
 }

@@ -12,7 +12,7 @@ use spine_core::{CaRoot, CaRoots, Command, Dialect, Feature, Outcome};
 use spine_registry::{
     Blocking, Context, Error, Read, Registry, Role,
     mesh::ca::first_root,
-    seal::{Sealed, UnsealError},
+    seal::{Sealed, UnsealError, key_in_use},
 };
 use spine_replica::world::World;
 
@@ -150,7 +150,7 @@ fn new_root(registry: &dyn Registry, world: &World) -> Result<CaRoot, CaError> {
     let status = registry.status();
     let keys = registry.seal_keys();
     let seal = |root: &str, plain: &[u8]| {
-        let by = keys.common(&registry.member_seal_keys()).ok()?;
+        let by = key_in_use(registry).ok()?;
         Some(if status.rules < Feature::SealingKeysNamed.level() {
             keys.seal_for_0_3(by, root, plain)
         } else {

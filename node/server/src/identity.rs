@@ -7,18 +7,24 @@
 //! | `authority.json` | the cluster's CA with its private key; a copy of the replicated one, for starts without a quorum |
 //! | `key.pem`, `certificate.pem`, `ca.pem` | TLS of all ports. The [`keeper`] replaces the last two |
 //! | `seal.key`, `old-seal.key` | sealing keys |
+//! | `wrapping.key` | key with which it opens the sealing key of a [`rotation`] |
+//! | `mode-reached` | exists once the cluster was in the stored mode. From then on the server follows any mode |
 //! | `token`, `context.env` | management token of this server, and the context that uses it |
 //! | `founding-invitation` | with which a founder joins if the cluster exists; removed once it is a member |
 
+pub(crate) mod address;
 pub(crate) mod administration;
 pub(crate) mod context;
 pub(crate) mod discovery;
 pub(crate) mod enrollment;
+mod etcd_user;
 pub(crate) mod keeper;
+pub(crate) mod rotation;
 mod settings;
 
 use std::{
     fs,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -81,20 +87,43 @@ impl ServerIdentity {
     /// Stores the keys that the cluster has sent.
     pub(crate) fn store_enrollment(&self, response: &v1::EnrollResponse) -> Result<(), Error> {
         let authority = ClusterAuthority::parse(response.authority.as_bytes())?;
-        for (key, file) in response.seal_keys.iter().zip([self.seal_key_file(), self.old_seal_key_file()]) {
-            write_private(&file, key)?;
-        }
+        self.store_seal_keys(&response.seal_keys)?;
         self.store_authority(&authority, &response.ca_certificates)
     }
 
+    /// Stores the first two of these sealing keys, the newest first.
+    pub(crate) fn store_seal_keys(&self, keys: &[impl AsRef<[u8]>]) -> Result<(), Error> {
+        // The older one first, because its only copy may be in the file of the newer one.
+        let mut files = keys.iter().zip([self.seal_key_file(), self.old_seal_key_file()]).rev();
+        files.try_for_each(|(key, file)| write_private(&file, key.as_ref()))
+    }
+
+    /// Takes the rights of other users away from the files that this user owns. Kubernetes gives the group all
+    /// rights on a volume, and an image has no shell to undo that.
+    pub(crate) fn repair_modes(&self) {
+        for entry in fs::read_dir(self.directory.path()).into_iter().flatten().flatten() {
+            let Ok(file) = entry.metadata() else { continue };
+            let is_own = file.is_file() && file.uid() == rustix::process::geteuid().as_raw();
+            // A key that everybody could read must be replaced, which the refusal to start says.
+            let (group, others) = (file.mode() & 0o070, file.mode() & 0o007);
+            let is_open_to_group = group != 0 && others == 0;
+            if is_own
+                && is_open_to_group
+                && fs::set_permissions(entry.path(), PermissionsExt::from_mode(0o600)).is_ok()
+            {
+                tracing::warn!(file = %entry.path().display(), "its group could read this file, and can no longer");
+            }
+        }
+    }
+
     /// Stores a CA and the roots to trust.
-    fn store_authority(&self, authority: &ClusterAuthority, roots: &str) -> Result<(), Error> {
+    pub(crate) fn store_authority(&self, authority: &ClusterAuthority, roots: &str) -> Result<(), Error> {
         // The roots first: a start after a crash signs with the stored CA, and must trust it.
         write_private(&self.directory.ca_file(), roots.as_bytes())?;
         write_private(&self.authority_file(), authority.expose().as_bytes())
     }
 
-    fn authority(&self) -> Result<ClusterAuthority, Error> {
+    pub(crate) fn authority(&self) -> Result<ClusterAuthority, Error> {
         let file = self.authority_file();
         let found = match self.directory.read(&file, |text| ClusterAuthority::parse(text.as_bytes()).ok()) {
             // All servers have the same file, so this one needn't join again.
@@ -145,6 +174,10 @@ impl ServerIdentity {
 
     fn founding_file(&self) -> PathBuf {
         self.directory.path().join("founding-invitation")
+    }
+
+    fn mode_reached_file(&self) -> PathBuf {
+        self.directory.path().join("mode-reached")
     }
 
     fn authority_file(&self) -> PathBuf {

@@ -22,6 +22,17 @@ pub(crate) fn by_default_route(like: IpAddr) -> Option<IpAddr> {
     })
 }
 
+/// Address under which other machines probably reach this one. `other` is one of them.
+pub(crate) fn find(other: Option<IpAddr>) -> Option<IpAddr> {
+    let found = other.and_then(towards).or_else(|| by_default_route(Ipv4Addr::UNSPECIFIED.into()));
+    found.or_else(only_one).or_else(|| by_default_route(Ipv6Addr::UNSPECIFIED.into()))
+}
+
+/// True if the system says that an address isn't one of this machine.
+pub(crate) fn is_missing(address: IpAddr) -> bool {
+    UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+}
+
 /// IPv4 address of a machine that has exactly one besides those of the loopback interface.
 pub(crate) fn only_one() -> Option<IpAddr> {
     let interfaces = if_addrs::get_if_addrs().ok()?;

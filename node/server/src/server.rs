@@ -314,8 +314,8 @@ impl Server {
     }
 
     async fn begin(config: Config, world: World, starting: Starting) -> Result<Self, ServeError> {
+        let keeper = identity::open(&config, &world).await?;
         let mut seal_keys = seal::keys_of(&config, world.rng.clone())?;
-        let keeper = identity::open(&config, &world)?;
         let listeners = Listeners::open(&world, &config).await?;
         let (data_dir, temporary) = data_dir(&config)?;
         let files = definitions::FilesAtStart::read(&config, &data_dir, &world)?;
@@ -334,7 +334,7 @@ impl Server {
         let (stopping, stop) = watch::channel(false);
         let certificates = Certificates::new(&config, &listeners, &wait_status, &metrics);
         starting.certificates.get_or_init(|| certificates.clone());
-        let identity = RunningIdentity::start(keeper, &settings, &world, &certificates)?;
+        let identity = RunningIdentity::start(keeper, &settings, &world, &certificates, &wait_status)?;
         let dns = Arc::new(dns::Parts::new(&config.dns.recursors, &world, &metrics));
         let (in_process, pipes) = PipeConnector::new(&config);
         let enrollment = &identity.enrollment;
@@ -354,13 +354,15 @@ impl Server {
         memory::warn_if_too_small(registry.hub().memory(), registry.hub().newest().memory().live);
         let hint = peer_address_hint(&config);
         wait_until_ready(&node, &*registry, &wait_status, hint.as_deref()).await?;
-        report_mode(governance, config.identity.is_some(), &registry.hub().newest());
         let keeping_meta = Task::spawn(node_meta::keep(registry.clone(), host, config.node_meta.clone()));
         ca::ensure_root(&*registry, &world).await.map_err(|error| identity::explain(error, &config))?;
         first_credentials::wait(governance, &*registry).await;
         tokio::select! {
-            () = identity.record(&registry, &wait_status) => {}
+            () = identity.record(&node, &wait_status) => {}
             reason = node.fatal() => return Err(ServeError::Fatal(reason)),
+        }
+        if !node.condition().follows_mode() {
+            report_mode(governance, config.identity.is_some(), &registry.hub().newest());
         }
         let replacing_root = Task::spawn(ca::replace_root(registry.clone(), world.clone()));
 
@@ -643,17 +645,17 @@ async fn wait_until_ready(
         if let Some(hint) = hint {
             missing = format!("{missing}; {hint}");
         }
-        if checks % CHECKS_PER_LOG_LINE == 0 {
-            tracing::info!(
-                role = ?status.role, term = status.term, applied = status.applied, committed = status.committed,
-                "not ready yet: {missing}"
-            );
-        }
         if status.leader.is_none() {
             wait_status.set_lacks_quorum();
             wait_status.set_missing(missing);
         } else {
             wait_status.set(missing);
+        }
+        if checks % CHECKS_PER_LOG_LINE == 0 {
+            tracing::info!(
+                role = ?status.role, term = status.term, applied = status.applied, committed = status.committed,
+                "not ready yet: {}", wait_status.now().unwrap_or_default()
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Sets a server up, as `spine init` and `spine join` do: it gets an identity in its data directory, from
+//! Sets a server up, as `spine init`, `spine join` and `spine restore` do: it gets an identity in its data directory, from
 //! which TLS, governance and a sealing key follow. A step that is repeated keeps what is there.
 //!
 //! [`Setup::found`] and [`Setup::join`] return a [`Prepared`] server, whose [`config`](Prepared::config) is for
@@ -6,11 +6,13 @@
 
 mod founding;
 mod joining;
+mod moving;
 mod options;
+mod restoring;
 pub mod unit;
 
 use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::IpAddr,
     path::{Path, PathBuf},
 };
 
@@ -25,12 +27,19 @@ use spine_replica::{
 };
 use spine_storage::log::LogOptions;
 
+#[doc(hidden)]
+pub use self::{
+    founding::new_founding_secret,
+    moving::Move,
+    restoring::{OpenedBackup, Restoring, answering_members},
+};
 pub use self::{
     founding::prepare,
     options::{Founding, Setup},
 };
 use crate::{
     Exit,
+    backup::{RestoreError, set_aside},
     config::{self, Config, ConfigError, Endpoint, Mode, Options, ServerIdentity, invalid},
     identity::{Settings, context},
     own_address,
@@ -54,6 +63,9 @@ pub enum SetupError {
     /// The data directory is unusable.
     #[error(transparent)]
     Data(#[from] StartError),
+    /// The data directory can't be restored.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
 }
 
 impl SetupError {
@@ -62,9 +74,10 @@ impl SetupError {
         use spine_identity::Error::{Malformed, OtherCluster, Refused};
         match self {
             Self::Config(_) | Self::Identity(Malformed(_)) => Exit::Usage,
-            Self::Identity(Refused(_) | OtherCluster(_)) => Exit::Refused,
+            Self::Identity(Refused(_) | OtherCluster(_))
+            | Self::Restore(RestoreError::NotEmpty(_) | RestoreError::InUse(_)) => Exit::Refused,
             Self::Data(error) if error.is_refusal() => Exit::Refused,
-            Self::Identity(_) | Self::Data(_) => Exit::Error,
+            Self::Identity(_) | Self::Data(_) | Self::Restore(_) => Exit::Error,
         }
     }
 }
@@ -108,11 +121,28 @@ impl Setup {
     pub fn has_data(&self) -> bool {
         !Draft::open(self.clone(), &World::real()).is_ok_and(|draft| !draft.has_cluster)
     }
+
+    /// Data directory that the options name, or the default one.
+    fn data_dir(&self) -> Result<PathBuf, ConfigError> {
+        config::combined(self.options.clone(), self.config.as_deref())?
+            .data_dir
+            .map_or_else(default_data_dir, Ok)
+    }
+}
+
+/// Default data directory, if `spine init` or `spine join` has set a server up there.
+#[doc(hidden)]
+pub fn default_identity() -> Option<PathBuf> {
+    default_data_dir()
+        .ok()
+        .filter(|data_dir| ServerIdentity::read(data_dir).is_ok_and(|found| found.is_some()))
 }
 
 /// Identity that is being made or changed. Nothing is written before its configuration is known to be valid.
 struct Draft {
     identity: ServerIdentity,
+    /// Identity as it was found.
+    before: Option<Box<ServerIdentity>>,
     /// True if the data directory had no identity.
     is_new: bool,
     has_cluster: bool,
@@ -124,6 +154,22 @@ struct Draft {
 impl Draft {
     /// Reads the data directory, and lets the given options replace the stored ones.
     fn open(setup: Setup, world: &World) -> Result<Self, SetupError> {
+        let data_dir = setup.data_dir()?;
+        let given = config::combined(setup.options.clone(), setup.config.as_deref())?;
+        let engine = given.log_engine.unwrap_or_else(|| config::kept_log_engine(Some(&data_dir), None));
+        check_unused(&data_dir)?;
+        let has_cluster = has_cluster(world, &data_dir, LogOptions { engine, ..LogOptions::default() })?;
+        Self::with(setup, ServerIdentity::read(&data_dir)?, has_cluster)
+    }
+
+    /// Begins as if the data directory were empty.
+    fn anew(setup: Setup) -> Result<Self, SetupError> {
+        check_unused(&setup.data_dir()?)?;
+        Self::with(setup, None, false)
+    }
+
+    fn with(setup: Setup, found: Option<ServerIdentity>, has_cluster: bool) -> Result<Self, SetupError> {
+        let data_dir = setup.data_dir()?;
         let Setup {
             config: file,
             options: mut flags,
@@ -133,11 +179,6 @@ impl Draft {
             setup_only,
         } = setup;
         let given = config::combined(flags.clone(), file.as_deref())?;
-        let data_dir = given.data_dir.clone().map_or_else(default_data_dir, Ok)?;
-        check_unused(&data_dir)?;
-        let engine = given.log_engine.unwrap_or_else(|| config::kept_log_engine(Some(&data_dir), None));
-        let has_cluster = has_cluster(world, &data_dir, LogOptions { engine, ..LogOptions::default() })?;
-        let found = ServerIdentity::read(&data_dir)?;
         let stored_name = found.as_ref().and_then(|found| found.settings.options.name.as_ref());
         if let Some((stored, name)) =
             stored_name.zip(given.name.as_ref()).filter(|(stored, name)| has_cluster && stored != name)
@@ -147,7 +188,7 @@ impl Draft {
             );
             return Err(invalid("--name", problem).into());
         }
-        let is_new = found.is_none();
+        let (is_new, before) = (found.is_none(), found.clone().map(Box::new));
         let mut identity = found.unwrap_or_else(|| ServerIdentity {
             directory: IdentityDirectory::within(&data_dir),
             settings: Settings::default(),
@@ -161,6 +202,7 @@ impl Draft {
         }
         if let Some(host) = advertise {
             settings.advertise = checked_host("--advertise", &host)?;
+            settings.translated = settings.advertise.parse().is_ok_and(own_address::is_missing);
         }
         if !certificate_names.is_empty() {
             let names = certificate_names.iter().map(|name| checked_host("--certificate-names", name));
@@ -176,7 +218,7 @@ impl Draft {
         }
         flags.data_dir = Some(data_dir);
         let prepared = Prepared { flags, file, fallback: None, recovery_file: None };
-        Ok(Self { identity, is_new, has_cluster, given, prepared })
+        Ok(Self { identity, before, is_new, has_cluster, given, prepared })
     }
 
     /// Finds this machine's address, unless it is known. `other` is a server that it must reach.
@@ -187,16 +229,35 @@ impl Draft {
         let listening = self.given.peer_addr.clone().and_then(config::OrOff::on);
         let peer = self.given.advertise_peer_addr.clone().or(listening).map(Endpoint::at);
         let named = peer.as_ref().and_then(Endpoint::reachable_host).map(str::to_owned);
-        let routed = || {
-            let by_default = || own_address::by_default_route(Ipv4Addr::UNSPECIFIED.into());
-            let found =
-                other.and_then(own_address::towards).or_else(by_default).or_else(own_address::only_one);
-            found.or_else(|| own_address::by_default_route(Ipv6Addr::UNSPECIFIED.into()))
-        };
         let problem = "this machine's address can't be found; give the address or the name under which other \
                        machines reach it, or 127.0.0.1 for a cluster on this machine alone";
-        let host = named.or_else(|| Some(routed()?.to_string()));
+        let host = named.or_else(|| Some(own_address::find(other)?.to_string()));
         self.identity.settings.advertise = host.ok_or_else(|| invalid("--advertise", problem))?;
+        self.identity.settings.translated =
+            self.identity.settings.advertise.parse().is_ok_and(own_address::is_missing);
+        Ok(())
+    }
+
+    /// Refuses to give a member another address while it answers at its former one.
+    async fn check_move(&self) -> Result<(), SetupError> {
+        // Boxed, because a configuration is large, and so would be the futures of an embedding program.
+        let moved =
+            self.before.as_ref().filter(|it| it.settings.advertise != self.identity.settings.advertise);
+        if let Some(before) = moved.filter(|_| self.has_cluster) {
+            Box::pin(async { Ok::<_, SetupError>(before.check_no_original(&self.config()?).await?) }).await?;
+        }
+        Ok(())
+    }
+
+    fn data_dir(&self) -> &Path {
+        self.prepared.flags.data_dir.as_deref().expect("a draft has its data directory")
+    }
+
+    /// Moves the data in the directory to a folder within it, and tells `say` where they are.
+    fn replace_data(&self, world: &World, say: &dyn Fn(&str)) -> Result<(), SetupError> {
+        if let Some(folder) = set_aside(world, self.data_dir())? {
+            say(&format!("the former data are in {}; remove that once the server works", folder.display()));
+        }
         Ok(())
     }
 
@@ -230,9 +291,9 @@ fn checked_host(option: &'static str, text: &str) -> Result<String, ConfigError>
     is_valid.then(|| host.to_owned()).ok_or_else(|| invalid(option, problem()))
 }
 
-fn default_data_dir() -> Result<PathBuf, ConfigError> {
+pub(crate) fn default_data_dir() -> Result<PathBuf, ConfigError> {
     if rustix::process::geteuid().is_root() {
-        return Ok("/var/lib/spine".into());
+        return Ok(unit::DATA_DIR.into());
     }
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let state =

@@ -1,6 +1,6 @@
 //! Life of a server process: its start, its reloads and its end.
 
-use std::{mem::ManuallyDrop, time::Duration};
+use std::{future::pending, mem::ManuallyDrop, pin::pin, time::Duration};
 
 use spine_replica::{Task, World};
 use spine_server::{
@@ -16,12 +16,15 @@ use super::{fail, raise_open_files, signals, summary};
 /// Time for the tasks of a stopped server to end. A checkpoint that is still being written isn't awaited.
 const TASKS_END_WITHIN: Duration = Duration::from_millis(100);
 
+/// Interval between two looks for a new address from `spine move`.
+const MOVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Runs a server until a signal stops it. `resolve` reads its configuration, at the start and at each reload.
 pub(crate) fn serve(
     resolve: impl Fn() -> Result<Config, ConfigError>,
     when_ready: impl AsyncFnOnce(&Server),
 ) -> Exit {
-    let config = match resolve() {
+    let mut config = match resolve() {
         Ok(config) => config,
         Err(error) => return fail(Exit::Usage, &error),
     };
@@ -38,44 +41,53 @@ pub(crate) fn serve(
     }
     raise_open_files();
     super::memory::return_when_idle();
-    // Listeners, dialects and probes share this runtime. The replication has threads of its own.
-    let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("spine").enable_all().build();
-    match runtime {
-        Ok(runtime) => {
-            let exit = runtime.block_on(run(config, resolve, when_ready));
-            runtime.shutdown_timeout(TASKS_END_WITHIN);
-            exit
-        }
-        Err(error) => fail(Exit::Error, &error),
+    let mut when_ready = Some(when_ready);
+    loop {
+        // Listeners, dialects and probes share this runtime. The replication has threads of its own.
+        let runtime =
+            match tokio::runtime::Builder::new_multi_thread().thread_name("spine").enable_all().build() {
+                Ok(runtime) => runtime,
+                Err(error) => return fail(Exit::Error, &error),
+            };
+        let exit = runtime.block_on(run(config, &resolve, &mut when_ready));
+        runtime.shutdown_timeout(TASKS_END_WITHIN);
+        config = match exit.map_or_else(|| resolve().map_err(|error| fail(Exit::Usage, &error)), Err) {
+            Ok(config) => config,
+            Err(exit) => return exit,
+        };
     }
 }
 
+/// Runs the server. `None` if it is to start again at a new address.
 async fn run(
     config: Config,
     resolve: impl Fn() -> Result<Config, ConfigError>,
-    when_ready: impl AsyncFnOnce(&Server),
-) -> Exit {
+    when_ready: &mut Option<impl AsyncFnOnce(&Server)>,
+) -> Option<Exit> {
     // Registered before the start, so that a signal during it isn't lost.
     let [mut terminate, mut interrupt, mut hangup] = match signals() {
         Ok(signals) => signals,
-        Err(error) => return fail(Exit::Error, &error),
+        Err(error) => return Some(fail(Exit::Error, &error)),
     };
+    spine_replica::internal::predecessors_ended().await;
     let starting = Starting::alone_in_process();
     let mut start = starting.clone().start(config.clone(), World::real().on_callers_runtime());
     let reporting_wait = Task::spawn(systemd::waiting(starting.wait_status()));
     let mut has_missed_reload = false;
+    let mut moved = pin!(moved(&config));
     let server = loop {
         tokio::select! {
             started = &mut start => match started {
                 Ok(server) => break server,
-                Err(error) => return fail(error.exit(), &error),
+                Err(error) => return Some(fail(error.exit(), &error)),
             },
             _ = hangup.recv() => {
                 reload_at_start(&starting, resolve());
                 has_missed_reload = true;
             }
-            _ = terminate.recv() => return Exit::Ok,
-            _ = interrupt.recv() => return Exit::Ok,
+            () = &mut moved => return None,
+            _ = terminate.recv() => return Some(Exit::Ok),
+            _ = interrupt.recv() => return Some(Exit::Ok),
         }
     };
     drop(reporting_wait);
@@ -83,7 +95,9 @@ async fn run(
         let _ = reload(&server, resolve()).await;
     }
     summary::print(&config, &server);
-    when_ready(&server).await;
+    if let Some(when_ready) = when_ready.take() {
+        when_ready(&server).await;
+    }
     systemd::ready();
     let watchdog = tokio::spawn(systemd::watchdog(server.registry()));
     let mut reload_requests = server.reload_requests();
@@ -91,8 +105,12 @@ async fn run(
         tokio::select! {
             // The node has logged the reason. Its data is in the same state as after a crash, and the next
             // start repairs it.
-            error = server.fatal() => return fail(error.exit(), &error),
+            error = server.fatal() => return Some(fail(error.exit(), &error)),
             () = server.left() => tracing::info!("this server has left its cluster"),
+            () = &mut moved => {
+                // systemd isn't told of a stop, because the process goes on.
+                return server.stop().await.err().map(|error| fail(Exit::Error, &error));
+            }
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
             _ = hangup.recv() => {
@@ -117,9 +135,18 @@ async fn run(
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
     };
-    match stopped {
-        Ok(()) => Exit::Ok,
-        Err(error) => fail(Exit::Error, &error),
+    Some(stopped.map_or_else(|error| fail(Exit::Error, &error), |()| Exit::Ok))
+}
+
+/// Waits until `spine move` has given the server another address.
+async fn moved(config: &Config) {
+    let Some(identity) = &config.identity else { return pending().await };
+    loop {
+        tokio::time::sleep(MOVE_CHECK_INTERVAL).await;
+        let identity = identity.clone();
+        if tokio::task::spawn_blocking(move || identity.has_moved()).await.unwrap_or(false) {
+            return tracing::info!("this server has a new address, and starts again");
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Commands `spine init` and `spine join`.
+//! Commands `spine init`, `spine join` and `spine move`.
 
 use std::{
     io::{self, IsTerminal},
@@ -13,7 +13,7 @@ use spine_server::{
     Exit,
     config::{Config, HostPort, Mode, Secret, defaults},
     server::Server,
-    setup::{self, Founding, Invitation, Prepared, Setup, SetupError, unit},
+    setup::{self, Founding, Invitation, Move, Prepared, Setup, SetupError, unit},
 };
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -48,6 +48,9 @@ pub(crate) struct JoinArgs {
     invitation_file: Option<PathBuf>,
     #[arg(long, env = "SPINE_INVITATION", hide = true, hide_env_values = true)]
     invitation: Option<Secret>,
+    /// Set the data in the data directory aside, if they are of another cluster or a copy of a running server's
+    #[arg(long)]
+    replace_data: bool,
     #[command(flatten)]
     setup: Setup,
 }
@@ -67,18 +70,37 @@ pub(crate) fn init(arguments: InitArgs) -> Exit {
             Err(error) => fail(error.exit(), &error),
         };
     }
-    set_up(setup, async |setup| setup.found(&founding, &World::real()).await)
+    set_up(setup, false, async |setup| setup.found(&founding, &World::real()).await)
 }
 
 pub(crate) fn join(arguments: JoinArgs) -> Exit {
-    let JoinArgs { cluster, invitation_file, invitation, setup } = arguments;
+    let JoinArgs { cluster, invitation_file, invitation, replace_data, setup } = arguments;
     let invitation = match (&cluster[..], invitation_file) {
         ([word], _) if Invitation::is_meant_by(word.expose()) => Some(word.expose().parse()),
         ([], Some(file)) => Some(Invitation::read(&file)),
         ([], None) => invitation.map(|text| text.expose().parse()),
+        _ if replace_data => return fail(Exit::Usage, &"--replace-data needs an invitation"),
         (addresses, _) => return join_by_addresses(addresses, setup),
     };
-    set_up(setup, async |setup| setup.join(invitation.transpose()?, &World::real()).await)
+    set_up(setup, replace_data, async |setup| {
+        Box::pin(setup.join_with(invitation.transpose()?, replace_data, &World::real(), &warn)).await
+    })
+}
+
+pub(crate) fn move_server(options: Move) -> Exit {
+    on_one_thread(async {
+        match options.run().await {
+            Ok(lines) => {
+                println!("{}", lines.join("\n"));
+                Exit::Ok
+            }
+            Err(error) => fail(error.exit(), &error),
+        }
+    })
+}
+
+pub(super) fn warn(text: &str) {
+    eprintln!("warning: {text}");
 }
 
 /// Runs `spine serve --join`.
@@ -101,18 +123,31 @@ fn join_by_addresses(words: &[Secret], setup: Setup) -> Exit {
 }
 
 /// Sets a server up, and runs it unless that is left to systemd.
-fn set_up(setup: Setup, step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>) -> Exit {
+pub(super) fn set_up(
+    setup: Setup,
+    replaces_data: bool,
+    step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>,
+) -> Exit {
     let is_for_unit = setup.setup_only;
+    let unit_file = setup.config.clone().or_else(unit::config_file);
     let mut prepared = None;
     let exit = on_one_thread(async {
         // A reload must not end a server that still waits for its cluster. It reads its settings afterwards.
         let _hangup = (!is_for_unit).then(|| signal(SignalKind::hangup()));
         let steps = async {
-            let found = if is_for_unit { for_unit(setup, step).await? } else { step(setup).await? };
+            let found =
+                if is_for_unit { for_unit(setup, replaces_data, step).await? } else { step(setup).await? };
             if let Some(file) = &found.recovery_file {
                 print_recovery(file);
             }
-            link_context(&found.config()?);
+            let config = found.config()?;
+            link_context(&config);
+            if config.identity.is_some() && config.governance.mode == spine_core::access::Mode::Open {
+                warn(
+                    "unless its cluster has another mode, everybody who reaches this server may do everything; once \
+                     programs have credentials, run: spine governance mode writes",
+                );
+            }
             prepared = Some(found);
             Ok(Exit::Ok)
         };
@@ -121,7 +156,17 @@ fn set_up(setup: Setup, step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupE
     let Some(prepared) = prepared else { return exit };
     let is_founder = prepared.recovery_file.is_some();
     if is_for_unit {
-        println!("This server is set up. Start it: systemctl enable --now spine");
+        let own = prepared.config().ok().and_then(|config| config.data_dir);
+        match unit_file.as_ref().and_then(|file| Some((file, unit::data_dir_in(file)?, own?))) {
+            Some((file, of_unit, own)) if of_unit.canonicalize().ok() != own.canonicalize().ok() => println!(
+                "This server is set up in {}, but the unit would serve {}. Set `data-dir` in {}, let the unit write there, \
+                 and start it: systemctl enable --now spine",
+                own.display(),
+                of_unit.display(),
+                file.display()
+            ),
+            Some(_) | None => println!("This server is set up. Start it: systemctl enable --now spine"),
+        }
         if is_founder {
             println!("Then `spine invite server` makes an invitation for the next one.");
         }
@@ -140,12 +185,14 @@ fn set_up(setup: Setup, step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupE
 /// Sets a server up with the configuration file of the systemd unit, if the machine has one.
 async fn for_unit(
     mut setup: Setup,
+    replaces_data: bool,
     step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>,
 ) -> Result<Prepared, SetupError> {
-    setup.config =
-        setup.config.or_else(|| Some(unit::CONFIG_FILE.into()).filter(|file: &PathBuf| file.exists()));
+    setup.config = setup.config.or_else(unit::config_file);
+    // Only root may, and another user's data directory is elsewhere.
+    let _ = unit::restore_link();
     // The lines of a running cluster are its operator's.
-    let file = setup.config.as_deref().filter(|_| !setup.has_data());
+    let file = setup.config.as_deref().filter(|_| !setup.has_data() || replaces_data);
     let edited = file.map(unit::EditedFile::edit).transpose()?.flatten();
     let prepared = match step(setup).await {
         Ok(prepared) => prepared,

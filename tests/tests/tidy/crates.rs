@@ -16,7 +16,7 @@ const OURS: &[(&str, &str)] = &[
     ("grant", "core file"),
     ("model", "core"),
     ("client", "file proto"),
-    ("identity", "core file grant proto"),
+    ("identity", "core file grant model proto"),
     ("registry", "core model grant"),
     ("consul", "core model registry"),
     ("dns", "core registry"),

@@ -33,11 +33,13 @@ def register(registration: Registration) -> Operation[None]:
     The key comes first, because its old value can be put back. An earlier registration can't be read completely.
     """
     body, key = registration.body(), _key(registration.name)
-    before = yield from keys.get(key)
-    is_written = False
+    before, is_written = None, False
     try:
-        yield from keys.put(key, registration.url)
-        is_written = True
+        # Lookups ask the catalog first, so the right to the service is enough.
+        with suppress(Forbidden):
+            before = yield from keys.get(key)
+            yield from keys.put(key, registration.url)
+            is_written = True
         yield from _register_instance(registration.name, body)
     except SpineError as error:
         try:
@@ -56,8 +58,9 @@ def repeat(registration: Registration) -> Operation[None]:
     Otherwise, several instances of one service would overwrite the key in turn, again and again.
     """
     (yield _put("/v1/agent/service/register", registration.body())).done()
-    if (yield from _read_key(registration.name)) is None:
-        (yield Request("PUT", _key_path(registration.name), {"cas": "0"}, registration.url.encode())).done()
+    with suppress(Forbidden):
+        if (yield from _read_key(registration.name)) is None:
+            (yield Request("PUT", _key_path(registration.name), {"cas": "0"}, registration.url.encode())).done()
 
 
 def deregister(name: str, url: str | None = None) -> Operation[None]:

@@ -11,6 +11,8 @@ metadata:
   annotations:
     # It outlives the release, as the volumes do.
     helm.sh/resource-policy: keep
+# `helm template` generates another value at each run. Kubernetes then refuses to overwrite the first.
+immutable: true
 data:
   founding-secret: {{ $stored | default (randAlphaNum 48 | b64enc) | quote }}
 {{- end }}

@@ -10,6 +10,8 @@ metadata:
   annotations:
     # It outlives the release, as the volumes do.
     helm.sh/resource-policy: keep
+# `helm template` generates another value at each run. Kubernetes then refuses to overwrite the first.
+immutable: true
 data:
   token: {{ $stored | default (uuidv4 | b64enc) | quote }}
 {{- end }}

@@ -150,8 +150,9 @@ impl Definition for Token {
     type Object = model::Token;
     const KIND: ObjectKind = ObjectKind::Token;
     const COMMAND: &'static str = "token";
-    const HEADER: &'static [&'static str] = &["ACCESSOR", "POLICIES", "ROLES", "EXPIRES", "DESCRIPTION"];
-    const OPTIONAL: &'static [&'static str] = &["ROLES", "POLICIES"];
+    const HEADER: &'static [&'static str] =
+        &["ACCESSOR", "POLICIES", "ROLES", "EXPIRES", "DESCRIPTION", "CREATOR"];
+    const OPTIONAL: &'static [&'static str] = &["ROLES", "CREATOR", "POLICIES"];
 
     fn cells(token: model::Token) -> Vec<String> {
         let expires = token.expiration_time.map(moment::rfc3339).unwrap_or_default();
@@ -183,7 +184,7 @@ impl Definition for Token {
 #[derive(Args, Debug)]
 pub(super) struct AuthMethod {
     /// Kind of the credentials
-    #[arg(long = "type", value_parser = ["jwt", "kubernetes"], value_name = "TYPE")]
+    #[arg(long = "type", value_parser = ["jwt", "kubernetes", "oidc"], value_name = "TYPE")]
     kind: Option<String>,
     /// Configuration in JSON, or @FILE. The options below add to it
     #[arg(long, value_name = "JSON")]
@@ -194,7 +195,7 @@ pub(super) struct AuthMethod {
     /// Address at which the issuer of JWTs publishes its keys
     #[arg(long, value_name = "URL")]
     jwks_url: Option<String>,
-    /// OIDC provider that issues the JWTs. Needs --audience
+    /// OIDC provider. The type jwt needs --audience with it
     #[arg(long, value_name = "URL")]
     oidc_discovery_url: Option<String>,
     /// Accept only JWTs with this claim iss
@@ -206,13 +207,31 @@ pub(super) struct AuthMethod {
     /// Let binding rules use a claim as value.NAME; may be repeated
     #[arg(long = "claim", value_name = "CLAIM[=NAME]")]
     claims: Vec<String>,
+    /// Let binding rules use a claim with several values as list.NAME; may be repeated
+    #[arg(long = "list-claim", value_name = "CLAIM[=NAME]")]
+    list_claims: Vec<String>,
+    /// For oidc: ID under which the provider knows Spine
+    #[arg(long, value_name = "ID")]
+    client_id: Option<String>,
+    /// For oidc: file with the client secret, if the provider has given one
+    #[arg(long, value_name = "FILE")]
+    client_secret_file: Option<PathBuf>,
+    /// For oidc: scopes to ask for beside openid, such as email,groups
+    #[arg(long = "scope", value_name = "SCOPE,…", value_delimiter = ',')]
+    scopes: Vec<String>,
+    /// For oidc: claim with the name that the audit trail shows [default: email]
+    #[arg(long, value_name = "CLAIM")]
+    name_claim: Option<String>,
+    /// For oidc: address at which people open the UI, such as `https://spine.example.net:8501`; may be repeated
+    #[arg(long = "ui-url", value_name = "URL")]
+    ui_urls: Vec<String>,
     /// Address of the Kubernetes API
     #[arg(long, value_name = "URL")]
     kubernetes_host: Option<String>,
     /// CA of the Kubernetes API in PEM format, or @FILE
     #[arg(long, value_name = "PEM")]
     kubernetes_ca_cert: Option<String>,
-    /// Time after which the token of a login expires, such as 1h [default: never]
+    /// Time after which the token of a login expires, such as 1h [default: never, and 8h for oidc]
     #[arg(long, value_parser = lifetime, value_name = "TIME")]
     max_token_ttl: Option<Duration>,
     /// Description, for people
@@ -259,7 +278,29 @@ impl Definition for AuthMethod {
         }
         let keys: Result<Vec<_>, _> = self.public_keys.iter().map(|file| read_text(file, streams)).collect();
         let claims = self.claims.iter().map(|text| text.split_once('=').unwrap_or((text, text)));
+        let list_claims = self.list_claims.iter().map(|text| text.split_once('=').unwrap_or((text, text)));
+        let secret = self.client_secret_file.map(|file| read_text(&file, streams)).transpose()?;
+        let mut redirects = Vec::new();
+        if !self.ui_urls.is_empty() || self.client_id.is_some() && !config.contains_key("AllowedRedirectURIs")
+        {
+            let origin = |url: &String| url.trim_end_matches('/').trim_end_matches("/ui").to_owned();
+            redirects.extend(
+                self.ui_urls.iter().map(|url| origin(url) + spine_registry::login::browser::UI_CALLBACK),
+            );
+            redirects.push(crate::login::CALLBACK.to_owned());
+            writeln!(
+                streams.err,
+                "note: register these redirect addresses at the provider:\n  {}",
+                redirects.join("\n  ")
+            )?;
+        }
         let options = MethodConfig {
+            list_claim_mappings: list_claims.collect(),
+            client_id: self.client_id.into(),
+            client_secret: secret.map(|secret| secret.trim().to_owned()).into(),
+            redirect_uris: redirects.into(),
+            scopes: self.scopes.into(),
+            name_claim: self.name_claim.into(),
             public_keys: keys?.into(),
             jwks_url: self.jwks_url.into(),
             oidc_discovery_url: self.oidc_discovery_url.into(),

@@ -7,6 +7,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
+use futures::future::OptionFuture;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use spine_client::{
@@ -24,7 +25,7 @@ use crate::{
     Connection, Format, HIDDEN, Printing, Streams,
     exit::Failure,
     facts::Fact,
-    items::{delete_object, stored, warnings},
+    items::{delete_object, policy_warnings, stored, warnings},
     print::{self, Row},
 };
 
@@ -123,6 +124,9 @@ struct Write<D: Definition> {
     /// Change only the given fields of one that exists
     #[arg(long, conflicts_with = "new")]
     merge: bool,
+    /// Don't ask before something is removed from one that exists
+    #[arg(long)]
+    yes: bool,
 }
 
 impl<D: Definition> Objects<D> {
@@ -194,7 +198,7 @@ impl<D: Definition> Write<D> {
         let request = self.request(client, streams, file.is_some()).await?;
         let is_new = request.expected_index == Some(0);
         let done = client.objects().put(request).await?;
-        for warning in warnings(&done) {
+        for warning in warnings(&done).chain(policy_warnings(client, &done).await) {
             // A closed pipe must not lose the secret.
             let _ = writeln!(streams.err, "warning: {warning}");
         }
@@ -250,7 +254,7 @@ impl<D: Definition> Write<D> {
         streams: &mut Streams<'_>,
         keeps_secret: bool,
     ) -> Result<v1::PutObjectRequest, Failure> {
-        let Self { target, definition, json, new, merge } = self;
+        let Self { target, definition, json, new, merge, yes } = self;
         let mut fields = Map::new();
         // Only a new token has a secret to keep.
         let mut expected_index = (new || keeps_secret).then_some(0);
@@ -289,6 +293,18 @@ impl<D: Definition> Write<D> {
         if let Some(name) = identity.name {
             *object.name_mut().ok_or_else(|| lacks("name"))? = name;
         }
+        if expected_index != Some(0) {
+            let id = object.id_mut().cloned().filter(|id| !id.is_empty());
+            let name = id.or_else(|| object.name_mut().cloned()).filter(|name| !name.is_empty());
+            // The write says what is wrong with the name or the rights.
+            let stored =
+                OptionFuture::from(name.map(async |name| client.objects().get(D::KIND, name).await)).await;
+            let lost = stored.and_then(Result::ok).flatten().map(|it| removed(&content(&it), &json!(object)));
+            let hint = if merge { "" } else { "; --merge keeps the fields that you don't give" };
+            let effects: Vec<_> =
+                lost.iter().flatten().map(|lost| format!("this removes {lost}{hint}")).collect();
+            streams.announce(&effects, yes)?;
+        }
         let json = json!(object).to_string();
         Ok(v1::PutObjectRequest {
             kind: D::KIND.into(),
@@ -320,6 +336,35 @@ pub(super) fn overlay(fields: &mut Map<String, Value>, over: Value) {
         };
         fields.insert(name, value);
     }
+}
+
+/// Names the entries of lists that a write takes away: links, identities, and the bounds of an auth method.
+fn removed(before: &Value, after: &Value) -> Vec<String> {
+    // A link may be given by either of its fields.
+    let is_same_entry = |old: &Value, new: &Value| {
+        text(old) == text(new) || old.get("ID").is_some_and(|id| [&new["ID"], &new["Name"]].contains(&id))
+    };
+    let mut lost = Vec::new();
+    for (field, old) in before.as_object().into_iter().flatten() {
+        let new = after.as_object().into_iter().flatten().find(|(name, _)| is_same(name, field));
+        let new = new.map_or(&Value::Null, |(_, value)| value);
+        match old {
+            Value::Array(entries) => {
+                let stays =
+                    |old: &&Value| new.as_array().into_iter().flatten().any(|new| is_same_entry(old, new));
+                let gone: Vec<_> = entries.iter().filter(|old| !stays(old)).map(text).collect();
+                lost.extend((!gone.is_empty()).then(|| format!("from {field}: {}", gone.join(", "))));
+            }
+            Value::Object(_) => lost.extend(removed(old, new)),
+            Value::String(old)
+                if ["Selector", "BoundIssuer"].contains(&field.as_str()) && !old.is_empty() =>
+            {
+                lost.extend(text(new).is_empty().then(|| format!("the {field} {old:?}")));
+            }
+            _ => {}
+        }
+    }
+    lost
 }
 
 /// The error doesn't repeat the name: it may be a secret in the place of an accessor ID.
@@ -395,7 +440,8 @@ struct Listed<D> {
 
 impl<D: Definition> Listed<D> {
     fn new(object: &v1::Object) -> Self {
-        let cells = D::cells(stored(object).unwrap_or_default().object);
+        let mut cells = D::cells(stored(object).unwrap_or_default().object);
+        cells.extend((D::KIND == ObjectKind::Token).then(|| object.creator.clone()));
         Self {
             content: content(object),
             cells: cells.iter().map(|cell| one_line(cell)).collect(),

@@ -12,19 +12,19 @@ use spine_core::{
     access::{Access, NamePattern, Need, Resource},
     limits,
 };
-use spine_model::objects::{BindingRule, Stored};
+use spine_model::objects::{BindingRule, Link, Role, Stored, Token};
 use spine_server::unquoted::without_values;
 
 use super::{
     external::instance_id,
     item::{Content, Item, ItemId, Kind},
-    plan::{Observed, Plan, StoredInstance, StoredItem},
-    record::SetName,
+    plan::{Holder, Observed, Plan, StoredInstance, StoredItem},
+    record::{self, SetName},
     view,
 };
 use crate::{
     exit::Failure,
-    items::{ObjectWrite, config_kinds, stored, warnings},
+    items::{ObjectWrite, config_kinds, policy_warnings, stored, warnings},
 };
 
 /// Reads the items of the files and of the set's record. An item that the cluster refuses adds a problem.
@@ -38,6 +38,9 @@ pub(super) async fn observe(
     if let Some(set) = set {
         let rows = client.kv.list(KeyRange::Prefix(set.prefix().into())).await?;
         observed.records = rows.iter().filter_map(|row| set.decode(row)).collect();
+        // Another credential may hide the records of other sets.
+        let others = client.kv.list(KeyRange::prefix(record::PREFIX)).await.unwrap_or_default();
+        observed.foreign_records = others.iter().filter_map(|row| set.decode_foreign(row)).collect();
         let too_long = items.iter().filter(|item| set.key(&item.id).len() > limits::KEY_BYTES_MAX);
         problems
             .extend(too_long.map(|item| format!("{}: the name is too long for a set's record", item.place)));
@@ -71,8 +74,45 @@ pub(super) async fn observe(
             observed.binding_rules.insert(rule.id, method);
         }
     }
+    let is_unlisted = |id: &&ItemId| items.binary_search_by(|item| item.id.cmp(id)).is_err();
+    if observed.records.keys().filter(is_unlisted).any(|id| matches!(id.kind, Kind::Policy | Kind::Role)) {
+        observed.holders = holders(client).await?;
+    }
     check_objects(client, items, &mut observed, problems).await?;
     Ok(observed)
+}
+
+/// Policies and roles that are in use, each with its holder.
+async fn holders(client: &Client) -> Result<Vec<(ItemId, Holder)>, Error> {
+    let mut found = Vec::new();
+    let mut add = |kind, links: &[Link], holder: Holder| {
+        found.extend(links.iter().map(|link| (ItemId::new(kind, &link.name), holder.clone())));
+    };
+    for role in client.objects().list(ObjectKind::Role).await?.iter().filter_map(stored::<Role>) {
+        add(Kind::Policy, &role.object.policies, Holder::Item(ItemId::new(Kind::Role, &role.object.name)));
+    }
+    // The token of a login gets its rights anew at the next one.
+    let tokens = client.objects().list(ObjectKind::Token).await?;
+    for token in
+        tokens.iter().filter_map(stored::<Token>).map(|it| it.object).filter(|it| it.auth_method.is_empty())
+    {
+        let holder = Holder::Other(format!("token {} ({:?})", token.accessor_id, token.description));
+        add(Kind::Policy, &token.policies, holder.clone());
+        add(Kind::Role, &token.roles, holder);
+    }
+    // A cluster of release 0.4.0 has no invitations.
+    for invitation in client
+        .identities()
+        .invitations()
+        .await
+        .unwrap_or_default()
+        .iter()
+        .filter(|it| crate::invite::is_open(it))
+    {
+        let links: Vec<_> = invitation.policies.iter().map(|name| Link::named(name)).collect();
+        add(Kind::Policy, &links, Holder::Other(format!("invitation {}", invitation.id)));
+    }
+    Ok(found)
 }
 
 /// Has the cluster check the objects. Notes those that differ from the stored ones.
@@ -90,9 +130,12 @@ async fn check_objects(
         defined.retain(|id| items.iter().any(|other| other.id == *id));
         match ObjectWrite::new(*kind, fields).check(client, &defined).await {
             Ok(answer) if answer.changed => {
-                observed
-                    .warnings
-                    .extend(warnings(&answer).map(|text| format!("{}: {}: {text}", item.place, item.id)));
+                let of_rules = policy_warnings(client, &answer).await;
+                observed.warnings.extend(
+                    warnings(&answer)
+                        .chain(of_rules)
+                        .map(|text| format!("{}: {}: {text}", item.place, item.id)),
+                );
                 observed
                     .differing_objects
                     .insert(item.id.clone(), object(&answer.object.unwrap_or_default()).view);

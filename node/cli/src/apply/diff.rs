@@ -11,7 +11,8 @@ use crate::limits::DIFF_TIME_MAX;
 
 /// Fields whose values aren't shown, in lower case: the secrets of auth methods, prepared queries,
 /// certificates, JWT providers and checks.
-const SECRET: [&str; 6] = ["serviceaccountjwt", "token", "privatekey", "jwks", "header", "body"];
+const SECRET: [&str; 7] =
+    ["serviceaccountjwt", "oidcclientsecret", "token", "privatekey", "jwks", "header", "body"];
 
 /// Value at the end of a path.
 #[derive(PartialEq)]
@@ -104,7 +105,7 @@ impl Leaf<'_> {
 }
 
 /// Lines that only one of two texts has.
-fn changed_lines(old: &str, new: &str) -> Vec<String> {
+pub(crate) fn changed_lines(old: &str, new: &str) -> Vec<String> {
     /// Lines up to which two texts are compared. The work may grow with the square of their number.
     const COMPARED_MAX: usize = 10_000;
 

@@ -63,8 +63,21 @@ pub(super) struct Observed {
     pub(super) warnings: Vec<String>,
     pub(super) config_entries: Vec<ConfigEntry>,
     pub(super) records: BTreeMap<ItemId, Record>,
+    /// Records of the other sets.
+    pub(super) foreign_records: Vec<(ItemId, Record)>,
+    /// Policies and roles with their holders. Read only if one of them may be pruned.
+    pub(super) holders: Vec<(ItemId, Holder)>,
     /// Auth methods by the ids of their binding rules. Read only if the set has created an auth method.
     pub(super) binding_rules: BTreeMap<String, String>,
+}
+
+/// Holder of a policy or a role.
+#[derive(Clone)]
+pub(super) enum Holder {
+    /// Role, which the files may change or remove.
+    Item(ItemId),
+    /// Token or invitation, as a message names it.
+    Other(String),
 }
 
 /// Item in the cluster.
@@ -92,6 +105,12 @@ pub(super) enum Action {
 }
 
 impl Observed {
+    /// True if another set has this very item among its own.
+    fn is_shared(&self, id: &ItemId) -> bool {
+        let covers = |record: &Record| self.stored.get(id).is_some_and(|stored| record.covers(stored));
+        self.foreign_records.iter().any(|(other, record)| other == id && covers(record))
+    }
+
     /// Assumes that the secrets of config entries which the credential may not see are as the files say.
     /// Returns these entries.
     pub(super) fn assume_hidden_secrets<'a>(&mut self, items: &'a [Item]) -> Vec<&'a ItemId> {
@@ -138,9 +157,22 @@ impl<'a> Plan<'a> {
             }
             match own {
                 Some(own) if kept.contains(&(id.kind, own.create_index)) => {}
+                // The last set that drops an item removes it.
+                Some(_) if prunes && cluster.is_shared(id) => {
+                    plan.repairs.retain(|repair| repair.id != id);
+                    plan.repairs.push(Repair { id, record: *record, created_at: None });
+                }
                 Some(_) if prunes => plan.steps.push(Step { id, before: own, after: None }),
                 Some(_) => plan.unpruned += 1,
                 None => {}
+            }
+        }
+        // An item whose file has moved here from another set.
+        for id in items.iter().map(|item| &item.id).filter(|id| cluster.is_shared(id)) {
+            let stored = &cluster.stored[id];
+            if cluster.records.get(id).is_none_or(|own| !own.covers(stored)) {
+                let record = Record { claim: Claim::CreatedAt(stored.create_index), index: 0 };
+                plan.repairs.push(Repair { id, record, created_at: Some(stored.create_index) });
             }
         }
         check_registrations(items, cluster, problems);
@@ -156,6 +188,28 @@ impl<'a> Plan<'a> {
         for item in items {
             for id in item.references().iter().filter(|id| removed.contains(id)) {
                 problems.push(format!("{}: {} needs {id}, which --prune would remove", item.place, item.id));
+            }
+        }
+        // A missing deny widens rights, and a missing allow stops a program.
+        for id in &removed {
+            let holders =
+                cluster.holders.iter().filter(|(held, _)| held == *id).filter_map(
+                    |(_, holder)| match holder {
+                        Holder::Item(role)
+                            if removed.contains(role) || items.iter().any(|item| item.id == *role) =>
+                        {
+                            None
+                        }
+                        Holder::Item(role) => Some(role.to_string()),
+                        Holder::Other(name) => Some(name.clone()),
+                    },
+                );
+            if let holders @ [_, ..] = &holders.collect::<Vec<_>>()[..] {
+                let (holders, kind) = (holders.join(", "), id.kind.as_str());
+                problems.push(format!(
+                    "--prune would remove {id}, which is in use by {holders}; take it from them first, or run `spine {kind} delete {}`",
+                    id.name
+                ));
             }
         }
         let rules = removed.iter().filter(|id| id.kind == Kind::BindingRule);

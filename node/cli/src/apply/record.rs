@@ -68,6 +68,12 @@ impl SetName {
         let record = Record { claim: serde_json::from_slice(&row.value).ok()?, index: row.modify_index };
         Some((ItemId { kind, name: name.to_owned() }, record))
     }
+
+    /// Decodes a key of another set.
+    pub(super) fn decode_foreign(&self, row: &v1::KeyValue) -> Option<(ItemId, Record)> {
+        let (set, _) = str::from_utf8(&row.key).ok()?.strip_prefix(PREFIX)?.split_once('/')?;
+        Self(set.to_owned()).decode(row).filter(|_| set != self.0)
+    }
 }
 
 impl FromStr for SetName {

@@ -196,7 +196,8 @@ impl Records<'_> {
         let Some(index) = created_at else {
             return self.forget(id, record.index).await;
         };
-        self.put(id, Claim::CreatedAt(*index), Some(Guard::ModifyIndex(record.index))).await.map(drop)
+        let guard = if record.index == 0 { Guard::Absent } else { Guard::ModifyIndex(record.index) };
+        self.put(id, Claim::CreatedAt(*index), Some(guard)).await.map(drop)
     }
 }
 

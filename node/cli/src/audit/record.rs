@@ -9,29 +9,32 @@ use spine_core::{
 
 use crate::print::Row;
 
-/// Record as a row.
+/// Record as a row, with the name of its author. That is no part of the record, whose hash covers all its fields.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-pub(super) struct RecordRow(pub(super) ReadableRecord);
+pub(super) struct RecordRow(pub(super) ReadableRecord, #[serde(skip)] String);
 
 impl From<v1::AuditRecord> for RecordRow {
     fn from(record: v1::AuditRecord) -> Self {
-        Self(ReadableRecord {
-            index: record.index,
-            time: WallTime(record.time_ms).to_string(),
-            time_ms: record.time_ms,
-            principal: record.principal,
-            credentials: record.credentials,
-            authority: record.authority,
-            expires_ms: record.expires_ms,
-            api: record.api,
-            address: record.address,
-            by_cluster: record.by_cluster,
-            command: record.command,
-            items: record.items.into_iter().map(item).collect(),
-            previous: hex::encode(record.previous_hash),
-            hash: hex::encode(record.hash),
-        })
+        Self(
+            ReadableRecord {
+                index: record.index,
+                time: WallTime(record.time_ms).to_string(),
+                time_ms: record.time_ms,
+                principal: record.principal,
+                credentials: record.credentials,
+                authority: record.authority,
+                expires_ms: record.expires_ms,
+                api: record.api,
+                address: record.address,
+                by_cluster: record.by_cluster,
+                command: record.command,
+                items: record.items.into_iter().map(item).collect(),
+                previous: hex::encode(record.previous_hash),
+                hash: hex::encode(record.hash),
+            },
+            record.author_name,
+        )
     }
 }
 
@@ -54,6 +57,8 @@ impl Row for RecordRow {
         let record = &self.0;
         let principal = match &*record.principal {
             _ if record.by_cluster => "the cluster",
+            // `--principal` takes the name of an operator, but not the description of a token.
+            _ if record.authority.is_none() && self.1.starts_with("operator ") => &self.1,
             "" => "unknown",
             principal => principal,
         };

@@ -47,6 +47,9 @@ struct Settings {
     /// File that holds the credential
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// Get the credential by `spine login`, with this auth method
+    #[arg(long, value_name = "METHOD", conflicts_with_all = ["token", "token_file"])]
+    login: Option<String>,
     /// File with the CAs that sign the certificates of the servers
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
@@ -146,7 +149,14 @@ impl Settings {
         let absolute = |file: &Option<PathBuf>| file.as_deref().map(absolute_text).transpose();
         let text = lines(&[
             ("SPINE_ADDR", Some(addresses.to_owned())),
-            ("SPINE_TOKEN_FILE", absolute(&self.token_file)?.or(self.token.as_ref().map(|_| "token".into()))),
+            (
+                "SPINE_TOKEN_FILE",
+                absolute(&self.token_file)?.or(self
+                    .token
+                    .as_ref()
+                    .or(self.login.as_ref())
+                    .map(|_| "token".into())),
+            ),
             ("SPINE_CA_FILE", absolute(&self.ca_file)?),
             ("SPINE_CLIENT_CERT", absolute(&self.client_cert)?),
             ("SPINE_CLIENT_KEY", absolute(&self.client_key)?),
@@ -158,6 +168,9 @@ impl Settings {
         let file = directory.path().join(Context::FILE);
         if file.exists() && spine_file::read(&file, SMALL_FILE_BYTES_MAX)? != text.as_bytes() {
             return Err(exists(name));
+        }
+        if let Some(method) = self.login.as_ref().filter(|_| !file.exists()) {
+            crate::login::ContextLogin::create(directory.path(), method)?;
         }
         if let Some(token) = &self.token {
             write_private(&directory.token_file(), format!("{token}\n").as_bytes())?;

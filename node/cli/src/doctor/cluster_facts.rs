@@ -6,6 +6,7 @@ use spine_client::proto as v1;
 use spine_server::config::HostPort;
 
 use super::obstacle::Obstacle;
+use crate::used_credentials::UsedCredentials;
 
 /// Facts about a cluster.
 #[derive(Debug)]
@@ -22,6 +23,10 @@ pub(crate) struct ClusterFacts {
     pub(super) mirror: Result<Option<v1::MirrorStatus>, Obstacle>,
     /// State of the cluster's CA.
     pub(super) ca: Result<v1::GetClusterCaResponse, Obstacle>,
+    /// Settings of access control.
+    pub(super) governance: Result<v1::GovernanceStatusResponse, Obstacle>,
+    /// Grants and tokens that the servers have seen.
+    pub(super) used: Result<UsedCredentials, Obstacle>,
 }
 
 /// Facts about a member.

@@ -3,6 +3,7 @@
 //! Each check is a function. It returns a finding for each problem, or a single one with the measured values
 //! if there is none. Checks of something that a cluster may not have, such as a mirror, may return nothing.
 
+mod access;
 mod agents;
 mod backups;
 mod certificates;
@@ -30,6 +31,7 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         members::quorum,
         members::leader,
         members::diagnoses,
+        network::addresses,
         network::ports,
         network::peers,
         state::lag,
@@ -49,6 +51,8 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         agents::overload,
         agents::old_agents,
         agents::host_problems,
+        access::mode,
+        access::expiring,
         login::audiences,
         protection::peer_tls,
         certificates::expiry,

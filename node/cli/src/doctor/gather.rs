@@ -18,6 +18,7 @@ use super::{
 use crate::{
     Connection, Streams,
     exit::{Failure, is_not_serving},
+    used_credentials::UsedCredentials,
 };
 
 /// Timeout for a connection. A port that takes longer counts as closed.
@@ -61,7 +62,9 @@ async fn gather_through(
     let servers = join_all(listed.members.into_iter().map(|member| cluster.server(member)));
     let identities = stale.identities();
     let ca = async { if has_quorum { identities.ca().await } else { Err(Error::NoLeader) } };
-    let (servers, mut mirror, ca) = tokio::join!(servers, stale.admin.mirror(), ca);
+    let used = UsedCredentials::read(connection, client);
+    let (servers, mut mirror, ca, governance, used) =
+        tokio::join!(servers, stale.admin.mirror(), ca, stale.governance.status(), used);
     if let Ok(Some(status)) = &mut mirror {
         let problem = spine_mirror::restore_problem(status, &cluster.cluster_id);
         status.notes.extend(problem);
@@ -72,6 +75,8 @@ async fn gather_through(
         voters: listed.voters.map(|voters| voters as usize),
         mirror: mirror.map_err(Obstacle::from),
         ca: ca.map_err(Obstacle::from),
+        governance: governance.map_err(Obstacle::from),
+        used: used.map_err(Obstacle::from),
     })
 }
 
@@ -79,6 +84,9 @@ async fn gather_through(
 fn explain(error: Error) -> Failure {
     if Obstacle::from(error.clone()).reports_no_quorum() {
         Failure::Other(format!("{error}; name another server with --addr. Without a quorum {RESTORE_QUORUM}"))
+    } else if error.to_string().contains("spine move") {
+        // The server has said what to do.
+        Failure::Other(error.to_string())
     } else if is_not_serving(&error) {
         // The usual remedy would be to run this command.
         Failure::Other(format!("{error}; wait until it serves, or name another server with --addr"))

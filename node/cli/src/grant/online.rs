@@ -1,4 +1,4 @@
-//! `spine grant explain` and `spine grant revoke`, which ask the cluster.
+//! `spine grant explain`, `spine grant list` and `spine grant revoke`, which ask the cluster.
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -10,6 +10,8 @@ use crate::{
     Connection, Printing, Streams,
     exit::Failure,
     facts::{Fact, Report, print_report},
+    print::{self, Row},
+    used_credentials::{UsedCredentials, is_id, short_id},
 };
 
 /// Options of `spine grant explain`.
@@ -39,6 +41,15 @@ enum Access {
     List,
     /// Create, change or delete
     Write,
+}
+
+/// Options of `spine grant list`.
+#[derive(Args, Debug)]
+pub(super) struct List {
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
 }
 
 /// Options of `spine grant revoke`.
@@ -93,26 +104,83 @@ impl Explain {
     }
 }
 
+#[derive(Serialize)]
+struct GrantRow {
+    id: String,
+    #[serde(skip)]
+    short_id: String,
+    subject: String,
+    authority: String,
+    expires: Option<String>,
+    last_used: String,
+    address: String,
+}
+
+impl Row for GrantRow {
+    const HEADER: &'static [&'static str] = &["ID", "SUBJECT", "AUTHORITY", "EXPIRES", "LAST USED", "FROM"];
+    const OPTIONAL: &'static [&'static str] = &["FROM", "LAST USED"];
+
+    fn cells(&self) -> Vec<String> {
+        let expires = self.expires.as_deref().unwrap_or("unknown");
+        [&self.short_id, &self.subject, &self.authority, expires, &self.last_used, &self.address]
+            .map(str::to_owned)
+            .into()
+    }
+}
+
+impl List {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let used = UsedCredentials::read(&self.connection, &self.connection.client(streams).await?).await?;
+        used.warn_of_gaps(streams)?;
+        let rows = used.grants().map(|grant| GrantRow {
+            id: hex::encode(&grant.grant_id),
+            short_id: short_id(&grant.grant_id),
+            subject: grant.subject.clone(),
+            authority: grant.authority.clone(),
+            expires: grant.expires_ms.map(|time| WallTime(time).to_string()),
+            last_used: WallTime(grant.used_ms).to_string(),
+            address: grant.address.clone(),
+        });
+        Ok(print::rows(streams, self.printing.output, &rows.collect::<Vec<_>>())?)
+    }
+}
+
 impl Revoke {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let held = self.held.read(streams)?;
-        let governance = self.connection.client(streams).await?.governance;
-        let contents = Contents::read(held.as_str()).map_err(unreadable)?;
-        // The expiry of a grant that somebody has changed could end its revocation too early.
-        let authorities = governance.authorities().await?;
-        let keys =
-            authorities.iter().filter_map(|authority| PublicKey::from_bytes(&authority.public_key).ok());
-        let mut signers = keys.filter(|key| contents.key_id == Some(key.id()));
-        if !signers.any(|key| Contents::read_signed(held.as_str(), key).is_ok()) {
-            return Err(Failure::GuardFailed(
-                "no authority of this cluster has signed the grant, so it isn't accepted anyway".to_owned(),
-            ));
-        }
-        let block = contents.blocks.last().expect("a grant has a block");
-        let WallTime(expires) = contents.expires();
-        let index = governance.revoke_grant(block.id.clone(), Some(expires)).await?;
-        let line =
-            format!("revoked at index {index}: {}, with all grants narrowed from it", hex::encode(&block.id));
-        Ok(writeln!(streams.out, "{line}")?)
+        let client = self.connection.client(streams).await?;
+        let (id, expires) = if is_id(held.as_str()) {
+            // A whole ID needs no list.
+            let used = UsedCredentials::read(&self.connection, &client).await.unwrap_or_default();
+            let id = used.resolve(held.as_str())?;
+            let expires = used.grants().find(|grant| grant.grant_id == id).and_then(|grant| grant.expires_ms);
+            (id, expires)
+        } else {
+            signed_block(&client, held.as_str()).await?
+        };
+        let index = client.governance.revoke_grant(id.clone(), expires).await?;
+        Ok(writeln!(
+            streams.out,
+            "revoked at index {index}: {}, with all grants narrowed from it",
+            hex::encode(id)
+        )?)
     }
+}
+
+/// ID of a grant's last block, and its expiry.
+async fn signed_block(
+    client: &spine_client::Client,
+    grant: &str,
+) -> Result<(bytes::Bytes, Option<u64>), Failure> {
+    let contents = Contents::read(grant).map_err(unreadable)?;
+    // The expiry of a grant that somebody has changed could end its revocation too early.
+    let authorities = client.governance.authorities().await?;
+    let keys = authorities.iter().filter_map(|authority| PublicKey::from_bytes(&authority.public_key).ok());
+    let mut signers = keys.filter(|key| contents.key_id == Some(key.id()));
+    if !signers.any(|key| Contents::read_signed(grant, key).is_ok()) {
+        return Err(Failure::GuardFailed(
+            "no authority of this cluster has signed the grant, so it isn't accepted anyway".to_owned(),
+        ));
+    }
+    Ok((contents.blocks.last().expect("a grant has a block").id.clone(), Some(contents.expires().0)))
 }

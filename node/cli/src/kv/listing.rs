@@ -37,26 +37,27 @@ impl<'a> Listing<'a> {
         streams: &mut Streams<'_>,
         prefix: String,
         keys_only: bool,
+        revision: Option<u64>,
     ) -> Result<Self, Failure> {
         let counter = progress::counter(streams, "reading keys");
         for _ in 1..ATTEMPTS {
-            match Self::first_pages(client, &prefix, keys_only, &counter).await {
-                Err(error) if is_revision_gone(&error) => {}
+            match Self::first_pages(client, &prefix, keys_only, revision, &counter).await {
+                Err(error) if is_revision_gone(&error) && revision.is_none() => {}
                 listing => return Ok(listing?),
             }
         }
-        Ok(Self::first_pages(client, &prefix, keys_only, &counter).await?)
+        Ok(Self::first_pages(client, &prefix, keys_only, revision, &counter).await?)
     }
 
     async fn first_pages(
         client: &'a Client,
         prefix: &str,
         keys_only: bool,
+        revision: Option<u64>,
         counter: &ProgressBar,
     ) -> Result<Self, Error> {
         let range = spine_core::KeyRange::prefix(Key::from(prefix.to_owned()));
-        let mut listing =
-            Self { client, keys_only, end: range.end, revision: None, held: Vec::new(), rest: None };
+        let mut listing = Self { client, keys_only, end: range.end, revision, held: Vec::new(), rest: None };
         let mut page = listing.page(KeyRange::prefix(prefix)).await?;
         listing.revision = Some(page.revision);
         let mut bytes = 0;
@@ -71,6 +72,25 @@ impl<'a> Listing<'a> {
                 rest => return Ok(Self { rest, ..listing }),
             }
         }
+    }
+
+    /// Reads all keys with a prefix. Returns them with their revision.
+    pub(super) async fn whole(
+        client: &'a Client,
+        streams: &mut Streams<'_>,
+        prefix: &str,
+        revision: Option<u64>,
+    ) -> Result<(Vec<v1::KeyValue>, u64), Failure> {
+        let listing = Self::begin(client, streams, prefix.to_owned(), false, revision).await?;
+        let mut keys = Vec::new();
+        let counter = listing.counter(streams, "reading keys", false);
+        listing
+            .each_page(&counter, |page| {
+                keys.extend_from_slice(page);
+                Ok(())
+            })
+            .await?;
+        Ok((keys, listing.revision.unwrap_or_default()))
     }
 
     /// Keys of the first pages.

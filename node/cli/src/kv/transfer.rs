@@ -111,8 +111,9 @@ pub(super) async fn export(
     client: &Client,
     streams: &mut Streams<'_>,
     prefix: String,
+    revision: Option<u64>,
 ) -> Result<(), Failure> {
-    let listing = Listing::begin(client, streams, prefix, false).await?;
+    let listing = Listing::begin(client, streams, prefix, false, revision).await?;
     listing.held().try_for_each(|kv| text_of(&kv.key).map(drop))?;
     let mut list = JsonList::default();
     let printing = listing.print_pages(streams, |streams, page| {

@@ -87,7 +87,7 @@ pub(super) fn restore(
         state = state.refusing_grants_before(time);
     }
     if !options.continue_revisions {
-        state = state.resumed(options.skip_numbers);
+        state = state.resumed(options.skip_numbers.unwrap_or(super::NUMBERS_SKIPPED));
     }
     let restored = write_directory(&state, state.bytes(), &options.data_dir, streams)?;
     warn(warnings.lines(), streams)?;

@@ -29,6 +29,10 @@ tagged_fields! {
         longest_lifetime: Ttl => LongestLifetime,
         /// True if the authority is revoked, with all its grants and all authorities below it.
         is_revoked: bool => IsRevoked,
+        /// Ids of the first blocks of the grants that outlive its operator. Since level 9, like the following.
+        kept_grants: Vec<Bytes> => KeptGrants,
+        /// Rules of its operator at the end of the identity. The kept grants stay within them.
+        last_rules: Option<RuleSet> => LastRules,
     }
 }
 

@@ -95,6 +95,8 @@ tagged_fields! {
         logins: Vec<LoginSecret> => Logins,
         /// Accessor id as its author wrote it, if that has capital letters. For display. Since level 8.
         spelled_accessor: Option<Arc<str>> => SpelledAccessor,
+        /// Creator. The core sets it. Since level 9.
+        creator: Option<super::Creator> => Creator,
     }
 }
 

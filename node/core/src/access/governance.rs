@@ -8,6 +8,7 @@ mod authorities;
 mod identities;
 mod import;
 mod logins;
+mod people;
 mod root;
 mod tokens;
 mod update;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::people::Creator;
 use super::{
     AccessSettings, AuthMethod, Authority, BindingRule, Policy, Revocation, Role, SecretHash, Token, User,
     UserRole,

@@ -44,6 +44,8 @@ pub enum AuthMethodKind {
     Jwt,
     /// Service accounts of Kubernetes, whose tokens the Kubernetes API verifies.
     Kubernetes,
+    /// Accounts of an OIDC provider, whose holders log in with a browser. Since level 9.
+    Oidc,
 }
 
 tagged_fields! {
@@ -148,6 +150,7 @@ impl Token {
             roles: self.roles.clone(),
             origin: self.origin.clone(),
             spelled_accessor: self.spelled_accessor.clone(),
+            creator: self.creator.clone(),
             ..*self
         }
     }

@@ -51,7 +51,7 @@ pub use self::{
     },
     decision::{Decision, Reason, Refusal},
     etcd::{AuthChange, Permission, PermissionKind, ROOT, RoleChange, User, UserChange, UserLogin, UserRole},
-    governance::{Governance, GovernanceRow, GovernanceTable},
+    governance::{Creator, Governance, GovernanceRow, GovernanceTable},
     login::{
         AuthMethod, AuthMethodKind, BindingKind, BindingRule, BoundIdentity, Login, LoginSecret, TokenOrigin,
     },

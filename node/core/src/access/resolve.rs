@@ -51,7 +51,9 @@ impl Governance {
             StoredCredential::Token(secret) => {
                 let token = self.token_with_secret(secret).ok_or(Reason::UnknownCredential)?;
                 let rules = rules(self.origin_of_token(token, datacenter))?;
-                Ok(of_token(&token.of_secret(secret), rules))
+                let principal = of_token(&token.of_secret(secret), rules);
+                // The audit trail keeps the name for longer than the token lasts.
+                Ok(Principal { id: self.person_of(token).unwrap_or(principal.id.clone()), ..principal })
             }
             StoredCredential::User(login) => {
                 self.check_login(login)?;
@@ -164,13 +166,7 @@ impl Governance {
         else {
             return Err(Reason::Malformed);
         };
-        let chain = self.authority_chain(authority);
-        if chain.is_empty() {
-            return Err(Reason::UnknownAuthority);
-        }
-        if chain.iter().any(|row| row.content.is_revoked) {
-            return Err(Reason::AuthorityRevoked);
-        }
+        let chain = self.signing_chain(authority, &signed.id)?;
         if blocks.iter().any(|block| self.is_revoked(&block.id)) {
             return Err(Reason::Revoked);
         }
@@ -191,6 +187,11 @@ impl Governance {
         let mut rules = signed.rules.clone();
         for block in narrowed {
             rules = rules.narrowed(&block.rules).map_err(|_| Reason::TooManyRules)?;
+        }
+        if let Some(allowed) =
+            chain[0].content.last_rules.as_ref().filter(|allowed| rules.excess(allowed).is_some())
+        {
+            rules = rules.narrowed(allowed).map_err(|_| Reason::TooManyRules)?;
         }
         let mut expires = blocks.iter().filter_map(|block| block.expires).min();
         for operator in self.operators_of(&chain) {

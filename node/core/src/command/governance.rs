@@ -223,6 +223,15 @@ impl GovernanceChange {
         };
         match self {
             Self::Auth(_) => Feature::Etcd,
+            Self::SetAuthMethod(method) if method.kind == crate::access::AuthMethodKind::Oidc => {
+                Feature::BrowserLogins
+            }
+            Self::SetToken(token) if token.creator.is_some() => Feature::CreatorsRecorded,
+            Self::SetAuthority(authority)
+                if !authority.kept_grants.is_empty() || authority.last_rules.is_some() =>
+            {
+                Feature::CreatorsRecorded
+            }
             Self::SetToken(token) | Self::Bootstrap(AccessBootstrap { token, .. }) => of_token(token),
             Self::LogIn(login) => of_token(&login.token),
             Self::SetRole(role) if !role.links.templates.is_empty() => Feature::TemplatedPolicies,

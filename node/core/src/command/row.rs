@@ -116,7 +116,7 @@ impl Command {
             Self::Etcd(_) => ("etcd", Feature::Etcd, Never, None),
             Self::Operation(_) => ("operation", Feature::OperationsAudited, Never, None),
             Self::Identity(change) => {
-                ("identity", Feature::Identities, Growth::of(change.host().is_some()), None)
+                ("identity", change.feature(), Growth::of(change.host().is_some()), None)
             }
             Self::RestoreStep(step) => {
                 let CommandRow { name, feature, .. } = step.command().row();

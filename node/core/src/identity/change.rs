@@ -5,10 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterCa, IdentityRole, Invitation, KeyHash};
+use super::{ClusterCa, IdentityRole, Invitation, KeyHash, KeysChange};
 use crate::{
     access::SecretHash,
     command::ResealedKey,
+    feature::Feature,
     id::check_name,
     limits,
     outcome::Rejection,
@@ -56,6 +57,15 @@ pub enum IdentityChange {
     },
     /// Replace the sealed form of the CA after a new sealing key. The id is its generation, as text.
     ResealCa(ResealedKey),
+    /// Change the cluster's keys.
+    Keys(KeysChange),
+    /// End the identity of an operator, except for some of its grants. After its end, this keeps further ones.
+    RevokeOperator {
+        /// Name of the operator.
+        name: Arc<str>,
+        /// Ids of the first blocks of the grants that stay valid.
+        kept_grants: Vec<Bytes>,
+    },
 }
 
 /// Server, host or operator that has proved to have a key.
@@ -85,7 +95,8 @@ impl IdentityChange {
         match self {
             Self::Invite(_) => "invite",
             Self::RevokeInvitation(_) => "revoke_invitation",
-            Self::Revoke { .. } => "revoke_identity",
+            Self::Revoke { .. } | Self::RevokeOperator { .. } => "revoke_identity",
+            Self::Keys(change) => change.name(),
             Self::SetCa(_) => "set_cluster_ca",
             Self::Enroll { .. } => "enroll",
             Self::Return { .. } => "return",
@@ -94,11 +105,36 @@ impl IdentityChange {
         }
     }
 
+    /// Newest feature that the change needs.
+    pub(crate) fn feature(&self) -> Feature {
+        match self {
+            Self::Keys(_) => Feature::KeysRotate,
+            Self::RevokeOperator { .. } => Feature::CreatorsRecorded,
+            Self::Invite(invitation)
+                if invitation.creator.is_some() || !invitation.kept_grants.is_empty() =>
+            {
+                Feature::CreatorsRecorded
+            }
+            Self::Invite(_)
+            | Self::RevokeInvitation(_)
+            | Self::Revoke { .. }
+            | Self::SetCa(_)
+            | Self::Enroll { .. }
+            | Self::Return { .. }
+            | Self::RegisterServer { .. }
+            | Self::ResealCa(_) => Feature::Identities,
+        }
+    }
+
     /// True if only a server itself may send the change. It rests on what that server has verified.
     pub(crate) const fn is_internal(&self) -> bool {
         match self {
             Self::Invite(invitation) => invitation.is_founding,
-            Self::RevokeInvitation(_) | Self::Revoke { .. } | Self::SetCa(_) => false,
+            Self::Keys(change) => !matches!(change, KeysChange::BeginRotation(_)),
+            Self::RevokeInvitation(_)
+            | Self::Revoke { .. }
+            | Self::RevokeOperator { .. }
+            | Self::SetCa(_) => false,
             Self::Enroll { .. } | Self::Return { .. } | Self::RegisterServer { .. } | Self::ResealCa(_) => {
                 true
             }
@@ -109,8 +145,9 @@ impl IdentityChange {
     pub(crate) fn needs_operator(&self) -> bool {
         match self {
             Self::Invite(invitation) => invitation.role == IdentityRole::Server,
-            Self::RevokeInvitation(_) | Self::Revoke { .. } => false,
+            Self::RevokeInvitation(_) | Self::Revoke { .. } | Self::RevokeOperator { .. } => false,
             Self::SetCa(_)
+            | Self::Keys(_)
             | Self::Enroll { .. }
             | Self::Return { .. }
             | Self::RegisterServer { .. }
@@ -137,6 +174,11 @@ impl IdentityChange {
                 "the identity of a server ends when it is removed: use `spine members remove`",
             )),
             Self::Revoke { name, .. } => Ok(check_name("name", name)?),
+            Self::RevokeOperator { name, kept_grants } => {
+                check_name("name", name)?;
+                check_kept_grants(kept_grants)
+            }
+            Self::Keys(change) => change.check(),
             Self::SetCa(ca) if ca.generation == 0 => Err(Rejection::invalid("the first CA has generation 1")),
             Self::SetCa(ca) => check_sealed(&ca.sealed),
             Self::ResealCa(key) => check_sealed(&key.after),
@@ -167,4 +209,9 @@ impl Newcomer {
         }
         self.check()
     }
+}
+
+pub(super) fn check_kept_grants(ids: &[Bytes]) -> Result<(), Rejection> {
+    check_count("kept grants", ids.len(), limits::KEPT_GRANTS_MAX)?;
+    ids.iter().try_for_each(|id| check_size("ID of a grant", id.len() as u64, limits::NAME_BYTES_MAX))
 }

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{IdentityRejection, IdentityRole, KeyHash, Newcomer, short_hex};
+use bytes::Bytes;
+
+use super::{IdentityRejection, IdentityRole, KeyHash, Newcomer, change::check_kept_grants, short_hex};
 use crate::{
-    access::SecretHash,
+    access::{Creator, SecretHash},
     id::check_name,
     limits,
     outcome::Rejection,
@@ -49,6 +51,10 @@ tagged_fields! {
         /// Names and keys of the last servers that have used it. The core sets them. A server gets its
         /// identity only as a member, because the member that it replaces has the name until then.
         servers: Vec<(Arc<str>, KeyHash)> => Servers,
+        /// Creator. The core sets it. Since level 9, like the following.
+        creator: Option<Creator> => Creator,
+        /// Ids of the grants that outlive the operator whom the newcomer replaces.
+        kept_grants: Vec<Bytes> => KeptGrants,
     }
 }
 
@@ -63,6 +69,7 @@ impl Invitation {
             check_name("pattern of names", &self.names)?;
         }
         check_count("policies", self.policies.len(), limits::ACCESS_LINKS_MAX)?;
+        check_kept_grants(&self.kept_grants)?;
         self.flaw().map_or(Ok(()), |flaw| Err(Rejection::invalid(flaw)))
     }
 
@@ -89,6 +96,8 @@ impl Invitation {
             format!("an invitation for servers or operators has at most {uses_max} uses")
         } else if self.replaces && !is_exact && !self.is_founding {
             "an invitation that replaces needs one exact name".into()
+        } else if !(self.kept_grants.is_empty() || self.replaces && self.role == IdentityRole::Operator) {
+            "only an invitation that replaces an operator keeps grants".into()
         } else {
             return None;
         })
@@ -128,7 +137,12 @@ impl Invitation {
         Ok(())
     }
 
-    fn is_used_up(&self) -> bool {
+    /// True if a newcomer could still use the invitation.
+    pub fn is_open(&self, now: WallTime) -> bool {
+        self.check_usable(now).is_ok()
+    }
+
+    pub(crate) fn is_used_up(&self) -> bool {
         self.uses_max.is_some_and(|uses_max| self.uses >= uses_max)
     }
 

@@ -10,6 +10,7 @@
 
 mod change;
 mod invitation;
+mod keys;
 mod rejection;
 mod tables;
 
@@ -22,11 +23,17 @@ pub(crate) use self::tables::{ClusterKeys, IdentityKey};
 pub use self::{
     change::{IdentityChange, Newcomer},
     invitation::Invitation,
+    keys::{KeysChange, MemberKey, NewKeys, Recovery, Rotation, ServerKeys},
     rejection::IdentityRejection,
     tables::Identities,
 };
 pub use crate::query::{ClusterCaStatus, ClusterCaView, ListIdentities, ListInvitations};
-use crate::{command::GovernanceRowId, tagged::tagged_fields, time::WallTime};
+use crate::{
+    access::{Creator, CredentialId, RequestAuthor},
+    command::GovernanceRowId,
+    tagged::tagged_fields,
+    time::WallTime,
+};
 
 tagged_fields! {
     /// Server, host or operator that has joined.
@@ -55,6 +62,32 @@ tagged_fields! {
         datacenter: Arc<str> => Datacenter,
         /// True if another key had the name before. Without this row that key could return.
         has_predecessor: bool => HasPredecessor,
+        /// Ways in which a server gets its keys. Since level 9, like the following.
+        server_keys: Option<ServerKeys> => ServerKeys,
+        /// Creator of the invitation that an operator used.
+        inviter: Option<Creator> => Inviter,
+        /// Earlier identities of an operator with this name, the oldest first.
+        predecessors: Vec<Predecessor> => Predecessors,
+    }
+}
+
+/// Credentials of an operator's earlier identity, which audit records name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// Accessor id of its token.
+    pub token: Arc<str>,
+    /// Name of its authority.
+    pub authority: Option<Arc<str>>,
+}
+
+impl Identity {
+    /// True if an author has used the token or a grant of this identity, or of a predecessor.
+    pub fn is_behind(&self, author: &RequestAuthor) -> bool {
+        let earlier = self.predecessors.iter().map(|earlier| (&earlier.token, &earlier.authority));
+        earlier.chain([(&self.token, &self.authority)]).any(|(token, authority)| match &author.authority {
+            Some(_) => author.authority == *authority,
+            None => matches!(author.credentials.first(), Some(CredentialId::Token(used)) if used == token),
+        })
     }
 }
 

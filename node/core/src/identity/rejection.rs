@@ -83,6 +83,9 @@ pub enum IdentityRejection {
     /// The stored CA, of this generation, isn't the one that the change expects.
     #[error("the cluster's CA has changed meanwhile, and has generation {0}: try again")]
     CaConflict(u32),
+    /// A rotation of the cluster's keys is under way.
+    #[error("the cluster is replacing its keys: `spine rotate` shows the progress, and waits for the end")]
+    KeysRotating,
 }
 
 impl IdentityRejection {
@@ -108,13 +111,18 @@ impl IdentityRejection {
                 ("unknown_identity", "there is no such identity", "look at the list of identities")
             }
             Self::UnknownPolicy(_) => ("unknown_policy", "there is no such policy", "create it first"),
-            Self::CaRotating(_) => (
+            Self::CaRotating(_) | Self::KeysRotating => (
                 "ca_rotating",
                 "the last rotation of the CA isn't finished",
                 "wait until every server has a new certificate",
             ),
             Self::CaConflict(_) => ("ca_conflict", "the CA has changed meanwhile", "read it again"),
         };
-        RejectionRow { code, meaning, remedy, retry: matches!(self, Self::CaRotating(_)) }
+        RejectionRow {
+            code,
+            meaning,
+            remedy,
+            retry: matches!(self, Self::CaRotating(_) | Self::KeysRotating),
+        }
     }
 }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterCa, Identity, IdentityRole, Invitation, KeyHash};
+use super::{ClusterCa, Identity, IdentityRole, Invitation, KeyHash, NewKeys, Recovery, Rotation};
 use crate::{
-    access::{GovernanceRow, GovernanceTable},
+    access::{GovernanceRow, GovernanceTable, RequestAuthor},
     id::Index,
     limits,
     table::Table,
@@ -41,6 +41,12 @@ tagged_fields! {
         ca_known_to: Vec<FormerServer> => CaKnownTo,
         /// Former servers that know the sealing key.
         seal_known_to: Vec<FormerServer> => SealKnownTo,
+        /// Recovery key. Since level 9, like the following.
+        recovery: Option<Recovery> => Recovery,
+        /// Rotation that is under way.
+        rotation: Option<Rotation> => Rotation,
+        /// Index at which the last rotation ended.
+        rotated: Index => Rotated,
     }
 }
 
@@ -87,6 +93,31 @@ impl Identities {
         self.keys.get(&())?.content.ca.as_ref()
     }
 
+    /// Recovery key of the cluster. `None` if it has none.
+    pub fn recovery(&self) -> Option<&Recovery> {
+        self.keys.get(&())?.content.recovery.as_ref()
+    }
+
+    /// Rotation of the cluster's keys that is under way.
+    pub fn rotation(&self) -> Option<&Rotation> {
+        self.keys.get(&())?.content.rotation.as_ref()
+    }
+
+    /// Index at which the last rotation of the cluster's keys ended. 0 if there was none.
+    pub fn rotated(&self) -> Index {
+        self.keys.get(&()).map(|row| row.content.rotated).unwrap_or_default()
+    }
+
+    /// All operators by name, with the revoked ones.
+    pub fn operators(&self) -> impl Iterator<Item = &Identity> {
+        self.rows.range((IdentityRole::Operator, Arc::default())..).map(|(_, row)| &row.content)
+    }
+
+    /// Operator whose token or grant an author has used, also if that has ended since.
+    pub fn operator_of(&self, author: &RequestAuthor) -> Option<&Identity> {
+        self.operators().find(|operator| operator.is_behind(author))
+    }
+
     /// Former servers that have known the key of a CA that is still trusted.
     pub fn ca_key_known_to(&self) -> Vec<Arc<str>> {
         names(self.cluster_keys().ca_known_to)
@@ -107,7 +138,7 @@ impl Identities {
     }
 
     /// Identity that has this token, unless it is revoked.
-    pub(crate) fn with_token(&self, accessor: &Arc<str>) -> Option<&Identity> {
+    pub fn with_token(&self, accessor: &Arc<str>) -> Option<&Identity> {
         self.find(&self.by_token, accessor)
     }
 
@@ -211,7 +242,8 @@ impl Identities {
 impl ClusterKeys {
     /// Records that a server has left with the keys that it knows.
     pub(crate) fn add_former(&mut self, server: &Identity) {
-        let generation = self.ca.as_ref().map_or(0, |ca| ca.generation).max(server.ca_generation);
+        let newest = self.rotation.as_ref().map(|rotation| &rotation.ca).or(self.ca.as_ref());
+        let generation = newest.map_or(0, |ca| ca.generation).max(server.ca_generation);
         let former = FormerServer { name: server.name.clone(), key: server.key, generation };
         self.remove_former(server.key);
         push_bounded(&mut self.ca_known_to, former.clone());
@@ -224,8 +256,29 @@ impl ClusterKeys {
         self.seal_known_to.retain(|former| former.key != key);
     }
 
-    /// Forgets the servers that know only earlier CAs. Those are trusted no more once a rotation is finished.
-    pub(crate) fn finish_rotation(&mut self) {
+    pub(crate) fn begin_rotation(&mut self, new: &NewKeys) {
+        self.recovery.clone_from(&new.recovery);
+        self.rotation = Some(Rotation {
+            seal_key: new.seal_key.clone(),
+            members: new.members.clone(),
+            ca: new.ca.clone(),
+            shuts_out: self.seal_known_to.iter().map(|former| former.key).collect(),
+        });
+    }
+
+    pub(crate) fn finish_rotation(&mut self, index: Index) {
+        let shut_out = self.rotation.take().map(|rotation| rotation.shuts_out).unwrap_or_default();
+        self.seal_known_to.retain(|former| !shut_out.contains(&former.key));
+        self.rotated = index;
+    }
+
+    /// Takes keys that no former server knows.
+    pub(crate) fn restore(&mut self, new: &NewKeys) {
+        *self = Self { ca: Some(new.ca.clone()), recovery: new.recovery.clone(), ..Self::default() };
+    }
+
+    /// Forgets the servers that know only earlier CAs. Those are trusted no more once all members have left them.
+    pub(crate) fn forget_old_cas(&mut self) {
         let present = self.ca.as_ref().map_or(0, |ca| ca.generation);
         self.ca_known_to.retain(|former| former.generation >= present);
     }

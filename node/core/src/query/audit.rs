@@ -9,6 +9,7 @@ use crate::{
     codec,
     event::Topic,
     id::{Index, ServiceName},
+    identity::{Identity, IdentityRole},
     kv::KeyRange,
     limits,
     state::State,
@@ -33,7 +34,7 @@ pub struct AuditFilter {
     pub keys: Option<KeyRange>,
     /// Service that the request changed, in any case.
     pub service: Option<ServiceName>,
-    /// Principal of the request.
+    /// Principal of the request, or the operator behind it, as `NAME` or `operator NAME`.
     pub principal: Option<Arc<str>>,
     /// Earliest wall time.
     pub since: Option<WallTime>,
@@ -65,13 +66,19 @@ impl AuditFilter {
         keys.into_iter().chain(service).collect()
     }
 
-    fn accepts(&self, record: &AuditRecord, items: &[(ItemKind, KeyRange)]) -> bool {
+    fn accepts(
+        &self,
+        record: &AuditRecord,
+        items: &[(ItemKind, KeyRange)],
+        operator: Option<&Identity>,
+    ) -> bool {
         let has_changed = |(kind, names): &(ItemKind, KeyRange)| {
             record.items.iter().any(|item| item.may_be_in(*kind, names))
         };
         self.since.is_none_or(|since| since <= record.wall)
             && self.until.is_none_or(|until| record.wall < until)
-            && self.principal.as_ref().is_none_or(|name| *name == record.author.principal)
+            && (self.principal.as_ref().is_none_or(|name| *name == record.author.principal)
+                || operator.is_some_and(|operator| operator.is_behind(&record.author)))
             && items.iter().all(has_changed)
     }
 }
@@ -88,6 +95,9 @@ impl Query for AuditRecords {
             retention: trail.retention(),
         };
         let items = self.filter.items();
+        let name =
+            self.filter.principal.as_deref().map(|name| name.strip_prefix("operator ").unwrap_or(name));
+        let operator = name.and_then(|name| state.identities().get(IdentityRole::Operator, name));
         let mut bytes = 0;
         for (linked, scanned) in trail.records(self.from).zip(0..) {
             let is_full = page.records.len() >= self.limit || bytes > limits::AUDIT_PAGE_BYTES_MAX as u64;
@@ -96,7 +106,7 @@ impl Query for AuditRecords {
                 page.more = true;
                 break;
             }
-            if self.filter.accepts(&linked.record, &items) {
+            if self.filter.accepts(&linked.record, &items, operator) {
                 bytes += codec::encoded_len(&linked.record);
                 page.records.push(linked);
             }

@@ -2,7 +2,7 @@
 
 use super::State;
 use crate::{
-    access::{Authorization, Need},
+    access::{ANONYMOUS, Authorization, Need, RequestAuthor, Token},
     command::{GovernanceChange, GovernanceUpdate},
     event::Change,
     feature::Feature,
@@ -24,6 +24,7 @@ impl State {
     pub(super) fn update_governance(
         &mut self,
         w: &mut Writer,
+        author: &RequestAuthor,
         update: &GovernanceUpdate,
     ) -> Result<Outcome, Rejection> {
         // The clone is cheap, because it shares all rows. It is dropped after a rejection.
@@ -33,11 +34,27 @@ impl State {
         {
             next.close_bootstrap_for_root();
         }
-        let (done, changed) = next.update(w.index, update)?;
+        let (done, changed) =
+            next.update(w.index, self.with_creator(update, author).as_ref().unwrap_or(update))?;
         self.governance = next;
         for row in changed {
             w.emit(Change::Governance(row));
         }
         Ok(Outcome::Governance(done))
+    }
+
+    /// Update of a token with its creator: the author for a new token, and the stored one otherwise. `None` for
+    /// other updates.
+    fn with_creator(&self, update: &GovernanceUpdate, author: &RequestAuthor) -> Option<GovernanceUpdate> {
+        let GovernanceChange::SetToken(token) = &update.change else { return None };
+        let creator = match self.governance.tokens().get(&token.accessor) {
+            _ if !self.has(Feature::CreatorsRecorded) => return None,
+            Some(stored) => stored.content.creator.clone(),
+            // It stands for everybody, and must not end with whoever gave it a policy.
+            None if *token.accessor == *ANONYMOUS => None,
+            None => self.governance.creator(author),
+        };
+        let change = GovernanceChange::SetToken(Token { creator, ..token.clone() });
+        Some(GovernanceUpdate { change, guard: update.guard })
     }
 }

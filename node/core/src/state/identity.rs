@@ -1,14 +1,19 @@
-//! Execution of changes of invitations, identities and the cluster's CA. Newcomers are in [`enrollment`].
+//! Execution of changes of invitations, identities and the cluster's CA. Newcomers are in [`enrollment`],
+//! and rotations in [`keys`].
 
 mod enrollment;
+mod keys;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::State;
 use crate::{
-    access::{Governance, GovernanceRow, RequestAuthor},
+    access::{Creator, Governance, GovernanceRow, RequestAuthor},
     command::{Command, GovernanceRowId, ResealedKey},
     event::{Change, Event},
+    feature::Feature,
     id::{Index, NodeName},
     identity::{
         ClusterCa, ClusterKeys, Identities, Identity, IdentityChange, IdentityKey, IdentityRejection,
@@ -61,6 +66,9 @@ impl State {
             return Err(Rejection::invalid("only a server itself may send this change of identities"));
         }
         let mut draft = Draft::new(self, w.index);
+        if matches!(change, IdentityChange::Invite(_)) && self.has(Feature::CreatorsRecorded) {
+            draft.creator = self.governance.creator(author);
+        }
         draft.execute(change)?;
         let (governance, changed) = draft.finish();
         self.store_draft(w, governance, changed);
@@ -98,6 +106,8 @@ impl State {
                 draft.change_keys(|keys| keys.add_former(server));
             }
         }
+        // The members for which its key is wrapped are gone.
+        draft.change_keys(|keys| keys.rotation = None);
         (self.governance, _) = draft.finish();
     }
 
@@ -139,11 +149,13 @@ struct Draft<'a> {
     /// The clone is cheap, because it shares all rows.
     governance: Governance,
     changed: Vec<GovernanceRowId>,
+    /// Creator of a new invitation.
+    creator: Option<Creator>,
 }
 
 impl<'a> Draft<'a> {
     fn new(state: &'a State, index: Index) -> Self {
-        Self { state, index, governance: state.governance.clone(), changed: Vec::new() }
+        Self { state, index, governance: state.governance.clone(), changed: Vec::new(), creator: None }
     }
 
     fn execute(&mut self, change: &IdentityChange) -> Result<(), Rejection> {
@@ -158,11 +170,11 @@ impl<'a> Draft<'a> {
                 }
                 Ok(())
             }
-            IdentityChange::Revoke { role, name } => {
-                let unknown = || IdentityRejection::UnknownIdentity { role: *role, name: name.clone() };
-                self.revoke(identities.get(*role, name).ok_or_else(unknown)?);
-                Ok(())
+            IdentityChange::Revoke { role, name } => self.revoke_by_name(*role, name, &[]),
+            IdentityChange::RevokeOperator { name, kept_grants } => {
+                self.revoke_by_name(IdentityRole::Operator, name, kept_grants)
             }
+            IdentityChange::Keys(change) => self.execute_keys(change),
             IdentityChange::SetCa(ca) => self.set_ca(ca),
             IdentityChange::ResealCa(key) => self.reseal_ca(key),
             IdentityChange::Enroll { invitation, newcomer } => self.enroll(invitation, newcomer),
@@ -176,7 +188,7 @@ impl<'a> Draft<'a> {
     /// Returns the tables, and each changed row once.
     fn finish(mut self) -> (Governance, Vec<GovernanceRowId>) {
         if self.state.lagging_members(&self.governance.identities).is_empty() {
-            self.change_keys(ClusterKeys::finish_rotation);
+            self.change_keys(ClusterKeys::forget_old_cas);
         }
         self.changed.sort_unstable();
         self.changed.dedup();
@@ -197,8 +209,15 @@ impl<'a> Draft<'a> {
         if self.governance.identities.invitations.len() >= limits::INVITATIONS_MAX {
             return Err(Rejection::too_many("invitations", limits::INVITATIONS_MAX));
         }
-        let changed = self.state.time;
-        self.put_invitation(Invitation { id, uses: 0, changed, servers: Vec::new(), ..invitation.clone() });
+        let (changed, creator) = (self.state.time, self.creator.clone());
+        self.put_invitation(Invitation {
+            id,
+            uses: 0,
+            changed,
+            servers: Vec::new(),
+            creator,
+            ..invitation.clone()
+        });
         Ok(())
     }
 
@@ -225,6 +244,43 @@ impl<'a> Draft<'a> {
         self.governance.identities.put_invitation(self.index, invitation);
     }
 
+    fn revoke_by_name(
+        &mut self,
+        role: IdentityRole,
+        name: &Arc<str>,
+        kept_grants: &[Bytes],
+    ) -> Result<(), Rejection> {
+        let identity = self.state.identities().get(role, name);
+        let identity =
+            identity.ok_or_else(|| IdentityRejection::UnknownIdentity { role, name: name.clone() })?;
+        self.keep_grants(identity, kept_grants)?;
+        if role == IdentityRole::Operator {
+            self.revoke_invitations_of(name);
+        }
+        self.revoke(identity);
+        Ok(())
+    }
+
+    /// Lets some grants outlive an operator whose identity is about to end.
+    fn keep_grants(&mut self, identity: &Identity, ids: &[Bytes]) -> Result<(), Rejection> {
+        let is_operator =
+            identity.role == IdentityRole::Operator && self.state.has(Feature::CreatorsRecorded);
+        if is_operator && !(identity.is_revoked && ids.is_empty()) {
+            self.governance.keep_grants(self.index, identity, ids)?;
+            self.changed.extend(identity.authority.clone().map(GovernanceRowId::Authority));
+        }
+        Ok(())
+    }
+
+    fn revoke_invitations_of(&mut self, operator: &str) {
+        let is_theirs = |row: &&Invitation| row.creator.as_ref().is_some_and(|it| it.is_of(operator));
+        for invitation in self.state.identities().invitations().filter(is_theirs) {
+            if !invitation.is_revoked && !invitation.is_used_up() {
+                self.put_invitation(invitation.revoked(self.state.time));
+            }
+        }
+    }
+
     fn revoke(&mut self, identity: &Identity) {
         self.changed.extend(self.governance.revoke_identity(self.index, identity));
     }
@@ -246,27 +302,43 @@ impl<'a> Draft<'a> {
     }
 
     fn set_ca(&mut self, ca: &ClusterCa) -> Result<(), Rejection> {
-        let generation = self.state.identities().generation();
-        if ca.generation <= generation {
-            return Err(IdentityRejection::CaConflict(generation).into());
+        if self.state.identities().rotation().is_some_and(|rotation| rotation.ca != *ca) {
+            return Err(IdentityRejection::KeysRotating.into());
         }
-        let waiting_for = self.state.members_with_old_ca();
-        if !waiting_for.is_empty() {
-            return Err(IdentityRejection::CaRotating(waiting_for).into());
-        }
+        self.check_next_ca(ca)?;
         self.change_keys(|keys| keys.ca = Some(ca.clone()));
         Ok(())
+    }
+
+    fn check_next_ca(&self, ca: &ClusterCa) -> Result<(), Rejection> {
+        if ca.generation <= self.state.identities().generation() {
+            return Err(self.conflict());
+        }
+        self.check_no_old_ca()
+    }
+
+    fn check_no_old_ca(&self) -> Result<(), Rejection> {
+        let waiting_for = self.state.members_with_old_ca();
+        if waiting_for.is_empty() { Ok(()) } else { Err(IdentityRejection::CaRotating(waiting_for).into()) }
+    }
+
+    /// Rejection of a change that was made for other keys than the present ones.
+    fn conflict(&self) -> Rejection {
+        IdentityRejection::CaConflict(self.state.identities().generation()).into()
     }
 
     fn reseal_ca(&mut self, key: &ResealedKey) -> Result<(), Rejection> {
         let identities = self.state.identities();
         let generation = identities.generation();
         if *key.id != generation.to_string() || identities.ca().is_none_or(|ca| ca.sealed != key.before) {
-            return Err(IdentityRejection::CaConflict(generation).into());
+            return Err(self.conflict());
         }
         self.change_keys(|keys| {
             keys.ca = Some(ClusterCa { generation, sealed: key.after.clone() });
-            keys.seal_known_to.clear();
+            // A rotation knows which servers have left too late.
+            if keys.rotation.is_none() {
+                keys.seal_known_to.clear();
+            }
         });
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::{
     etcd::NestedTxn,
     feature::Feature,
     id::{CheckId, CheckKey, InstanceId, LeaseId, NodeName},
-    identity::IdentityChange,
+    identity::{IdentityChange, IdentityRole, KeysChange},
     limits,
     mirror::MirrorUpdate,
     outcome::Rejection,
@@ -335,7 +335,12 @@ fn identity(state: &State, change: &IdentityChange) -> u64 {
     let invitations = tables.identities.invitations.len() as u64;
     let others = match change {
         // All others may have ended long ago.
-        IdentityChange::Invite(_) => ROW_WRITE * invitations,
+        IdentityChange::Invite(_)
+        | IdentityChange::Revoke { role: IdentityRole::Operator, .. }
+        | IdentityChange::RevokeOperator { .. } => ROW_WRITE * invitations,
+        IdentityChange::Keys(KeysChange::BeginRotation(_) | KeysChange::Restore(_)) => {
+            ROW_WRITE * invitations + 2 * ROW_READ * tables.authorities.len() as u64
+        }
         IdentityChange::RegisterServer { .. } => LOOKUP * invitations,
         // The root is searched, and the key is compared with each.
         IdentityChange::Enroll { newcomer, .. } if newcomer.authority_key.is_some() => {

@@ -141,6 +141,8 @@ static ROUTES: &[Route] = route_table! {
     "/v1/acl/binding-rules" GET acl::binding_rule::list;
     "/v1/acl/login" PUT acl::login::login, POST acl::login::login;
     "/v1/acl/logout" PUT acl::login::logout, POST acl::login::logout;
+    "/v1/acl/oidc/auth-url" POST acl::login::auth_url;
+    "/v1/acl/oidc/callback" POST acl::login::callback;
     "/v1/acl/replication" GET acl::replication;
     "/v1/acl/" GET acl::other, PUT acl::other, POST acl::other, DELETE acl::other;
 

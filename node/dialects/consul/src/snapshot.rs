@@ -184,7 +184,12 @@ async fn send_part(parts: &mut Parts, part: Vec<u8>) -> io::Result<()> {
 /// Restores a snapshot file. Nothing is changed unless the whole file is valid.
 pub(super) async fn restore(call: Call, body: Body) -> HandlerResult {
     let cx = call.context(Consistency::Linearizable);
-    let restored = snapshot_upload::restore(call.dialect.registry.clone(), &cx, body.into_data_stream());
+    let restored = snapshot_upload::restore(
+        call.dialect.registry.clone(),
+        &cx,
+        body.into_data_stream(),
+        call.params.has("partial"),
+    );
     restored.await.map_err(|error| match error {
         UploadError::Broken(why) => Failure::BodyBroken(why),
         UploadError::TooLarge { size, limit } => Failure::BodyTooLarge { size, limit },

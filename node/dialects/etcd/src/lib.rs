@@ -51,7 +51,7 @@ use tonic::Status;
 
 use self::call::Api;
 pub use self::{
-    auth::{TokenSettings, token_of},
+    auth::{TokenSettings, passwords::hash_password, token_of},
     settings::{ApiVersion, ClientConnection, Host, RaftPosition, Settings},
 };
 

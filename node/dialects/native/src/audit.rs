@@ -5,6 +5,7 @@ use std::{pin::Pin, sync::Arc};
 use futures::{Stream, stream};
 use spine_core::{
     AuditFilter, AuditRecords, Command, Index, KeyRange, Outcome, ServiceName, Ttl, WallTime,
+    access::Governance,
     audit::{AuditRetention, LinkedRecord, ReadableItem, ReadableRecord},
 };
 use spine_proto::v1::{self, audit_server::Audit};
@@ -41,7 +42,7 @@ impl Audit for Api {
             self.answer_with(Effort::Costly, &cx, query, |page, header| (page, header)).await?;
         Ok(Response::new(v1::ListAuditRecordsResponse {
             header: Some(header),
-            records: page.records.iter().map(record).collect(),
+            records: records(&*self.registry, &page.records),
             next_index: page.next.0,
             more: page.more,
         }))
@@ -119,7 +120,7 @@ impl RecordSender {
             let page = view.ask(&self.rest)?.value;
             self.rest.from = page.next;
             if !page.records.is_empty() {
-                return Ok(self.message(page.records.iter().map(record).collect()));
+                return Ok(self.message(records(&*self.registry, &page.records)));
             }
             if page.more {
                 // Other requests of this thread come first.
@@ -157,10 +158,17 @@ fn filter(wire: Option<v1::AuditFilter>) -> Result<AuditFilter, Error> {
     })
 }
 
-fn record(linked: &LinkedRecord) -> v1::AuditRecord {
+/// Encodes records that their reader may see, and so may see the names in the governance tables.
+fn records(registry: &dyn Registry, linked: &[LinkedRecord]) -> Vec<v1::AuditRecord> {
+    let state = registry.hub().newest();
+    linked.iter().map(|linked| record(linked, state.governance())).collect()
+}
+
+fn record(linked: &LinkedRecord, governance: &Governance) -> v1::AuditRecord {
     let readable = ReadableRecord::from(linked);
     let items = linked.record.items.iter().zip(readable.items);
     v1::AuditRecord {
+        author_name: governance.author_name(&linked.record.author).as_deref().unwrap_or_default().to_owned(),
         index: readable.index,
         time_ms: readable.time_ms,
         principal: readable.principal,

@@ -113,6 +113,18 @@ impl Governance for Api {
         Ok(Response::new(v1::RevokeGrantsResponse { index: index.0 }))
     }
 
+    async fn list_used_credentials(
+        &self,
+        request: Request<v1::ListUsedCredentialsRequest>,
+    ) -> Result<Response<v1::ListUsedCredentialsResponse>, Status> {
+        let (cx, _) = self.open(request);
+        let tables = self.registry.newest_view(&cx).ask(&GovernanceTables)?.value;
+        let access = self.registry.access();
+        let used = access.used_credentials(&tables).into_iter();
+        let credentials = used.map(|used| holders::used_credential(&tables, &used, access.wall())).collect();
+        Ok(Response::new(v1::ListUsedCredentialsResponse { credentials }))
+    }
+
     async fn explain(
         &self,
         request: Request<v1::ExplainRequest>,
@@ -163,6 +175,22 @@ impl Governance for Api {
     async fn login(&self, request: Request<v1::LoginRequest>) -> Result<Response<v1::LoginResponse>, Status> {
         let (cx, request) = self.open(request);
         Ok(Response::new(self.log_in(&cx, request).await?))
+    }
+
+    async fn begin_login(
+        &self,
+        request: Request<v1::BeginLoginRequest>,
+    ) -> Result<Response<v1::BeginLoginResponse>, Status> {
+        let (cx, request) = self.open(request);
+        Ok(Response::new(self.begin_browser_login(&cx, request).await?))
+    }
+
+    async fn finish_login(
+        &self,
+        request: Request<v1::FinishLoginRequest>,
+    ) -> Result<Response<v1::FinishLoginResponse>, Status> {
+        let (cx, request) = self.open(request);
+        Ok(Response::new(self.finish_browser_login(&cx, request).await?))
     }
 
     async fn logout(

@@ -1,8 +1,9 @@
 //! The key/value store.
 
 use spine_core::{
-    Command, CountKeys, Delete, FirstKeysAt, GetKey, KeyRange, ListKeys, ListKeysAt, Outcome, ReadTxn,
-    Revision,
+    Command, CountKeys, Delete, FirstKeysAt, GetKey, KeyRange, KeyRevisions, ListKeys, ListKeysAt, Outcome,
+    ReadTxn, Revision,
+    access::{Access, Need, Resource},
 };
 use spine_proto::v1::{self, kv_server::Kv};
 use spine_registry::{read::Read, registry::Error, workers::Effort};
@@ -74,6 +75,38 @@ impl Kv for Api {
         let query = CountKeys(decode::key_range(request.range)?);
         let (count, header) = self.ask(&cx, &query).await?;
         Ok(Response::new(v1::CountResponse { header: Some(header), count }))
+    }
+
+    async fn history(
+        &self,
+        request: Request<v1::HistoryRequest>,
+    ) -> Result<Response<v1::HistoryResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let query =
+            KeyRevisions { range: decode::key_range(request.range)?, from: Revision(request.from_revision) };
+        let (page, header) =
+            self.answer_with(Effort::Costly, &cx, query, |page, header| (page, header)).await?;
+        let page = page.map_err(Error::from)?;
+        let may_audit = self
+            .registry
+            .newest_view(&cx)
+            .allows_protected(&Need::unnamed(Access::Read, Resource::Governance));
+        let revisions = page.revisions.into_iter().map(|summary| v1::KeyRevision {
+            revision: summary.revision.0,
+            time_ms: summary.wall.map(|wall| wall.0),
+            author: summary.author.filter(|_| may_audit).as_deref().unwrap_or_default().to_owned(),
+            written: summary.written,
+            deleted: summary.deleted,
+            first_key: summary.first_key,
+        });
+        Ok(Response::new(v1::HistoryResponse {
+            header: Some(header),
+            revisions: revisions.collect(),
+            next_revision: page.next.map(|next| next.0),
+            compacted_revision: page.compacted.0,
+            complete_since_ms: page.complete_since.map(|wall| wall.0),
+        }))
     }
 
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {

@@ -7,6 +7,7 @@ use spine_core::{
 use spine_proto::v1;
 use spine_registry::{
     access::IdentityError,
+    login::browser,
     login::exchange::{LoginFailure, LoginOrder, log_in, log_out},
     read::Read,
     registry::{Context, Error},
@@ -27,13 +28,44 @@ impl Api {
             credential: &request.credential,
             description: &request.description,
         };
-        let token = log_in(&*self.registry, cx, &order).await.map_err(refused)?;
-        let row = &token.view.token.content;
-        Ok(v1::LoginResponse {
-            accessor: row.accessor.to_string(),
-            expires_ms: row.expires.map(|expires| expires.0),
-            secret: token.secret,
-        })
+        Ok(encoded(log_in(&*self.registry, cx, &order).await.map_err(refused)?))
+    }
+
+    pub(super) async fn begin_browser_login(
+        &self,
+        cx: &Context,
+        request: v1::BeginLoginRequest,
+    ) -> Result<v1::BeginLoginResponse, Status> {
+        self.check_governed(cx)?;
+        let beginning = browser::Beginning {
+            method: &request.method,
+            redirect: &request.redirect_uri,
+            client_nonce: &request.client_nonce,
+        };
+        let url = browser::begin(&*self.registry, cx, &beginning).await.map_err(refused)?;
+        let state = url.rsplit_once("&state=").map(|(_, state)| state.to_owned()).unwrap_or_default();
+        Ok(v1::BeginLoginResponse { url, state })
+    }
+
+    pub(super) async fn finish_browser_login(
+        &self,
+        cx: &Context,
+        request: v1::FinishLoginRequest,
+    ) -> Result<v1::FinishLoginResponse, Status> {
+        self.check_governed(cx)?;
+        let v1::FinishLoginRequest { state, code, issuer, client_nonce, explain } = &request;
+        let callback = browser::Callback { state, code, issuer, client_nonce };
+        let person = browser::verify(&*self.registry, cx, &callback).await.map_err(refused)?;
+        let mut response = v1::FinishLoginResponse { name: person.name.clone(), ..Default::default() };
+        if *explain {
+            response.claims_json = person.fields();
+            for (rule, selects) in person.rules(&*self.registry) {
+                if selects { &mut response.selecting_rules } else { &mut response.other_rules }.push(rule);
+            }
+        } else {
+            response.token = Some(encoded(person.log_in(&*self.registry, cx).await.map_err(refused)?));
+        }
+        Ok(response)
     }
 
     pub(super) async fn log_out(&self, cx: &Context) -> Result<v1::LogoutResponse, Status> {
@@ -51,6 +83,15 @@ impl Api {
             }
             Mode::Writes | Mode::All => Ok(()),
         }
+    }
+}
+
+fn encoded(token: spine_registry::login::exchange::LoginToken) -> v1::LoginResponse {
+    let row = &token.view.token.content;
+    v1::LoginResponse {
+        accessor: row.accessor.to_string(),
+        expires_ms: row.expires.map(|expires| expires.0),
+        secret: token.secret,
     }
 }
 

@@ -2,7 +2,7 @@
 
 mod typed;
 
-use spine_core::{Index, Rejection};
+use spine_core::{Index, Rejection, State};
 use spine_model::{Ignored, objects::Definition};
 use spine_proto::v1::{self, object_content::Kind as Content, objects_server::Objects};
 use spine_registry::{
@@ -28,7 +28,8 @@ impl Objects for Api {
         let (cx, request) = self.open(request);
         let client = spine_registry::fair::Client::of(&*self.registry, &cx);
         let rows = self.objects(cx).list(kind(request.kind)?, &request.after).await?;
-        let first_page = move || page::cut(rows.map(encoded), page::limit(0));
+        let state = self.registry.hub().newest();
+        let first_page = move || page::cut(rows.map(|row| encoded(row, &state)), page::limit(0));
         let (objects, more) = self.workers.try_make(&client, Effort::Brief, first_page).await?;
         Ok(Response::new(v1::ListObjectsResponse { objects, more }))
     }
@@ -39,7 +40,9 @@ impl Objects for Api {
     ) -> Result<Response<v1::GetObjectResponse>, Status> {
         let (cx, request) = self.open(request);
         let object = self.objects(cx).get(kind(request.kind)?, &request.name).await?;
-        Ok(Response::new(v1::GetObjectResponse { object: object.map(encoded) }))
+        Ok(Response::new(v1::GetObjectResponse {
+            object: object.map(|row| encoded(row, &self.registry.hub().newest())),
+        }))
     }
 
     async fn put_object(
@@ -50,8 +53,8 @@ impl Objects for Api {
         let objects = self.objects(cx);
         let definition = match request.content.and_then(|content| content.kind) {
             Some(_) if !request.json.is_empty() => invalid("json, content: set only one of them")?,
-            Some(content) => from_content(&objects, content).await?,
-            None => from_json(&objects, kind(request.kind)?, &request.json).await?,
+            Some(content) => from_content(&objects, content, request.check_only).await?,
+            None => from_json(&objects, kind(request.kind)?, &request.json, request.check_only).await?,
         };
         let mut ignored = Ignored::default();
         definition.add_ignored_fields(&self.registry.status().datacenter, &mut ignored);
@@ -71,7 +74,7 @@ impl Objects for Api {
         Ok(Response::new(v1::PutObjectResponse {
             conflict: false,
             changed,
-            object: Some(encoded(object)),
+            object: Some(encoded(object, &self.registry.hub().newest())),
             ignored_fields: ignored.fields().iter().map(|field| field.path.shown()).collect(),
         }))
     }
@@ -96,10 +99,13 @@ impl Api {
     }
 }
 
-async fn from_json(objects: &ObjectStore<'_>, kind: ObjectKind, json: &str) -> Result<Definition, Status> {
-    if kind != ObjectKind::PreparedQuery {
-        objects.check_writer().await?;
-    }
+async fn from_json(
+    objects: &ObjectStore<'_>,
+    kind: ObjectKind,
+    json: &str,
+    check_only: bool,
+) -> Result<Definition, Status> {
+    objects.check_sender(kind, check_only).await?;
     check_size(json)?;
     let definition = match kind {
         ObjectKind::Governance(GovernanceKind::Policy) => read(json, Definition::Policy),
@@ -119,10 +125,18 @@ fn read<T: spine_model::objects::Object>(
     T::read_strictly(json).map(variant).map_err(|error| Rejection::Invalid(error.to_string().into()).into())
 }
 
-async fn from_content(objects: &ObjectStore<'_>, content: Content) -> Result<Definition, Status> {
-    if !matches!(content, Content::PreparedQuery(_)) {
-        objects.check_writer().await?;
-    }
+async fn from_content(
+    objects: &ObjectStore<'_>,
+    content: Content,
+    check_only: bool,
+) -> Result<Definition, Status> {
+    let kind = match content {
+        Content::PreparedQuery(_) => ObjectKind::PreparedQuery,
+        Content::Token(_) => ObjectKind::Governance(GovernanceKind::Token),
+        Content::Policy(_) => ObjectKind::Governance(GovernanceKind::Policy),
+        Content::Role(_) => ObjectKind::Governance(GovernanceKind::Role),
+    };
+    objects.check_sender(kind, check_only).await?;
     let definition = typed::decode(content)?;
     // Both forms have the same limit, so that either can be written back.
     check_size(&json_of(&definition))?;
@@ -146,8 +160,13 @@ fn kind(wire: i32) -> Decoded<ObjectKind> {
     }))
 }
 
-fn encoded(stored: Object) -> v1::Object {
+fn encoded(stored: Object, state: &State) -> v1::Object {
+    // The JSON is Consul's, which has no field for it.
+    let token = state.governance().tokens().get(&stored.object.id().to_ascii_lowercase().into());
+    let token = token.filter(|_| matches!(stored.object, Definition::Token(_)));
+    let creator = token.and_then(|row| row.content.creator.as_ref());
     v1::Object {
+        creator: creator.map(|creator| creator.name.to_string()).unwrap_or_default(),
         id: stored.object.id(),
         name: stored.object.name().to_owned(),
         json: json_of(&stored),

@@ -17,11 +17,12 @@ impl Restore for Api {
         &self,
         request: Request<Streaming<v1::RestoreSnapshotRequest>>,
     ) -> Result<Response<v1::RestoreSnapshotResponse>, Status> {
+        let is_partial = request.metadata().contains_key("spine-partial");
         let (cx, pieces) = self.open(request);
         // The client's timeout is for the whole file. The check of its right must not wait that long for a leader.
         let cx = cx.with_default_deadline();
         let file = pieces.map_ok(|piece| piece.data).map_err(|status| status.message().to_owned());
-        snapshot_upload::restore(self.registry.clone(), &cx, file).await.map_err(refusal)?;
+        snapshot_upload::restore(self.registry.clone(), &cx, file, is_partial).await.map_err(refusal)?;
         Ok(Response::new(v1::RestoreSnapshotResponse {}))
     }
 }

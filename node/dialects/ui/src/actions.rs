@@ -30,13 +30,17 @@ pub(super) async fn run(visit: &Visit) -> Result<Response, Error> {
     let page = match &visit.path {
         PagePath::Login => match check_login(visit) {
             Ok(cookie) => {
-                return Ok(
-                    ([(header::SET_COOKIE, cookie)], go_to(visit, &page_after_login(visit))).into_response()
-                );
+                return Ok(([(header::SET_COOKIE, cookie)], go_to(visit, &known_page(visit.field("next"))))
+                    .into_response());
             }
             Err(reason) => form()?.with_notice(StatusCode::FORBIDDEN, format!("Not logged in: {reason}.")),
         },
         PagePath::Logout => {
+            // Other credentials may be in use elsewhere.
+            if spine_registry::login::browser::is_persons(&*visit.site.registry, visit.view.context()) {
+                let _ =
+                    spine_registry::login::exchange::log_out(&*visit.site.registry, &visit.context()).await;
+            }
             return Ok(
                 ([(header::SET_COOKIE, visit.cookie(""))], go_to(visit, &PagePath::Overview)).into_response()
             );
@@ -76,8 +80,8 @@ fn check_login(visit: &Visit) -> Result<String, &'static str> {
     }
 }
 
-fn page_after_login(visit: &Visit) -> String {
-    let next = visit.field("next");
+/// Page to which a login leads: the wanted one if it is one of this site.
+pub(super) fn known_page(next: &str) -> String {
     let (path, query) = next.split_once('?').unwrap_or((next, ""));
     let path = PagePath::within_datacenter(&path.split('/').collect::<Vec<_>>());
     let path = path.filter(|path| path.section() != PagePath::Unknown).unwrap_or(PagePath::Overview);

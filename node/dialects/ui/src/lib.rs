@@ -22,6 +22,7 @@ mod frame;
 mod graph;
 pub mod limits;
 mod live;
+mod oidc;
 mod page;
 mod pages;
 mod path;
@@ -94,6 +95,8 @@ pub fn router_with_host(registry: Arc<dyn Registry>, host: Option<Arc<dyn Host>>
     Router::new()
         .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
         .route("/ui/", get(show))
+        .route("/ui/oidc/begin", get(oidc::begin))
+        .route(spine_registry::login::browser::UI_CALLBACK, get(oidc::callback))
         .route("/ui/events", get(live::events))
         .route(
             "/ui/assets/app.js",

@@ -36,7 +36,7 @@ pub(super) struct Visit {
     pub(super) fields: Fields,
     pub(super) view: View,
     /// True if the form was sent from a page with TLS.
-    is_secure: bool,
+    pub(super) is_secure: bool,
 }
 
 impl Visit {
@@ -177,10 +177,17 @@ fn cookie_name(status: &NodeStatus) -> String {
 }
 
 fn credential(headers: &HeaderMap, status: &NodeStatus) -> Option<Credential> {
-    let name = cookie_name(status);
-    let cookies = String::from_utf8_lossy(headers.get(header::COOKIE)?.as_bytes());
-    let value = cookies.split(';').find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))?;
-    Some(Credential(String::from_utf8(path::decode(value)).ok()?.into()))
+    Some(Credential(cookie_value(headers, &cookie_name(status))?.into()))
+}
+
+/// Decoded value of a cookie. HTTP/2 has a header for each.
+pub(super) fn cookie_value(headers: &HeaderMap, name: &str) -> Option<String> {
+    headers.get_all(header::COOKIE).iter().find_map(|cookies| {
+        let cookies = String::from_utf8_lossy(cookies.as_bytes());
+        let value =
+            cookies.split(';').find_map(|cookie| cookie.trim().strip_prefix(name)?.strip_prefix('='))?;
+        String::from_utf8(path::decode(value)).ok()
+    })
 }
 
 /// Any site can make a browser send a form here. The browser then says so in one of two headers.

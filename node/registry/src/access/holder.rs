@@ -11,7 +11,9 @@ use spine_core::{
 };
 use spine_grant::{Grant, GrantCache};
 
-use super::{ExternalIdentities, Sender, hash_secret, principals::Principals};
+use super::{
+    ExternalIdentities, Sender, WallClock, hash_secret, principals::Principals, used::UsedCredentials,
+};
 use crate::{caller::Caller, registry::Credential};
 
 /// Least length of a grant's text. A key, its secret and a signature alone have 128 bytes, which is more in
@@ -24,6 +26,8 @@ pub(super) struct Holders {
     datacenter: Arc<str>,
     principals: Principals,
     grants: GrantCache,
+    pub(super) used: UsedCredentials,
+    wall: Arc<WallClock>,
     /// Verifier of credentials of other systems.
     pub(super) identities: OnceLock<Arc<dyn ExternalIdentities>>,
 }
@@ -36,9 +40,11 @@ pub(super) struct Holder {
 }
 
 impl Holders {
-    pub(super) fn new(datacenter: Arc<str>) -> Self {
+    pub(super) fn new(datacenter: Arc<str>, wall: Arc<WallClock>) -> Self {
         Self {
             datacenter,
+            wall,
+            used: UsedCredentials::default(),
             principals: Principals::default(),
             grants: GrantCache::default(),
             identities: OnceLock::new(),
@@ -64,7 +70,16 @@ impl Holders {
             Err(Reason::UnknownCredential) if text.len() >= GRANT_TEXT_BYTES_MIN => {
                 let grant = self.grants.verify(&text, governance)?;
                 check_conditions(&grant, sender)?;
+                self.used.record(&grant.principal, sender.peer, (self.wall)(), grant.issued);
                 Ok(Holder { principal: grant.principal.clone(), grant: Some(grant) })
+            }
+            Ok(principal) if principal.expires.is_some() => {
+                // The token of a login is meant to expire, and its holder logs in again.
+                let token = governance.tokens().get(&principal.id).filter(|row| row.content.origin.is_none());
+                if let Some(token) = token {
+                    self.used.record(&principal, sender.peer, (self.wall)(), token.content.created);
+                }
+                Ok(without_grant(principal))
             }
             token => token.map(without_grant),
         }

@@ -33,6 +33,12 @@ pub trait ExternalIdentities: Send + Sync {
         credential: &str,
     ) -> Result<BoundIdentity, IdentityError>;
 
+    /// The verifier of a server, which also knows logins with a browser. `None` for other implementations.
+    #[doc(hidden)]
+    fn of_server(&self) -> Option<&crate::login::Identities> {
+        None
+    }
+
     /// Secret for a new token: 122 random bits.
     fn new_secret(&self) -> String;
 

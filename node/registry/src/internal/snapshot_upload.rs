@@ -52,22 +52,40 @@ pub enum UploadError {
 }
 
 /// Restores a file. Nothing is read for a sender without the right, and nothing is changed unless the whole file
-/// is valid and fits. Once the file has arrived, the restore goes on even if the future is dropped.
+/// is valid and fits. Without `is_partial`, a file of another cluster is refused if this one lacks its credentials or
+/// secrets. Once the file has arrived, the restore goes on even if the future is dropped.
 pub async fn restore<E: Display>(
     registry: Arc<dyn Registry>,
     cx: &Context,
     file: impl Stream<Item = Result<Bytes, E>> + Unpin,
+    is_partial: bool,
 ) -> Result<(), UploadError> {
     registry.consistent_view(cx).await?.require(Need::unnamed(Access::Write, Resource::Governance))?;
     let spool = registry.hub().spools().take()?;
     let survey = Survey::new(&registry.hub().newest(), registry.state_capacity());
-    let saved =
-        read(file, limits::RESTORED_FILE_QUOTAS * registry.status().state_quota, survey, spool).await?;
+    let status = registry.status();
+    let Upload { saved, cluster, left_out } =
+        read(file, limits::RESTORED_FILE_QUOTAS * status.state_quota, survey, spool).await?;
+    if !is_partial && *cluster != *status.cluster_id && !left_out.is_empty() {
+        return Err(Error::Unsafe(format!(
+            "the snapshot is of another cluster, and this restore would leave out its {}. `spine restore` and `spine snapshot \
+             restore` bring everything back. For keys, services and config entries alone, ask for a partial restore \
+             (PUT /v1/snapshot?partial)",
+            left_out.join(", ")
+        ).into()).into());
+    }
     let cx = cx.clone();
     // A client that disconnects must leave no mixture. The task ends with the restore, or with the server.
     let restoring = tokio::spawn(async move { restore::restore_rows(&*registry, &cx, saved).await });
     let ended = |_| Error::ShuttingDown.after_write(restore::PARTLY_RESTORED);
     Ok(restoring.await.map_err(ended)??)
+}
+
+/// File that has arrived.
+struct Upload {
+    saved: SavedState,
+    cluster: String,
+    left_out: Vec<&'static str>,
 }
 
 /// Reads a snapshot file into a spool, and verifies it. `bytes_max` bounds the file, and what it unpacks to.
@@ -76,7 +94,7 @@ async fn read<E: Display>(
     bytes_max: u64,
     survey: Survey,
     spool: Spool,
-) -> Result<SavedState, UploadError> {
+) -> Result<Upload, UploadError> {
     let (pieces, received) = mpsc::channel(PIECES_AHEAD);
     let loading = tokio::task::spawn_blocking(move || {
         let input = PiecesReader { received, piece: Bytes::new() };
@@ -102,7 +120,9 @@ async fn read<E: Display>(
     drop(pieces);
     let loaded = loading.await.map_err(|_| Error::ShuttingDown)?;
     received?;
-    Ok(loaded?.content?)
+    let loaded = loaded?;
+    let (saved, left_out) = loaded.content?;
+    Ok(Upload { saved, cluster: loaded.head.cluster, left_out })
 }
 
 /// Verifies chunks, and writes the rows that a restore takes into a spool.
@@ -114,7 +134,7 @@ struct Spooling {
 }
 
 impl ChunkSink for Spooling {
-    type Content = Result<SavedState, Error>;
+    type Content = Result<(SavedState, Vec<&'static str>), Error>;
 
     fn push(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         let mut picked = Vec::new();
@@ -130,7 +150,8 @@ impl ChunkSink for Spooling {
     fn finish(self) -> Result<Self::Content, RestoreError> {
         self.proof.finish()?;
         let rows = |spool| Box::new(SpooledRows { spool, buffer: Vec::new(), buffered_at: 0 });
-        Ok(self.spool.map(|spool| self.survey.finish(rows(spool))))
+        let left_out = self.survey.left_out();
+        Ok(self.spool.map(|spool| (self.survey.finish(rows(spool)), left_out)))
     }
 }
 

@@ -88,11 +88,12 @@ pub(super) fn check(
     rule: &BindingRule,
     notation: Notation,
 ) -> Result<(), IdentityError> {
+    let of_jwt = |config: &super::method::JwtConfig| {
+        (AuthMethodKind::Jwt, config.claim_mappings.values().map(|name| format!("value.{name}")).collect())
+    };
     let (kind, variables): (_, Vec<String>) = match config {
-        MethodConfig::Jwt(config) => {
-            let names = config.claim_mappings.values();
-            (AuthMethodKind::Jwt, names.map(|name| format!("value.{name}")).collect())
-        }
+        MethodConfig::Jwt(config) => of_jwt(config),
+        MethodConfig::Oidc(config) => of_jwt(&config.jwt),
         MethodConfig::Kubernetes(_) => {
             let names = ["namespace", "name", "uid"];
             (AuthMethodKind::Kubernetes, names.map(|name| format!("serviceaccount.{name}")).into())
@@ -112,7 +113,12 @@ pub(super) fn check(
 }
 
 /// True if a rule applies to the holder. An invalid selector selects nobody.
-fn selects(rule: &BindingRule, identity: &Identity, kind: AuthMethodKind, notation: Notation) -> bool {
+pub(super) fn selects(
+    rule: &BindingRule,
+    identity: &Identity,
+    kind: AuthMethodKind,
+    notation: Notation,
+) -> bool {
     rule.selector.is_empty()
         || (notation.selector)(&rule.selector, kind).is_ok_and(|selects| selects(&identity.fields))
 }

@@ -18,6 +18,8 @@ use crate::{
 
 /// Attempts to log in while others change the binding rules.
 const ATTEMPTS: usize = 10;
+/// Time for which a person stays logged in, in milliseconds. The provider isn't asked again meanwhile.
+const PERSON_TTL_MS: u64 = 8 * 60 * 60 * 1_000;
 
 /// Request for a token.
 pub struct LoginOrder<'a> {
@@ -60,6 +62,16 @@ pub async fn log_in(
     cx: &Context,
     order: &LoginOrder<'_>,
 ) -> Result<LoginToken, LoginFailure> {
+    issue(registry, cx, order, None).await
+}
+
+/// Makes the token for the credential of an order, or for a person whom a provider has `verified`.
+pub(super) async fn issue(
+    registry: &dyn Registry,
+    cx: &Context,
+    order: &LoginOrder<'_>,
+    verified: Option<&super::Identity>,
+) -> Result<LoginToken, LoginFailure> {
     let identities = registry.access().identities().cloned();
     let identities = identities.ok_or_else(|| Error::Unsupported("login at this server".into()))?;
     let cx = Context {
@@ -71,7 +83,10 @@ pub async fn log_in(
     let secret = identities.new_secret();
     for _ in 0..ATTEMPTS {
         let tables = registry.read(&cx, &GovernanceTables, None).await?.value;
-        let identity = identities.log_in(&tables, order.method, order.credential).await?;
+        let identity = match verified.zip(identities.of_server()) {
+            Some((person, own)) => own.bind(&tables, &order.method.into(), person)?,
+            None => identities.log_in(&tables, order.method, order.credential).await?,
+        };
         let method = tables.auth_methods().get(&identity.origin.method);
         let method = method.ok_or_else(|| IdentityError::NoMethod(order.method.into()))?;
         let mut token = token(&method.content, identity, identities.now());
@@ -116,7 +131,9 @@ fn token(method: &AuthMethod, identity: BoundIdentity, now: WallTime) -> Token {
     token.roles = identity.roles;
     token.origin = Some(identity.origin);
     token.created = now;
-    token.expires = (method.token_ttl.0 > 0).then(|| WallTime(now.0.saturating_add(method.token_ttl.0)));
+    let default = (method.kind == spine_core::access::AuthMethodKind::Oidc).then_some(PERSON_TTL_MS);
+    let ttl = Some(method.token_ttl.0).filter(|ttl| *ttl > 0).or(default);
+    token.expires = ttl.map(|ttl| WallTime(now.0.saturating_add(ttl)));
     token.local = !method.is_global;
     token
 }

@@ -13,7 +13,7 @@ use crate::{
     limits::JWT_BYTES_MAX,
 };
 
-type Claims = Map<String, Value>;
+pub(super) type Claims = Map<String, Value>;
 
 /// Parts of a JWT. Nothing is verified yet.
 struct Parts<'a> {
@@ -66,6 +66,22 @@ pub(super) fn verify(
     token: &str,
     now: WallTime,
 ) -> Result<Identity, IdentityError> {
+    let claims = verified_claims(config, keys, token, now)?;
+    let (not_before, expires) = validity(config, &claims)?;
+    Ok(Identity {
+        not_before: Some(not_before),
+        expires: Some(expires),
+        ..identity(config, &Value::Object(claims))?
+    })
+}
+
+/// The same for its claims.
+pub(super) fn verified_claims(
+    config: &JwtConfig,
+    keys: &KeySet,
+    token: &str,
+    now: WallTime,
+) -> Result<Claims, IdentityError> {
     let parts = Parts::parse(token)?;
     let algorithm = algorithm(config, &parts.header)?;
     let claims = &parts.claims;
@@ -85,11 +101,7 @@ pub(super) fn verify(
     if !keys.has_signed(algorithm, parts.header.kid.as_deref(), parts.message, &parts.signature) {
         return Err(unacceptable("no key of its issuer has signed it"));
     }
-    Ok(Identity {
-        not_before: Some(not_before),
-        expires: Some(expires),
-        ..identity(config, &Value::Object(parts.claims))?
-    })
+    Ok(parts.claims)
 }
 
 /// Algorithm of a header that the auth method accepts.
@@ -162,14 +174,8 @@ fn seconds(value: &Value) -> Option<u64> {
 
 /// Holder with the claims that the auth method maps to names. A missing claim has no entry, so that selectors
 /// can ask for it.
-fn identity(config: &JwtConfig, claims: &Value) -> Result<Identity, IdentityError> {
-    let claim = |name: &str| {
-        let found = match name.strip_prefix('/') {
-            Some(_) => claims.pointer(name),
-            None => claims.get(name),
-        };
-        found.filter(|value| !value.is_null())
-    };
+pub(super) fn identity(config: &JwtConfig, claims: &Value) -> Result<Identity, IdentityError> {
+    let claim = |name| claim(claims, name);
     let unusable =
         |name: &str| IdentityError::Unacceptable(format!("the claim {name:?} is no text, number or boolean"));
     let mut values = Map::new();
@@ -201,6 +207,12 @@ fn identity(config: &JwtConfig, claims: &Value) -> Result<Identity, IdentityErro
         not_before: None,
         expires: None,
     })
+}
+
+/// Claim by its name, or by a JSON pointer.
+pub(super) fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
+    let found = if name.starts_with('/') { claims.pointer(name) } else { claims.get(name) };
+    found.filter(|value| !value.is_null())
 }
 
 /// Text of a claim. As in Consul, a number has no fraction.

@@ -30,7 +30,7 @@ pub(super) const REFRESHED_AFTER: Duration = Duration::from_mins(5);
 const USED_FOR: Duration = Duration::from_hours(1);
 /// Shortest time between two attempts to fetch the same keys. Otherwise tokens with invented key ids would
 /// make a server ask the issuer all the time.
-const RETRIED_AFTER: Duration = Duration::from_secs(10);
+pub(super) const RETRIED_AFTER: Duration = Duration::from_secs(10);
 /// Forged JWTs that one set of keys remembers.
 const FORGED_KEPT: usize = 256;
 
@@ -202,7 +202,7 @@ impl Keys {
         }
     }
 
-    async fn fetched_from(
+    pub(super) async fn fetched_from(
         &self,
         address: &KeyAddress,
         id: Option<&str>,
@@ -288,7 +288,7 @@ fn is_own_kubernetes(url: &Url) -> bool {
 }
 
 /// Address of an OIDC provider's configuration.
-fn configuration_of(provider: &Url) -> Url {
+pub(super) fn configuration_of(provider: &Url) -> Url {
     let mut url = provider.clone();
     let path = format!("{}/.well-known/openid-configuration", provider.path().trim_end_matches('/'));
     url.set_path(&path);

@@ -24,6 +24,40 @@ const CLOCK_SKEW: u64 = 60_000;
 pub(super) enum MethodConfig {
     Jwt(JwtConfig),
     Kubernetes(KubernetesConfig),
+    Oidc(Box<OidcConfig>),
+}
+
+/// Configuration of an auth method for logins with a browser.
+#[derive(Debug)]
+pub(super) struct OidcConfig {
+    /// Rules for its ID tokens.
+    pub(super) jwt: JwtConfig,
+    pub(super) provider: KeyAddress,
+    pub(super) client_id: String,
+    /// True if there is a [client secret](super::client_secret).
+    pub(super) has_secret: bool,
+    pub(super) redirects: Vec<String>,
+    /// Scopes beside `openid`.
+    pub(super) scopes: Vec<String>,
+    pub(super) acr_values: Vec<String>,
+    /// Claim with a person's name.
+    pub(super) name_claim: String,
+}
+
+/// Fields of the type `oidc`, beside those of [`JwtFields`].
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct OidcFields {
+    oidcclientid: String,
+    oidcclientsecret: String,
+    allowedredirecturis: Vec<String>,
+    oidcscopes: Vec<String>,
+    oidcacrvalues: Vec<String>,
+    oidcnameclaim: String,
+    #[serde(rename = "verboseoidclogging")]
+    _verbose_logging: bool,
+    #[serde(flatten)]
+    others: Map<String, Value>,
 }
 
 /// Configuration of an auth method for JWTs.
@@ -107,13 +141,17 @@ impl MethodConfig {
             AuthMethodKind::Kubernetes => {
                 KubernetesConfig::new(fields(&method.config)?).map(Self::Kubernetes)
             }
+            AuthMethodKind::Oidc => {
+                OidcConfig::new(fields(&method.config)?, notation).map(Box::new).map(Self::Oidc)
+            }
         }
     }
 
+    /// Configuration for JWTs that are credentials.
     pub(super) fn jwt(&self) -> Option<&JwtConfig> {
         match self {
             Self::Jwt(config) => Some(config),
-            Self::Kubernetes(_) => None,
+            Self::Kubernetes(_) | Self::Oidc(_) => None,
         }
     }
 }
@@ -176,6 +214,42 @@ impl JwtConfig {
     pub(super) fn accepts_any_audience(&self) -> bool {
         self.audiences.is_empty()
             && matches!(&self.source, KeySource::Remote(address) if address.is_discovery)
+    }
+}
+
+impl OidcConfig {
+    fn new(own: OidcFields, notation: Notation) -> Result<Self, IdentityError> {
+        let mut others: JwtFields = fields(&Value::Object(own.others).to_string())?;
+        let required = [
+            ("OIDCDiscoveryURL", others.oidcdiscoveryurl.is_empty()),
+            ("OIDCClientID", own.oidcclientid.is_empty()),
+            ("AllowedRedirectURIs", own.allowedredirecturis.is_empty()),
+        ];
+        if let Some((field, _)) = required.into_iter().find(|(_, is_missing)| *is_missing) {
+            return Err(invalid(&format!("'{field}' must be set for type \"oidc\"")));
+        }
+        for redirect in &own.allowedredirecturis {
+            address("AllowedRedirectURIs", redirect)?;
+        }
+        if others.boundaudiences.is_empty() {
+            others.boundaudiences.push(own.oidcclientid.clone());
+        }
+        let jwt = JwtConfig::new(others, notation)?;
+        let KeySource::Remote(provider) = &jwt.source else {
+            unreachable!("there is an address, and only one source")
+        };
+        Ok(Self {
+            provider: provider.clone(),
+            jwt,
+            client_id: own.oidcclientid,
+            has_secret: !own.oidcclientsecret.is_empty(),
+            redirects: own.allowedredirecturis,
+            scopes: own.oidcscopes,
+            acr_values: own.oidcacrvalues,
+            name_claim: Some(own.oidcnameclaim)
+                .filter(|it| !it.is_empty())
+                .unwrap_or_else(|| "email".to_owned()),
+        })
     }
 }
 

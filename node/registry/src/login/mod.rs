@@ -6,9 +6,11 @@
 //!
 //! An auth method names the issuer and its keys, which are fetched and kept (`keys`). `jwt` verifies the
 //! credential and `kubernetes` has it verified. Both return an [`Identity`], to which `binding` applies the
-//! rules.
+//! rules. A person logs in with a [`browser`], at an OIDC `provider`.
 
 mod binding;
+pub mod browser;
+pub(crate) mod client_secret;
 pub mod exchange;
 mod jwt;
 mod key_format;
@@ -16,6 +18,7 @@ mod keys;
 mod kubernetes;
 mod method;
 mod notation;
+mod provider;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -48,6 +51,15 @@ pub trait LoginHost: Send + Sync {
     /// Sends a request, and returns the body of a successful response. It follows no redirect, and has a
     /// limit for the time and for the size of the response.
     async fn send(&self, request: LoginRequest) -> Result<Bytes, String>;
+
+    /// The same for an OIDC provider. A body is a form, and `authorization` the whole value of that header.
+    async fn send_to_provider(
+        &self,
+        _request: LoginRequest,
+        _authorization: Option<String>,
+    ) -> Result<Bytes, String> {
+        Err("this server can't ask an OIDC provider".into())
+    }
 
     /// Token with which this server asks the Kubernetes API, from its file. `None` if the server has no such
     /// file.
@@ -109,6 +121,7 @@ pub struct Identities {
     host: Arc<dyn LoginHost>,
     notation: Notation,
     keys: Keys,
+    providers: provider::Providers,
     methods: Mutex<HashMap<Arc<str>, KnownMethod>>,
     known: Mutex<KnownHolders>,
 }
@@ -144,6 +157,7 @@ impl Identities {
             datacenter,
             notation,
             keys: Keys::new(host.clone()),
+            providers: provider::Providers::new(host.clone()),
             host,
             methods: Mutex::default(),
             known: Mutex::new(KnownHolders::new(Index(0))),
@@ -286,8 +300,18 @@ impl ExternalIdentities for Identities {
                 jwt::verify(config, &keys, credential, self.host.wall())?
             }
             MethodConfig::Kubernetes(config) => kubernetes::verify(config, &*self.host, credential).await?,
+            // Its ID tokens pass through browsers and proxies, so none of them is a credential.
+            MethodConfig::Oidc(_) => {
+                return Err(IdentityError::Unacceptable(
+                    "this auth method is for browsers; run `spine login` without a file".into(),
+                ));
+            }
         };
         self.bind(governance, &name, &identity)
+    }
+
+    fn of_server(&self) -> Option<&Self> {
+        Some(self)
     }
 
     fn new_secret(&self) -> String {

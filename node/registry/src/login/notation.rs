@@ -19,7 +19,9 @@ pub const NOTATION: Notation = Notation {
 
 fn selector(text: &str, kind: AuthMethodKind) -> Result<Selector, String> {
     let filter = match kind {
-        AuthMethodKind::Jwt => Filter::compile_stored(text, &JWT_IDENTITY).map(Filter::with_missing_as_empty),
+        AuthMethodKind::Jwt | AuthMethodKind::Oidc => {
+            Filter::compile_stored(text, &JWT_IDENTITY).map(Filter::with_missing_as_empty)
+        }
         AuthMethodKind::Kubernetes => Filter::compile_stored(text, &KUBERNETES_IDENTITY),
     };
     let filter = filter.map_err(|error| error.to_string())?;

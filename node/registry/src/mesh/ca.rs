@@ -23,7 +23,7 @@ pub use self::{
 use crate::{
     read::Read,
     registry::{Context, Error, Registry},
-    seal::{SealKeys, Sealed},
+    seal::{SealKeys, Sealed, key_in_use},
     view::View,
 };
 
@@ -46,7 +46,7 @@ pub async fn rotate(registry: &dyn Registry, cx: &Context) -> Result<(Index, Arc
     view.require(Need::unnamed(Access::Write, Resource::Operator))?;
     let keys = registry.seal_keys();
     let signer = signer(&view.ask(&MeshCa)?.value, keys)?;
-    let by = keys.common(&registry.member_seal_keys())?;
+    let by = key_in_use(registry)?;
     let seal = |id: &str, plain: &[u8]| Some(keys.seal(by, Sealed::CaKey(id), plain));
     let rotation = signer.successor(now(registry, &view), seal).map_err(|error| unsigned(&error))?;
     let id = rotation.root.id.clone();

@@ -22,8 +22,8 @@ use crate::compiling::run_in_turn;
 /// Length of the rules above which they are parsed on another thread. These take about 0.1 ms.
 const SHORT_RULES_BYTES: usize = 4 << 10;
 
-/// Threads for long rules and for the regular expressions of selectors. Only those who may write the tables
-/// get here, so nobody else can delay a change of rights.
+/// Threads for long rules and for the regular expressions of selectors. Only those who may read the tables
+/// get here, so no stranger can delay a change of rights.
 static THREADS: Semaphore = Semaphore::const_new(2);
 
 /// Definition of a row, checked as far as that is possible without the tables.

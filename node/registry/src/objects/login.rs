@@ -55,10 +55,11 @@ fn converted(given: model::AuthMethod) -> Result<AuthMethod, ObjectError> {
     method.kind = match given.kind.as_str() {
         "jwt" => AuthMethodKind::Jwt,
         "kubernetes" => AuthMethodKind::Kubernetes,
-        "oidc" | "aws-iam" => {
+        "oidc" => AuthMethodKind::Oidc,
+        "aws-iam" => {
             return Err(ObjectError::unsupported(&format!("auth methods of the type {:?}", given.kind)));
         }
-        _ => return Err(invalid("Type should be one of: [jwt kubernetes]")),
+        _ => return Err(invalid("Type should be one of: [jwt kubernetes oidc]")),
     };
     method.is_global = match given.token_locality.as_str() {
         "" | "local" => false,

@@ -99,7 +99,12 @@ impl Rows {
                 tables.roles().get(&new.id).is_some_and(|row| row.content == *new)
             }
             GovernanceChange::SetToken(new) => {
-                builtin::token(tables, &new.accessor).is_some_and(|row| row.content == *new)
+                builtin::token(tables, &new.accessor).is_some_and(|row| {
+                    // The core keeps the creator, whatever the change says.
+                    let mut new = new.clone();
+                    new.creator.clone_from(&row.content.creator);
+                    row.content == new
+                })
             }
             GovernanceChange::SetAuthMethod(new) => {
                 tables.auth_methods().get(&new.name).is_some_and(|row| row.content == *new)

@@ -93,6 +93,7 @@ pub fn auth_method(row: &GovernanceRow<stored::AuthMethod>) -> Stored<AuthMethod
     let kind = match method.kind {
         AuthMethodKind::Jwt => "jwt",
         AuthMethodKind::Kubernetes => "kubernetes",
+        AuthMethodKind::Oidc => "oidc",
     };
     let method = AuthMethod {
         name: method.name.to_string(),

@@ -18,7 +18,11 @@ use super::{
     rows::Rows,
     token::{self, TokenIds},
 };
-use crate::{read::Read, registry::Context};
+use crate::{
+    login::client_secret::{self, NewSecret},
+    read::Read,
+    registry::Context,
+};
 
 /// Attempts to set a row that others change at the same time.
 const CHANGE_ATTEMPTS: usize = 10;
@@ -35,8 +39,12 @@ pub enum Existence {
 impl ObjectStore<'_> {
     /// Writes a row by its id alone, also if it is unchanged. The caller has called
     /// [`check_writer`](Self::check_writer).
-    pub async fn write(&self, definition: Definition, existence: Existence) -> Result<Object, ObjectError> {
-        let id = definition.id();
+    pub async fn write(
+        &self,
+        mut definition: Definition,
+        existence: Existence,
+    ) -> Result<Object, ObjectError> {
+        let (id, secret) = (definition.id(), self.take_client_secret(&mut definition).await?);
         let draft = Draft::new(self, definition).await?;
         let planned = |rows: &Rows| {
             let target = match existence {
@@ -50,7 +58,19 @@ impl ObjectStore<'_> {
             }
             Ok(planned)
         };
-        self.set(draft.kind(), planned).await
+        let written = self.set(draft.kind(), planned).await?;
+        if let Some(secret) = secret {
+            secret.store(self.registry).await?;
+        }
+        Ok(written)
+    }
+
+    async fn take_client_secret(
+        &self,
+        definition: &mut Definition,
+    ) -> Result<Option<NewSecret>, ObjectError> {
+        let Definition::AuthMethod(method) = definition else { return Ok(None) };
+        Ok(NewSecret::take(self.registry, method).await?)
     }
 
     /// Creates a copy of a token with new ids. An empty description stands for that of the original.
@@ -121,7 +141,27 @@ impl ObjectStore<'_> {
         mut definition: Definition,
         options: &PutOptions,
     ) -> Result<PutOutcome, ObjectError> {
-        self.check_writer().await?;
+        let kind = if matches!(definition, Definition::Token(_)) { Kind::Token } else { Kind::Policy };
+        self.check_sender(super::ObjectKind::Governance(kind), options.check_only).await?;
+        let Some(secret) = self.take_client_secret(&mut definition).await? else {
+            return self.put_checked_row(definition, options).await;
+        };
+        let (PutOutcome::Changed(row) | PutOutcome::Unchanged(row)) =
+            self.put_checked_row(definition, options).await?
+        else {
+            return Ok(PutOutcome::Conflict);
+        };
+        if !options.check_only {
+            secret.store(self.registry).await?;
+        }
+        Ok(PutOutcome::Changed(row))
+    }
+
+    async fn put_checked_row(
+        &self,
+        mut definition: Definition,
+        options: &PutOptions,
+    ) -> Result<PutOutcome, ObjectError> {
         match &mut definition {
             // A response names the auth method of a login, which no client sets.
             Definition::Token(token) => token.auth_method.clear(),
@@ -221,7 +261,18 @@ impl ObjectStore<'_> {
     }
 
     async fn propose(&self, update: GovernanceUpdate) -> Result<Outcome, ObjectError> {
-        Ok(self.registry.propose(&self.cx, Command::Governance(Box::new(update))).await?.result?)
+        let method = if let GovernanceChange::RemoveAuthMethod(name) = &update.change {
+            Some(name.clone())
+        } else {
+            None
+        };
+        let outcome = self.registry.propose(&self.cx, Command::Governance(Box::new(update))).await?.result?;
+        if let (Some(method), Outcome::Governance(GovernanceDone::Removed { found: true })) =
+            (method, &outcome)
+        {
+            client_secret::remove(self.registry, &method).await;
+        }
+        Ok(outcome)
     }
 }
 

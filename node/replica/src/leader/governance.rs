@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use spine_core::{
     AccessBootstrap, Command, GovernanceChange, GovernanceUpdate, Index, State, WallTime,
-    access::{AccessSettings, Authority, Governance, Mode, SecretHash, Token},
+    access::{AccessSettings, AuthChange, Authority, Governance, Mode, SecretHash, Token},
 };
 use uuid::Uuid;
 
@@ -109,11 +109,25 @@ impl ConfiguredGovernance {
         Some(text.into())
     }
 
-    /// Reason against a command that begins a dry run: this server would take no writes afterwards, which
-    /// nobody expects of a trial.
-    pub(crate) fn objection_to_dry_run(self, state: &State, command: &Command) -> Option<Arc<str>> {
+    /// Reason against a command that begins a dry run or lowers the mode: this server would take no writes
+    /// afterwards.
+    pub(crate) fn objection_to_lowering(self, state: &State, command: &Command) -> Option<Arc<str>> {
         let Command::Governance(update) = command else { return None };
-        let GovernanceChange::SetSettings(settings) = &update.change else { return None };
+        let settings = match &update.change {
+            GovernanceChange::SetSettings(settings) => settings,
+            GovernanceChange::Auth(AuthChange::Disable) => &AccessSettings::default(),
+            _ => return None,
+        };
+        let is_lower = strictness(settings.mode, false) < strictness(self.mode, self.dry_run);
+        if is_lower && !settings.dry_run && self.objection(state).is_none() {
+            let text = format!(
+                "this server has --governance {}, and would take no writes in the mode {1}; first restart the \
+                 servers with --governance {1}",
+                self.mode.as_str(),
+                settings.mode.as_str()
+            );
+            return Some(text.into());
+        }
         // In a dry run that has begun, other settings may change.
         let begins = settings.dry_run && !state.governance().settings().content.dry_run;
         (begins && strictness(self.mode, self.dry_run) > 0).then(|| {
@@ -210,12 +224,12 @@ mod tests {
         let trial = ConfiguredGovernance { dry_run: true, ..configured(Mode::All) };
         let (begin, enforced) = (trial.first_settings().expect("it is due"), in_mode(Mode::Writes, false));
         let strict = configured(Mode::Writes);
-        assert!(strict.objection_to_dry_run(&enforced, &begin).is_some());
-        assert_eq!(configured(Mode::Open).objection_to_dry_run(&enforced, &begin), None);
-        assert_eq!(trial.objection_to_dry_run(&enforced, &begin), None);
-        assert_eq!(strict.objection_to_dry_run(&in_mode(Mode::All, true), &begin), None, "it has begun");
+        assert!(strict.objection_to_lowering(&enforced, &begin).is_some());
+        assert_eq!(configured(Mode::Open).objection_to_lowering(&enforced, &begin), None);
+        assert_eq!(trial.objection_to_lowering(&enforced, &begin), None);
+        assert_eq!(strict.objection_to_lowering(&in_mode(Mode::All, true), &begin), None, "it has begun");
         let raise = configured(Mode::All).first_settings().expect("it is due");
-        assert_eq!(strict.objection_to_dry_run(&enforced, &raise), None);
+        assert_eq!(strict.objection_to_lowering(&enforced, &raise), None);
     }
 
     #[test]

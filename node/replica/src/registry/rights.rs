@@ -24,7 +24,11 @@ impl NodeRegistry {
         is_governance: bool,
     ) -> Result<(), Error> {
         let configured = self.settings.policy.governance;
-        if configured.mode == Mode::Open || is_governance || cx.dialect.is_cluster() {
+        if configured.mode == Mode::Open
+            || is_governance
+            || cx.dialect.is_cluster()
+            || self.condition.follows_mode()
+        {
             return Ok(());
         }
         if self.hub.newest().index() == Index(0) {
@@ -43,12 +47,12 @@ impl NodeRegistry {
         }
     }
 
-    /// Refuses to begin a dry run that would make this server stricter than its cluster.
-    pub(super) fn check_dry_run(&self, command: &Command) -> Result<(), Error> {
-        if !is_governance(command) {
+    /// Refuses a dry run or a lower mode that would make this server stricter than its cluster.
+    pub(super) fn check_lowering(&self, command: &Command) -> Result<(), Error> {
+        if !is_governance(command) || self.condition.follows_mode() {
             return Ok(());
         }
-        match self.settings.policy.governance.objection_to_dry_run(&self.hub.newest(), command) {
+        match self.settings.policy.governance.objection_to_lowering(&self.hub.newest(), command) {
             None => Ok(()),
             Some(objection) => Err(Error::Unsafe(objection)),
         }

@@ -15,6 +15,8 @@ use crate::peer::PeerTls;
 #[derive(Clone, Default)]
 pub struct WaitStatus {
     wait: Arc<Mutex<CurrentWait>>,
+    /// Fault of this machine that explains every wait.
+    cause: Arc<Mutex<Option<Arc<str>>>>,
     peer_tls: Arc<OnceLock<Arc<PeerTls>>>,
 }
 
@@ -28,7 +30,19 @@ struct CurrentWait {
 impl WaitStatus {
     /// Reason why the node waits at this moment, if it does.
     pub fn now(&self) -> Option<Arc<str>> {
-        self.wait.lock().reason.clone()
+        let reason = self.wait.lock().reason.clone()?;
+        Some(
+            self.cause
+                .lock()
+                .as_ref()
+                .map_or_else(|| reason.clone(), |cause| format!("{cause}; {reason}").into()),
+        )
+    }
+
+    /// Sets or clears a fault of this machine that explains the wait. The quorum may be intact then.
+    #[doc(hidden)]
+    pub fn set_cause(&self, cause: Option<Arc<str>>) {
+        *self.cause.lock() = cause;
     }
 
     /// Time for which too few of the other servers have answered; `None` if enough do.
@@ -52,7 +66,7 @@ impl WaitStatus {
     /// its cluster, or catches up with a leader, has lost no quorum.
     #[doc(hidden)]
     pub fn lacks_quorum(&self) -> bool {
-        self.wait.lock().lacks_quorum
+        self.wait.lock().lacks_quorum && self.cause.lock().is_none()
     }
 
     /// Records that the missing servers are voters. That lasts until the next [`set`](Self::set).

@@ -74,6 +74,7 @@ impl Schedule {
                 self.metrics.backup_settled();
             }
             self.metrics.newest_backup(series.newest.as_ref().map(|name| self.age(name)));
+            self.metrics.backup_index(series.newest.as_ref().map_or(0, |name| name.index));
             let stopped = runtime.block_on(async { timeout(rest, stop.wait_for(|stop| *stop)).await });
             if stopped.is_ok() {
                 return;
@@ -88,7 +89,9 @@ impl Schedule {
         series: &mut Series,
         runtime: &Arc<Runtime>,
     ) -> io::Result<()> {
-        let is_old = |name: &BackupName| self.age(name) >= self.backups.every;
+        // The keys of an earlier backup are known to the servers that the rotation has shut out.
+        let rotated = self.registry.hub().newest().identities().rotated();
+        let is_old = |name: &BackupName| self.age(name) >= self.backups.every || name.index < rotated.0;
         let plan = Plan { cluster: &node.cluster_id, keep: self.backups.keep, is_old: &is_old };
         if !series.has_work(&plan) {
             return Ok(());

@@ -4,27 +4,34 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use spine_core::{
-    Command, State, WallTime,
-    access::{Access, BUILTIN_POLICIES, Need, Resource, SecretHash},
+    Command, Feature, GovernanceTables, Rejection, State, WallTime,
+    access::{ANONYMOUS, Access, BUILTIN_POLICIES, Creator, Need, Resource, SecretHash, Token},
     identity::{
-        ClusterCaStatus, Identity, IdentityChange, IdentityRejection, IdentityRole, Invitation,
+        ClusterCaStatus, Identity, IdentityChange, IdentityRejection, IdentityRole, Invitation, KeysChange,
         ListIdentities, ListInvitations,
     },
 };
 use spine_identity::{InvitationSecret, Role};
 use spine_native::context_of;
 use spine_proto::v1::{self, identities_server::IdentitiesServer};
-use spine_registry::{Context, Error, Read, Registry};
+use spine_registry::{
+    Context, Error, Read, Registry,
+    seal::key_in_use,
+    secrets::{is_sealed_by, rotate_seal},
+};
 use tonic::{Request, Response, Status};
 
 use super::{
     core_role,
     enrollment::{grpc_addresses, invalid, unsupported},
     keeper::{Keeper, open_ca, seal_ca},
+    rotation::lacking_seal_key,
 };
 
-/// Size limit of a request. The largest has the names of some policies.
-const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// Size limit of a request. The largest has the ids of kept grants.
+const REQUEST_BYTES_MAX: usize = 128 << 10;
+/// Number of an operator's tokens that a response lists.
+const TOKENS_LISTED: usize = 1_000;
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -70,6 +77,27 @@ impl Administration {
         Ok(())
     }
 
+    /// Requires write access to these resources also in the mode `open` and in a dry run, because a credential or
+    /// a key that the sender gets outlasts both.
+    async fn require_in_every_mode(
+        &self,
+        cx: &Context,
+        action: &str,
+        resources: &[Resource],
+    ) -> Result<(), Status> {
+        let view = self.registry.consistent_view(cx).await?;
+        for resource in resources {
+            let need = Need::unnamed(Access::Write, *resource);
+            if view.allows_protected(&need) && !view.explain(&need).allowed {
+                let reason =
+                    format!("{action} needs a management token in every mode; run the command on a server");
+                return Err(Status::permission_denied(reason));
+            }
+            view.require(need)?;
+        }
+        Ok(())
+    }
+
     /// Returns the present state to a sender that may change identities.
     async fn state_for_change(&self, cx: &Context) -> Result<Arc<State>, Error> {
         self.registry
@@ -84,19 +112,12 @@ impl Administration {
 impl v1::identities_server::Identities for Administration {
     async fn invite(&self, request: Request<v1::InviteRequest>) -> Answer<v1::InviteResponse> {
         let (cx, request) = (context_of(&request), request.into_inner());
-        // What a newcomer gets outlasts the mode `open` and a dry run: a credential, or the cluster's keys.
         if self.keeper.is_some() {
-            let view = self.registry.consistent_view(&cx).await?;
-            let for_server = (request.role() == v1::IdentityRole::Server).then_some(Resource::Operator);
-            for resource in [Resource::Governance].into_iter().chain(for_server) {
-                let need = Need::unnamed(Access::Write, resource);
-                if view.allows_protected(&need) && !view.explain(&need).allowed {
-                    let reason =
-                        "inviting needs a management token in every mode; run the command on a server";
-                    return Err(Status::permission_denied(reason));
-                }
-                view.require(need)?;
-            }
+            let resources: &[_] = match request.role() {
+                v1::IdentityRole::Server => &[Resource::Governance, Resource::Operator],
+                _ => &[Resource::Governance],
+            };
+            self.require_in_every_mode(&cx, "inviting", resources).await?;
         }
         Ok(Response::new(self.create_invitation(&cx, request).await?))
     }
@@ -136,22 +157,54 @@ impl v1::identities_server::Identities for Administration {
     ) -> Answer<v1::RevokeIdentityResponse> {
         let (cx, request) = (context_of(&request), request.into_inner());
         let role = core_role(decode_role(request.role())?);
-        self.propose(&cx, IdentityChange::Revoke { role, name: request.name.into() }).await?;
+        let (name, kept_grants) = (request.name.into(), request.kept_grants);
+        let change = match role {
+            _ if kept_grants.is_empty() => IdentityChange::Revoke { role, name },
+            IdentityRole::Operator => IdentityChange::RevokeOperator { name, kept_grants },
+            IdentityRole::Server | IdentityRole::Host => {
+                return Err(invalid("only an operator has grants").into());
+            }
+        };
+        self.propose(&cx, change).await?;
         Ok(Response::new(v1::RevokeIdentityResponse {}))
+    }
+
+    async fn describe_operator(
+        &self,
+        request: Request<v1::DescribeOperatorRequest>,
+    ) -> Answer<v1::DescribeOperatorResponse> {
+        self.registry.read(&context_of(&request), &GovernanceTables, None).await?;
+        let (state, role, name) =
+            (self.registry.hub().newest(), IdentityRole::Operator, &request.get_ref().name);
+        let unknown =
+            || Error::Refused(IdentityRejection::UnknownIdentity { role, name: name.as_str().into() }.into());
+        let operator = state.identities().get(role, name).ok_or_else(unknown)?;
+        Ok(Response::new(describe_operator(&state, operator, self.registry.access().wall())))
     }
 
     async fn get_cluster_ca(
         &self,
         request: Request<v1::GetClusterCaRequest>,
     ) -> Answer<v1::GetClusterCaResponse> {
-        let status = self.registry.read(&context_of(&request), &ClusterCaStatus, None).await?.value;
-        let authority = status.ca.as_ref().and_then(|ca| open_ca(&*self.registry, ca).ok());
+        let registry = &*self.registry;
+        registry.read(&context_of(&request), &ClusterCaStatus, None).await?;
+        // All fields are of one state, so that the end of a rotation comes with its result.
+        let state = registry.hub().newest();
+        let (status, identities) =
+            (spine_core::Query::ask(&ClusterCaStatus, &state).value, state.identities());
+        let authority = status.ca.as_ref().and_then(|ca| open_ca(registry.seal_keys(), ca).ok());
         Ok(Response::new(v1::GetClusterCaResponse {
             generation: status.ca.map_or(0, |ca| ca.generation),
             fingerprint: authority.map(|authority| authority.fingerprint().to_string()).unwrap_or_default(),
             waiting_for: texts(&status.waiting_for),
             ca_key_known_to: texts(&status.ca_key_known_to),
             seal_key_known_to: texts(&status.seal_key_known_to),
+            recovery_key: identities.recovery().map(|it| it.public_key.clone()).unwrap_or_default(),
+            rotation: identities.rotation().map(|rotation| v1::KeyRotation {
+                generation: rotation.ca.generation,
+                lacking_seal_key: texts(&lacking_seal_key(registry, rotation)),
+            }),
+            rotated_index: state.has(Feature::KeysRotate).then(|| identities.rotated().0),
         }))
     }
 
@@ -160,11 +213,75 @@ impl v1::identities_server::Identities for Administration {
         request: Request<v1::RotateClusterCaRequest>,
     ) -> Answer<v1::RotateClusterCaResponse> {
         let cx = context_of(&request);
-        let state = self.state_for_change(&cx).await?;
-        let present = open_ca(&*self.registry, state.identities().ca().ok_or_else(unsupported)?)?;
+        let (state, keys) = (self.state_for_change(&cx).await?, self.registry.seal_keys());
+        let present = open_ca(keys, state.identities().ca().ok_or_else(unsupported)?)?;
         let next = present.next().map_err(|error| invalid(&error.to_string()))?;
-        self.propose(&cx, IdentityChange::SetCa(seal_ca(&*self.registry, &state, &next)?)).await?;
+        self.propose(&cx, IdentityChange::SetCa(seal_ca(keys, key_in_use(&*self.registry)?, &next))).await?;
         Ok(Response::new(v1::RotateClusterCaResponse { generation: next.generation() }))
+    }
+
+    async fn put_etcd_user(
+        &self,
+        request: Request<v1::PutEtcdUserRequest>,
+    ) -> Answer<v1::PutEtcdUserResponse> {
+        let cx = context_of(&request);
+        self.state_for_change(&cx).await?;
+        let password = super::etcd_user::put(&*self.registry, &cx, request.into_inner()).await?;
+        Ok(Response::new(v1::PutEtcdUserResponse { password }))
+    }
+
+    async fn rotate_keys(&self, request: Request<v1::RotateKeysRequest>) -> Answer<v1::RotateKeysResponse> {
+        let (cx, registry) = (context_of(&request), &*self.registry);
+        let keeper = self.keeper.as_ref().ok_or_else(unsupported)?;
+        self.require_in_every_mode(&cx, "a rotation", &[Resource::Governance, Resource::Operator]).await?;
+        let state = registry.hub().newest();
+        if !state.has(Feature::KeysRotate) {
+            let (needed, current) = (Feature::KeysRotate.level(), state.rules());
+            return Err(Error::Refused(Rejection::RulesTooLow { needed, current, older: Vec::new() }).into());
+        }
+        if state.identities().rotation().is_some() {
+            return Err(Error::Refused(IdentityRejection::KeysRotating.into()).into());
+        }
+        // The members keep only one key beside the new one.
+        if !is_sealed_by(&state, key_in_use(registry)?.id()) {
+            rotate_seal(registry, &cx).await?;
+        }
+        let keys = keeper.new_keys(registry, &registry.hub().newest(), request.get_ref())?;
+        let generation = keys.ca.generation;
+        self.propose(&cx, IdentityChange::Keys(KeysChange::BeginRotation(keys))).await?;
+        Ok(Response::new(v1::RotateKeysResponse { generation }))
+    }
+}
+
+fn describe_operator(state: &State, operator: &Identity, now: WallTime) -> v1::DescribeOperatorResponse {
+    let (tables, identities) = (state.governance(), state.identities());
+    let is_theirs = |creator: &Option<Creator>| creator.as_ref().is_some_and(|it| it.is_of(&operator.name));
+    let invitations = identities.invitations().filter(|row| is_theirs(&row.creator) && row.is_open(now));
+    let all_tokens = || tables.tokens().iter().map(|(_, row)| &row.content);
+    let tokens = || all_tokens().filter(|token| is_theirs(&token.creator));
+    let is_unattributed = |token: &&Token| {
+        let is_of_cluster = *token.accessor == *ANONYMOUS || identities.with_token(&token.accessor).is_some();
+        token.creator.is_none() && token.origin.is_none() && !is_of_cluster
+    };
+    let encode_token = |token: &Token| v1::CreatedToken {
+        accessor: token.accessor.to_string(),
+        description: token.description.to_string(),
+        policies: token.links.policies.iter().map(|id| policy_name(state, id)).collect(),
+    };
+    let invited = identities.operators().filter(|other| !other.is_revoked && other.name != operator.name);
+    let authority = operator.authority.as_ref().and_then(|name| tables.authorities().get(name));
+    v1::DescribeOperatorResponse {
+        identity: Some(encode_identity(operator)),
+        authority: operator.authority.as_deref().unwrap_or_default().to_owned(),
+        invitations: invitations.map(|row| encode_invitation(state, row)).collect(),
+        tokens: tokens().take(TOKENS_LISTED).map(encode_token).collect(),
+        tokens_count: tokens().count() as u64,
+        invited_operators: invited
+            .filter(|it| is_theirs(&it.inviter))
+            .map(|it| it.name.to_string())
+            .collect(),
+        kept_grants: authority.map(|row| row.content.kept_grants.clone()).unwrap_or_default(),
+        unattributed_tokens: all_tokens().filter(is_unattributed).count() as u64,
     }
 }
 
@@ -195,25 +312,23 @@ fn decode_invitation(
     invitation.uses_max = Some(request.uses).filter(|uses| *uses > 0);
     invitation.replaces = request.replace;
     invitation.created = now;
+    invitation.kept_grants.clone_from(&request.kept_grants);
     Ok(invitation)
 }
 
 fn encode_invitation(state: &State, invitation: &Invitation) -> v1::Invitation {
-    // A policy that was deleted is shown by its id.
-    let name_of = |id: &Arc<str>| {
-        policies(state).find(|(known, _)| *known == &**id).map_or(&**id, |(_, name)| name).to_owned()
-    };
     v1::Invitation {
         id: invitation.id.to_string(),
         role: encode_role(invitation.role),
         names: invitation.names.to_string(),
-        policies: invitation.policies.iter().map(name_of).collect(),
+        policies: invitation.policies.iter().map(|id| policy_name(state, id)).collect(),
         expires_ms: invitation.expires.map_or(0, |time| time.0),
         uses_max: invitation.uses_max.unwrap_or(0),
         uses: invitation.uses,
         replace: invitation.replaces,
         revoked: invitation.is_revoked,
         founding: invitation.is_founding,
+        creator: invitation.creator.as_ref().map(|it| it.name.to_string()).unwrap_or_default(),
     }
 }
 
@@ -235,6 +350,11 @@ fn encode_role(role: IdentityRole) -> i32 {
         IdentityRole::Operator => v1::IdentityRole::Operator,
     }
     .into()
+}
+
+/// Name of a policy. One that was deleted is shown by its id.
+fn policy_name(state: &State, id: &str) -> String {
+    policies(state).find(|(known, _)| *known == id).map_or(id, |(_, name)| name).to_owned()
 }
 
 /// Ids and names of all policies.

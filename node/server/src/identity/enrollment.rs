@@ -24,7 +24,9 @@ use tonic::{Request, Response, Status};
 use super::{date_time, keeper::Keeper, newcomer};
 
 /// Size limit of a request. The largest has a certificate.
-const REQUEST_BYTES_MAX: usize = 16 << 10;
+const REQUEST_BYTES_MAX: usize = 32 << 10;
+/// Time by which the clock of a machine that restores may be behind, in milliseconds.
+const CLOCK_BEHIND_MAX: u64 = 24 * 60 * 60 * 1_000;
 
 /// Answering side of enrollments. Clones share it.
 #[derive(Clone)]
@@ -81,13 +83,15 @@ impl v1::enrollment_server::Enrollment for Enrollment {
         &self,
         _: Request<v1::DescribeRequest>,
     ) -> Result<Response<v1::DescribeResponse>, Status> {
-        let Shared { keeper, own, has_cluster, .. } = &*self.0;
-        keeper.as_ref().ok_or_else(unsupported)?;
+        let Shared { keeper, own, has_cluster, registry } = &*self.0;
+        let authority = keeper.as_ref().ok_or_else(unsupported)?.authority();
         let has_cluster = has_cluster.load(Ordering::Relaxed);
         Ok(Response::new(v1::DescribeResponse {
             name: own.name.clone(),
             peer_address: own.address.clone(),
             has_cluster,
+            ready: Some(registry.get().is_some_and(|registry| registry.status().ready)),
+            vouchers: authority.vouchers().into_iter().map(Into::into).collect(),
         }))
     }
 
@@ -118,7 +122,7 @@ impl v1::enrollment_server::Enrollment for Enrollment {
             return Err(invalid("a server renews its certificate itself").into());
         }
         let state = call.registry.view(&call.cx).await?;
-        if let Some(change) = call.renewal(&state, &request.get_ref().certificate).map_err(Error::Refused)? {
+        if let Some(change) = call.renewal(&state, request.get_ref()).map_err(Error::Refused)? {
             call.apply(&state, change).await?;
         }
         Ok(Response::new(call.response()?))
@@ -142,7 +146,11 @@ impl Call<'_> {
     }
 
     /// Change that a renewal needs: that of a host which a restore has made unknown.
-    fn renewal(&self, state: &State, certificate: &[u8]) -> Result<Option<IdentityChange>, Rejection> {
+    fn renewal(
+        &self,
+        state: &State,
+        request: &v1::RenewIdentityRequest,
+    ) -> Result<Option<IdentityChange>, Rejection> {
         let Newcomer { role, name, token, .. } = &self.newcomer;
         let policies = match self.row(state) {
             Some(row) if row.is_revoked => {
@@ -156,7 +164,10 @@ impl Call<'_> {
             Some(row) => row.policies.clone(),
             None => {
                 let is_rotating = !state.members_with_old_ca().is_empty();
-                let host = self.keeper.authority().read_host(certificate, is_rotating);
+                let (authority, certificate) = (self.keeper.authority(), &request.certificate);
+                let chain: Vec<_> = request.chain.iter().map(AsRef::as_ref).collect();
+                let host = authority.read_host(certificate, is_rotating);
+                let host = host.or_else(|| authority.read_later_host(certificate, &chain));
                 let host = host.filter(|host| host.name == **name && host.public_key == self.public_key);
                 let unknown = IdentityRejection::UnknownIdentity { role: *role, name: name.clone() };
                 host.ok_or(unknown)?.policies.into_iter().map(Arc::from).collect()
@@ -193,10 +204,21 @@ impl Call<'_> {
             peer_addresses: state.members().map(|member| member.peer_address.to_string()).collect(),
             // A server that is stricter than its cluster takes no writes, and a dry run checks nothing.
             mode: if access.dry_run { Mode::Open } else { access.mode }.as_str().to_owned(),
+            recovery_key: state.identities().recovery().map(|it| it.public_key.clone()).unwrap_or_default(),
+            restored_ms: authority.restored_at().0,
+            vouchers_after_ms: authority
+                .restored_at()
+                .0
+                .max(self.newcomer.now.0.saturating_sub(CLOCK_BEHIND_MAX)),
             ..v1::EnrollResponse::default()
         };
         match self.newcomer.role {
+            // Its keys would be outdated before it has started.
+            IdentityRole::Server if state.identities().rotation().is_some() => {
+                return Err(Error::Deadline("the cluster replaces its keys".into()));
+            }
             IdentityRole::Server => {
+                response.certificate_names.clone_from(&self.keeper.identity.settings.certificate_names);
                 response.authority = authority.expose();
                 let keys = self
                     .keeper

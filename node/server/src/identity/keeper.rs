@@ -1,5 +1,5 @@
 //! Keeps a server's identity current: it renews the certificate, follows the cluster's CA, and records the
-//! server in the cluster. Renewal needs no other server.
+//! server in the cluster. Renewal needs no other server. Its part in a rotation is in [`super::rotation`].
 
 use std::{
     path::PathBuf,
@@ -11,13 +11,19 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use spine_core::{
     Command, Dialect, Feature, State,
-    access::SecretHash,
+    access::{Mode, SecretHash},
     identity::{ClusterCa, IdentityChange, IdentityRole, Invitation, Newcomer},
 };
-use spine_identity::{ClusterAuthority, Error, renewal_time, update_private, write_private};
+use spine_identity::{
+    ClusterAuthority, Error, internal::WrappingKey, renewal_time, update_private, write_private,
+};
 use spine_proto::v1;
-use spine_registry::{Context, Registry, access::hash_secret, seal::Sealed};
-use spine_replica::{World, startup::WaitStatus, tls::server_name};
+use spine_registry::{
+    Context, Registry,
+    access::hash_secret,
+    seal::{SealKeys, Sealed, SecretKey, key_in_use},
+};
+use spine_replica::{World, condition::PeerStatus, startup::WaitStatus, tls::server_name};
 use time::OffsetDateTime;
 
 use super::{ServerIdentity, date_time, newcomer};
@@ -39,12 +45,21 @@ pub(crate) struct Keeper {
     seal_keys: Vec<PathBuf>,
     pub(super) world: World,
     /// This server as the cluster records it.
-    record: Newcomer,
+    pub(super) record: Newcomer,
     public_key: Vec<u8>,
+    pub(super) wrapping_key: WrappingKey,
     /// Names in its certificate.
     hosts: Vec<String>,
     current: Mutex<Current>,
-    registry: OnceLock<Arc<dyn Registry>>,
+    /// Mode that the identity has stored, unless an option names another one.
+    stored_mode: Option<Mode>,
+    node: OnceLock<RunningNode>,
+}
+
+/// Node of the server, once the cluster has recorded it.
+pub(crate) struct RunningNode {
+    pub(crate) registry: Arc<dyn Registry>,
+    pub(crate) condition: Arc<PeerStatus>,
 }
 
 /// Content of the identity's files.
@@ -58,7 +73,7 @@ struct Current {
 
 /// Reason why the identity isn't current.
 #[derive(Debug, thiserror::Error)]
-enum Obstacle {
+pub(super) enum Obstacle {
     #[error(transparent)]
     Files(#[from] Error),
     #[error(transparent)]
@@ -92,7 +107,10 @@ impl Keeper {
             hosts: hosts(&identity, config),
             seal_keys: config.seal_keys.clone(),
             world: world.clone(),
-            registry: OnceLock::new(),
+            node: OnceLock::new(),
+            wrapping_key: identity.directory.wrapping_key()?,
+            stored_mode: Some(config.governance.mode)
+                .filter(|mode| identity.settings.options.governance.as_deref() == Some(mode.as_str())),
             identity,
             public_key,
         };
@@ -103,6 +121,24 @@ impl Keeper {
     /// Files with the sealing keys, the newest first.
     pub(crate) fn seal_keys(&self) -> Vec<PathBuf> {
         self.identity.seal_keys(&self.seal_keys)
+    }
+
+    /// True if an option names a sealing key, so that this server can't store another one.
+    pub(super) fn has_given_seal_key(&self) -> bool {
+        self.seal_keys != [self.identity.seal_key_file()]
+    }
+
+    /// Lets the server take writes in any mode, once its cluster has been in the stored one. That mode protects
+    /// the first start; a lower one after it is an operator's choice.
+    pub(crate) fn follow_mode(&self, RunningNode { registry, condition }: &RunningNode) -> Result<(), Error> {
+        let Some(stored) = self.stored_mode.filter(|_| !condition.follows_mode()) else { return Ok(()) };
+        let (state, file) = (registry.hub().newest(), self.identity.mode_reached_file());
+        let present = &state.governance().settings().content;
+        if !present.dry_run && (present.mode == stored || present.mode == Mode::All) || file.exists() {
+            update_private(&file, "")?;
+            condition.follow_mode();
+        }
+        Ok(())
     }
 
     /// CA with which this server signs.
@@ -120,11 +156,11 @@ impl Keeper {
 
     /// Waits until the cluster has recorded this server, so that its token works once it is ready. A cluster
     /// that an earlier release has founded may lack the feature for long, and isn't waited for.
-    pub(crate) async fn record(&self, registry: Arc<dyn Registry>, is_new: bool, status: &WaitStatus) {
-        let mut refusals = 0;
+    pub(crate) async fn record(&self, node: RunningNode, is_new: bool, status: &WaitStatus) {
+        let (registry, mut refusals) = (&*node.registry, 0);
         loop {
             let has_feature = registry.hub().newest().has(Feature::Identities);
-            match self.propose_changes(&*registry).await {
+            match self.propose_changes(registry).await {
                 Ok(()) if has_feature || !is_new => break,
                 Ok(()) => {}
                 Err(error) if error.is_lasting() && refusals == REFUSALS_MAX => break,
@@ -135,12 +171,14 @@ impl Keeper {
             }
             tokio::time::sleep(FIRST_INTERVAL).await;
         }
-        self.registry.get_or_init(|| registry);
+        // The loop repeats this, and logs its error.
+        let _ = self.follow_mode(&node);
+        self.node.get_or_init(|| node);
     }
 
     /// Keeps the certificates current, and after [`record`](Self::record) the cluster too.
     pub(crate) async fn run(self: Arc<Self>, certificates: Certificates) {
-        // Two loops, so that a proposal without a quorum delays no renewal.
+        // Separate loops, so that a proposal without a quorum delays no renewal.
         let files = repeat("this server's certificate can't be renewed", || async {
             let keeper = self.clone();
             let written = tokio::task::spawn_blocking(move || keeper.update_files()).await;
@@ -150,18 +188,22 @@ impl Keeper {
             Ok(())
         });
         let cluster = repeat("this server's identity isn't recorded in its cluster", || async {
-            let Some(registry) = self.registry.get() else { return Ok(()) };
-            match self.propose_changes(&**registry).await {
-                Err(error) if error.is_lasting() => Err(error.to_string()),
-                Ok(()) | Err(_) => Ok(()),
-            }
+            let Some(node) = self.node.get() else { return Ok(()) };
+            lasting(self.propose_changes(&*node.registry).await)
         });
-        tokio::join!(files, cluster);
+        let rotation = repeat("the rotation of the cluster's keys can't go on", || async {
+            let Some(node) = self.node.get() else { return Ok(()) };
+            lasting(self.advance_rotation(node).await)
+        });
+        tokio::join!(files, cluster, rotation);
     }
 
     /// Returns true if the ports must read their files again.
     fn update_files(&self) -> Result<bool, Obstacle> {
-        let followed = self.registry.get().map_or(Ok(false), |registry| self.follow_ca(&**registry));
+        let followed = self.node.get().map_or(Ok(false), |node| {
+            self.follow_mode(node)?;
+            self.follow_ca(&*node.registry)
+        });
         // The CA in the files still serves if the cluster's can't be opened.
         if self.renew_if_due()? { Ok(true) } else { followed }
     }
@@ -200,7 +242,7 @@ impl Keeper {
         if current.compared == seen {
             return Ok(false);
         }
-        let authority = open_ca(registry, ca)?;
+        let authority = open_ca(registry.seal_keys(), ca)?;
         let is_changed = if authority.fingerprint() == current.authority.fingerprint() {
             // Each founder has signed a root of its own for the first key. A start compares the file with it.
             update_private(&self.identity.directory.ca_file(), &current.authority.roots(is_rotating))?
@@ -221,9 +263,7 @@ impl Keeper {
     /// Proposes what the cluster lacks about this server.
     async fn propose_changes(&self, registry: &dyn Registry) -> Result<(), Obstacle> {
         while let Some(change) = self.next_change(registry, &registry.hub().newest())? {
-            let cx = Context::new(Dialect::Internal);
-            let applied = registry.propose(&cx, Command::Identity(Box::new(change))).await?;
-            applied.result.map_err(spine_registry::Error::Refused)?;
+            propose(registry, change).await?;
         }
         Ok(())
     }
@@ -242,7 +282,11 @@ impl Keeper {
         let mut current = self.current.lock();
         let (identities, generation) = (state.identities(), current.authority.generation());
         if identities.ca().is_none_or(|ca| ca.generation < generation) {
-            return Ok(Some(IdentityChange::SetCa(seal_ca(registry, state, &current.authority)?)));
+            return Ok(Some(IdentityChange::SetCa(seal_ca(
+                registry.seal_keys(),
+                key_in_use(registry)?,
+                &current.authority,
+            ))));
         }
         if current.has_founding_invitation {
             if let Some(secret) = self.identity.founding_invitation()? {
@@ -259,8 +303,11 @@ impl Keeper {
             row.key == self.record.key && row.ca_generation == generation && has_token
         });
         // The others drop the old CA once this record names the new one, so its certificate must be in use.
-        if is_recorded || current.renew_at == OffsetDateTime::UNIX_EPOCH {
+        if current.renew_at == OffsetDateTime::UNIX_EPOCH {
             return Ok(None);
+        }
+        if is_recorded {
+            return Ok(self.own_keys_change(registry, state).map(IdentityChange::Keys));
         }
         let newcomer = Newcomer { now: self.world.clock.wall(), ..self.record.clone() };
         let change = IdentityChange::RegisterServer { newcomer, ca_generation: generation };
@@ -286,6 +333,20 @@ impl Obstacle {
     }
 }
 
+/// Text of an error that lasts.
+fn lasting(result: Result<(), Obstacle>) -> Result<(), String> {
+    result.err().filter(Obstacle::is_lasting).map_or(Ok(()), |error| Err(error.to_string()))
+}
+
+/// Proposes a change as this server's own.
+pub(super) async fn propose(
+    registry: &dyn Registry,
+    change: IdentityChange,
+) -> Result<(), spine_registry::Error> {
+    registry.propose(&Context::new(Dialect::Internal), Command::Identity(Box::new(change))).await?.result?;
+    Ok(())
+}
+
 /// Whether a certificate that is to be renewed at `renew_at`, half of its lifetime, must be renewed now.
 fn is_due(now: OffsetDateTime, renew_at: OffsetDateTime, lifetime: Duration) -> bool {
     // A certificate that was signed while the clock was ahead isn't valid yet, for anybody.
@@ -307,25 +368,15 @@ async fn repeat<F: Future<Output = Result<(), String>>>(failure: &str, step: imp
 }
 
 /// Seals a CA for the cluster's state.
-pub(super) fn seal_ca(
-    registry: &dyn Registry,
-    state: &State,
-    authority: &ClusterAuthority,
-) -> Result<ClusterCa, spine_registry::Error> {
-    let (keys, generation) = (registry.seal_keys(), authority.generation());
-    // The key of the CA before, so that `spine seal rotate` alone decides when a new sealing key is in use.
-    let in_use = state.identities().ca().and_then(|ca| keys.key_of(&ca.sealed));
-    let key = in_use.map_or_else(|| keys.common(&registry.member_seal_keys()), Ok)?;
-    let sealed = keys.seal(key, Sealed::ClusterCa(&generation.to_string()), authority.expose().as_bytes());
-    Ok(ClusterCa { generation, sealed: sealed.into() })
+pub(crate) fn seal_ca(keys: &SealKeys, by: &SecretKey, authority: &ClusterAuthority) -> ClusterCa {
+    let generation = authority.generation();
+    let sealed = keys.seal(by, Sealed::ClusterCa(&generation.to_string()), authority.expose().as_bytes());
+    ClusterCa { generation, sealed: sealed.into() }
 }
 
 /// Opens the CA in the cluster's state.
-pub(super) fn open_ca(
-    registry: &dyn Registry,
-    ca: &ClusterCa,
-) -> Result<ClusterAuthority, spine_registry::Error> {
-    let opened = registry.seal_keys().open(Sealed::ClusterCa(&ca.generation.to_string()), &ca.sealed)?;
+pub(crate) fn open_ca(keys: &SealKeys, ca: &ClusterCa) -> Result<ClusterAuthority, spine_registry::Error> {
+    let opened = keys.open(Sealed::ClusterCa(&ca.generation.to_string()), &ca.sealed)?;
     ClusterAuthority::parse(&opened)
         .map_err(|error| spine_registry::Error::NoSealKey(error.to_string().into()))
 }

@@ -24,6 +24,9 @@ const CHECKSUM: &str = "# Remove this line if you edit the file. Checksum of the
 pub(crate) struct Settings {
     /// Host under which other machines reach this server.
     pub(crate) advertise: String,
+    /// True if that is an address which the network translates to one of this machine.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) translated: bool,
     /// Further names in its certificate.
     pub(crate) certificate_names: Vec<String>,
     pub(crate) certificate_seconds: Option<u64>,
@@ -33,6 +36,8 @@ pub(crate) struct Settings {
     pub(crate) expect: usize,
     /// Public key of the root authority, in hexadecimal.
     pub(crate) root: Option<String>,
+    /// Public recovery key of a cluster that this server founds, in hexadecimal.
+    pub(crate) recovery: Option<String>,
     pub(crate) options: StoredOptions,
 }
 
@@ -83,6 +88,20 @@ impl StoredOptions {
             }
         }
         given
+    }
+
+    /// Replaces a host in the addresses to listen on.
+    pub(crate) fn replace_host(&mut self, old: &str, new: &str) {
+        let Self { http_addr, https_addr, grpc_addr, peer_addr, etcd_addr, dns_addr, metrics_addr, .. } =
+            self;
+        let moved = |text: &str| match text.parse::<HostPort>() {
+            Ok(address) if address.host == old => HostPort::new(new, address.port).to_string(),
+            Ok(_) | Err(_) => text.to_owned(),
+        };
+        let lists = [http_addr, https_addr, grpc_addr, peer_addr, etcd_addr, dns_addr, metrics_addr];
+        for list in lists.into_iter().flatten() {
+            *list = list.split(',').map(moved).collect::<Vec<_>>().join(",");
+        }
     }
 }
 

@@ -6,7 +6,7 @@ mod upkeep;
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use spine_consul::NOTATION;
-use spine_core::{HostProblems, Index, OldHostAgents, Query, RULES_KNOWN};
+use spine_core::{HostProblems, Index, OldHostAgents, Query, RULES_KNOWN, access::Mode};
 use spine_proto::v1;
 use spine_registry::{Registry, Role, login};
 use spine_replica::{
@@ -21,7 +21,7 @@ use tokio::{sync::Semaphore, time::timeout};
 use self::upkeep::Upkeep;
 use super::{bootstrap_reset, ops::ServerHandles};
 use crate::{
-    config::Config,
+    config::{Config, ServerIdentity},
     definitions::DefinitionFiles,
     machine::{self, Disk},
     telemetry::{self, metrics::Metrics},
@@ -50,6 +50,9 @@ pub(super) struct Host {
     config: BTreeMap<String, String>,
     unprotected_ports: Vec<String>,
     upkeep: Upkeep,
+    identity: Option<ServerIdentity>,
+    /// Mode that `--governance` names, unless it is a dry run.
+    configured_mode: Mode,
     /// Allows one timed write at once. A disk that hangs then blocks one thread, and not one for each call.
     probing: Arc<Semaphore>,
 }
@@ -69,6 +72,8 @@ impl Host {
             marks: node.marks(),
             peer_tls: node.peer_tls().cloned(),
             upkeep: Upkeep::new(config, &handles.data_dir),
+            identity: config.identity.clone(),
+            configured_mode: if config.governance.dry_run { Mode::Open } else { config.governance.mode },
             metrics: handles.metrics.clone(),
             clock: handles.clock.clone(),
             data_dir: handles.data_dir.clone(),
@@ -144,7 +149,12 @@ impl spine_native::Host for Host {
         let host_problems = HostProblems.ask(&state).value;
         let (short_sessions, short_sessions_total) = sessions::short(&state);
         let limit = self.registry.hub().memory().limit();
+        let least_mode =
+            Some(self.configured_mode).filter(|it| *it != Mode::Open && !self.condition.follows_mode());
+        let missing_address = self.identity.as_ref().and_then(ServerIdentity::missing_address);
         v1::DiagnoseResponse {
+            least_mode: least_mode.map(|mode| mode.as_str().to_owned()).unwrap_or_default(),
+            missing_address: missing_address.map(|address| address.to_string()).unwrap_or_default(),
             memory: Some(v1::ServerMemory {
                 limit: limit.0,
                 state: state.memory().live,

@@ -1,11 +1,11 @@
 //! Steps of a server's start that concern its identity. For a server without one they do nothing, and its
 //! services answer that invitations aren't supported.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use spine_registry::Registry;
 use spine_replica::{
-    NodeSettings, Task, World,
+    Node, NodeSettings, Task, World,
     raft::Peer,
     startup::{
         WaitStatus,
@@ -20,16 +20,25 @@ use crate::identity::{
     administration::Administration,
     discovery::{self, Found},
     enrollment::Enrollment,
-    keeper::Keeper,
+    keeper::{Keeper, RunningNode},
 };
 use crate::{ca::CaError, config::Config};
 
+/// Interval between two looks for a missing address.
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Reads the identity, if there is one, and writes a certificate for the ports.
-pub(super) fn open(config: &Config, world: &World) -> Result<Option<Keeper>, ServeError> {
+pub(super) async fn open(config: &Config, world: &World) -> Result<Option<Keeper>, ServeError> {
     let Some((identity, data_dir)) = config.identity.clone().zip(config.data_dir.as_ref()) else {
         return Ok(None);
     };
     check_unused(data_dir)?;
+    identity.repair_modes();
+    if let Some(problem) = identity.address_problem() {
+        // Before the ports are bound, and before the others could take a copy for the newer disk.
+        identity.check_no_original(config).await?;
+        tracing::warn!("{problem}");
+    }
     Ok(Some(Keeper::open(identity, config, world)?))
 }
 
@@ -52,6 +61,7 @@ pub(super) struct RunningIdentity {
     /// True if the server had no cluster before this start.
     is_new: bool,
     _keeping: Option<Task>,
+    _explaining: Option<Task>,
 }
 
 impl RunningIdentity {
@@ -61,6 +71,7 @@ impl RunningIdentity {
         settings: &NodeSettings,
         world: &World,
         certificates: &Certificates,
+        status: &WaitStatus,
     ) -> Result<Self, ServeError> {
         let keeper = keeper.map(Arc::new);
         let is_new = keeper.is_some() && !has_cluster(world, &settings.data_dir, settings.log.clone())?;
@@ -68,6 +79,9 @@ impl RunningIdentity {
         Ok(Self {
             enrollment: Enrollment::new(keeper.clone(), own.clone(), !is_new),
             _keeping: keeper.clone().map(|keeper| Task::spawn(keeper.run(certificates.clone()))),
+            _explaining: keeper
+                .as_ref()
+                .map(|it| Task::spawn(explain_wait(it.identity.clone(), status.clone()))),
             keeper,
             own,
             is_new,
@@ -100,11 +114,12 @@ impl RunningIdentity {
     }
 
     /// Waits until the cluster has recorded this server, and begins to answer newcomers.
-    pub(super) async fn record(&self, registry: &Arc<dyn Registry>, status: &WaitStatus) {
+    pub(super) async fn record(&self, node: &Node, status: &WaitStatus) {
         if let Some(keeper) = &self.keeper {
-            keeper.record(registry.clone(), self.is_new, status).await;
+            let node = RunningNode { registry: node.registry(), condition: node.condition() };
+            keeper.record(node, self.is_new, status).await;
         }
-        self.enrollment.set_ready(registry.clone());
+        self.enrollment.set_ready(node.registry());
     }
 
     pub(super) fn administration(&self, registry: Arc<dyn Registry>) -> Administration {
@@ -115,4 +130,13 @@ impl RunningIdentity {
     pub(super) fn services(&self, registry: Arc<dyn Registry>) -> Routes {
         Routes::new(self.enrollment.service()).add_service(self.administration(registry).service())
     }
+}
+
+/// Names a missing address as the cause of each wait, until the machine has it. An interface may come up late.
+async fn explain_wait(identity: ServerIdentity, status: WaitStatus) {
+    while let Some(problem) = identity.address_problem() {
+        status.set_cause(Some(problem.into()));
+        tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
+    }
+    status.set_cause(None);
 }

@@ -54,11 +54,15 @@ impl Listeners {
     /// Binds every address of the configuration. If one fails, the others are released.
     pub(super) async fn open(world: &World, config: &Config) -> Result<Self, ServeError> {
         // First, because a wrong certificate can be found without any port.
-        let https_tls =
-            config.https.as_ref().map(|https| Acceptor::new(&https.tls, &[MULTIPLEXED, "http/1.1"]));
+        let cluster_ca = || config.identity.as_ref().map(|identity| identity.directory.ca_file());
+        let https_tls = config
+            .https
+            .as_ref()
+            .map(|https| Acceptor::new(&https.tls, &[MULTIPLEXED, "http/1.1"], cluster_ca()));
         let https_tls = https_tls.transpose()?;
-        let grpc_tls = PortSecurity::of(config.grpc_tls.as_ref(), &["h2"])?;
-        let etcd_tls = PortSecurity::of(config.etcd.tls.as_ref(), &["h2", "http/1.1"])?;
+        let grpc_tls = PortSecurity::of(config.grpc_tls.as_ref(), &["h2"], cluster_ca())?;
+        // Agents don't use this port, and here the name in a certificate is that of a user.
+        let etcd_tls = PortSecurity::of(config.etcd.tls.as_ref(), &["h2", "http/1.1"], None)?;
         let http = bind(world, "--http-addr", config.http.as_ref()).await?;
         let https = config.https.as_ref().map(|https| &https.endpoint);
         let https = bind(world, "--https-addr", https).await?;
@@ -142,11 +146,15 @@ pub(super) struct PortSecurity {
 }
 
 impl PortSecurity {
-    fn of(tls: Option<&GrpcTls>, protocols: &'static [&'static str]) -> Result<Option<Self>, TlsError> {
+    fn of(
+        tls: Option<&GrpcTls>,
+        protocols: &'static [&'static str],
+        cluster_ca: Option<PathBuf>,
+    ) -> Result<Option<Self>, TlsError> {
         let Some(GrpcTls { mode, tls }) = tls else {
             return Ok(None);
         };
-        let acceptor = Acceptor::new(tls, protocols)?;
+        let acceptor = Acceptor::new(tls, protocols, cluster_ca)?;
         let plain = Some(*mode);
         Ok(Some(Self { acceptor, plain }))
     }

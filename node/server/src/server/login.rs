@@ -68,7 +68,16 @@ impl LoginClient {
         Self { world, kubernetes_token, system: OnceLock::new(), proxies: Matcher::from_env() }
     }
 
-    async fn exchange(&self, request: &LoginRequest) -> Result<Bytes, String> {
+    async fn exchange(&self, request: &LoginRequest, message: Request<Full<Bytes>>) -> Result<Bytes, String> {
+        let answer = timeout(limits::LOGIN_TIME_MAX, self.exchange_without_limit(request, message)).await;
+        answer.unwrap_or_else(|_| Err(format!("no answer within {:?}", limits::LOGIN_TIME_MAX)))
+    }
+
+    async fn exchange_without_limit(
+        &self,
+        request: &LoginRequest,
+        message: Request<Full<Bytes>>,
+    ) -> Result<Bytes, String> {
         let url = &request.url;
         let host = url.host_str().ok_or("the address has no host")?;
         let port = url.port_or_known_default().ok_or("the address has no port")?;
@@ -76,7 +85,6 @@ impl LoginClient {
             Some(proxy) => self.tunnel(&proxy, host, port).await?,
             None => connect(&*self.world.net, host, port).await?,
         };
-        let message = message(request)?;
         if url.scheme() != "http" {
             let name =
                 ServerName::try_from(without_brackets(host).to_owned()).map_err(|error| error.to_string())?;
@@ -162,7 +170,11 @@ fn without_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-fn message(request: &LoginRequest) -> Result<Request<Full<Bytes>>, String> {
+fn message(
+    request: &LoginRequest,
+    body_type: &str,
+    authorization: Option<&str>,
+) -> Result<Request<Full<Bytes>>, String> {
     let url = &request.url;
     let body = request.body.clone().unwrap_or_default();
     let mut builder = Request::builder()
@@ -173,10 +185,10 @@ fn message(request: &LoginRequest) -> Result<Request<Full<Bytes>>, String> {
         .header(header::ACCEPT, ACCEPTED)
         .header(header::CONNECTION, "close");
     if request.body.is_some() {
-        builder = builder.header(header::CONTENT_TYPE, "application/json");
+        builder = builder.header(header::CONTENT_TYPE, body_type);
     }
-    if let Some(token) = &request.bearer {
-        let value = HeaderValue::from_str(&format!("Bearer {token}"));
+    if let Some(text) = authorization {
+        let value = HeaderValue::from_str(text);
         let mut value = value.map_err(|_| "the token contains characters that a header can't have")?;
         value.set_sensitive(true);
         builder = builder.header(header::AUTHORIZATION, value);
@@ -186,18 +198,41 @@ fn message(request: &LoginRequest) -> Result<Request<Full<Bytes>>, String> {
 
 async fn read_body(response: Response<Incoming>) -> Result<Bytes, String> {
     let status = response.status();
-    if !status.is_success() {
-        return Err(format!("the response has the status {status}"));
-    }
     let body = Limited::new(response.into_body(), crate::limits::LOGIN_ANSWER_BYTES_MAX).collect().await;
-    Ok(body.map_err(|error| format!("the response can't be read: {error}"))?.to_bytes())
+    let body = body.map(http_body_util::Collected::to_bytes);
+    if !status.is_success() {
+        // An OIDC provider names its reason in one word, such as `invalid_client`.
+        let json = body
+            .ok()
+            .and_then(|body| serde_json::from_slice::<serde_json::Value>(&body).ok())
+            .unwrap_or_default();
+        let is_word = |text: &&str| {
+            text.len() <= 40 && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')
+        };
+        let reason =
+            json["error"].as_str().filter(is_word).map(|word| format!(" ({word})")).unwrap_or_default();
+        return Err(format!("the response has the status {status}{reason}"));
+    }
+    body.map_err(|error| format!("the response can't be read: {error}"))
 }
 
 #[async_trait]
 impl LoginHost for LoginClient {
     async fn send(&self, request: LoginRequest) -> Result<Bytes, String> {
-        let answer = timeout(limits::LOGIN_TIME_MAX, self.exchange(&request)).await;
-        answer.unwrap_or_else(|_| Err(format!("no answer within {:?}", limits::LOGIN_TIME_MAX)))
+        let authorization = request.bearer.as_ref().map(|token| format!("Bearer {token}"));
+        self.exchange(&request, message(&request, "application/json", authorization.as_deref())?).await
+    }
+
+    async fn send_to_provider(
+        &self,
+        request: LoginRequest,
+        authorization: Option<String>,
+    ) -> Result<Bytes, String> {
+        self.exchange(
+            &request,
+            message(&request, "application/x-www-form-urlencoded", authorization.as_deref())?,
+        )
+        .await
     }
 
     fn kubernetes_token(&self) -> Result<Option<Arc<str>>, String> {

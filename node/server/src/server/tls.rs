@@ -1,6 +1,9 @@
 //! TLS of the ports for clients. Certificates and keys are read at the start, and again on SIGHUP.
 
-use std::sync::Arc;
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use parking_lot::RwLock;
 use rustls::{
@@ -24,6 +27,8 @@ pub(super) struct Acceptor {
     current: Arc<RwLock<LoadedCertificates>>,
     /// Protocols within TLS. A client that offers only others fails in the handshake.
     protocols: &'static [&'static str],
+    /// File with the CA of the cluster's hosts. It is trusted beside the configured ones.
+    cluster_ca: Option<PathBuf>,
 }
 
 /// Certificates of a port, ready for handshakes.
@@ -34,13 +39,21 @@ struct LoadedCertificates {
 
 impl Acceptor {
     /// Reads the certificates for a port that speaks `protocols`.
-    pub(super) fn new(tls: &PortTls, protocols: &'static [&'static str]) -> Result<Self, TlsError> {
-        Ok(Self { current: Arc::new(RwLock::new(load(tls, protocols)?)), protocols })
+    pub(super) fn new(
+        tls: &PortTls,
+        protocols: &'static [&'static str],
+        cluster_ca: Option<PathBuf>,
+    ) -> Result<Self, TlsError> {
+        Ok(Self {
+            current: Arc::new(RwLock::new(load(tls, protocols, cluster_ca.as_deref())?)),
+            protocols,
+            cluster_ca,
+        })
     }
 
     /// Reads them again. If they are unusable, the old ones stay. Open connections aren't affected.
     pub(super) fn reload(&self, tls: &PortTls) -> Result<(), TlsError> {
-        *self.current.write() = load(tls, self.protocols)?;
+        *self.current.write() = load(tls, self.protocols, self.cluster_ca.as_deref())?;
         Ok(())
     }
 
@@ -55,7 +68,11 @@ impl Acceptor {
     }
 }
 
-fn load(tls: &PortTls, protocols: &[&str]) -> Result<LoadedCertificates, TlsError> {
+fn load(
+    tls: &PortTls,
+    protocols: &[&str],
+    cluster_ca: Option<&Path>,
+) -> Result<LoadedCertificates, TlsError> {
     let certificate = PemFile::new("--tls-cert", &tls.certificate);
     let key = PemFile::new("--tls-key", &tls.key);
     let chain = certificate.certificates()?;
@@ -64,7 +81,7 @@ fn load(tls: &PortTls, protocols: &[&str]) -> Result<LoadedCertificates, TlsErro
     warn_of_readers(&key);
     let clients = match &tls.clients {
         None => WebPkiClientVerifier::no_client_auth(),
-        Some(clients) => client_verifier(clients)?,
+        Some(clients) => client_verifier(clients, cluster_ca)?,
     };
     let versions: &[_] = match tls.min_version {
         TlsVersion::Tls12 => &[&TLS13, &TLS12],
@@ -84,9 +101,16 @@ fn load(tls: &PortTls, protocols: &[&str]) -> Result<LoadedCertificates, TlsErro
     Ok(LoadedCertificates { acceptor, expiry })
 }
 
-fn client_verifier(clients: &ClientCertificates) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+fn client_verifier(
+    clients: &ClientCertificates,
+    cluster_ca: Option<&Path>,
+) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     let revocations = clients.crl.as_ref().map(|path| PemFile::new("--tls-crl", path));
-    let builder = Trust::read(&PemFile::new("--tls-client-ca", &clients.ca), revocations)?.clients();
+    let mut trust = Trust::read(&PemFile::new("--tls-client-ca", &clients.ca), revocations)?;
+    if let Some(file) = cluster_ca {
+        trust = trust.and(&PemFile::new("--data-dir", file))?;
+    }
+    let builder = trust.clients();
     let builder = match clients.auth {
         ClientAuth::Optional => builder.allow_unauthenticated(),
         ClientAuth::Require => builder,

@@ -49,6 +49,7 @@ impl Setup {
         draft.identity.settings.options.governance.get_or_insert_with(|| mode.to_owned());
         draft.find_address(None)?;
         draft.config()?;
+        draft.check_move().await?;
         if let Some(secret) = secret {
             draft.store_founding(&secret)?;
         } else if draft.is_new {
@@ -81,6 +82,18 @@ pub fn prepare(directory: &Path, recovery_file: Option<PathBuf>) -> Result<[Path
     Ok([secret_file, recovery_file])
 }
 
+/// Reads the founding secret that is to follow a cluster's first one. If the file doesn't exist, this writes a
+/// random secret into it.
+///
+/// # Errors
+/// The file can't be read or written, or has no secret.
+pub fn new_founding_secret(file: &Path) -> Result<FoundingSecret, spine_identity::Error> {
+    if file.symlink_metadata().is_err() {
+        write_private(file, format!("{}\n", FoundingSecret::plain().expose()).as_bytes())?;
+    }
+    FoundingSecret::read(file)
+}
+
 /// Creates a secret with the text of its recovery file, unless that file exists.
 fn create_secret(recovery_file: &Path) -> Result<(FoundingSecret, String), SetupError> {
     if recovery_file.symlink_metadata().is_ok() {
@@ -96,6 +109,7 @@ fn create_secret(recovery_file: &Path) -> Result<(FoundingSecret, String), Setup
 impl Draft {
     fn store_founding(&mut self, secret: &FoundingSecret) -> Result<(), spine_identity::Error> {
         self.identity.settings.root = secret.root().map(|root| hex::encode(root.to_bytes()));
+        self.identity.settings.recovery = secret.recovery_key().map(|key| hex::encode(key.as_bytes()));
         self.identity.store_founding(secret)
     }
 }
@@ -132,9 +146,7 @@ impl Founding {
     fn check_alone(&self, draft: &Draft) -> Result<(), ConfigError> {
         let has_peers =
             !self.servers.is_empty() || draft.given.initial_cluster.is_some() || draft.given.join.is_some();
-        let is_restored =
-            draft.prepared.flags.data_dir.as_ref().is_some_and(|it| it.join("checkpoint").exists());
-        if is_restored && !draft.has_cluster {
+        if draft.data_dir().join("checkpoint").exists() && !draft.has_cluster {
             let problem = "the data directory holds a restored backup, which needs the keys of its cluster; name \
                            the recovery file of that cluster. If it had none, use `spine serve`";
             return Err(invalid("--founding-secret-file", problem));

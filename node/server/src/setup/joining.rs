@@ -7,7 +7,10 @@ use spine_proto::v1;
 use spine_replica::{World, internal::predecessors_ended};
 
 use super::{Draft, Prepared, Setup, SetupError};
-use crate::config::invalid;
+use crate::{
+    config::{ServerIdentity, invalid},
+    identity::discovery::ask_all,
+};
 
 /// Time for which a cluster is asked that doesn't answer. It may be electing a leader.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -19,19 +22,37 @@ impl Setup {
     /// # Errors
     /// [`SetupError`]. The invitation isn't used before the options are known to be valid.
     pub async fn join(self, invitation: Option<Invitation>, world: &World) -> Result<Prepared, SetupError> {
+        Box::pin(self.join_with(invitation, false, world, &|note| tracing::warn!("{note}"))).await
+    }
+
+    /// The same. With `replace_data` it sets the data of another cluster aside, or those that are a copy of a
+    /// running server's. `say` gets notes for the user.
+    ///
+    /// # Errors
+    /// As there.
+    #[doc(hidden)]
+    pub async fn join_with(
+        self,
+        invitation: Option<Invitation>,
+        replace_data: bool,
+        world: &World,
+        say: &(dyn Fn(&str) + Sync),
+    ) -> Result<Prepared, SetupError> {
         let invitation = invitation.map(|invitation| invitation.expect_role(Role::Server)).transpose()?;
         predecessors_ended().await;
-        let mut draft = Draft::open(self, world)?;
-        // A founder that its cluster has refused still needs an invitation.
-        let is_unsettled = !draft.has_cluster && draft.identity.settings.options.join.is_empty();
-        if !draft.is_new && (invitation.is_none() || !is_unsettled) {
+        let mut draft = match invitation.as_ref().filter(|_| replace_data) {
+            Some(invitation) => Box::pin(Draft::replacing(self, invitation, world, say)).await?,
+            None => Draft::open(self, world)?,
+        };
+        if !draft.is_new && !Box::pin(draft.needs(invitation.as_ref())).await? {
+            draft.check_move().await?;
             return draft.save();
         }
         let missing = "give the line that `spine invite server` prints, as an argument or in this file";
         let invitation = invitation.ok_or_else(|| invalid("--invitation-file", missing))?;
         if draft.has_cluster {
             let problem = "it holds the data of a server without an identity; name an empty directory, or switch \
-                           that server's cluster with `spine init --founding-secret-file`";
+                           that server's cluster with `spine init --founding-secret-file`, or give --replace-data";
             return Err(invalid("--data-dir", problem).into());
         }
         let addresses = grpc_addresses(&invitation.servers);
@@ -54,12 +75,78 @@ impl Setup {
         draft.identity.forget_founding_invitation()?;
         draft.identity.settings.servers.clear();
         draft.identity.settings.root = None;
+        draft.identity.settings.recovery = None;
+        // A load balancer's name must be in the certificate of each server.
+        if draft.identity.settings.certificate_names.is_empty() {
+            draft.identity.settings.certificate_names = response.certificate_names;
+        }
         let stored = &mut draft.identity.settings.options;
         stored.datacenter = Some(response.datacenter);
         stored.governance = Some(response.mode);
         stored.join = response.peer_addresses;
         draft.save()
     }
+}
+
+impl Draft {
+    /// Sets the data aside, unless they are this machine's own of the invitation's cluster. So the option may stay
+    /// in a unit or a script.
+    async fn replacing(
+        setup: Setup,
+        invitation: &Invitation,
+        world: &World,
+        say: &(dyn Fn(&str) + Sync),
+    ) -> Result<Self, SetupError> {
+        if let Ok(present) = Self::open(setup.clone(), world)
+            && let Some(stored) = &present.before
+            && !is_of_other_cluster(stored, invitation).await?
+            && stored.check_no_original(&present.config()?).await.is_ok()
+        {
+            return Ok(present);
+        }
+        let draft = Self::anew(setup)?;
+        // Nothing is set aside for an invitation that leads nowhere.
+        let answers = ask_all(&invitation.servers, invitation.fingerprint).await;
+        if let Some(Err(error)) = answers.into_values().max_by_key(Result::is_ok) {
+            return Err(error.into());
+        }
+        draft.replace_data(world, say)?;
+        Ok(draft)
+    }
+
+    /// True if a server that has an identity must use the invitation all the same.
+    ///
+    /// # Errors
+    /// It belongs to another cluster.
+    async fn needs(&self, invitation: Option<&Invitation>) -> Result<bool, SetupError> {
+        let Some(invitation) = invitation else { return Ok(false) };
+        if !self.has_cluster {
+            // A founder that its cluster has refused, or a newcomer whose keys a rotation has outdated.
+            let is_current = self.identity.authority()?.descends_from(invitation.fingerprint) != Some(false);
+            return Ok(self.identity.settings.options.join.is_empty() || !is_current);
+        }
+        if is_of_other_cluster(&self.identity, invitation).await? {
+            return Err(Error::OtherCluster(format!(
+                "{} belongs to another cluster than the invitation; if that cluster can do without this server, give \
+                 --replace-data, which sets its data aside",
+                self.data_dir().display()
+            ))
+            .into());
+        }
+        Ok(false)
+    }
+}
+
+/// True if the invitation is known to be of another cluster than the identity. A restored cluster is another one.
+async fn is_of_other_cluster(identity: &ServerIdentity, invitation: &Invitation) -> Result<bool, Error> {
+    let authority = identity.authority()?;
+    if authority.descends_from(invitation.fingerprint) != Some(false) {
+        return Ok(false);
+    }
+    // The CA may have been rotated while this server was off. Then its own is in the chain of the others.
+    let answers = ask_all(&invitation.servers, authority.fingerprint()).await;
+    let vouchers = authority.vouchers();
+    Ok(!answers.values().flatten().any(|server| server.vouchers == vouchers))
 }
 
 async fn enroll(

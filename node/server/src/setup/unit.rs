@@ -6,12 +6,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid};
-use spine_identity::{Error, IdentityDirectory};
+use rustix::{
+    fd::OwnedFd,
+    fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid},
+};
+use spine_identity::Error;
+
+use crate::config::{Options, combined};
 
 /// Path of the server's configuration file.
 pub const CONFIG_FILE: &str = "/etc/spine/spine.toml";
 
+/// Data directory of the unit. systemd makes it a link to the second one.
+pub(super) const DATA_DIR: &str = "/var/lib/spine";
+const PRIVATE_DATA_DIR: &str = "/var/lib/private/spine";
 /// Lines of the packaged file that would undo an identity. The package can't leave them out, because an upgrade
 /// would replace the file of every server whose operator hasn't edited it.
 const OPEN_SERVER: [&str; 2] = [r#"grpc-addr = "127.0.0.1:8502""#, r#"governance = "open""#];
@@ -59,22 +67,61 @@ impl EditedFile {
     }
 }
 
-/// Gives the identity to the owner of the data directory. Root sets a machine up, and the unit has another user.
+/// Configuration file of the unit, if the machine has one.
+#[doc(hidden)]
+pub fn config_file() -> Option<PathBuf> {
+    Some(CONFIG_FILE.into()).filter(|file: &PathBuf| file.exists())
+}
+
+/// Data directory that a configuration file names.
+#[doc(hidden)]
+pub fn data_dir_in(file: &Path) -> Option<PathBuf> {
+    combined(Options::default(), Some(file)).ok()?.data_dir
+}
+
+/// Puts the link to the unit's data directory back. Whoever moves the directory away has moved only the link, and
+/// systemd refuses to start with a directory in its place.
+///
+/// # Errors
+/// The link can't be made.
+#[doc(hidden)]
+pub fn restore_link() -> io::Result<()> {
+    if Path::new(PRIVATE_DATA_DIR).is_dir() && Path::new(DATA_DIR).symlink_metadata().is_err() {
+        std::os::unix::fs::symlink("private/spine", DATA_DIR)?;
+    }
+    Ok(())
+}
+
+/// Gives root's files in the data directory to its owner. Root sets a machine up, and the unit has another user.
 ///
 /// # Errors
 /// A file can't be given away.
 pub fn hand_over(data_dir: &Path) -> io::Result<()> {
-    if !rustix::process::geteuid().is_root() {
+    let owner = fs::metadata(data_dir)?;
+    if !rustix::process::geteuid().is_root() || owner.uid() == 0 {
         return Ok(());
     }
-    let owner = fs::metadata(data_dir)?;
-    let (user, group) = (Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())));
-    let directory = IdentityDirectory::within(data_dir);
-    // No link is followed, because that user could make one lead to any file of root.
-    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let opened = rustix::fs::open(directory.path(), flags, Mode::empty())?;
-    for entry in fs::read_dir(directory.path())? {
-        rustix::fs::chownat(&opened, entry?.file_name(), user, group, AtFlags::SYMLINK_NOFOLLOW)?;
+    let directory = rustix::fs::openat(CWD, data_dir, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    give_content(&directory, Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()))
+}
+
+/// No link is followed, because that user could make one lead to any file of root.
+fn give_content(directory: &OwnedFd, user: Uid, group: Gid) -> io::Result<()> {
+    for entry in Dir::read_from(directory)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        // A running server removes files.
+        let Ok(file) = rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
+        if [&b"."[..], b"..", b"lost+found"].contains(&name.to_bytes()) {
+            continue;
+        }
+        if file.st_uid == 0 {
+            rustix::fs::chownat(directory, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        if let Ok(inner) = rustix::fs::openat(directory, name, flags, Mode::empty()) {
+            give_content(&inner, user, group)?;
+        }
     }
-    Ok(rustix::fs::fchown(&opened, user, group)?)
+    Ok(())
 }

@@ -89,6 +89,7 @@ pub struct Metrics {
     quota_bytes: Position,
     quota_alarm: Gauge,
     held: Gauge,
+    credentials_expiring: Gauge,
     flush: Histogram,
     flushed_entries: Counter,
     flushed_bytes: Counter,
@@ -155,6 +156,7 @@ impl Metrics {
             quota_bytes: Gauge::default(),
             quota_alarm: Gauge::default(),
             held: Gauge::default(),
+            credentials_expiring: Gauge::default(),
             flush: histogram(FLUSH_BUCKETS),
             flushed_entries: Counter::default(),
             flushed_bytes: Counter::default(),
@@ -215,6 +217,7 @@ impl Metrics {
         self.budget.register(&mut all);
         self.busiest.register(&mut all);
         all.add("spine_held_instances", &self.held);
+        all.add("spine_credentials_expiring", &self.credentials_expiring);
         all.add("spine_log_flush_duration_seconds", &self.flush);
         all.add("spine_log_flushed_entries_total", &self.flushed_entries);
         all.add("spine_log_flushed_bytes_total", &self.flushed_bytes);
@@ -271,7 +274,11 @@ impl Metrics {
 
     /// Copies the values that only the registry has.
     pub(crate) fn observe_registry(&self, registry: &dyn spine_registry::Registry) {
-        self.hold(registry.hub().newest().hold());
+        let (state, access) = (registry.hub().newest(), registry.access());
+        self.hold(state.hold());
+        let used = access.used_credentials(state.governance());
+        let expiring = used.iter().filter(|used| used.is_expiring(access.wall())).count();
+        self.credentials_expiring.set(i64::try_from(expiring).unwrap_or(i64::MAX));
         self.budget.observe(registry);
         self.busiest.observe(registry.hub().workload());
     }

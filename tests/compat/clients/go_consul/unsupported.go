@@ -74,8 +74,6 @@ func unsupportedOthers(c *api.Client) {
 func unsupportedACL(c *api.Client) {
 	const removed = "for the legacy ACL system was removed"
 	acl := c.ACL()
-	refused(errorOf(acl.OIDCAuthURL(&api.ACLOIDCAuthURLParams{AuthMethod: "a"}, nil)), later)
-	refused(errorOf(acl.OIDCCallback(&api.ACLOIDCCallbackParams{AuthMethod: "a"}, nil)), later)
 	refused(errorOf(acl.Create(&api.ACLEntry{}, nil)), removed)
 	refused(errorOf(acl.Update(&api.ACLEntry{}, nil)), removed)
 	refused(errorOf(acl.Destroy("a", nil)), removed)

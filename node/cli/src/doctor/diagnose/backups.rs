@@ -21,7 +21,12 @@ pub(super) fn schedule(facts: &ClusterFacts) -> Vec<Finding> {
         return vec![Finding::unmeasured(CHECK, "no leader has reported them")];
     };
     if reports.iter().all(|(_, _, upkeep)| upkeep.backups.is_none()) {
-        return vec![Finding::ok(CHECK, "none are scheduled; --backup-to does that")];
+        return vec![Finding::warn(
+            CHECK,
+            "",
+            "none are scheduled",
+            "give all servers --backup-to: see docs/backups.md",
+        )];
     }
     let lacking = reports.iter().filter(|(_, _, upkeep)| upkeep.backups.is_none()).map(|(name, ..)| {
         let remedy = "give all servers the same --backup-to";

@@ -61,29 +61,29 @@ pub(super) fn cluster_ca(facts: &ClusterFacts) -> Vec<Finding> {
         Ok(ca) => ca,
         Err(obstacle) => return not_answered(CHECK, obstacle),
     };
+    let waits =
+        || Some(format!("it waits for {}", ca.waiting_for.join(", "))).filter(|_| !ca.waiting_for.is_empty());
+    let former = Some(crate::cluster_ca::former_servers(ca)).filter(|servers| !servers.is_empty());
     let problems = [
-        (
-            CHECK,
-            &ca.waiting_for,
-            "the rotation isn't finished, so the old CA is still trusted; it waits for",
-            "start these servers, or remove them if they are lost",
-        ),
-        (
-            CHECK,
-            &ca.ca_key_known_to,
-            "former servers know the key of a trusted CA:",
-            "replace it last, by spine tls rotate; spine tls status lists the steps before",
-        ),
-        (
-            "sealing key",
-            &ca.seal_key_known_to,
-            "former servers know the sealing key:",
-            "replace it: spine seal rotate, as in docs/secrets.md",
-        ),
+        crate::rotate::step(ca).or_else(waits).map(|step| {
+            (
+                format!("the rotation isn't finished: {step}"),
+                "start these servers, or remove them if they are lost",
+            )
+        }),
+        former.map(|servers| {
+            (format!("former servers know keys in use: {servers}"), "replace them: spine rotate")
+        }),
+        (ca.recovery_key.is_empty() && ca.rotated_index.is_some()).then(|| {
+            let remedy = "spine rotate --new-recovery-file NEW --recovery-file spine-recovery.txt";
+            (
+                "the cluster has no recovery key, so its recovery file opens no backup after a rotation"
+                    .to_owned(),
+                remedy,
+            )
+        }),
     ];
-    let findings = problems.into_iter().filter(|(_, names, ..)| !names.is_empty());
-    let findings = findings.map(|(check, names, problem, remedy)| {
-        Finding::warn(check, "", format!("{problem} {}", names.join(", ")), remedy)
-    });
+    let findings =
+        problems.into_iter().flatten().map(|(problem, remedy)| Finding::warn(CHECK, "", problem, remedy));
     or_ok(findings.collect(), CHECK, || format!("number {}; no former server knows its key", ca.generation))
 }

@@ -82,7 +82,8 @@ pub(super) fn liveness(facts: &ClusterFacts) -> Vec<Finding> {
                 CHECK,
                 name,
                 format!("the leader has lost contact with it; from here: {obstacle}"),
-                "start it, or find out why it can't be reached; if it is lost permanently: spine members remove",
+                "start it, or find out why it can't be reached; if its address has changed, run there: spine move; if it is lost \
+                 permanently: spine members remove",
             )),
             Liveness::Lost => Some(Finding::fail(
                 CHECK,

@@ -21,6 +21,18 @@ impl ServerFacts {
     }
 }
 
+/// Names the servers that advertise an address which their machine lacks, and at which they don't answer.
+pub(super) fn addresses(facts: &ClusterFacts) -> Vec<Finding> {
+    let unreached = facts.servers.iter().filter(|server| server.address != server.member.grpc_address);
+    let findings = unreached.filter_map(|server| {
+        let address =
+            Some(&server.answer.as_ref().ok()?.answer.missing_address).filter(|it| !it.is_empty())?;
+        let measured = format!("it advertises {address}, which its machine doesn't have");
+        Some(Finding::fail("address", &server.member.name, measured, "run on its machine: spine move"))
+    });
+    findings.collect()
+}
+
 /// Checks that this machine reaches the ports for clients. It is no failure if it doesn't: the server is
 /// alive, and clients elsewhere may reach it.
 pub(super) fn ports(facts: &ClusterFacts) -> Vec<Finding> {

@@ -45,7 +45,12 @@ fn server(number: u64) -> ServerFacts {
         wall_ms: 100 * DAY_MS,
         upkeep: Some(v1::Upkeep {
             certificates: vec![certificate],
-            backups: Some(v1::BackupSchedule { every_ms: DAY_MS, age_ms: Some(60_000), failing: false }),
+            backups: Some(v1::BackupSchedule {
+                every_ms: DAY_MS,
+                age_ms: Some(60_000),
+                failing: false,
+                index: 900,
+            }),
             lenient_definitions: Some(false),
             ..v1::Upkeep::default()
         }),
@@ -353,6 +358,11 @@ fn of(count: u64) -> ClusterFacts {
         has_quorum: true,
         voters: None,
         mirror: Ok(None),
+        governance: Ok(v1::GovernanceStatusResponse {
+            mode: v1::GovernanceMode::Writes.into(),
+            ..Default::default()
+        }),
+        used: Ok(crate::used_credentials::UsedCredentials::default()),
         ca: Ok(v1::GetClusterCaResponse { generation: 1, ..v1::GetClusterCaResponse::default() }),
     };
     for server in &mut facts.servers {

@@ -42,7 +42,11 @@ impl Governance {
             return principal.clone();
         };
         let short = &accessor[..accessor.floor_char_boundary(ACCESSOR_SHOWN)];
-        match self.tokens.get(accessor).map(|row| &row.content) {
+        let token = self.tokens.get(accessor).map(|row| &row.content);
+        if let Some(person) = token.and_then(|token| self.person_of(token)) {
+            return person;
+        }
+        match token {
             // All logins have the same description, unless their clients choose one.
             Some(Token { origin: Some(origin), .. }) => {
                 let subject = if origin.subject.is_empty() { short } else { &origin.subject };

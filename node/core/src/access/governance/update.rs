@@ -110,7 +110,10 @@ impl Governance {
             GovernanceChange::RemoveToken(accessor) => self.remove_token(index, accessor)?,
             GovernanceChange::RemoveUser(name) => self.remove_user(index, name),
             GovernanceChange::RemoveUserRole(name) => self.remove_user_role(index, name),
-            GovernanceChange::RevokeAuthority(name) => self.revoke_authority(index, name),
+            GovernanceChange::RevokeAuthority(name) => {
+                self.end_kept_grants(name);
+                self.revoke_authority(index, name)
+            }
             GovernanceChange::SetAuthMethod(method) => {
                 return stored(self.set_auth_method(index, method.clone()));
             }

@@ -6,7 +6,8 @@ use super::Draft;
 use crate::{
     access::{GLOBAL_MANAGEMENT, NodeIdentity, PolicyLinks, SecretHash, Token},
     command::GovernanceRowId,
-    identity::{Identity, IdentityRejection, IdentityRole, Invitation, Newcomer},
+    feature::Feature,
+    identity::{Identity, IdentityRejection, IdentityRole, Invitation, Newcomer, Predecessor},
     limits,
     outcome::Rejection,
 };
@@ -28,6 +29,11 @@ impl<'a> Draft<'a> {
         self.check_name_is_free(invitation, newcomer, own)?;
         self.check_secret(newcomer, own)?;
         self.put_invitation(invitation.used_by(newcomer, self.state.time));
+        if let (None, Some(predecessor)) = (own, self.state.identities().get(newcomer.role, &newcomer.name)) {
+            // One that was revoked meanwhile keeps what its revocation has said.
+            let kept_grants = if predecessor.is_revoked { &[][..] } else { &invitation.kept_grants };
+            self.keep_grants(predecessor, kept_grants)?;
+        }
         // The same key with another invitation gets that one's policies, and keeps everything else.
         let mut identity = match own {
             Some(own) => own.clone(),
@@ -35,6 +41,7 @@ impl<'a> Draft<'a> {
         };
         identity.invitation = invitation.id.clone();
         identity.policies = self.existing(&invitation.policies);
+        identity.inviter = invitation.creator.clone().filter(|_| newcomer.role == IdentityRole::Operator);
         if let (None, Some(key)) = (&identity.authority, &newcomer.authority_key) {
             let name = self.governance.add_operators_authority(self.index, &identity.name, key)?;
             identity.authority = Some(name);
@@ -204,8 +211,19 @@ impl<'a> Draft<'a> {
             joined: newcomer.now,
             datacenter: newcomer.datacenter.clone(),
             has_predecessor: predecessor.is_some(),
+            predecessors: predecessor.map(|earlier| self.line_of(earlier)).unwrap_or_default(),
             ..Identity::default()
         })
+    }
+
+    /// Predecessors of the operator that follows this identity.
+    fn line_of(&self, earlier: &Identity) -> Vec<Predecessor> {
+        if earlier.role != IdentityRole::Operator || !self.state.has(Feature::CreatorsRecorded) {
+            return Vec::new();
+        }
+        let mut line = earlier.predecessors.clone();
+        line.push(Predecessor { token: earlier.token.clone(), authority: earlier.authority.clone() });
+        line.split_off(line.len().saturating_sub(limits::PREDECESSORS_MAX))
     }
 
     /// Makes room for an identity and its token. Servers have a bound of their own, so that hosts can't keep
@@ -231,7 +249,7 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    fn put_identity(&mut self, identity: Identity) {
+    pub(super) fn put_identity(&mut self, identity: Identity) {
         let name = identity.name.clone();
         self.changed.push(identity.role.row(&name));
         self.governance.identities.put(self.index, identity);

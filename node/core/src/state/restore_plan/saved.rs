@@ -57,7 +57,17 @@ pub struct Survey {
     last_key: Option<Key>,
     /// Node of the last instance that a client had registered.
     last_clients_node: Option<NodeName>,
+    /// Numbers of the rows of [`UNRESTORED`] that the file has beyond those of the present state.
+    surplus: [isize; 4],
 }
+
+/// Tables of access control and secrets, which a restore leaves as they are, with their names for people.
+const UNRESTORED: [(TableNumber, &str); 4] = [
+    (TableNumber::Tokens, "tokens"),
+    (TableNumber::Policies, "policies"),
+    (TableNumber::Roles, "roles"),
+    (TableNumber::Secrets, "secrets"),
+];
 
 impl Survey {
     /// Begins a survey for a restore into `present`, whose live memory may be `capacity`.
@@ -68,7 +78,21 @@ impl Survey {
             nodes: BTreeSet::new(),
             last_key: None,
             last_clients_node: None,
+            surplus: UNRESTORED.map(|(_, name)| {
+                let count = present.counts().into_iter().find(|(table, _)| *table == name);
+                -count.map_or(0, |(_, rows)| rows.cast_signed())
+            }),
         }
+    }
+
+    /// Kinds of rows that a restore leaves out, and of which the file has more than the present state.
+    pub fn left_out(&self) -> Vec<&'static str> {
+        UNRESTORED
+            .iter()
+            .zip(self.surplus)
+            .filter(|(_, surplus)| *surplus > 0)
+            .map(|((_, name), _)| *name)
+            .collect()
     }
 
     /// Takes the next row, and appends to `picked` what the store needs of it. Once it is certain that the
@@ -78,6 +102,9 @@ impl Survey {
     /// The row can't be decoded, or doesn't fit to those before it.
     pub fn add(&mut self, row: &[u8], picked: &mut Vec<u8>) -> Result<(), DecodeError> {
         let (table, body) = TableNumber::split(row)?;
+        if let Some(at) = UNRESTORED.iter().position(|(unrestored, _)| *unrestored == table) {
+            self.surplus[at] += 1;
+        }
         if table == TableNumber::Keys && !self.takes_key(body)? {
             return Ok(());
         }

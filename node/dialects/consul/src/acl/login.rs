@@ -1,11 +1,14 @@
-//! `/v1/acl/login` and `/v1/acl/logout`.
+//! `/v1/acl/login`, `/v1/acl/logout` and `/v1/acl/oidc/`.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use spine_registry::{
     access::IdentityError,
-    login::exchange::{LoginFailure, LoginOrder, log_in, log_out},
+    login::{
+        browser,
+        exchange::{LoginFailure, LoginOrder, log_in, log_out},
+    },
     objects::shown,
     registry::Consistency,
 };
@@ -55,6 +58,52 @@ pub(crate) async fn login(call: Call) -> HandlerResult {
     let cx = call.context(Consistency::Linearizable);
     let token = log_in(call.registry(), &cx, &order).await?;
     Ok(call.json(&shown::token(&token.view, &token.secret)).with_ignored(&ignored))
+}
+
+/// Body of both steps of a login with a browser. The token is described by the person's name, so `Meta` has no effect.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct BrowserBody {
+    auth_method: String,
+    #[serde(rename = "RedirectURI")]
+    redirect_uri: String,
+    client_nonce: String,
+    state: String,
+    code: String,
+}
+
+/// Begins a login with a browser.
+pub(crate) async fn auth_url(call: Call) -> HandlerResult {
+    check_enabled(&call).await?;
+    let (body, ignored) = decode::<BrowserBody>(&call, "OIDCAuthURL")?;
+    if body.auth_method.is_empty() || body.redirect_uri.is_empty() {
+        return Err(Failure::bad_request("AuthMethod and RedirectURI are required"));
+    }
+    let beginning = browser::Beginning {
+        method: &body.auth_method,
+        redirect: &body.redirect_uri,
+        client_nonce: body.nonce(),
+    };
+    let url = browser::begin(call.registry(), &call.context(Consistency::Linearizable), &beginning).await?;
+    Ok(call.json(&serde_json::json!({ "AuthURL": url })).with_ignored(&ignored))
+}
+
+/// Exchanges the code of such a login for a token.
+pub(crate) async fn callback(call: Call) -> HandlerResult {
+    check_enabled(&call).await?;
+    let (body, ignored) = decode::<BrowserBody>(&call, "OIDCCallback")?;
+    let callback =
+        browser::Callback { state: &body.state, code: &body.code, issuer: "", client_nonce: body.nonce() };
+    let cx = call.context(Consistency::Linearizable);
+    let token = browser::verify(call.registry(), &cx, &callback).await?.log_in(call.registry(), &cx).await?;
+    Ok(call.json(&shown::token(&token.view, &token.secret)).with_ignored(&ignored))
+}
+
+impl BrowserBody {
+    /// Consul's clients may leave it out.
+    fn nonce(&self) -> &str {
+        if self.client_nonce.is_empty() { "none" } else { &self.client_nonce }
+    }
 }
 
 /// Ends the login whose token the request presents.

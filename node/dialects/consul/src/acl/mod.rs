@@ -21,7 +21,6 @@ use super::{
     call::{Call, HandlerResult},
     error::Failure,
     reply::Reply,
-    unsupported,
 };
 
 /// Fails if the cluster requires no credentials.
@@ -94,7 +93,6 @@ pub(crate) async fn other(call: Call) -> HandlerResult {
     check_enabled(&call).await?;
     let word = call.rest.split('/').next().unwrap_or_default();
     Err(match word {
-        "oidc" => unsupported::error("login through a browser (OIDC)"),
         "create" | "update" | "destroy" | "info" | "clone" | "list" | "rules" => {
             Failure::LegacyAcl(call.path.clone())
         }

@@ -32,9 +32,7 @@ impl Default for Hasher {
 impl Hasher {
     /// Hash with its parameters and its salt.
     pub(super) async fn hash(&self, password: String, salt: u128) -> Result<Arc<str>> {
-        let hash = self
-            .run(move || Argon2::default().hash_password_with_salt(password.as_bytes(), &salt.to_le_bytes()));
-        Ok(hash.await?.expect("salt and password have valid lengths").to_string().into())
+        self.run(move || hash_password(&password, salt)).await
     }
 
     /// True if the hash is that of the password. Without a hash it takes as long as with one of Argon2id, so
@@ -56,6 +54,13 @@ impl Hasher {
         let working = tokio::task::spawn_blocking(move || (work(), turn).0);
         Ok(working.await.map_err(|_| Error::ShuttingDown)?)
     }
+}
+
+/// Hashes a password. That takes a processor for a moment.
+#[doc(hidden)]
+pub fn hash_password(password: &str, salt: u128) -> Arc<str> {
+    let hash = Argon2::default().hash_password_with_salt(password.as_bytes(), &salt.to_le_bytes());
+    hash.expect("salt and password have valid lengths").to_string().into()
 }
 
 /// Checks that a hash is one of bcrypt that a server verifies. The error continues a sentence about the

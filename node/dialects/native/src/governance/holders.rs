@@ -4,16 +4,16 @@
 use std::sync::Arc;
 
 use spine_core::{
-    Dialect, GovernanceTables, Rejection, TokenWithLinks,
+    Dialect, GovernanceTables, Rejection, TokenWithLinks, WallTime,
     access::{
-        ANONYMOUS, Access, BUILTIN_POLICIES, Decision, Governance, GovernanceRow, Need, Principal, Reason,
-        Refusal, Resource, RuleSet, Token,
+        ANONYMOUS, Access, BUILTIN_POLICIES, CredentialId, Decision, Governance, GovernanceRow, Need,
+        Principal, Reason, Refusal, RequestAuthor, Resource, RuleSet, Token,
     },
 };
 use spine_grant::SignedGrant;
 use spine_proto::v1::{self, explain_for_request::Holder};
 use spine_registry::{
-    access::hash_secret,
+    access::{UsedCredential, hash_secret},
     read::Read,
     registry::{Context, Credential, Error},
 };
@@ -86,6 +86,29 @@ impl Api {
             return Ok(described("jwt", &*identities.identify(tables, text)?));
         }
         Ok(described("grant", &SignedGrant::check(text, tables)?.judge(tables)?.principal))
+    }
+}
+
+/// Encodes a credential that this server has seen.
+pub(super) fn used_credential(
+    tables: &Governance,
+    used: &UsedCredential,
+    now: WallTime,
+) -> v1::UsedCredential {
+    let mut author = RequestAuthor::default();
+    author.principal = used.subject.clone();
+    author.credentials = vec![used.id.clone()];
+    author.authority.clone_from(&used.authority);
+    let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
+    v1::UsedCredential {
+        grant_id: if let CredentialId::Grant(id) = &used.id { id.clone() } else { Vec::new().into() },
+        subject: used.subject.to_string(),
+        authority: text(used.authority.as_deref()),
+        holder: text(tables.author_name(&author).as_deref()),
+        expires_ms: used.expires.map(|time| time.0),
+        used_ms: used.used.0,
+        address: text(used.peer.as_deref()),
+        expiring: used.is_expiring(now),
     }
 }
 

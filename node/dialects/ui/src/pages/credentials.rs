@@ -16,8 +16,8 @@ use crate::{
 /// Accesses that a request can need.
 const ACCESSES: [Access; 3] = [Access::Write, Access::Read, Access::List];
 
-pub(super) fn login(visit: &Visit) -> Page {
-    login_before(visit.field("next"))
+pub(crate) fn login(visit: &Visit) -> Page {
+    login_before(visit, visit.field("next"))
 }
 
 /// Replaces a page by the login form if the page has nothing to show for want of a valid credential. Pages
@@ -32,7 +32,7 @@ pub(crate) fn or_login(visit: &Visit, page: Page) -> Page {
     {
         return page;
     }
-    let login = Page { code: page.code, ..login_before(&visit.filtered_address()) };
+    let login = Page { code: page.code, ..login_before(visit, &visit.filtered_address()) };
     match visit.view.explain(&Need::all(Access::Read, Resource::Service)).reason {
         Reason::Open | Reason::Granted | Reason::Denied | Reason::NoRule => page,
         Reason::NoCredential => login,
@@ -44,12 +44,23 @@ pub(crate) fn or_login(visit: &Visit, page: Page) -> Page {
 }
 
 /// Login form that leads to the page at the address `next`.
-fn login_before(next: &str) -> Page {
+fn login_before(visit: &Visit, next: &str) -> Page {
     let fields = vec![
         Field::new("credential", "Token or grant", Input::Typed("password"), ""),
         Field::hidden("next", next),
     ];
-    Page { form: Some(Form { fields, button: "Log in" }), is_login: true, ..Page::new("Log in") }
+    let mut page =
+        Page { form: Some(Form { fields, button: "Log in" }), is_login: true, ..Page::new("Log in") };
+    // Links, because the page's policy lets no form lead to another site.
+    for offer in spine_registry::login::browser::offers(&*visit.site.registry) {
+        let fields = [("method", &*offer.method), ("next", next)];
+        let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        page.paragraph(crate::page::button(
+            format!("Log in with {}", offer.title),
+            format!("../oidc/begin?{query}"),
+        ));
+    }
+    page
 }
 
 pub(super) fn question(visit: &Visit) -> Page {

@@ -64,6 +64,7 @@ impl Upkeep {
                 every_ms: millis(backups.every),
                 age_ms: backups.age.map(millis),
                 failing: backups.is_failing,
+                index: metrics.backup_progress().index,
             }),
             silent_hosts: silent.iter().take(SILENT_HOSTS_NAMED).map(ToString::to_string).collect(),
             silent_hosts_count: silent.len() as u64,

@@ -9,6 +9,8 @@ use super::Metrics;
 pub(crate) struct BackupProgress {
     /// Age of the newest backup. `None`: there is none, or another server leads.
     pub(crate) age: Option<Duration>,
+    /// Index of the state in that backup. 0 without one.
+    pub(crate) index: u64,
     /// True if the last attempt failed.
     pub(crate) is_failing: bool,
     /// Monotonic time at which `age` was right.
@@ -22,6 +24,11 @@ impl Metrics {
         let mut progress = self.backups.lock();
         progress.age = age;
         progress.measured_at = self.now();
+    }
+
+    /// Sets the index of the state in the newest backup.
+    pub(crate) fn backup_index(&self, index: u64) {
+        self.backups.lock().index = index;
     }
 
     /// Counts a failed backup.

@@ -58,6 +58,10 @@ pub const SERIES: &[Row] = &[
         "spine_held_instances",
         "Instances that turned critical together with many others and are held; 0: there is no mass failure",
     ),
+    row(
+        "spine_credentials_expiring",
+        "Grants and tokens that clients still use here in the last fifth of their life, at most a week, or after it",
+    ),
     row("spine_log_flush_duration_seconds", "Duration of a flush of the log to the disk"),
     row("spine_log_flushed_entries_total", "Log entries written by these flushes"),
     row("spine_log_flushed_bytes_total", "Bytes written by these flushes"),

@@ -1,0 +1,175 @@
+//! Consequences of a change of the mode, which are told before it is made.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use spine_client::{
+    Client, Error,
+    proto::{self as v1, GovernanceMode},
+};
+use spine_core::access::ANONYMOUS;
+use spine_model::objects::{Link, Token};
+use spine_replica::world::clock::{Clock, OsClock};
+
+use crate::{Connection, exit::Failure, items::stored};
+
+/// Time for which writes without a credential are looked for, in milliseconds.
+const RECENT_MS: u64 = 24 * 60 * 60 * 1_000;
+/// Number of addresses or calls that are named.
+const NAMED_MAX: usize = 10;
+/// Policy that keeps discovery open.
+const DISCOVERY: &str = "anonymous-discovery";
+
+/// True if a server takes writes in a mode.
+pub(crate) fn takes_writes(server: &v1::DiagnoseResponse, mode: GovernanceMode) -> bool {
+    match server.least_mode.as_str() {
+        "all" => mode == GovernanceMode::All,
+        "writes" => matches!(mode, GovernanceMode::Writes | GovernanceMode::All),
+        _ => true,
+    }
+}
+
+/// Refuses a mode in which a server would take no writes. The server that gets the change knows only its own setting.
+pub(super) async fn check_servers(
+    connection: &Connection,
+    client: &Client,
+    mode: GovernanceMode,
+) -> Result<(), Failure> {
+    let ask = async |member: &v1::Member| connection.client_for(&member.grpc_address)?.admin.diagnose().await;
+    let members = client.members.list().await.unwrap_or_default();
+    let answers = join_all(members.iter().map(ask)).await;
+    let stricter = answers.iter().flatten().filter(|server| !takes_writes(server, mode));
+    let stricter: Vec<_> =
+        stricter.map(|server| format!("{} (--governance {})", server.name, server.least_mode)).collect();
+    if stricter.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::GuardFailed(format!(
+        "these servers would take no writes in that mode: {}; first restart them with the lower --governance",
+        stricter.join(", ")
+    )))
+}
+
+/// Names what works in the mode `from`, and would stop in the mode `to`. What can't be looked at is named as such.
+pub(super) async fn what_stops(client: &Client, from: GovernanceMode, to: GovernanceMode) -> Vec<String> {
+    let mut found = Vec::new();
+    if from == GovernanceMode::Open && to != GovernanceMode::Open {
+        found.push(("writers without a credential", anonymous_writers(client).await));
+        found.push(("calls in the mesh", mesh_calls(client).await));
+    }
+    if from != GovernanceMode::All && to == GovernanceMode::All {
+        found.push(("discovery", discovery(client).await));
+    }
+    let lines = found.into_iter().map(|(subject, lines)| {
+        lines.unwrap_or_else(|error| vec![format!("{subject} can't be checked: {error}")])
+    });
+    lines.flatten().collect()
+}
+
+async fn anonymous_writers(client: &Client) -> Result<Vec<String>, Error> {
+    let filter = v1::AuditFilter {
+        since_ms: Some(OsClock.wall().0.saturating_sub(RECENT_MS)),
+        ..v1::AuditFilter::default()
+    };
+    let (mut writers, mut next) = (BTreeMap::<_, u64>::new(), Some(0));
+    while let Some(from) = next {
+        let page = client.audit.page(filter.clone(), from).await?;
+        let is_anonymous =
+            |it: &&v1::AuditRecord| !it.by_cluster && it.credentials.iter().all(|id| id.ends_with(ANONYMOUS));
+        for record in page.records.iter().filter(is_anonymous) {
+            let address = record.address.as_deref().unwrap_or("an unknown address");
+            *writers
+                .entry(
+                    address
+                        .parse::<std::net::SocketAddr>()
+                        .map_or_else(|_| address.to_owned(), |it| it.ip().to_string()),
+                )
+                .or_default() += 1;
+        }
+        next = page.more.then_some(page.next_index);
+    }
+    let writers: Vec<_> = writers.iter().map(|(address, count)| format!("{address} ({count})")).collect();
+    Ok(Vec::from_iter(some_of(&writers).map(|writers| {
+        format!("writes without a credential will be refused, heartbeats too; in the last day they came from {writers}; `spine app` makes credentials")
+    })))
+}
+
+/// In the mode `open` a call needs no intention, and a sidecar no credential.
+async fn mesh_calls(client: &Client) -> Result<Vec<String>, Error> {
+    let (mut calls, mut has_sidecars) = (BTreeSet::new(), false);
+    for service in client.catalog.services().await?.iter().filter(|service| service.name.contains("proxy")) {
+        let instances = client.catalog.instances(&service.name).await?.into_iter();
+        for proxy in instances.filter_map(|endpoint| endpoint.instance?.service?.proxy) {
+            has_sidecars = true;
+            calls.extend(
+                proxy.upstreams.into_iter().map(|upstream| (proxy.destination.clone(), upstream.service)),
+            );
+        }
+    }
+    let intentions = if calls.is_empty() { Vec::new() } else { client.mesh.list_intentions().await? };
+    let covers = |name: &str, service: &str| name == "*" || name.eq_ignore_ascii_case(service);
+    let is_decided = |(source, destination): &(String, String)| {
+        let entries = intentions.iter().filter(|entry| covers(&entry.destination, destination));
+        entries.flat_map(|entry| &entry.sources).any(|intention| covers(&intention.name, source))
+    };
+    let denied: Vec<_> = calls
+        .iter()
+        .filter(|call| !is_decided(call))
+        .map(|(source, destination)| format!("{source} → {destination}"))
+        .collect();
+    let denied = some_of(&denied).map(|calls| {
+        format!(
+            "these calls have no intention, and will be denied: {calls}; `spine intention write` allows one"
+        )
+    });
+    let sidecars = has_sidecars
+        .then(|| "sidecars that were started without a credential will close their ports".to_owned());
+    Ok(denied.into_iter().chain(sidecars).collect())
+}
+
+async fn discovery(client: &Client) -> Result<Vec<String>, Error> {
+    let mut lines = vec!["reads of keys without a credential will be refused".to_owned()];
+    let token = client.objects().get(v1::ObjectKind::Token, ANONYMOUS).await.ok().flatten();
+    let token = token.as_ref().and_then(stored::<Token>).map(|it| it.object);
+    if token.is_none_or(|token| token.policies.is_empty() && token.roles.is_empty()) {
+        lines.push(
+            "DNS without a token of its own will answer that no service exists, and lists of instances will be empty for \
+             clients without a credential; --keep-discovery lets everybody find services"
+                .to_owned(),
+        );
+    }
+    Ok(lines)
+}
+
+/// Lets clients without a credential find services. They keep the rights that they have.
+pub(super) async fn keep_discovery(client: &Client) -> Result<(), Failure> {
+    let rules = "service_prefix \"\" { policy = \"read\" }\nnode_prefix \"\" { policy = \"read\" }\nquery_prefix \"\" { policy = \"read\" }\n";
+    let put = async |kind: v1::ObjectKind, json: serde_json::Value, expected_index| {
+        let request = v1::PutObjectRequest {
+            kind: kind.into(),
+            json: json.to_string(),
+            expected_index,
+            ..Default::default()
+        };
+        client.objects().put(request).await
+    };
+    // One that exists is its operator's.
+    put(v1::ObjectKind::Policy, serde_json::json!({ "Name": DISCOVERY, "Rules": rules }), Some(0)).await?;
+    let present = client.objects().get(v1::ObjectKind::Token, ANONYMOUS).await?.unwrap_or_default();
+    let mut token = stored::<Token>(&present).unwrap_or_default().object;
+    if token.policies.iter().all(|link| link.name != DISCOVERY) {
+        token.policies.push(Link::named(DISCOVERY));
+        if put(v1::ObjectKind::Token, serde_json::json!(token), Some(present.modify_index)).await?.conflict {
+            return Err(Failure::GuardFailed(
+                "somebody else has just changed the anonymous token; run this again".into(),
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn some_of(names: &[String]) -> Option<String> {
+    let more =
+        names.len().checked_sub(NAMED_MAX).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
+    (!names.is_empty()).then(|| names[..names.len().min(NAMED_MAX)].join(", ") + &more.unwrap_or_default())
+}

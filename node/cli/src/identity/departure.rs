@@ -1,0 +1,150 @@
+//! End of an operator's identity: what ends with it, and what stays.
+
+use bytes::Bytes;
+use clap::Args;
+use spine_client::{Client, Error, proto as v1};
+use spine_replica::world::clock::{Clock, OsClock};
+
+use crate::{
+    Connection, Streams,
+    exit::Failure,
+    items::delete_object,
+    used_credentials::{UsedCredentials, describe, short_id},
+};
+
+/// Number of tokens that are named.
+const TOKENS_NAMED: usize = 20;
+
+/// Grants that outlive an operator's identity.
+#[derive(Args, Debug, Default)]
+pub(crate) struct KeptGrants {
+    /// Keep this grant of the operator valid until it expires; may be repeated. `spine grant list` shows the IDs
+    #[arg(long, value_name = "ID")]
+    keep_grant: Vec<String>,
+    /// Keep all of the operator's grants that the servers have seen
+    #[arg(long)]
+    keep_used_grants: bool,
+}
+
+/// Operator whose identity is about to end.
+pub(crate) struct Departure {
+    name: String,
+    described: v1::DescribeOperatorResponse,
+    used: UsedCredentials,
+}
+
+impl KeptGrants {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keep_grant.is_empty() && !self.keep_used_grants
+    }
+}
+
+impl Departure {
+    /// Asks what stems from an operator.
+    pub(crate) async fn read(connection: &Connection, client: &Client, name: &str) -> Result<Self, Error> {
+        let described = client.identities().describe_operator(name).await?;
+        Ok(Self { name: name.to_owned(), described, used: UsedCredentials::read(connection, client).await? })
+    }
+
+    /// Whole IDs of the grants to keep.
+    pub(crate) fn kept(&self, options: &KeptGrants) -> Result<Vec<Bytes>, Failure> {
+        let mut ids =
+            options.keep_grant.iter().map(|id| self.used.resolve(id)).collect::<Result<Vec<_>, _>>()?;
+        let of_others = self.used.grants().filter(|grant| grant.authority != self.described.authority);
+        if let Some(grant) = of_others.into_iter().find(|grant| ids.contains(&grant.grant_id)) {
+            return Err(Failure::Usage(format!(
+                "{} hasn't signed the grant {}",
+                self.name,
+                short_id(&grant.grant_id)
+            )));
+        }
+        if options.keep_used_grants {
+            ids.extend(self.grants().iter().map(|grant| grant.grant_id.clone()));
+        }
+        ids.sort();
+        ids.dedup();
+        Ok(ids)
+    }
+
+    /// Names the grants in use that end, unless they are kept.
+    pub(crate) fn ending_grants(&self, kept: &[Bytes]) -> Vec<String> {
+        let is_kept = |id| kept.contains(id) || self.described.kept_grants.contains(id);
+        let grants = self.grants();
+        let ending = grants.iter().filter(|grant| !is_kept(&grant.grant_id));
+        let mut lines: Vec<_> = ending
+            .map(|grant| {
+                format!("this ends {}; --keep-grant {} keeps it", describe(grant), short_id(&grant.grant_id))
+            })
+            .collect();
+        if !self.used.unasked.is_empty() {
+            lines.push(format!(
+                "this also ends the grants of {} that only {} has seen",
+                self.name,
+                self.used.unasked.join(" or ")
+            ));
+        }
+        lines
+    }
+
+    /// Says what has ended beside the identity, and what stays.
+    pub(super) fn report(&self, has_ended_tokens: bool, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let Self { name, described, .. } = self;
+        for invitation in &described.invitations {
+            writeln!(streams.err, "note: the open invitation {} is revoked, too", invitation.id)?;
+        }
+        if !has_ended_tokens && described.tokens_count > 0 {
+            for token in described.tokens.iter().take(TOKENS_NAMED) {
+                let (policies, description) = (token.policies.join(", "), &token.description);
+                writeln!(
+                    streams.err,
+                    "warning: {name} has made the token {} ({description:?}; policies: {policies})",
+                    token.accessor
+                )?;
+            }
+            let count = described.tokens_count;
+            writeln!(
+                streams.err,
+                "warning: {count} of their tokens stay valid; to end them: spine identity revoke operator {name} --end-tokens"
+            )?;
+        }
+        if !described.invited_operators.is_empty() {
+            writeln!(
+                streams.err,
+                "warning: these operators have joined by an invitation of {name}, and stay: {}",
+                described.invited_operators.join(", ")
+            )?;
+        }
+        if described.unattributed_tokens > 0 {
+            writeln!(
+                streams.err,
+                "note: the creator of {} tokens isn't known; check them in `spine token list`",
+                described.unattributed_tokens
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the operator's tokens, also those that one of them makes meanwhile.
+    pub(super) async fn end_tokens(&self, client: &Client, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        loop {
+            let tokens = client.identities().describe_operator(&self.name).await?.tokens;
+            if tokens.is_empty() {
+                return Ok(());
+            }
+            for token in tokens {
+                delete_object(client, v1::ObjectKind::Token, token.accessor.clone(), None).await?;
+                writeln!(streams.out, "deleted the token {} ({:?})", token.accessor, token.description)?;
+            }
+        }
+    }
+
+    /// Names the tokens that `--end-tokens` deletes.
+    pub(super) fn ending_tokens(&self) -> impl Iterator<Item = String> {
+        let tokens = self.described.tokens.iter().take(TOKENS_NAMED);
+        tokens.map(|token| format!("this ends the token {} ({:?})", token.accessor, token.description))
+    }
+
+    fn grants(&self) -> Vec<&v1::UsedCredential> {
+        self.used.signed_by(&self.described.authority, OsClock.wall())
+    }
+}

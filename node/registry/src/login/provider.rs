@@ -1,0 +1,181 @@
+//! Calls to an OIDC provider: its configuration, the exchange of a code, and the claims of a person.
+
+use std::{collections::HashMap, sync::Arc};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use parking_lot::Mutex;
+use serde::{Deserialize, de::DeserializeOwned};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::Instant,
+};
+use url::{Url, form_urlencoded};
+
+use super::{
+    LoginHost, LoginRequest,
+    jwt::Claims,
+    keys::{REFRESHED_AFTER, RETRIED_AFTER, configuration_of},
+    method::{KeyAddress, OidcConfig},
+};
+use crate::{access::IdentityError, limits::PROVIDER_CALLS_MAX};
+
+/// Addresses of a provider, as it names them. Many providers have them on several hosts.
+#[derive(Debug)]
+pub(super) struct Provider {
+    pub(super) authorization: Url,
+    pub(super) keys: KeyAddress,
+    token: Url,
+    userinfo: Option<Url>,
+    /// True if the client secret goes into the form, and not into a header.
+    wants_secret_in_form: bool,
+}
+
+/// Tokens for a code.
+#[derive(Deserialize)]
+pub(super) struct Tokens {
+    pub(super) id_token: String,
+    #[serde(default)]
+    pub(super) access_token: String,
+}
+
+/// Result of asking for a configuration, with its time.
+type Discovered = (Instant, Result<Arc<Provider>, IdentityError>);
+
+/// All providers that this server has asked.
+pub(super) struct Providers {
+    host: Arc<dyn LoginHost>,
+    known: Mutex<HashMap<KeyAddress, Discovered>>,
+    /// Everybody may begin and finish logins, and each makes this server wait for another system.
+    calls: Semaphore,
+}
+
+impl Providers {
+    pub(super) fn new(host: Arc<dyn LoginHost>) -> Self {
+        Self { host, known: Mutex::default(), calls: Semaphore::new(PROVIDER_CALLS_MAX) }
+    }
+
+    /// Addresses of a provider. They are kept for a while, and so is a failure.
+    pub(super) async fn discover(&self, address: &KeyAddress) -> Result<Arc<Provider>, IdentityError> {
+        let is_fresh = |(at, found): &&Discovered| {
+            at.elapsed() < if found.is_ok() { REFRESHED_AFTER } else { RETRIED_AFTER }
+        };
+        if let Some((_, found)) = self.known.lock().get(address).filter(is_fresh) {
+            return found.clone();
+        }
+        let _turn = self.turn()?;
+        let found = self.ask(address, configuration_of(&address.url), None, None).await;
+        let found = found
+            .and_then(|it| Provider::new(address, it).map_err(|problem| unavailable(address, &problem)))
+            .map(Arc::new);
+        let mut known = self.known.lock();
+        if known.len() >= spine_core::limits::AUTH_METHODS_MAX {
+            known.clear();
+        }
+        known.insert(address.clone(), (Instant::now(), found.clone()));
+        found
+    }
+
+    /// Exchanges a code. `grant` has the fields of the login.
+    pub(super) async fn exchange(
+        &self,
+        config: &OidcConfig,
+        provider: &Provider,
+        grant: [(&str, &str); 3],
+        secret: Option<&str>,
+    ) -> Result<Tokens, IdentityError> {
+        let _turn = self.turn()?;
+        let mut fields = vec![("grant_type", "authorization_code")];
+        fields.extend(grant);
+        let in_header = secret.filter(|_| !provider.wants_secret_in_form);
+        if in_header.is_none() {
+            fields.push(("client_id", &config.client_id));
+            fields.extend(secret.map(|secret| ("client_secret", secret)));
+        }
+        let escaped = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+        let basic = |secret| {
+            format!(
+                "Basic {}",
+                BASE64_STANDARD.encode(format!("{}:{}", escaped(&config.client_id), escaped(secret)))
+            )
+        };
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        self.ask(&config.provider, provider.token.clone(), Some(form), in_header.map(basic)).await
+    }
+
+    /// Claims that the provider has beside those of the ID token. `None` if it offers none.
+    pub(super) async fn userinfo(
+        &self,
+        config: &OidcConfig,
+        provider: &Provider,
+        tokens: &Tokens,
+    ) -> Result<Option<Claims>, IdentityError> {
+        let Some(url) = provider.userinfo.clone().filter(|_| !tokens.access_token.is_empty()) else {
+            return Ok(None);
+        };
+        // The code is used up, so this waits for its turn.
+        let _turn = self.calls.acquire().await;
+        self.ask(&config.provider, url, None, Some(format!("Bearer {}", tokens.access_token))).await.map(Some)
+    }
+
+    fn turn(&self) -> Result<SemaphorePermit<'_>, IdentityError> {
+        let busy = |_| {
+            IdentityError::Unavailable(format!(
+                "{PROVIDER_CALLS_MAX} logins wait for their provider: try again"
+            ))
+        };
+        self.calls.try_acquire().map_err(busy)
+    }
+
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        provider: &KeyAddress,
+        url: Url,
+        form: Option<String>,
+        authorization: Option<String>,
+    ) -> Result<T, IdentityError> {
+        let path = url.path().to_owned();
+        let request = LoginRequest { url, ca: provider.ca.clone(), bearer: None, body: form.map(Into::into) };
+        let failed = |problem: &str| unavailable(provider, &format!("{path}: {problem}"));
+        let body =
+            self.host.send_to_provider(request, authorization).await.map_err(|error| failed(&error))?;
+        // The parser's error could quote a token.
+        serde_json::from_slice(&body).map_err(|_| failed("the response isn't that of an OIDC provider"))
+    }
+}
+
+#[derive(Deserialize)]
+struct Configuration {
+    issuer: String,
+    authorization_endpoint: String,
+    token_endpoint: String,
+    jwks_uri: String,
+    userinfo_endpoint: Option<String>,
+    #[serde(default)]
+    token_endpoint_auth_methods_supported: Vec<String>,
+}
+
+impl Provider {
+    fn new(address: &KeyAddress, found: Configuration) -> Result<Self, String> {
+        if found.issuer.trim_end_matches('/') != address.url.as_str().trim_end_matches('/') {
+            return Err(format!("it says that it is {:?}", found.issuer));
+        }
+        let endpoint = |text: &str| {
+            let url = Url::parse(text)
+                .ok()
+                .filter(|url| url.scheme() == "https" || url.origin() == address.url.origin());
+            url.ok_or_else(|| format!("it names {text:?}, which is no HTTPS address"))
+        };
+        let offers = |method: &str| found.token_endpoint_auth_methods_supported.iter().any(|it| it == method);
+        Ok(Self {
+            authorization: endpoint(&found.authorization_endpoint)?,
+            keys: KeyAddress { url: endpoint(&found.jwks_uri)?, ca: address.ca.clone(), is_discovery: false },
+            token: endpoint(&found.token_endpoint)?,
+            wants_secret_in_form: offers("client_secret_post") && !offers("client_secret_basic"),
+            userinfo: found.userinfo_endpoint.map(|text| endpoint(&text)).transpose()?,
+        })
+    }
+}
+
+fn unavailable(provider: &KeyAddress, problem: &str) -> IdentityError {
+    IdentityError::Unavailable(format!("the OIDC provider {}: {problem}", provider.url))
+}
