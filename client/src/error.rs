@@ -305,17 +305,18 @@ impl Failure {
     }
 
     /// Compares the failures of two servers: returns true if this one tells the caller more. An unknown
-    /// outcome says more than "no leader", that more than "starting", that more than silence or a problem of TLS,
-    /// and those more than "connection refused".
+    /// outcome says more than "no leader", that more than "starting", that more than a problem of TLS, that
+    /// more than silence, and that more than "connection refused".
     pub(crate) fn says_more_than(&self, other: &Self) -> bool {
         let rank = |failure: &Self| match (&failure.retry, &failure.error) {
-            (Retry::IfNumbered, _) => 4,
+            (Retry::IfNumbered, _) => 5,
             (Retry::Safe, Error::Unreachable(reason)) => match reason.status() {
-                Some(status) if text(status, "spine-code").is_some() => 2,
-                Some(status) if was_not_sent(status) && causes(status).find_map(tls::describe).is_none() => 0,
+                Some(status) if text(status, "spine-code").is_some() => 3,
+                Some(status) if causes(status).find_map(tls::describe).is_some() => 2,
+                Some(status) if was_not_sent(status) => 0,
                 Some(_) | None => 1,
             },
-            (Retry::Never | Retry::Safe | Retry::InNewSession, _) => 3,
+            (Retry::Never | Retry::Safe | Retry::InNewSession, _) => 4,
         };
         rank(self) > rank(other)
     }

@@ -19,8 +19,8 @@ use crate::{
 
 /// Age after which a command renews an operator's context.
 const RENEW_AFTER: Duration = Duration::from_hours(24);
-/// Longest time that a command spends on that.
-const RENEW_WITHIN: Duration = Duration::from_secs(10);
+/// Longest time that a command spends on that. A restored cluster counts only after each silent server has had its time.
+const RENEW_WITHIN: Duration = Duration::from_secs(30);
 /// Variables that take precedence over the current context.
 const OVERRIDING: [&str; 4] = ["SPINE_CONTEXT", "SPINE_ADDR", "SPINE_TOKEN", "SPINE_TOKEN_FILE"];
 

@@ -173,9 +173,16 @@ impl ModeChange {
             confirm_no_protection(&present, yes, streams)?;
         }
         if !dry_run && mode != All && mode != enforced {
-            switch::check_servers(connection, client, mode).await?;
+            let warning = switch::check_servers(connection, client, mode).await?;
+            if let Some(warning) = warning.filter(|_| enforced != Open) {
+                writeln!(streams.err, "warning: {warning}")?;
+            }
         }
         let mut effects = switch::what_stops(client, enforced, mode).await;
+        if present.mode() == Open && mode != Open && !dry_run {
+            let effect = "writes without a credential will be refused, heartbeats too; to see first who sends them, add --dry-run";
+            effects.insert(0, effect.to_owned());
+        }
         effects.retain(|effect| !(keep_discovery && effect.contains("--keep-discovery")));
         // A dry run stops nothing yet.
         streams.announce(&effects, yes || dry_run)?;

@@ -2,10 +2,15 @@
 
 mod recovery_file;
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::Args;
 use spine_client::{Client, Error, proto as v1};
+use spine_core::{access::SecretHash, identity::Invitation};
+use spine_identity::FoundingSecret;
 use tokio::time::{Instant, sleep};
 
 use self::recovery_file::Replacement;
@@ -51,15 +56,24 @@ impl Rotate {
             keys = wait(&client, streams).await?;
         }
         let former = [&keys.ca_key_known_to[..], &keys.seal_key_known_to].concat();
-        let is_done = self.recovery.is_in_use(&keys).unwrap_or(is_resumed) && former.is_empty();
-        if !is_done {
+        // A command that names a new file has done its work once the cluster uses that file.
+        let uses_secret = match &self.founding_secret_file {
+            Some(file) => Some(founding_invitation(&client, file).await?.is_some_and(|it| !it.revoked)),
+            None => None,
+        };
+        let uses_files =
+            [self.recovery.is_in_use(&keys), uses_secret].into_iter().flatten().reduce(|a, b| a && b);
+        if !(uses_files.unwrap_or(is_resumed) && former.is_empty()) {
             self.begin(&client, &keys, streams).await?;
             keys = wait(&client, streams).await?;
+        } else if !is_resumed {
+            let note = "an earlier rotation has brought that file, so nothing was replaced now; to rotate again, name a new one";
+            writeln!(streams.err, "note: {note}")?;
         }
         if !keys.seal_key_known_to.is_empty() {
             let servers = keys.seal_key_known_to.join(", ");
             return Err(Failure::Other(format!(
-                "{servers} left during the rotation, and knows the new keys; run this again"
+                "{servers} left during the rotation, and knows the new keys; rotate again, with a new file for any founding secret"
             )));
         }
         context::renew(&self.connection, streams).await?;
@@ -132,6 +146,13 @@ impl Rotate {
         }
         Ok(())
     }
+}
+
+/// Invitation of the founding secret in a file. `None` if the file has no secret that the cluster knows.
+async fn founding_invitation(client: &Client, file: &Path) -> Result<Option<v1::Invitation>, Error> {
+    let Ok(secret) = FoundingSecret::read(file) else { return Ok(None) };
+    let id = Invitation::id_of(&SecretHash(secret.invitation_secret().hash()));
+    Ok(client.identities().invitations().await?.into_iter().find(|invitation| *invitation.id == *id))
 }
 
 /// Prints each step until the rotation has ended.

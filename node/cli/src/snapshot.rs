@@ -39,9 +39,6 @@ use super::{
 const OUTPUT: &str = "-";
 /// Time for a former server to say that it still runs.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// Upper limit of `--skip-numbers`. Even after several restores, indexes and revisions must stay within the
-/// numbers that JSON parsers represent exactly.
-const NUMBERS_SKIPPED_MAX: u64 = NUMBERS_SKIPPED * 100_000;
 
 /// Save the state of the cluster in a file, or start a new cluster from one
 #[derive(Args, Debug)]
@@ -92,7 +89,7 @@ struct Restore {
     /// and one billion plus the old registry's index or revision by the first `spine mirror`
     /// [default: one billion, and for a file of Spine 100,000 for each second of its age]
     #[arg(long, value_name = "N",
-          value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=NUMBERS_SKIPPED_MAX))]
+          value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=backup::NUMBERS_SKIPPED_MAX))]
     skip_numbers: Option<u64>,
     /// Refuse all grants that were issued before this time, such as 2026-12-24T08:00:00Z. Revocations
     /// that were made after the snapshot are missing in it, so revoked grants would be valid again

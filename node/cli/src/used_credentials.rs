@@ -13,8 +13,8 @@ use crate::{Connection, Streams, exit::Failure};
 const ID_DIGITS_SHOWN: usize = 16;
 /// Fewest digits that may stand for an ID.
 const ID_DIGITS_MIN: usize = 8;
-/// Length of a whole ID, which is a signature.
-const ID_BYTES: usize = 64;
+/// Length of a whole ID.
+const ID_BYTES: usize = 16;
 
 /// Credentials that the servers have seen since they started.
 #[derive(Debug, Default)]
@@ -94,10 +94,8 @@ impl UsedCredentials {
 fn merge(mut seen: Vec<v1::UsedCredential>) -> Vec<v1::UsedCredential> {
     seen.sort_by_key(|used| used.used_ms);
     let mut merged = BTreeMap::<_, v1::UsedCredential>::new();
-    for mut used in seen {
-        let key = (used.subject.clone(), used.grant_id.clone());
-        used.expires_ms = used.expires_ms.or(merged.get(&key).and_then(|earlier| earlier.expires_ms));
-        merged.insert(key, used);
+    for used in seen {
+        merged.insert((used.subject.clone(), used.grant_id.clone()), used);
     }
     merged.into_values().collect()
 }

@@ -98,6 +98,12 @@ pub(crate) fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result
     options().deserialize(bytes).map_err(|error| DecodeError::Malformed(error.to_string()))
 }
 
+/// Decodes only the key at the beginning of a row.
+pub(crate) fn decode_key<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    let key = options().allow_trailing_bytes().deserialize(bytes);
+    key.map_err(|error| DecodeError::Malformed(error.to_string()))
+}
+
 /// Size of the bytes that [`encode_row`] returns.
 pub fn encoded_len<T: Serialize>(row: &T) -> u64 {
     options().serialized_size(row).unwrap_or(u64::MAX)

@@ -129,6 +129,11 @@ pub fn restore(
     create_directory(world, &saved.resumed(skipped), directory, progress)
 }
 
+/// Upper limit of `--skip-numbers`. Even after several restores, indexes and revisions must stay within the
+/// numbers that JSON parsers represent exactly.
+#[doc(hidden)]
+pub const NUMBERS_SKIPPED_MAX: u64 = NUMBERS_SKIPPED * 100_000;
+
 /// Numbers to skip in a restore at this time. They grow with the age of the state's last recorded change, so a
 /// second restore of one backup begins beyond the numbers of the first.
 #[doc(hidden)]
@@ -192,6 +197,11 @@ pub(crate) fn create_with<E: From<RestoreError>>(
 /// or `None` if there are no data. After a crash no server starts there, and the call can be repeated.
 pub(crate) fn set_aside(world: &World, directory: &Path) -> Result<Option<PathBuf>, RestoreError> {
     if !has_data(world, directory) {
+        if data_names(world, directory).is_ok_and(|names| names.iter().any(|name| name == RESTORING)) {
+            let _lock = lock(world, directory)?;
+            clear_away(world, directory)
+                .map_err(RestoreError::io("removing the files of an earlier attempt"))?;
+        }
         return Ok(None);
     }
     let _lock = lock(world, directory)?;

@@ -201,8 +201,12 @@ impl Draft {
             return Err(invalid("--setup-only", problem).into());
         }
         if let Some(host) = advertise {
-            settings.advertise = checked_host("--advertise", &host)?;
-            settings.translated = settings.advertise.parse().is_ok_and(own_address::is_missing);
+            let host = checked_host("--advertise", &host)?;
+            // The option may stand in the unit of a machine that has moved since.
+            if host != settings.advertise {
+                settings.translated = host.parse().is_ok_and(own_address::is_missing);
+                settings.advertise = host;
+            }
         }
         if !certificate_names.is_empty() {
             let names = certificate_names.iter().map(|name| checked_host("--certificate-names", name));

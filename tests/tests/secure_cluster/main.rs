@@ -11,8 +11,11 @@
 mod capture;
 mod founding;
 mod joining;
+mod moving;
 mod page;
+mod people;
 mod renewal;
+mod restoring;
 mod setup;
 mod site;
 mod tutorials;

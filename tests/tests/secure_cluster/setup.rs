@@ -48,6 +48,18 @@ impl Site {
         self.must(LAPTOP, &format!("spine grant issue --subject tests --ttl 1h {rights} 2> /dev/null"))
     }
 
+    /// Starts an agent by an invitation of the operator.
+    pub(crate) fn add_host(&mut self) {
+        let invitation = self.invite(LAPTOP, "host", "");
+        self.start_agent(&format!("--join {invitation}"));
+    }
+
+    /// Stops a server, and deletes all that it has stored.
+    pub(crate) fn lose(&mut self, server: &str) {
+        self.stop(server);
+        self.must(server, "rm -rf /var/lib/spine ~/.config");
+    }
+
     /// Starts the agent, and waits until a server has registered the host.
     pub(crate) fn start_agent(&mut self, options: &str) {
         self.start(HOST, &format!("spine agent {options}"));

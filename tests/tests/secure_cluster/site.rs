@@ -35,6 +35,11 @@ pub(crate) fn address(machine: &str) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, MACHINES.iter().find(|(name, _)| *name == machine).unwrap().1)
 }
 
+/// Other address at which the network finds a machine, once it has taken it.
+pub(crate) fn second_address(machine: &str) -> Ipv4Addr {
+    Ipv4Addr::from_bits(address(machine).to_bits() + 100)
+}
+
 /// First invitation of a role in a text.
 pub(crate) fn invitation_in(text: &str, role: &str) -> Option<String> {
     let pattern = Regex::new(&format!(r"spine1-{role}-[\w-]+@[0-9.:,]+\d")).unwrap();
@@ -69,10 +74,11 @@ impl Site {
             })
             .unwrap();
             shells.insert(name, shell);
+            devices.insert(second_address(name), device.try_clone().unwrap());
             devices.insert(address(name), device);
         }
         let (devices, capture) = (Arc::new(devices), Arc::<Mutex<Capture>>::default());
-        for &from in devices.keys() {
+        for from in MACHINES.map(|(name, _)| address(name)) {
             let (devices, capture) = (devices.clone(), capture.clone());
             // It ends with the namespaces of the test.
             thread::spawn(move || forward(&devices[&from], &devices, &capture));
@@ -99,6 +105,14 @@ impl Site {
         self.ends_with(0, machine, command)
     }
 
+    /// Runs a command that must end with this code and print this text, and returns its output.
+    #[track_caller]
+    pub(crate) fn says(&mut self, code: i32, machine: &str, command: &str, text: &str) -> String {
+        let printed = self.ends_with(code, machine, command);
+        assert!(printed.contains(text), "{machine}: {command} doesn't print {text:?}:\n{printed}");
+        printed
+    }
+
     /// Repeats a command until it succeeds and prints a text.
     #[track_caller]
     pub(crate) fn until_printed(&mut self, machine: &str, command: &str, text: &str) {
@@ -120,6 +134,11 @@ impl Site {
     pub(crate) fn stop(&mut self, machine: &str) {
         let id = self.running.remove(machine).unwrap();
         self.must(machine, &format!("kill {id}; wait {id}"));
+    }
+
+    /// Home directory of a machine. All machines see it under this path.
+    pub(crate) fn home(&self, machine: &str) -> String {
+        self.place.path().join(machine).display().to_string()
     }
 
     /// Output of the server or the agent of a machine.

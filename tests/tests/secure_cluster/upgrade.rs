@@ -61,6 +61,16 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
         site.found("n1", "--founding-secret-file kept");
         site.add_servers("");
         must_serve(&mut site);
+
+        // One step gives the cluster a file that restores all of its backups.
+        site.until_printed("n1", "spine upgrade finalize", "are in force");
+        site.until_printed("n1", "spine doctor; true", "--new-recovery-file");
+        site.must("n1", "spine rotate --new-recovery-file new --recovery-file kept --yes");
+        site.must("n1", "spine snapshot save new.snapshot");
+        for (backup, file) in [("old", "kept"), ("old", "new"), ("new", "new")] {
+            site.must("n1", &format!("spine restore {backup}.snapshot --recovery-file {file} --check"));
+        }
+        must_serve(&mut site);
         site.assert_no_plain_text();
     });
 }

@@ -27,6 +27,9 @@ pub(super) struct App {
     /// Make a user with a password for etcd's API, instead of a token
     #[arg(long)]
     etcd: bool,
+    /// Allow Consul's sessions, which its locks need. The application can then end those of all others, too
+    #[arg(long, conflicts_with = "etcd")]
+    consul_sessions: bool,
     /// File for the token or the password, which only you can read
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
@@ -113,7 +116,7 @@ impl App {
             present_rules.lines().filter(|line| !rules.lines().any(|new| new == *line)).collect();
         if !lost.is_empty() && !self.replace {
             let problem = format!(
-                "the policy {name} would lose {}; repeat its prefixes, or add --replace",
+                "the policy {name} would lose {}; repeat its options, or add --replace",
                 lost.join("; ")
             );
             return Err(Failure::GuardFailed(problem));
@@ -136,15 +139,18 @@ impl App {
             ("service", format!("{name}-sidecar-proxy"), "write"),
             ("service_prefix", String::new(), "read"),
             ("node_prefix", String::new(), "read"),
-            ("session_prefix", String::new(), "write"),
             ("key", format!("services/{name}"), "write"),
             ("key_prefix", "services/".to_owned(), "read"),
         ];
         let keys = self.prefixes.iter().map(|prefix| ("key_prefix", prefix.clone(), "write"));
-        own.into_iter().chain(keys).fold(String::new(), |mut rules, (resource, name, access)| {
-            let _ = writeln!(rules, "{resource} {} {{ policy = \"{access}\" }}", json!(name));
-            rules
-        })
+        let sessions = self.consul_sessions.then(|| ("session_prefix", String::new(), "write"));
+        own.into_iter().chain(keys).chain(sessions).fold(
+            String::new(),
+            |mut rules, (resource, name, access)| {
+                let _ = writeln!(rules, "{resource} {} {{ policy = \"{access}\" }}", json!(name));
+                rules
+            },
+        )
     }
 
     async fn etcd_user(
@@ -156,21 +162,19 @@ impl App {
         let (name, out) = (&self.name, self.out.display());
         let prefixes = self.prefixes.iter().map(|prefix| prefix.clone().into()).collect();
         let request = v1::PutEtcdUserRequest { name: name.clone(), prefixes, new_password: self.replace };
-        match client.identities().put_etcd_user(request).await? {
-            Some(password) => file.write(&password)?,
-            None if self.out.exists() => {}
+        let password = match client.identities().put_etcd_user(request).await? {
+            Some(password) => file.write(&password).map(|()| format!("its password is in {out}"))?,
+            None if self.out.exists() => {
+                "its password is unchanged, and --replace gives it a new one".to_owned()
+            }
             None => {
                 let problem = format!(
                     "the user {name} exists, and its password isn't stored; --replace gives it a new one"
                 );
                 return Err(Failure::GuardFailed(problem));
             }
-        }
-        writeln!(
-            streams.out,
-            "the user {name} may read and write {}; its password is in {out}",
-            self.prefixes.join(", ")
-        )?;
+        };
+        writeln!(streams.out, "the user {name} may read and write {}; {password}", self.prefixes.join(", "))?;
         let members = client.members.list().await.unwrap_or_default();
         let urls: Vec<_> = members
             .iter()

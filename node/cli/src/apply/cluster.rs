@@ -39,7 +39,7 @@ pub(super) async fn observe(
         let rows = client.kv.list(KeyRange::Prefix(set.prefix().into())).await?;
         observed.records = rows.iter().filter_map(|row| set.decode(row)).collect();
         // Another credential may hide the records of other sets.
-        let others = client.kv.list(KeyRange::prefix(record::PREFIX)).await.unwrap_or_default();
+        let others = unless_refused(client.kv.list(KeyRange::prefix(record::PREFIX)).await)?;
         observed.foreign_records = others.iter().filter_map(|row| set.decode_foreign(row)).collect();
         let too_long = items.iter().filter(|item| set.key(&item.id).len() > limits::KEY_BYTES_MAX);
         problems
@@ -82,6 +82,10 @@ pub(super) async fn observe(
     Ok(observed)
 }
 
+fn unless_refused<T: Default>(answer: Result<T, Error>) -> Result<T, Error> {
+    answer.or_else(|error| if matches!(error, Error::Refused(_)) { Ok(T::default()) } else { Err(error) })
+}
+
 /// Policies and roles that are in use, each with its holder.
 async fn holders(client: &Client) -> Result<Vec<(ItemId, Holder)>, Error> {
     let mut found = Vec::new();
@@ -100,15 +104,16 @@ async fn holders(client: &Client) -> Result<Vec<(ItemId, Holder)>, Error> {
         add(Kind::Policy, &token.policies, holder.clone());
         add(Kind::Role, &token.roles, holder);
     }
-    // A cluster of release 0.4.0 has no invitations.
-    for invitation in client
-        .identities()
-        .invitations()
-        .await
-        .unwrap_or_default()
-        .iter()
-        .filter(|it| crate::invite::is_open(it))
+    for rule in client.objects().list(ObjectKind::BindingRule).await?.iter().filter_map(stored::<BindingRule>)
     {
+        let BindingRule { id, bind_type, bind_name, .. } = rule.object;
+        for kind in [Kind::Policy, Kind::Role].into_iter().filter(|kind| kind.as_str() == bind_type) {
+            add(kind, &[Link::named(&bind_name)], Holder::BindingRule(id.clone()));
+        }
+    }
+    // A cluster of release 0.4.0 has no invitations.
+    let invitations = client.identities().invitations().await.unwrap_or_default();
+    for invitation in invitations.iter().filter(|it| crate::invite::is_open(it)) {
         let links: Vec<_> = invitation.policies.iter().map(|name| Link::named(name)).collect();
         add(Kind::Policy, &links, Holder::Other(format!("invitation {}", invitation.id)));
     }

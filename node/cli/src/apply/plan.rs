@@ -76,6 +76,8 @@ pub(super) struct Observed {
 pub(super) enum Holder {
     /// Role, which the files may change or remove.
     Item(ItemId),
+    /// Binding rule by its ID. The files may change or remove it, too.
+    BindingRule(String),
     /// Token or invitation, as a message names it.
     Other(String),
 }
@@ -201,6 +203,13 @@ impl<'a> Plan<'a> {
                             None
                         }
                         Holder::Item(role) => Some(role.to_string()),
+                        Holder::BindingRule(rule) => {
+                            let mut managed =
+                                removed.iter().copied().chain(items.iter().map(|item| &item.id));
+                            let is_managed =
+                                managed.any(|id| id.kind == Kind::BindingRule && id.object_name() == *rule);
+                            (!is_managed).then(|| format!("binding rule {rule}"))
+                        }
                         Holder::Other(name) => Some(name.clone()),
                     },
                 );

@@ -30,11 +30,12 @@ pub(crate) fn takes_writes(server: &v1::DiagnoseResponse, mode: GovernanceMode) 
 }
 
 /// Refuses a mode in which a server would take no writes. The server that gets the change knows only its own setting.
+/// Returns a warning if some servers don't tell theirs.
 pub(super) async fn check_servers(
     connection: &Connection,
     client: &Client,
     mode: GovernanceMode,
-) -> Result<(), Failure> {
+) -> Result<Option<String>, Failure> {
     let ask = async |member: &v1::Member| connection.client_for(&member.grpc_address)?.admin.diagnose().await;
     let members = client.members.list().await.unwrap_or_default();
     let answers = join_all(members.iter().map(ask)).await;
@@ -42,7 +43,13 @@ pub(super) async fn check_servers(
     let stricter: Vec<_> =
         stricter.map(|server| format!("{} (--governance {})", server.name, server.least_mode)).collect();
     if stricter.is_empty() {
-        return Ok(());
+        let untold = members
+            .iter()
+            .zip(&answers)
+            .filter(|(_, it)| !it.as_ref().is_ok_and(|it| !it.least_mode.is_empty()));
+        return Ok(some_of(&untold.map(|(member, _)| member.name.clone()).collect::<Vec<_>>()).map(|servers| {
+            format!("these servers take no writes in that mode if they run with a stricter --governance: {servers}")
+        }));
     }
     Err(Failure::GuardFailed(format!(
         "these servers would take no writes in that mode: {}; first restart them with the lower --governance",
@@ -129,9 +136,15 @@ async fn mesh_calls(client: &Client) -> Result<Vec<String>, Error> {
 
 async fn discovery(client: &Client) -> Result<Vec<String>, Error> {
     let mut lines = vec!["reads of keys without a credential will be refused".to_owned()];
-    let token = client.objects().get(v1::ObjectKind::Token, ANONYMOUS).await.ok().flatten();
-    let token = token.as_ref().and_then(stored::<Token>).map(|it| it.object);
-    if token.is_none_or(|token| token.policies.is_empty() && token.roles.is_empty()) {
+    let may_read = async |resource: &str| {
+        let question =
+            v1::ExplainRequest { access: "read".into(), resource: resource.into(), name: "any".into() };
+        let holder = Some(v1::explain_for_request::Holder::Token(ANONYMOUS.to_owned()));
+        let answer =
+            client.governance.explain_for(v1::ExplainForRequest { holder, question: Some(question) }).await;
+        answer.is_ok_and(|answer| answer.decision.is_some_and(|decision| decision.allowed))
+    };
+    if !(may_read("service").await && may_read("node").await) {
         lines.push(
             "DNS without a token of its own will answer that no service exists, and lists of instances will be empty for \
              clients without a credential; --keep-discovery lets everybody find services"

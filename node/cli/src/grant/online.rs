@@ -4,6 +4,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 use spine_core::WallTime;
 use spine_grant::{Contents, GrantToken, PublicKey};
+use spine_replica::world::clock::{Clock, OsClock};
 
 use super::{HeldGrant, unreadable};
 use crate::{
@@ -154,7 +155,8 @@ impl Revoke {
             let used = UsedCredentials::read(&self.connection, &client).await.unwrap_or_default();
             let id = used.resolve(held.as_str())?;
             let expires = used.grants().find(|grant| grant.grant_id == id).and_then(|grant| grant.expires_ms);
-            (id, expires)
+            // The revocation of an expired grant would be forgotten at once, and `doctor` would name it again.
+            (id, expires.filter(|expires| *expires > OsClock.wall().0))
         } else {
             signed_block(&client, held.as_str()).await?
         };

@@ -31,6 +31,8 @@ pub(crate) struct Departure {
     name: String,
     described: v1::DescribeOperatorResponse,
     used: UsedCredentials,
+    /// IDs of the open invitations that were made before creators were recorded.
+    unattributed_invitations: Vec<String>,
 }
 
 impl KeptGrants {
@@ -43,7 +45,16 @@ impl Departure {
     /// Asks what stems from an operator.
     pub(crate) async fn read(connection: &Connection, client: &Client, name: &str) -> Result<Self, Error> {
         let described = client.identities().describe_operator(name).await?;
-        Ok(Self { name: name.to_owned(), described, used: UsedCredentials::read(connection, client).await? })
+        let used = UsedCredentials::read(connection, client).await?;
+        let invitations = client.identities().invitations().await?.into_iter();
+        let unattributed =
+            invitations.filter(|it| it.creator.is_empty() && !it.founding && crate::invite::is_open(it));
+        Ok(Self {
+            name: name.to_owned(),
+            described,
+            used,
+            unattributed_invitations: unattributed.map(|it| it.id).collect(),
+        })
     }
 
     /// Whole IDs of the grants to keep.
@@ -56,6 +67,12 @@ impl Departure {
                 "{} hasn't signed the grant {}",
                 self.name,
                 short_id(&grant.grant_id)
+            )));
+        }
+        if options.keep_used_grants && self.is_revoked() && self.described.kept_grants.is_empty() {
+            return Err(Failure::GuardFailed(format!(
+                "{} is revoked already, so the servers list none of their grants; name each by its whole ID: --keep-grant ID",
+                self.name
             )));
         }
         if options.keep_used_grants {
@@ -73,7 +90,11 @@ impl Departure {
         let ending = grants.iter().filter(|grant| !is_kept(&grant.grant_id));
         let mut lines: Vec<_> = ending
             .map(|grant| {
-                format!("this ends {}; --keep-grant {} keeps it", describe(grant), short_id(&grant.grant_id))
+                format!(
+                    "this ends {}; --keep-grant {} keeps it",
+                    describe(grant),
+                    hex::encode(&grant.grant_id)
+                )
             })
             .collect();
         if !self.used.unasked.is_empty() {
@@ -114,10 +135,17 @@ impl Departure {
                 described.invited_operators.join(", ")
             )?;
         }
+        if !self.unattributed_invitations.is_empty() {
+            writeln!(
+                streams.err,
+                "warning: the creator of these open invitations isn't known: {}; `spine invite revoke ID` ends one",
+                self.unattributed_invitations.join(", ")
+            )?;
+        }
         if described.unattributed_tokens > 0 {
             writeln!(
                 streams.err,
-                "note: the creator of {} tokens isn't known; check them in `spine token list`",
+                "warning: the creator of {} tokens isn't known, and they stay valid; check them in `spine token list`",
                 described.unattributed_tokens
             )?;
         }
@@ -141,7 +169,16 @@ impl Departure {
     /// Names the tokens that `--end-tokens` deletes.
     pub(super) fn ending_tokens(&self) -> impl Iterator<Item = String> {
         let tokens = self.described.tokens.iter().take(TOKENS_NAMED);
-        tokens.map(|token| format!("this ends the token {} ({:?})", token.accessor, token.description))
+        let more = self.described.tokens_count.saturating_sub(TOKENS_NAMED as u64);
+        let more = (more > 0)
+            .then(|| format!("this ends {more} more tokens; `spine token list` shows their creator"));
+        tokens
+            .map(|token| format!("this ends the token {} ({:?})", token.accessor, token.description))
+            .chain(more)
+    }
+
+    fn is_revoked(&self) -> bool {
+        self.described.identity.as_ref().is_some_and(|identity| identity.revoked)
     }
 
     fn grants(&self) -> Vec<&v1::UsedCredential> {

@@ -120,7 +120,10 @@ impl Restore {
                 };
                 let revision = Revisions::read(client, &self.prefix).await?.at(*time).map_err(unknown)?;
                 match revision {
-                    Some(revision) => writeln!(streams.err, "note: {time} is revision {revision}")?,
+                    Some(revision) => writeln!(
+                        streams.err,
+                        "note: {time} is revision {revision}; to repeat this, give --revision {revision}"
+                    )?,
                     None => writeln!(streams.err, "note: nothing has changed since {time}")?,
                 }
                 revision
@@ -191,7 +194,7 @@ async fn write(client: &Client, plan: &Plan, streams: &mut Streams<'_>) -> Resul
         drop(bar);
         writeln!(
             streams.err,
-            "the first {done} of {} changes are written; the same command finishes the rest",
+            "the first {done} of {} changes are written; the same revision or backup finishes the rest",
             plan.changes.len()
         )?;
         return Err(failure);

@@ -12,6 +12,7 @@ use spine_identity::{
 };
 use spine_replica::world::clock::{Clock, OsClock};
 
+use super::founding_invitation;
 use crate::{
     Connection,
     exit::Failure,
@@ -75,7 +76,7 @@ impl Replacement {
                 Ok(None)
             };
         };
-        let old = self.old_file(keys)?;
+        let old = self.old_file(client, keys).await?;
         let authorities = client.governance.authorities().await?;
         let root = authorities.iter().find(|authority| authority.parent.is_none() && !authority.is_revoked);
         // A root whose key is elsewhere is that of a governance layer, and its grants must go on.
@@ -84,7 +85,13 @@ impl Replacement {
             (Some(old), Some(root)) => old.root().is_some_and(|key| key.to_bytes()[..] == *root.public_key),
             (None, Some(_)) => !self.keep_root,
         };
-        let origin = format!("It was written by `spine rotate`, to follow the CA {}.", keys.fingerprint);
+        // An attempt with other options has written other keys.
+        let origin = format!(
+            "It was written by `spine rotate`, to follow the CA {}, {} the former file's keys and {} the root's.",
+            keys.fingerprint,
+            if old.is_some() { "with" } else { "without" },
+            if replaces_root { "with" } else { "without" },
+        );
         let file = match spine_file::read_text(path, SMALL_FILE_BYTES_MAX) {
             // An earlier attempt has written it.
             Ok(text) if text.contains(&origin) => RecoveryFile::read(path)?,
@@ -110,14 +117,23 @@ impl Replacement {
         Ok(Some(Plan { path, file, origin, effects }))
     }
 
-    fn old_file(&self, keys: &v1::GetClusterCaResponse) -> Result<Option<RecoveryFile>, Failure> {
+    async fn old_file(
+        &self,
+        client: &Client,
+        keys: &v1::GetClusterCaResponse,
+    ) -> Result<Option<RecoveryFile>, Failure> {
         let Some(path) = &self.recovery_file else {
             let problem = "name the present recovery file with --recovery-file, so that the new one opens earlier backups too; \
                            if it is lost, give --without-old-file";
             return if self.without_old_file { Ok(None) } else { Err(Failure::Usage(problem.into())) };
         };
         let file = RecoveryFile::read(path)?;
-        if RecoveryKey::from_bytes(&keys.recovery_key).is_some_and(|key| !file.has(&key)) {
+        let is_present = match RecoveryKey::from_bytes(&keys.recovery_key) {
+            Some(key) => file.has(&key),
+            // A file of release 0.5.0 has the cluster's founding secret.
+            None => founding_invitation(client, path).await?.is_some(),
+        };
+        if !is_present {
             return Err(Failure::GuardFailed(format!(
                 "{} isn't the present recovery file of this cluster",
                 path.display()

@@ -1,13 +1,15 @@
 //! Invitations, identities and the cluster's CA in scripts. Secrets, keys and sealed forms are texts there.
 
-use std::error::Error;
+use std::{error::Error, sync::Arc};
 
+use bytes::Bytes;
 use goldenscript::ArgumentConsumer;
 use spine_core::{
     Query, ResealedKey, State,
+    access::Creator,
     identity::{
-        ClusterCa, ClusterCaStatus, Identity, IdentityChange, IdentityRole, Invitation, KeyHash,
-        ListIdentities, ListInvitations, Newcomer,
+        ClusterCa, ClusterCaStatus, Identity, IdentityChange, IdentityRole, Invitation, KeyHash, KeysChange,
+        ListIdentities, ListInvitations, MemberKey, NewKeys, Newcomer, Recovery, ServerKeys,
     },
 };
 
@@ -40,8 +42,54 @@ pub(super) fn change(args: &mut ArgumentConsumer<'_>) -> Result<IdentityChange, 
             newcomer: newcomer(args)?,
             ca_generation: args.take_key("ca").unwrap_or("1").parse()?,
         },
+        "revoke_operator" => {
+            IdentityChange::RevokeOperator { name: pos(args)?.into(), kept_grants: kept_grants(args) }
+        }
+        "keys" => IdentityChange::Keys(keys_change(args)?),
         other => return Err(format!("no change {other:?}").into()),
     })
+}
+
+/// `describe SERVER`, `recovery KEY [opens=A,B]`, `begin NEW-KEYS`, `restore NEW-KEYS`, `offer SERVER SEAL-KEY` or
+/// `finish GENERATION`. New keys are `GENERATION SEAL-KEY [for=A,B] [recovery=KEY] [founding=SECRET] [root=KEY]`.
+fn keys_change(args: &mut ArgumentConsumer<'_>) -> Result<KeysChange, Box<dyn Error>> {
+    let hash = |name: &str| KeyHash(secret(name).0);
+    let wrapped =
+        |server: &str, id: &str| MemberKey { member: hash(server), id: id.into(), wrapped: bytes(id) };
+    let recovery = |key: &str, ids: Vec<Arc<str>>| Recovery {
+        public_key: bytes(&expand(key)),
+        seal_keys: ids.into_iter().map(|id| (id.clone(), bytes(&id))).collect(),
+    };
+    let new_keys = |args: &mut ArgumentConsumer<'_>| {
+        let (generation, id) = (pos(args)?.parse()?, pos(args)?);
+        Ok::<_, Box<dyn Error>>(NewKeys {
+            seal_key: id.into(),
+            members: list(args.take_key("for")).iter().map(|server| wrapped(server, id)).collect(),
+            ca: ClusterCa { generation, sealed: bytes(id) },
+            recovery: args.take_key("recovery").map(|key| recovery(key, vec![id.into()])),
+            root: args.take_key("root").map(|key| secret(key).0),
+            founding: args.take_key("founding").map(secret),
+            now: time("0")?,
+        })
+    };
+    Ok(match pos(args)? {
+        "describe" => {
+            let name = pos(args)?;
+            let keys = ServerKeys { wrapping_key: bytes(name), ..ServerKeys::default() };
+            KeysChange::DescribeServer { name: name.into(), key: hash(name), keys }
+        }
+        "recovery" => KeysChange::SetRecovery(recovery(pos(args)?, list(args.take_key("opens")))),
+        "begin" => KeysChange::BeginRotation(new_keys(args)?),
+        "restore" => KeysChange::Restore(new_keys(args)?),
+        "offer" => KeysChange::Offer(wrapped(pos(args)?, pos(args)?)),
+        "finish" => KeysChange::FinishRotation(pos(args)?.parse()?),
+        other => return Err(format!("no change of keys {other:?}").into()),
+    })
+}
+
+/// `[keep=GRANT,…]`
+fn kept_grants(args: &mut ArgumentConsumer<'_>) -> Vec<Bytes> {
+    list(args.take_key("keep")).iter().map(|id| bytes(id)).collect()
 }
 
 fn role(args: &mut ArgumentConsumer<'_>) -> Result<IdentityRole, Box<dyn Error>> {
@@ -51,7 +99,7 @@ fn role(args: &mut ArgumentConsumer<'_>) -> Result<IdentityRole, Box<dyn Error>>
 }
 
 /// `SECRET ROLE [names=N] [policies=A,B] [expires=TIME|never] [uses=N|any] [replaces=yes] [founding=yes]
-/// [at=TIME]`. By default it has one use, and expires at 3600.
+/// [keep=GRANT,…] [at=TIME]`. By default it has one use, and expires at 3600.
 fn invitation(args: &mut ArgumentConsumer<'_>) -> Result<Invitation, Box<dyn Error>> {
     let mut invitation = Invitation::default();
     invitation.secret = secret(pos(args)?);
@@ -64,6 +112,7 @@ fn invitation(args: &mut ArgumentConsumer<'_>) -> Result<Invitation, Box<dyn Err
     invitation.uses_max = (uses != "any").then(|| uses.parse()).transpose()?;
     invitation.replaces = args.take_key("replaces") == Some("yes");
     invitation.is_founding = args.take_key("founding") == Some("yes");
+    invitation.kept_grants = kept_grants(args);
     invitation.created = time(args.take_key("at").unwrap_or("0"))?;
     Ok(invitation)
 }
@@ -86,7 +135,7 @@ fn newcomer(args: &mut ArgumentConsumer<'_>) -> Result<Newcomer, Box<dyn Error>>
     })
 }
 
-/// Answers `identities`, `invitations`, `cluster_ca`, `credentials`, `refuses_server NAME` and
+/// Answers `identities`, `invitations`, `cluster_ca`, `cluster_keys`, `credentials`, `refuses_server NAME` and
 /// `check_identity CHANGE …`. Returns `None` for other questions.
 pub(super) fn ask(
     state: &State,
@@ -103,6 +152,11 @@ pub(super) fn ask(
                 (&view.waiting_for, &view.ca_key_known_to, &view.seal_key_known_to);
             format!("{ca} waits for {waiting:?}, known to {ca_key:?}, sealing key known to {seal_key:?}")
         }),
+        "cluster_keys" => {
+            let recovery = state.identities().recovery().map(|it| (&it.public_key, it.seal_keys.len()));
+            let rotation = state.identities().rotation().map(|it| (&it.seal_key, it.members.len()));
+            format!("recovery {recovery:?}, rotation {rotation:?}, last at {}", state.identities().rotated())
+        }
         "refuses_server" => state.identities().refuses_server(pos(args)?).to_string(),
         "credentials" => credentials(state),
         "check_identity" => match state.check_identity_change(&change(args)?) {
@@ -118,8 +172,10 @@ fn show_identity(row: &Identity) -> String {
     let ca =
         if row.role == IdentityRole::Server { format!(" ca={}", row.ca_generation) } else { String::new() };
     let revoked = if row.is_revoked { " revoked" } else { "" };
+    let earlier: Vec<_> = row.predecessors.iter().map(|it| format!(" after {}", it.token)).collect();
+    let earlier = earlier.concat();
     format!(
-        "{} {} key={key} token={} invitation={:?}{ca}{revoked}",
+        "{} {} key={key} token={} invitation={:?}{ca}{earlier}{revoked}",
         row.role, row.name, row.token, row.invitation
     )
 }
@@ -127,7 +183,12 @@ fn show_identity(row: &Identity) -> String {
 fn show_invitation(row: &Invitation) -> String {
     let uses_max = row.uses_max.map_or("any".into(), |uses| uses.to_string());
     let revoked = if row.is_revoked { " revoked" } else { "" };
-    format!("{} {} {:?} used {} of {uses_max}{revoked}", row.id, row.role, row.names, row.uses)
+    let by = made_by(row.creator.as_ref());
+    format!("{} {} {:?} used {} of {uses_max}{by}{revoked}", row.id, row.role, row.names, row.uses)
+}
+
+fn made_by(creator: Option<&Creator>) -> String {
+    creator.map(|it| format!(" by {:?} of {:?}", it.name, it.operator)).unwrap_or_default()
 }
 
 /// Tokens and authorities, with the root and the governance revision.
@@ -138,7 +199,8 @@ fn credentials(state: &State) -> String {
         let links = &row.content.links;
         let nodes: Vec<_> =
             links.nodes.iter().map(|node| format!("{}@{}", node.node, node.datacenter)).collect();
-        format!("token {id} {:?} policies={:?} nodes={nodes:?}", row.content.description, links.policies)
+        let by = made_by(row.content.creator.as_ref());
+        format!("token {id} {:?} policies={:?} nodes={nodes:?}{by}", row.content.description, links.policies)
     });
     let authorities = governance.authorities().iter().map(|(name, row)| {
         let revoked = if row.content.is_revoked { " revoked" } else { "" };

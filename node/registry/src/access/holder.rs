@@ -9,7 +9,7 @@ use spine_core::{
     State,
     access::{Principal, Reason, StoredCredential},
 };
-use spine_grant::{Grant, GrantCache};
+use spine_grant::{Contents, Grant, GrantCache};
 
 use super::{
     ExternalIdentities, Sender, WallClock, hash_secret, principals::Principals, used::UsedCredentials,
@@ -70,14 +70,22 @@ impl Holders {
             Err(Reason::UnknownCredential) if text.len() >= GRANT_TEXT_BYTES_MIN => {
                 let grant = self.grants.verify(&text, governance)?;
                 check_conditions(&grant, sender)?;
-                self.used.record(&grant.principal, sender.peer, (self.wall)(), grant.issued);
+                let life = || {
+                    (
+                        grant.issued,
+                        Contents::read(&text).ok().and_then(|it| it.blocks.first()?.restrictions.expires),
+                    )
+                };
+                self.used.record(&grant.principal, sender.peer, (self.wall)(), life);
                 Ok(Holder { principal: grant.principal.clone(), grant: Some(grant) })
             }
             Ok(principal) if principal.expires.is_some() => {
                 // The token of a login is meant to expire, and its holder logs in again.
                 let token = governance.tokens().get(&principal.id).filter(|row| row.content.origin.is_none());
                 if let Some(token) = token {
-                    self.used.record(&principal, sender.peer, (self.wall)(), token.content.created);
+                    self.used.record(&principal, sender.peer, (self.wall)(), || {
+                        (token.content.created, principal.expires)
+                    });
                 }
                 Ok(without_grant(principal))
             }

@@ -24,7 +24,7 @@ pub struct UsedCredential {
     /// Authority that has signed a grant.
     pub authority: Option<Arc<str>>,
     issued: WallTime,
-    /// Time at which it expires. `None` if only narrowed grants were seen.
+    /// Time at which it expires.
     pub expires: Option<WallTime>,
     /// Time of its last use.
     pub used: WallTime,
@@ -48,21 +48,19 @@ impl UsedCredential {
 pub(super) struct UsedCredentials(Mutex<HashMap<CredentialId, UsedCredential>>);
 
 impl UsedCredentials {
-    /// Records a use of a credential that was made at `issued`.
+    /// Records a use. `life` gives the beginning and the end of a token, or of a grant's first block.
     pub(super) fn record(
         &self,
         principal: &Principal,
         peer: Option<&Arc<str>>,
         now: WallTime,
-        issued: WallTime,
+        life: impl FnOnce() -> (WallTime, Option<WallTime>),
     ) {
-        let Some((id, narrowings)) = principal.credentials.split_first() else { return };
-        let expires = principal.expires.filter(|_| narrowings.is_empty());
+        let Some(id) = principal.credentials.first() else { return };
         let mut all = self.0.lock();
         if let Some(known) = all.get_mut(id) {
             known.used = now;
             known.peer = peer.cloned();
-            known.expires = expires.or(known.expires);
             return;
         }
         if all.len() >= USED_CREDENTIALS_MAX {
@@ -73,6 +71,7 @@ impl UsedCredentials {
                 all.remove(id);
             }
         }
+        let (issued, expires) = life();
         let (subject, authority) = (principal.id.clone(), principal.authority.clone());
         let used = UsedCredential {
             id: id.clone(),
@@ -94,15 +93,16 @@ impl UsedCredentials {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits;
 
-    fn grant(ids: &[usize], expires: u64) -> Principal {
+    fn grant(ids: &[usize]) -> Principal {
         Principal {
             id: "shop".into(),
             credentials: ids.iter().map(|id| CredentialId::Grant(id.to_string().into())).collect(),
             authority: Some("root".into()),
             rules: Arc::default(),
             not_before: None,
-            expires: Some(WallTime(expires)),
+            expires: None,
         }
     }
 
@@ -110,7 +110,7 @@ mod tests {
     fn a_credential_is_expiring_only_while_it_is_still_used() {
         let is_expiring = |used, now| {
             let all = UsedCredentials::default();
-            all.record(&grant(&[0], 1_000), None, WallTime(used), WallTime(0));
+            all.record(&grant(&[0]), None, WallTime(used), || (WallTime(0), Some(WallTime(1_000))));
             all.list()[0].is_expiring(WallTime(now))
         };
         assert!(!is_expiring(790, 790));
@@ -123,12 +123,12 @@ mod tests {
     fn the_list_is_bounded_and_narrowed_grants_take_no_room() {
         let all = UsedCredentials::default();
         let record = |ids: &[usize], now: usize| {
-            all.record(&grant(ids, 9), None, WallTime(now as u64), WallTime(0));
+            all.record(&grant(ids), None, WallTime(now as u64), || (WallTime(0), Some(WallTime(20))));
         };
-        (0..=USED_CREDENTIALS_MAX).for_each(|number| record(&[0, number], 0));
-        assert_eq!(all.list().iter().map(|used| used.expires).collect::<Vec<_>>(), [None]);
-        (0..=USED_CREDENTIALS_MAX).for_each(|number| record(&[number], number));
+        (0..=limits::USED_CREDENTIALS_MAX).for_each(|number| record(&[0, number], 0));
+        assert_eq!(all.list().iter().map(|used| used.expires).collect::<Vec<_>>(), [Some(WallTime(20))]);
+        (0..=limits::USED_CREDENTIALS_MAX).for_each(|number| record(&[number], number));
         let oldest = all.list().iter().map(|used| used.used).min();
-        assert_eq!(oldest, Some(WallTime(USED_CREDENTIALS_MAX as u64 / 4)));
+        assert_eq!(oldest, Some(WallTime(limits::USED_CREDENTIALS_MAX as u64 / 4)));
     }
 }

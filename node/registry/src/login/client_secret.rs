@@ -58,6 +58,13 @@ impl NewSecret {
         }
     }
 
+    /// True if a definition has the text of a secret.
+    pub(crate) fn is_given(method: &AuthMethod) -> bool {
+        let fields = method.config.iter().filter_map(Value::as_object).flatten();
+        let mut secrets = fields.filter(|(name, _)| name.eq_ignore_ascii_case("OIDCClientSecret"));
+        secrets.any(|(_, value)| value.as_str().is_some_and(|text| !text.is_empty() && text != HIDDEN))
+    }
+
     /// Stores the secret, after its method.
     pub(crate) async fn store(self, registry: &dyn Registry) -> Result<(), Error> {
         let value = NewValue::Given(self.value.as_bytes());

@@ -179,3 +179,55 @@ impl Provider {
 fn unavailable(provider: &KeyAddress, problem: &str) -> IdentityError {
     IdentityError::Unavailable(format!("the OIDC provider {}: {problem}", provider.url))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use bytes::Bytes;
+    use futures::FutureExt;
+    use spine_core::WallTime;
+
+    use super::*;
+    use crate::limits;
+
+    /// Server whose provider never answers.
+    struct Hung;
+
+    #[async_trait::async_trait]
+    impl LoginHost for Hung {
+        async fn send(&self, _request: LoginRequest) -> Result<Bytes, String> {
+            pending().await
+        }
+
+        async fn send_to_provider(&self, request: LoginRequest, _: Option<String>) -> Result<Bytes, String> {
+            self.send(request).await
+        }
+
+        fn kubernetes_token(&self) -> Result<Option<Arc<str>>, String> {
+            Ok(None)
+        }
+
+        fn wall(&self) -> WallTime {
+            WallTime(0)
+        }
+
+        fn random_bits(&self) -> u128 {
+            0
+        }
+    }
+
+    #[tokio::test]
+    async fn only_so_many_logins_wait_for_a_hung_provider() {
+        let providers = Providers::new(Arc::new(Hung));
+        let url = "https://login.example".parse().unwrap();
+        let address = KeyAddress { url, ca: Arc::default(), is_discovery: true };
+        let mut waiting: Vec<_> =
+            (0..limits::PROVIDER_CALLS_MAX).map(|_| Box::pin(providers.discover(&address))).collect();
+        assert!(waiting.iter_mut().all(|login| login.now_or_never().is_none()));
+        let refused = providers.discover(&address).now_or_never();
+        assert!(matches!(refused, Some(Err(IdentityError::Unavailable(_)))));
+        waiting.pop();
+        assert!(providers.discover(&address).now_or_never().is_none());
+    }
+}

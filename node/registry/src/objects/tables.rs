@@ -143,6 +143,10 @@ impl ObjectStore<'_> {
     ) -> Result<PutOutcome, ObjectError> {
         let kind = if matches!(definition, Definition::Token(_)) { Kind::Token } else { Kind::Policy };
         self.check_sender(super::ObjectKind::Governance(kind), options.check_only).await?;
+        if matches!(&definition, Definition::AuthMethod(method) if NewSecret::is_given(method)) {
+            // A check would tell whether a guess is the stored secret.
+            self.check_writer().await?;
+        }
         let Some(secret) = self.take_client_secret(&mut definition).await? else {
             return self.put_checked_row(definition, options).await;
         };

@@ -35,7 +35,8 @@ impl ServerIdentity {
         let data_dir = data_dir.map(|it| format!(" --data-dir {}", it.display())).unwrap_or_default();
         Some(format!(
             "this server advertises {old}, which its machine doesn't have; run there: spine move {new}{data_dir} \
-             (if all servers have moved, add --others with their new addresses)"
+             (if all servers have moved, add --others with their new addresses; if the network translates the \
+             address: spine move {old} --translated)"
         ))
     }
 

@@ -126,7 +126,12 @@ mod tests {
     fn decided(servers: &str) -> Result<Found, String> {
         let answer = |(number, word): (usize, &str)| {
             let Peer { name, address: peer_address } = peer(&word[..1]);
-            let server = v1::DescribeResponse { name, peer_address, has_cluster: word.ends_with('!') };
+            let server = v1::DescribeResponse {
+                name,
+                peer_address,
+                has_cluster: word.ends_with('!'),
+                ..Default::default()
+            };
             let silent = Error::Unreachable(format!("{word} is silent"));
             (number.to_string(), if word.ends_with('?') { Err(silent) } else { Ok(server) })
         };

@@ -232,8 +232,9 @@ fn described_members<'a>(
     let names = state.members().map(|member| Arc::from(member.name.as_str()));
     refuse_for(
         names.filter(|name| described.iter().all(|member| member.name != *name)),
-        "these servers haven't recorded a key of their own",
-        "try again if they have just started; otherwise give them an identity with `spine init` or `spine join`",
+        "these servers have no valid identity with a key of their own",
+        "try again if they have just started; replace one whose token was deleted (`spine members remove NAME`, and \
+         `spine join INVITATION --replace-data`), and give the others an identity with `spine init` or `spine join`",
     )?;
     Ok(described)
 }

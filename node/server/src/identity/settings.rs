@@ -38,6 +38,8 @@ pub(crate) struct Settings {
     pub(crate) root: Option<String>,
     /// Public recovery key of a cluster that this server founds, in hexadecimal.
     pub(crate) recovery: Option<String>,
+    /// ID of the invitation by which this server has joined.
+    pub(crate) invitation: Option<String>,
     pub(crate) options: StoredOptions,
 }
 

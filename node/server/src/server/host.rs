@@ -149,11 +149,10 @@ impl spine_native::Host for Host {
         let host_problems = HostProblems.ask(&state).value;
         let (short_sessions, short_sessions_total) = sessions::short(&state);
         let limit = self.registry.hub().memory().limit();
-        let least_mode =
-            Some(self.configured_mode).filter(|it| *it != Mode::Open && !self.condition.follows_mode());
+        let least_mode = if self.condition.follows_mode() { Mode::Open } else { self.configured_mode };
         let missing_address = self.identity.as_ref().and_then(ServerIdentity::missing_address);
         v1::DiagnoseResponse {
-            least_mode: least_mode.map(|mode| mode.as_str().to_owned()).unwrap_or_default(),
+            least_mode: least_mode.as_str().to_owned(),
             missing_address: missing_address.map(|address| address.to_string()).unwrap_or_default(),
             memory: Some(v1::ServerMemory {
                 limit: limit.0,

@@ -357,7 +357,7 @@ mod tests {
 
     #[test]
     fn a_token_is_sent_and_not_shown() {
-        let message = message(&request("https://k8s:6443/base/api?x=1")).unwrap();
+        let message = message(&request("https://k8s:6443/base/api?x=1"), "application/json", None).unwrap();
         assert_eq!(message.uri(), "/base/api?x=1");
         assert_eq!(message.headers()[header::HOST], "k8s:6443");
         assert_eq!(message.headers()[header::AUTHORIZATION], "Bearer secret");
@@ -411,7 +411,7 @@ mod tests {
 
     #[test]
     fn the_type_of_the_keys_of_kubernetes_is_accepted() {
-        let message = message(&request("https://k8s/openid/v1/jwks")).unwrap();
+        let message = message(&request("https://k8s/openid/v1/jwks"), "application/json", None).unwrap();
         let accepted = message.headers()[header::ACCEPT].to_str().unwrap();
         assert!(accepted.split(", ").any(|kind| kind == "application/jwk-set+json"));
     }

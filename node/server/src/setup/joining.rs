@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use spine_core::access::SecretHash;
 use spine_identity::{Error, IdentityDirectory, Invitation, Role, enroll_server, grpc_addresses};
 use spine_proto::v1;
 use spine_replica::{World, internal::predecessors_ended};
@@ -25,8 +26,8 @@ impl Setup {
         Box::pin(self.join_with(invitation, false, world, &|note| tracing::warn!("{note}"))).await
     }
 
-    /// The same. With `replace_data` it sets the data of another cluster aside, or those that are a copy of a
-    /// running server's. `say` gets notes for the user.
+    /// The same. With `replace_data` it sets the data aside, unless this machine has got them by this very
+    /// invitation. `say` gets notes for the user.
     ///
     /// # Errors
     /// As there.
@@ -74,6 +75,7 @@ impl Setup {
         draft.identity.store_enrollment(&response)?;
         draft.identity.forget_founding_invitation()?;
         draft.identity.settings.servers.clear();
+        draft.identity.settings.invitation = Some(id_of(&invitation));
         draft.identity.settings.root = None;
         draft.identity.settings.recovery = None;
         // A load balancer's name must be in the certificate of each server.
@@ -89,20 +91,16 @@ impl Setup {
 }
 
 impl Draft {
-    /// Sets the data aside, unless they are this machine's own of the invitation's cluster. So the option may stay
-    /// in a unit or a script.
+    /// Sets the data aside, unless this machine has got them by this invitation. So the option may stay in a unit or
+    /// a script.
     async fn replacing(
         setup: Setup,
         invitation: &Invitation,
         world: &World,
         say: &(dyn Fn(&str) + Sync),
     ) -> Result<Self, SetupError> {
-        if let Ok(present) = Self::open(setup.clone(), world)
-            && let Some(stored) = &present.before
-            && !is_of_other_cluster(stored, invitation).await?
-            && stored.check_no_original(&present.config()?).await.is_ok()
-        {
-            return Ok(present);
+        if ServerIdentity::read(&setup.data_dir()?)?.is_some_and(|stored| has_used(&stored, invitation)) {
+            return Self::open(setup, world);
         }
         let draft = Self::anew(setup)?;
         // Nothing is set aside for an invitation that leads nowhere.
@@ -140,13 +138,25 @@ impl Draft {
 /// True if the invitation is known to be of another cluster than the identity. A restored cluster is another one.
 async fn is_of_other_cluster(identity: &ServerIdentity, invitation: &Invitation) -> Result<bool, Error> {
     let authority = identity.authority()?;
-    if authority.descends_from(invitation.fingerprint) != Some(false) {
+    let descends = authority.descends_from(invitation.fingerprint);
+    if descends == Some(true) || has_used(identity, invitation) {
         return Ok(false);
     }
     // The CA may have been rotated while this server was off. Then its own is in the chain of the others.
     let answers = ask_all(&invitation.servers, authority.fingerprint()).await;
     let vouchers = authority.vouchers();
-    Ok(!answers.values().flatten().any(|server| server.vouchers == vouchers))
+    let is_own = answers.values().flatten().any(|server| server.vouchers == vouchers);
+    let has_answered = answers.values().any(|answer| matches!(answer, Ok(_) | Err(Error::OtherCluster(_))));
+    // After many rotations the chain no longer reaches back to the first CAs.
+    Ok(!is_own && (descends == Some(false) || has_answered))
+}
+
+fn has_used(identity: &ServerIdentity, invitation: &Invitation) -> bool {
+    identity.settings.invitation == Some(id_of(invitation))
+}
+
+fn id_of(invitation: &Invitation) -> String {
+    spine_core::identity::Invitation::id_of(&SecretHash(invitation.secret.hash())).to_string()
 }
 
 async fn enroll(

@@ -52,7 +52,9 @@ impl Move {
         let (old, new) = (&before.settings.advertise, self.new_host(&before)?);
         let is_running = spine_replica::startup::data_directory::check_unused(&data_dir).is_err();
         // A server that runs here answers at an address that the machine still has.
-        if *old != new && (!is_running || before.missing_address().is_some()) {
+        let mut addresses = tokio::net::lookup_host((old.as_str(), 0)).await.into_iter().flatten();
+        let answers_itself = is_running && addresses.any(|address| !own_address::is_missing(address.ip()));
+        if *old != new && !answers_itself {
             before.check_no_original(&config).await?;
         }
         let port = config.peer.as_ref().map_or(defaults::PEER_PORT, |peer| peer.bind.port);
@@ -76,7 +78,7 @@ impl Move {
         }
         if !self.others.is_empty() {
             lines.push(format!(
-                "Hosts and operators know only the old addresses. Start each agent once with --server {new}, and let \
+                "Hosts and operators know only the old addresses. Start each agent once with --join {new}, and let \
                  each operator run: spine context refresh --addr {new}"
             ));
         }

@@ -13,17 +13,20 @@ use spine_core::{
     access::{Mode, SecretHash},
     identity::{IdentityChange, IdentityRole, KeysChange, NewKeys},
 };
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_identity::{
-    ClusterAuthority, Error, Fingerprint, describe,
+    ClusterAuthority, Error, Fingerprint, FoundingSecret, describe,
     internal::{RecoveryFile, RecoveryKey, RestoreTerms, describe_unverified},
+    write_private,
 };
 use spine_registry::{
     seal::{SealKeys, SecretKey, sealing_key},
     secrets::reseal_state,
 };
+use spine_replica::raft::recovery::NUMBERS_SKIPPED;
 use spine_replica::{World, internal::predecessors_ended, raft::checkpoint::Progress};
 
-use super::{Draft, Prepared, Setup, SetupError, new_founding_secret};
+use super::{Draft, Prepared, Setup, SetupError};
 use crate::{
     backup::{self, LoadedSnapshot},
     config::{self, invalid},
@@ -56,9 +59,14 @@ pub struct Restoring {
     /// because such a server could pass for any host
     #[arg(long, conflicts_with = "beside_original")]
     pub admit_later_hosts: bool,
-    /// New founding secret for servers that start unattended. It is written if the file doesn't exist
+    /// New founding secret for servers that start unattended. The restore writes this file
     #[arg(long, value_name = "FILE")]
     pub founding_secret_file: Option<PathBuf>,
+    /// Skip this many indexes, revisions and fencing numbers, if the cluster has got further than the default reaches
+    /// [default: one billion, and 100,000 for each second of the backup's age]
+    #[arg(long, value_name = "N",
+          value_parser = clap::value_parser!(u64).range(NUMBERS_SKIPPED..=backup::NUMBERS_SKIPPED_MAX))]
+    pub skip_numbers: Option<u64>,
 }
 
 /// Backup with the keys that open it.
@@ -138,7 +146,8 @@ impl Restoring {
     /// Makes the state of the new cluster. It gets fresh keys, unless the recovery file couldn't open them.
     fn restored(&self, backup: &OpenedBackup, now: WallTime) -> Result<RestoredState, SetupError> {
         let OpenedBackup { loaded, file, keys, authority } = backup;
-        let mut state = loaded.state.resumed(backup::numbers_to_skip(&loaded.state, now)).with_newest_rules();
+        let skipped = self.skip_numbers.unwrap_or_else(|| backup::numbers_to_skip(&loaded.state, now));
+        let mut state = loaded.state.resumed(skipped).with_newest_rules();
         let Some(recovery_key) = file.key() else {
             let of_ca = state.identities().ca().and_then(|ca| keys.key_of(&ca.sealed)).cloned();
             let of_ca = of_ca.expect("it has opened the CA");
@@ -152,12 +161,7 @@ impl Restoring {
             (false, true) => RestoreTerms::LaterHostsToo,
             (false, false) => RestoreTerms::KnownHosts,
         };
-        let founding = self
-            .founding_secret_file
-            .as_deref()
-            .filter(|_| !self.check)
-            .map(new_founding_secret)
-            .transpose()?;
+        let founding = self.founding_secret(backup)?;
         let authority = authority.restored(file, now, terms)?.with_founding(founding.as_ref())?;
         let seal_key = keys.generate();
         let root =
@@ -178,22 +182,38 @@ impl Restoring {
         Ok(RestoredState { state, authority, seal_keys: vec![seal_key] })
     }
 
+    /// Writes the new founding secret, or reads that of an earlier attempt. No other is taken, because the backup
+    /// can't tell whether a server had it that was removed later.
+    fn founding_secret(&self, backup: &OpenedBackup) -> Result<Option<FoundingSecret>, SetupError> {
+        let Some(file) = &self.founding_secret_file else { return Ok(None) };
+        let (cluster, index) = (&backup.loaded.head.cluster, backup.loaded.state.index());
+        let origin = format!("# Written by the restore of {cluster} at index {index}.\n");
+        if spine_file::read_text(file, SMALL_FILE_BYTES_MAX).is_ok_and(|text| text.starts_with(&origin)) {
+            return Ok(Some(FoundingSecret::read(file)?));
+        }
+        if file.symlink_metadata().is_ok() {
+            let problem = "it exists, and former servers may know its secret; name a new file";
+            return Err(invalid("--founding-secret-file", problem).into());
+        }
+        let secret = FoundingSecret::plain();
+        if !self.check {
+            write_private(file, format!("{origin}{}\n", secret.expose()).as_bytes())?;
+        }
+        Ok(Some(secret))
+    }
+
     /// Does everything that a restore does in memory.
     ///
     /// # Errors
     /// The restore would fail.
     pub fn rehearse(&self, backup: &OpenedBackup, world: &World) -> Result<(), SetupError> {
+        self.check_options(backup)?;
         self.restored(backup, world.clock.wall()).map(drop)
     }
 
-    /// Refuses what would let two clusters serve the same hosts, or a removed server pass for a host.
-    async fn check_safety(
-        &self,
-        backup: &OpenedBackup,
-        say: &(dyn Fn(&str) + Sync),
-    ) -> Result<(), SetupError> {
-        let state = &backup.loaded.state;
-        let former = state.identities().ca_key_known_to();
+    /// Refuses options whose promise the restore couldn't keep.
+    fn check_options(&self, backup: &OpenedBackup) -> Result<(), SetupError> {
+        let former = backup.loaded.state.identities().ca_key_known_to();
         if self.admit_later_hosts && !former.is_empty() {
             let problem = format!(
                 "these removed servers could pass for any host: {}; leave the option out, and invite the hosts again",
@@ -201,15 +221,26 @@ impl Restoring {
             );
             return Err(invalid("--admit-later-hosts", problem).into());
         }
-        if backup.file.key().is_none() && (self.admit_later_hosts || self.founding_secret_file.is_some()) {
+        let needs_new_keys =
+            self.admit_later_hosts || self.beside_original || self.founding_secret_file.is_some();
+        if needs_new_keys && !backup.gets_new_keys() {
             let problem = "a file of release 0.5.0 restores the cluster with its former keys and its founding secret; leave \
-                           out --admit-later-hosts and --founding-secret-file";
+                           out --admit-later-hosts, --beside-original and --founding-secret-file";
             return Err(invalid("--recovery-file", problem).into());
         }
+        Ok(())
+    }
+
+    /// Refuses to let two clusters serve the same hosts.
+    async fn check_original(
+        &self,
+        backup: &OpenedBackup,
+        say: &(dyn Fn(&str) + Sync),
+    ) -> Result<(), SetupError> {
         if self.beside_original {
             return Ok(());
         }
-        let answering = answering_members(state, Some(backup.authority.fingerprint())).await;
+        let answering = answering_members(&backup.loaded.state, Some(backup.authority.fingerprint())).await;
         let names = |is_ready| {
             answering.iter().filter(|it| it.1 == is_ready).map(|it| &*it.0).collect::<Vec<_>>().join(", ")
         };
@@ -246,7 +277,7 @@ impl Setup {
     /// [`SetupError`]. No server starts from what was written then, and the call can be repeated.
     #[doc(hidden)]
     pub async fn restore(
-        self,
+        mut self,
         options: &Restoring,
         backup: &OpenedBackup,
         world: &World,
@@ -254,13 +285,22 @@ impl Setup {
         say: &(dyn Fn(&str) + Sync),
     ) -> Result<Prepared, SetupError> {
         predecessors_ended().await;
+        // They have opened the backup. The restored server stores its own sealing key.
+        let given =
+            [self.options.seal_key.take(), self.options.old_seal_key.take(), self.options.ca_seal_key.take()];
         let mut draft = Draft::anew(self)?;
+        if draft.given.seal_key.is_some() || draft.given.ca_seal_key.is_some() {
+            let problem = "a restored server stores its own sealing key; remove `seal-key` and `old-seal-key` from the \
+                           file, and give them to this command alone";
+            return Err(invalid("--config", problem).into());
+        }
         let directory = draft.data_dir().to_owned();
         if !options.replace_data && backup::has_data(world, &directory) {
             return Err(not_empty(&directory));
         }
         draft.take_settings_of(&backup.loaded.state)?;
-        options.check_safety(backup, say).await?;
+        options.check_options(backup)?;
+        options.check_original(backup, say).await?;
         let RestoredState { state, authority, seal_keys } = options.restored(backup, world.clock.wall())?;
         draft.replace_data(world, say)?;
         let mut prepared = None;
@@ -270,6 +310,9 @@ impl Setup {
             prepared = Some(draft.save()?);
             Ok::<_, SetupError>(())
         })?;
+        if given.iter().any(Option::is_some) {
+            say("this server has stored its sealing key: start it without --seal-key from now on");
+        }
         Ok(prepared.expect("the directory is complete"))
     }
 }

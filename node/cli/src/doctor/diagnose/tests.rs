@@ -306,7 +306,7 @@ fn an_unfinished_rotation_and_keys_of_former_servers_are_warnings() {
 fn the_backups_of_the_leader_count() {
     let of_leader = |age_ms, failing| {
         let mut facts = three();
-        let backups = v1::BackupSchedule { every_ms: DAY_MS, age_ms, failing };
+        let backups = v1::BackupSchedule { every_ms: DAY_MS, age_ms, failing, index: 0 };
         upkeep(|upkeep| upkeep.backups = Some(backups))(&mut facts.servers[0]);
         backups::schedule(&facts)[0].result
     };

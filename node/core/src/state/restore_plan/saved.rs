@@ -10,11 +10,13 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{PlanError, catalog::is_clusters_instance, room::SavedSize};
 use crate::{
+    access::Governance,
     catalog::{Instance, Node},
     codec::{self, DecodeError},
     health::Check,
     id::{CheckKey, InstanceId, InstanceKey, Key, NodeName},
     kv::KvRow,
+    secret::Secrets,
     state::{Heartbeat, State, tables::TableNumber},
     stored::Stored,
     time::Ttl,
@@ -57,17 +59,11 @@ pub struct Survey {
     last_key: Option<Key>,
     /// Node of the last instance that a client had registered.
     last_clients_node: Option<NodeName>,
-    /// Numbers of the rows of [`UNRESTORED`] that the file has beyond those of the present state.
-    surplus: [isize; 4],
+    /// Present tables that a restore leaves as they are.
+    governance: Governance,
+    secrets: Secrets,
+    left_out: BTreeSet<&'static str>,
 }
-
-/// Tables of access control and secrets, which a restore leaves as they are, with their names for people.
-const UNRESTORED: [(TableNumber, &str); 4] = [
-    (TableNumber::Tokens, "tokens"),
-    (TableNumber::Policies, "policies"),
-    (TableNumber::Roles, "roles"),
-    (TableNumber::Secrets, "secrets"),
-];
 
 impl Survey {
     /// Begins a survey for a restore into `present`, whose live memory may be `capacity`.
@@ -78,21 +74,30 @@ impl Survey {
             nodes: BTreeSet::new(),
             last_key: None,
             last_clients_node: None,
-            surplus: UNRESTORED.map(|(_, name)| {
-                let count = present.counts().into_iter().find(|(table, _)| *table == name);
-                -count.map_or(0, |(_, rows)| rows.cast_signed())
-            }),
+            governance: present.governance.clone(),
+            secrets: present.secrets.clone(),
+            left_out: BTreeSet::new(),
         }
     }
 
-    /// Kinds of rows that a restore leaves out, and of which the file has more than the present state.
+    /// Kinds of rows that a restore leaves out, and of which the file has one that the present state lacks.
     pub fn left_out(&self) -> Vec<&'static str> {
-        UNRESTORED
-            .iter()
-            .zip(self.surplus)
-            .filter(|(_, surplus)| *surplus > 0)
-            .map(|((_, name), _)| *name)
-            .collect()
+        self.left_out.iter().copied().collect()
+    }
+
+    fn note_if_left_out(&mut self, table: TableNumber, body: &[u8]) -> Result<(), DecodeError> {
+        let (present, id) = (&self.governance, || codec::decode_key::<Arc<str>>(body));
+        let (kind, is_present) = match table {
+            TableNumber::Tokens => ("tokens", present.tokens().contains(&id()?)),
+            TableNumber::Policies => ("policies", present.policies().contains(&id()?)),
+            TableNumber::Roles => ("roles", present.roles().contains(&id()?)),
+            TableNumber::Users => ("users", present.users().contains(&id()?)),
+            TableNumber::AuthMethods => ("auth methods", present.auth_methods().contains(&id()?)),
+            TableNumber::Secrets => ("secrets", self.secrets.get(&id()?).is_some()),
+            _ => return Ok(()),
+        };
+        self.left_out.extend((!is_present).then_some(kind));
+        Ok(())
     }
 
     /// Takes the next row, and appends to `picked` what the store needs of it. Once it is certain that the
@@ -102,9 +107,7 @@ impl Survey {
     /// The row can't be decoded, or doesn't fit to those before it.
     pub fn add(&mut self, row: &[u8], picked: &mut Vec<u8>) -> Result<(), DecodeError> {
         let (table, body) = TableNumber::split(row)?;
-        if let Some(at) = UNRESTORED.iter().position(|(unrestored, _)| *unrestored == table) {
-            self.surplus[at] += 1;
-        }
+        self.note_if_left_out(table, body)?;
         if table == TableNumber::Keys && !self.takes_key(body)? {
             return Ok(());
         }

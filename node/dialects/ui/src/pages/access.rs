@@ -72,7 +72,10 @@ fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance, mut records: 
             let author = &record.author;
             let ids = ids(record);
             let is_revoked = ids.iter().any(|id| tables.is_revoked(id))
-                || author.authority.iter().any(|name| is_revoked(tables, name));
+                || author
+                    .credentials
+                    .first()
+                    .is_some_and(|id| !tables.accepts(id, author.authority.as_ref()));
             cells![
                 validity(visit, is_revoked, author.expires),
                 text(&author.principal),

@@ -1,0 +1,66 @@
+//! Operators who leave, and credentials of applications.
+
+use spine_tests::namespace;
+
+use crate::site::{HOST, LAPTOP, Site};
+
+#[test]
+fn revoking_a_person_names_what_they_have_made_and_keeps_chosen_grants() {
+    namespace::sealed("people::revoking_a_person_names_what_they_have_made_and_keeps_chosen_grants", || {
+        let mut site = Site::new();
+        site.found("n1", "");
+        let invitation = site.invite("n1", "operator", "--name leaver");
+        site.must(LAPTOP, &format!("spine context add prod {invitation}"));
+        let [kept, ended] = ["kept", "ended"].map(|name| {
+            let issue =
+                format!("spine grant issue --subject {name} --ttl 1h --write key:{name} 2> /dev/null");
+            format!("spine kv put {name} 1 --token {}", site.must(LAPTOP, &issue))
+        });
+        site.must("n1", &format!("{kept} && {ended}"));
+        site.must(LAPTOP, &format!("spine app shop --out {}/token", site.home("n1")));
+        let by_token = "spine kv put shop/color blue --token-file token";
+        let open = site.invite(LAPTOP, "operator", "--name friend");
+        site.says(0, "n1", "spine token list", "operator leaver");
+        site.says(0, "n1", "spine audit --principal leaver", "operator leaver (grant kept)");
+
+        let grants = site.must("n1", "spine grant list");
+        let id = grants.lines().find(|line| line.contains("kept")).unwrap().split(' ').next().unwrap();
+        let revoke = format!("spine identity revoke operator leaver --keep-grant {id}");
+        let said = site.says(0, "n1", &revoke, "1 of their tokens stay valid");
+        assert!(said.contains("ended") && said.contains("is revoked, too"), "{said}");
+        site.must("n1", &format!("{kept} && {by_token}"));
+        site.ends_with(4, "n1", &ended);
+        site.says(4, HOST, &format!("spine context add prod {open}"), "was revoked");
+
+        site.says(0, "n1", "spine identity revoke operator leaver --end-tokens", "deleted the token");
+        site.ends_with(4, "n1", by_token);
+        site.must("n1", &format!("{kept} && spine grant revoke {id}"));
+        site.ends_with(4, "n1", &kept);
+        site.says(0, "n1", "spine audit --principal 'operator leaver'", "operator leaver");
+    });
+}
+
+#[test]
+fn an_application_goes_on_after_a_change_of_the_mode_that_said_what_stops() {
+    namespace::sealed(
+        "people::an_application_goes_on_after_a_change_of_the_mode_that_said_what_stops",
+        || {
+            let mut site = Site::new();
+            site.found("n1", "");
+            site.must("n1", "spine app shop --ttl 30m --out token");
+            site.says(0, "n1", "spine app shop --ttl 30m --out token", "already");
+            site.says(4, "n1", "spine app shop --prefix other/ --out token", "would lose");
+            site.must("n1", "spine service register shop --port 80 --token-file token");
+            site.ends_with(4, "n1", "spine kv put other/color red --token-file token");
+            site.says(0, "n1", "spine app patroni --etcd --out password", "may read and write patroni/");
+
+            let found = "curl -f localhost:8500/v1/health/service/shop";
+            site.says(0, "n1", "spine governance mode all", "DNS without a token");
+            assert_eq!(site.must("n1", found).trim(), "[]");
+            site.must("n1", "spine governance mode writes && spine governance mode all --keep-discovery");
+            site.says(0, "n1", found, "shop");
+            site.must("n1", "spine kv put shop/color blue --token-file token");
+            site.ends_with(22, "n1", "curl -f localhost:8500/v1/kv/shop/color");
+        },
+    );
+}
