@@ -85,7 +85,12 @@ fn a_prefix_moves_to_spine_and_back() {
     }
     let (code, status) = operator.run("mirror status");
     assert!(code == 0 && !status.contains("/app/"), "{status}");
-    operator.sees("mirror cutover app/", 0, "can't make the old registry refuse writes");
+    let (code, notes) = operator.run("mirror cutover app/");
+    assert!(code == 0 && notes.contains("can't make the old registry refuse writes"), "{notes}");
+    assert!(notes.contains("\"app/lock\" can get a second holder in Spine"), "{notes}");
+    for words in ["app/", "app/ --force", "app/inner/"] {
+        operator.sees(&format!("mirror cutover {words}"), REFUSED, "Add --to old to give it back");
+    }
     let largest = "v".repeat(512 << 10);
     assert!(new.put("app/a", "2") && new.put("app/large", &largest) && !new.put("other", "2"));
     operator.sees("kv delete app/gone", 0, "");
@@ -100,10 +105,12 @@ fn a_prefix_moves_to_spine_and_back() {
 
     // After the way back, this key would be deleted, because Consul lacks it.
     operator.sees("kv put app/../x 1", 0, "");
-    operator.sees("mirror cutover app/", REFUSED, "\"app/../x\" can't be copied");
+    operator.sees("mirror cutover app/ --to old", REFUSED, "\"app/../x\" can't be copied");
     operator.sees("mirror cutover app/ --to spine", 0, "the owner was right already, but: \"app/../x\"");
     operator.sees("kv delete app/../x", 0, "");
-    operator.sees("mirror cutover app/", 0, "the old registry owns \"app/\" now");
+    let (code, notes) = operator.run("mirror cutover app/ --to old");
+    assert!(code == 0 && notes.contains("the old registry owns \"app/\" now"), "{notes}");
+    assert!(notes.contains("\"app/lock\" stay in the old registry, even if"), "{notes}");
     assert!(old.put("app/a", "3") && !new.put("app/a", "4"));
     await_key(&new, "app/a", Some("3"));
 }
@@ -227,6 +234,60 @@ fn mirrors_that_outlive_the_migration_do_not_begin_it_again() {
 }
 
 #[test]
+fn a_restart_after_the_end_replaces_keys_only_on_purpose_and_after_an_export() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, new, operator) = two_registries(place.path());
+    let start = |name, options| operator.start_mirror(&place.path().join(name), options);
+    let session = put(old.http, "/v1/session/create", "{}");
+    assert!(old.put(&format!("app/lock?acquire={}", session["ID"].as_str().unwrap()), "1"));
+    assert!(old.put("app/a", "old"));
+    let mut mirror = start("first", "--overwrite");
+    operator.awaits("mirror status", "up to date");
+    assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
+    operator.sees("mirror end OLD", 0, "stay behind in the old registry: 1, such as \"app/lock\"");
+    assert!(new.put("app/a", "new") && new.put("app/b", "new"));
+
+    for options in ["--overwrite", "--overwrite --prefix app/"] {
+        let mut mirror = start("restarted", options);
+        assert_eq!(mirror.await_end(PATIENCE).unwrap().expect("it is refused").code(), Some(REFUSED));
+        assert!(mirror.output().contains("add --again"), "{}", mirror.output());
+    }
+    assert_eq!(new.get("app/b").unwrap(), "new");
+    operator.sees("mirror status", 3, "no registry is mirrored");
+
+    let mut mirror = start("again", "--overwrite --again --prefix app/");
+    await_key(&new, "app/b", None);
+    operator.awaits("mirror status", "up to date");
+    assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
+    operator.sees("mirror end", 0, "no keys were compared");
+    let export = place.path().join("spine-mirror-app-from-spine-export-1.json");
+    operator.sees(&format!("kv import {}", export.display()), 0, "2 keys imported");
+    assert_eq!([new.get("app/a"), new.get("app/b")], [Some("new".into()), Some("new".into())]);
+}
+
+#[test]
+fn a_prefix_that_may_be_mistyped_is_named() {
+    let place = tempfile::tempdir().unwrap();
+    let (_old, _new, operator) = two_registries(place.path());
+    let mirror = operator.start_mirror(&place.path().join("mirror"), "--prefix app");
+    for warning in ["\"app\" doesn't end with a slash", "the old registry has no key under \"app\""] {
+        wait::until_true(warning, PATIENCE, || mirror.output().contains(warning));
+    }
+}
+
+#[test]
+fn an_exported_key_that_is_no_text_is_imported_with_its_exact_name() {
+    let place = tempfile::tempdir().unwrap();
+    let new = server(place.path(), "new");
+    let operator = Operator { spine: new.grpc, old: String::new() };
+    let export = place.path().join("export.json");
+    let keys = json!([{"key": "a\u{fffd}", "key_base64": "Yf8=", "flags": 0, "value": "MQ=="}]);
+    std::fs::write(&export, keys.to_string()).unwrap();
+    operator.sees(&format!("kv import {}", export.display()), 0, "1 key imported");
+    operator.sees("kv export a", 1, "is not text");
+}
+
+#[test]
 fn copies_from_a_hung_registry_are_not_up_to_date() {
     let place = tempfile::tempdir().unwrap();
     let (old, _new, operator) = two_registries(place.path());
@@ -298,9 +359,9 @@ fn a_cutover_makes_consul_refuse_writes() {
     await_key(&new, "app/a", Some("1"));
     operator.sees("mirror cutover app/", 0, "refuses writes that rest on spine-mirror-app");
     assert!(!may_write());
-    operator.sees("mirror cutover app/a", 0, "the rule spine-mirror-app stays at read");
+    operator.sees("mirror cutover app/a --to old", 0, "the rule spine-mirror-app stays at read");
     assert!(!may_write());
-    operator.sees("mirror cutover app/", 0, "");
+    operator.sees("mirror cutover app/ --to old", 0, "");
     wait::until_true("the client may write again", PATIENCE, may_write);
 }
 
@@ -370,9 +431,13 @@ fn keys_move_from_etcd_and_back() {
     wait::until_true("etcd has the copy", PATIENCE, || as_client("get /app/a") == "/app/a\nthird\n");
     // After the way back, this value would end with etcd's lease.
     operator.sees("kv put /app/leased mine", 0, "");
-    operator.sees("mirror cutover /app/", REFUSED, "may be outdated: 1, the first is \"/app/leased\"");
+    operator.sees(
+        "mirror cutover /app/ --to old",
+        REFUSED,
+        "may be outdated: 1, the first is \"/app/leased\"",
+    );
     compat::must(&mut etcdctl("--user root:pw lease revoke 7"));
-    operator.sees("mirror cutover /app/", 0, "");
+    operator.sees("mirror cutover /app/ --to old", 0, "");
     wait::until_true("the client may write again", PATIENCE, || as_client("put /app/a fourth") == "OK\n");
     operator.awaits("kv get /app/a", "fourth");
     assert_eq!(as_client("get /app/leased"), "/app/leased\nmine\n");

@@ -13,7 +13,7 @@ use futures::FutureExt;
 use serde::Serialize;
 use spine_client::{Client, proto as v1};
 use spine_core::mirror::Side;
-use spine_mirror::{Finding, OldRegistry, Settings};
+use spine_mirror::{EndOutcome, Finding, OldRegistry, Settings};
 use spine_server::{
     config::{LogFormat, LogLevel},
     telemetry,
@@ -49,11 +49,11 @@ enum MirrorCommand {
     Etcd(MirrorRun),
     /// Show whether the mirror runs, the age of the copies, the owner of each prefix, and held changes
     Status,
-    /// Move the ownership of a prefix to the other registry. Run it again to move it back
+    /// Move the ownership of a prefix to Spine, or with --to old back to the old registry
     Cutover {
         /// Prefix of the keys, such as app/
         prefix: String,
-        /// New owner, for scripts that may be repeated [default: the side that doesn't own the prefix]
+        /// New owner. Without it, a prefix that Spine owns already is refused [default: spine]
         #[arg(long, value_enum)]
         to: Option<KeyOwner>,
         /// Change the owner even if keys are missing or held
@@ -107,6 +107,9 @@ struct MirrorRun {
     /// were copied from another address
     #[arg(long)]
     overwrite: bool,
+    /// Let --overwrite replace keys although a migration into this cluster has ended
+    #[arg(long, requires = "overwrite")]
+    again: bool,
     /// Accept this cluster in the place of the one from which the copies are. The refusal of a start gives
     /// its name
     #[arg(long, value_name = "NAME")]
@@ -153,8 +156,12 @@ impl Mirror {
             MirrorCommand::Import(import) => import.run(&connection, format, streams).await,
             MirrorCommand::End { kind, url, force, old } => {
                 let old = kind.map(|kind| old.open(kind, url)).transpose()?;
-                let end = if force { spine_mirror::force_end } else { spine_mirror::end };
-                let removed = end(connection.lasting_client(streams).await?, old).await?;
+                let client = connection.lasting_client(streams).await?;
+                let EndOutcome { removed, warnings, .. } =
+                    spine_mirror::end_with_warnings(client, old, force).await?;
+                for warning in warnings {
+                    writeln!(streams.err, "warning: {warning}")?;
+                }
                 Ok(writeln!(streams.out, "Spine owns all keys; copies of instances removed: {removed}")?)
             }
         }
@@ -174,7 +181,7 @@ impl MirrorRun {
         self.export_dir.as_deref().map_or(Ok(()), check_export_dir)?;
         let client = connection.lasting_client(streams).await?;
         let old = self.old.open(kind, self.url)?;
-        let old = old.accepting(self.old_cluster).exporting_to(self.export_dir);
+        let old = old.accepting(self.old_cluster).exporting_to(self.export_dir).migrated_again(self.again);
         let is_chosen = self.no_keys || !self.prefix.is_empty();
         let settings = Settings {
             prefixes: is_chosen.then(|| self.prefix.into_iter().map(Into::into).collect()),
@@ -213,15 +220,22 @@ async fn cut_over(
     force: bool,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let to = to.map(|owner| match owner {
-        KeyOwner::Spine => Side::Spine,
-        KeyOwner::Old => Side::Old,
-    });
+    // A repeated command may be a retry, or be meant to give the prefix back.
+    if to.is_none() && client.admin.mirror().await?.is_some_and(|status| spine_owns(&status, &prefix)) {
+        return Err(Failure::GuardFailed(format!(
+            "Spine owns {prefix:?} already, and nothing was changed. Add --to old to give it back, or --to spine \
+             to take the steps again"
+        )));
+    }
+    let to = match to {
+        None | Some(KeyOwner::Spine) => Side::Spine,
+        Some(KeyOwner::Old) => Side::Old,
+    };
     let change_owner = if force { spine_mirror::force_cutover } else { spine_mirror::cut_over };
     let outcome = progress::during(
         streams,
         "waiting for the mirror; the cutover goes on if you interrupt this",
-        change_owner(client, prefix.clone().into(), to),
+        change_owner(client, prefix.clone().into(), Some(to)),
     )
     .await?;
     for note in outcome.notes {
@@ -239,6 +253,12 @@ async fn cut_over(
         }
     }
     Ok(())
+}
+
+/// True if Spine owns the longest mirrored prefix that includes this one.
+fn spine_owns(status: &v1::MirrorStatus, prefix: &str) -> bool {
+    let outer = status.owners.iter().filter(|row| prefix.as_bytes().starts_with(&row.prefix));
+    outer.max_by_key(|row| row.prefix.len()).is_some_and(|row| row.spine)
 }
 
 async fn compare(

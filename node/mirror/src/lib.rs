@@ -28,6 +28,7 @@ mod keys;
 mod note;
 mod numbers;
 mod operate;
+mod overwrite;
 mod pair;
 mod record;
 mod run;
@@ -55,8 +56,8 @@ pub use self::{
     error::{Error, Result},
     http::TlsPem,
     operate::{
-        Comparison, CutoverOutcome, Finding, compare, confirm, cut_over, end, force_cutover, force_end,
-        restore_problem,
+        Comparison, CutoverOutcome, EndOutcome, Finding, compare, confirm, cut_over, end, end_with_warnings,
+        force_cutover, force_end, restore_problem,
     },
     run::{Settings, run},
 };
@@ -74,6 +75,8 @@ pub struct OldRegistry {
     /// Name of a cluster that may replace the one from which the copies are.
     accepted: Option<String>,
     export_dir: Option<PathBuf>,
+    /// True if keys may be replaced although a migration has ended.
+    is_migrated_again: bool,
 }
 
 impl OldRegistry {
@@ -91,6 +94,7 @@ impl OldRegistry {
             catalog: Some(consul.clone()),
             consul: Some(consul),
             accepted: None,
+            is_migrated_again: false,
             export_dir: None,
         })
     }
@@ -107,6 +111,7 @@ impl OldRegistry {
             catalog: None,
             consul: None,
             accepted: None,
+            is_migrated_again: false,
             export_dir: None,
         })
     }
@@ -124,6 +129,11 @@ impl OldRegistry {
     /// Sets the directory for exports of the keys. `None`: the current one, or else the temporary one.
     pub fn exporting_to(self, export_dir: Option<PathBuf>) -> Self {
         Self { export_dir, ..self }
+    }
+
+    /// Lets [`Settings::overwrite`] replace keys although a migration into this Spine cluster has ended.
+    pub fn migrated_again(self, is_migrated_again: bool) -> Self {
+        Self { is_migrated_again, ..self }
     }
 
     /// Reads Consul's access rules, its prepared queries, and its config entries of these kinds.

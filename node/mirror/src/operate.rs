@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use futures::{
-    FutureExt,
+    FutureExt, TryFutureExt,
     future::{BoxFuture, try_join_all},
 };
 use serde::Serialize;
@@ -22,12 +22,13 @@ use tokio::time::sleep;
 use crate::{
     Error, OldRegistry, Result, consul,
     keys::{
-        KeyStore, SpineKeyStore, check_prefix,
+        Entry, KeyStore, SpineKeyStore, check_prefix,
         copier::restore,
         plan::{KnownKeys, Verdict},
         quoted,
     },
     note::Note,
+    overwrite::END_MARKER,
     pair::{self, Pair, SIDES},
     record::RecordStore,
     run::POLL_INTERVAL,
@@ -244,48 +245,96 @@ fn difference(side: Side, has_original: bool) -> String {
 /// # Errors
 /// The mirror still runs, anything is missing or held, or a registry can't be used.
 pub fn end(client: Client, old: Option<OldRegistry>) -> BoxFuture<'static, Result<usize>> {
-    finish(client, old, false)
+    end_with_warnings(client, old, false).map_ok(|outcome| outcome.removed).boxed()
 }
 
 /// Like [`end`], even if keys are missing or held.
 pub fn force_end(client: Client, old: Option<OldRegistry>) -> BoxFuture<'static, Result<usize>> {
-    finish(client, old, true)
+    end_with_warnings(client, old, true).map_ok(|outcome| outcome.removed).boxed()
 }
 
-fn finish(client: Client, old: Option<OldRegistry>, force: bool) -> BoxFuture<'static, Result<usize>> {
+/// Result of ending a migration.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct EndOutcome {
+    /// Number of copies of instances that were removed.
+    pub removed: usize,
+    /// Warnings for people, such as keys that stay behind in the old registry.
+    pub warnings: Vec<String>,
+}
+
+/// Like [`end`] or, with `force`, like [`force_end`], and also returns warnings.
+pub fn end_with_warnings(
+    client: Client,
+    old: Option<OldRegistry>,
+    force: bool,
+) -> BoxFuture<'static, Result<EndOutcome>> {
     let ending = async move {
         let spine = Spine::without_lock(client);
-        if let Some(status) = spine.client.admin.mirror().await?.filter(|_| !force) {
-            if status.running {
-                return Err(Error::Conflict("the mirror still runs: stop it first".into()));
+        let mut warnings = Vec::new();
+        if let Some(status) = spine.client.admin.mirror().await? {
+            if !force {
+                if status.running {
+                    return Err(Error::Conflict("the mirror still runs: stop it first".into()));
+                }
+                let left = check_nothing_is_missing(&spine, &status, old.as_ref()).await?;
+                warnings.extend(left_behind(&left));
             }
-            check_nothing_is_missing(&spine, &status, old.as_ref()).await?;
+            if (force || old.is_none()) && !status.owners.is_empty() {
+                warnings.push(
+                    "no keys were compared: locked and leased ones that only the old registry has stay behind"
+                        .to_owned(),
+                );
+            }
         }
         spine.update(Update::End(v1::MirrorEnd {})).await?;
+        // Before the end, the old registry may own this key. A repeated command writes it too, because the
+        // first one may have been interrupted here.
+        match spine.client.kv.put(END_MARKER, "see `spine mirror consul --help`, option --again").await {
+            Ok(_) => {}
+            Err(spine_client::Error::Refused(refusal)) => warnings.push(format!(
+                "the end isn't recorded, so a mirror that starts with --overwrite may replace Spine's keys: {}. \
+                 Repeat this command with the right to write the key {END_MARKER}",
+                refusal.message
+            )),
+            Err(error) => return Err(error.into()),
+        }
         let mut removed = remove_copies(&spine, Side::Spine).await?;
         if let Some(old) = old.and_then(|old| old.catalog) {
             removed += remove_copies(&*old, Side::Old).await?;
         }
-        Ok(removed)
+        Ok(EndOutcome { removed, warnings })
     };
     ending.boxed()
+}
+
+/// Warning about the locked and leased keys that only the old registry has.
+fn left_behind(keys: &[Key]) -> Option<String> {
+    let examples: Vec<_> = keys.iter().take(EXAMPLES).map(|key| quoted(key)).collect();
+    (!keys.is_empty()).then(|| {
+        let (count, examples) = (keys.len(), examples.join(", "));
+        format!("locked or leased keys that stay behind in the old registry: {count}, such as {examples}")
+    })
 }
 
 /// Warning for the time from a restore of Spine until a mirror has copied the keys again. The status doesn't
 /// tell that by itself: at first, its lock and its report are those of the backup.
 #[must_use]
 pub fn restore_problem(status: &v1::MirrorStatus, cluster_id: &str) -> Option<String> {
-    restore::is_unsettled(&spine::record(status), cluster_id)
-        .then(|| "no mirror has caught up since Spine was restored or recovered".into())
+    restore::is_unsettled(&spine::record(status), cluster_id).then(|| {
+        format!("no mirror has caught up since Spine was restored or recovered. {}", restore::FORGOTTEN)
+    })
 }
 
-/// Uses a comparison if the old registry is given, and otherwise the last report of the mirror.
+/// Uses a comparison if the old registry is given, and otherwise the last report of the mirror. Returns the
+/// locked and leased keys that the comparison has found only in the old registry.
 async fn check_nothing_is_missing(
     spine: &Spine,
     status: &v1::MirrorStatus,
     old: Option<&OldRegistry>,
-) -> Result<()> {
+) -> Result<Vec<Key>> {
     let mut obstacles = unfinished_work(status);
+    let mut left = Vec::new();
     let record = spine::record(status);
     if let Some(old) = old {
         let mut comparison = Comparison::default();
@@ -294,6 +343,8 @@ async fn check_nothing_is_missing(
             let known = read_keys(&*old.keys, spine, &root).await?;
             comparison.add_keys(&known, &root, &record.ownership);
             obstacles.extend(known.lock_note(&record.ownership, known.0.old.keys(), Side::Spine));
+            let held = known.0.old.iter().filter(|(_, entry)| **entry == Entry::Held);
+            left.extend(held.map(|(key, _)| key).filter(|key| !known.has(Side::Spine, key)).cloned());
         }
         let differences = comparison.differences;
         let examples = differences.iter().take(EXAMPLES);
@@ -309,7 +360,7 @@ async fn check_nothing_is_missing(
     // Equal keys don't settle a restore: the backup may lack a prefix, which only a mirror can report.
     obstacles.extend(restore_problem(status, &spine.cluster_id().await?));
     if obstacles.is_empty() {
-        return Ok(());
+        return Ok(left);
     }
     Err(Error::Conflict(format!(
         "the move isn't complete: {}. Resolve that, start the mirror and let it catch up. Or add --force",

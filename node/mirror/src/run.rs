@@ -30,6 +30,7 @@ use crate::{
     },
     note::Note,
     numbers::Skipper,
+    overwrite,
     record::{Record, RecordStore},
     services::{self, Catalogs},
     spine::{self, Spine},
@@ -59,8 +60,8 @@ pub struct Settings {
 ///
 /// # Errors
 /// At the start, a prefix is invalid, a registry can't be used, a credential can't read all that is mirrored,
-/// or the old registry is another cluster or Spine itself. Or Spine refuses the mirror. Other errors are
-/// logged, and the mirror tries again.
+/// the old registry is another cluster or Spine itself, or keys would be replaced after a migration has
+/// ended. Or Spine refuses the mirror. Other errors are logged, and the mirror tries again.
 pub fn run(
     client: Client,
     old: OldRegistry,
@@ -97,11 +98,9 @@ async fn keep_running(
     let roots = [&before.ownership.roots(), start.prefixes()].concat();
     old.check(&Spine::without_lock(client.clone()), &roots, &before).await?;
     if settings.overwrite {
-        tracing::warn!(
-            "keep --overwrite out of a service's definition: a start with it after `spine mirror end` replaces \
-             Spine's keys"
-        );
+        overwrite::check(client, old, status.as_ref(), start.prefixes()).await?;
     }
+    announce(old, status.is_none(), &before, start.prefixes());
     let condition = Condition::new("lock".to_owned());
     loop {
         let error = match take_lock(client, old, &mut start).await {
@@ -122,6 +121,31 @@ async fn keep_running(
         };
         *lease = None;
         condition.failed(error).await;
+    }
+}
+
+/// Logs the effects of a start that its options don't name.
+fn announce(old: &OldRegistry, is_first: bool, before: &Record, prefixes: &[Key]) {
+    if old.is_migrated_again {
+        tracing::warn!(
+            "keep --again out of a service's definition: a start with it after `spine mirror end` replaces \
+             Spine's keys"
+        );
+    }
+    if is_first && old.consul.is_none() {
+        tracing::warn!(
+            "Spine's revision skips etcd's, unless it is far above already. That compacts Spine's history of \
+             keys, and ends all open watches of etcd's API"
+        );
+    }
+    for prefix in prefixes.iter().filter(|prefix| before.ownership.owner(prefix).is_none()) {
+        if !prefix.is_empty() && !prefix.ends_with(b"/") {
+            tracing::warn!(
+                "the prefix {} doesn't end with a slash, so it also includes keys such as {}",
+                quoted(prefix),
+                quoted(&[prefix, &b"-other/a"[..]].concat())
+            );
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use spine_client::{Refusal, proto as v1};
 use spine_core::{Key, mirror::Ownership};
 use tokio::time::Instant;
 
-use crate::{Error, Result, Settings, keys::quoted, spine};
+use crate::{Result, Settings, keys::quoted, overwrite, spine};
 
 /// Time from the start of the process in which `--overwrite` replaces keys. It outlasts the lock of a killed
 /// mirror.
@@ -54,12 +54,7 @@ impl Start {
             && !settings.overwrite
             && let Some(new) = start.prefixes().iter().find(|prefix| ownership.owner(prefix).is_none())
         {
-            return Err(Error::Conflict(format!(
-                "this cluster has copies from {}. If that registry is at the new address now, start once with \
-                 --overwrite and without --prefix: --overwrite would also replace Spine's keys under {}",
-                status.origin,
-                quoted(new)
-            )));
+            return Err(overwrite::new_prefix_at_new_address(status, new));
         }
         Ok(start)
     }

@@ -175,6 +175,65 @@ fn everything_is_imported_once_and_secrets_go_on_working() {
 }
 
 #[test]
+fn what_was_deleted_in_spine_comes_back_only_on_purpose() {
+    let both = Move::start();
+    both.policy("app", APP);
+    let policy = both.policy("unused", APP);
+    let token = both.put("acl/token", &json!({"Description": "gone", "Policies": [{"Name": "app"}]}));
+    let role = text(&both.put("acl/role", &json!({"Name": "team"}))["ID"]);
+    both.auth_method("pods", &[("service", "web")]);
+    both.intention("web", "db", "allow");
+    let query = both.post("query", &json!({"Name": "q", "Service": {"Service": "web"}}));
+    assert_has(&both.import(ROOT, "", 0), &["the CA of the mesh isn't imported"]);
+    for path in [
+        format!("acl/policy/{policy}"),
+        format!("acl/role/{role}"),
+        format!("acl/token/{}", text(&token["AccessorID"])),
+        "acl/auth-method/pods".to_owned(),
+        "config/service-intentions/db".to_owned(),
+        format!("query/{query}"),
+    ] {
+        let url = both.new.url(&format!("/v1/{path}?token={}", both.new_root));
+        assert!(http::builder().build().unwrap().delete(url).send().unwrap().status().is_success(), "{path}");
+    }
+    let (gone, late) = (text(&token["SecretID"]), both.token("late", "Policies", &["app"]));
+
+    let output = both.import(ROOT, "", 1);
+    for item in ["policy unused", "role team", "(gone)", "auth-method pods", "service-intentions db", "(q)"] {
+        assert_has(&output, &[&format!("{item} left out: it was deleted in Spine")]);
+    }
+    assert_has(&output, &["an import deletes nothing"]);
+    assert!(!output.contains("doesn't show all deletions"), "{output}");
+    assert!(both.may_write(&late, "app/a") && !both.may_write(&gone, "app/a") && !both.may_call("web", "db"));
+
+    assert_has(
+        &both.import(ROOT, "--overwrite", 0),
+        &["policy unused was deleted in Spine, and --overwrite"],
+    );
+    assert!(both.may_write(&gone, "app/a") && both.may_call("web", "db"));
+    assert_has(&both.import(ROOT, "", 0), &["new: 0, replaced: 0"]);
+}
+
+/// The real Consul of these tests has no extensions, so a second Spine stands in for it.
+#[test]
+fn a_service_that_requires_an_extension_is_not_opened_without_it() {
+    let (old, new) = (SpineProcess::dev(), SpineProcess::dev());
+    let extensions = json!([{"Name": "builtin/ext-authz", "Required": true}]);
+    for entry in [
+        json!({"Kind": "service-defaults", "Name": "api", "EnvoyExtensions": extensions}),
+        json!({"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "web", "Action": "allow"}]}),
+    ] {
+        old.put("/v1/config", &entry.to_string());
+    }
+    let operator = Operator { spine: new.grpc_addr(), old: format!("consul {}", old.http_addr()) };
+    operator.sees("mirror import OLD", 1, "it requires the Envoy extension \"builtin/ext-authz\"");
+    operator.sees("mirror import OLD --overwrite", 1, "it needs service-defaults api");
+    for kind in ["service-defaults", "service-intentions"] {
+        assert_eq!(http::get_json(&new.url(&format!("/v1/config/{kind}"))), Some(json!([])));
+    }
+}
+
+#[test]
 fn nothing_is_imported_without_its_denies() {
     let both = Move::start();
     both.policy("app", APP);
@@ -324,7 +383,9 @@ fn what_consul_hides_is_listed() {
         ],
     );
     assert!(!both.may_call("web", "db") && !both.may_write("%3Chidden%3E", "a"));
-    let report: Value = serde_json::from_str(&both.import(ROOT, "--output json", 0)).unwrap();
+    // Warnings follow the report.
+    let output = both.import(ROOT, "--output json", 0);
+    let report: Value = serde_json::Deserializer::from_str(&output).into_iter().next().unwrap().unwrap();
     assert_eq!(
         report["items"][0],
         json!({"kind": "policy", "name": "reader", "state": "unchanged", "reason": null})

@@ -84,6 +84,7 @@ fn a_watch_from_a_revision_of_etcd_is_told_compacted() {
     let mut mirror = operator.start_mirror(&place.path().join("mirror"), "--prefix app/");
     let floor = number(&too_early.next().unwrap()["compact_revision"]);
     await_key(&server, "app/a", Some("1"));
+    assert!(mirror.output().contains("That compacts Spine's history"), "{}", mirror.output());
     let copy = new.call("kv/range", &json!({"key": BASE64_STANDARD.encode("app/a")}));
     assert!(floor > seen && number(&copy["kvs"][0]["mod_revision"]) > floor);
 
@@ -99,7 +100,7 @@ fn a_watch_from_a_revision_of_etcd_is_told_compacted() {
     for from in [2, seen + 1, old.put("other", "1") + 1] {
         assert_eq!(number(&new.watch("app/a", from).next().unwrap()["compact_revision"]), floor);
     }
-    operator.sees("mirror cutover app/", 0, "restart clients that watch");
+    operator.sees("mirror cutover app/ --to old", 0, "restart clients that watch");
 }
 
 #[test]

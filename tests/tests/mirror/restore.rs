@@ -35,7 +35,7 @@ fn a_prefix_that_was_given_back_after_the_backup_keeps_its_writes() {
     assert!(old.put("app/a", "1"));
     let _mirror = operator.start_mirror(&place.path().join("mirror"), "");
     cut_over_and_save(place.path(), &operator);
-    operator.sees("mirror cutover app/", 0, "the old registry owns");
+    operator.sees("mirror cutover app/ --to old", 0, "the old registry owns");
     assert!(old.put("app/a", "2") && old.put("app/b", "2"));
     await_key(&new, "app/b", Some("2"));
 
@@ -43,13 +43,18 @@ fn a_prefix_that_was_given_back_after_the_backup_keeps_its_writes() {
     await_key(&new, "app/a", Some("1"));
     assert!(old.put("other", "1"));
     await_key(&new, "other", Some("1"));
-    operator.sees("mirror cutover app/", REFUSED, "restored");
+    operator.sees("mirror cutover app/ --to old", REFUSED, "restored");
     operator.held_plan(HELD);
     assert_eq!([old.get("app/a"), old.get("app/b")], [Some("2".into()), Some("2".into())]);
 
     operator.sees("mirror cutover app/ --to old --force", 0, "the old registry owns");
     await_key(&new, "app/a", Some("2"));
     await_key(&new, "app/b", Some("2"));
+    let export = fs::read(place.path().join("spine-mirror-from-spine-export-1.json")).unwrap();
+    assert_eq!(
+        serde_json::from_slice::<serde_json::Value>(&export).unwrap()[0],
+        json!({"key": "app/a", "flags": 0, "value": "MQ=="})
+    );
     operator.sees("mirror cutover app/", 0, "Spine owns");
 }
 
@@ -69,6 +74,7 @@ fn newer_copies_are_overwritten_only_after_a_confirmation_and_an_export() {
     for command in ["mirror status", "doctor", "mirror end"] {
         operator.awaits(command, "no mirror has caught up since Spine was restored");
     }
+    operator.sees("mirror status", 0, "Prefixes and cutovers since the backup are forgotten");
     operator.sees("mirror end OLD", REFUSED, "no mirror has caught up since Spine was restored");
     // A shorter prefix has no memory of its own yet.
     let mut mirror = start("--prefix ap");

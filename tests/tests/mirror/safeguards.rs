@@ -297,8 +297,8 @@ fn a_missing_key_stops_cutover_and_end_and_survives_their_force() {
     await_key(&old, "app/new", None);
 
     operator.sees("kv put app/../x 1", 0, "");
-    operator.sees("mirror cutover app/", REFUSED, "\"app/../x\" can't be copied");
-    operator.sees("mirror cutover app/ --force", 0, "the old registry owns \"app/\" now");
+    operator.sees("mirror cutover app/ --to old", REFUSED, "\"app/../x\" can't be copied");
+    operator.sees("mirror cutover app/ --to old --force", 0, "the old registry owns \"app/\" now");
     await_key(&new, "app/late", Some("1"));
     operator.held_plan("deletion of 1 key in Spine, such as \"app/../x\"");
     stop(mirror);
@@ -351,6 +351,8 @@ fn the_advice_for_a_new_address_replaces_no_key_of_spine() {
 
     let operator = Operator { old: format!("consul {}", old.http), ..operator };
     operator.sees("mirror OLD --prefix app/ --prefix own/", REFUSED, "with --overwrite and without --prefix");
+    let mut refused = operator.start_mirror(&place.path().join("refused"), "--prefix own/ --overwrite");
+    assert_eq!(refused.await_end(PATIENCE).unwrap().expect("it is refused").code(), Some(REFUSED));
     let _mirror = operator.start_mirror(&place.path().join("second"), "--overwrite");
     await_key(&new, "app/a", Some("1"));
     assert_eq!(new.get("own/a").unwrap(), "mine");

@@ -14,6 +14,8 @@ use crate::{Streams, exit::Failure, print::JsonList};
 
 /// Fields of an export.
 const FIELDS: [&str; 3] = ["key", "flags", "value"];
+/// Field `key_base64` of the mirror's exports, as it is compared.
+const EXACT_KEY: &str = "keybase64";
 /// Further fields of Consul's exports and of `GET /v1/kv/?recurse`, which an import ignores.
 const IGNORED_FIELDS: [&str; 6] =
     ["lockindex", "session", "createindex", "modifyindex", "namespace", "partition"];
@@ -23,6 +25,9 @@ const IGNORED_FIELDS: [&str; 6] =
 #[serde(try_from = "Map<String, Value>")]
 pub(super) struct ExportedKey {
     key: String,
+    /// Name of a key that isn't text. It takes precedence over `key`.
+    #[serde(skip)]
+    exact_key: Option<Vec<u8>>,
     flags: u64,
     value: String,
 }
@@ -36,7 +41,10 @@ impl TryFrom<Map<String, Value>> for ExportedKey {
         let mut fields = Map::new();
         for (written, value) in given {
             let name = folded(&written);
-            if !FIELDS.contains(&name.as_str()) && !IGNORED_FIELDS.contains(&name.as_str()) {
+            if name != EXACT_KEY
+                && !FIELDS.contains(&name.as_str())
+                && !IGNORED_FIELDS.contains(&name.as_str())
+            {
                 let hint = nearest(&name, FIELDS).map(|field| format!(" (did you mean `{field}`?)"));
                 return Err(format!("unknown field `{}`{}", shown(&written), hint.unwrap_or_default()));
             }
@@ -50,11 +58,15 @@ impl TryFrom<Map<String, Value>> for ExportedKey {
             Some(_) => Err(format!("the field `{name}` must be a string")),
         };
         let (key, value) = (text("key")?, text("value")?);
+        let exact_key = BASE64_STANDARD.decode(text(EXACT_KEY)?);
+        let exact_key =
+            exact_key.map_err(|error| format!("the field `key_base64` is not base64: {error}"))?;
+        let exact_key = Some(exact_key).filter(|key| !key.is_empty());
         if key.is_empty() {
             return Err("missing field `key`".to_owned());
         }
         let flags = fields.get("flags").map_or(Some(0), Value::as_u64);
-        Ok(Self { key, flags: flags.ok_or("the field `flags` must be a whole number")?, value })
+        Ok(Self { key, exact_key, flags: flags.ok_or("the field `flags` must be a whole number")?, value })
     }
 }
 
@@ -62,6 +74,7 @@ impl ExportedKey {
     fn new(kv: &v1::KeyValue) -> Result<Self, Failure> {
         Ok(Self {
             key: text_of(&kv.key)?.to_owned(),
+            exact_key: None,
             flags: kv.flags,
             value: BASE64_STANDARD.encode(&kv.value),
         })
@@ -69,12 +82,12 @@ impl ExportedKey {
 
     /// Request that stores the key. Fails if a server would refuse it for its form or its size.
     pub(super) fn into_request(self) -> Result<v1::PutRequest, Failure> {
-        let Self { key, flags, value } = self;
+        let Self { key, exact_key, flags, value } = self;
         let value = BASE64_STANDARD.decode(value.replace(['\r', '\n'], ""));
         let value =
             value.map_err(|error| Failure::Other(format!("the value of {key:?} is not base64: {error}")))?;
         let request = v1::PutRequest {
-            key: key.clone().into(),
+            key: exact_key.unwrap_or_else(|| key.clone().into_bytes()).into(),
             value: value.into(),
             flags,
             ..v1::PutRequest::default()

@@ -6,9 +6,11 @@
 //! ```
 //!
 //! Invariant: nothing is written while something that restricts it is left out, because a missing deny widens
-//! rights. Nor is anything written that allows more in Spine than in Consul. Only `cluster.rs` does I/O.
+//! rights. Nor is anything written that allows more in Spine than in Consul. Only `cluster.rs` and
+//! `deletions.rs` do I/O.
 
 mod cluster;
+mod deletions;
 mod intentions;
 mod item;
 mod plan;
@@ -18,8 +20,12 @@ mod spelling;
 use clap::Args;
 use serde::Serialize;
 use spine_client::proto::GovernanceMode;
+use spine_core::access::ANONYMOUS;
 
-use self::plan::{Plan, Verdict};
+use self::{
+    deletions::Deletions,
+    plan::{Plan, Verdict},
+};
 use super::old::{OldKind, OldOptions};
 use crate::{
     Connection, Format, Streams,
@@ -38,7 +44,8 @@ pub(super) struct Import {
     /// Show what would be imported, and write nothing
     #[arg(long)]
     dry_run: bool,
-    /// Replace what Spine has under the same name or id with other content
+    /// Replace what Spine has under the same name or id with other content, and bring back what was deleted
+    /// in Spine
     #[arg(long)]
     overwrite: bool,
     #[command(flatten)]
@@ -88,8 +95,14 @@ impl Import {
         }
         let datacenter = client.members.server_status().await?.datacenter;
         let mut plan = Plan::new(item::all(definitions, &datacenter));
-        let checking = cluster::check(&client, &mut plan, self.overwrite);
-        for warning in progress::during(streams, "checking", checking).await? {
+        let deletions =
+            progress::during(streams, "reading the audit trail", Deletions::read(&client)).await?;
+        let checking = cluster::check(&client, &mut plan, &deletions, self.overwrite);
+        let mut warnings = progress::during(streams, "checking", checking).await?;
+        // The mode `open` makes no audit records.
+        let are_known = deletions.is_complete && governance.mode() != GovernanceMode::Open;
+        warnings.extend(side_effects(&plan, &deletions, are_known));
+        for warning in warnings {
             writeln!(streams.err, "warning: {warning}")?;
         }
         if !self.dry_run {
@@ -102,6 +115,40 @@ impl Import {
         }
         ImportReport { dry_run: self.dry_run, items: rows(&plan), notes }.print(format, streams)
     }
+}
+
+/// Warnings about what the rows of a checked plan don't show.
+fn side_effects(plan: &Plan, deletions: &Deletions, are_deletions_known: bool) -> Vec<String> {
+    let new = || plan.all().filter(|(_, verdict)| matches!(verdict, Verdict::New(_))).map(|(item, _)| item);
+    let returning = new().filter(|item| deletions.contains(item));
+    let mut warnings: Vec<_> = returning
+        .map(|item| format!("{} was deleted in Spine, and --overwrite brings it back", item.id))
+        .collect();
+    // Every cluster has the anonymous token.
+    let is_repeated = plan.all().any(|(item, verdict)| {
+        item.id.name != ANONYMOUS && matches!(verdict, Verdict::Unchanged | Verdict::Replaces(_))
+    });
+    if is_repeated {
+        warnings.push(
+            "an import deletes nothing: what was deleted or revoked in Consul since the last one, delete in Spine, too"
+                .into(),
+        );
+    }
+    if is_repeated && !are_deletions_known && new().next().is_some() {
+        warnings.push(
+            "the audit trail doesn't show all deletions, so check that no item listed as new was deleted in Spine \
+             on purpose"
+                .into(),
+        );
+    }
+    if new().any(|item| item.id.kind == Kind::INTENTIONS) {
+        warnings.push(
+            "the CA of the mesh isn't imported, so proxies of Spine and of Consul don't trust each other: move \
+             services that call each other together"
+                .into(),
+        );
+    }
+    warnings
 }
 
 /// Warning if the registries decide differently where no rule matches. That is a setting, so it isn't

@@ -251,7 +251,16 @@ impl<'a> KeyCopier<'a> {
             positions[side] = listing.position;
             self.learn(side, self.known.news(side, prefix, Update::All(listing.keys)));
         }
+        if prefix == self.root && !self.has_read && !prefix.is_empty() && self.known.0.old.is_empty() {
+            tracing::warn!(
+                "the old registry has no key under {}. Check the prefix: it stays mirrored until `spine mirror end`",
+                quoted(prefix)
+            );
+        }
         self.has_read |= prefix == self.root;
+        if prefix == self.root && self.guard.memory.is_spine_export_due {
+            self.export_spine().await?;
+        }
         self.locked.retain(|key| !key.starts_with(prefix));
         self.locked_with_copy.retain(|key| !key.starts_with(prefix));
         self.unfit.retain(|key, _| !key.starts_with(prefix));
@@ -415,12 +424,26 @@ impl<'a> KeyCopier<'a> {
 
     /// Exports the old registry's keys, and returns a note that names the file.
     async fn export(&mut self) -> Result<String> {
-        let path = self.stores.exports.write(self.root, &self.known.0.old).await?;
+        let path = self.stores.exports.write(Side::Old, self.root, &self.known.0.old).await?;
         self.guard.memory.is_exported = true;
         let note =
             format!("the old registry's keys under {} are exported to {}", quoted(self.root), path.display());
         tracing::info!("{note}");
         Ok(note)
+    }
+
+    /// Exports Spine's keys, if it has any.
+    async fn export_spine(&mut self) -> Result<()> {
+        if !self.known.0.spine.is_empty() {
+            let path = self.stores.exports.write(Side::Spine, self.root, &self.known.0.spine).await?;
+            tracing::warn!(
+                "Spine's keys under {} are exported to {}, because the old registry's may replace them",
+                quoted(self.root),
+                path.display()
+            );
+        }
+        self.guard.memory.is_spine_export_due = false;
+        Ok(())
     }
 
     async fn write(&mut self, side: Side, writes: &[Write]) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Export of the old registry's keys, in the format of `consul kv export`.
+//! Export of one side's keys, in the format of `consul kv export`.
 
 use std::{
     io,
@@ -7,20 +7,20 @@ use std::{
 
 use async_trait::async_trait;
 use serde::Serialize;
-use spine_core::Key;
+use spine_core::{Key, mirror::Side};
 use tokio::{
     fs::{File, OpenOptions},
     io::AsyncWriteExt,
 };
 
 use super::{Entry, Keys, rule_name};
-use crate::{Error, Result, http::to_base64};
+use crate::{Error, Result, http::to_base64, pair};
 
 /// Place for exports.
 #[async_trait]
 pub(crate) trait Exports: Send + Sync {
-    /// Writes the keys under a root durably to a new file, and returns its path.
-    async fn write(&self, root: &Key, keys: &Keys) -> Result<PathBuf>;
+    /// Writes one side's keys under a root durably to a new file, and returns its path.
+    async fn write(&self, side: Side, root: &Key, keys: &Keys) -> Result<PathBuf>;
 }
 
 /// Directory that the operator has chosen. `None`: the current one, or the temporary one if that can't be
@@ -39,8 +39,11 @@ struct ExportedKey {
 
 #[async_trait]
 impl Exports for ExportDirectory {
-    async fn write(&self, root: &Key, keys: &Keys) -> Result<PathBuf> {
-        let name = rule_name(&root[..root.len().min(80)]);
+    async fn write(&self, side: Side, root: &Key, keys: &Keys) -> Result<PathBuf> {
+        let mut name = rule_name(&root[..root.len().min(80)]);
+        if side == Side::Spine {
+            name.push_str("-from-spine");
+        }
         let text = encode(keys);
         let mut directory = self.0.clone().unwrap_or_else(|| ".".into());
         let mut written = write_new(&directory, &name, &text).await;
@@ -50,7 +53,8 @@ impl Exports for ExportDirectory {
         }
         written.map_err(|error| {
             Error::Conflict(format!(
-                "can't export the old registry's keys to {}: {error}; start the mirror with another --export-dir",
+                "can't export {}'s keys to {}: {error}; start the mirror with another --export-dir",
+                pair::name(side),
                 directory.display()
             ))
         })

@@ -46,6 +46,7 @@ pub(crate) struct Guard {
 /// Part of the guard that outlives the process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts in a stored format")]
 pub(crate) struct Memory {
     /// Numbers of deletions by minute, for each prefix by its short id.
     deleted: BTreeMap<String, BTreeMap<u64, usize>>,
@@ -56,6 +57,9 @@ pub(crate) struct Memory {
     pub(crate) is_wary: bool,
     /// True if a file has the old registry's keys from before the mirror changed them.
     pub(crate) is_exported: bool,
+    /// True until Spine's keys are exported, if they may be more than copies: under a new root, and after a
+    /// forced cutover to the old registry.
+    pub(crate) is_spine_export_due: bool,
     /// Revision of Spine since which only clients have deleted the keys that it owns. 0 if none is known.
     pub(crate) revision: u64,
     /// [Epoch](crate::identity::KnownCluster::epoch) to which all this belongs.
@@ -82,7 +86,7 @@ impl Guard {
     /// Continues with the memory of an earlier mirror. Without one, copies of an earlier mirror are reason to
     /// be wary.
     pub(crate) fn new(memory: Option<Memory>, has_earlier_copies: bool) -> Self {
-        let unknown = Memory { is_wary: has_earlier_copies, ..Memory::default() };
+        let unknown = Memory { is_wary: has_earlier_copies, is_spine_export_due: true, ..Memory::default() };
         Self {
             is_replacing: memory.is_none() && !has_earlier_copies,
             memory: memory.unwrap_or(unknown),

@@ -8,6 +8,7 @@ use spine_core::{ConfigEntry, access::ANONYMOUS, stored::ConfigChange};
 use spine_model::{config_entry, objects::Token};
 
 use super::{
+    deletions::Deletions,
     item::{self, Item},
     plan::{Counterpart, Plan, Verdict},
 };
@@ -17,7 +18,12 @@ use crate::{
 };
 
 /// Decides on each item, and writes nothing. Returns the fields without an effect, each as a sentence.
-pub(super) async fn check(client: &Client, plan: &mut Plan, overwrite: bool) -> Result<Vec<String>, Error> {
+pub(super) async fn check(
+    client: &Client,
+    plan: &mut Plan,
+    deletions: &Deletions,
+    overwrite: bool,
+) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
     for position in plan.positions() {
         if *plan.verdict(position) != Verdict::Unchecked {
@@ -32,6 +38,9 @@ pub(super) async fn check(client: &Client, plan: &mut Plan, overwrite: bool) -> 
             },
         };
         match counterpart {
+            Ok(Ok(Counterpart::Missing)) if !overwrite && deletions.contains(item) => {
+                plan.leave_out(position, "it was deleted in Spine: add --overwrite to bring it back".into());
+            }
             Ok(Ok(counterpart)) => plan.decide(position, counterpart, overwrite),
             Ok(Err(reason)) => plan.leave_out(position, reason),
             Err(Error::Refused(refusal)) => plan.leave_out(position, refusal.message),

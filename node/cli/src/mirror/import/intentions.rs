@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use spine_core::ConfigKind;
 
 use super::item::{Item, UNREAD, list, text};
 use crate::items::{ItemId, Kind};
@@ -51,14 +52,39 @@ pub(super) fn tie_wildcard(items: &mut Vec<Item>) {
         return;
     };
     let mut wildcard = items.remove(position);
-    let has_only = |item: &Item, action: &str| {
-        item.body.get("JWT").is_none_or(Value::is_null)
-            && list(&item.body["Sources"]).iter().all(|source| source["Action"] == action)
-    };
     if !has_only(&wildcard, "deny") {
         let others = items.iter().filter(|item| item.id.kind == Kind::INTENTIONS);
         let restricting = others.filter(|item| item.id.name == UNREAD || !has_only(item, "allow"));
         wildcard.needs = restricting.map(|item| item.id.clone()).collect();
     }
     items.push(wildcard);
+}
+
+/// Refuses the entries with a required extension of Envoy, which Spine wouldn't run. It may authorize calls, so
+/// the intentions that allow calls to its services need the entry.
+pub(super) fn refuse_required_extensions(items: &mut [Item]) {
+    let mut refused = Vec::new();
+    for item in items.iter_mut() {
+        let required =
+            list(&item.body["EnvoyExtensions"]).iter().find(|extension| extension["Required"] == true);
+        if let Some(name) = required.map(|extension| text(&extension["Name"]).to_owned()) {
+            item.refuse(format!("it requires the Envoy extension {name:?}, and Spine runs no extensions"));
+            refused.push(item.id.clone());
+        }
+    }
+    for item in items.iter_mut().filter(|item| item.id.kind == Kind::INTENTIONS && !has_only(item, "deny")) {
+        let destination = &item.id.name;
+        let applies = |entry: &&ItemId| {
+            entry.kind == Kind::Config(ConfigKind::ProxyDefaults)
+                || destination == "*"
+                || destination.eq_ignore_ascii_case(&entry.name)
+        };
+        item.needs.extend(refused.iter().filter(applies).cloned());
+    }
+}
+
+/// True if all intentions of a destination have this action, and no other condition.
+fn has_only(item: &Item, action: &str) -> bool {
+    item.body.get("JWT").is_none_or(Value::is_null)
+        && list(&item.body["Sources"]).iter().all(|source| source["Action"] == action)
 }

@@ -181,6 +181,29 @@ mod tests {
     }
 
     #[test]
+    fn a_required_extension_takes_along_the_intentions_that_allow_its_services() {
+        let intentions = |name: &str, action: &str| json!({"Kind": "service-intentions", "Name": name, "Sources": [{"Name": "web", "Action": action}]});
+        let found = |kind: &str, name: &str, is_required: bool| Definitions {
+            config_entries: vec![
+                json!({"Kind": kind, "Name": name, "EnvoyExtensions": [{"Name": "builtin/ext-authz", "Required": is_required}]}),
+                intentions("api", "allow"),
+                intentions("db", "allow"),
+                intentions("vault", "deny"),
+                intentions("*", "allow"),
+            ],
+            ..Definitions::default()
+        };
+        let [all, db, api] = ["service-intentions *", "service-intentions db", "service-intentions api"];
+        assert_eq!(left_out(found("service-defaults", "api", false), &[]), [""; 0]);
+        assert_eq!(left_out(found("service-defaults", "api", true), &[]), ["service-defaults api", api, all]);
+        assert_eq!(left_out(found("service-defaults", "vault", true), &[]), ["service-defaults vault", all]);
+        assert_eq!(
+            left_out(found("proxy-defaults", "global", true), &[]),
+            ["proxy-defaults global", api, db, all]
+        );
+    }
+
+    #[test]
     fn an_allow_for_all_destinations_needs_every_deny() {
         let entry = |name: &str, source: Value| json!({"Kind": "service-intentions", "Name": name, "Sources": [source]});
         let found = |wildcard: &str, unread: Vec<Unread>| Definitions {

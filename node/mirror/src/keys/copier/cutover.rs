@@ -12,6 +12,7 @@ use crate::{
     keys::{counted, quoted, rule_name},
     note::Note,
     numbers::{self, Skip},
+    pair,
 };
 
 /// Comparisons after which a cutover is given up, if each has found new changes.
@@ -39,6 +40,10 @@ impl KeyCopier<'_> {
             if prepared.is_err() {
                 self.forget();
                 self.guard.memory.is_exported &= cutover.to == Side::Old;
+                if cutover.to == Side::Old {
+                    self.guard.memory.is_spine_export_due = true;
+                    notes.push("Spine's keys are exported first: the mirror's log names the file".to_owned());
+                }
             }
             match cutover.to {
                 Side::Old => self.guard.memory.is_wary = true,
@@ -94,10 +99,26 @@ impl KeyCopier<'_> {
                 let more = locked.len().saturating_sub(LOCKED_KEYS_NAMED);
                 notes
                     .extend((more > 0).then(|| format!("and {more} more: `spine mirror compare` lists all")));
+                notes.extend(self.lock_warnings(&locked, *to));
                 return Ok(());
             }
         }
         Err(Error::Conflict("clients keep changing keys in the old registry: stop them first".into()))
+    }
+
+    /// Warnings about the locked and leased keys that only one side has when `to` becomes their owner.
+    fn lock_warnings(&self, locked: &[&Key], to: Side) -> impl Iterator<Item = String> + use<> {
+        let missing_in = |side| locked.iter().find(|key| !self.known.has(side, key)).map(|key| quoted(key));
+        let (new, former) = (pair::name(to), pair::name(to.other()));
+        let second_holder = missing_in(to).map(|key| {
+            format!(
+                "locks don't move, so {key} can get a second holder in {new}: move all of its users together"
+            )
+        });
+        let undeleted = missing_in(to.other()).map(|key| {
+            format!("keys such as {key} stay in {new}, even if a client has deleted them in {former}")
+        });
+        second_holder.into_iter().chain(undeleted)
     }
 
     fn check_nothing_is_missing(&self, cutover: &Cutover) -> Result<()> {

@@ -402,10 +402,10 @@ impl RecordStore for Registry<'_> {
 
 #[async_trait]
 impl Exports for Registry<'_> {
-    async fn write(&self, _: &Key, _: &Keys) -> Result<PathBuf> {
+    async fn write(&self, side: Side, _: &Key, _: &Keys) -> Result<PathBuf> {
         let mut world = self.1.lock();
         world.request()?;
-        world.has_export = true;
+        world.has_export |= side == Side::Old;
         Ok(PathBuf::new())
     }
 }

@@ -18,6 +18,10 @@ use crate::{
     record::{Record, RecordStore, Slot, short_id},
 };
 
+/// Warning about the changes of the record that came after the backup. Nothing tells whether there were any.
+pub(crate) const FORGOTTEN: &str = "Prefixes and cutovers since the backup are forgotten, so their writes \
+    may be refused or not copied: check the owners in `spine mirror status`, and repeat these steps";
+
 /// Spine's cluster, as the copier of a root has last seen it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -91,6 +95,7 @@ impl KeyCopier<'_> {
     pub(super) async fn detect_restore(&mut self) -> Result<()> {
         let id = self.stores.spine.cluster_id().await?;
         if self.guard.memory.spine.meet(&id) {
+            tracing::warn!("Spine was restored or recovered. {FORGOTTEN}");
             // The backup may have keys that the old registry has lost since, without a client's request.
             self.guard.memory.is_wary = true;
             self.forget();
