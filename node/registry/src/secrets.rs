@@ -15,6 +15,7 @@ use spine_core::{
 
 use crate::{
     limits,
+    login::client_secret,
     read::Read,
     registry::{Context, Error, Registry},
     seal::{self, KeyId, MemberSealKeys, SealKeys, Sealed, SecretKey, UnsealError},
@@ -118,7 +119,8 @@ fn check_size(plain: &[u8]) -> Result<(), Error> {
 /// Reads a version of a secret, or the newest one. `None` if there is no such version.
 ///
 /// # Errors
-/// [`Error::NoSealKey`] if this server doesn't have the sealing key.
+/// [`Error::NoSealKey`] if this server doesn't have the sealing key. [`Error::Unsafe`] if a client asks for the
+/// client secret of an auth method.
 pub async fn read(
     registry: &dyn Registry,
     cx: &Context,
@@ -128,6 +130,11 @@ pub async fn read(
     let Some(found) = registry.read(cx, &OneSecret(name.into()), None).await?.value else {
         return Ok(None);
     };
+    if cx.dialect != Dialect::Internal && client_secret::is_in_use(registry, name) {
+        return Err(Error::Unsafe(
+            "the client secret of an auth method can be replaced, but not read".into(),
+        ));
+    }
     let newest = found.secret.newest().number;
     let Some(version) = found.secret.version(version.unwrap_or(newest)) else {
         return Ok(None);

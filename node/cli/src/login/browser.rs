@@ -90,7 +90,12 @@ async fn callback(listener: &TcpListener, state: &str) -> io::Result<Parameters>
     loop {
         tokio::select! {
             accepted = listener.accept() => requests.push(answer(accepted?.0, state)),
-            Some(Some(found)) = requests.next() => return Ok(found),
+            // A pattern that doesn't match would leave the other requests unread until the next connection.
+            Some(answered) = requests.next() => {
+                if let Some(found) = answered {
+                    return Ok(found);
+                }
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Answer, Query};
 use crate::{
-    access::{Access, Need, Reader, Resource, Secrecy},
+    access::{Access, CredentialId, Need, Reader, Resource, Secrecy},
     audit::{AuditRecord, AuditRetention, ItemKind, LinkedRecord},
     codec,
     event::Topic,
@@ -75,9 +75,14 @@ impl AuditFilter {
         let has_changed = |(kind, names): &(ItemKind, KeyRange)| {
             record.items.iter().any(|item| item.may_be_in(*kind, names))
         };
+        // The token of a person's login is recorded under the person's name.
+        let is_author = |name: &Arc<str>| {
+            *name == record.author.principal
+                || record.author.credentials.contains(&CredentialId::Token(name.clone()))
+        };
         self.since.is_none_or(|since| since <= record.wall)
             && self.until.is_none_or(|until| record.wall < until)
-            && (self.principal.as_ref().is_none_or(|name| *name == record.author.principal)
+            && (self.principal.as_ref().is_none_or(is_author)
                 || operator.is_some_and(|operator| operator.is_behind(&record.author)))
             && items.iter().all(has_changed)
     }

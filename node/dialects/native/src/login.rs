@@ -42,7 +42,7 @@ impl Api {
             redirect: &request.redirect_uri,
             client_nonce: &request.client_nonce,
         };
-        let url = browser::begin(&*self.registry, cx, &beginning).await.map_err(refused)?;
+        let url = browser::begin(&*self.registry, cx, &beginning).await.map_err(refused_person)?;
         let state = url.rsplit_once("&state=").map(|(_, state)| state.to_owned()).unwrap_or_default();
         Ok(v1::BeginLoginResponse { url, state })
     }
@@ -55,7 +55,7 @@ impl Api {
         self.check_governed(cx)?;
         let v1::FinishLoginRequest { state, code, issuer, client_nonce, explain } = &request;
         let callback = browser::Callback { state, code, issuer, client_nonce };
-        let person = browser::verify(&*self.registry, cx, &callback).await.map_err(refused)?;
+        let person = browser::verify(&*self.registry, cx, &callback).await.map_err(refused_person)?;
         let mut response = v1::FinishLoginResponse { name: person.name.clone(), ..Default::default() };
         if *explain {
             response.claims_json = person.fields();
@@ -63,7 +63,7 @@ impl Api {
                 if selects { &mut response.selecting_rules } else { &mut response.other_rules }.push(rule);
             }
         } else {
-            response.token = Some(encoded(person.log_in(&*self.registry, cx).await.map_err(refused)?));
+            response.token = Some(encoded(person.log_in(&*self.registry, cx).await.map_err(refused_person)?));
         }
         Ok(response)
     }
@@ -93,6 +93,16 @@ fn encoded(token: spine_registry::login::exchange::LoginToken) -> v1::LoginRespo
         expires_ms: row.expires.map(|expires| expires.0),
         secret: token.secret,
     }
+}
+
+/// The remedies for a JWT would mislead a person, who presents none.
+fn refused_person(failure: LoginFailure) -> Status {
+    if let LoginFailure::Identity(error) = &failure
+        && matches!(error.reason(), Reason::UnacceptableJwt | Reason::UnknownIssuer)
+    {
+        return Error::Unsafe(error.to_string().into()).into();
+    }
+    refused(failure)
 }
 
 fn refused(failure: LoginFailure) -> Status {

@@ -4,7 +4,7 @@ use axum::{
     extract::{Request, State},
     response::{AppendHeaders, IntoResponse, Redirect, Response},
 };
-use http::{HeaderMap, StatusCode, header};
+use http::{StatusCode, header};
 use spine_registry::login::{
     browser::{self, Beginning, Callback, Pending, UI_CALLBACK},
     exchange::LoginFailure,
@@ -62,6 +62,10 @@ pub(super) async fn begin(State(site): State<Site>, request: Request) -> Respons
 pub(super) async fn callback(State(site): State<Site>, request: Request) -> Response {
     let request = request.into_parts().0;
     let mut visit = Visit::new(site, &request);
+    let kept = visit::cookie_value(&request.headers, COOKIE).unwrap_or_default();
+    let (client_nonce, next) = kept.split_once(' ').unwrap_or_default();
+    // A second attempt leads there as well.
+    visit.fields.insert("next".to_owned(), next.to_owned());
     if !visit.field("error").is_empty() {
         // Anybody can make a link with any text, so only the provider's one word is shown.
         let word: String = visit
@@ -72,17 +76,15 @@ pub(super) async fn callback(State(site): State<Site>, request: Request) -> Resp
             .collect();
         return refused(&visit, &format!("the provider says {word}"));
     }
-    finish(&mut visit, &request.headers).await.unwrap_or_else(|failure| refused(&visit, &failure))
+    finish(&mut visit, client_nonce).await.unwrap_or_else(|failure| refused(&visit, &failure))
 }
 
-async fn finish(visit: &mut Visit, headers: &HeaderMap) -> Result<Response, LoginFailure> {
+async fn finish(visit: &mut Visit, client_nonce: &str) -> Result<Response, LoginFailure> {
     let registry = visit.site.registry.clone();
-    let pending = Pending::open(&*registry, visit.field("state"))?;
+    let pending = Pending::open(&*registry, visit.field("state"), visit.field("iss"))?;
     if pending.shows_code {
         return Ok(code_page(visit).respond(visit));
     }
-    let kept = visit::cookie_value(headers, COOKIE).unwrap_or_default();
-    let (client_nonce, next) = kept.split_once(' ').unwrap_or_default();
     let callback = Callback {
         state: visit.field("state"),
         code: visit.field("code"),
@@ -92,7 +94,7 @@ async fn finish(visit: &mut Visit, headers: &HeaderMap) -> Result<Response, Logi
     let person = browser::verify(&*registry, &visit.context(), &callback).await?;
     let token = person.log_in(&*registry, &visit.context()).await?;
     visit.is_secure = pending.redirect.starts_with("https:");
-    let next = actions::known_page(next);
+    let next = actions::known_page(visit.field("next"));
     let mut page = Page { is_login: true, ..Page::new(format!("Logged in as {}", person.name)) };
     page.paragraph(link("Continue", &next));
     // After a redirect the browser would still count the provider as the origin, and keep the new cookie back.
@@ -120,9 +122,5 @@ fn cookie(value: &str, redirect: &str) -> String {
 }
 
 fn refused(visit: &Visit, reason: &dyn std::fmt::Display) -> Response {
-    let mut page = login(visit).with_notice(StatusCode::FORBIDDEN, format!("Not logged in: {reason}."));
-    // The form would be sent to this page's address.
-    page.form = None;
-    page.paragraph(link("Log in with a token", "login"));
-    page.respond(visit)
+    login(visit).with_notice(StatusCode::FORBIDDEN, format!("Not logged in: {reason}.")).respond(visit)
 }

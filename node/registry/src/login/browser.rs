@@ -66,6 +66,7 @@ pub struct Pending {
     method: Arc<str>,
     /// Index of the method's last change.
     method_index: u64,
+    issuer: String,
     /// Address to which the browser is sent back.
     pub redirect: String,
     /// True if the UI shows the code, for a command on another machine.
@@ -142,9 +143,18 @@ pub async fn begin(
     if beginning.client_nonce.is_empty() {
         return Err(refused("the login needs a random client nonce"));
     }
+    let provider = server.providers.discover(&config.provider).await?;
+    // Even a slash at the end counts, and the person would learn that only after the login.
+    if config.jwt.issuer() != Some(provider.issuer.as_str()) {
+        return Err(refused(&format!(
+            "the OIDC provider calls itself {:?}; set OIDCDiscoveryURL to exactly that",
+            provider.issuer
+        )));
+    }
     let pending = Pending {
         method,
         method_index: row.modify_index.0,
+        issuer: provider.issuer.clone(),
         redirect: redirect.clone(),
         shows_code,
         client_nonce_hash: hash(beginning.client_nonce),
@@ -152,7 +162,7 @@ pub async fn begin(
         verifier: server.new_secret() + &server.new_secret(),
         deadline_ms: server.now().0.saturating_add(TIME_MAX_MS),
     };
-    let mut url = server.providers.discover(&config.provider).await?.authorization.clone();
+    let mut url = provider.authorization.clone();
     let scopes = config.scopes.iter().map(String::as_str).filter(|scope| *scope != "openid");
     let parameters = [
         ("response_type", "code".to_owned()),
@@ -175,7 +185,7 @@ pub async fn verify(
     cx: &Context,
     callback: &Callback<'_>,
 ) -> Result<Person, LoginFailure> {
-    let (server, pending) = (server(registry)?, Pending::open(registry, callback.state)?);
+    let (server, pending) = (server(registry)?, Pending::open(registry, callback.state, callback.issuer)?);
     if pending.client_nonce_hash != hash(callback.client_nonce) {
         return Err(refused("another browser or program has begun this login; start again"));
     }
@@ -185,16 +195,13 @@ pub async fn verify(
     let config =
         server.config(row.ok_or_else(|| refused("the auth method has changed meanwhile; start again"))?)?;
     let config = oidc(&config)?;
-    let issuer = config.jwt.issuer().unwrap_or_default();
-    if !callback.issuer.is_empty() && callback.issuer != issuer {
-        return Err(refused("the answer comes from another provider"));
-    }
     let mut secret = None;
     if config.has_secret {
         let missing = || {
             refused("the client secret of the auth method is gone; write the method again, with its secret")
         };
-        secret = Some(client_secret::read(registry, &pending.method, issuer).await?.ok_or_else(missing)?);
+        secret =
+            Some(client_secret::read(registry, &pending.method, &pending.issuer).await?.ok_or_else(missing)?);
     }
     let claims = server.claims(config, &pending, callback.code, secret.as_deref()).await?;
     let identity = jwt::identity(&config.jwt, &claims)?;
@@ -282,11 +289,11 @@ impl Identities {
 }
 
 impl Pending {
-    /// Reads the parameter `state`.
+    /// Reads the parameter `state`. `issuer` is the parameter `iss` beside it, or empty.
     ///
     /// # Errors
-    /// This cluster hasn't made it, or its time is over.
-    pub fn open(registry: &dyn Registry, state: &str) -> Result<Self, LoginFailure> {
+    /// This cluster hasn't made it, its time is over, or it was made for another provider.
+    pub fn open(registry: &dyn Registry, state: &str, issuer: &str) -> Result<Self, LoginFailure> {
         let sealed = BASE64_URL_SAFE_NO_PAD.decode(state).unwrap_or_default();
         let opened =
             registry.seal_keys().open_login(&registry.status().cluster_id, &sealed).unwrap_or_default();
@@ -294,6 +301,9 @@ impl Pending {
             .map_err(|_| refused("this cluster hasn't begun that login; start again"))?;
         if server(registry)?.now() > WallTime(pending.deadline_ms) {
             return Err(refused("the login has taken more than ten minutes; start again"));
+        }
+        if !issuer.is_empty() && issuer != pending.issuer {
+            return Err(refused("the answer comes from another provider"));
         }
         Ok(pending)
     }

@@ -3,16 +3,19 @@
 //! It is stored as the secret `spine/auth-method/NAME`, so that backups, restores and rotations cover it. The method's
 //! configuration has `<hidden>` in its place.
 //!
-//! Invariant: it is sent only to the provider for which it was given.
+//! Invariant: it is sent only to the provider for which it was given, and to no client.
 
 use serde_json::Value;
-use spine_core::Dialect;
+use spine_core::{Dialect, access::AuthMethodKind};
 use spine_model::objects::{AuthMethod, HIDDEN};
 
 use crate::{
     registry::{Context, Error, Registry},
     secrets::{self, NewValue},
 };
+
+/// Beginning of the names of such secrets.
+const PREFIX: &str = "spine/auth-method/";
 
 /// Secret that a definition brings, and that differs from the stored one.
 pub(crate) struct NewSecret {
@@ -91,6 +94,18 @@ pub(crate) async fn remove(registry: &dyn Registry, method: &str) {
     }
 }
 
+/// True if the secret with this name belongs to an auth method.
+pub(crate) fn is_in_use(registry: &dyn Registry, name: &str) -> bool {
+    name.strip_prefix(PREFIX).is_some_and(|method| {
+        let state = registry.hub().newest();
+        state
+            .governance()
+            .auth_methods()
+            .get(&method.into())
+            .is_some_and(|row| row.content.kind == AuthMethodKind::Oidc)
+    })
+}
+
 fn name(method: &str) -> String {
-    format!("spine/auth-method/{method}")
+    format!("{PREFIX}{method}")
 }

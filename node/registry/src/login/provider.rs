@@ -22,6 +22,7 @@ use crate::{access::IdentityError, limits::PROVIDER_CALLS_MAX};
 /// Addresses of a provider, as it names them. Many providers have them on several hosts.
 #[derive(Debug)]
 pub(super) struct Provider {
+    pub(super) issuer: String,
     pub(super) authorization: Url,
     pub(super) keys: KeyAddress,
     token: Url,
@@ -99,7 +100,9 @@ impl Providers {
             )
         };
         let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
-        self.ask(&config.provider, provider.token.clone(), Some(form), in_header.map(basic)).await
+        let tokens =
+            self.ask(&config.provider, provider.token.clone(), Some(form), in_header.map(basic)).await;
+        tokens.map_err(with_remedy)
     }
 
     /// Claims that the provider has beside those of the ID token. `None` if it offers none.
@@ -167,6 +170,7 @@ impl Provider {
         };
         let offers = |method: &str| found.token_endpoint_auth_methods_supported.iter().any(|it| it == method);
         Ok(Self {
+            issuer: found.issuer.clone(),
             authorization: endpoint(&found.authorization_endpoint)?,
             keys: KeyAddress { url: endpoint(&found.jwks_uri)?, ca: address.ca.clone(), is_discovery: false },
             token: endpoint(&found.token_endpoint)?,
@@ -174,6 +178,17 @@ impl Provider {
             userinfo: found.userinfo_endpoint.map(|text| endpoint(&text)).transpose()?,
         })
     }
+}
+
+/// Adds the remedy to an error code of OAuth that no retry mends.
+fn with_remedy(error: IdentityError) -> IdentityError {
+    let text = error.to_string();
+    let remedies = [
+        ("invalid_client", "ask an operator to check the client ID and the client secret of the auth method"),
+        ("invalid_grant", "the code is wrong, used or too old; start again"),
+    ];
+    let found = remedies.into_iter().find(|(code, _)| text.contains(code));
+    found.map_or(error, |(_, remedy)| IdentityError::Configuration(format!("{text}; {remedy}")))
 }
 
 fn unavailable(provider: &KeyAddress, problem: &str) -> IdentityError {
