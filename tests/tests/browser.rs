@@ -1,24 +1,42 @@
-//! The web page in Chromium, driven by `compat/browser/page.test.js`. Run by `cargo x compat`.
+//! The web page in Chromium, driven by the scripts in `compat/browser`. Run by `cargo x compat`.
 //!
 //! It leaves a screenshot of each page in `target/tmp/screenshots`.
 
-use std::{path::Path, process::Command};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use spine_tests::{
-    compat,
+    compat, namespace,
     spine_process::{SpineProcess, binary},
 };
 
 #[test]
 fn an_operator_uses_every_page() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/browser");
-    let files = tempfile::tempdir().unwrap();
+    run("page.test.js", &compat::node_modules("browser", &source()));
+}
+
+#[test]
+fn people_log_in_at_an_oidc_provider() {
+    let modules = compat::node_modules("browser", &source());
+    // `spine login` has a fixed port.
+    namespace::sealed("people_log_in_at_an_oidc_provider", || run("login.test.js", &modules));
+}
+
+fn source() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/browser")
+}
+
+/// Runs a script against a new server.
+fn run(script: &str, modules: &Path) {
+    let files = tempfile::tempdir().expect("a temporary directory");
     let server = SpineProcess::dev_with(&["--name", "n1", "--dns-addr", "off"]);
     compat::must(
         Command::new("node")
-            .arg(source.join("page.test.js"))
+            .arg(source().join(script))
             .current_dir(files.path())
-            .env("NODE_PATH", compat::node_modules("browser", &source))
+            .env("NODE_PATH", modules)
             .env("SPINE_BIN", binary())
             .env("SPINE_URL", server.url(""))
             .env("SPINE_GRPC", server.grpc_addr().to_string())
