@@ -19,7 +19,7 @@ use spine_cli::{
 };
 use spine_server::{
     Exit,
-    config::{Config, ConfigError, Mode, Options},
+    config::{Config, Mode, Options},
     probe,
 };
 
@@ -73,12 +73,8 @@ struct ServerArgs {
 
 impl ServerArgs {
     fn serve(mut self, mode: Mode, when_ready: impl FnOnce()) -> Exit {
-        // Without a mode and a directory, this can only mean the server of `spine init` or `spine join`.
-        let is_plain = self.options.data_dir.is_none() && self.config.is_none();
-        if is_plain
-            && matches!(Config::resolve(mode, self.options.clone(), None), Err(ConfigError::Ungoverned))
-        {
-            self.options.data_dir = spine_server::setup::default_identity();
+        if mode == Mode::Serve && self.options.data_dir.is_none() {
+            self.options.data_dir = spine_server::setup::default_identity(self.config.as_deref());
         }
         let resolve = || Config::resolve(mode, self.options.clone(), self.config.as_deref());
         server::serve(resolve, async |_| when_ready())

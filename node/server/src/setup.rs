@@ -130,12 +130,13 @@ impl Setup {
     }
 }
 
-/// Default data directory, if `spine init` or `spine join` has set a server up there.
+/// Default data directory, if `spine init` or `spine join` has set a server up there, and the configuration file
+/// names no other.
 #[doc(hidden)]
-pub fn default_identity() -> Option<PathBuf> {
-    default_data_dir()
-        .ok()
-        .filter(|data_dir| ServerIdentity::read(data_dir).is_ok_and(|found| found.is_some()))
+pub fn default_identity(file: Option<&Path>) -> Option<PathBuf> {
+    let is_named = config::combined(Options::default(), file).ok()?.data_dir.is_some();
+    let is_set_up = |data_dir: &PathBuf| ServerIdentity::read(data_dir).is_ok_and(|found| found.is_some());
+    default_data_dir().ok().filter(|data_dir| !is_named && is_set_up(data_dir))
 }
 
 /// Identity that is being made or changed. Nothing is written before its configuration is known to be valid.

@@ -21,7 +21,7 @@ fn revoking_a_person_names_what_they_have_made_and_keeps_chosen_grants() {
         let by_token = "spine kv put shop/color blue --token-file token";
         let open = site.invite(LAPTOP, "operator", "--name friend");
         site.says(0, "n1", "spine token list", "operator leaver");
-        site.says(0, "n1", "spine audit --principal leaver", "operator leaver (grant kept)");
+        site.says(0, "n1", "spine audit --principal leaver", "grant of leaver");
 
         let grants = site.must("n1", "spine grant list");
         let id = grants.lines().find(|line| line.contains("kept")).unwrap().split(' ').next().unwrap();

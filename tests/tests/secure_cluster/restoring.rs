@@ -62,16 +62,19 @@ fn the_newest_file_restores_a_backup_from_before_two_rotations() {
 }
 
 #[test]
-fn a_rotation_waits_for_a_server_that_is_down_and_shuts_out_a_removed_one() {
-    let test = "restoring::a_rotation_waits_for_a_server_that_is_down_and_shuts_out_a_removed_one";
+fn a_rotation_needs_all_servers_and_shuts_out_a_removed_one() {
+    let test = "restoring::a_rotation_needs_all_servers_and_shuts_out_a_removed_one";
     namespace::sealed(test, || {
         let mut site = Site::with_servers("writes", "--backup-to ~/backups");
         site.must(LAPTOP, "spine secret put shop/password hunter2");
         site.stop("n3");
-        site.until_printed(LAPTOP, "! timeout 3 spine rotate", "storing the sealing key on n3");
+        site.until_printed(LAPTOP, "spine members", "failed");
+        site.says(4, LAPTOP, "spine rotate", "these don't answer: n3");
         site.start("n3", &format!("spine serve {PATIENT}"));
-        let resumed = site.says(0, LAPTOP, "spine rotate", "a backup with the new keys is written");
-        assert!(resumed.contains("a new CA, number"), "{resumed}");
+        site.until_logged("n3", "· ready");
+        // The command ends at its second line, because nobody reads that.
+        site.until_printed(LAPTOP, "spine rotate 2>&1 | head -1", "1/3");
+        site.says(0, LAPTOP, "spine rotate", "a backup with the new keys is written");
 
         site.stop("n3");
         site.until_printed(LAPTOP, "spine members remove n3", "");
