@@ -14,7 +14,10 @@ use clap::{
 use indicatif::ProgressDrawTarget;
 use spine_cli::{
     ClientCommand, Streams,
-    aliases::{self, internal::server_line},
+    aliases::{
+        self,
+        internal::{mistyped, server_line},
+    },
     help,
 };
 use spine_server::{
@@ -108,17 +111,21 @@ fn main() -> ExitCode {
         }
     }
     let words = aliases::rewrite(&command, line.words);
-    let program = command.try_get_matches_from(words);
+    let program = command.try_get_matches_from(&words);
     let program = match program.and_then(|matches| Program::from_arg_matches(&matches)) {
         Ok(program) => program,
         Err(error) => {
             let error = spine_cli::without_credentials(error);
             // clap treats help and version as errors with exit code 0. An invalid command line has exit code 2.
             let _ = error.print();
-            if let Some(ContextValue::String(command)) = error.get(ContextKind::InvalidSubcommand)
-                && let Some(hint) = aliases::hint(command)
-            {
-                eprintln!("\n{hint}");
+            if let Some(ContextValue::String(command)) = error.get(ContextKind::InvalidSubcommand) {
+                if let Some(hint) = aliases::hint(command) {
+                    eprintln!("\n{hint}");
+                } else if error.get(ContextKind::SuggestedSubcommand).is_none()
+                    && let Some(meant) = mistyped(&Program::command(), &words, command)
+                {
+                    eprintln!("\ndid you mean `{meant}`?");
+                }
             }
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }

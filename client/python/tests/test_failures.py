@@ -133,6 +133,21 @@ def test_a_deregistration_that_is_refused_halfway_names_what_it_did(
     spine: AnySpine, registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     spine.register("identity", OLD)
-    monkeypatch.setattr(registry, "_key", lambda *_: (403, b"Permission denied"))
+    original_answer = registry.answer
+
+    def answer(method: str, target: str, body: bytes) -> tuple[int, bytes]:
+        return (403, b"Permission denied") if method == "DELETE" else original_answer(method, target, body)
+
+    monkeypatch.setattr(registry, "answer", answer)
     with pytest.raises(Forbidden, match="were deregistered: identity@localhost:8001"):
         spine.deregister("identity")
+
+
+def test_the_right_to_the_service_is_enough(
+    spine: AnySpine, registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(registry, "_key", lambda *_: (403, b"Permission denied"))
+    spine.register("identity", OLD)
+    assert spine.lookup("identity") == OLD
+    spine.deregister("identity", OLD)
+    assert (registry.services, registry.keys) == ({}, {})

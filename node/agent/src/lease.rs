@@ -29,7 +29,7 @@ use super::{
 /// File with the id of the node.
 const ID_FILE: &str = "node-id";
 /// Addition to the refusal of a token that isn't the identity's.
-const OTHER_TOKEN: &str = " (a token that the agent is given, as with --token, SPINE_TOKEN or --token-file, \
+pub(super) const OTHER_TOKEN: &str = " (a token that the agent is given, as with --token, SPINE_TOKEN or --token-file, \
                            takes the place of the invitation's; start the agent without it)";
 /// Failed attempts to send pending changes, after which a host returns without them. Only those count for which
 /// a server had a leader.

@@ -209,6 +209,13 @@ impl Agent {
             Some(at) => Some(bound("--dns-addr", at, DnsPorts::bind(net, at).await)?),
             None => None,
         };
+        if !settings.dns.recursors.is_empty()
+            && settings.dns.address.as_ref().is_some_and(|at| !at.is_loopback())
+        {
+            tracing::warn!(
+                "everybody who reaches the port for DNS can resolve any name; keep it closed to the internet"
+            );
+        }
         let grpc = match &settings.grpc {
             Some(OrOff::On(at)) => Some(bound("--grpc-addr", at, listen::bind(net, at).await)?),
             Some(OrOff::Off) | None => None,
@@ -235,6 +242,9 @@ impl Agent {
             tasks.spawn(Renewer { host: host.clone(), directory, invitation, clock, sets_servers }.run());
         }
         let has_identity_token = enrolled.is_some() && !host.tokens.overrides_identity();
+        if host.tokens.overrides_identity() {
+            tracing::warn!("the agent doesn't use the token of its identity{}", lease::OTHER_TOKEN);
+        }
         let is_registered = first_answer(&host, is_first_start, has_identity_token).await?;
         if is_registered {
             // A program that starts with the agent finds the services of the files. `sync` repeats what

@@ -174,6 +174,10 @@ impl Tokens {
         let token = body.map(|body| Token::from(body.token.trim())).filter(|token| token.header().is_some());
         let token = token.ok_or(r#"Request decode failed: the body must be {"Token": "SECRET"}"#)?;
         self.replaced.send_modify(|replaced| _ = replaced.insert(kind, token));
+        tracing::warn!(
+            ?kind,
+            "a token of this agent was replaced until its next start; to keep it, put it into a file"
+        );
         Ok(())
     }
 

@@ -11,6 +11,19 @@ use crate::administration;
 #[doc(hidden)]
 pub mod internal {
     pub use super::servers::{ServerLine, server_line};
+
+    /// Returns the command that an unknown word of a command line is one typing error away from. Clap finds
+    /// none for short words, such as `gte`.
+    pub fn mistyped<'a>(
+        program: &'a clap::Command,
+        line: &[std::ffi::OsString],
+        unknown: &str,
+    ) -> Option<&'a str> {
+        let before = line.iter().skip(1).take_while(|word| *word != unknown);
+        let parent = before.fold(program, |parent, word| parent.find_subcommand(word).unwrap_or(parent));
+        let mut names = parent.get_subcommands().filter(|it| !it.is_hide_set()).map(clap::Command::get_name);
+        names.find(|name| spine_model::names::distance(name, unknown) == 1)
+    }
 }
 
 /// Commands of `consul` and `etcdctl`, with the equivalent command of Spine.
@@ -214,7 +227,10 @@ mod tests {
             ("kv put key -recurse --flags 7", "kv put key -recurse --flags 7"),
             ("kv put -flags 7 key -recurse", "kv put --flags 7 key -recurse"),
             ("lock job -- sh -recurse", "lock job -- sh -recurse"),
-            ("acl role list -http-addr a:1 -format=json", "role list --addr a:1 --output=json"),
+            (
+                "acl role list -http-addr a:1 -format=json",
+                "role --consul-token list --addr a:1 --output=json",
+            ),
             ("maint -o json", "maint list -o json"),
             ("maint --addr a:1 write web", "maint --addr a:1 write web"),
             ("maint --help", "maint --help"),

@@ -37,7 +37,10 @@ use self::{
     plan::{Action, Plan, Step},
     record::SetName,
 };
-use crate::{Connection, Format, Printing, Streams, exit::Failure, limits::PRINTED_ERRORS_MAX, print};
+use crate::{
+    Connection, Format, Printing, Streams, exit::Failure, items::EARLIER_LOGINS, limits::PRINTED_ERRORS_MAX,
+    print,
+};
 
 /// Make the cluster match files.
 #[derive(Args, Debug)]
@@ -110,6 +113,9 @@ impl Apply {
         for item::Item { id, place, ignored, .. } in written.filter(|item| !item.ignored.is_empty()) {
             let _ = writeln!(streams.err, "warning: {place}: {id}: these fields have no effect: {ignored}");
         }
+        for warning in plan.steps.iter().flat_map(|step| self.side_effects(step)) {
+            let _ = writeln!(streams.err, "warning: {warning}");
+        }
         if self.diff {
             let printed = self.print_diff(streams, &plan);
             return if plan.steps.is_empty() { Ok(printed?) } else { Err(Failure::Differs) };
@@ -133,6 +139,25 @@ impl Apply {
             stop.state
         );
         Err(stop.failure)
+    }
+
+    /// Effects of a step that neither its files nor its line of output show.
+    fn side_effects(&self, step: &Step<'_>) -> Vec<String> {
+        let (id, mut effects) = (step.id, Vec::new());
+        if step.after.as_ref().is_some_and(|after| after.item.is_attachment_foreign) {
+            effects.push(step.problem(
+                "its content is that of a hidden file, or of one outside the given directories and the working directory",
+            ));
+        }
+        // A diff has the lost fields among its lines.
+        let lost = if self.diff { Vec::new() } else { diff::lost_fields(step) };
+        if !lost.is_empty() {
+            effects.push(format!("{id} loses what the files don't have: {}", lost.join(", ")));
+        }
+        if id.kind == item::Kind::BindingRule && step.before.is_some() {
+            effects.push(format!("{id}: {EARLIER_LOGINS}"));
+        }
+        effects
     }
 
     fn print_diff(&self, streams: &mut Streams<'_>, plan: &Plan<'_>) -> io::Result<()> {

@@ -7,7 +7,9 @@ use serde::Serialize;
 use spine_client::proto as v1;
 
 use super::{
-    Connection, Format, Printing, Streams, duration,
+    Connection, Format, Printing, Streams,
+    connect::status::retirement_warning,
+    duration,
     exit::Failure,
     facts::{Fact, Report, print_report},
     print,
@@ -34,7 +36,11 @@ enum CaCommand {
     Rotate,
     /// Stop trusting the old roots now. Whoever still has a certificate from one of them can't connect any
     /// more
-    Retire,
+    Retire {
+        /// Don't ask if a proxy isn't up to date
+        #[arg(long)]
+        yes: bool,
+    },
     /// Change the settings
     Set {
         /// Lifetime of leaf certificates, such as 72h. They are renewed after two thirds of it
@@ -45,11 +51,15 @@ enum CaCommand {
 
 impl Ca {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let mesh = self.connection.client(streams).await?.mesh;
+        let client = self.connection.client(streams).await?;
+        let mesh = &client.mesh;
         match self.command {
             CaCommand::Status | CaCommand::Roots => {}
             CaCommand::Rotate => _ = mesh.rotate_ca().await?,
-            CaCommand::Retire => _ = mesh.retire_ca_roots().await?,
+            CaCommand::Retire { yes } => {
+                streams.announce(retirement_warning(&self.connection, &client).await.as_slice(), yes)?;
+                mesh.retire_ca_roots().await?;
+            }
             CaCommand::Set { leaf_ttl } => _ = mesh.set_leaf_ttl(leaf_ttl).await?,
         }
         let status = CaStatus::from(mesh.ca().await?);

@@ -33,8 +33,8 @@ pub struct Connection {
     stale: bool,
     /// Context in use. Its error waits for the first call, because some commands need no server.
     context: Result<Option<Box<Context>>, Error>,
-    /// Set if the variables aren't used, because `SPINE_ADDR` has other addresses than `--context`.
-    ignores_variables: bool,
+    /// Sentences about variables that aren't used. They are printed when a server is needed.
+    notes: Vec<String>,
 }
 
 impl Connection {
@@ -116,12 +116,9 @@ impl Connection {
 
     /// Returns the given addresses, or those of the native API if they turn out to be other ports.
     pub(crate) async fn native_addresses(&self, streams: &mut Streams<'_>) -> Result<String, Failure> {
-        if let Some(context) = self.context()?.filter(|_| self.ignores_variables) {
-            let name = context.name();
-            writeln!(
-                streams.err,
-                "note: --context {name} overrides SPINE_ADDR, and the variables for its credential and TLS"
-            )?;
+        self.context()?;
+        for note in &self.notes {
+            writeln!(streams.err, "note: {note}")?;
         }
         self.context_login().as_ref().map_or(Ok(()), ContextLogin::check)?;
         let Some(found) = ports::find_native(self).await else {

@@ -119,7 +119,11 @@ impl Secret {
             }
             SecretCommand::Rotate { name } => {
                 let version = secrets.rotate(&name).await?;
-                stored(streams, format, &name, version.ok_or_else(|| missing(&name, None))?)
+                stored(streams, format, &name, version.ok_or_else(|| missing(&name, None))?)?;
+                Ok(writeln!(
+                    streams.err,
+                    "note: readers get the new value from now on; set it in whatever checks it, such as the database"
+                )?)
             }
             SecretCommand::Delete { name } => {
                 if !secrets.delete(&name).await? {

@@ -228,6 +228,9 @@ mod tests {
             let saved = format!("\u{feff}{}\r\n", invitation.expose());
             assert!(Invitation::is_meant_by(&saved));
             assert_eq!(saved.parse::<Invitation>().unwrap(), invitation);
+            let text = invitation.expose();
+            let broken = format!("{}\r\n  {} {}", &text[..40], &text[40..80], &text[80..]);
+            assert_eq!(broken.parse::<Invitation>().unwrap(), invitation);
         }
         for address in ["spine1-a", "spine1-a.example.net:8300", "10.0.0.1"] {
             assert!(!Invitation::is_meant_by(address));

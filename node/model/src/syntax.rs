@@ -108,7 +108,15 @@ fn hcl(text: &str) -> Document {
     let plain = text.contains("${").then(|| read(Lexer::without_interpolations(text)));
     let (root, error) =
         plain.filter(|plain| progress(plain) > progress(&interpolated)).unwrap_or(interpolated);
-    Document { root, error: error.map(|error| error.to_string()) }
+    let format = if is_yaml(text) { "; this looks like YAML, and only HCL and JSON are read" } else { "" };
+    Document { root, error: error.map(|error| format!("{error}{format}")) }
+}
+
+/// True if a text begins as YAML does, and opens no block of HCL.
+fn is_yaml(text: &str) -> bool {
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let first = lines.clone().next().and_then(|line| line.split(' ').next()).unwrap_or_default();
+    (first == "---" || first == "-" || first.ends_with(':')) && !lines.any(|line| line.ends_with('{'))
 }
 
 /// Parser that reads no token after its first error.
@@ -354,6 +362,9 @@ mod tests {
         ];
         for (text, expected) in cases {
             assert_eq!(parse(text).unwrap_err(), expected, "{text}");
+        }
+        for yaml in ["service:\n  name: web\n", "# shop\n---\nname: web", "- name: web"] {
+            assert!(parse(yaml).unwrap_err().ends_with("only HCL and JSON are read"), "{yaml}");
         }
         for text in [r#"a = "\q""#, r#"a = "\xff""#, r#"a = "\400""#, r#"a = "\ud83d""#, r#"a = "\u00é""#] {
             assert!(parse(text).unwrap_err().starts_with("line 1: invalid escape"), "{text}");

@@ -63,6 +63,13 @@ pub enum RaftEvent {
     NewLeader,
     /// A heartbeat was answered after this time, or not at all.
     Heartbeat(Option<Duration>),
+    /// The same event with its recipient. Both are reported.
+    HeartbeatTo {
+        /// Node id of the recipient.
+        peer: u64,
+        /// Time until the answer. `None`: there was none.
+        took: Option<Duration>,
+    },
     /// A read has got its read index after this time, or none.
     ReadIndex(Option<Duration>),
     /// A message with entries was sent. Contains its size in bytes.

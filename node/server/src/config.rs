@@ -252,6 +252,31 @@ impl Config {
         ))
     }
 
+    /// Effects of the settings that their names don't tell, each as a warning.
+    pub fn side_effects(&self) -> Vec<String> {
+        let mut effects = Vec::new();
+        if !self.dns.recursors.is_empty() && self.dns.endpoint.as_ref().is_some_and(|it| !it.is_loopback()) {
+            effects.push(
+                "--dns-recursors: everybody who reaches the port for DNS can resolve any name; keep it closed to the \
+                 internet"
+                    .to_owned(),
+            );
+        }
+        let ceilings = [
+            ("--history-revisions", self.history_ceiling.revisions.is_some()),
+            ("--history-age", self.history.age.is_some()),
+            ("--history-bytes", self.history_ceiling.bytes < spine_core::limits::STATE_BYTES_MAX),
+        ];
+        let given = ceilings.iter().filter(|(_, is_given)| *is_given && self.etcd.endpoint.is_some());
+        effects.extend(given.map(|(option, _)| {
+            format!(
+                "{option}: this also removes history that clients of etcd's API still need; leave it out if they \
+                 compact it themselves, as Kubernetes does"
+            )
+        }));
+        effects
+    }
+
     /// Combines the flags with the environment, the file and the defaults, in this order of precedence.
     ///
     /// # Errors

@@ -239,12 +239,17 @@ fn files_in(directory: &Path) -> Result<Vec<PathBuf>, DefinitionError> {
     Ok(paths)
 }
 
+/// True if a file of a directory is read. As in Consul, the case counts: a skipped file must stay so.
 fn is_definition_file(path: &Path) -> bool {
-    is_json(path) || path.extension().is_some_and(|extension| extension == "hcl")
+    path.extension().is_some_and(|extension| extension == "hcl" || extension == "json")
 }
 
 fn is_json(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "json")
+    has_extension(path, "json")
+}
+
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|it| it.eq_ignore_ascii_case(extension))
 }
 
 fn skipped_warning(path: &Path) -> String {

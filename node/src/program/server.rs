@@ -31,7 +31,9 @@ pub(crate) fn serve(
     if let Err(error) = telemetry::init_logging(config.log_level, config.log_format) {
         return fail(Exit::Usage, &error);
     }
-    for warning in [config.warning(), config.protection_warning()].into_iter().flatten() {
+    for warning in
+        [config.warning(), config.protection_warning()].into_iter().flatten().chain(config.side_effects())
+    {
         tracing::warn!("{warning}");
     }
     if !config.core_dumps

@@ -148,6 +148,12 @@ pub(super) fn set_up(
                      programs have credentials, run: spine governance mode writes",
                 );
             }
+            if config.identity.is_none() {
+                warn(
+                    "this server runs with --fallback-settings and gets no identity, because its data has none or a \
+                     server of --servers answers without TLS; check the mode with `spine governance`",
+                );
+            }
             prepared = Some(found);
             Ok(Exit::Ok)
         };

@@ -250,6 +250,7 @@ removed role deployer
 removed policy web
 removed policy db
 0 created, 0 changed, 13 removed, 0 unchanged
+warning: binding-rule ci/deployers: earlier logins keep their rights until they expire; `spine token delete` ends those of a subject
 ";
     assert_eq!(site.spine("apply -f - --set shop --prune --allow-empty"), expected);
     assert_eq!((site.keys("spine/"), site.keys("web")), (Value::Null, Value::Null));
@@ -326,7 +327,10 @@ fn a_diff_shows_changed_fields_and_no_secret() {
 exit 8
 "#;
     assert_eq!(site.spine("apply -f ./git --diff"), expected);
-    let done: Value = serde_json::from_str(&site.spine("apply -f ./git -o json")).unwrap();
+    let said = site.spine("apply -f ./git -o json");
+    let (done, lost) = said.split_once("warning: ").unwrap();
+    assert_eq!(lost, "role deployer loses what the files don't have: Policies [\"db\"]\n");
+    let done: Value = serde_json::from_str(done).unwrap();
     assert_eq!(done["changes"][1], json!({"action": "change", "kind": "role", "name": "deployer"}));
     assert_eq!(site.spine("apply -f ./git --diff"), "0 to create, 0 to change, 0 to remove, 15 unchanged\n");
 }
@@ -364,6 +368,40 @@ fn a_diff_compares_no_secret_that_is_hidden_from_its_credential() {
     let diff = as_reader("apply -f ./entries.json --diff");
     let changed = "~ jwt-provider shop\n    - Issuer = \"a\"\n    + Issuer = \"b\"\n0 to create, 1 to change";
     assert!(diff.starts_with(changed) && diff.ends_with("exit 8\n"), "{diff}");
+}
+
+#[test]
+fn a_diff_prints_no_file_from_elsewhere() {
+    let site = Site::start();
+    site.write("pipeline/token", "hunter22");
+    site.write("git/.git/config", "hunter22");
+    site.write("git/colour.txt", "blue");
+    let diff = |file: &str| {
+        site.write("git/key.hcl", format!("key \"k\" {{ value_file = {file:?} }}"));
+        site.spine("apply -f ./git/key.hcl --diff")
+    };
+    for file in ["../pipeline/token", ".git/config"] {
+        let said = diff(file);
+        assert!(said.starts_with("+ key k\n    (hidden)\n") && !said.contains("hunter"), "{said}");
+        assert!(said.contains("warning: git/key.hcl: line 1: key k: its content is that of"), "{said}");
+    }
+    let said = diff("colour.txt");
+    assert!(said.contains("blue") && !said.contains("warning"), "{said}");
+}
+
+#[test]
+fn a_binding_rule_names_the_logins_that_it_does_not_keep_out() {
+    let site = Site::start();
+    write_all_kinds(&site);
+    site.spine("apply -f ./git");
+    let rule = site.http("GET /v1/acl/binding-rules", "");
+    let rule = rule[0]["ID"].as_str().unwrap();
+    let said = site.spine(&format!("binding-rule write {rule} --merge --selector value.repo!=toy"));
+    assert!(
+        said.contains("admits a login that lacks value.repo") && said.contains("earlier logins"),
+        "{said}"
+    );
+    assert!(site.spine(&format!("binding-rule delete {rule}")).contains("earlier logins"));
 }
 
 #[test]
@@ -463,7 +501,11 @@ fn pruning_removes_only_what_the_set_has_created() {
     site.http("PUT /v1/kv/k/adopted", "0");
     site.http("PUT /v1/acl/policy", r#"{"Name": "adopted", "Description": "by hand"}"#);
     site.write("git/all.hcl", file(&["adopted", "anew", "edited", "kept"]));
-    assert!(site.spine("apply -f ./git --set s").ends_with("6 created, 2 changed, 0 removed, 0 unchanged\n"));
+    let said = site.spine("apply -f ./git --set s");
+    let expected = "6 created, 2 changed, 0 removed, 0 unchanged
+warning: policy adopted loses what the files don't have: Description
+";
+    assert!(said.ends_with(expected), "{said}");
     site.write("other.hcl", file(&["other"]));
     site.spine("apply -f ./other.hcl --set s2");
     site.http("PUT /v1/kv/k/edited", "2");
@@ -512,7 +554,7 @@ removed service-router web
 changed service-defaults web
 removed service-resolver web
 ";
-    assert!(said.contains(expected) && said.ends_with("1 changed, 12 removed, 0 unchanged\n"), "{said}");
+    assert!(said.contains(expected) && said.contains("1 changed, 12 removed, 0 unchanged\n"), "{said}");
 }
 
 #[test]

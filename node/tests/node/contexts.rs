@@ -72,6 +72,29 @@ fn a_setting_comes_from_its_flag_or_its_variable_or_the_context() {
 }
 
 #[test]
+fn commands_in_consuls_form_take_its_token_if_they_have_no_other() {
+    let user = User::new();
+    let server = user.serves();
+    let host = server.host;
+    let list = format!("acl token list --addr {host}");
+    fs::write(user.file("right"), TOKEN).unwrap();
+    user.succeeds(&format!("CONSUL_HTTP_TOKEN={TOKEN} {list}"));
+    user.succeeds(&format!("CONSUL_HTTP_TOKEN=wrong CONSUL_HTTP_TOKEN_FILE=right {list}"));
+    user.fails(&format!("CONSUL_HTTP_TOKEN={TOKEN} kv put a 1 --addr {host}"), 4, "no credential");
+
+    user.succeeds(&format!("context add prod --addr {host} --token {TOKEN}"));
+    let said = user.succeeds(&format!("CONSUL_HTTP_TOKEN=wrong {list}"));
+    assert!(said.err.contains("CONSUL_HTTP_TOKEN_FILE aren't used"), "{said:?}");
+}
+
+#[test]
+fn a_mistyped_command_gets_a_hint() {
+    let user = User::new();
+    user.fails("kv gte a", 2, "did you mean `get`?");
+    user.fails("backup", 2, "spine snapshot save");
+}
+
+#[test]
 fn contexts_are_listed_chosen_and_removed() {
     let user = User::new();
     let [a, b] = [own_host(), own_host()];

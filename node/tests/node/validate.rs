@@ -43,6 +43,18 @@ valid
 }
 
 #[test]
+fn a_named_file_may_have_its_extension_in_upper_case() {
+    let files = [
+        ("a.HCL", r#"service { name = "a" }"#),
+        ("b.JSON", r#"{"service": {"name": "b"}}"#),
+        ("c.TOML", "name = 'c'"),
+    ];
+    let said = validate(&files, "a.HCL b.JSON c.TOML");
+    assert!(said.starts_with("exit 0\n") && said.contains("agents and servers skip a.HCL"), "{said}");
+    assert!(said.contains("server c (c.TOML)\nservice a (a.HCL)\nservice b (b.JSON)\n"), "{said}");
+}
+
+#[test]
 fn each_wrong_file_is_named() {
     let files = [("a.hcl", "service {\n name = \"a\"\n prot = 80\n}"), ("b.json", "{"), ("c.txt", "")];
     let expected = "exit 1

@@ -23,6 +23,7 @@ const METRICS: &[(&str, &str)] = &[
     ("etcd_debugging_lease", "granted_total revoked_total renewed_total"),
     ("etcd_network", "active_peers client_grpc_sent_bytes_total client_grpc_received_bytes_total"),
     ("etcd_network_peer", "round_trip_time_seconds_bucket sent_bytes_total received_bytes_total"),
+    ("etcd_network_peer", "sent_failures_total"),
     ("grpc_server", "started_total handled_total"),
     ("process", "cpu_seconds_total resident_memory_bytes open_fds max_fds"),
 ];
@@ -81,6 +82,12 @@ fn metrics_have_the_names_of_etcd() {
         missing.is_empty()
     });
     assert!(complete, "missing series: {missing:#?}");
+    for name in ["sent_failures_total", "round_trip_time_seconds_count"] {
+        wait::until_true(&format!("{name} has a series for each follower"), SOON, || {
+            let (_, page) = curl(&servers.url(0, "/metrics"));
+            page.matches(&format!("etcd_network_peer_{name}{{To=")).count() == 2
+        });
+    }
 }
 
 #[test]

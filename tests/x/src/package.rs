@@ -2,6 +2,7 @@
 //! returns the path of its result.
 
 pub mod binary;
+mod licences;
 pub mod release;
 mod sbom;
 
@@ -110,11 +111,12 @@ fn write(destination: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     fs::set_permissions(destination, Permissions::from_mode(mode))
 }
 
-/// Copies the binary and its licence into a tree of files.
+/// Copies the binary and its licences into a tree of files.
 fn copy_program(root: &Path, spine: &Path, tree: &Path) -> io::Result<()> {
     let documents = tree.join("usr/share/doc/spine");
     copy(&root.join("LICENSE"), &documents.join("LICENSE"), PUBLIC)?;
     copy(&root.join("NOTICE"), &documents.join("copyright"), PUBLIC)?;
+    write(&documents.join("THIRD-PARTY-LICENSES"), licences::generate(root)?.as_bytes(), PUBLIC)?;
     copy(spine, &tree.join("usr/bin/spine"), PROGRAM)
 }
 

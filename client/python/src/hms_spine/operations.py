@@ -157,7 +157,12 @@ def _release_key(name: str, url: str | None, remaining: Sequence[Instance]) -> O
     this doesn't undo a registration made at the same time.
     """
     for _ in range(_CAS_ATTEMPTS_MAX):
-        entry = yield from _read_key(name)
+        try:
+            entry = yield from _read_key(name)
+        except Forbidden:
+            # `register` hasn't written it with this token. A refused write is an error, because lookups would go on
+            # finding the URL in the key.
+            return
         if entry is None or (url is not None and entry[0] != url):
             return
         cas = {"cas": str(entry[1])}

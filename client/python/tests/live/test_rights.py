@@ -14,9 +14,18 @@ KEY = 'key "services/photo" { policy = "write" }\n'
 NODES = 'node_prefix "" { policy = "read" }\n'
 
 
-@pytest.mark.parametrize("rules", [SERVICE + NODES, SERVICE + KEY.replace("write", "read"), KEY], ids=len)
-def test_a_refused_registration_changes_nothing(connect: Connect, governed: Server, rules: str) -> None:
+@pytest.mark.parametrize("rules", [SERVICE + NODES, SERVICE + NODES + KEY.replace("write", "read")], ids=len)
+def test_the_right_to_the_service_is_enough(connect: Connect, governed: Server, rules: str) -> None:
     admin, spine = connect(governed.url, token=MANAGEMENT), connect(governed.url, token=governed.token(rules))
+    spine.register("photo", NEW, check=False)
+    assert (admin.lookup("photo"), admin.list_keys()) == (NEW, {})
+    spine.deregister("photo", NEW)
+    with pytest.raises(NotFound):
+        admin.lookup("photo")
+
+
+def test_a_refused_registration_changes_nothing(connect: Connect, governed: Server) -> None:
+    admin, spine = connect(governed.url, token=MANAGEMENT), connect(governed.url, token=governed.token(KEY))
     with pytest.raises(Forbidden):
         spine.register("photo", NEW, check=False)
     with pytest.raises(NotFound):

@@ -14,13 +14,16 @@ pub(crate) fn converted(command: &[OsString]) -> Option<(Vec<OsString>, Vec<OsSt
     let (spine, options) = match (word(0), word(1), word(2)) {
         ("acl", kind, verb) if KINDS.contains(&kind) => {
             let mut options = after(command.len().min(3));
-            let spine = match verb {
+            let mut spine = match verb {
                 "create" => vec![kind, "write", "--new"],
                 "update" => vec![kind, "write", "--merge"],
                 "read" if kind == "token" && options.take("self") => vec!["whoami"],
                 "" => vec![kind],
                 verb => vec![kind, verb],
             };
+            if !verb.is_empty() {
+                spine.insert(1, "--consul-token");
+            }
             (spine, options)
         }
         ("intention", "create", _) => {

@@ -25,7 +25,7 @@ use crate::{
     Connection, Format, HIDDEN, Printing, Streams,
     exit::Failure,
     facts::Fact,
-    items::{delete_object, policy_warnings, stored, warnings},
+    items::{EARLIER_LOGINS, delete_object, policy_warnings, stored, warnings},
     print::{self, Row},
 };
 
@@ -150,6 +150,9 @@ impl<D: Definition> Objects<D> {
                 if !delete_object(&client, D::KIND, name.clone(), None).await? {
                     return Err(missing::<D>());
                 }
+                if D::KIND == ObjectKind::BindingRule {
+                    writeln!(streams.err, "warning: {EARLIER_LOGINS}")?;
+                }
                 if format == Format::Table {
                     return Ok(writeln!(streams.out, "{} {name} deleted", D::COMMAND)?);
                 }
@@ -224,10 +227,13 @@ impl<D: Definition> Write<D> {
             file.write(&secret.take().unwrap_or_default())?;
             content[SECRET] = HIDDEN.into();
         }
+        let Stored { create_index, modify_index, .. } = stored::<Value>(&object).unwrap_or_default();
+        if D::KIND == ObjectKind::BindingRule && done.changed && create_index != modify_index {
+            writeln!(streams.err, "warning: {EARLIER_LOGINS}")?;
+        }
         if format != Format::Table {
             return Ok(print::data(streams, format, &content)?);
         }
-        let Stored { create_index, modify_index, .. } = stored::<Value>(&object).unwrap_or_default();
         let verb = match create_index == modify_index {
             _ if !done.changed => "unchanged",
             true if object.id != ANONYMOUS => "created",

@@ -83,6 +83,9 @@ pub struct Can {
     resource: String,
     /// Name of the item. Leave it out for a resource without names, such as operator
     name: Option<String>,
+    /// Answer by the rules alone, as the mode all does, whatever the present mode allows
+    #[arg(long)]
+    by_rules: bool,
     #[command(flatten)]
     connection: Connection,
     #[command(flatten)]
@@ -120,7 +123,11 @@ impl Can {
         let missing = || Failure::NotFound("there is no such token, policy or role".to_owned());
         let v1::ExplainResponse { allowed, code, explanation, rule } = decision.ok_or_else(missing)?;
         let mut decision = Decision { allowed, code, reason: explanation, rule, policies };
-        if !allowed && let Some(waiver) = waiver(&client.governance.status().await?, access, resource) {
+        if !allowed
+            && !self.by_rules
+            && let Some(waiver) = waiver(&client.governance.status().await?, access, resource)
+        {
+            writeln!(streams.err, "warning: the mode all would refuse this; --by-rules gives its answer")?;
             decision.allowed = true;
             decision.reason = format!("{waiver}; otherwise {}", decision.reason);
         }

@@ -26,6 +26,9 @@ pub(super) fn lines(step: &Step<'_>) -> Vec<String> {
     let Some(after) = &step.after else {
         return Vec::new();
     };
+    if after.item.is_attachment_foreign {
+        return vec!["(hidden)".to_owned()];
+    }
     let before = step.before.map(|stored| leaves(&stored.view)).unwrap_or_default();
     let after = leaves(&after.view);
     let mut lines = Vec::new();
@@ -48,6 +51,22 @@ pub(super) fn lines(step: &Step<'_>) -> Vec<String> {
         lines.push("(only hidden or empty fields differ)".to_owned());
     }
     lines
+}
+
+/// Paths of the fields that a change empties, and of the lists that it takes entries from.
+pub(super) fn lost_fields(step: &Step<'_>) -> Vec<String> {
+    let (Some(before), Some(after)) = (step.before, &step.after) else {
+        return Vec::new();
+    };
+    let after = leaves(&after.view);
+    let lost =
+        leaves(&before.view).into_iter().filter(|(_, old)| !old.is_empty()).filter_map(|(path, old)| {
+            let Some(new) = after.get(&path).filter(|new| !new.is_empty()) else { return Some(path) };
+            let (entries, kept) = (old.value.as_array().filter(|_| !old.is_secret)?, new.value.as_array()?);
+            let gone: Vec<_> = entries.iter().filter(|entry| !kept.contains(entry)).cloned().collect();
+            (!gone.is_empty()).then(|| format!("{path} {}", Value::Array(gone)))
+        });
+    lost.collect()
 }
 
 /// Checksum of a view without its secrets.

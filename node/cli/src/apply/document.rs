@@ -20,6 +20,8 @@ pub(crate) struct Document {
     pub(super) object: Object,
     /// Content of the file that it names.
     pub(super) attachment: Option<Vec<u8>>,
+    /// True if that file isn't among those that the command was meant to read.
+    pub(super) is_attachment_foreign: bool,
 }
 
 impl Document {
@@ -49,7 +51,13 @@ pub(super) fn parse(file: &str, text: &str, problems: &mut Vec<String>) -> Vec<D
     }
     found.retain(|(_, object)| check_repetitions(object).map_err(|error| errors.push(error)).is_ok());
     problems.extend(errors.into_iter().map(|error| format!("{file}: {error}")));
-    let document = |(kind, object)| Document { file: file.to_owned(), kind, object, attachment: None };
+    let document = |(kind, object)| Document {
+        file: file.to_owned(),
+        kind,
+        object,
+        attachment: None,
+        is_attachment_foreign: false,
+    };
     found.into_iter().map(document).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    env, fs, io,
     path::{Path, PathBuf},
 };
 
@@ -32,10 +32,36 @@ struct Source {
     problems: Vec<String>,
 }
 
+/// Files that documents name as their content.
+struct Attachments {
+    /// Their paths, without links.
+    files: BTreeSet<PathBuf>,
+    /// Directories in which they are expected: the working directory, and those of the arguments.
+    roots: Vec<PathBuf>,
+}
+
+impl Attachments {
+    fn new(arguments: &[PathBuf]) -> Self {
+        let real = arguments.iter().filter_map(|path| fs::canonicalize(path).ok());
+        let given =
+            real.filter_map(|path| if path.is_dir() { Some(path) } else { path.parent().map(Into::into) });
+        // A container's working directory may be that of the whole machine.
+        let working = env::current_dir().ok().filter(|directory| directory.parent().is_some());
+        Self { files: BTreeSet::new(), roots: given.chain(working).collect() }
+    }
+
+    /// True for a file that a reviewer of the documents doesn't see, such as a pipeline's credential. Hidden
+    /// files count too, because `.git/config` may have one.
+    fn is_foreign(&self, real: &Path) -> bool {
+        let is_visible = |path: &Path| path.iter().all(|name| !name.as_encoded_bytes().starts_with(b"."));
+        !self.roots.iter().any(|root| real.strip_prefix(root).is_ok_and(is_visible))
+    }
+}
+
 /// Reads files, directories with their subdirectories, and `-`. A file that a document names as its content
 /// has no documents of its own.
 pub(crate) fn read(paths: &[PathBuf], streams: &mut Streams<'_>) -> Result<Files, Failure> {
-    let mut attached = BTreeSet::new();
+    let mut attached = Attachments::new(paths);
     let mut arguments = Vec::new();
     for path in paths {
         let mut sources = Vec::new();
@@ -53,7 +79,7 @@ pub(crate) fn read(paths: &[PathBuf], streams: &mut Streams<'_>) -> Result<Files
     for (path, sources) in arguments {
         let mut is_empty = true;
         for Source { real, shown, documents, problems } in sources {
-            let is_attached = real.as_ref().is_some_and(|real| attached.contains(real));
+            let is_attached = real.as_ref().is_some_and(|real| attached.files.contains(real));
             is_empty &= !is_attached && documents.as_ref().is_none_or(Vec::is_empty);
             if is_attached || !seen.insert(real) {
                 continue;
@@ -84,7 +110,7 @@ fn visit(
     is_argument: bool,
     directories: &mut BTreeSet<PathBuf>,
     sources: &mut Vec<Source>,
-    attached: &mut BTreeSet<PathBuf>,
+    attached: &mut Attachments,
 ) -> Result<(), Failure> {
     let failed = |error| unreadable(path, &error);
     // A pipe of the shell has no other name.
@@ -111,7 +137,7 @@ fn visit(
 
 impl Source {
     /// Parses a file, and reads the files that it names. These are added to `attached`.
-    fn parse(path: &Path, real: Option<PathBuf>, bytes: Vec<u8>, attached: &mut BTreeSet<PathBuf>) -> Self {
+    fn parse(path: &Path, real: Option<PathBuf>, bytes: Vec<u8>, attached: &mut Attachments) -> Self {
         let shown = shown(path);
         let mut problems = Vec::new();
         let mut documents = match encoding::decode(bytes) {
@@ -126,7 +152,9 @@ impl Source {
                 return true;
             };
             let file = path.with_file_name(name);
-            attached.extend(fs::canonicalize(&file).ok().filter(|file| Some(file) != real.as_ref()));
+            let target = fs::canonicalize(&file).ok();
+            document.is_attachment_foreign = target.as_ref().is_none_or(|it| attached.is_foreign(it));
+            attached.files.extend(target.filter(|file| Some(file) != real.as_ref()));
             let failed = |error| format!("{shown}: line {line}: can't read {}: {error}", file.display());
             let content = spine_file::read(&file, DOCUMENT_BYTES_MAX);
             document.attachment = content.map_err(|error| problems.push(failed(error))).ok();

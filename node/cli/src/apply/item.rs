@@ -30,6 +30,8 @@ pub(crate) struct Item {
     pub(crate) id: ItemId,
     pub(crate) content: Content,
     pub(crate) place: Place,
+    /// True if its content is that of a file from elsewhere on the machine, which a diff must not print.
+    pub(super) is_attachment_foreign: bool,
     /// Fields of an instance or its checks that have no effect.
     pub(crate) ignored: Ignored,
 }
@@ -60,7 +62,7 @@ pub(crate) struct Place {
 /// Converts documents to items, ordered by their ids. A wrong one is left out, and adds a problem.
 pub(crate) fn read_all(documents: Vec<Document>, problems: &mut Vec<String>) -> Vec<Item> {
     let mut items = BTreeMap::<ItemId, Item>::new();
-    for Document { file, kind, object, attachment } in documents {
+    for Document { file, kind, object, attachment, is_attachment_foreign } in documents {
         let place = Place::new(file, &object);
         let mut ignored = Ignored::default();
         let defined = define(kind, object, attachment, &mut ignored).map_err(|wrong| match wrong {
@@ -73,7 +75,13 @@ pub(crate) fn read_all(documents: Vec<Document>, problems: &mut Vec<String>) -> 
         for (id, content) in defined.unwrap_or_default().into_iter().rev() {
             let ignored = std::mem::take(&mut ignored);
             match items.entry(id.clone()) {
-                Entry::Vacant(free) => drop(free.insert(Item { id, content, place: place.clone(), ignored })),
+                Entry::Vacant(free) => drop(free.insert(Item {
+                    id,
+                    content,
+                    place: place.clone(),
+                    is_attachment_foreign,
+                    ignored,
+                })),
                 Entry::Occupied(first) if id.kind != Kind::Node => {
                     problems.push(format!("{place}: {id} is defined twice; see {}", first.get().place));
                 }

@@ -104,6 +104,14 @@ impl Survey {
         Ok(survey)
     }
 
+    /// Proxies that may lack the newest certificates, as a message names them.
+    fn not_up_to_date(&self) -> Vec<String> {
+        let pending = self.proxies.iter().filter(|proxy| !proxy.pending.is_empty());
+        let pending = pending.map(|proxy| format!("{:?} at {}", proxy.id, proxy.address));
+        let unknown = self.silent.iter().map(|server| format!("the proxies of server {}", server.name));
+        pending.chain(unknown).collect()
+    }
+
     fn warn_of_silent(&self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         for proto::Member { name, grpc_address, .. } in &self.silent {
             writeln!(
@@ -137,6 +145,20 @@ pub(super) async fn print(
     survey.warn_of_silent(streams)
 }
 
+/// Warning for the end of the old roots, if a connected proxy may still depend on one.
+pub(crate) async fn retirement_warning(connection: &Connection, client: &Client) -> Option<String> {
+    let behind = match Survey::take(connection, client).await {
+        Ok(survey) => survey.not_up_to_date(),
+        Err(_) => vec!["all proxies, because this command can't list them".to_owned()],
+    };
+    (!behind.is_empty()).then(|| {
+        format!(
+            "these may still need an old root for new connections: {}; see spine connect status",
+            behind.join(", ")
+        )
+    })
+}
+
 /// Waits until each connected proxy has acknowledged the state at `index`, and returns their number. It
 /// doesn't wait for a silent server that the leader has marked as failed.
 ///
@@ -168,5 +190,24 @@ pub(crate) async fn await_acknowledged(
             )));
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proxies_with_pending_resources_and_those_of_silent_servers_are_not_up_to_date() {
+        let proxy = |id: &str, pending: Vec<String>| {
+            let status =
+                proto::ProxyStatus { id: id.into(), address: "h:1".into(), pending, ..Default::default() };
+            ProxyRow::new("n1", status)
+        };
+        let survey = Survey {
+            proxies: vec![proxy("api", Vec::new()), proxy("web", vec!["secrets".into()])],
+            silent: vec![proto::Member { name: "n2".into(), ..Default::default() }],
+        };
+        assert_eq!(survey.not_up_to_date(), ["\"web\" at h:1", "the proxies of server n2"]);
     }
 }

@@ -1,6 +1,10 @@
 //! Flags and variables of a connection, and their precedence.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    env,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind, parser::ValueSource};
 use spine_client::{Context, TlsFiles};
@@ -11,6 +15,9 @@ use crate::duration;
 /// Heading of these options in the help. Each names it, because clap would pass a heading of the structure on
 /// to the options that follow it.
 const HEADING: &str = "Connection";
+
+/// Data directory of the container image. The image names a context in it, which only some servers write.
+const IMAGE_DATA_DIR: &str = "/var/lib/spine";
 
 /// Options for the connection to a cluster.
 #[derive(Args)]
@@ -50,6 +57,10 @@ struct ConnectionOptions {
     /// Read from any server without asking the leader; the data may be stale
     #[arg(long, global = true, help_heading = HEADING)]
     stale: bool,
+    /// Use Consul's variables if there is no other credential. Only `spine acl` does, because during a
+    /// migration they have a token of the old cluster
+    #[arg(long, global = true, hide = true)]
+    consul_token: bool,
 }
 
 impl ConnectionOptions {
@@ -103,18 +114,39 @@ impl FromArgMatches for Connection {
         let ignores_variables = is_flag("context")
             && is_variable("addr")
             && found.is_some_and(|context| options.addr.as_deref() != Some(context.addresses()));
-        if ignores_variables {
+        let mut notes = Vec::new();
+        if let Some(name) = found.filter(|_| ignores_variables).map(Context::name) {
+            notes.push(format!(
+                "--context {name} overrides SPINE_ADDR, and the variables for its credential and TLS"
+            ));
             options.keep_only(is_flag);
         }
-
+        if matches!(context, Ok(None)) && options.addr.is_none() {
+            notes.extend(options.context.as_deref().and_then(missing_context_note));
+        }
         let given = options.addr.as_deref();
-        let token = options.token.filter(|_| !is_flag("token_file"));
-        let token_file = match (options.token_file, found) {
+        let mut token = options.token.filter(|_| !is_flag("token_file"));
+        let mut token_file = match (options.token_file, found) {
             _ if token.is_some() => Ok(None),
             (None, Some(context)) if ignores_variables => Ok(context.token_file()),
             (None, Some(context)) => context.default_token_file(),
             (file, _) => Ok(file),
         };
+        if options.consul_token && !is_flag("token") && !is_flag("token_file") {
+            let variable = |name| env::var(name).ok().filter(|value| !value.trim().is_empty());
+            // As in Consul, the file takes precedence.
+            let file = variable("CONSUL_HTTP_TOKEN_FILE").map(PathBuf::from);
+            let of_consul = (variable("CONSUL_HTTP_TOKEN").filter(|_| file.is_none()), file);
+            match token_file.as_ref().map(|file| (token.clone(), file.clone())) {
+                Ok((None, None)) => (token, token_file) = (of_consul.0, Ok(of_consul.1)),
+                Ok(own) if own != of_consul && of_consul != (None, None) => notes.push(
+                    "CONSUL_HTTP_TOKEN and CONSUL_HTTP_TOKEN_FILE aren't used, because the context or a variable of \
+                     Spine has a credential; --token overrides that"
+                        .to_owned(),
+                ),
+                Ok(_) | Err(_) => {}
+            }
+        }
         let tls = TlsFiles {
             ca: options.ca_file,
             certificate: options.client_cert,
@@ -126,11 +158,34 @@ impl FromArgMatches for Connection {
             None => (given.unwrap_or(ADDR_DEFAULT).to_owned(), tls),
         };
         let ConnectionOptions { timeout, stale, .. } = options;
-        Ok(Self { addr, token, token_file, tls, timeout, stale, context, ignores_variables })
+        Ok(Self { addr, token, token_file, tls, timeout, stale, context, notes })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         *self = Self::from_arg_matches(matches)?;
         Ok(())
+    }
+}
+
+/// Note for a value of `SPINE_CONTEXT` that gave no context, unless that is intended.
+fn missing_context_note(name: &str) -> Option<String> {
+    (name.contains('/') && !Path::new(name).starts_with(IMAGE_DATA_DIR))
+        .then(|| format!("SPINE_CONTEXT names {name}, which doesn't exist; using {ADDR_DEFAULT}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::missing_context_note;
+
+    #[test]
+    fn a_mistyped_path_of_a_context_is_named() {
+        assert!(
+            missing_context_note("/var/lib/spin/identity/context.env").unwrap().contains("doesn't exist")
+        );
+        for intended in
+            ["none", "/var/lib/spine/identity/context.env", "/var/lib/spine/data/identity/context.env"]
+        {
+            assert_eq!(missing_context_note(intended), None);
+        }
     }
 }

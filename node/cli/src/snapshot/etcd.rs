@@ -91,6 +91,14 @@ pub(super) fn restore(
     }
     let restored = write_directory(&state, state.bytes(), &options.data_dir, streams)?;
     warn(warnings.lines(), streams)?;
+    if options.continue_revisions {
+        writeln!(
+            streams.err,
+            "warning: if etcd has got beyond revision {}, its watchers will miss changes; then restore without \
+             --continue-revisions",
+            summary.revision
+        )?;
+    }
     Ok(EtcdRestoreReport {
         data_dir: options.data_dir.display().to_string(),
         cluster: restored.identity.cluster.to_string(),

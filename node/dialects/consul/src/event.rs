@@ -6,6 +6,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderName, HeaderValue};
 use serde::Serialize;
 use spine_core::{Answer, Interest, NewestUserEvents, StoredRow, stored::UserEvent};
+use spine_model::Ignored;
 use spine_registry::{
     internal::user_events,
     read::Read,
@@ -73,7 +74,14 @@ async fn fire(call: Call) -> HandlerResult {
     event.id = uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string().into();
     let cx = call.context(Consistency::Linearizable);
     let index = user_events::fire(call.registry(), &cx, event.clone()).await?;
-    Ok(call.json(&UserEventWire::of(&event, index.0)))
+    // Consul's agents apply the filters. Here every server lists every event.
+    let mut ignored = Ignored::default();
+    for name in ["node", "service", "tag"] {
+        if call.params.text(name).is_some_and(|filter| !filter.is_empty()) {
+            ignored.add(name);
+        }
+    }
+    Ok(call.json(&UserEventWire::of(&event, index.0)).with_ignored(&ignored))
 }
 
 /// Lists the newest events, with `?name` those of one name. With `?index`, waits until the newest one isn't

@@ -215,6 +215,7 @@ impl NetStreamAppend<Types> for PeerClient {
                 let answer = self.heartbeat(heartbeat, within).await;
                 let took = answer.is_ok().then(|| began.elapsed());
                 self.network.metrics.raft(RaftEvent::Heartbeat(took));
+                self.network.metrics.raft(RaftEvent::HeartbeatTo { peer: self.target, took });
                 let answer = answer.map_err(|failure| self.unreachable(failure))?;
                 Ok(Box::pin(stream::iter(iter::once(Ok(answer)))) as BoxStream<'s, _>)
             }),

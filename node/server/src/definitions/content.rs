@@ -29,7 +29,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// Gives a service a critical check in the place of one that may be missing.
+    /// Gives a service a critical check, because one of its own or its port may be missing.
     pub(super) fn add_placeholder(&mut self, id: &InstanceId) {
         let Some(service) = self.services.iter().find(|service| service.offer.service.id == *id) else {
             return;
@@ -120,7 +120,9 @@ const UNREADABLE: &str = "A check can't be read from";
 
 pub(super) fn wrong_file_notes(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().display();
-    format!("{UNREADABLE} {name}. Correct the file and reload; `spine validate` names the error.")
+    format!(
+        "{UNREADABLE} {name}, or the port can't. Correct the file and reload; `spine validate` names the error."
+    )
 }
 
 pub(super) fn decode_service(body: &Value) -> Result<(ServiceOffer, Vec<CheckOffer>), String> {

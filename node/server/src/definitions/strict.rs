@@ -149,7 +149,10 @@ impl Reader<'_> {
             may_lack_check = true;
         }
         self.content.services.push(defined(offer, block.token.as_deref(), self.file));
-        if may_lack_check {
+        // Without its port, a passing instance would get traffic on port 0.
+        let lacks_port =
+            block.is_wrong("port") || !block.has("port") && block.unknown.iter().any(may_be_port);
+        if may_lack_check || lacks_port {
             self.content.add_placeholder(&id);
         }
     }
@@ -259,6 +262,11 @@ fn may_be_check(error: &Error) -> bool {
         && (is_block
             || names::nearest(key, known.iter().copied()).is_some_and(|name| name.starts_with("Check"))
             || CheckBody::FIELDS.iter().any(|name| is_same(name, key)))
+}
+
+/// True if an unknown key of a service is a misspelt `port`.
+fn may_be_port(error: &Error) -> bool {
+    error.path.0.len() == 1 && names::distance(error.path.name(), "port") == 1
 }
 
 /// Validates a script check. Its interval and timeout follow the rules of a probe, so it is converted as one.

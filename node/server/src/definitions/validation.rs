@@ -8,7 +8,7 @@ use std::{
 use serde::Serialize;
 
 use super::{
-    FileOptions, files_in, is_definition_file,
+    FileOptions, files_in, has_extension, is_definition_file,
     merge::{Merger, SourceFile},
     release_0_4, skipped_warning, strict,
 };
@@ -43,7 +43,7 @@ impl Validation {
     /// in `.toml` is that of a server, and its `config-dir` is validated, too.
     pub fn of(paths: &[PathBuf], may_run_scripts: bool) -> Self {
         let mut validation = Self::default();
-        let is_toml = |path: &&PathBuf| path.extension().is_some_and(|it| it == "toml") && !path.is_dir();
+        let is_toml = |path: &&PathBuf| has_extension(path, "toml") && !path.is_dir();
         let (servers, others): (Vec<_>, Vec<_>) = paths.iter().partition(is_toml);
         for path in servers {
             validation.add_server(path);
@@ -102,6 +102,12 @@ impl Validation {
                 files.extend(read);
             } else if is_definition_file(path) {
                 files.push((*path).clone());
+            } else if has_extension(path, "hcl") || has_extension(path, "json") {
+                self.warnings.push(format!(
+                    "agents and servers skip {}; write its extension in lower case",
+                    path.display()
+                ));
+                files.push((*path).clone());
             } else {
                 self.errors.push(format!(
                     "{} is no directory, and its name doesn't end in .json, .hcl or .toml",
@@ -136,7 +142,7 @@ impl Validation {
             ));
         };
         let protection = config.protection_warning().filter(|_| flags.governance.is_none());
-        let warnings = [config.warning(), protection].into_iter().flatten();
+        let warnings = [config.warning(), protection].into_iter().flatten().chain(config.side_effects());
         self.warnings.extend(warnings.map(|warning| format!("{}: {warning}", path.display())));
         self.define("server", config.name.as_str(), Some(path));
         if let Some(directory) = &config.definitions_dir {

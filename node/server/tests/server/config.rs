@@ -645,3 +645,16 @@ fn sealing_keys_are_named_newest_first_and_the_earlier_option_still_works() {
     let alone = keys(None, None, Some("old")).unwrap_err();
     assert!(alone.to_string().contains("needs --seal-key"), "{alone}");
 }
+
+#[test]
+fn settings_with_side_effects_are_named() {
+    for (line, expected) in [
+        ("--dns-recursors 127.0.0.2 --history-revisions 100000 --etcd-addr off", ""),
+        ("--dns-recursors 127.0.0.2 --dns-addr 0.0.0.0:8600", "--dns-recursors"),
+        ("--history-revisions 100000 --history-age 1h", "--history-revisions --history-age"),
+    ] {
+        let effects = dev(line).unwrap().side_effects();
+        let options: Vec<_> = effects.iter().map(|effect| effect.split_once(':').unwrap().0).collect();
+        assert_eq!(options.join(" "), expected, "{line}");
+    }
+}

@@ -250,10 +250,11 @@ fn no_message_quotes_a_value_whichever_character_is_missing_or_wrong() {
 }
 
 #[test]
-fn a_wrong_file_without_a_good_form_is_critical_only_where_a_check_may_be_missing() {
+fn a_wrong_file_without_a_good_form_is_critical_only_where_a_check_or_the_port_may_be_missing() {
     let cases = [
-        (r#"service { name = "a" prot = 80 }"#, "a"),
-        (r#"service { name = "a" port = "80" check { ttl = "9s" } }"#, "a service:a"),
+        (r#"service { name = "a" prot = 80 }"#, "a service:a:definition!"),
+        (r#"service { name = "a" port = 80 tgas = ["v1"] }"#, "a"),
+        (r#"service { name = "a" port = "80" check { ttl = "9s" } }"#, "a service:a service:a:definition!"),
         (
             r#"service { name = "a" chekc { ttl = "9s" } } service { name = "b" }"#,
             "a b service:a:definition!",
@@ -417,7 +418,7 @@ fn an_upgrade_keeps_the_reading_of_0_4_0_until_an_edit_or_the_option() {
         (script, "a service:a", "a service:a:1! service:a:2"),
         (r#"service { name = "a" chekc { ttl = "9s" } }"#, "a", "a service:a:definition!"),
         ("services = [{ name = \"a\" }]\nservices = [{ name = \"b\" }]", "b", "a b"),
-        (r#"service { name = "a" port = "80" } service { name = "b" }"#, "b", "a b"),
+        (r#"service { name = "a" port = "80" } service { name = "b" }"#, "b", "a b service:a:definition!"),
         (r#"check { name = "host" args = ["x"] interval = "5s" }"#, "", "host!"),
         (r#"node_name = "edge" service { name = "a" }"#, "a", "a"),
     ];

@@ -54,7 +54,9 @@ impl User {
     pub fn run(&self, line: &str) -> Said {
         let mut command = self.command(SPINE);
         let mut words = line.split(' ').peekable();
-        while let Some(variable) = words.next_if(|word| word.starts_with("SPINE_")) {
+        while let Some(variable) =
+            words.next_if(|word| word.starts_with("SPINE_") || word.starts_with("CONSUL_"))
+        {
             command.envs(variable.split_once('='));
         }
         let words: Vec<_> = words.collect();

@@ -10,7 +10,9 @@ use std::{
     process::Command,
 };
 
-use super::{PROGRAM, PUBLIC, binary, copy, deb, empty_directory, image, output, sbom, wheel, write};
+use super::{
+    PROGRAM, PUBLIC, binary, copy, deb, empty_directory, image, licences, output, sbom, wheel, write,
+};
 
 /// Version of the workspace.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -33,6 +35,7 @@ pub fn build(root: &Path, target: &Path, prebuilt: Option<&Path>) -> io::Result<
     binary::provide(root, target, prebuilt, &spine)?;
     check_version(&output(Command::new(&spine).arg("--version"))?)?;
     copy(&spine, &dist.join(&name), PROGRAM)?;
+    write(&dist.join(format!("{name}.licenses.txt")), licences::generate(root)?.as_bytes(), PUBLIC)?;
     for package in [deb(root, &spine, &out)?, wheel(root, &out)?] {
         copy(&package, &dist.join(package.file_name().expect("a package is a file")), PUBLIC)?;
     }

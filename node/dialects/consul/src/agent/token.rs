@@ -39,7 +39,7 @@ pub(crate) async fn set(call: Call) -> HandlerResult {
     let token = token.trim();
     HeaderValue::from_str(token).map_err(|_| wrong())?;
     let token = (!matches!(token, "" | NO_SECRET)).then(|| Credential(token.into()));
-    let kind = call.name()?;
+    let (kind, is_set) = (call.name()?, token.is_some());
     let mut tokens = call.dialect.tokens.write();
     match kind.as_str() {
         "default" | "acl_token" => tokens.default = token,
@@ -57,7 +57,12 @@ pub(crate) async fn set(call: Call) -> HandlerResult {
     // Under the lock, so that the process gets the changes in their order.
     call.settings().host.use_tokens(&tokens);
     drop(tokens);
-    tracing::info!(kind, "a token of this server was replaced");
+    tracing::info!(kind, "a token of this server was replaced, until its next start");
+    if is_set && matches!(kind.as_str(), "default" | "acl_token") {
+        tracing::warn!(
+            "everybody who reaches this server's Consul API now has the rights of its default token"
+        );
+    }
     Ok(Reply::empty(StatusCode::OK))
 }
 

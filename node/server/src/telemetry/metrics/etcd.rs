@@ -5,6 +5,7 @@ use std::time::Duration;
 use prometheus_client::{
     metrics::{
         counter::{ConstCounter, Counter},
+        family::Family,
         gauge::ConstGauge,
         histogram::Histogram,
     },
@@ -19,10 +20,14 @@ use super::{FLUSH_BUCKETS, Metrics, histogram};
 const SLOW_APPLY: Duration = Duration::from_millis(100);
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 
+/// Label `To` with the node id of a peer. etcd's alerts count the peers by it.
+type Recipient = [(&'static str, String); 1];
+
 /// Metrics that have no other name than etcd's.
 #[derive(Debug)]
 pub(super) struct EtcdMetrics {
-    round_trip: Histogram,
+    round_trips: Family<Recipient, Histogram>,
+    sent_failures: Family<Recipient, Counter>,
     apply: Histogram,
     counters: Counters,
 }
@@ -41,7 +46,8 @@ struct Counters {
 impl EtcdMetrics {
     pub(super) fn new() -> Self {
         Self {
-            round_trip: histogram(FLUSH_BUCKETS),
+            round_trips: Family::new_with_constructor(|| histogram(FLUSH_BUCKETS)),
+            sent_failures: Family::default(),
             apply: histogram(FLUSH_BUCKETS),
             counters: Counters::default(),
         }
@@ -52,10 +58,19 @@ impl EtcdMetrics {
         self.counters.slow_applies.inc_by((took >= SLOW_APPLY).into());
     }
 
+    fn heartbeat(&self, peer: u64, took: Option<Duration>) {
+        let to = [("To", format!("{peer:x}"))];
+        // The series begins at 0, so that a rate shows the first failures.
+        self.sent_failures.get_or_create(&to).inc_by(took.is_none().into());
+        if let Some(took) = took {
+            self.round_trips.get_or_create(&to).observe(took.as_secs_f64());
+        }
+    }
+
     pub(super) fn raft(&self, event: RaftEvent) {
         let counters = &self.counters;
         let (counter, amount) = match event {
-            RaftEvent::Heartbeat(Some(took)) => return self.round_trip.observe(took.as_secs_f64()),
+            RaftEvent::HeartbeatTo { peer, took } => return self.heartbeat(peer, took),
             RaftEvent::Heartbeat(None) => (&counters.failed_heartbeats, 1),
             RaftEvent::NewLeader => (&counters.leaders, 1),
             RaftEvent::ReadIndex(Some(took)) => (&counters.slow_reads, (took >= SLOW_READ_INDEX).into()),
@@ -73,7 +88,7 @@ impl Metrics {
     /// counters.
     #[rustfmt::skip]
     pub(crate) fn register_for_etcd(&self, registry: &mut Registry) {
-        let EtcdMetrics { round_trip, apply, counters } = &self.etcd;
+        let EtcdMetrics { round_trips, sent_failures, apply, counters } = &self.etcd;
         for (name, help, value) in [
             ("etcd_server_leader_changes_seen", "Terms with a leader", counters.leaders.get()),
             ("etcd_server_proposals_failed", "Writes without an outcome", self.failed_commands()),
@@ -89,10 +104,11 @@ impl Metrics {
         for (name, help, histogram) in [
             ("etcd_disk_wal_fsync_duration_seconds", "Duration of a flush of the log", &self.flush),
             ("etcd_disk_backend_commit_duration_seconds", "Time to apply a batch to the state in memory", apply),
-            ("etcd_network_peer_round_trip_time_seconds", "Round trip of a leader's heartbeat", round_trip),
         ] {
             registry.register(name, help, histogram.clone());
         }
+        registry.register("etcd_network_peer_round_trip_time_seconds", "Round trip of a leader's heartbeat", round_trips.clone());
+        registry.register("etcd_network_peer_sent_failures", "Heartbeats that a peer didn't answer", sent_failures.clone());
         self.observe_process();
         let files_max = getrlimit(Resource::Nofile).current.map_or(i64::MAX, u64::cast_signed);
         registry.register("process_resident_memory_bytes", "Memory that the process holds", self.memory.clone());
