@@ -250,6 +250,11 @@ fn keys() {
 }
 
 #[test]
+fn backups() {
+    namespace::sealed("backups", || run_page("docs/backups.md"));
+}
+
+#[test]
 fn health_checks() {
     namespace::sealed("health_checks", || run_page("docs/health-checks.md"));
 }

@@ -1,6 +1,6 @@
 //! The commands of `docs/secure-cluster.md`, on the machines of their prompts.
 //!
-//! The test copies invitations and the grant from one output into the next command, as a reader does.
+//! The test copies invitations and the token from one output into the next command, as a reader does.
 
 use std::{
     collections::BTreeMap,
@@ -38,16 +38,15 @@ fn the_page_takes_under_a_minute_and_no_plain_text_passes() {
                 let word = format!("{}-INVITATION", role.to_uppercase());
                 copied.extend(invitation_in(&printed, role).map(|line| (word, line)));
             }
-            if step.command.starts_with("spine grant issue") {
-                let longest = printed.split_whitespace().max_by_key(|word| word.len());
-                copied.insert("GRANT".to_owned(), longest.unwrap().to_owned());
+            if step.command == "cat checkout.token" {
+                copied.insert("TOKEN".to_owned(), printed.trim().to_owned());
             }
         }
         let took = began.elapsed();
         let bytes = site.capture().bytes();
         eprintln!("the page took {:.1} s, and {bytes} bytes passed between the machines", took.as_secs_f64());
         assert!(took < PAGE_TIME_MAX);
-        assert_eq!(copied.len(), 4, "the page uses three invitations and a grant");
+        assert_eq!(copied.len(), 4, "the page uses three invitations and a token");
 
         site.assert_no_plain_text();
         for text in copied.values().map(String::as_str).chain(["checkout", "greeting"]) {
