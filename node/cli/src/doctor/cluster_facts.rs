@@ -23,6 +23,8 @@ pub(crate) struct ClusterFacts {
     pub(super) mirror: Result<Option<v1::MirrorStatus>, Obstacle>,
     /// State of the cluster's CA.
     pub(super) ca: Result<v1::GetClusterCaResponse, Obstacle>,
+    /// End of the mesh's active root, in milliseconds since 1970. `None` if there is none, or it wasn't told.
+    pub(super) mesh_root_expires_ms: Option<u64>,
     /// Settings of access control.
     pub(super) governance: Result<v1::GovernanceStatusResponse, Obstacle>,
     /// Grants and tokens that the servers have seen.

@@ -57,6 +57,7 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         protection::peer_tls,
         certificates::expiry,
         certificates::cluster_ca,
+        certificates::mesh_root,
         backups::schedule,
         state::mass_failure,
         mirror::copies,

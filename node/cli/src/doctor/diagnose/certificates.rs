@@ -52,6 +52,17 @@ pub(super) fn expiry(facts: &ClusterFacts) -> Vec<Finding> {
     })
 }
 
+/// Warns in the last year of the mesh's root, which nothing rotates. There is no finding before that.
+pub(super) fn mesh_root(facts: &ClusterFacts) -> Vec<Finding> {
+    const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
+    let now = facts.reached().map(|(_, diagnosis)| diagnosis.answer.wall_ms).max().unwrap_or_default();
+    let ending = facts.mesh_root_expires_ms.filter(|expires| expires.saturating_sub(now) < YEAR_MS);
+    Vec::from_iter(ending.map(|expires| {
+        let problem = format!("the root of the mesh's CA is valid until {}", WallTime(expires));
+        Finding::warn("mesh CA", "", problem, "run: spine ca rotate")
+    }))
+}
+
 /// Checks that the last rotation of the cluster's CA is finished, and that no former server knows a key in
 /// use. There is no finding for a cluster without a CA of its own.
 pub(super) fn cluster_ca(facts: &ClusterFacts) -> Vec<Finding> {

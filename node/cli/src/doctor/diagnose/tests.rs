@@ -362,6 +362,7 @@ fn of(count: u64) -> ClusterFacts {
             mode: v1::GovernanceMode::Writes.into(),
             ..Default::default()
         }),
+        mesh_root_expires_ms: None,
         used: Ok(crate::used_credentials::UsedCredentials::default()),
         ca: Ok(v1::GetClusterCaResponse { generation: 1, ..v1::GetClusterCaResponse::default() }),
     };
@@ -589,6 +590,16 @@ fn plain_text_between_servers_is_a_warning() {
     })(&mut facts.servers[0]);
     let finding = diagnose(&facts).into_iter().find(|finding| finding.check == CHECK).unwrap();
     assert!(finding.measured.contains("n3 at 10.0.0.3:8300"), "{finding:?}");
+}
+
+#[test]
+fn the_last_year_of_the_root_of_the_mesh_is_a_warning() {
+    let mut facts = three();
+    let now = facts.reached().next().unwrap().1.answer.wall_ms;
+    facts.mesh_root_expires_ms = Some(now + 366 * DAY_MS);
+    assert_eq!(problems(&facts), []);
+    facts.mesh_root_expires_ms = Some(now + 364 * DAY_MS);
+    assert_eq!(problems(&facts), [("mesh CA", String::new(), Warn)]);
 }
 
 #[test]
