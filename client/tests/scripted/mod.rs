@@ -219,6 +219,10 @@ impl kv_server::Kv for Script {
         self.play(request).await
     }
 
+    async fn history(&self, _: Request<v1::HistoryRequest>) -> Result<Response<v1::HistoryResponse>, Status> {
+        Err(Status::unimplemented("no script has a history"))
+    }
+
     async fn compact(&self, _: Request<v1::CompactRequest>) -> Result<Response<v1::CompactResponse>, Status> {
         Err(Status::unimplemented("no script has a compaction"))
     }

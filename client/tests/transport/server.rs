@@ -141,6 +141,10 @@ impl kv_server::Kv for State {
         Err(Status::unimplemented("no test has a transaction"))
     }
 
+    async fn history(&self, _: Request<v1::HistoryRequest>) -> Answer<v1::HistoryResponse> {
+        Err(Status::unimplemented("no test asks for a history"))
+    }
+
     async fn compact(&self, _: Request<v1::CompactRequest>) -> Answer<v1::CompactResponse> {
         Err(Status::unimplemented("no test compacts"))
     }

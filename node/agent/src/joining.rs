@@ -93,7 +93,11 @@ async fn may_be_of_same_cluster(
     match renew_or_enroll(directory, &invitation.servers, Some(invitation)).await {
         // The host's programs need the agent also while its servers are away.
         Err(error) if error.is_temporary() => {
-            tracing::warn!(%error, "the invitation names an unknown CA, and is ignored");
+            tracing::warn!(
+                %error,
+                "the invitation names an unknown CA, and is ignored; to join by it, stop the agent and remove {}",
+                directory.path().display()
+            );
             Ok(true)
         }
         Ok(_) | Err(_) => knows(directory, invitation.fingerprint),

@@ -50,6 +50,7 @@ impl Rotate {
             let problem = "this cluster has no CA of its own; `spine seal rotate` replaces its sealing key";
             return Err(Failure::NotFound(problem.into()));
         }
+        self.recovery.check_is_new()?;
         let is_resumed = keys.rotation.is_some();
         if is_resumed {
             writeln!(streams.err, "a rotation is under way")?;
@@ -68,7 +69,7 @@ impl Rotate {
             keys = wait(&client, streams).await?;
         } else if !is_resumed {
             let note = "an earlier rotation has brought that file, so nothing was replaced now; to rotate again, name a new one";
-            writeln!(streams.err, "note: {note}")?;
+            return Ok(writeln!(streams.err, "note: {note}")?);
         }
         if !keys.seal_key_known_to.is_empty() {
             let servers = keys.seal_key_known_to.join(", ");

@@ -5,7 +5,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use spine_replica::{World, raft::checkpoint::Step};
 use spine_server::{
     Exit,
-    setup::{OpenedBackup, Restoring, Setup},
+    setup::{OpenedBackup, Restoring, Setup, unit},
 };
 
 use super::{
@@ -21,7 +21,7 @@ pub(crate) struct RestoreArgs {
     setup: Setup,
 }
 
-pub(crate) fn run(RestoreArgs { restoring, setup }: RestoreArgs) -> Exit {
+pub(crate) fn run(RestoreArgs { restoring, mut setup }: RestoreArgs) -> Exit {
     let world = World::real();
     let bar = progress_bar("reading", restoring.backup.metadata().map_or(0, |file| file.len()));
     let opened = restoring.open(&setup, &world, &mut |bytes| bar.set_position(bytes));
@@ -42,6 +42,8 @@ pub(crate) fn run(RestoreArgs { restoring, setup }: RestoreArgs) -> Exit {
         );
         return Exit::Ok;
     }
+    // A server of root would leave files that the unit can't read.
+    setup.setup_only |= unit::would_serve(&setup);
     set_up(setup, restoring.replace_data, async move |setup| {
         let bar = progress_bar("writing", backup.loaded.totals.state_bytes);
         let progress = |step, bytes| {

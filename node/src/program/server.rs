@@ -1,8 +1,8 @@
 //! Life of a server process: its start, its reloads and its end.
 
-use std::{future::pending, mem::ManuallyDrop, pin::pin, time::Duration};
+use std::{future::pending, mem::ManuallyDrop, path::Path, pin::pin, time::Duration};
 
-use spine_replica::{Task, World};
+use spine_replica::{Task, World, startup::data_directory::check_unused};
 use spine_server::{
     Exit,
     config::{Config, ConfigError},
@@ -57,7 +57,16 @@ pub(crate) fn serve(
             Ok(config) => config,
             Err(exit) => return exit,
         };
+        config.data_dir.iter().for_each(|directory| wait_until_unused(directory));
     }
+}
+
+/// The threads of a start that was given up hold their directory for a moment. If they don't end, the next start
+/// says so.
+#[expect(clippy::disallowed_methods, reason = "no runtime exists between two starts")]
+fn wait_until_unused(directory: &Path) {
+    let attempts = (0..30).take_while(|_| check_unused(directory).is_err());
+    attempts.for_each(|_| std::thread::sleep(MOVE_CHECK_INTERVAL));
 }
 
 /// Runs the server. `None` if it is to start again at a new address.

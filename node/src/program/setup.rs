@@ -130,6 +130,11 @@ pub(super) fn set_up(
 ) -> Exit {
     let is_for_unit = setup.setup_only;
     let unit_file = setup.config.clone().or_else(unit::config_file);
+    if !is_for_unit && unit::would_serve(&setup) && std::env::var_os("INVOCATION_ID").is_none() {
+        warn(
+            "this serves as root, without the unit's settings; for the unit, run the command with --setup-only",
+        );
+    }
     let mut prepared = None;
     let exit = on_one_thread(async {
         // A reload must not end a server that still waits for its cluster. It reads its settings afterwards.

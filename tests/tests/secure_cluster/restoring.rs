@@ -20,8 +20,9 @@ fn the_newest_file_restores_a_backup_from_before_two_rotations() {
         site.says(0, LAPTOP, "spine rotate", "a new CA, number 2");
         site.must(LAPTOP, "spine snapshot save between");
         let replace = "spine rotate --new-recovery-file second --recovery-file first --yes";
+        site.says(4, LAPTOP, &replace.replace("second", "first"), "name another file");
         site.says(0, LAPTOP, replace, "a new CA, number 3");
-        site.says(0, LAPTOP, replace, "a new CA, number 3");
+        site.says(0, LAPTOP, replace, "nothing was replaced now");
         site.says(0, LAPTOP, "spine secret get shop/password", "hunter2");
         site.must(LAPTOP, "spine kv put later yes && spine snapshot save late");
         for backup in ["early", "between", "late"] {

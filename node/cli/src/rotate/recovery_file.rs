@@ -19,6 +19,9 @@ use crate::{
     used_credentials::{UsedCredentials, describe},
 };
 
+/// Beginning of the line that says where a new file comes from.
+const ORIGIN: &str = "It was written by `spine rotate`";
+
 #[derive(Args, Debug)]
 pub(super) struct Replacement {
     /// Replace the recovery file too, and write the new one here. Do this when its holder leaves
@@ -48,6 +51,16 @@ pub(super) struct Plan<'a> {
 impl Replacement {
     pub(super) fn path(&self) -> Option<&Path> {
         self.new_recovery_file.as_deref()
+    }
+
+    /// Refuses a file that exists, unless an earlier attempt at this replacement may have written it.
+    pub(super) fn check_is_new(&self) -> Result<(), Failure> {
+        let Some(path) = self.path().filter(|path| path.symlink_metadata().is_ok()) else { return Ok(()) };
+        let key_of = |path: &Path| RecoveryFile::read(path).ok()?.key();
+        let is_of_rotation =
+            spine_file::read_text(path, SMALL_FILE_BYTES_MAX).is_ok_and(|it| it.contains(ORIGIN));
+        let is_old_file = self.recovery_file.as_deref().is_some_and(|old| key_of(old) == key_of(path));
+        if is_of_rotation && !is_old_file { Ok(()) } else { Err(exists(path)) }
     }
 
     /// Whether the cluster has the key of the new file already. `None` if no new file is asked for.
@@ -87,7 +100,7 @@ impl Replacement {
         };
         // An attempt with other options has written other keys.
         let origin = format!(
-            "It was written by `spine rotate`, to follow the CA {}, {} the former file's keys and {} the root's.",
+            "{ORIGIN}, to follow the CA {}, {} the former file's keys and {} the root's.",
             keys.fingerprint,
             if old.is_some() { "with" } else { "without" },
             if replaces_root { "with" } else { "without" },
@@ -95,13 +108,7 @@ impl Replacement {
         let file = match spine_file::read_text(path, SMALL_FILE_BYTES_MAX) {
             // An earlier attempt has written it.
             Ok(text) if text.contains(&origin) => RecoveryFile::read(path)?,
-            _ if path.symlink_metadata().is_ok() => {
-                let problem = format!(
-                    "{} exists, and may hold the only keys of a backup; name another file",
-                    path.display()
-                );
-                return Err(Failure::GuardFailed(problem));
-            }
+            _ if path.symlink_metadata().is_ok() => return Err(exists(path)),
             _ => RecoveryFile::create(old.as_ref(), replaces_root.then(SigningKey::generate)),
         };
         let mut effects = Vec::new();
@@ -151,4 +158,11 @@ impl Plan<'_> {
         request.root_key = self.file.root().map(|key| key.to_bytes().to_vec().into()).unwrap_or_default();
         Ok(())
     }
+}
+
+fn exists(path: &Path) -> Failure {
+    Failure::GuardFailed(format!(
+        "{} exists, and may hold the only keys of a backup; name another file",
+        path.display()
+    ))
 }

@@ -92,7 +92,12 @@ impl UsedCredentials {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use spine_core::{
+        WallTime,
+        access::{CredentialId, Principal},
+    };
+
+    use super::{Arc, UsedCredentials};
     use crate::limits;
 
     fn grant(ids: &[usize]) -> Principal {

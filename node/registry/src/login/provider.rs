@@ -203,7 +203,7 @@ mod tests {
     use futures::FutureExt;
     use spine_core::WallTime;
 
-    use super::*;
+    use super::{Arc, IdentityError, KeyAddress, LoginHost, LoginRequest, Providers};
     use crate::limits;
 
     /// Server whose provider never answers.

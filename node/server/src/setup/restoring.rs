@@ -353,8 +353,7 @@ impl Draft {
 
 fn not_empty(directory: &Path) -> SetupError {
     let text = format!(
-        "{} has the data of a server; to start that one run `spine serve`, and to restore in its place give --replace-data, \
-         which sets them aside",
+        "{} has the data of a server; to restore in its place, give --replace-data, which sets them aside",
         directory.display()
     );
     Error::Refused(text).into()

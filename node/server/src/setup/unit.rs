@@ -73,6 +73,15 @@ pub fn config_file() -> Option<PathBuf> {
     Some(CONFIG_FILE.into()).filter(|file: &PathBuf| file.exists())
 }
 
+/// True if root sets up the data directory of a unit that systemd can start.
+#[doc(hidden)]
+pub fn would_serve(setup: &super::Setup) -> bool {
+    let has_unit = Path::new("/run/systemd/system").is_dir() && config_file().is_some();
+    let is_default =
+        setup.config.is_none() && setup.options.data_dir.as_ref().is_none_or(|it| it == DATA_DIR);
+    has_unit && is_default && rustix::process::geteuid().is_root()
+}
+
 /// Data directory that a configuration file names.
 #[doc(hidden)]
 pub fn data_dir_in(file: &Path) -> Option<PathBuf> {
@@ -80,7 +89,7 @@ pub fn data_dir_in(file: &Path) -> Option<PathBuf> {
 }
 
 /// Puts the link to the unit's data directory back. Whoever moves the directory away has moved only the link, and
-/// systemd refuses to start with a directory in its place.
+/// systemd refuses to start with a directory in its place. If the link's target was moved, this makes a new one.
 ///
 /// # Errors
 /// The link can't be made.
@@ -88,6 +97,11 @@ pub fn data_dir_in(file: &Path) -> Option<PathBuf> {
 pub fn restore_link() -> io::Result<()> {
     if Path::new(PRIVATE_DATA_DIR).is_dir() && Path::new(DATA_DIR).symlink_metadata().is_err() {
         std::os::unix::fs::symlink("private/spine", DATA_DIR)?;
+    } else if fs::read_link(DATA_DIR).is_ok_and(|to| to.ends_with("private/spine"))
+        && !Path::new(DATA_DIR).exists()
+    {
+        std::os::unix::fs::DirBuilderExt::mode(fs::DirBuilder::new().recursive(true), 0o700)
+            .create(PRIVATE_DATA_DIR)?;
     }
     Ok(())
 }
