@@ -35,11 +35,8 @@ impl FoundingSecret {
         let public = root.public();
         let file = RecoveryFile::create(None, Some(root));
         let secret = Self { seed: random(), root: Some(public), recovery: file.key() };
-        let recovery = format!(
-            "{}#\n# The cluster's first keys follow from its founding secret:\n{}\n",
-            file.text("It was written when the cluster was founded."),
-            secret.expose()
-        );
+        let origin = "It was written when the cluster was founded. The first keys follow from this secret:";
+        let recovery = file.text(&format!("{origin}\n{}", secret.expose()));
         (secret, recovery)
     }
 

@@ -71,7 +71,8 @@ impl RecoveryFile {
         let mut file = Self {
             keys: [all(KEY)?, all(FORMER_KEY)?].concat(),
             seal_keys: all(FORMER_SEAL_KEY)?,
-            root: SigningKey::from_pem(text).ok(),
+            // A key that is passed over would stay valid when the file is replaced.
+            root: pem_in(text).map(SigningKey::from_pem).transpose().map_err(|_| DAMAGED)?,
             former_roots: all(FORMER_ROOT)?,
         };
         match text.parse::<FoundingSecret>() {
@@ -85,7 +86,7 @@ impl RecoveryFile {
         Ok(file)
     }
 
-    /// Text of the file. `origin` is a line that says where it comes from.
+    /// Text of the file. `origin` says where it comes from. The PEM block is last, as its readers need it.
     pub fn text(&self, origin: &str) -> String {
         let mut text = format!(
             "# Recovery file of a Spine cluster. Whoever has it may do everything there. Keep it away from the servers\n\
@@ -192,6 +193,13 @@ impl RecoveryKey {
     fn halves(&self) -> (&[u8], &[u8]) {
         self.0.split_at(PUBLIC_KEY_BYTES)
     }
+}
+
+/// PEM block of a text, without the notes that its holder has added after it.
+fn pem_in(text: &str) -> Option<&str> {
+    const END: &str = "-----END PRIVATE KEY-----";
+    let block = &text[text.find("-----BEGIN")?..];
+    Some(block.find(END).map_or(block, |end| &block[..end + END.len()]))
 }
 
 fn public_key(seed: &[u8; 32]) -> RecoveryKey {

@@ -17,12 +17,21 @@ fn the_newest_file_restores_a_backup_from_before_two_rotations() {
         site.must(LAPTOP, &format!("spine app shop --out {}/token", site.home(HOST)));
         site.must(LAPTOP, "spine secret put shop/password hunter2 && spine snapshot save early");
 
+        let repair = |file: &str| {
+            let grant =
+                format!("spine grant issue --authority {file} --subject repair --write key:x --ttl 1h");
+            format!("spine kv put x 1 --token $({grant} 2> /dev/null)")
+        };
+        site.must(LAPTOP, &repair("first"));
+
         site.says(0, LAPTOP, "spine rotate", "a new CA, number 2");
         site.must(LAPTOP, "spine snapshot save between");
         let replace = "spine rotate --new-recovery-file second --recovery-file first --yes";
         site.says(4, LAPTOP, &replace.replace("second", "first"), "name another file");
         site.says(0, LAPTOP, replace, "a new CA, number 3");
         site.says(0, LAPTOP, replace, "nothing was replaced now");
+        site.must(LAPTOP, &repair("second"));
+        site.ends_with(4, LAPTOP, &repair("first"));
         site.says(0, LAPTOP, "spine secret get shop/password", "hunter2");
         site.must(LAPTOP, "spine kv put later yes && spine snapshot save late");
         for backup in ["early", "between", "late"] {

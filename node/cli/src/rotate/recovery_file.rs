@@ -112,6 +112,11 @@ impl Replacement {
             _ => RecoveryFile::create(old.as_ref(), replaces_root.then(SigningKey::generate)),
         };
         let mut effects = Vec::new();
+        if old.is_some() && !replaces_root {
+            effects.push(
+                "the root authority keeps its key, because the present file doesn't have it".to_owned(),
+            );
+        }
         if let Some(root) = root.filter(|_| file.root().is_some()) {
             let used = UsedCredentials::read(connection, client).await?;
             let grants = used.signed_by(&root.name, OsClock.wall());
