@@ -85,13 +85,23 @@ impl System {
     }
 }
 
-/// Smallest Debian with apt. It has this machine's release, whose C library the debug binary needs.
+/// Smallest Debian with apt.
 fn bare_debian() -> PathBuf {
+    debian_with("apt")
+}
+
+/// Debian with apt and a list of packages. It has this machine's release, whose C library the debug binary needs.
+pub(crate) fn debian_with(packages: &str) -> PathBuf {
     let release = output(Command::new("sh").args(["-c", ". /etc/os-release; printf $VERSION_CODENAME"]));
-    compat::installed("debian", &[], &release, |directory| {
+    compat::installed("debian", &[], &format!("{release} {packages}"), |directory| {
         must(
             Command::new("mmdebstrap")
-                .args(["--variant=apt", "--dpkgopt=force-unsafe-io", &release])
+                .args([
+                    "--variant=apt",
+                    "--dpkgopt=force-unsafe-io",
+                    &format!("--include={packages}"),
+                    &release,
+                ])
                 .arg(directory),
         );
     })

@@ -1,4 +1,4 @@
-//! The container image, built from its recipe by buildah.
+//! The container image, built from its recipe by buildah and by podman.
 
 use std::{
     path::{Path, PathBuf},
@@ -6,12 +6,15 @@ use std::{
 };
 
 use serde_json::Value;
-use spine_tests::{compat::output, http};
+use spine_tests::{
+    compat::{must, output},
+    http,
+};
 use spine_x::package;
 
 use crate::{
     containers::{Container, Network},
-    is_listed, register, repository, sealed, stripped_binary,
+    is_listed, register, repository, script, sealed, stripped_binary,
 };
 
 /// Unpacked image.
@@ -24,8 +27,7 @@ pub(crate) struct Image {
 impl Image {
     /// Builds the image. The binary under test replaces the stage that compiles.
     pub(crate) fn build(place: &Path) -> Self {
-        let spine = stripped_binary(place);
-        let context = package::image(repository(), &spine, place).unwrap();
+        let context = build_context(place);
         let buildah = |arguments: &[&str]| {
             let mut buildah = Command::new("buildah");
             buildah.args(["--storage-driver=vfs", "--root"]).arg(place.join("images"));
@@ -37,17 +39,29 @@ impl Image {
         let mut inspected: Value =
             serde_json::from_str(&buildah(&["inspect", "--type=image", "spine"])).unwrap();
         let files = PathBuf::from(buildah(&["mount", &buildah(&["from", "--pull-never", "spine"])]));
-
-        // The debug binary needs libraries. For the static one, this list is empty.
-        let libraries = Command::new("ldd").arg(spine).output().unwrap().stdout;
-        for word in String::from_utf8_lossy(&libraries).split_whitespace() {
-            if let Some(path) = word.strip_prefix('/') {
-                package::copy(Path::new(word), &files.join(path), package::PROGRAM).unwrap();
-            }
-        }
         let config = inspected["OCIv1"]["config"].take();
         Self { files, config }
     }
+}
+
+/// Collects the image's files below `place`, and returns their directory.
+fn build_context(place: &Path) -> PathBuf {
+    let spine = stripped_binary(place);
+    let context = package::image(repository(), &spine, place).unwrap();
+    // The debug binary needs libraries. For the static one, this list is empty.
+    let libraries = Command::new("ldd").arg(spine).output().unwrap().stdout;
+    for word in String::from_utf8_lossy(&libraries).split_whitespace() {
+        if let Some(path) = word.strip_prefix('/') {
+            package::copy(Path::new(word), &context.join("root-files").join(path), package::PROGRAM).unwrap();
+        }
+    }
+    context
+}
+
+#[test]
+fn podman_runs_a_server_for_development_and_a_secure_one() {
+    let place = tempfile::tempdir().unwrap();
+    must(script("podman.sh").arg(build_context(place.path())));
 }
 
 #[test]

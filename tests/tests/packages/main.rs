@@ -1,7 +1,7 @@
 //! Packages, built as `cargo x package` builds them, then installed and run in namespaces.
 //!
 //! They contain the binary of `SPINE_BIN`: the debug build in `cargo x compat`, and the static one before a
-//! release. The tests need root and programs of others, but no container engine.
+//! release. The tests need root and programs of others, but no Docker.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
@@ -13,6 +13,7 @@ mod image;
 mod manual;
 mod old_release;
 mod static_link;
+mod systemd;
 mod wheel;
 
 use std::{
@@ -46,6 +47,11 @@ fn stripped_binary(place: &Path) -> PathBuf {
 fn run(line: &str) {
     let mut words = line.split(' ');
     must(Command::new(words.next().unwrap()).args(words));
+}
+
+/// Command for a script in this folder.
+fn script(name: &str) -> Command {
+    Command::new(repository().join("tests/tests/packages").join(name))
 }
 
 /// Mounts a writable view of `base` with its own `/proc` below `place`, and returns its path. `base` doesn't

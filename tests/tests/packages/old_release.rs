@@ -24,15 +24,16 @@ pub(crate) fn binary() -> PathBuf {
 
 /// Extracts its folder `deploy` below `place`, and returns the path.
 pub(crate) fn deploy(place: &Path) -> PathBuf {
+    package_sources(&release(), place).join("deploy")
+}
+
+/// Extracts the files that the packages of any release are made of below `place`, and returns their root.
+pub(crate) fn package_sources(release: &Release, place: &Path) -> PathBuf {
     let (tree, archive) = (place.join("old"), place.join("old.tar"));
     fs::create_dir_all(&tree).unwrap();
     let mut git = Command::new("git");
-    must(
-        git.current_dir(repository())
-            .args(["archive", "-o"])
-            .arg(&archive)
-            .args([&release().commit, "deploy"]),
-    );
+    git.current_dir(repository()).args(["archive", "-o"]).arg(&archive);
+    must(git.args([&release.commit, "deploy", "LICENSE", "NOTICE"]));
     must(Command::new("tar").arg("-xf").arg(archive).current_dir(&tree));
-    tree.join("deploy")
+    tree
 }

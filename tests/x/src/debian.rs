@@ -21,6 +21,11 @@ const NEEDED: &[(&[&str], &str)] = &[
     (&["mmdebstrap", "--version"], "mmdebstrap"),
     (&["curl", "--version"], "curl"),
     (&["buildah", "--version"], "buildah"),
+    (&["runc", "--version"], "runc"),
+    (&["podman", "--version"], "podman"),
+    // Podman publishes ports with it.
+    (&["iptables", "--version"], "iptables"),
+    (&["systemd-nspawn", "--version"], "systemd-container"),
     (&["systemd-analyze", "--version"], "systemd"),
     (&["/usr/bin/python3", "-c", "import yaml"], "python3-yaml"),
     (&["python3", "-m", "pip", "--version"], "python3-pip"),
