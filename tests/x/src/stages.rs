@@ -98,7 +98,7 @@ pub(crate) fn system() -> Stage {
 
 /// Unmodified third-party clients, both tutorials, the demo and the packages.
 pub(crate) fn compat(workspace: &Workspace) -> Vec<Stage> {
-    let mut stages = vec![programs(workspace)];
+    let mut stages = vec![system(), programs(workspace)];
     stages.extend(staged(workspace, &Suite::Compat.programs()));
     stages
 }
