@@ -69,11 +69,11 @@ keep_a_definition_private() {
 restore_in_place() {
     on n1 'spine snapshot save /mnt/backup; spine kv put color red'
     expect 'restores' n1 "$RESTORE --check"
-    refused 'in use' n1 "$RESTORE --setup-only --replace-data"
-    refused 'still serves' web7 "$RESTORE --setup-only"
+    refused 'in use' n1 "$RESTORE --replace-data"
+    refused 'still serves' web7 "$RESTORE"
     on n2 'systemctl stop spine'
     on n1 'systemctl stop spine'
-    refused '--replace-data' n1 "$RESTORE --setup-only"
+    refused '--replace-data' n1 "$RESTORE"
     expect 'the unit would serve /var/lib/spine\.' n1 "$RESTORE --setup-only --data-dir /var/lib/spine-new"
     restore n1 --replace-data
     on n2 "spine join $(invite n1 server) --setup-only --replace-data; systemctl start spine"
@@ -127,7 +127,7 @@ upgrade_machine() {
 
 # restore MACHINE OPTION…
 restore() {
-    expect 'Start it: systemctl enable --now spine' "$1" "$RESTORE --setup-only ${*:2}"
+    expect 'Start it: systemctl enable --now spine' "$1" "$RESTORE ${*:2}"
     on "$1" 'systemctl enable --now spine'
     expect '^blue$' "$1" 'spine kv get color'
     # The next restore must undo this.
