@@ -25,6 +25,7 @@ pub mod load;
 pub mod matrix;
 pub mod nemesis;
 pub mod net;
+pub mod operate;
 pub mod report;
 pub mod run;
 pub mod schedule;

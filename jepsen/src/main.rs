@@ -24,6 +24,7 @@ use spine_jepsen::{
     },
     hosts::{self, HostFault, HostsPlan},
     matrix::{self, Grid, MatrixPlan},
+    operate::{self, Defect, OperatePlan, OperateReport, Step, Task},
     report,
     run::{self, RunPlan},
     schedule::{FaultKind, Schedule},
@@ -60,6 +61,8 @@ enum Command {
     /// Hold a lock of the Rust client, as a program of `holders`
     #[command(hide = true)]
     Hold { actions: PathBuf, lock: String, addresses: String },
+    /// Type sequences of the manual's tasks on a secure cluster, and check what the commands have promised
+    Operate(Operate),
     /// Run a cluster under a steady load with ever new names, and check that it leaks nothing
     Soak(Soak),
     /// Check the history of an earlier run again, without a cluster
@@ -148,6 +151,25 @@ struct Holders {
 }
 
 #[derive(Debug, Args)]
+struct Operate {
+    /// Seed of the tasks, and of the ways in which they are done
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Number of tasks that the seed chooses
+    #[arg(long, default_value_t = 15)]
+    steps: usize,
+    /// Do these tasks instead, in their order
+    #[arg(long, value_delimiter = ',', conflicts_with = "steps")]
+    task: Vec<Task>,
+    /// Plant a defect, and do a task that meets it. The rule of that name must break
+    #[arg(long, conflicts_with_all = ["steps", "task"])]
+    plant: Option<Defect>,
+    /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
+    #[arg(long)]
+    directory: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
 struct Soak {
     /// Time of the load. A run of less than the default is void
     #[arg(long, default_value = "2h", value_parser = humantime::parse_duration)]
@@ -223,6 +245,9 @@ fn main() -> ExitCode {
         }
         Command::Replay { directory } if directory.join(holders::REPORT).exists() => {
             conclude_holders(holders::replay(&directory).map_err(Into::into))
+        }
+        Command::Operate(operate) => {
+            finish(operate.run().map(|report| (report.to_string(), report.violation.is_none())))
         }
         Command::Soak(soak) => conclude_soak(soak.run()),
         Command::Replay { directory } if directory.join(soak::SAMPLES).exists() => {
@@ -330,6 +355,22 @@ impl Run {
             )),
             None => Ok(faults),
         }
+    }
+}
+
+impl Operate {
+    fn run(self) -> Result<OperateReport, Box<dyn Error>> {
+        namespace::enter()?;
+        let Self { seed, steps, task, plant, directory } = self;
+        let steps = match plant {
+            Some(defect) => defect.steps(),
+            None if task.is_empty() => Step::draw(seed, steps),
+            None => Step::draw_for(seed, &task),
+        };
+        let directory = new_directory(directory, "operate", seed)?;
+        println!("writing to {}", directory.display());
+        let plan = OperatePlan { steps, seed, defect: plant, directory, binary: db::binary()? };
+        Ok(operate::run(&plan, |line| println!("{line}"))?)
     }
 }
 

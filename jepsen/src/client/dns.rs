@@ -11,8 +11,6 @@ use hickory_proto::{
 };
 use tokio::net::UdpSocket;
 
-use crate::net::Host;
-
 const ANSWER_BYTES_MAX: u16 = 4096;
 
 /// Asks for the A records of a service over UDP, and returns their addresses. An unknown service has none.
@@ -40,7 +38,7 @@ async fn ask(server: SocketAddr, service: &str) -> Result<Message, Box<dyn Error
     question.set_edns(edns);
     let question = question.to_vec()?;
 
-    let socket = UdpSocket::bind((Host::Clients.address(), 0)).await?;
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     socket.connect(server).await?;
     socket.send(&question).await?;
     let mut answer = vec![0; usize::from(ANSWER_BYTES_MAX)];

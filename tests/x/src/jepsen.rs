@@ -49,6 +49,7 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
         on_services(workspace),
         on_mesh(workspace),
         on_holders(workspace),
+        on_tasks(workspace),
     ];
     stages.extend((1..=5).map(|seed| on_hosts(workspace, seed)));
     stages
@@ -81,6 +82,11 @@ pub(crate) fn on_holders(workspace: &Workspace) -> Stage {
         "--runs=1",
     ];
     Stage::tool("jepsen, holders", command(workspace, "debug", &arguments))
+}
+
+/// The manual's tasks on a secure cluster. A few steps keep the harness and the commands in step.
+pub(crate) fn on_tasks(workspace: &Workspace) -> Stage {
+    Stage::tool("jepsen, operate", command(workspace, "debug", &["operate", "--seed=1", "--steps=3"]))
 }
 
 /// Traffic through real sidecars, while servers are killed, paused and cut off.

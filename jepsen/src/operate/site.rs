@@ -1,0 +1,297 @@
+//! Machines of a run. Each has an address, a home directory, and at most one server or agent.
+//!
+//! Commands run as a user without privileges. So they find their files in the home directory without any
+//! option, and can't change the real machine.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    fs::{self, File},
+    io::{self, Read, Seek, Write},
+    net::Ipv4Addr,
+    os::unix::{fs::chown, process::CommandExt},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use rustix::mount::{mount_bind, mount_bind_recursive};
+use spine_testbed::{process::Process, wait};
+
+use super::{OperatePlan, PATIENCE};
+use crate::net::{Host, Network, Node};
+
+/// Place of the run's directory in its mount namespace. The user may be unable to reach the real one.
+const ROOT: &str = "/srv";
+/// Directory to which the servers write backups.
+pub(super) const SCHEDULED_BACKUPS: &str = "/srv/backups";
+/// Directory that all machines see, in the place of copying files between them.
+pub(super) const SHARED: &str = "/srv/shared";
+/// Data directory of a server, within the home directory.
+pub(super) const SERVER_DATA: &str = ".local/state/spine/server";
+const HOMES: &str = "/srv/home";
+const CONFIG: &str = "/srv/spine.toml";
+const BINARY: &str = "/srv/bin/spine";
+const TRANSCRIPT: &str = "/srv/steps.log";
+/// ID of the user and the group `nobody`.
+const USER: u32 = 65534;
+/// Number of addresses. They are given in turn, so a long run uses one again.
+const ADDRESSES: u8 = 30;
+
+/// All machines, and the record of what was typed on them.
+pub(super) struct Site {
+    machines: BTreeMap<String, Machine>,
+    network: Network,
+    /// Address that was given last.
+    last_given: u8,
+    /// True if an address without a machine drops packets. Otherwise it refuses connections.
+    is_vacancy_silent: bool,
+    /// The binary, or a script that adds a defect to it.
+    program: PathBuf,
+    transcript: File,
+    /// Record of the commands by which the harness looks at the cluster.
+    checks_log: File,
+}
+
+struct Machine {
+    host: Host,
+    process: Process,
+    /// Command of its server or agent.
+    service: Option<String>,
+}
+
+/// Command that has ended.
+#[derive(Clone, Debug)]
+pub(super) struct Output {
+    /// The machine's prompt, and the command.
+    typed: String,
+    /// Exit code. `None` if it was killed.
+    pub(super) code: Option<i32>,
+    pub(super) stdout: String,
+    pub(super) stderr: String,
+}
+
+impl Site {
+    /// Creates the directories and the network, without a machine.
+    pub(super) fn build(plan: &OperatePlan) -> io::Result<Self> {
+        fs::create_dir_all(plan.directory.join("bin"))?;
+        let binary = plan.directory.join("bin/spine");
+        File::create(&binary)?;
+        mount_bind(&plan.binary, &binary)?;
+        mount_bind_recursive(&plan.directory, ROOT)?;
+        for directory in [HOMES, SHARED, SCHEDULED_BACKUPS] {
+            create_for_user(Path::new(directory))?;
+        }
+        fs::write(CONFIG, format!("backup-to = {SCHEDULED_BACKUPS:?}\n"))?;
+        Ok(Self {
+            machines: BTreeMap::new(),
+            network: Network::start(ADDRESSES, plan.seed)?,
+            last_given: 0,
+            is_vacancy_silent: plan.seed.is_multiple_of(2),
+            program: plan.defect.map_or_else(|| Ok(BINARY.into()), |it| it.plant(Path::new(BINARY)))?,
+            transcript: File::create(TRANSCRIPT)?,
+            checks_log: File::create(Path::new(ROOT).join("checks.log"))?,
+        })
+    }
+
+    /// Adds a machine with an empty disk.
+    pub(super) fn add(&mut self, name: &str) -> io::Result<()> {
+        create_for_user(&home(name))?;
+        let process = Process::new(name, Path::new(ROOT).join(format!("{name}.log")));
+        let host = self.vacant_address()?;
+        self.machines.insert(name.to_owned(), Machine { host, process, service: None });
+        self.update_network();
+        self.note(&format!("# {name} is a new machine at {}", host.address()))
+    }
+
+    /// Destroys a machine.
+    pub(super) fn remove(&mut self, name: &str) -> io::Result<()> {
+        self.machines.remove(name);
+        self.update_network();
+        fs::remove_dir_all(home(name))?;
+        self.note(&format!("# {name} is gone"))
+    }
+
+    /// Empties the disk of a machine that runs nothing.
+    pub(super) fn wipe(&mut self, name: &str) -> io::Result<()> {
+        fs::remove_dir_all(home(name))?;
+        create_for_user(&home(name))?;
+        self.note(&format!("# {name} has an empty disk"))
+    }
+
+    /// Shuts a machine down, and gives it another address.
+    pub(super) fn readdress(&mut self, name: &str) -> io::Result<()> {
+        self.stop(name)?;
+        self.machine(name).host = self.vacant_address()?;
+        self.update_network();
+        self.note(&format!("# {name} has the address {} now", self.address(name)))
+    }
+
+    pub(super) fn address(&self, name: &str) -> Ipv4Addr {
+        self.machines[name].host.address()
+    }
+
+    /// Starts the server or the agent of a machine, in the place of the one that runs.
+    pub(super) fn start(&mut self, name: &str, line: &str) -> io::Result<()> {
+        self.stop(name)?;
+        self.note(&format!("{name}$ {line} &"))?;
+        let mut command = self.command(name, line);
+        let machine = self.machines.get_mut(name).expect("the machine exists");
+        machine.service = Some(line.to_owned());
+        self.network.inside(machine.host, || machine.process.start(&mut command))?
+    }
+
+    /// Starts the server or the agent of a machine as it was started last.
+    pub(super) fn start_again(&mut self, name: &str) -> io::Result<()> {
+        let line = self.machine(name).service.clone().expect("it has run before");
+        self.start(name, &line)
+    }
+
+    pub(super) fn stop(&mut self, name: &str) -> io::Result<()> {
+        self.machine(name)
+            .process
+            .stop(PATIENCE)?
+            .map_or(Ok(()), |_| self.note(&format!("# {name} is stopped")))
+    }
+
+    pub(super) fn kill(&mut self, name: &str) -> io::Result<()> {
+        self.machine(name).process.kill()?;
+        self.note(&format!("# {name} is killed"))
+    }
+
+    /// Server or agent of a machine.
+    pub(super) fn process(&self, name: &str) -> &Process {
+        &self.machines[name].process
+    }
+
+    /// Returns the panics and the unexpected ends of servers and agents since the last call.
+    pub(super) fn unexpected_failures(&mut self) -> io::Result<Vec<String>> {
+        let failures = self.machines.values_mut().map(|machine| machine.process.unexpected_failures());
+        Ok(failures.collect::<io::Result<Vec<_>>>()?.concat())
+    }
+
+    /// Runs a command of a task, and kills it after `limit`.
+    pub(super) fn run(&mut self, name: &str, line: &str, limit: Duration) -> io::Result<Output> {
+        let output = self.execute(name, line, limit)?;
+        write!(self.transcript, "{output}")?;
+        Ok(output)
+    }
+
+    /// Runs a command of a check. It stays out of the transcript.
+    pub(super) fn ask(&self, name: &str, line: &str) -> io::Result<Output> {
+        let output = self.execute(name, line, PATIENCE)?;
+        write!(&self.checks_log, "{output}")?;
+        Ok(output)
+    }
+
+    /// Runs `work` in the network of a machine.
+    pub(super) fn inside<T: Send>(&self, name: &str, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+        self.network.inside(self.machines[name].host, work)
+    }
+
+    /// Adds a line to the transcript, and to the record of the checks.
+    pub(super) fn note(&mut self, line: &str) -> io::Result<()> {
+        writeln!(self.checks_log, "{line}")?;
+        writeln!(self.transcript, "{line}")
+    }
+
+    pub(super) fn transcript(&mut self) -> io::Result<String> {
+        self.transcript.flush()?;
+        fs::read_to_string(TRANSCRIPT)
+    }
+
+    /// Ends all machines, and keeps only the logs.
+    pub(super) fn remove_data(self) -> io::Result<()> {
+        drop(self.machines);
+        [HOMES, SHARED, SCHEDULED_BACKUPS].into_iter().try_for_each(fs::remove_dir_all)
+    }
+
+    fn execute(&self, name: &str, line: &str, limit: Duration) -> io::Result<Output> {
+        // A pipe could fill up while nobody reads it.
+        let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+        let mut command = self.command(name, line);
+        command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
+        let mut child = self.inside(name, || command.spawn())??;
+        if wait::until(limit, || child.try_wait().transpose()).is_none() {
+            child.kill()?;
+        }
+        let code = child.wait()?.code();
+        Ok(Output { typed: format!("{name}$ {line}"), code, stdout: text(stdout)?, stderr: text(stderr)? })
+    }
+
+    /// Makes a command of a line that begins with `spine`, and needs no quotes.
+    fn command(&self, name: &str, line: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(line.split_whitespace().skip(1)).current_dir(home(name)).uid(USER).gid(USER);
+        command.env_clear().env("PATH", "/usr/bin:/bin").env("HOME", home(name)).env("SPINE_CONFIG", CONFIG);
+        command
+    }
+
+    fn machine(&mut self, name: &str) -> &mut Machine {
+        self.machines.get_mut(name).expect("the machine exists")
+    }
+
+    fn is_vacant(&self, host: Host) -> bool {
+        self.machines.values().all(|machine| machine.host != host)
+    }
+
+    fn vacant_address(&mut self) -> io::Result<Host> {
+        let mut in_turn = (0..ADDRESSES).map(|offset| (self.last_given + offset) % ADDRESSES + 1);
+        let found = in_turn.find(|number| self.is_vacant(Host::Node(Node(*number))));
+        self.last_given =
+            found.ok_or_else(|| io::Error::other("all addresses are in use: take fewer steps"))?;
+        Ok(Host::Node(Node(self.last_given)))
+    }
+
+    fn update_network(&self) {
+        let hosts = || Node::first(ADDRESSES).map(Host::Node);
+        let silent = hosts().filter(|host| self.is_vacancy_silent && self.is_vacant(*host));
+        self.network.matrix().heal();
+        self.network.matrix().cut(silent.flat_map(|to| hosts().map(move |from| (from, to))).collect());
+    }
+}
+
+impl Output {
+    pub(super) fn is_success(&self) -> bool {
+        self.code == Some(0)
+    }
+
+    /// True if the command has ended with one of Spine's codes for an error, and not by a panic or a signal.
+    pub(super) fn is_error(&self) -> bool {
+        matches!(self.code, Some(1..=8))
+    }
+
+    /// Everything that the command has printed.
+    pub(super) fn text(&self) -> String {
+        format!("{}{}", self.stdout, self.stderr)
+    }
+}
+
+impl fmt::Display for Output {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.typed)?;
+        self.text().lines().try_for_each(|line| writeln!(f, "    {line}"))?;
+        match self.code {
+            Some(0) => Ok(()),
+            Some(code) => writeln!(f, "    [exit code {code}]"),
+            None => writeln!(f, "    [killed]"),
+        }
+    }
+}
+
+/// Home directory of a machine.
+pub(super) fn home(name: &str) -> PathBuf {
+    Path::new(HOMES).join(name)
+}
+
+fn create_for_user(directory: &Path) -> io::Result<()> {
+    fs::create_dir(directory)?;
+    chown(directory, Some(USER), Some(USER))
+}
+
+fn text(mut file: File) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
