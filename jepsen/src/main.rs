@@ -164,6 +164,9 @@ struct Operate {
     /// Plant a defect, and do a task that meets it. The rule of that name must break
     #[arg(long, conflicts_with_all = ["steps", "task"])]
     plant: Option<Defect>,
+    /// Give servers and commands longer timeouts, because the machine is overloaded
+    #[arg(long)]
+    slow: bool,
     /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
     #[arg(long)]
     directory: Option<PathBuf>,
@@ -361,7 +364,7 @@ impl Run {
 impl Operate {
     fn run(self) -> Result<OperateReport, Box<dyn Error>> {
         namespace::enter()?;
-        let Self { seed, steps, task, plant, directory } = self;
+        let Self { seed, steps, task, plant, slow, directory } = self;
         let steps = match plant {
             Some(defect) => defect.steps(),
             None if task.is_empty() => Step::draw(seed, steps),
@@ -369,7 +372,8 @@ impl Operate {
         };
         let directory = new_directory(directory, "operate", seed)?;
         println!("writing to {}", directory.display());
-        let plan = OperatePlan { steps, seed, defect: plant, directory, binary: db::binary()? };
+        let plan =
+            OperatePlan { steps, seed, defect: plant, is_slow: slow, directory, binary: db::binary()? };
         Ok(operate::run(&plan, |line| println!("{line}"))?)
     }
 }

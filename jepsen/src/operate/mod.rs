@@ -43,7 +43,7 @@ const OPERATOR: &str = "ada";
 /// Host that is in every backup, and never revoked.
 const FIRST_HOST: &str = "web";
 /// Time limit of each command, and of each wait for the cluster.
-const PATIENCE: Duration = Duration::from_secs(90);
+const PATIENCE: Duration = Duration::from_mins(2);
 
 /// Parameters of a run.
 #[derive(Debug)]
@@ -54,6 +54,8 @@ pub struct OperatePlan {
     pub seed: u64,
     /// Defect that the checks must find.
     pub defect: Option<Defect>,
+    /// True if servers and commands get longer timeouts than their defaults.
+    pub is_slow: bool,
     /// Directory of the run.
     pub directory: PathBuf,
     /// Binary under test.

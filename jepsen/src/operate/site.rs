@@ -1,7 +1,7 @@
 //! Machines of a run. Each has an address, a home directory, and at most one server or agent.
 //!
-//! Commands run as a user without privileges. So they find their files in the home directory without any
-//! option, and can't change the real machine.
+//! Commands run as a user without privileges. So they keep their files in the home directory, and can't change
+//! the real machine.
 
 use std::{
     collections::BTreeMap,
@@ -30,9 +30,12 @@ pub(super) const SHARED: &str = "/srv/shared";
 /// Data directory of a server, within the home directory.
 pub(super) const SERVER_DATA: &str = ".local/state/spine/server";
 const HOMES: &str = "/srv/home";
-const CONFIG: &str = "/srv/spine.toml";
+/// Configuration file of a server, within the home directory. It stands in for that of the package.
+const CONFIG: &str = "spine.toml";
 const BINARY: &str = "/srv/bin/spine";
 const TRANSCRIPT: &str = "/srv/steps.log";
+/// Commands that have no option `--timeout`.
+const WITHOUT_TIMEOUT: [&str; 7] = ["init", "join", "serve", "agent", "move", "restore", "context"];
 /// ID of the user and the group `nobody`.
 const USER: u32 = 65534;
 /// Number of addresses. They are given in turn, so a long run uses one again.
@@ -46,6 +49,7 @@ pub(super) struct Site {
     last_given: u8,
     /// True if an address without a machine drops packets. Otherwise it refuses connections.
     is_vacancy_silent: bool,
+    is_slow: bool,
     /// The binary, or a script that adds a defect to it.
     program: PathBuf,
     transcript: File,
@@ -82,12 +86,12 @@ impl Site {
         for directory in [HOMES, SHARED, SCHEDULED_BACKUPS] {
             create_for_user(Path::new(directory))?;
         }
-        fs::write(CONFIG, format!("backup-to = {SCHEDULED_BACKUPS:?}\n"))?;
         Ok(Self {
             machines: BTreeMap::new(),
             network: Network::start(ADDRESSES, plan.seed)?,
             last_given: 0,
             is_vacancy_silent: plan.seed.is_multiple_of(2),
+            is_slow: plan.is_slow,
             program: plan.defect.map_or_else(|| Ok(BINARY.into()), |it| it.plant(Path::new(BINARY)))?,
             transcript: File::create(TRANSCRIPT)?,
             checks_log: File::create(Path::new(ROOT).join("checks.log"))?,
@@ -96,7 +100,7 @@ impl Site {
 
     /// Adds a machine with an empty disk.
     pub(super) fn add(&mut self, name: &str) -> io::Result<()> {
-        create_for_user(&home(name))?;
+        self.install(name)?;
         let process = Process::new(name, Path::new(ROOT).join(format!("{name}.log")));
         let host = self.vacant_address()?;
         self.machines.insert(name.to_owned(), Machine { host, process, service: None });
@@ -115,7 +119,7 @@ impl Site {
     /// Empties the disk of a machine that runs nothing.
     pub(super) fn wipe(&mut self, name: &str) -> io::Result<()> {
         fs::remove_dir_all(home(name))?;
-        create_for_user(&home(name))?;
+        self.install(name)?;
         self.note(&format!("# {name} has an empty disk"))
     }
 
@@ -223,8 +227,24 @@ impl Site {
     fn command(&self, name: &str, line: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.args(line.split_whitespace().skip(1)).current_dir(home(name)).uid(USER).gid(USER);
-        command.env_clear().env("PATH", "/usr/bin:/bin").env("HOME", home(name)).env("SPINE_CONFIG", CONFIG);
         command
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .env("HOME", home(name))
+            .env("SPINE_CONFIG", home(name).join(CONFIG));
+        if self.is_slow && line.split_whitespace().nth(1).is_some_and(|it| !WITHOUT_TIMEOUT.contains(&it)) {
+            command.arg("--timeout=15s");
+        }
+        command
+    }
+
+    fn install(&self, name: &str) -> io::Result<()> {
+        create_for_user(&home(name))?;
+        let data = home(name).join(SERVER_DATA);
+        let timing = if self.is_slow { "peer-round-trip = \"400ms\"\n" } else { "" };
+        let settings =
+            format!("data-dir = \"{}\"\nbackup-to = \"{SCHEDULED_BACKUPS}\"\n{timing}", data.display());
+        fs::write(home(name).join(CONFIG), settings)
     }
 
     fn machine(&mut self, name: &str) -> &mut Machine {
