@@ -80,6 +80,10 @@ impl Renewer {
     async fn renew(&self) -> Result<(), Error> {
         let servers = &self.host.servers;
         let mut addresses = servers.grpc_addresses();
+        if addresses.is_empty() {
+            // No server has answered yet. After a move, only the addresses of `--join` lead to one.
+            addresses.extend(servers.addresses().iter().map(ToString::to_string));
+        }
         addresses.extend(self.invitation.iter().flat_map(|invitation| invitation.servers.clone()));
         let enrolled = renew_or_enroll(&self.directory, &addresses, self.invitation.as_ref()).await?;
         servers.dialer.tls.load().map_err(|error| Error::Malformed(error.to_string()))?;

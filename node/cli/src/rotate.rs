@@ -67,6 +67,9 @@ impl Rotate {
         if !(uses_files.unwrap_or(is_resumed) && former.is_empty()) {
             self.begin(&client, &keys, streams).await?;
             keys = wait(&client, streams).await?;
+        } else if !is_resumed && self.recovery.path().is_none() {
+            let problem = "the cluster has this founding secret already, so nothing was replaced; name a file for a new one";
+            return Err(Failure::GuardFailed(problem.into()));
         } else if !is_resumed {
             let note = "an earlier rotation has brought that file, so nothing was replaced now; to rotate again, name a new one";
             return Ok(writeln!(streams.err, "note: {note}")?);

@@ -119,7 +119,7 @@ pub async fn renew_or_enroll(
             }
         }
     };
-    let servers = [&enrolled.grpc_addresses, also].concat();
+    let servers = [also, &enrolled.grpc_addresses].concat();
     let response = ask_own_cluster(directory, &servers, call).await?;
     store(directory, enrolled.role, &enrolled.name, response)
 }

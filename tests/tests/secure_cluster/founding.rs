@@ -46,6 +46,7 @@ fn three_servers_start_at_once_from_one_secret_and_one_is_replaced() {
         }
         site.assert_no_plain_text();
         assert!(!site.capture().contains(&secret));
+        site.says(4, LAPTOP, "spine rotate --founding-secret-file founding-secret", "nothing was replaced");
     });
 }
 

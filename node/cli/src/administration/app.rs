@@ -9,11 +9,15 @@ use std::{
 use clap::Args;
 use serde_json::json;
 use spine_client::{Client, proto as v1, read_token_file};
+use spine_file::limits::SMALL_FILE_BYTES_MAX;
 use spine_model::objects::{Link, Policy, Token};
 use spine_registry::login::is_identity_name;
 
 use super::SecretFile;
 use crate::{Connection, Streams, exit::Failure, grant::lifetime, items::stored};
+
+/// Prefix of the records of `spine apply` and of the mirror.
+const OWN_KEYS: &str = "spine/";
 
 /// Give an application a token for its service and its keys, or a user for etcd's API. A repeated command changes
 /// nothing, as long as the file has a valid credential.
@@ -58,6 +62,14 @@ impl App {
         if self.prefixes.is_empty() {
             self.prefixes.push(format!("{}/", self.name));
         }
+        if self.prefixes.iter().any(|prefix| OWN_KEYS.starts_with(prefix) || prefix.starts_with(OWN_KEYS)) {
+            return Err(Failure::Usage(format!("the keys below {OWN_KEYS} are Spine's own; give another --prefix")));
+        }
+        // Tokens and passwords of this command are hexadecimal.
+        let is_other = |text: Vec<u8>| text.trim_ascii().iter().any(|byte| !byte.is_ascii_hexdigit() && *byte != b'-');
+        if !self.replace && self.out.is_file() && spine_file::read(&self.out, SMALL_FILE_BYTES_MAX).map_or(true, is_other) {
+            return Err(Failure::GuardFailed(format!("{} has other content; name another file", self.out.display())));
+        }
         let file = SecretFile::open(&self.out)?;
         let client = self.connection.client(streams).await?;
         if self.etcd {
@@ -76,6 +88,9 @@ impl App {
         let (policy, out) = (format!("app-{}", self.name), self.out.display());
         let has_token = self.has_token(&policy, streams).await?;
         self.write_policy(client, &policy).await?;
+        if has_token && self.ttl.is_some() {
+            writeln!(streams.err, "note: the token keeps its expiry; for a new token, name another file")?;
+        }
         if has_token {
             return Ok(writeln!(streams.out, "{out} has a token with the policy {policy} already")?);
         }

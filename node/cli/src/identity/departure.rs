@@ -128,6 +128,10 @@ impl Departure {
                 "warning: {count} of their tokens stay valid; to end them: spine identity revoke operator {name} --end-tokens"
             )?;
         }
+        for grant in self.used.grants().filter(|grant| self.is_earlier_authority(&grant.authority)) {
+            let (id, grant) = (short_id(&grant.grant_id), describe(grant));
+            writeln!(streams.err, "warning: an earlier key of {name} has signed {grant}; to end it: spine grant revoke {id}")?;
+        }
         if !described.invited_operators.is_empty() {
             writeln!(
                 streams.err,
@@ -175,6 +179,11 @@ impl Departure {
         tokens
             .map(|token| format!("this ends the token {} ({:?})", token.accessor, token.description))
             .chain(more)
+    }
+
+    /// An operator's authority has their name, and the beginning of its key.
+    fn is_earlier_authority(&self, authority: &str) -> bool {
+        authority != self.described.authority && authority.rsplit_once('-').is_some_and(|(name, _)| name == self.name)
     }
 
     fn is_revoked(&self) -> bool {

@@ -112,6 +112,9 @@ impl Restore {
     async fn wanted(&self, client: &Client, streams: &mut Streams<'_>) -> Result<Vec<v1::KeyValue>, Failure> {
         let revision = match &self.source {
             Source { from: Some(file), .. } => return keys_in_backup(file, &self.prefix, streams),
+            Source { at: Some(time), .. } if *time > OsClock.wall() => {
+                return Err(Failure::Usage(format!("{time} is in the future")));
+            }
             Source { at: Some(time), .. } => {
                 let unknown = |reason| {
                     Failure::GuardFailed(format!(

@@ -26,7 +26,7 @@ pub(super) struct Export {
 impl Export {
     pub(super) fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let state = super::read_backup(&self.file, streams)?.state;
-        let mut items = Vec::new();
+        let (mut items, mut found) = (Vec::new(), Vec::new());
         for kind in exported_kinds().filter(|kind| self.kinds.is_empty() || self.kinds.contains(kind)) {
             for mut item in items_of(&state, kind) {
                 let name =
@@ -36,6 +36,7 @@ impl Export {
                 {
                     continue;
                 }
+                found.push(name.clone());
                 if let Some(reason) = obstacle(kind, &item) {
                     writeln!(streams.err, "warning: {} {name:?} is left out: {reason}", kind.as_str())?;
                     continue;
@@ -46,6 +47,10 @@ impl Export {
                 item["Kind"] = kind.as_str().into();
                 items.push(item);
             }
+        }
+        let has = |name: &String| found.iter().any(|it: &String| it.eq_ignore_ascii_case(name));
+        if let Some(name) = self.names.iter().find(|name| !has(name)) {
+            return Err(Failure::NotFound(format!("{} has no such item named {name:?}", self.file.display())));
         }
         if items.is_empty() {
             return Err(Failure::NotFound(format!("{} has no such item", self.file.display())));

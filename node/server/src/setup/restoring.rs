@@ -310,6 +310,11 @@ impl Setup {
             prepared = Some(draft.save()?);
             Ok::<_, SetupError>(())
         })?;
+        say(&format!(
+            "indexes and fencing numbers go on at {}; if the lost cluster had higher ones, as after restores of later \
+             backups, restore again with --skip-numbers",
+            state.index()
+        ));
         if given.iter().any(Option::is_some) {
             say("this server has stored its sealing key: start it without --seal-key from now on");
         }

@@ -79,7 +79,7 @@ pub(super) fn cluster_ca(facts: &ClusterFacts) -> Vec<Finding> {
         crate::rotate::step(ca).or_else(waits).map(|step| {
             (
                 format!("the rotation isn't finished: {step}"),
-                "start these servers, or remove them if they are lost",
+                "start the servers that are down, or remove them if they are lost",
             )
         }),
         former.map(|servers| {
