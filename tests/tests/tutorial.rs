@@ -157,7 +157,7 @@ fn spine_with_governance() {
         let other = session.blocks.file("register.py").replace("\"photo\"", "\"tax\"");
         session.write_text("other.py", &other);
         let refused = session.run(&format!("SPINE_TOKEN={grant} python other.py"));
-        assert!(refused.stderr.contains("'key:write' on \"services/tax\""), "{}", refused.stderr);
+        assert!(refused.stderr.contains("'service:write' on \"tax\""), "{}", refused.stderr);
         registry.refuses_key(&grant, "services/tax");
         // With the key alone, the registration fails and takes the key back.
         let with_key = registry.grant(&[&rights[..], &["key:services/tax"]].concat());

@@ -103,6 +103,7 @@ enum KvCommand {
     /// Show who changed the keys with a prefix, and when
     History(history::History),
     /// Make the keys with a prefix as they were at an earlier moment, or in a backup
+    #[command(override_usage = "spine kv restore [OPTIONS] <PREFIX> <--revision|--at|--from> …")]
     Restore(restore::Restore),
     /// Print keys with their values as JSON, in Consul's format
     Export {

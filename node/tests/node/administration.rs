@@ -194,7 +194,7 @@ async fn a_check_writes_nothing_and_counts_on_assumed_objects() {
 }
 
 #[tokio::test]
-async fn a_reader_can_neither_write_nor_check_nor_delete() {
+async fn a_reader_can_neither_write_nor_delete_nor_check_a_token() {
     let (address, client) = start().await;
     let mut secret = String::new();
     for (kind, _, json) in objects("one") {
@@ -205,10 +205,10 @@ async fn a_reader_can_neither_write_nor_check_nor_delete() {
     let reader = client_of(&address, &secret);
     for (kind, name, json) in objects("one") {
         assert!(reader.objects().get(kind, name).await.unwrap().is_some_and(|it| !it.json.contains(&secret)));
-        for check_only in [true, false] {
-            let put = reader.objects().put(PutObjectRequest { check_only, ..request(kind, &json) }).await;
-            assert!(refusal(put).contains(": write "), "{kind:?}");
-        }
+        assert!(refusal(reader.objects().put(request(kind, &json)).await).contains(": write "), "{kind:?}");
+        let check = reader.objects().put(PutObjectRequest { check_only: true, ..request(kind, &json) }).await;
+        let needs_write = matches!(kind, ObjectKind::Token | ObjectKind::PreparedQuery);
+        assert_eq!(check.is_err(), needs_write, "{kind:?}: {check:?}");
         let delete = DeleteObjectRequest { kind: kind.into(), name: name.into(), expected_index: None };
         assert!(refusal(reader.objects().delete(delete).await).contains(": write "), "{kind:?}");
     }

@@ -303,15 +303,14 @@ fn a_removed_server_is_known_to_have_the_keys_and_members_are_listed_without_a_l
     assert!(wait::until_true(PATIENCE, || voters() >= 3));
 
     let removed = founder.succeeds("members remove n4").err;
-    let steps =
-        ["spine invite revoke", "n4; replace it: spine seal rotate", "n4; replace it: spine tls rotate"];
-    assert!(steps.map(|step| removed.find(step).expect(&removed)).is_sorted(), "{removed}");
+    let advice = "known to n4; replace them: spine rotate";
+    assert!(removed.contains(advice), "{removed}");
     // The leader records the removal a moment after the member has lost its vote.
     assert!(wait::until_true(PATIENCE, || founder.succeeds("tls status").err == removed));
     let unchanged = founder.succeeds("seal rotate").err;
-    assert!(unchanged.contains("known to n4; first give all servers a new one"), "{unchanged}");
+    assert!(unchanged.contains("known to n4; replace it: spine rotate"), "{unchanged}");
     let early = founder.succeeds("tls rotate").err;
-    assert_eq!(early.matches("then rotate the CA again").count(), 2, "{early}");
+    assert!(early.contains(advice), "{early}");
 
     assert!(wait::until_true(PATIENCE, || voters() == 3));
     for server in &mut servers {

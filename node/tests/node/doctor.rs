@@ -148,7 +148,9 @@ fn field<'a>(finding: &'a Value, name: &str) -> &'a str {
 
 impl Findings {
     fn advised(&self) -> impl Iterator<Item = &Value> {
-        self.0.iter().filter(|it| it["remedy"] != "" && !OF_THE_MACHINE.contains(&field(it, "check")))
+        // Only one test schedules backups.
+        let all = self.0.iter().filter(|it| it["measured"] != "none are scheduled");
+        all.filter(|it| it["remedy"] != "" && !OF_THE_MACHINE.contains(&field(it, "check")))
     }
 }
 
@@ -191,11 +193,11 @@ fn a_healthy_cluster_is_not_called_lost_whatever_keeps_the_doctor_from_it() {
 
     // Nothing is wrong.
     let healthy = cluster.shows(WITH_TOKEN, &[]);
-    healthy.has("quorum", "ok", "3 of 3").has("hosts", "ok", "none").has("backups", "ok", "none");
+    healthy.has("quorum", "ok", "3 of 3").has("hosts", "ok", "none").has("backups", "warn", "none");
     let printed = |options| String::from_utf8(cluster.doctor(options).output().unwrap().stdout).unwrap();
     let summary = printed(WITH_TOKEN);
     let passed: Vec<_> = summary.lines().filter(|line| line.contains("  ok  ")).collect();
-    assert!(passed.len() == 6 && passed.iter().all(|line| line.len() <= 80), "{summary}");
+    assert!(passed.len() == 5 && passed.iter().all(|line| line.len() <= 80), "{summary}");
     let all = printed(&["--token-file", "token", "--all"]);
     assert!(all.contains("quota") && !summary.contains("quota"), "{all}");
 
@@ -324,7 +326,8 @@ fn a_cluster_from_init_is_healthy_with_certificates_of_an_hour() {
     });
     let mut doctor = spine(directory.path());
     doctor.args(["doctor", "--context", "a/identity/context.env"]);
-    await_verdict(doctor, &[]).has("peer TLS", "ok", "only each other's certificates").has(
+    // A plain word as the founding secret brings no recovery key.
+    await_verdict(doctor, &["warn cluster CA"]).has("peer TLS", "ok", "only each other's certificates").has(
         "certificates",
         "ok",
         "they renew themselves",

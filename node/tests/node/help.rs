@@ -10,7 +10,7 @@ use spine_node::cli::ClientCommand;
 use crate::support::user::{SPINE, User};
 
 /// Commands that the program adds to those of the client.
-const SERVERS: [&str; 5] = ["dev", "init", "join", "serve", "agent"];
+const SERVERS: [&str; 7] = ["dev", "init", "join", "serve", "agent", "restore", "move"];
 
 /// Runs the program with these words, and returns its help.
 fn help(user: &User, words: &[&str]) -> String {

@@ -25,6 +25,7 @@ const NOT_READ: &[&str] = &[
     " --envoy-binary ",
     " --recovery-file ",
     " --kubernetes-token-file ",
+    "rotate --",
     "debug --file ",
     "snapshot save ",
     "gateway --tls-",

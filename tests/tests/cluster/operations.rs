@@ -61,8 +61,9 @@ fn the_doctor_finds_a_healthy_cluster_well_and_names_the_server_that_is_down() {
     wait::until_true("the doctor finds the cluster well", PATIENCE, || {
         let (_, found, said) = doctor(&cluster, 0);
         last = said;
-        let clusters = found.iter().filter(|[check, _, _]| !of_the_machine.contains(&check.as_str()));
-        clusters.clone().count() == 15 && clusters.into_iter().all(|[_, _, result]| result == "ok")
+        let mut clusters = found.iter().filter(|[check, _, _]| !of_the_machine.contains(&check.as_str()));
+        clusters.clone().count() == 16
+            && clusters.all(|[check, _, result]| result == if check == "backups" { "warn" } else { "ok" })
     });
     let table = run(&["doctor", "--addr", &cluster.grpc(1).to_string()]);
     assert!(text(&table.stdout).contains("3 of 3 voters"), "{}", text(&table.stdout));

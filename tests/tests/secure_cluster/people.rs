@@ -43,7 +43,10 @@ fn revoking_a_person_names_what_they_have_made_and_keeps_chosen_grants() {
             let invitation = site.invite("n1", "operator", &format!("--name bob {options}"));
             site.must(HOST, &format!("spine context add {context} {invitation}"));
             let issue = "spine grant issue --context old --subject team --write key:t --ttl 1h --out grant";
-            site.must(HOST, &format!("[ -e grant ] || {issue}; spine kv put t 1 --context {context} --token-file grant"));
+            site.must(
+                HOST,
+                &format!("[ -e grant ] || {issue}; spine kv put t 1 --context {context} --token-file grant"),
+            );
         }
         site.says(0, "n1", "spine identity revoke operator bob", "an earlier key of bob has signed");
     });
@@ -60,8 +63,8 @@ fn an_application_goes_on_after_a_change_of_the_mode_that_said_what_stops() {
             site.says(0, "n1", "spine app shop --ttl 30m --out token", "already");
             site.says(4, "n1", "spine app shop --prefix other/ --out token", "would lose");
             site.says(4, "n1", "echo milk > notes; spine app shop --out notes", "has other content");
-        site.says(2, "n1", "spine app spine --out other", "Spine's own");
-        site.must("n1", "spine service register shop --port 80 --token-file token");
+            site.says(2, "n1", "spine app spine --out other", "Spine's own");
+            site.must("n1", "spine service register shop --port 80 --token-file token");
             site.ends_with(4, "n1", "spine kv put other/color red --token-file token");
             site.says(0, "n1", "spine app patroni --etcd --out password", "may read and write patroni/");
 

@@ -63,12 +63,21 @@ impl App {
             self.prefixes.push(format!("{}/", self.name));
         }
         if self.prefixes.iter().any(|prefix| OWN_KEYS.starts_with(prefix) || prefix.starts_with(OWN_KEYS)) {
-            return Err(Failure::Usage(format!("the keys below {OWN_KEYS} are Spine's own; give another --prefix")));
+            return Err(Failure::Usage(format!(
+                "the keys below {OWN_KEYS} are Spine's own; give another --prefix"
+            )));
         }
         // Tokens and passwords of this command are hexadecimal.
-        let is_other = |text: Vec<u8>| text.trim_ascii().iter().any(|byte| !byte.is_ascii_hexdigit() && *byte != b'-');
-        if !self.replace && self.out.is_file() && spine_file::read(&self.out, SMALL_FILE_BYTES_MAX).map_or(true, is_other) {
-            return Err(Failure::GuardFailed(format!("{} has other content; name another file", self.out.display())));
+        let is_other =
+            |text: Vec<u8>| text.trim_ascii().iter().any(|byte| !byte.is_ascii_hexdigit() && *byte != b'-');
+        if !self.replace
+            && self.out.is_file()
+            && spine_file::read(&self.out, SMALL_FILE_BYTES_MAX).map_or(true, is_other)
+        {
+            return Err(Failure::GuardFailed(format!(
+                "{} has other content; name another file",
+                self.out.display()
+            )));
         }
         let file = SecretFile::open(&self.out)?;
         let client = self.connection.client(streams).await?;

@@ -130,7 +130,10 @@ impl Departure {
         }
         for grant in self.used.grants().filter(|grant| self.is_earlier_authority(&grant.authority)) {
             let (id, grant) = (short_id(&grant.grant_id), describe(grant));
-            writeln!(streams.err, "warning: an earlier key of {name} has signed {grant}; to end it: spine grant revoke {id}")?;
+            writeln!(
+                streams.err,
+                "warning: an earlier key of {name} has signed {grant}; to end it: spine grant revoke {id}"
+            )?;
         }
         if !described.invited_operators.is_empty() {
             writeln!(
@@ -183,7 +186,8 @@ impl Departure {
 
     /// An operator's authority has their name, and the beginning of its key.
     fn is_earlier_authority(&self, authority: &str) -> bool {
-        authority != self.described.authority && authority.rsplit_once('-').is_some_and(|(name, _)| name == self.name)
+        authority != self.described.authority
+            && authority.rsplit_once('-').is_some_and(|(name, _)| name == self.name)
     }
 
     fn is_revoked(&self) -> bool {

@@ -50,7 +50,10 @@ impl Export {
         }
         let has = |name: &String| found.iter().any(|it: &String| it.eq_ignore_ascii_case(name));
         if let Some(name) = self.names.iter().find(|name| !has(name)) {
-            return Err(Failure::NotFound(format!("{} has no such item named {name:?}", self.file.display())));
+            return Err(Failure::NotFound(format!(
+                "{} has no such item named {name:?}",
+                self.file.display()
+            )));
         }
         if items.is_empty() {
             return Err(Failure::NotFound(format!("{} has no such item", self.file.display())));

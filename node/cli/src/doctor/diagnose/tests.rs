@@ -167,7 +167,7 @@ fn all(check: &'static str, result: Verdict) -> (&'static str, String, Verdict) 
 fn a_healthy_cluster_has_one_finding_per_check() {
     let findings = diagnose(&three());
     let checks: BTreeSet<_> = findings.iter().map(|finding| finding.check).collect();
-    assert_eq!((checks.len(), findings.len()), (21, 21), "{findings:#?}");
+    assert_eq!((checks.len(), findings.len()), (22, 22), "{findings:#?}");
     assert!(findings.iter().all(|finding| finding.result == Healthy), "{findings:#?}");
 }
 
@@ -232,6 +232,7 @@ fn nothing_is_ok_that_was_not_measured() {
     };
     let mut facts = three();
     hide(&mut facts.servers[1], Cause::Closed);
+    facts.used.as_mut().unwrap().unasked = vec!["n2".to_owned()];
     let of_the_cluster = ["members", "quorum", "leader", "hosts", "cluster CA", "backups", "mass failure"];
     assert_eq!(passed(&facts), of_the_cluster);
     facts.servers.iter_mut().for_each(|server| hide(server, Cause::Closed));
@@ -294,10 +295,7 @@ fn an_unfinished_rotation_and_keys_of_former_servers_are_warnings() {
     ca.waiting_for = vec!["n3".to_owned()];
     ca.ca_key_known_to = vec!["n0".to_owned()];
     ca.seal_key_known_to = vec!["n0".to_owned()];
-    assert_eq!(
-        problems(&facts),
-        [all("cluster CA", Warn), all("cluster CA", Warn), all("sealing key", Warn)]
-    );
+    assert_eq!(problems(&facts), [all("cluster CA", Warn), all("cluster CA", Warn)]);
     facts.ca = Err(Obstacle::new(Cause::Unsupported, "release 0.4.0"));
     assert_eq!(certificates::cluster_ca(&facts), []);
 }
@@ -332,7 +330,7 @@ leader        ok       n1, in term 3
 peer TLS      ok       the servers accept only each other's certificates
 certificates  ok       they renew themselves
 backups       ok       the newest is 60 s old
-other checks  ok       16 more; --all shows every check";
+other checks  ok       17 more; --all shows every check";
     let summary = |facts: &_, width| -> Vec<_> {
         report::summary(&diagnose(facts), width).iter().map(|line| line.render(false)).collect()
     };
