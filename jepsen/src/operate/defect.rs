@@ -18,7 +18,7 @@ pub enum Defect {
     Command,
     /// `rotate` succeeds and does nothing
     Effect,
-    /// `apply` also deletes the policy of the application
+    /// `apply` also empties the policy of the application
     Application,
     /// `doctor` is always content
     Doctor,
@@ -50,7 +50,7 @@ impl Defect {
         let case = match self {
             Self::Command => r#"apply*) $spine policy delete "$5" ;;"#,
             Self::Effect => "rotate*) exit ;;",
-            Self::Application => "apply*) $spine policy write app-shop --rules '' ;;",
+            Self::Application => "apply*) $spine policy write app-shop --rules '# none' ;;",
             Self::Doctor => "doctor*) echo []; exit ;;",
             Self::Advice => "'members remove'*) exit ;;",
             Self::Recovery => r#"snapshot*) $spine "$@" && truncate -s -1 "$3"; exit ;;"#,

@@ -5,7 +5,7 @@ use std::{fs, io, mem};
 use rand::RngExt;
 
 use super::{
-    FIRST_HOST, Failure, Model, OPERATOR, Rule, Scenario,
+    FIRST_HOST, Failure, Model, OPERATOR, PATIENCE, Rule, Scenario,
     site::{SCHEDULED_BACKUPS, SERVER_DATA, SHARED, home},
     typing::{MainCommand, Repetition},
 };
@@ -44,6 +44,8 @@ impl Scenario {
             OPERATOR,
             &format!("spine restore {last} --recovery-file {old} --check"),
         )?;
+        self.require_signing(&old, false)?;
+        self.require_signing(&new, true)?;
         self.backups.iter().try_for_each(|backup| self.check_backup(backup))
     }
 
@@ -104,7 +106,8 @@ impl Scenario {
         }
         let before = mem::replace(&mut self.model, Model { has_former_servers: false, ..backup.model });
         let hosts_return = !admit.is_empty() && !said.contains("Hosts and operators that have joined since");
-        self.catch_up(&before, hosts_return)
+        self.catch_up(&before, hosts_return)?;
+        self.require_signing(&self.recovery_file.clone(), true)
     }
 
     /// Repeats what was revoked and invited between the backup and the loss, as the restore has said.
@@ -143,6 +146,24 @@ impl Scenario {
         Rule::Recovery.require(output.is_success(), || output.to_string())?;
         let has_data = home(FIRST_HOST).join(SERVER_DATA).exists();
         Rule::Effect.require(!has_data, || format!("this has made a data directory:\n{output}"))
+    }
+
+    /// Checks whether the cluster accepts a grant that a recovery file has signed.
+    fn require_signing(&mut self, file: &str, is_expected: bool) -> Result<(), Failure> {
+        let grant = format!("{}.grant", self.next_number());
+        let terms = "--subject repair --write key:notes/ --ttl 1h";
+        let issue = format!("spine grant issue --authority {file} {terms} --out {grant}");
+        let mut output = self.site.run(OPERATOR, &issue, PATIENCE)?;
+        if output.is_success() {
+            output = self.site.run(
+                OPERATOR,
+                &format!("spine kv put notes/repair done --token-file {grant}"),
+                PATIENCE,
+            )?;
+        }
+        let verb = if is_expected { "must" } else { "must not" };
+        Rule::Recovery
+            .require(output.is_success() == is_expected, || format!("{file} {verb} sign grants:\n{output}"))
     }
 
     fn next_backup_file(&mut self) -> String {

@@ -35,7 +35,7 @@ const CONFIG: &str = "spine.toml";
 const BINARY: &str = "/srv/bin/spine";
 const TRANSCRIPT: &str = "/srv/steps.log";
 /// Commands that have no option `--timeout`.
-const WITHOUT_TIMEOUT: [&str; 7] = ["init", "join", "serve", "agent", "move", "restore", "context"];
+const WITHOUT_TIMEOUT: [&str; 8] = ["init", "join", "serve", "agent", "move", "restore", "context", "grant"];
 /// ID of the user and the group `nobody`.
 const USER: u32 = 65534;
 /// Number of addresses. They are given in turn, so a long run uses one again.
@@ -179,6 +179,12 @@ impl Site {
         let output = self.execute(name, line, limit)?;
         write!(self.transcript, "{output}")?;
         Ok(output)
+    }
+
+    /// Runs a command of a task, and kills it while it works.
+    pub(super) fn interrupt(&mut self, name: &str, line: &str, delay: Duration) -> io::Result<Output> {
+        // On an overloaded machine, the command wouldn't have begun by then.
+        self.run(name, line, if self.is_slow { delay * 6 } else { delay })
     }
 
     /// Runs a command of a check. It stays out of the transcript.

@@ -47,7 +47,7 @@ impl Scenario {
                 return Ok(self.must(machine, line)?.text());
             }
             Manner::Repeated => self.must(machine, line)?,
-            Manner::Interrupted(delay) => self.site.run(machine, line, delay)?,
+            Manner::Interrupted(delay) => self.site.interrupt(machine, line, delay)?,
         };
         Rule::Command.require(first.is_success() || first.code.is_none(), || {
             format!("this command has failed:\n{first}")
