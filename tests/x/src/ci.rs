@@ -86,6 +86,7 @@ fn faults(workspace: &Workspace) -> Plan {
             vec![jepsen::on_keys(workspace), jepsen::on_services(workspace)].into(),
             vec![jepsen::on_mesh(workspace), jepsen::on_hosts(workspace, 4)].into(),
         ]),
-        Parallel(vec![jepsen::on_holders(workspace).into(), jepsen::on_tasks(workspace).into()]),
+        jepsen::on_holders(workspace).into(),
+        jepsen::on_tasks(workspace).into(),
     ])
 }

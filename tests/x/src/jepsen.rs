@@ -84,9 +84,9 @@ pub(crate) fn on_holders(workspace: &Workspace) -> Stage {
     Stage::tool("jepsen, holders", command(workspace, "debug", &arguments))
 }
 
-/// The manual's tasks on a secure cluster. A few steps keep the harness and the commands in step.
+/// Two of the manual's tasks on a secure cluster, as an operator types them.
 pub(crate) fn on_tasks(workspace: &Workspace) -> Stage {
-    Stage::tool("jepsen, operate", command(workspace, "debug", &["operate", "--seed=1", "--steps=3"]))
+    Stage::tool("jepsen, operate", command(workspace, "debug", &["operate", "--task=rotate,restore"]))
 }
 
 /// Traffic through real sidecars, while servers are killed, paused and cut off.
