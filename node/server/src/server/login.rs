@@ -357,7 +357,9 @@ mod tests {
 
     #[test]
     fn a_token_is_sent_and_not_shown() {
-        let message = message(&request("https://k8s:6443/base/api?x=1"), "application/json", None).unwrap();
+        let message =
+            message(&request("https://k8s:6443/base/api?x=1"), "application/json", Some("Bearer secret"))
+                .unwrap();
         assert_eq!(message.uri(), "/base/api?x=1");
         assert_eq!(message.headers()[header::HOST], "k8s:6443");
         assert_eq!(message.headers()[header::AUTHORIZATION], "Bearer secret");
