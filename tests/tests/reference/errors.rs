@@ -171,6 +171,7 @@ fn of_identities() -> Vec<Rejection> {
         IdentityRejection::UnknownIdentity { role, name: text() },
         IdentityRejection::UnknownPolicy(text()),
         IdentityRejection::CaRotating(Vec::new()),
+        IdentityRejection::KeysRotating,
         IdentityRejection::CaConflict(1),
     ];
     rejections.map(Rejection::Identity).into()

@@ -154,7 +154,7 @@ async fn server(certificates: &Certificates, https_port: u16, flags: &[&str]) ->
 impl Pair {
     async fn start(flags: &[&str]) -> Self {
         let certificates = Certificates::new();
-        Self::around(server(&certificates, 0, &[]).await, certificates, flags).await
+        Box::pin(Self::around(server(&certificates, 0, &[]).await, certificates, flags)).await
     }
 
     async fn around(server: Server, certificates: Certificates, flags: &[&str]) -> Self {

@@ -8,7 +8,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use spine_client::{Client, proto as v1};
 use spine_identity::InvitationSecret;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     time::timeout,
 };
@@ -101,9 +101,12 @@ async fn callback(listener: &TcpListener, state: &str) -> io::Result<Parameters>
 }
 
 async fn answer(mut stream: TcpStream, state: &str) -> Option<Parameters> {
-    let mut lines = BufReader::new((&mut stream).take(4 * LINE_BYTES_MAX)).lines();
-    let first = lines.next_line().await.ok()??;
-    while !lines.next_line().await.ok()??.is_empty() {}
+    let mut head = Vec::new();
+    while !head.windows(4).any(|end| end == b"\r\n\r\n") {
+        let room = 4 * LINE_BYTES_MAX - head.len() as u64;
+        (&mut stream).take(room).read_buf(&mut head).await.ok().filter(|read| *read > 0)?;
+    }
+    let first = String::from_utf8_lossy(&head);
     let query = first.split(' ').nth(1)?.split_once('?').map_or("", |(_, query)| query);
     let found: Parameters = url::form_urlencoded::parse(query.as_bytes()).into_owned().collect();
     let found = Some(found).filter(|found| found.get("state").is_some_and(|it| it == state));
@@ -121,12 +124,11 @@ async fn answer(mut stream: TcpStream, state: &str) -> Option<Parameters> {
 }
 
 fn pasted_code(streams: &mut Streams<'_>) -> Result<String, Failure> {
-    use std::io::{BufRead, Read};
     write!(streams.err, "Paste the code that the page shows: ")?;
     streams.err.flush()?;
-    let mut line = String::new();
-    io::BufReader::new((&mut *streams.input).take(LINE_BYTES_MAX)).read_line(&mut line)?;
-    let code = Some(line.trim().to_owned()).filter(|code| !code.is_empty());
+    let line = spine_file::read_line(&mut io::BufReader::new(&mut *streams.input), LINE_BYTES_MAX)?;
+    let code =
+        line.map(|line| String::from_utf8_lossy(&line).trim().to_owned()).filter(|code| !code.is_empty());
     code.ok_or_else(|| {
         Failure::Usage("there is no code; `spine login` needs a person, or --bearer-token-file".into())
     })

@@ -4,7 +4,8 @@ use std::{pin::Pin, sync::Arc};
 
 use futures::{Stream, stream};
 use spine_core::{
-    AuditFilter, AuditRecords, Command, Index, KeyRange, Outcome, ServiceName, Ttl, WallTime,
+    AuditFilter, AuditRecords, Command, GovernanceTables, Index, KeyRange, Outcome, ServiceName, Ttl,
+    WallTime,
     access::Governance,
     audit::{AuditRetention, LinkedRecord, ReadableItem, ReadableRecord},
 };
@@ -42,7 +43,7 @@ impl Audit for Api {
             self.answer_with(Effort::Costly, &cx, query, |page, header| (page, header)).await?;
         Ok(Response::new(v1::ListAuditRecordsResponse {
             header: Some(header),
-            records: records(&*self.registry, &page.records),
+            records: records(&self.registry.newest_view(&cx), &page.records)?,
             next_index: page.next.0,
             more: page.more,
         }))
@@ -120,7 +121,7 @@ impl RecordSender {
             let page = view.ask(&self.rest)?.value;
             self.rest.from = page.next;
             if !page.records.is_empty() {
-                return Ok(self.message(records(&*self.registry, &page.records)));
+                return Ok(self.message(records(&view, &page.records)?));
             }
             if page.more {
                 // Other requests of this thread come first.
@@ -158,10 +159,9 @@ fn filter(wire: Option<v1::AuditFilter>) -> Result<AuditFilter, Error> {
     })
 }
 
-/// Encodes records that their reader may see, and so may see the names in the governance tables.
-fn records(registry: &dyn Registry, linked: &[LinkedRecord]) -> Vec<v1::AuditRecord> {
-    let state = registry.hub().newest();
-    linked.iter().map(|linked| record(linked, state.governance())).collect()
+fn records(view: &View, linked: &[LinkedRecord]) -> Result<Vec<v1::AuditRecord>, Error> {
+    let tables = view.ask(&GovernanceTables)?.value;
+    Ok(linked.iter().map(|linked| record(linked, &tables)).collect())
 }
 
 fn record(linked: &LinkedRecord, governance: &Governance) -> v1::AuditRecord {

@@ -2,12 +2,13 @@
 
 mod typed;
 
-use spine_core::{Index, Rejection, State};
+use spine_core::{GovernanceTables, Index, Rejection, access::Governance};
 use spine_model::{Ignored, objects::Definition};
 use spine_proto::v1::{self, object_content::Kind as Content, objects_server::Objects};
 use spine_registry::{
     limits::BODY_BYTES_MAX,
     objects::{DeleteOutcome, GovernanceKind, Object, ObjectKind, ObjectStore, PutOptions, PutOutcome},
+    read::Read,
     registry::{Context, Error},
     workers::Effort,
 };
@@ -27,9 +28,10 @@ impl Objects for Api {
     ) -> Result<Response<v1::ListObjectsResponse>, Status> {
         let (cx, request) = self.open(request);
         let client = spine_registry::fair::Client::of(&*self.registry, &cx);
-        let rows = self.objects(cx).list(kind(request.kind)?, &request.after).await?;
-        let state = self.registry.hub().newest();
-        let first_page = move || page::cut(rows.map(|row| encoded(row, &state)), page::limit(0));
+        let kind = kind(request.kind)?;
+        let rows = self.objects(cx.clone()).list(kind, &request.after).await?;
+        let tables = self.tables_of_tokens(&cx, kind == ObjectKind::Governance(GovernanceKind::Token));
+        let first_page = move || page::cut(rows.map(|row| encoded(row, tables.as_ref())), page::limit(0));
         let (objects, more) = self.workers.try_make(&client, Effort::Brief, first_page).await?;
         Ok(Response::new(v1::ListObjectsResponse { objects, more }))
     }
@@ -39,10 +41,8 @@ impl Objects for Api {
         request: Request<v1::GetObjectRequest>,
     ) -> Result<Response<v1::GetObjectResponse>, Status> {
         let (cx, request) = self.open(request);
-        let object = self.objects(cx).get(kind(request.kind)?, &request.name).await?;
-        Ok(Response::new(v1::GetObjectResponse {
-            object: object.map(|row| encoded(row, &self.registry.hub().newest())),
-        }))
+        let object = self.objects(cx.clone()).get(kind(request.kind)?, &request.name).await?;
+        Ok(Response::new(v1::GetObjectResponse { object: object.map(|row| self.encoded(&cx, row)) }))
     }
 
     async fn put_object(
@@ -50,7 +50,7 @@ impl Objects for Api {
         request: Request<v1::PutObjectRequest>,
     ) -> Result<Response<v1::PutObjectResponse>, Status> {
         let (cx, request) = self.open(request);
-        let objects = self.objects(cx);
+        let objects = self.objects(cx.clone());
         let definition = match request.content.and_then(|content| content.kind) {
             Some(_) if !request.json.is_empty() => invalid("json, content: set only one of them")?,
             Some(content) => from_content(&objects, content, request.check_only).await?,
@@ -74,7 +74,7 @@ impl Objects for Api {
         Ok(Response::new(v1::PutObjectResponse {
             conflict: false,
             changed,
-            object: Some(encoded(object, &self.registry.hub().newest())),
+            object: Some(self.encoded(&cx, object)),
             ignored_fields: ignored.fields().iter().map(|field| field.path.shown()).collect(),
         }))
     }
@@ -94,6 +94,19 @@ impl Objects for Api {
 }
 
 impl Api {
+    fn encoded(&self, cx: &Context, stored: Object) -> v1::Object {
+        let tables = self.tables_of_tokens(cx, matches!(stored.object, Definition::Token(_)));
+        encoded(stored, tables.as_ref())
+    }
+
+    /// Tables with the creators of tokens. Other objects have none, and their reader may lack the right.
+    fn tables_of_tokens(&self, cx: &Context, is_token: bool) -> Option<Governance> {
+        is_token
+            .then(|| self.registry.newest_view(cx).ask(&GovernanceTables))?
+            .ok()
+            .map(|tables| tables.value)
+    }
+
     pub(super) fn objects(&self, cx: Context) -> ObjectStore<'_> {
         ObjectStore::new(&*self.registry, cx, self.settings.objects.as_deref())
     }
@@ -160,10 +173,10 @@ fn kind(wire: i32) -> Decoded<ObjectKind> {
     }))
 }
 
-fn encoded(stored: Object, state: &State) -> v1::Object {
+fn encoded(stored: Object, tables: Option<&Governance>) -> v1::Object {
     // The JSON is Consul's, which has no field for it.
-    let token = state.governance().tokens().get(&stored.object.id().to_ascii_lowercase().into());
-    let token = token.filter(|_| matches!(stored.object, Definition::Token(_)));
+    let token =
+        tables.and_then(|tables| tables.tokens().get(&stored.object.id().to_ascii_lowercase().into()));
     let creator = token.and_then(|row| row.content.creator.as_ref());
     v1::Object {
         creator: creator.map(|creator| creator.name.to_string()).unwrap_or_default(),
