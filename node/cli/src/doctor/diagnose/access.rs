@@ -46,12 +46,7 @@ pub(super) fn expiring(facts: &ClusterFacts) -> Vec<Finding> {
         Ok(used) => used,
         // The credential for a diagnosis needn't read the governance tables.
         Err(obstacle) if obstacle.cause == super::Cause::Credential => {
-            return vec![Finding::unknown(
-                CHECK,
-                "",
-                "this credential may not list them",
-                "give one that may read `governance`",
-            )];
+            return vec![Finding::unmeasured(CHECK, "that needs the right to read `governance`")];
         }
         Err(obstacle) => return not_answered(CHECK, obstacle),
     };
