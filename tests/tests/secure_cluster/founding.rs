@@ -31,6 +31,7 @@ fn three_servers_start_at_once_from_one_secret_and_one_is_replaced() {
             format!(r#"curl -f -X PUT {url} -d '{{"Name": "checkout", "ID": "{name}"}}'"#)
         };
         site.must(HOST, &register("before"));
+        site.says(4, LAPTOP, "spine rotate --founding-secret-file founding-secret", "nothing was replaced");
 
         site.stop("n1");
         site.must("n1", "rm -r /var/lib/spine ~/.config");
@@ -46,7 +47,6 @@ fn three_servers_start_at_once_from_one_secret_and_one_is_replaced() {
         }
         site.assert_no_plain_text();
         assert!(!site.capture().contains(&secret));
-        site.says(4, LAPTOP, "spine rotate --founding-secret-file founding-secret", "nothing was replaced");
     });
 }
 

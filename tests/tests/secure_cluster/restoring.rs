@@ -89,16 +89,14 @@ fn a_rotation_needs_all_servers_and_shuts_out_a_removed_one() {
         site.stop("n3");
         site.until_printed(LAPTOP, "spine members remove n3", "");
         site.until_printed(LAPTOP, "spine doctor; true", "spine rotate");
+        let [roots, removed] = [("n1", "ca.pem"), ("n3", "certificate.pem")]
+            .map(|(server, name)| site.identity_file(server, name).display().to_string());
+        let verify = format!("openssl verify -CAfile {roots} -untrusted {removed} {removed}");
+        site.must(LAPTOP, &verify);
         site.says(0, LAPTOP, "spine rotate", "a removed server still knows what it has read");
         assert!(!site.run(LAPTOP, "spine doctor").0.join("\n").contains("spine rotate"));
 
-        // With its keys alone, it passes for no server of the cluster.
-        let old_ca = site.identity_file("n3", "ca.pem");
-        site.ends_with(
-            60,
-            LAPTOP,
-            &format!("curl --cacert {} https://10.0.0.1:8501/readyz", old_ca.display()),
-        );
+        site.until_printed(LAPTOP, &format!("! {verify}"), "verification failed");
 
         // The new key was durable.
         for server in &SERVERS[..2] {

@@ -335,7 +335,7 @@ other checks  ok       17 more; --all shows every check";
         report::summary(&diagnose(facts), width).iter().map(|line| line.render(false)).collect()
     };
     assert_eq!(summary(&three(), None).join("\n"), healthy);
-    assert_eq!(report::full(&diagnose(&three()), None).len(), 21);
+    assert_eq!(report::full(&diagnose(&three()), None).len(), 22);
 
     let mut facts = three();
     facts.servers[1..].iter_mut().for_each(|server| hide(server, Cause::Credential));
