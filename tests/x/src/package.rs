@@ -116,7 +116,9 @@ fn copy_program(root: &Path, spine: &Path, tree: &Path) -> io::Result<()> {
     let documents = tree.join("usr/share/doc/spine");
     copy(&root.join("LICENSE"), &documents.join("LICENSE"), PUBLIC)?;
     copy(&root.join("NOTICE"), &documents.join("copyright"), PUBLIC)?;
-    write(&documents.join("THIRD-PARTY-LICENSES"), licences::generate(root)?.as_bytes(), PUBLIC)?;
+    // `root` may have only the packaging files of an earlier release.
+    let licences = licences::generate(Path::new(env!("CARGO_MANIFEST_DIR")))?;
+    write(&documents.join("THIRD-PARTY-LICENSES"), licences.as_bytes(), PUBLIC)?;
     copy(spine, &tree.join("usr/bin/spine"), PROGRAM)
 }
 
