@@ -113,7 +113,7 @@ impl Departure {
         for invitation in &described.invitations {
             writeln!(streams.err, "note: the open invitation {} is revoked, too", invitation.id)?;
         }
-        if !has_ended_tokens && described.tokens_count > 0 {
+        if !has_ended_tokens && described.tokens_total > 0 {
             for token in described.tokens.iter().take(TOKENS_NAMED) {
                 let (policies, description) = (token.policies.join(", "), &token.description);
                 writeln!(
@@ -122,7 +122,7 @@ impl Departure {
                     token.accessor
                 )?;
             }
-            let count = described.tokens_count;
+            let count = described.tokens_total;
             writeln!(
                 streams.err,
                 "warning: {count} of their tokens stay valid; to end them: spine identity revoke operator {name} --end-tokens"
@@ -176,7 +176,7 @@ impl Departure {
     /// Names the tokens that `--end-tokens` deletes.
     pub(super) fn ending_tokens(&self) -> impl Iterator<Item = String> {
         let tokens = self.described.tokens.iter().take(TOKENS_NAMED);
-        let more = self.described.tokens_count.saturating_sub(TOKENS_NAMED as u64);
+        let more = self.described.tokens_total.saturating_sub(TOKENS_NAMED as u64);
         let more = (more > 0)
             .then(|| format!("this ends {more} more tokens; `spine token list` shows their creator"));
         tokens

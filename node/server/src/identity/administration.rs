@@ -275,7 +275,7 @@ fn describe_operator(state: &State, operator: &Identity, now: WallTime) -> v1::D
         authority: operator.authority.as_deref().unwrap_or_default().to_owned(),
         invitations: invitations.map(|row| encode_invitation(state, row)).collect(),
         tokens: tokens().take(TOKENS_LISTED).map(encode_token).collect(),
-        tokens_count: tokens().count() as u64,
+        tokens_total: tokens().count() as u64,
         invited_operators: invited
             .filter(|it| is_theirs(&it.inviter))
             .map(|it| it.name.to_string())
