@@ -118,6 +118,8 @@ struct Shared {
     lost: Arc<Notify>,
     authorization: Option<Authorization>,
     wait_for_server: bool,
+    /// True if the only server is in this process. Once it has stopped, it doesn't come back.
+    is_in_process: bool,
     prefer_leader: bool,
     sessions: Option<Sessions>,
     server_instances: ServerInstances,
@@ -136,6 +138,7 @@ impl Pool {
             lost: Arc::default(),
             authorization: authorization.transpose()?,
             wait_for_server: settings.wait_for_server,
+            is_in_process: settings.in_process.is_some(),
             prefer_leader: settings.prefer_leader,
             sessions: settings.sessions.then(Sessions::default),
             server_instances: ServerInstances::default(),

@@ -82,6 +82,18 @@ impl Drop for Moto {
 }
 
 #[test]
+fn a_server_warns_of_backups_on_the_disk_of_its_data() {
+    let warns = |parent: &Path| {
+        let directory = tempfile::tempdir_in(parent).expect("a temporary directory");
+        let spine = SpineProcess::dev_with(&["--backup-to", &directory.path().join("new").to_string_lossy()]);
+        await_backup(&spine);
+        spine.output().contains("backups go to the disk of this server's data")
+    };
+    assert!(warns(&std::env::temp_dir()));
+    assert!(!warns(Path::new("/dev/shm")));
+}
+
+#[test]
 fn a_server_writes_its_backups_to_a_bucket() {
     let moto = Moto::with_bucket();
     let spine = moto.server(&[("AWS_PROFILE", "work".to_owned())], &[]);

@@ -150,10 +150,10 @@ impl<T: Message + 'static> ResumedStream<T> {
                 None => Failure::silence(Kind::Read, &self.rotation.server.label),
             };
             self.open = None;
-            if failure.retry != Retry::Safe {
+            let pool = self.rotation.pool.clone();
+            if failure.retry != Retry::Safe || pool.shared.is_in_process && failure.was_not_sent() {
                 return Err(failure.error);
             }
-            let pool = self.rotation.pool.clone();
             let tried = tried.get_or_insert_with(|| pool.shared.servers.list());
             self.rotation.failed(&failure.error);
             if let Some(until) = until {

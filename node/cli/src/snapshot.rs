@@ -84,10 +84,8 @@ struct Restore {
     /// Directory to create; it must be empty or not exist. It may be a mount point
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Number of indexes and revisions to skip. Add what was skipped since the file was saved, so that
-    /// those numbers aren't reused either: one billion by each `spine recover`, at least that by each restore,
-    /// and one billion plus the old registry's index or revision by the first `spine mirror`
-    /// [default: one billion, and for a file of Spine 100,000 for each second of its age]
+    /// Number of indexes and revisions to skip, so that none is used twice [default: for a file of Spine, as many as
+    /// lead to an index that grows with the clock; for one of etcd, one billion]
     #[arg(long, value_name = "N",
           value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=backup::NUMBERS_SKIPPED_MAX))]
     skip_numbers: Option<u64>,
@@ -313,8 +311,8 @@ async fn restore(
     }
     // A copy for tests is as common as a restore, so a cluster that still runs is no reason to refuse.
     let running = running_members(&loaded).await;
-    let by_age = || backup::numbers_to_skip(&loaded.state, OsClock.wall());
-    let resumed = loaded.state.resumed(options.skip_numbers.unwrap_or_else(by_age));
+    let by_clock = || backup::numbers_to_skip(loaded.state.index(), OsClock.wall());
+    let resumed = loaded.state.resumed(options.skip_numbers.unwrap_or_else(by_clock));
     let restored = write_directory(&resumed, loaded.totals.state_bytes, directory, streams)?;
     if !running.is_empty() {
         let remedy = "stop them before clients use the new one, or both clusters take writes";

@@ -9,13 +9,12 @@ use std::{fmt, sync::Arc};
 use spine_core::{
     Command, Dialect, NewDataKey, NodeName, OneSecret, Outcome, Query, Rejection, ResealedKey, SealedKeys,
     SealedKeysView, SecretDelete, SecretDone, SecretPut, SecretUpdate, SecretVersion, State,
-    access::{Access, Need, Resource},
+    access::{Access, AuthMethodKind, Need, Resource},
     identity::{ClusterCaStatus, ClusterCaView, IdentityChange},
 };
 
 use crate::{
     limits,
-    login::client_secret,
     read::Read,
     registry::{Context, Error, Registry},
     seal::{self, KeyId, MemberSealKeys, SealKeys, Sealed, SecretKey, UnsealError},
@@ -23,6 +22,8 @@ use crate::{
 
 /// Attempts to write the next version while others write the same secret.
 const WRITE_ATTEMPTS: usize = 10;
+/// Beginning of the names under which auth methods keep their client secrets.
+pub(crate) const AUTH_METHOD_PREFIX: &str = "spine/auth-method/";
 
 /// Value of a new version. It has no `Debug` output.
 #[derive(Clone, Copy)]
@@ -130,7 +131,7 @@ pub async fn read(
     let Some(found) = registry.read(cx, &OneSecret(name.into()), None).await?.value else {
         return Ok(None);
     };
-    if cx.dialect != Dialect::Internal && client_secret::is_in_use(registry, name) {
+    if cx.dialect != Dialect::Internal && is_client_secret(registry, name) {
         return Err(Error::Unsafe(
             "the client secret of an auth method can be replaced, but not read".into(),
         ));
@@ -148,6 +149,14 @@ pub async fn read(
     let key = keys.data_key(id, &sealed.sealed)?;
     let value = seal::decrypt(&key, name, version.number, &version.value).ok_or_else(damaged)?;
     Ok(Some(Plain { value, version: version.clone() }))
+}
+
+fn is_client_secret(registry: &dyn Registry, name: &str) -> bool {
+    name.strip_prefix(AUTH_METHOD_PREFIX).is_some_and(|method| {
+        let state = registry.hub().newest();
+        let method = state.governance().auth_methods().get(&method.into());
+        method.is_some_and(|row| row.content.kind == AuthMethodKind::Oidc)
+    })
 }
 
 /// Deletes a secret with all its versions. With `expected`, only if that is the newest version. Returns false

@@ -98,8 +98,8 @@ const CHECKPOINT: &str = "checkpoint";
 const RESTORED: [&str; 2] = [CHECKPOINT, "identity"];
 /// Beginning of the name of a folder with data that were set aside.
 const SET_ASIDE: &str = "replaced-";
-/// Numbers that a restore skips for each millisecond of a backup's age. No cluster gives out as many.
-const SKIPPED_PER_MS: u64 = 100;
+/// Growth of the index at which a restored cluster begins. No cluster gives out as many numbers.
+const NUMBERS_PER_MS: u64 = 100;
 
 /// Result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,15 +134,20 @@ pub fn restore(
 #[doc(hidden)]
 pub const NUMBERS_SKIPPED_MAX: u64 = NUMBERS_SKIPPED * 100_000;
 
-/// Numbers to skip in a restore at this time. They grow with the age of the state's last recorded change, so a
-/// second restore of one backup begins beyond the numbers of the first.
+/// Numbers to skip in a restore at this time.
+///
+/// A backup doesn't know how far its cluster has got, nor of other restores. So every restored cluster begins at an
+/// index that the clock gives, and that grows faster than any cluster's. A later restore then begins beyond all
+/// earlier ones, whichever backup it takes.
 #[doc(hidden)]
-pub fn numbers_to_skip(saved: &State, now: WallTime) -> u64 {
-    // A change from a clock that was far behind must not use up the numbers that JSON has.
-    const AGE_MS_MAX: u64 = 20 * 366 * 24 * 60 * 60 * 1_000;
-    let last = saved.audit().records(saved.audit().newest()).next();
-    let age = last.map_or(0, |last| now.0.saturating_sub(last.record.wall.0));
-    NUMBERS_SKIPPED + age.min(AGE_MS_MAX) * SKIPPED_PER_MS
+pub fn numbers_to_skip(saved: Index, now: WallTime) -> u64 {
+    /// The beginning of 2026.
+    const EPOCH_MS: u64 = 1_767_225_600_000;
+    // A clock that is far ahead must not use up the numbers that JSON has.
+    const MS_MAX: u64 = 200 * 366 * 24 * 60 * 60 * 1_000;
+    let by_clock = now.0.saturating_sub(EPOCH_MS).min(MS_MAX) * NUMBERS_PER_MS;
+    // Otherwise the clock is behind, or the cluster has skipped ahead of it.
+    if by_clock > saved.0 { by_clock - saved.0 } else { NUMBERS_SKIPPED }
 }
 
 /// Creates the data directory of a new cluster with one server, which continues the numbers of `state`.

@@ -392,6 +392,7 @@ impl Server {
         if let Some(backups) = config.backups.clone() {
             let schedule = Schedule {
                 backups,
+                data_dir: locations.data_dir.clone(),
                 registry: registry.clone(),
                 metrics: handles.metrics.clone(),
                 clock: world.clock.clone(),

@@ -63,7 +63,7 @@ pub(crate) fn init(arguments: InitArgs) -> Exit {
                 println!("Start each server with the secret in {}:", secret.display());
                 println!("  spine init --founding-secret-file FILE --servers HOST,HOST,HOST --expect 3");
                 if recovery.exists() {
-                    print_recovery(&recovery);
+                    print_recovery(&recovery, false);
                 }
                 Exit::Ok
             }
@@ -128,7 +128,7 @@ pub(super) fn set_up(
     replaces_data: bool,
     step: impl AsyncFnOnce(Setup) -> Result<Prepared, SetupError>,
 ) -> Exit {
-    let is_for_unit = setup.setup_only;
+    let (is_for_unit, had_data) = (setup.setup_only, setup.has_data());
     let unit_file = setup.config.clone().or_else(unit::config_file);
     if !is_for_unit && unit::would_serve(&setup) && std::env::var_os("INVOCATION_ID").is_none() {
         warn(
@@ -143,7 +143,7 @@ pub(super) fn set_up(
             let found =
                 if is_for_unit { for_unit(setup, replaces_data, step).await? } else { step(setup).await? };
             if let Some(file) = &found.recovery_file {
-                print_recovery(file);
+                print_recovery(file, had_data);
             }
             let config = found.config()?;
             link_context(&config);
@@ -239,8 +239,13 @@ fn link_context(config: &Config) {
     }
 }
 
-fn print_recovery(file: &Path) {
+fn print_recovery(file: &Path, cluster_exists: bool) {
     println!("{} has the keys that a restore needs, and can sign grants for everything.", file.display());
+    if cluster_exists {
+        println!(
+            "But if the cluster has a root authority already, that stays, and only its key signs grants."
+        );
+    }
     println!("Move it to a safe place, away from the servers.");
 }
 

@@ -56,7 +56,7 @@ fn go_consul_api() {
     let client = || Command::new(&program);
     assert_every_call_is_made(&[
         open_suite(77, client()),
-        acl_suite(16, client()),
+        acl_suite(17, client()),
         cluster_suite(9, client()),
         listeners_suite(2, client()),
         host_suite(1, client()),

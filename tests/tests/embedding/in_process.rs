@@ -61,6 +61,8 @@ async fn a_client_needs_no_port_and_ends_with_its_server() {
     assert!(matches!(error, Error::Unreachable(_)) && began.elapsed() < WITHIN / 2, "{error}");
     let error = client.kv.put("late", "").await.unwrap_err();
     assert_eq!(error.to_string(), "no server answers: in-process: the server has stopped");
+    let error = tokio::time::timeout(WITHIN, changes.next()).await.unwrap().unwrap_err();
+    assert!(matches!(error, Error::Unreachable(_)), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

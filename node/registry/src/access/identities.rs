@@ -34,6 +34,7 @@ pub trait ExternalIdentities: Send + Sync {
     ) -> Result<BoundIdentity, IdentityError>;
 
     /// The verifier of a server, which also knows logins with a browser. `None` for other implementations.
+    #[cfg(feature = "dialects")]
     #[doc(hidden)]
     fn of_server(&self) -> Option<&crate::login::Identities> {
         None

@@ -6,16 +6,13 @@
 //! Invariant: it is sent only to the provider for which it was given, and to no client.
 
 use serde_json::Value;
-use spine_core::{Dialect, access::AuthMethodKind};
+use spine_core::Dialect;
 use spine_model::objects::{AuthMethod, HIDDEN};
 
 use crate::{
     registry::{Context, Error, Registry},
-    secrets::{self, NewValue},
+    secrets::{self, AUTH_METHOD_PREFIX, NewValue},
 };
-
-/// Beginning of the names of such secrets.
-const PREFIX: &str = "spine/auth-method/";
 
 /// Secret that a definition brings, and that differs from the stored one.
 pub(crate) struct NewSecret {
@@ -101,18 +98,6 @@ pub(crate) async fn remove(registry: &dyn Registry, method: &str) {
     }
 }
 
-/// True if the secret with this name belongs to an auth method.
-pub(crate) fn is_in_use(registry: &dyn Registry, name: &str) -> bool {
-    name.strip_prefix(PREFIX).is_some_and(|method| {
-        let state = registry.hub().newest();
-        state
-            .governance()
-            .auth_methods()
-            .get(&method.into())
-            .is_some_and(|row| row.content.kind == AuthMethodKind::Oidc)
-    })
-}
-
 fn name(method: &str) -> String {
-    format!("{PREFIX}{method}")
+    format!("{AUTH_METHOD_PREFIX}{method}")
 }

@@ -5,6 +5,7 @@
 
 use std::{
     io,
+    path::PathBuf,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -35,6 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_mins(1);
 /// Writes the backups of a server while it leads.
 pub(crate) struct Schedule {
     pub(crate) backups: Backups,
+    pub(crate) data_dir: PathBuf,
     pub(crate) registry: Arc<dyn Registry>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -58,7 +60,7 @@ impl Schedule {
     }
 
     fn run(self, runtime: &Arc<Runtime>, mut stop: watch::Receiver<bool>) {
-        store::warn_of_ignored_settings(&self.backups.to);
+        store::warn_of_settings(&self.backups.to, &self.data_dir);
         let mut series = Series::default();
         loop {
             let node = self.registry.status();

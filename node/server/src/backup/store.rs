@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, Read, Write},
+    path::Path,
     sync::Arc,
 };
 
@@ -29,10 +30,18 @@ pub(super) trait BackupStore {
     fn remove(&self, name: &str) -> io::Result<()>;
 }
 
-/// Logs the settings in the environment that other tools would follow, and this storage doesn't.
-pub(super) fn warn_of_ignored_settings(to: &BackupTo) {
+/// Logs what is probably not as the operator means it.
+pub(super) fn warn_of_settings(to: &BackupTo, data_dir: &Path) {
     match to {
-        BackupTo::Directory(_) => {}
+        BackupTo::Directory(path) => {
+            if directory::is_on_file_system_of(path, data_dir) {
+                tracing::warn!(
+                    directory = %path.display(),
+                    "backups go to the disk of this server's data: they are lost with it, and the next leader won't see \
+                     them; give all servers a directory that they share, or a bucket"
+                );
+            }
+        }
         BackupTo::Bucket { .. } => bucket::warn_of_ignored_settings(),
     }
 }

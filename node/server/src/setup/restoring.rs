@@ -62,8 +62,8 @@ pub struct Restoring {
     /// New founding secret for servers that start unattended. The restore writes this file
     #[arg(long, value_name = "FILE")]
     pub founding_secret_file: Option<PathBuf>,
-    /// Skip this many indexes, revisions and fencing numbers, if the cluster has got further than the default reaches
-    /// [default: one billion, and 100,000 for each second of the backup's age]
+    /// Number of indexes, revisions and fencing numbers to skip, so that none is used twice [default: as many as lead
+    /// to an index that grows with the clock]
     #[arg(long, value_name = "N",
           value_parser = clap::value_parser!(u64).range(NUMBERS_SKIPPED..=backup::NUMBERS_SKIPPED_MAX))]
     pub skip_numbers: Option<u64>,
@@ -146,7 +146,7 @@ impl Restoring {
     /// Makes the state of the new cluster. It gets fresh keys, unless the recovery file couldn't open them.
     fn restored(&self, backup: &OpenedBackup, now: WallTime) -> Result<RestoredState, SetupError> {
         let OpenedBackup { loaded, file, keys, authority } = backup;
-        let skipped = self.skip_numbers.unwrap_or_else(|| backup::numbers_to_skip(&loaded.state, now));
+        let skipped = self.skip_numbers.unwrap_or_else(|| backup::numbers_to_skip(loaded.state.index(), now));
         let mut state = loaded.state.resumed(skipped).with_newest_rules();
         let Some(recovery_key) = file.key() else {
             let of_ca = state.identities().ca().and_then(|ca| keys.key_of(&ca.sealed)).cloned();
@@ -310,11 +310,6 @@ impl Setup {
             prepared = Some(draft.save()?);
             Ok::<_, SetupError>(())
         })?;
-        say(&format!(
-            "indexes and fencing numbers go on at {}; if the lost cluster had higher ones, as after restores of later \
-             backups, restore again with --skip-numbers",
-            state.index()
-        ));
         if given.iter().any(Option::is_some) {
             say("this server has stored its sealing key: start it without --seal-key from now on");
         }

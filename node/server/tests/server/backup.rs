@@ -4,7 +4,9 @@
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
-use spine_core::{Command, Index, LeaseGrant, LeaseId, NodeName, Outcome, SessionId, State, Ttl, snapshot};
+use spine_core::{
+    Command, Index, LeaseGrant, LeaseId, NodeName, Outcome, SessionId, State, Ttl, WallTime, snapshot,
+};
 use spine_fixtures::{
     disk::Rng,
     node::{cx, put, read, settings, start, try_start, write},
@@ -390,4 +392,23 @@ fn what_newer_releases_wrote_and_what_is_no_state_is_refused() {
     newer[8] = 9;
     let refused = load(&newer).err().unwrap();
     assert!(matches!(refused, SnapshotReadError::File(FileError::Newer { found: 9 })), "{refused}");
+}
+
+#[test]
+fn a_later_restore_begins_beyond_all_earlier_ones_whichever_backup_it_takes() {
+    const START_MS: u64 = 1_800_000_000_000;
+    for seed in 0..100 {
+        let mut random = Rng::new(seed);
+        let (mut backups, mut highest, mut now) = (vec![5_000], 6_000, START_MS);
+        for _ in 0..20 {
+            let saved = backups[usize::try_from(random.below(backups.len() as u64)).unwrap()];
+            let begin = saved + backup::numbers_to_skip(Index(saved), WallTime(now));
+            assert!(begin > highest, "seed {seed}: {begin} is given out twice");
+            // The cluster lives for up to ten hours, at 50,000 writes a second.
+            let lifetime_ms = 10u64.pow(u32::try_from(random.below(8)).unwrap()) * 3;
+            backups.push(begin + lifetime_ms * 25);
+            (highest, now) = (begin + lifetime_ms * 50, now + lifetime_ms);
+        }
+    }
+    assert_eq!(backup::numbers_to_skip(Index(5_000), WallTime(0)), NUMBERS_SKIPPED, "a clock that isn't set");
 }

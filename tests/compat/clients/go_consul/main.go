@@ -113,6 +113,7 @@ var aclChecks = []check{
 	{"acl/server-tokens", aclServerTokens},
 	{"acl/login", aclLogin},
 	{"acl/login-rules", aclLoginRules},
+	{"acl/oidc", aclOIDC},
 	{"acl/filtered", aclFiltered},
 	{"acl/query-token", aclQueryToken},
 	{"acl/expiry", aclExpiry},

@@ -6,7 +6,7 @@
 use std::{
     fs::{self, File},
     io::{self, BufReader, BufWriter, Read, Write},
-    os::unix::fs::DirBuilderExt,
+    os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
@@ -22,6 +22,15 @@ impl Directory {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         Ok(Self(path.to_owned()))
     }
+}
+
+/// True if a directory is on the file system of another one, or would be created there.
+pub(super) fn is_on_file_system_of(directory: &Path, other: &Path) -> bool {
+    let device = |path: &Path| {
+        let path = std::path::absolute(path).ok()?;
+        path.ancestors().find_map(|path| fs::metadata(path).ok()).map(|found| found.dev())
+    };
+    device(directory).is_some_and(|own| Some(own) == device(other))
 }
 
 impl BackupStore for Directory {
