@@ -154,7 +154,10 @@ impl Scenario {
 
     fn findings(&self) -> Result<Vec<Finding>, String> {
         let output = self.site.ask(OPERATOR, "spine doctor -o json").map_err(|error| error.to_string())?;
-        let mut findings: Vec<Finding> = serde_json::from_str(&output.stdout).unwrap_or_default();
+        let mut findings: Vec<Finding> = match serde_json::from_str(&output.stdout) {
+            Err(error) if output.is_success() => return Err(format!("{error}:\n{output}")),
+            findings => findings.unwrap_or_default(),
+        };
         findings.retain(|it| {
             it.result != "ok" && !(it.result != "fail" && OF_MACHINE.contains(&it.check.as_str()))
         });

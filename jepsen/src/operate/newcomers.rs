@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, mem};
 use rand::RngExt;
 
 use super::{
-    FIRST_HOST, Failure, Manner, OPERATOR, Rule, Scenario,
+    FIRST_HOST, Failure, Manner, OPERATOR, PATIENCE, Rule, Scenario,
     site::SHARED,
     typing::{MainCommand, Repetition},
 };
@@ -28,9 +28,17 @@ impl Scenario {
     /// Joins a machine by a new invitation, and starts its agent.
     pub(super) fn enroll_host(&mut self, name: &str) -> Result<(), Failure> {
         let invitation = self.must(OPERATOR, &format!("spine invite host --name {name}"))?.stdout;
+        let line = &format!("spine agent --join {} --setup-only", invitation.trim());
+        // A tool that sets hosts up may bring a new invitation each time, so this is no error.
+        if name != FIRST_HOST && self.take_wrong_machine() {
+            let said = self.site.run(FIRST_HOST, line, PATIENCE)?;
+            let has_told = said.is_error() || said.stderr.contains("the invitation isn't used");
+            Rule::Command
+                .require(has_told, || format!("it doesn't say that it has done nothing:\n{said}"))?;
+        }
         self.type_main(MainCommand {
             machine: name,
-            line: &format!("spine agent --join {} --setup-only", invitation.trim()),
+            line,
             wrong_machine: FIRST_HOST,
             repetition: Repetition::Succeeds,
         })?;

@@ -12,6 +12,9 @@ use super::{
     typing::{MainCommand, Repetition, printed},
 };
 
+/// File in a host's home directory with the addresses of its servers.
+const HOST_CLUSTER_FILE: &str = ".local/state/spine-agent/identity/cluster.json";
+
 impl Scenario {
     pub(super) fn found(&mut self) -> Result<(), Failure> {
         self.site.add("n1")?;
@@ -109,7 +112,17 @@ impl Scenario {
             self.site.start(&host, &format!("spine agent {option}"))?;
         }
         self.check_application()?;
-        // The option is said to be needed only once.
+        // The option is said to be needed only once. Nobody restarts an agent within the moment that it takes.
+        self.eventually(Rule::Effect, |it| {
+            let address = it.site.address(&servers[0]);
+            for host in &it.model.hosts {
+                let stored = fs::read_to_string(home(host).join(HOST_CLUSTER_FILE));
+                if !stored.map_err(|error| error.to_string())?.contains(&format!("{address}:")) {
+                    return Err(format!("{host} hasn't stored the address {address}"));
+                }
+            }
+            Ok(())
+        })?;
         self.model.hosts.iter().try_for_each(|host| self.site.start(host, "spine agent"))?;
         Ok(())
     }

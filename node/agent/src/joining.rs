@@ -41,6 +41,9 @@ pub(super) async fn join(settings: &Settings) -> Result<Option<Enrolled>, AgentE
             directory.path().display()
         ))));
     }
+    if settings.is_setup_only && settings.invitation.is_some() {
+        tracing::warn!("this machine has joined before, as {name}, so the invitation isn't used");
+    }
     if settings.name_is_from_identity && !machine_name().eq_ignore_ascii_case(name) {
         tracing::warn!(
             "this machine is called {}, and its node stays {name}, as which it has joined; to keep that name give \

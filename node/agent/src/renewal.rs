@@ -46,6 +46,8 @@ impl Renewer {
         let state = &self.host.renewal;
         let (mut waiting, mut was_wanted, mut pause) = (Waiting::default(), false, RETRY_DELAY);
         loop {
+            let mut members = self.host.servers.members.subscribe();
+            let knew_members = !members.borrow().is_empty();
             let left = match self.renew().await {
                 Ok(()) => {
                     *state.refusal.lock() = None;
@@ -69,7 +71,12 @@ impl Renewer {
             };
             let due = Instant::now() + left;
             pause = next_pause(pause, left, was_wanted);
-            sleep(pause).await;
+            // After a move, the new addresses are stored as soon as a server has answered.
+            let first_answer = async { drop(members.wait_for(|members| !members.is_empty()).await) };
+            tokio::select! {
+                () = sleep(pause) => {}
+                () = first_answer, if left.is_zero() && !knew_members => {}
+            }
             was_wanted = tokio::select! {
                 () = sleep_until(due) => false,
                 () = state.is_wanted.notified() => true,

@@ -72,7 +72,7 @@ impl Rotate {
             return Err(Failure::GuardFailed(problem.into()));
         } else if !is_resumed {
             let note = "an earlier rotation has brought that file, so nothing was replaced now; to rotate again, name a new one";
-            return Ok(writeln!(streams.err, "note: {note}")?);
+            writeln!(streams.err, "note: {note}")?;
         }
         if !keys.seal_key_known_to.is_empty() {
             let servers = keys.seal_key_known_to.join(", ");

@@ -84,8 +84,8 @@ struct Restore {
     /// Directory to create; it must be empty or not exist. It may be a mount point
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Number of indexes and revisions to skip, so that none is used twice [default: for a file of Spine, as many as
-    /// lead to an index that grows with the clock; for one of etcd, one billion]
+    /// Further indexes and revisions to skip, so that none is used twice: one billion for each `spine recover` since
+    /// the file was saved. For a file of etcd, all that are skipped [default there: one billion]
     #[arg(long, value_name = "N",
           value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=backup::NUMBERS_SKIPPED_MAX))]
     skip_numbers: Option<u64>,
@@ -311,8 +311,10 @@ async fn restore(
     }
     // A copy for tests is as common as a restore, so a cluster that still runs is no reason to refuse.
     let running = running_members(&loaded).await;
-    let by_clock = || backup::numbers_to_skip(loaded.state.index(), OsClock.wall());
-    let resumed = loaded.state.resumed(options.skip_numbers.unwrap_or_else(by_clock));
+    let (resumed, warning) = backup::resume(&loaded.state, OsClock.wall(), options.skip_numbers.unwrap_or(0));
+    if let Some(warning) = warning {
+        writeln!(streams.err, "warning: {warning}")?;
+    }
     let restored = write_directory(&resumed, loaded.totals.state_bytes, directory, streams)?;
     if !running.is_empty() {
         let remedy = "stop them before clients use the new one, or both clusters take writes";

@@ -134,20 +134,29 @@ pub fn restore(
 #[doc(hidden)]
 pub const NUMBERS_SKIPPED_MAX: u64 = NUMBERS_SKIPPED * 100_000;
 
-/// Numbers to skip in a restore at this time.
+/// State with which a cluster begins that is restored at this time, and a warning if its numbers may have been
+/// used. It skips `further` numbers more.
 ///
-/// A backup doesn't know how far its cluster has got, nor of other restores. So every restored cluster begins at an
-/// index that the clock gives, and that grows faster than any cluster's. A later restore then begins beyond all
-/// earlier ones, whichever backup it takes.
+/// A backup doesn't know how far its cluster has got, nor of other restores. So index and revision go on at a
+/// number that the clock gives, and that grows faster than those of any cluster. A later restore then begins beyond
+/// all earlier ones, whichever backup it takes.
 #[doc(hidden)]
-pub fn numbers_to_skip(saved: Index, now: WallTime) -> u64 {
+pub fn resume(saved: &State, now: WallTime, further: u64) -> (State, Option<&'static str>) {
     /// The beginning of 2026.
     const EPOCH_MS: u64 = 1_767_225_600_000;
     // A clock that is far ahead must not use up the numbers that JSON has.
     const MS_MAX: u64 = 200 * 366 * 24 * 60 * 60 * 1_000;
     let by_clock = now.0.saturating_sub(EPOCH_MS).min(MS_MAX) * NUMBERS_PER_MS;
-    // Otherwise the clock is behind, or the cluster has skipped ahead of it.
-    if by_clock > saved.0 { by_clock - saved.0 } else { NUMBERS_SKIPPED }
+    let advance = |number: u64| {
+        let begin = if number < by_clock { by_clock } else { number.saturating_add(NUMBERS_SKIPPED) };
+        begin.saturating_add(further)
+    };
+    let is_ahead = saved.index().0.max(saved.revision().0) >= by_clock;
+    let warning = (is_ahead && further == 0).then_some(
+        "the backup's numbers are ahead of this machine's clock, so another restore may have used the same fencing \
+         numbers; if there was one, restore again with --skip-numbers",
+    );
+    (saved.resumed_at(advance), warning)
 }
 
 /// Creates the data directory of a new cluster with one server, which continues the numbers of `state`.

@@ -122,6 +122,13 @@ impl Setup {
         !Draft::open(self.clone(), &World::real()).is_ok_and(|draft| !draft.has_cluster)
     }
 
+    /// Folder with the identity in the data directory, if a server is set up there.
+    #[doc(hidden)]
+    pub fn identity_directory(&self) -> Option<PathBuf> {
+        let data_dir = self.data_dir().ok().filter(|_| self.has_data())?;
+        Some(ServerIdentity::read(&data_dir).ok()??.path().to_owned())
+    }
+
     /// Data directory that the options name, or the default one.
     fn data_dir(&self) -> Result<PathBuf, ConfigError> {
         config::combined(self.options.clone(), self.config.as_deref())?

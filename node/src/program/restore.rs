@@ -10,7 +10,7 @@ use spine_server::{
 
 use super::{
     fail,
-    setup::{set_up, warn},
+    setup::{link_context, set_up, warn},
 };
 
 #[derive(Args, Debug)]
@@ -41,6 +41,10 @@ pub(crate) fn run(RestoreArgs { restoring, mut setup }: RestoreArgs) -> Exit {
             content(&backup)
         );
         return Exit::Ok;
+    }
+    // The restore is refused then. But an earlier one may have been killed just before it made the context.
+    if let Some(directory) = setup.identity_directory().filter(|_| !restoring.replace_data) {
+        link_context(&directory);
     }
     // A server of root would leave files that the unit can't read.
     setup.setup_only |= unit::would_serve(&setup);

@@ -48,7 +48,7 @@ pub(crate) struct JoinArgs {
     invitation_file: Option<PathBuf>,
     #[arg(long, env = "SPINE_INVITATION", hide = true, hide_env_values = true)]
     invitation: Option<Secret>,
-    /// Set the data in the data directory aside, if they are of another cluster or a copy of a running server's
+    /// Set the data in the data directory aside, unless they have come by this invitation
     #[arg(long)]
     replace_data: bool,
     #[command(flatten)]
@@ -146,7 +146,9 @@ pub(super) fn set_up(
                 print_recovery(file, had_data);
             }
             let config = found.config()?;
-            link_context(&config);
+            if let Some(identity) = &config.identity {
+                link_context(identity.path());
+            }
             if config.identity.is_some() && config.governance.mode == spine_core::access::Mode::Open {
                 warn(
                     "unless its cluster has another mode, everybody who reaches this server may do everything; once \
@@ -222,19 +224,18 @@ async fn for_unit(
 }
 
 /// Lets the user's command line use the server's management token. A container has no home directory for that.
-fn link_context(config: &Config) {
-    let Some(identity) = config.identity.as_ref().filter(|_| std::env::var_os("SPINE_CONTEXT").is_none())
-    else {
+pub(super) fn link_context(identity: &Path) {
+    if std::env::var_os("SPINE_CONTEXT").is_some() {
         return;
-    };
-    match Context::link(CONTEXT, identity.path()) {
+    }
+    match Context::link(CONTEXT, identity) {
         Ok(true) => {}
         Ok(false) => {
             println!("Another context is current. For this server, run: spine context use {CONTEXT}");
         }
         Err(error) => eprintln!(
             "warning: this user gets no context ({error}); give commands --context {}",
-            identity.path().join(Context::FILE).display()
+            identity.join(Context::FILE).display()
         ),
     }
 }

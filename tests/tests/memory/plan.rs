@@ -58,8 +58,8 @@ impl Plan {
         Self {
             // A debug build takes 30 MiB more, for which the least limit has little room.
             limit: 320 * MIB,
-            // Its checkpoint takes up to 50 s instead of a few. Meanwhile braked writes add half a MiB a second.
-            tolerance: 24 * MIB,
+            // Its checkpoint takes up to 80 s instead of a few. Meanwhile braked writes add half a MiB a second.
+            tolerance: 40 * MIB,
             fillings: vec![Filling::Large],
             steps: vec!["lists", "crowds", "commands", "restore", "catch-up"],
             routes: vec!["GET /v1/kv/".to_owned()],

@@ -219,7 +219,11 @@ impl Connection {
             }
             (Sender::Grpc(sender), Request::Grpc { path, frames, stays_open }) => {
                 let head = head.method("POST").uri(format!("http://{}/{path}", self.to));
-                let head = head.header("content-type", "application/grpc").header("te", "trailers");
+                let mut head = head.header("content-type", "application/grpc").header("te", "trailers");
+                if path.ends_with("/Txn") {
+                    // The slowest brake lets the batches of all writers pass in more than the default of 5 s.
+                    head = head.header("grpc-timeout", "60S");
+                }
                 let mut sender = sender.clone().ready().await?;
                 let (response, mut requests) = sender.send_request(head.body(()).unwrap(), false)?;
                 // A refusal may arrive before the request is sent.

@@ -67,13 +67,13 @@ impl App {
                 "the keys below {OWN_KEYS} are Spine's own; give another --prefix"
             )));
         }
-        // Tokens and passwords of this command are hexadecimal.
-        let is_other =
-            |text: Vec<u8>| text.trim_ascii().iter().any(|byte| !byte.is_ascii_hexdigit() && *byte != b'-');
-        if !self.replace
-            && self.out.is_file()
-            && spine_file::read(&self.out, SMALL_FILE_BYTES_MAX).map_or(true, is_other)
-        {
+        // Tokens and passwords of this command are hexadecimal, and only tokens have dashes.
+        let is_other = |text: Vec<u8>| {
+            let text = text.trim_ascii();
+            let is_hexadecimal = text.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-');
+            !text.is_empty() && (!is_hexadecimal || text.contains(&b'-') == self.etcd)
+        };
+        if self.out.is_file() && spine_file::read(&self.out, SMALL_FILE_BYTES_MAX).map_or(true, is_other) {
             return Err(Failure::GuardFailed(format!(
                 "{} has other content; name another file",
                 self.out.display()

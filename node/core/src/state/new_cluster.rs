@@ -28,13 +28,19 @@ impl State {
     /// are revoked, except the founding one. Servers lose their identities, and register again.
     #[must_use]
     pub fn resumed(&self, skipped: u64) -> Self {
+        self.resumed_at(|number| number.saturating_add(skipped))
+    }
+
+    /// The same, where `advance` gives the new index and the new revision from the present ones.
+    #[must_use]
+    pub fn resumed_at(&self, advance: impl Fn(u64) -> u64) -> Self {
         let mut next = self.clone();
-        next.index = Index(self.index.0.saturating_add(skipped));
+        next.index = Index(advance(self.index.0));
         next.changes = ChangeLog::default();
         next.changes.dropped = next.index;
         next.timeline = Timeline::default();
         next.touch_all();
-        next.kv.revision = Revision(self.kv.revision.0.saturating_add(skipped));
+        next.kv.revision = Revision(advance(self.kv.revision.0));
         next.kv.compacted = next.kv.revision;
         next.kv.swept = (Revision(0), 0);
         next.kv.archive(usize::MAX);

@@ -62,8 +62,8 @@ pub struct Restoring {
     /// New founding secret for servers that start unattended. The restore writes this file
     #[arg(long, value_name = "FILE")]
     pub founding_secret_file: Option<PathBuf>,
-    /// Number of indexes, revisions and fencing numbers to skip, so that none is used twice [default: as many as lead
-    /// to an index that grows with the clock]
+    /// Further indexes, revisions and fencing numbers to skip, so that none is used twice: one billion for each
+    /// `spine recover` since the backup
     #[arg(long, value_name = "N",
           value_parser = clap::value_parser!(u64).range(NUMBERS_SKIPPED..=backup::NUMBERS_SKIPPED_MAX))]
     pub skip_numbers: Option<u64>,
@@ -84,6 +84,7 @@ struct RestoredState {
     authority: ClusterAuthority,
     /// The newest first.
     seal_keys: Vec<SecretKey>,
+    warning: Option<&'static str>,
 }
 
 impl Restoring {
@@ -146,15 +147,20 @@ impl Restoring {
     /// Makes the state of the new cluster. It gets fresh keys, unless the recovery file couldn't open them.
     fn restored(&self, backup: &OpenedBackup, now: WallTime) -> Result<RestoredState, SetupError> {
         let OpenedBackup { loaded, file, keys, authority } = backup;
-        let skipped = self.skip_numbers.unwrap_or_else(|| backup::numbers_to_skip(loaded.state.index(), now));
-        let mut state = loaded.state.resumed(skipped).with_newest_rules();
+        let (state, warning) = backup::resume(&loaded.state, now, self.skip_numbers.unwrap_or(0));
+        let mut state = state.with_newest_rules();
         let Some(recovery_key) = file.key() else {
             let of_ca = state.identities().ca().and_then(|ca| keys.key_of(&ca.sealed)).cloned();
             let of_ca = of_ca.expect("it has opened the CA");
             let commands =
                 reseal_state(&state, keys, &of_ca).map_err(|error| self.mismatch(&error.to_string()))?;
             apply(&mut state, commands, now)?;
-            return Ok(RestoredState { state, authority: authority.clone(), seal_keys: vec![of_ca] });
+            return Ok(RestoredState {
+                state,
+                authority: authority.clone(),
+                seal_keys: vec![of_ca],
+                warning,
+            });
         };
         let terms = match (self.beside_original, self.admit_later_hosts) {
             (true, _) => RestoreTerms::BesideOriginal,
@@ -179,7 +185,7 @@ impl Restoring {
             reseal_state(&state, keys, &seal_key).map_err(|error| self.mismatch(&error.to_string()))?;
         commands.push(Command::Identity(Box::new(IdentityChange::Keys(KeysChange::Restore(new)))));
         apply(&mut state, commands, now)?;
-        Ok(RestoredState { state, authority, seal_keys: vec![seal_key] })
+        Ok(RestoredState { state, authority, seal_keys: vec![seal_key], warning })
     }
 
     /// Writes the new founding secret, or reads that of an earlier attempt. No other is taken, because the backup
@@ -301,7 +307,8 @@ impl Setup {
         draft.take_settings_of(&backup.loaded.state)?;
         options.check_options(backup)?;
         options.check_original(backup, say).await?;
-        let RestoredState { state, authority, seal_keys } = options.restored(backup, world.clock.wall())?;
+        let RestoredState { state, authority, seal_keys, warning } =
+            options.restored(backup, world.clock.wall())?;
         draft.replace_data(world, say)?;
         let mut prepared = None;
         backup::create_with(world, &state, &directory, progress, || {
@@ -310,6 +317,11 @@ impl Setup {
             prepared = Some(draft.save()?);
             Ok::<_, SetupError>(())
         })?;
+        warning.into_iter().for_each(say);
+        if let Some(file) = &options.founding_secret_file {
+            // Without the line of its origin, no later restore takes it for that of an unfinished attempt.
+            write_private(file, format!("{}\n", FoundingSecret::read(file)?.expose()).as_bytes())?;
+        }
         if given.iter().any(Option::is_some) {
             say("this server has stored its sealing key: start it without --seal-key from now on");
         }

@@ -399,16 +399,20 @@ fn a_later_restore_begins_beyond_all_earlier_ones_whichever_backup_it_takes() {
     const START_MS: u64 = 1_800_000_000_000;
     for seed in 0..100 {
         let mut random = Rng::new(seed);
-        let (mut backups, mut highest, mut now) = (vec![5_000], 6_000, START_MS);
+        let (mut backups, mut highest, mut now) = (vec![State::new()], 6_000, START_MS);
         for _ in 0..20 {
-            let saved = backups[usize::try_from(random.below(backups.len() as u64)).unwrap()];
-            let begin = saved + backup::numbers_to_skip(Index(saved), WallTime(now));
-            assert!(begin > highest, "seed {seed}: {begin} is given out twice");
+            let saved = &backups[usize::try_from(random.below(backups.len() as u64)).unwrap()];
+            let (begun, warning) = backup::resume(saved, WallTime(now), 0);
+            let begin = begun.index().0.min(begun.revision().0);
+            assert!(begin > highest && warning.is_none(), "seed {seed}: {begin} is given out twice");
             // The cluster lives for up to ten hours, at 50,000 writes a second.
             let lifetime_ms = 10u64.pow(u32::try_from(random.below(8)).unwrap()) * 3;
-            backups.push(begin + lifetime_ms * 25);
+            backups.push(begun.resumed(lifetime_ms * 25));
             (highest, now) = (begin + lifetime_ms * 50, now + lifetime_ms);
         }
     }
-    assert_eq!(backup::numbers_to_skip(Index(5_000), WallTime(0)), NUMBERS_SKIPPED, "a clock that isn't set");
+    let index = |now, further| backup::resume(&State::new(), WallTime(now), further).0.index().0;
+    assert_eq!(index(START_MS, NUMBERS_SKIPPED), index(START_MS, 0) + NUMBERS_SKIPPED);
+    assert_eq!(index(0, 0), NUMBERS_SKIPPED, "a clock that isn't set");
+    assert!(backup::resume(&State::new(), WallTime(0), 0).1.is_some());
 }
