@@ -113,6 +113,7 @@ impl Revoke {
         let mut effects = departure.ending_grants(&kept);
         effects.extend(departure.ending_tokens().filter(|_| self.end_tokens));
         streams.announce(&effects, self.yes)?;
+        departure.end_own_invitations(client, streams).await?;
         client.identities().revoke_operator(&self.name, kept).await.map_err(Failure::or_not_found)?;
         writeln!(streams.out, "revoked the operator {}", self.name)?;
         if self.end_tokens {

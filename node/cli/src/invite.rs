@@ -7,6 +7,7 @@ use serde::Serialize;
 use spine_client::{Client, proto as v1};
 use spine_core::WallTime;
 use spine_identity::{Role, write_private};
+use spine_model::objects::Token;
 use spine_replica::world::clock::{Clock, OsClock};
 
 use crate::{
@@ -14,6 +15,7 @@ use crate::{
     exit::Failure,
     grant,
     identity::departure::{Departure, KeptGrants},
+    items::stored,
     print::{self, Row},
 };
 
@@ -88,7 +90,8 @@ impl Invite {
             InviteCommand::Host(terms) => {
                 terms.invite(Role::Host, Vec::new(), &client, format, streams).await
             }
-            InviteCommand::Operator { terms, kept } => {
+            InviteCommand::Operator { mut terms, kept } => {
+                terms.inherit_policies(&client).await?;
                 let kept = terms.kept_grants(&kept, &self.connection, &client, streams).await?;
                 terms.invite(Role::Operator, kept, &client, format, streams).await
             }
@@ -111,6 +114,29 @@ impl Invite {
 }
 
 impl Terms {
+    /// Gives the newcomer the policies of the operator whom it replaces, unless it has its own.
+    async fn inherit_policies(&mut self, client: &Client) -> Result<(), Failure> {
+        let Some(name) = self.name.as_ref().filter(|_| self.replace && self.policies.is_empty()) else {
+            return Ok(());
+        };
+        let described = match client.identities().describe_operator(name).await {
+            // There is nobody to replace, or the servers can't tell.
+            Err(spine_client::Error::Refused(_)) => return Ok(()),
+            described => described?,
+        };
+        let Some(identity) = described.identity.filter(|identity| !identity.revoked) else { return Ok(()) };
+        let token = client.objects().get(v1::ObjectKind::Token, &identity.token_accessor).await?;
+        let links =
+            token.as_ref().and_then(stored::<Token>).map(|token| token.object.policies).unwrap_or_default();
+        self.policies = links.into_iter().map(|link| link.name).collect();
+        if self.policies.is_empty() {
+            return Err(Failure::Usage(format!(
+                "the policies of {name} aren't known; name them with --policy"
+            )));
+        }
+        Ok(())
+    }
+
     /// Grants that outlive the operator whom the newcomer replaces. Warns of the others.
     async fn kept_grants(
         &self,

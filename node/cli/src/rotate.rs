@@ -51,6 +51,13 @@ impl Rotate {
             return Err(Failure::NotFound(problem.into()));
         }
         self.recovery.check_is_new()?;
+        if self.founding_secret_file.is_some() && self.founding_secret_file.as_deref() == self.recovery.path()
+        {
+            return Err(Failure::Usage(
+                "the servers must not get the recovery file; name another file for the founding secret"
+                    .into(),
+            ));
+        }
         let is_resumed = keys.rotation.is_some();
         if is_resumed {
             writeln!(streams.err, "a rotation is under way")?;
@@ -73,6 +80,9 @@ impl Rotate {
         } else if !is_resumed {
             let note = "an earlier rotation has brought that file, so nothing was replaced now; to rotate again, name a new one";
             writeln!(streams.err, "note: {note}")?;
+            // That command may have been interrupted before its last steps.
+            context::renew(&self.connection, streams).await?;
+            return wait_for_backup(&self.connection, &client, keys.rotated_index(), streams).await;
         }
         if !keys.seal_key_known_to.is_empty() {
             let servers = keys.seal_key_known_to.join(", ");
@@ -98,6 +108,12 @@ impl Rotate {
             invitations.filter(|it| it.role() == v1::IdentityRole::Server && crate::invite::is_open(it));
         effects
             .extend(open.map(|invitation| format!("this ends the invitation {} for servers", invitation.id)));
+        if let Some(file) = self.founding_secret_file.as_deref().filter(|file| file.exists()) {
+            effects.push(format!(
+                "{} exists, and its content becomes the founding secret: whoever knows it can add a server",
+                file.display()
+            ));
+        }
         streams.announce(&effects, self.yes)?;
         let secret =
             self.founding_secret_file.as_deref().map(spine_server::setup::new_founding_secret).transpose()?;

@@ -49,6 +49,16 @@ fn revoking_a_person_names_what_they_have_made_and_keeps_chosen_grants() {
             );
         }
         site.says(0, "n1", "spine identity revoke operator bob", "an earlier key of bob has signed");
+
+        // A new laptop gets no more rights than the old one, and its invitation ends with the person.
+        site.must("n1", r#"spine policy write reader --rules 'key_prefix "" { policy = "read" }'"#);
+        let invitation = site.invite("n1", "operator", "--name cy --policy reader");
+        site.must(HOST, &format!("spine context add cy {invitation}"));
+        let spare = site.invite("n1", "operator", "--name cy --replace");
+        let listed = site.must("n1", "spine invite list | grep open");
+        assert!(listed.contains("reader") && !listed.contains("global-management"), "{listed}");
+        site.says(0, "n1", "spine identity revoke operator cy", "for cy is revoked, too");
+        site.says(4, HOST, &format!("spine context add again {spare}"), "was revoked");
     });
 }
 

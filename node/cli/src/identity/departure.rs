@@ -33,6 +33,8 @@ pub(crate) struct Departure {
     used: UsedCredentials,
     /// IDs of the open invitations that were made before creators were recorded.
     unattributed_invitations: Vec<String>,
+    /// IDs of the open invitations by which the operator could join again.
+    own_invitations: Vec<String>,
 }
 
 impl KeptGrants {
@@ -46,15 +48,33 @@ impl Departure {
     pub(crate) async fn read(connection: &Connection, client: &Client, name: &str) -> Result<Self, Error> {
         let described = client.identities().describe_operator(name).await?;
         let used = UsedCredentials::read(connection, client).await?;
-        let invitations = client.identities().invitations().await?.into_iter();
-        let unattributed =
-            invitations.filter(|it| it.creator.is_empty() && !it.founding && crate::invite::is_open(it));
+        let mut open = client.identities().invitations().await?;
+        open.retain(crate::invite::is_open);
+        let ids = |is_meant: &dyn Fn(&v1::Invitation) -> bool| {
+            open.iter().filter(|it| is_meant(it)).map(|it| it.id.clone()).collect()
+        };
         Ok(Self {
             name: name.to_owned(),
             described,
             used,
-            unattributed_invitations: unattributed.map(|it| it.id).collect(),
+            unattributed_invitations: ids(&|it| it.creator.is_empty() && !it.founding),
+            own_invitations: ids(&|it| {
+                it.role() == v1::IdentityRole::Operator && it.names.eq_ignore_ascii_case(name)
+            }),
         })
+    }
+
+    /// Revokes the open invitations that are made out to the operator.
+    pub(super) async fn end_own_invitations(
+        &self,
+        client: &Client,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        for id in &self.own_invitations {
+            client.identities().revoke_invitation(id).await?;
+            writeln!(streams.err, "note: the open invitation {id} for {} is revoked, too", self.name)?;
+        }
+        Ok(())
     }
 
     /// Whole IDs of the grants to keep.
@@ -126,6 +146,12 @@ impl Departure {
             writeln!(
                 streams.err,
                 "warning: {count} of their tokens stay valid; to end them: spine identity revoke operator {name} --end-tokens"
+            )?;
+        }
+        if has_ended_tokens {
+            writeln!(
+                streams.err,
+                "note: passwords for etcd's API that {name} knows stay valid; `spine app NAME --etcd --replace` changes one"
             )?;
         }
         for grant in self.used.grants().filter(|grant| self.is_earlier_authority(&grant.authority)) {

@@ -57,6 +57,17 @@ impl Move {
         if *old != new && !answers_itself {
             before.check_no_original(&config).await?;
         }
+        if let Some(grpc) = config.grpc.as_ref().filter(|_| *old != new) {
+            let address = HostPort::new(&new, grpc.bind.port).to_string();
+            let found = spine_identity::describe(&address, before.authority()?.fingerprint()).await;
+            if let Some(other) = found.ok().filter(|server| server.name != config.name.as_str()) {
+                return Err(Error::Refused(format!(
+                    "the server {} answers at {address}; name another address",
+                    other.name
+                ))
+                .into());
+            }
+        }
         let port = config.peer.as_ref().map_or(defaults::PEER_PORT, |peer| peer.bind.port);
         let mut moved = before.clone();
         moved.settings.options.replace_host(old, &new);
