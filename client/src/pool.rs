@@ -34,7 +34,8 @@ use std::{
 use futures::future::BoxFuture;
 use spine_proto::v1;
 use tokio::{sync::Notify, time::Instant};
-use tonic::Request;
+use tonic::{Request, Status, body::Body, codegen::http, transport::Channel};
+use tower::ServiceExt;
 
 use self::{
     attempt::Attempt,
@@ -229,6 +230,26 @@ impl Pool {
             self.attempt(Attempt::new(Kind::Read, None, until), &call).await?;
             Ok(call.into_response().session)
         })
+    }
+
+    /// Sends a request of gRPC once, as it is but for the credential, and waits for the head of the response.
+    pub(crate) async fn relay(
+        &self,
+        mut request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, Status> {
+        let end = Instant::now() + self.deadline;
+        request.headers_mut().extend(self.shared.request((), end).await.into_parts().0.into_headers());
+        let servers = self.shared.servers.list();
+        let server = servers.at(servers.preferred());
+        let channel = Channel::clone(&server.connection(Traffic::Streams));
+        match tokio::time::timeout_at(end, channel.oneshot(request)).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(error)) => {
+                let failure = server.failure(&Status::from_error(error.into()), Kind::Read, end).await;
+                Err(Status::unavailable(failure.error.to_string()))
+            }
+            Err(_) => Err(Status::unavailable(Failure::silence(Kind::Read, &server.label).error.to_string())),
+        }
     }
 
     /// Completes the last error of a call or a stream.

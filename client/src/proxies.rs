@@ -1,6 +1,7 @@
 //! Clients of the xDS server: sidecars, gateways and gRPC clients.
 
 use spine_proto::v1;
+use tonic::{Status, body::Body, codegen::http};
 
 use crate::{
     error::{Kind, Result},
@@ -14,6 +15,12 @@ pub struct Proxies(Caller);
 impl Proxies {
     pub(crate) fn new(caller: Caller) -> Self {
         Self(caller)
+    }
+
+    /// Passes a stream of xDS on to the client's first server, with the client's credential. Nothing is decoded.
+    #[doc(hidden)]
+    pub async fn relay(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+        self.0.pool.relay(request).await
     }
 
     /// Lists those that are connected to one server. Each server knows only its own, so use a client with one

@@ -42,6 +42,8 @@ pub enum Topic {
     Everything,
     /// User events. [`Events::follow`](crate::Events::follow) returns their content.
     UserEvents,
+    /// The split of a service. [`Mesh::get_split`](crate::Mesh::get_split) returns it.
+    Split(String),
 }
 
 impl Topic {
@@ -241,6 +243,7 @@ impl From<Topic> for v1::Topic {
             Topic::Servers => WireTopic::Servers(v1::Servers {}),
             Topic::Everything => WireTopic::Everything(v1::Everything {}),
             Topic::UserEvents => WireTopic::UserEvents(v1::UserEvents {}),
+            Topic::Split(service) => WireTopic::Split(service),
         };
         Self { topic: Some(topic) }
     }

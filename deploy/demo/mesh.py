@@ -2,14 +2,15 @@
 
     python3 deploy/demo/mesh.py
 
-A visitor calls the gateway all the time. Version 2 of a kiosk comes in at 20 %, takes over, and version 1 goes. Then the
-demo reads the commands of `run.py`, while the visitor goes on.
+A visitor calls the gateway all the time. Version 2 of a kiosk is rolled out, and version 1 goes. Version 3 fails a tenth
+of its requests, and is rolled back. Then the demo reads the commands of `run.py`, while the visitor goes on.
 """
 
 from __future__ import annotations
 
 import json
 import shlex
+import subprocess
 import sys
 import threading
 import time
@@ -33,6 +34,9 @@ PORTS = {
     "sidecar-v2": 21002,
     "metrics-v1": 9101,
     "metrics-v2": 9102,
+    "kiosk-v3": 5003,
+    "sidecar-v3": 21003,
+    "metrics-v3": 9103,
 }
 # Requests that are counted after each step.
 SAMPLE = 200
@@ -76,7 +80,7 @@ class Visitor(threading.Thread):
         now = Counter(self.call() for _ in range(SAMPLE))
         with self._counting:
             failed = f"{self.answers['failed']} of {self.answers.total()} failed so far"
-        print(f"{step}: v1={now['v1']} v2={now['v2']}; {failed}", flush=True)
+        print(f"{step}: v1={now['v1']} v2={now['v2']} v3={now['v3']}; {failed}", flush=True)
 
 
 class Mesh:
@@ -102,10 +106,10 @@ class Mesh:
         line = f"gateway --listen 127.0.0.1:{self._ports['gateway']} --route /email/={SERVICE},rewrite=/"
         self._start("gateway", self._envoy(line), "/email/health")
 
-    def start_kiosk(self, version: str) -> None:
+    def start_kiosk(self, version: str, *options: str) -> None:
         """Starts a version of the kiosk with its sidecar, and waits until the registry has found both healthy."""
         kiosk, sidecar, metrics = (f"{what}-{version}" for what in ("kiosk", "sidecar", "metrics"))
-        arguments = [SERVICE, "--version", version, "--port", str(self._ports[kiosk])]
+        arguments = [SERVICE, "--version", version, "--port", str(self._ports[kiosk]), *options]
         self._start(kiosk, [str(self._python), str(HERE / "kiosk.py"), *arguments], "/health")
         ports = f"--port {self._ports[sidecar]} --metrics-port {self._ports[metrics]}"
         line = f"connect envoy --sidecar-for {SERVICE}-{version} {ports}"
@@ -120,6 +124,12 @@ class Mesh:
     def split(self, shares: str) -> None:
         """Changes the shares, and waits until the proxies use them."""
         must(self._command(f"split {SERVICE} {shares} --wait"))
+
+    def roll_out(self, version: str) -> bool:
+        """Moves the requests to a version in steps. Returns false if that was rolled back."""
+        check = shlex.join([sys.executable, str(HERE / "check.py"), self.url(f"metrics-{version}") + "/metrics"])
+        line = f"rollout {SERVICE} --to {version} --steps 20,50,100 --every 2s --check {shlex.quote(check)}"
+        return subprocess.run(self._command(line), stderr=subprocess.STDOUT, check=False).returncode == 0
 
     def _command(self, line: str) -> list[str]:
         print(f"$ spine {line}", flush=True)
@@ -137,7 +147,7 @@ class Mesh:
 
 
 def release(mesh: Mesh) -> None:
-    """Replaces version 1 of the kiosk by version 2."""
+    """Replaces version 1 of the kiosk by version 2, and tries version 3."""
     mesh.start_registry()
     # From now on, a new version gets no requests before it has a share.
     mesh.split("v1=100 --protocol http")
@@ -148,13 +158,17 @@ def release(mesh: Mesh) -> None:
 
     mesh.start_kiosk("v2")
     visitor.report("version 2 waits")
-    mesh.split("v1=80 v2=20")
-    visitor.report("version 2 comes in")
-    mesh.split("v2=100")
+    if not mesh.roll_out("v2"):
+        raise Trouble("version 2 was rolled back")
     visitor.report("version 2 takes over")
     mesh.programs["kiosk-v1"].stop()
     mesh.programs["sidecar-v1"].stop()
     visitor.report("version 1 is gone")
+
+    mesh.start_kiosk("v3", "--faulty")
+    if mesh.roll_out("v3"):
+        raise Trouble("version 3 was not rolled back")
+    visitor.report("version 3 is rolled back")
 
 
 def with_envoy(ports: list[int], home: Path) -> None:

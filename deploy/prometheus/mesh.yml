@@ -17,5 +17,10 @@ scrape_configs:
       - source_labels: [__meta_consul_service]
         regex: (.+)-sidecar-proxy
         target_label: service
+      # The version is in the metadata, or else a tag such as v2.
+      - source_labels: [__meta_consul_tags]
+        regex: .*,(v?\d[^,]*),.*
+        target_label: version
       - source_labels: [__meta_consul_service_metadata_version]
+        regex: (.+)
         target_label: version

@@ -86,6 +86,7 @@ impl ServerArgs {
 
 fn main() -> ExitCode {
     spine_cli::answer_watchdog();
+    spine_cli::answer_envoy();
     spine_storage::internal::hide_caught_panics();
     spine_cli::completion::answer_shell(|| without_empty_variables(Program::command()));
     let command = without_empty_variables(help::arrange(Program::command()));

@@ -7,6 +7,7 @@
 //! it, the crate has the messages and clients of the native API.
 
 mod secret;
+pub mod split;
 mod unary;
 pub mod version;
 

@@ -30,6 +30,7 @@ pub mod prometheus;
 pub mod release;
 pub mod rounds;
 pub mod server;
+pub mod sidecar_metrics;
 pub mod spine_process;
 pub mod trace;
 pub mod tutorial;

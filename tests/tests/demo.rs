@@ -22,9 +22,9 @@ use std::{
 };
 
 use serde_json::Value;
-use spine_testbed::process::Process;
 use spine_tests::{
     compat, http, namespace,
+    sidecar_metrics::Prometheus,
     spine_process::{self, free_address},
     wait,
 };
@@ -133,17 +133,15 @@ fn the_commands_of_the_compose_file_bring_it_up() {
 
 #[test]
 fn a_release_through_the_mesh_fails_no_request_and_is_measured() {
-    let mut demo = Demo::start::<9>("mesh.py");
-    // Of 200 requests. A share of 20 % is within five standard deviations.
-    for (step, expected) in [
-        ("version 2 waits", 0..=0),
-        ("version 2 comes in", 12..=68),
-        ("version 2 takes over", 200..=200),
-        ("version 1 is gone", 200..=200),
+    let mut demo = Demo::start::<12>("mesh.py");
+    for expected in [
+        "version 2 waits: v1=200 v2=0 v3=0; 0 of",
+        "version 2 takes over: v1=0 v2=200 v3=0; 0 of",
+        "version 1 is gone: v1=0 v2=200 v3=0; 0 of",
+        "error: rolled back to v1=0 v2=100 v3=0, because the check has failed at 20 %",
+        "version 3 is rolled back: v1=0 v2=200 v3=0;",
     ] {
-        let line = demo.said.iter().find(|line| line.starts_with(step)).expect(step);
-        let is_said = |new| line.contains(&format!("v1={} v2={new}; 0 of", 200 - new));
-        assert!(expected.into_iter().any(is_said), "{line}");
+        assert!(demo.said.iter().any(|line| line.starts_with(expected)), "{expected}");
     }
 
     let prometheus = Prometheus::start(&demo.registry);
@@ -153,51 +151,27 @@ fn a_release_through_the_mesh_fails_no_request_and_is_measured() {
     let errors = panels.iter().find(|panel| text(panel, "title").starts_with("Error rate"));
     let errors = errors.expect("one of them shows errors");
     for panel in panels {
-        prometheus.await_value(panel, |value| if panel == errors { value == 0.0 } else { value > 0.0 });
+        await_value(&prometheus, panel, |value| if panel == errors { value == 0.0 } else { value > 0.0 });
     }
     demo.say("kill kiosk-v2", "kiosk-v2 stopped");
-    prometheus.await_value(errors, |value| value > 0.0);
-    demo.end(6);
+    await_value(&prometheus, errors, |value| value > 0.0);
+    demo.end(8);
 }
 
-/// Prometheus with the job in `deploy/prometheus/mesh.yml`.
-struct Prometheus {
-    queries: String,
-    _process: Process,
-    _place: tempfile::TempDir,
-}
-
-impl Prometheus {
-    fn start(registry: &str) -> Self {
-        let (place, address) = (tempfile::tempdir().expect("a temporary directory"), free_address());
-        let job = fs::read_to_string(directory().join("../prometheus/mesh.yml")).expect("the job is there");
-        let job = job.replace("127.0.0.1:8500", registry.trim_start_matches("http://"));
-        fs::write(place.path().join("job.yml"), job.replace("15s", "1s")).expect("it can be written");
-        // Debian builds Prometheus without Consul's service discovery.
-        let mut command = Command::new(compat::conda_program("prometheus", "2.34.0"));
-        command
-            .args(["--config.file=job.yml", "--storage.tsdb.path=data"])
-            .arg(format!("--web.listen-address={address}"))
-            .current_dir(&place);
-        let mut process = Process::new("prometheus", place.path().join("log"));
-        process.start(&mut command).expect("it starts");
-        Self { queries: format!("http://{address}/api/v1/query"), _process: process, _place: place }
-    }
-
-    /// Waits until a panel shows a certain value for version 2 of the kiosk.
-    fn await_value(&self, panel: &Value, is_wanted: impl Fn(f64) -> bool) {
-        let query = text(&panel["targets"][0], "expr")
-            .replace("$service", "email-svc")
-            .replace("$__rate_interval", "1m");
-        let url = reqwest::Url::parse_with_params(&self.queries, [("query", query)]).expect("a URL");
-        let value = wait::until(text(panel, "title"), SOON, || {
-            let answer = http::get_json(url.as_str())?;
-            let mut series = answer["data"]["result"].as_array()?.iter();
-            let series = series.find(|series| series["metric"]["version"] == "v2")?;
-            series["value"][1].as_str()?.parse().ok().filter(|value| is_wanted(*value))
-        });
-        eprintln!("{}: {value}", panel["title"]);
-    }
+/// Waits until a panel shows a certain value for version 2 of the kiosk.
+fn await_value(prometheus: &Prometheus, panel: &Value, is_wanted: impl Fn(f64) -> bool) {
+    let query =
+        text(&panel["targets"][0], "expr").replace("$service", "email-svc").replace("$__rate_interval", "1m");
+    let url =
+        reqwest::Url::parse_with_params(&format!("{}/api/v1/query", prometheus.url), [("query", query)])
+            .expect("a URL");
+    let value = wait::until(text(panel, "title"), SOON, || {
+        let answer = http::get_json(url.as_str())?;
+        let mut series = answer["data"]["result"].as_array()?.iter();
+        let series = series.find(|series| series["metric"]["version"] == "v2")?;
+        series["value"][1].as_str()?.parse().ok().filter(|value| is_wanted(*value))
+    });
+    eprintln!("{}: {value}", panel["title"]);
 }
 
 /// Starts a program, and lets it run on.

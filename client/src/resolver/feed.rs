@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     Shared,
     follow::{CompleteRead, Follower},
+    split::Split,
     view::{InstanceFilter, Resolved},
 };
 use crate::{
@@ -31,7 +32,7 @@ const SINGLE_CHANGES_MAX: usize = 64;
 
 /// Source of a resolver's instances.
 pub(super) enum Source {
-    Feed(Box<Feed>),
+    Feed(Box<Feed>, Split),
     Watch {
         /// Without a read, the watch begins with one.
         read: Option<CompleteRead>,
@@ -49,10 +50,7 @@ impl Source {
             if is_stale { timeout(STALE_START_MAX, starting).await.ok() } else { Some(starting.await) };
         let retry = if started.is_none() { SLOW_FEED_RETRY } else { FEED_RETRY };
         match started {
-            Some(Ok(feed)) => {
-                let resolved = resolve(&feed, wanted);
-                Ok((Self::Feed(feed.into()), resolved))
-            }
+            Some(Ok(feed)) => Ok(Self::with_feed(client, feed, wanted).await),
             Some(Err(error)) if !needs_watch(&error) && !is_stale => Err(error),
             Some(Err(_)) | None => {
                 let read = Follower::new(client.clone(), wanted.clone()).read().await?;
@@ -62,13 +60,22 @@ impl Source {
         }
     }
 
+    async fn with_feed(client: &Client, feed: Feed, wanted: &InstanceFilter) -> (Self, Resolved) {
+        let mut split = Split::default();
+        if wanted.version.is_empty() {
+            split.follow_if_needed(client, &feed, &wanted.service).await;
+        }
+        let resolved = resolve(&feed, &split, wanted);
+        (Self::Feed(feed.into(), split), resolved)
+    }
+
     /// Follows the changes. Never returns.
     pub(super) fn run(mut self, client: Client, shared: Arc<Shared>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             loop {
                 self = match self {
-                    Self::Feed(feed) => {
-                        follow(*feed, &shared).await;
+                    Self::Feed(feed, split) => {
+                        follow(&client, *feed, split, &shared).await;
                         Self::Watch { read: None, retry: FEED_RETRY }
                     }
                     Self::Watch { read, retry } => {
@@ -77,8 +84,9 @@ impl Source {
                             () = watch.run(read, shared.clone()) => return,
                             feed = await_feed(&client, &shared.wanted.service, retry) => feed,
                         };
-                        shared.publish(resolve(&feed, &shared.wanted));
-                        Self::Feed(feed.into())
+                        let (source, resolved) = Self::with_feed(&client, feed, &shared.wanted).await;
+                        shared.publish(resolved);
+                        source
                     }
                 };
             }
@@ -102,11 +110,17 @@ async fn await_feed(client: &Client, service: &str, mut retry: Duration) -> Feed
 }
 
 /// Follows the feed until it needs a watch.
-async fn follow(mut feed: Feed, shared: &Shared) {
+async fn follow(client: &Client, mut feed: Feed, mut split: Split, shared: &Shared) {
     let mut confirmed = None;
     let mut is_cut = feed.instances(&shared.wanted.service).len() > INSTANCES_MAX;
     loop {
-        let event = feed.next().await;
+        let event = tokio::select! {
+            event = feed.next() => event,
+            () = split.next() => {
+                shared.publish(resolve(&feed, &split, &shared.wanted));
+                continue;
+            }
+        };
         // This comes first, so that whoever sees the changes of a new server also sees their age.
         if let Some(confirmation) = feed.confirmation().filter(|_| feed.problem().is_none())
             && confirmed.replace(confirmation) != Some(confirmation)
@@ -117,8 +131,12 @@ async fn follow(mut feed: Feed, shared: &Shared) {
             Ok(FeedEvent::Changed(changes)) => {
                 let was_cut = is_cut;
                 is_cut = feed.instances(&shared.wanted.service).len() > INSTANCES_MAX;
-                if was_cut || is_cut || changes.len() > SINGLE_CHANGES_MAX {
-                    shared.publish(resolve(&feed, &shared.wanted));
+                if shared.wanted.version.is_empty() && changes.iter().any(brings_version) {
+                    split.follow_if_needed(client, &feed, &shared.wanted.service).await;
+                }
+                // With shares, each instance has a part in the weights of the others.
+                if was_cut || is_cut || changes.len() > SINGLE_CHANGES_MAX || !split.shares.is_empty() {
+                    shared.publish(resolve(&feed, &split, &shared.wanted));
                 } else {
                     apply(&changes, shared);
                 }
@@ -130,13 +148,19 @@ async fn follow(mut feed: Feed, shared: &Shared) {
     }
 }
 
-fn resolve(feed: &Feed, wanted: &InstanceFilter) -> Resolved {
-    let mut resolved = Resolved::default();
-    for target in feed.instances(&wanted.service).take(INSTANCES_MAX).filter_map(|it| select(it, wanted)) {
-        resolved.registered += 1;
-        resolved.targets.extend(target.healthy);
+/// True if a change may bring a version that no instance had.
+fn brings_version(change: &InstanceChange) -> bool {
+    let [before, after] = [&change.before, &change.after].map(|it| it.as_ref().map(|it| &it.instance));
+    after.is_some() && before != after
+}
+
+fn resolve(feed: &Feed, split: &Split, wanted: &InstanceFilter) -> Resolved {
+    let (mut registered, mut healthy) = (0, Vec::new());
+    for selected in feed.instances(&wanted.service).take(INSTANCES_MAX).filter_map(|it| select(it, wanted)) {
+        registered += 1;
+        healthy.extend(selected.healthy.map(|target| (target, selected.tags)));
     }
-    resolved
+    Resolved { targets: split.shares.apply(healthy), registered }
 }
 
 /// Publishes the changes that matter for requests. One of a check's output doesn't.
@@ -163,15 +187,17 @@ pub(super) struct TargetChange {
 }
 
 /// Instance with the wanted version and tags.
-struct Selected {
+struct Selected<'a> {
+    tags: &'a [String],
     /// `None` if its checks permit no requests.
     healthy: Option<v1::ResolvedTarget>,
 }
 
-fn select(endpoint: &v1::Endpoint, wanted: &InstanceFilter) -> Option<Selected> {
+fn select<'a>(endpoint: &'a v1::Endpoint, wanted: &InstanceFilter) -> Option<Selected<'a>> {
     let instance = endpoint.instance.as_ref()?;
     let service = instance.service.as_ref().filter(|service| wanted.matches(service))?;
     let node = endpoint.node.as_ref().and_then(|node| node.definition.as_ref());
     let node_address = node.map_or("", |node| &node.address);
-    Some(Selected { healthy: wanted.target(&instance.node, node_address, service, endpoint.status()) })
+    let healthy = wanted.target(&instance.node, node_address, service, endpoint.status());
+    Some(Selected { tags: &service.tags, healthy })
 }

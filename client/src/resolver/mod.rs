@@ -22,6 +22,9 @@
 //! An instance that fails three times in a row gets no requests for 30 seconds, whatever its checks say
 //! ([`BreakerPolicy`]). It then gets one request as a probe.
 //!
+//! A resolver without a version follows a split that holds for lookups, as `spine rollout` makes one: each version
+//! gets its share, and [`Resolver::targets`] has the weights for that.
+//!
 //! For gRPC, [`Balanced`] is a tower service that sends each request to the instance that `pick` returns, and
 //! reports the outcome. [`Resolver::channel`] returns the same as a tonic `Channel`.
 
@@ -31,6 +34,7 @@ mod breaker;
 mod channel;
 mod feed;
 mod follow;
+mod split;
 mod unsent;
 mod view;
 

@@ -213,7 +213,7 @@ impl<T: Editable> EditedEntry<T> {
 }
 
 /// Fields of an entry, as a JSON object.
-fn content(entry: &v1::ConfigEntry) -> Value {
+pub(super) fn content(entry: &v1::ConfigEntry) -> Value {
     Value::Object(serde_json::from_str(&entry.json).unwrap_or_default())
 }
 

@@ -1,11 +1,15 @@
 //! `spine connect`: runs sidecars, writes bootstraps, and shows what the proxies have acknowledged.
 
 mod agent;
+mod drain;
 pub(super) mod envoy;
+mod process;
+mod registration;
+mod relay;
 mod servers;
 pub(super) mod status;
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use clap::{Args, Subcommand};
 use spine_client::{Client, Error, proto};
@@ -13,7 +17,11 @@ use spine_core::{InstanceId, InstanceKey, NameError, NodeName};
 use spine_server::config::HostPort;
 use spine_xds::Identity;
 
-use self::envoy::EnvoyOptions;
+pub use self::process::answer_envoy;
+use self::{
+    envoy::{EnvoyOptions, Proxy},
+    registration::OwnRegistration,
+};
 use super::{Connection, Printing, Streams, exit::Failure, print};
 
 /// Arguments of `spine connect`.
@@ -80,11 +88,15 @@ impl Connect {
                 if sidecar.node.is_none() {
                     sidecar.node = sidecar.node_on_host(&client, &connection).await?;
                 }
-                let (identity, address) = sidecar.register(&client).await?;
-                sidecar.envoy.run(identity, address, &connection, &client, streams).await
+                let proxy = sidecar.register(&client).await?;
+                sidecar.envoy.run(proxy, &connection, &client, streams).await
             }
             ConnectCommand::Grpc { id } => {
                 let servers = servers::find(&connection, &client).await?;
+                writeln!(
+                    streams.err,
+                    "note: such a client calls instances directly, without mutual TLS and intentions"
+                )?;
                 Ok(print::json(streams, &servers.grpc_bootstrap(&id))?)
             }
             ConnectCommand::Status(printing) => {
@@ -111,16 +123,17 @@ impl Sidecar {
         agent::node_with(id, self.agent_addr.as_ref(), connection).await
     }
 
-    /// Registers the sidecar, unless it is named by its own id. Returns its identity and the address for its
-    /// metrics.
-    async fn register(&mut self, client: &Client) -> Result<(Identity, IpAddr), Failure> {
+    /// Registers the sidecar, unless it is named by its own id.
+    async fn register(&mut self, client: &Client) -> Result<Proxy, Failure> {
         let any = Ipv4Addr::UNSPECIFIED.into();
         if let Some(id) = &self.proxy_id {
             let node = match self.node.clone() {
                 Some(node) => node,
                 None => client.members.server_status().await?.name,
             };
-            return Ok((identity(&node, id)?, any));
+            let key = key(&node, id)?;
+            let registration = Some(OwnRegistration::read(client.clone(), key.clone()).await);
+            return Ok(Proxy { identity: Identity::Sidecar(key), address: any, registration });
         }
         let request = proto::RegisterSidecarRequest {
             node: self.node.clone().unwrap_or_default(),
@@ -132,7 +145,9 @@ impl Sidecar {
         let sidecar =
             client.mesh.register_sidecar(request).await.map_err(|error| self.explained(error, client))?;
         self.envoy.metrics_port = u16::try_from(sidecar.metrics_port).ok().filter(|port| *port != 0);
-        Ok((identity(&sidecar.node, &sidecar.id)?, sidecar.address.parse().unwrap_or(any)))
+        let (key, address) = (key(&sidecar.node, &sidecar.id)?, sidecar.address.parse().unwrap_or(any));
+        let registration = Some(OwnRegistration::of(client.clone(), key.clone(), sidecar));
+        Ok(Proxy { identity: Identity::Sidecar(key), address, registration })
     }
 
     /// Says where an unknown instance was looked for. It may be registered on another node.
@@ -153,12 +168,16 @@ impl Sidecar {
     }
 }
 
-fn identity(node: &str, id: &str) -> Result<Identity, Failure> {
+fn key(node: &str, id: &str) -> Result<InstanceKey, Failure> {
     let usage = |error: NameError| Failure::Usage(error.to_string());
-    Ok(Identity::Sidecar(InstanceKey {
-        node: NodeName::parse(node).map_err(usage)?,
-        id: InstanceId::parse(id).map_err(usage)?,
-    }))
+    Ok(InstanceKey { node: NodeName::parse(node).map_err(usage)?, id: InstanceId::parse(id).map_err(usage)? })
+}
+
+/// Client for ports of this machine. It uses no proxy, and trusts no certificate.
+fn local_http_client() -> reqwest::ClientBuilder {
+    // This fails if the process has a provider already, which works as well.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    reqwest::Client::builder().no_proxy().tls_certs_only([]).redirect(reqwest::redirect::Policy::none())
 }
 
 fn upstream(text: &str) -> Result<proto::Upstream, &'static str> {

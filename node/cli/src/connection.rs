@@ -141,6 +141,16 @@ impl Connection {
         Ok(self.builder_for(&addresses)?.follow_members(true).exactly_once(true).build()?)
     }
 
+    /// Creates a client with the servers of another one, which also learns the present members of their cluster.
+    pub(crate) fn following(&self, client: &Client) -> Result<Client, Error> {
+        self.builder_for(&client.servers().join(","))?.follow_members(true).build()
+    }
+
+    /// True if the credential comes from a file.
+    pub(crate) fn has_token_file(&self) -> bool {
+        self.token.is_none() && self.token_file.as_ref().is_ok_and(Option::is_some)
+    }
+
     fn builder_for(&self, addresses: &str) -> Result<Builder, Error> {
         let builder = self.anonymous_builder_for(addresses)?;
         Ok(match (&self.token, self.token_file.clone()?) {

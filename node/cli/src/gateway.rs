@@ -1,5 +1,7 @@
 //! `spine gateway`: stores routes as an `ingress-gateway` config entry, and runs Envoy as that gateway.
 
+mod losses;
+
 use std::{
     net::{Ipv4Addr, SocketAddr},
     num::NonZeroU32,
@@ -9,12 +11,22 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::Args;
 use serde_json::{Value, json};
-use spine_client::Client;
+use spine_client::{Client, proto::ConfigEntry};
 use spine_core::ServiceName;
 use spine_file::limits::DOCUMENT_BYTES_MAX;
+use spine_model::says_nothing;
 use spine_xds::Identity;
 
-use super::{Connection, Streams, connect::envoy::EnvoyOptions, exit::Failure};
+use self::losses::Consent;
+use super::{
+    Connection, Streams,
+    config::content,
+    connect::{
+        envoy::{EnvoyOptions, Proxy},
+        status,
+    },
+    exit::Failure,
+};
 
 const KIND: &str = "ingress-gateway";
 
@@ -49,6 +61,14 @@ pub struct Gateway {
     /// Ask this service about each request, which goes on if the answer is 200
     #[arg(long, value_name = "SERVICE[/PATH]", requires = "routes")]
     authz: Option<String>,
+    /// Let the preflight requests of browsers (CORS) reach the services without a JWT or an authorization
+    #[arg(long, requires = "routes")]
+    pass_preflights: bool,
+    /// Number of load balancers in front of the gateway, whose X-Forwarded-For and X-Forwarded-Proto are believed
+    #[arg(long, value_name = "N", requires = "routes")]
+    trusted_hops: Option<u32>,
+    #[command(flatten)]
+    consent: Consent,
     /// Store the routes for the gateways that run, and start none
     #[arg(long, requires = "routes", conflicts_with = "bootstrap")]
     store_only: bool,
@@ -72,30 +92,66 @@ impl Gateway {
             self.envoy.validate()?;
         }
         let client = self.connection.client(streams).await?;
-        if !self.routes.is_empty() || !self.is_stored(&client).await? {
-            for entry in self.jwt_provider()?.into_iter().chain([self.entry()?]) {
-                client.mesh.put_config(entry.to_string()).await?;
-            }
-            writeln!(streams.err, "note: stored {KIND} {}; routes: {}", self.name, self.routes.len())?;
+        let stored = client.mesh.get_config(KIND, self.name.as_str()).await?;
+        match stored {
+            Some(stored) if self.routes.is_empty() => self.check_port(&content(&stored))?,
+            stored => self.store(&client, stored, streams).await?,
         }
         if self.store_only {
             return Ok(());
         }
-        let name = self.name;
         let address = self.listen.ip();
-        self.envoy.run(Identity::Gateway { name, address }, address, &self.connection, &client, streams).await
+        let proxy =
+            Proxy { identity: Identity::Gateway { name: self.name, address }, address, registration: None };
+        self.envoy.run(proxy, &self.connection, &client, streams).await
     }
 
-    /// True if the gateway has a config entry. That must have a listener on the port.
-    async fn is_stored(&self, client: &Client) -> Result<bool, Failure> {
-        let name = self.name.as_str();
-        let port = self.listen.port();
-        let Some(stored) = client.mesh.get_config(KIND, name).await? else {
-            return Ok(false);
+    /// Replaces the stored entry, unless that removes a protection or a port unasked.
+    async fn store(
+        &self,
+        client: &Client,
+        stored: Option<ConfigEntry>,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        let (name, entry, provider) = (self.name.as_str(), self.entry()?, self.jwt_provider()?);
+        let old_provider = match &provider {
+            Some(_) => client.mesh.get_config("jwt-provider", name).await?,
+            None => None,
         };
-        let entry: Value = serde_json::from_str(&stored.json).unwrap_or_default();
+        let [old, old_provider] =
+            [&stored, &old_provider].map(|it| it.as_ref().map(content).unwrap_or_default());
+        let drops_audiences = !says_nothing(&old_provider["Audiences"]) && self.jwt_audience.is_empty();
+        for warning in self.consent.check(&old, &entry, drops_audiences).map_err(Failure::GuardFailed)? {
+            writeln!(streams.err, "warning: {warning}")?;
+        }
+        if let Some(provider) = provider {
+            client.mesh.put_config(provider.to_string()).await?;
+        }
+        let expected = stored.map_or(0, |stored| stored.modify_index);
+        if client.mesh.put_config_if(entry.to_string(), expected).await?.is_none() {
+            // Several gateways may start at once, with the same command.
+            let now = client.mesh.get_config(KIND, name).await?;
+            if now.is_none_or(|now| content(&now) != entry) {
+                return Err(Failure::GuardFailed(format!(
+                    "somebody else has just changed the {KIND}; try again"
+                )));
+            }
+        }
+        writeln!(streams.err, "note: stored {KIND} {name}; routes: {}", self.routes.len())?;
+        if self.store_only {
+            let index = client.mesh.get_config(KIND, name).await?.map_or(0, |stored| stored.modify_index);
+            for problem in status::problems_of_gateway(&self.connection, client, name, index).await {
+                writeln!(streams.err, "warning: {problem}")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless the stored entry has a listener on the port.
+    fn check_port(&self, entry: &Value) -> Result<(), Failure> {
+        let (name, port) = (&self.name, self.listen.port());
         if entry["Listeners"].as_array().into_iter().flatten().any(|listener| listener["Port"] == port) {
-            return Ok(true);
+            return Ok(());
         }
         Err(Failure::Usage(format!(
             "the stored {KIND} {name} has no listener on port {port}; name one of its ports, or replace it with --route"
@@ -111,10 +167,16 @@ impl Gateway {
                 let (service, path) = split_path(authorizer);
                 fields["ExtAuthz"] = json!({"Service": service, "PathPrefix": path});
             }
+            if !is_public && self.pass_preflights {
+                fields["PassPreflights"] = true.into();
+            }
             fields
         });
         let mut listener =
             json!({"Port": self.listen.port(), "Protocol": "http", "Services": routes.collect::<Value>()});
+        if let Some(hops) = self.trusted_hops {
+            listener["TrustedHops"] = hops.into();
+        }
         for (field, file) in [("CertFile", &self.tls_cert), ("KeyFile", &self.tls_key)] {
             let Some(file) = file else { continue };
             if !self.store_only && !file.is_file() {

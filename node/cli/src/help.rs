@@ -28,7 +28,7 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Find out what is wrong", &["overview", "doctor", "audit", "health", "debug"]),
     ("Services", &["service", "nodes", "maint", "query"]),
     ("Keys, locks and secrets", &["kv", "watch", "lock", "lease", "secret"]),
-    ("Service mesh", &["connect", "split", "intention", "config", "gateway", "ca"]),
+    ("Service mesh", &["connect", "split", "rollout", "intention", "config", "gateway", "ca"]),
     ("Configuration in files", &["apply", "validate"]),
     ("Your credential", &["context", "login", "logout", "whoami", "can"]),
     (

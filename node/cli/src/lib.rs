@@ -47,11 +47,13 @@ mod overview;
 mod print;
 mod progress;
 mod recover;
+mod rollout;
 mod rotate;
 mod rows;
 mod seal;
 mod secret;
 mod service;
+mod signals;
 mod snapshot;
 mod split;
 mod tls;
@@ -76,7 +78,7 @@ use spine_server::config::{Malformed, Span};
 
 #[doc(hidden)]
 pub use self::exit::{ADVICE, DIFFERS};
-pub use self::{connection::Connection, exit::Exit, lock::answer_watchdog};
+pub use self::{connect::answer_envoy, connection::Connection, exit::Exit, lock::answer_watchdog};
 use spine_model::objects::HIDDEN;
 
 use self::{exit::Failure, print::escape::Escaper};
@@ -115,6 +117,8 @@ pub enum ClientCommand {
     Nodes(service::Nodes),
     /// Split a service's traffic between versions, for a canary release
     Split(split::Split),
+    /// Move a service's traffic to a new version in steps, and back if it fails
+    Rollout(Box<rollout::Rollout>),
     /// Read and write config entries: routes, circuit breakers and more
     Config(config::Config),
     /// Show or rotate the certificate authority of the mesh
@@ -317,6 +321,7 @@ async fn dispatch(
         ClientCommand::Service(service) => service.run(streams).await,
         ClientCommand::Nodes(nodes) => nodes.run(streams).await,
         ClientCommand::Split(split) => split.run(streams).await,
+        ClientCommand::Rollout(rollout) => rollout.run(streams).await,
         ClientCommand::Config(config) => config.run(streams).await,
         ClientCommand::Ca(ca) => ca.run(streams).await,
         ClientCommand::Snapshot(snapshot) => snapshot.run(streams).await,

@@ -24,12 +24,10 @@ use std::{
 };
 
 use clap::Args;
-use futures::{FutureExt, future::select_all};
 use rustix::process::{Pid, Signal};
 use spine_client::{Client, Error, Lease, LeaseLost, LockGuard};
 use tokio::{
     process::{Child, Command},
-    signal::unix::{self, SignalKind},
     time::{sleep, timeout},
 };
 
@@ -38,7 +36,7 @@ use self::{
     processes::{Processes, ignores_hangups},
     watchdog::Watchdog,
 };
-use super::{Connection, Streams, duration, exit::Failure};
+use super::{Connection, Streams, duration, exit::Failure, signals::Signals};
 
 /// Shortest time for renewals, as of any lease.
 const TTL_MIN: Duration = Duration::from_secs(2);
@@ -61,14 +59,8 @@ const STOPPED: &str = "the command is stopped, and still holds the lock. If it r
                        Ctrl-C, and give it its input by a file or a pipe";
 
 /// Signals that are forwarded to the command.
-const FORWARDED_SIGNALS: [(SignalKind, Signal); 6] = [
-    (SignalKind::terminate(), Signal::TERM),
-    (SignalKind::interrupt(), Signal::INT),
-    (SignalKind::hangup(), Signal::HUP),
-    (SignalKind::quit(), Signal::QUIT),
-    (SignalKind::user_defined1(), Signal::USR1),
-    (SignalKind::user_defined2(), Signal::USR2),
-];
+const FORWARDED_SIGNALS: [Signal; 6] =
+    [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
 
 /// Signals by which a user ends the command.
 const ENDING_SIGNALS: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
@@ -99,7 +91,7 @@ pub struct Lock {
 
 impl Lock {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let mut signals = Signals::new()?;
+        let mut signals = forwarded_signals()?;
         let client = self.connection.client(streams).await?;
         // A separate lease. Revoking it releases the lock, or the position in the queue, at once.
         let lease = client.lease.grant(self.lease_ttl()).await?;
@@ -284,32 +276,15 @@ fn exit_of(status: ExitStatus) -> Result<(), Failure> {
     }
 }
 
-/// Signals that this process receives.
-struct Signals(Vec<(unix::Signal, Signal)>);
-
-impl Signals {
-    fn new() -> io::Result<Self> {
-        // Under `nohup`, a handler would also keep the command from inheriting that SIGHUP is ignored.
-        let wanted = |(_, signal): &(SignalKind, Signal)| *signal != Signal::HUP || !ignores_hangups();
-        let listening = FORWARDED_SIGNALS.into_iter().filter(wanted);
-        listening.map(|(kind, signal)| Ok((unix::signal(kind)?, signal))).collect::<io::Result<_>>().map(Self)
-    }
-
-    async fn next(&mut self) -> Signal {
-        let received = self.0.iter_mut().map(|(listening, signal)| {
-            let signal = *signal;
-            async move {
-                listening.recv().await;
-                signal
-            }
-            .boxed()
-        });
-        select_all(received).await.0
-    }
+/// Handles the signals that are forwarded.
+fn forwarded_signals() -> io::Result<Signals> {
+    // Under `nohup`, a handler would also keep the command from inheriting that SIGHUP is ignored.
+    let wanted = FORWARDED_SIGNALS.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangups());
+    Signals::of(&wanted.collect::<Vec<_>>())
 }
 
 /// Exit code that a shell would return for this status.
-fn status_code(status: ExitStatus) -> u8 {
+pub(super) fn status_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }

@@ -1,31 +1,27 @@
-//! `spine split`: splits the mesh's requests for a service between its versions.
+//! `spine split`: splits the requests for a service between its versions.
 //!
 //! It writes the config entries that one would write by hand: a subset for each version in the
 //! `service-resolver`, then the `service-splitter`. Only the splitter moves traffic, so an interrupted
 //! command can simply be repeated.
 
+pub(crate) mod entries;
+
 use std::time::Duration;
 
 use clap::Args;
-use serde::Serialize;
-use serde_json::Number;
 use spine_client::{Client, Error, Mesh, proto as v1};
-use spine_model::config_entry::edit::{
-    self, Editable, ProxyDefaults, Resolver, ServiceDefaults, Splitter, Subset,
-};
+use spine_model::config_entry::edit::{Editable, Resolver, Splitter};
 
+use self::entries::{Share, subset};
 use super::{
-    Connection, Printing, Streams,
-    config::EditedEntry,
-    connect::status::await_acknowledged,
-    exit::Failure,
-    print::{self, Row},
+    Connection, Printing, Streams, config::EditedEntry, connect::status::await_acknowledged, exit::Failure,
+    print, rollout,
 };
 
 /// Differences up to which the name of another service is suggested.
 const MISSPELLING_DISTANCE_MAX: usize = 2;
 
-/// Split the mesh's requests for a service between its versions.
+/// Split the requests for a service between its versions.
 #[derive(Args, Debug)]
 pub struct Split {
     /// Name of the service
@@ -36,6 +32,10 @@ pub struct Split {
     /// Set the protocol of the service. Requests can only be split once it has one of these
     #[arg(long, value_parser = ["http", "http2", "grpc"], requires = "shares")]
     protocol: Option<String>,
+    /// Let the shares also hold for the lookups of Spine's Rust and Python clients. With =false, only for the mesh
+    /// [default: as before; false for a new split]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", requires = "shares")]
+    lookups: Option<bool>,
     /// End the split, so that all instances get requests by their weights
     #[arg(long, conflicts_with = "shares")]
     clear: bool,
@@ -49,13 +49,6 @@ pub struct Split {
     printing: Printing,
 }
 
-/// Share of one version.
-#[derive(Clone, Debug, Serialize)]
-struct Share {
-    version: String,
-    percent: f64,
-}
-
 impl Split {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         self.check_shares()?;
@@ -66,19 +59,13 @@ impl Split {
         } else if self.shares.is_empty() {
             None
         } else {
-            let index = self.write(mesh).await?;
-            if let Some(warning) = self.unknown_service(&client).await {
-                // A closed pipe must not stop the command.
-                let _ = writeln!(streams.err, "warning: {warning}");
-            }
-            Some(index)
+            Some(self.write(&client, streams).await?)
         };
         if changed_at.is_some() {
             self.remove_unused_subsets(mesh).await?;
         }
         let splitter = EditedEntry::<Splitter>::read(mesh, &self.service).await?;
-        let shares: Vec<_> = splitter.content.splits.iter().map(Share::of).collect();
-        print::rows(streams, self.printing.output, &shares)?;
+        print::rows(streams, self.printing.output, &entries::shares(&splitter.content))?;
         if let Some(within) = self.wait {
             let index = changed_at.filter(|_| self.clear).unwrap_or(splitter.modify_index);
             let proxies = await_acknowledged(&self.connection, &client, index, within, streams).await?;
@@ -112,43 +99,30 @@ impl Split {
     }
 
     /// Writes the entries, and returns the index at which the shares changed.
-    async fn write(&self, mesh: &Mesh) -> Result<u64, Failure> {
-        self.ensure_protocol(mesh).await?;
-        let mut resolver = EditedEntry::<Resolver>::read(mesh, &self.service).await?;
-        for Share { version, .. } in &self.shares {
-            resolver.content.subsets.entry(version.clone()).or_insert_with(|| subset(version));
-        }
-        resolver.store(mesh).await?;
-        let mut splitter = EditedEntry::<Splitter>::read(mesh, &self.service).await?;
-        let splits = self.shares.iter().map(|share| {
-            // A share keeps its other fields, such as changes of headers.
-            let before =
-                splitter.content.splits.iter().find(|split| Share::of(split).version == share.version);
-            let new = || edit::Split { subset: share.version.clone(), ..edit::Split::default() };
-            edit::Split { weight: Number::from_f64(share.percent), ..before.cloned().unwrap_or_else(new) }
-        });
-        splitter.content.splits = splits.collect();
-        splitter.store(mesh).await
-    }
+    async fn write(&self, client: &Client, streams: &mut Streams<'_>) -> Result<u64, Failure> {
+        let (mesh, service) = (&client.mesh, &self.service);
+        let mut splitter = EditedEntry::<Splitter>::read(mesh, service).await?;
+        let steers_lookups = self.lookups.unwrap_or(entries::steers_lookups(&splitter.content));
+        entries::ensure_protocol(client, service, self.protocol.as_deref(), steers_lookups, streams).await?;
+        entries::add_subsets(mesh, service, &self.shares).await?;
+        entries::set_shares(&mut splitter.content, &self.shares);
+        entries::set_lookups(&mut splitter.content, steers_lookups);
+        let ends_rollout = splitter.content.meta.remove(rollout::PROGRESS).is_some();
+        let index = splitter.store(mesh).await?;
 
-    /// Sets or checks the protocol. It is never guessed: proxies that take a database for HTTP would cut off
-    /// its clients.
-    async fn ensure_protocol(&self, mesh: &Mesh) -> Result<(), Failure> {
-        let mut own = EditedEntry::<ServiceDefaults>::read(mesh, &self.service).await?;
-        if let Some(protocol) = &self.protocol {
-            own.content.protocol.clone_from(protocol);
-            return own.store(mesh).await.map(drop);
+        let mut lines =
+            Vec::from_iter(ends_rollout.then(|| format!("note: this ends the rollout of {service}")));
+        if let Some(warning) = self.unknown_service(client).await {
+            lines.push(format!("warning: {warning}"));
+        } else if !steers_lookups && entries::has_sidecars(client, service).await == Some(false) {
+            lines.push(format!(
+                "warning: no instance of {service} has a sidecar, so this steers only gRPC clients with xDS"
+            ));
         }
-        let global = EditedEntry::<ProxyDefaults>::read(mesh, "global").await?;
-        let protocol =
-            if own.content.protocol.is_empty() { global.content.protocol() } else { &own.content.protocol };
-        if matches!(protocol, "" | "tcp") {
-            return Err(Failure::GuardFailed(format!(
-                "the protocol of {:?} is tcp, which has no requests to split; add --protocol with http, http2 or grpc",
-                self.service
-            )));
-        }
-        Ok(())
+        lines.push(format!("note: {}", entries::unsteered(steers_lookups)));
+        // A closed pipe must not stop the command.
+        let _ = writeln!(streams.err, "{}", lines.join("\n"));
+        Ok(index)
     }
 
     /// Removes the subsets that earlier splits have added, so that they don't pile up with each release.
@@ -169,42 +143,7 @@ impl Split {
     }
 }
 
-/// Subset of the instances that have a version as metadata or as a tag. As in lookups, a leading `v` doesn't
-/// matter.
-fn subset(version: &str) -> Subset {
-    let bare = version.strip_prefix('v').unwrap_or(version);
-    let test = |text: &str| format!(r#"Service.Meta.version == "{text}" or "{text}" in Service.Tags"#);
-    Subset { filter: format!("{} or {}", test(&format!("v{bare}")), test(bare)), ..Subset::default() }
-}
-
 fn share(text: &str) -> Result<Share, &'static str> {
     let (version, percent) = text.split_once('=').ok_or("write a share as VERSION=PERCENT, such as v2=20")?;
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
-    if matches!(version, "" | "v") || !version.chars().all(is_plain) {
-        return Err("a version consists of letters, digits and . _ + -");
-    }
-    let percent =
-        percent.trim_end_matches('%').parse().ok().filter(|percent| (0.0..=100.0).contains(percent));
-    Ok(Share { version: version.into(), percent: percent.ok_or("a share is a number from 0 to 100")? })
-}
-
-impl Share {
-    /// Share in a splitter. One that names a service is shown as `SERVICE/SUBSET`.
-    fn of(split: &edit::Split) -> Self {
-        Self {
-            version: match (&*split.service, &*split.subset) {
-                ("", subset) => subset.into(),
-                (service, subset) => format!("{service}/{subset}"),
-            },
-            percent: split.percent(),
-        }
-    }
-}
-
-impl Row for Share {
-    const HEADER: &'static [&'static str] = &["VERSION", "PERCENT"];
-
-    fn cells(&self) -> Vec<String> {
-        vec![self.version.clone(), self.percent.to_string()]
-    }
+    Ok(Share { version: entries::version(version)?, percent: entries::percent(percent)? })
 }

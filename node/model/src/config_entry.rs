@@ -11,9 +11,11 @@
 
 mod chain_part;
 mod check;
+mod dormant;
 pub mod edit;
 pub mod gateway;
 mod ignored;
+pub mod mesh;
 mod names;
 pub mod permissions;
 pub mod secrets;
@@ -29,11 +31,13 @@ use spine_core::stored::{ChainPart, ConfigEntry, ConfigKind};
 
 pub use self::{
     check::Check,
+    dormant::dormant_fields,
     ignored::ignored_fields,
     names::{fields_of_block, is_opaque},
 };
 use self::{
     gateway::{Gateway, JwtProvider},
+    mesh::Mesh,
     settings::ServiceDefaults,
 };
 use crate::Reader;
@@ -87,7 +91,7 @@ pub fn decode(json: &[u8]) -> Result<ConfigEntry, Error> {
     }
     secrets::check_nothing_hidden(entry.kind, &fields).map_err(Error::Invalid)?;
     read_content(&mut entry, &mut fields)?;
-    entry.text = Value::Object(fields).to_string().into();
+    entry.text = dormant::text(entry.kind, Value::Object(fields)).into();
     Ok(entry)
 }
 
@@ -115,7 +119,9 @@ fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Erro
     if is_for_sidecars && let Some(name) = names::unknown(fields) {
         return Err(Error::Malformed(format!("invalid config key {name:?}")));
     }
+    check_extensions(fields)?;
     match entry.kind {
+        ConfigKind::Mesh => read::<Mesh>(fields)?.check().map_err(Error::Invalid)?,
         ConfigKind::ServiceDefaults => {
             let protocol = take_text(fields, "Protocol")?.unwrap_or_default().to_ascii_lowercase();
             entry.part = protocol_part(&protocol)?;
@@ -149,6 +155,17 @@ fn read_content(entry: &mut ConfigEntry, fields: &mut Fields) -> Result<(), Erro
         _ => {}
     }
     Ok(())
+}
+
+/// Refuses an extension of Envoy without which no request may pass.
+fn check_extensions(fields: &Fields) -> Result<(), Error> {
+    let mut extensions = fields.get("EnvoyExtensions").and_then(Value::as_array).into_iter().flatten();
+    extensions.find(|extension| extension["Required"] == true).map_or(Ok(()), |required| {
+        let name = required["Name"].as_str().unwrap_or_default();
+        Err(Error::unsupported(format!(
+            "the required Envoy extension {name:.64}; make its check elsewhere, and remove it from EnvoyExtensions"
+        )))
+    })
 }
 
 fn protocol_part(protocol: &str) -> Result<ChainPart, Error> {

@@ -8,6 +8,7 @@ from pathlib import Path
 from google.protobuf import descriptor_pb2, descriptor_pool
 
 MESSAGE, ENUM = 4, 5  # Fields of a file's descriptor.
+NEWER = {"detect_degraded_hosts"}  # Fields that the package lacks. The tests with a real Envoy need them.
 
 
 def load(name):
@@ -43,6 +44,8 @@ def main():
     for name in messages:
         original = theirs.FindMessageTypeByName(names[name]).fields_by_name
         for field in ours.FindMessageTypeByName(name).fields:
+            if field.name in NEWER and field.name not in original:
+                continue
             assert shape(field, names) == shape(original[field.name], {}), field.full_name
     for name in enums:
         original = theirs.FindEnumTypeByName(names[name]).values_by_number

@@ -4,11 +4,16 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
+    time::Duration,
 };
 
-use axum::{Extension, Json, Router, extract::Request, http::StatusCode};
+use axum::{
+    Extension, Json, Router,
+    extract::Request,
+    http::{StatusCode, Uri},
+};
 use serde_json::{Value, json};
 use tokio::{
     io::{self, AsyncReadExt, AsyncWriteExt},
@@ -42,6 +47,22 @@ impl Application {
             )
         };
         Self { fails, ..Self::serve(Router::new().fallback(answer)) }
+    }
+
+    /// Starts a service that answers with its name. It fails the path `/broken`, and every `n`th request unless that
+    /// is 0. It takes two seconds for the path `/slow`.
+    pub(crate) fn faulty(name: &'static str, n: u32) -> Self {
+        let count = Arc::new(AtomicU32::new(1));
+        Self::serve(Router::new().fallback(async move |uri: Uri| {
+            if uri == "/slow" {
+                tokio::time::sleep(Duration::from_secs(2)).await;
+            }
+            let fails = uri == "/broken" || count.fetch_add(1, Ordering::Relaxed).is_multiple_of(n);
+            (
+                if fails { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK },
+                Json(json!({"name": name})),
+            )
+        }))
     }
 
     /// Starts gRPC's health service. Its stream `Watch` is silent after the first message.

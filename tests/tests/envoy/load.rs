@@ -31,7 +31,11 @@ pub(crate) fn client() -> ClientBuilder {
 
 impl Caller {
     pub(crate) fn new(address: SocketAddr) -> Self {
-        Self { client: client().build().unwrap(), url: format!("http://{address}/") }
+        Self::of_path(address, "/")
+    }
+
+    pub(crate) fn of_path(address: SocketAddr, path: &str) -> Self {
+        Self { client: client().build().unwrap(), url: format!("http://{address}{path}") }
     }
 
     pub(crate) fn echo(&self) -> Result<Value, String> {

@@ -6,6 +6,7 @@
 mod application;
 mod commands;
 mod ejection;
+mod failures;
 mod gateway;
 mod grpc;
 mod intentions;
@@ -13,6 +14,10 @@ mod load;
 mod mesh;
 mod paths;
 mod refusal;
+mod restarts;
+mod rollout;
+mod settings;
 mod sidecars;
 mod silence;
+mod traffic;
 mod wire;

@@ -93,12 +93,11 @@ impl Scenario<'_> {
 
     fn eject(&self, v2: &Application) {
         let fail_three_times = || {
-            let before = self.stat("cluster.api.outlier_detection.ejections_enforced_total").unwrap();
             v2.set_failing(true);
             for _ in 0..3 {
                 self.api.await_answer("503");
             }
-            self.await_stat("cluster.api.outlier_detection.ejections_enforced_total", before + 1);
+            self.await_stat("cluster.api.membership_degraded", 1);
             v2.set_failing(false);
         };
         self.set_ejection_time(3_600);
@@ -112,7 +111,7 @@ impl Scenario<'_> {
         fail_three_times();
         self.api.await_answer("v2");
         println!(
-            "{}: ejected after 3 failures; back when its check passed again, and after its time",
+            "{}: avoided after 3 failures; back when its check passed again, and after its time",
             self.protocol
         );
     }
@@ -228,5 +227,6 @@ fn tcp_with_named_ports_and_a_port_in_use() {
     until_true("the rejection", WITHIN, || {
         mesh.spine("connect status").unwrap().contains("Address already in use")
     });
-    print!("{}", mesh.spine("connect status").unwrap());
+    drop(sql);
+    until_true("the port is taken once it is free", WITHIN, || mesh.status(WEB)["pending"] == json!([]));
 }

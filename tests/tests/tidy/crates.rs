@@ -31,7 +31,10 @@ const OURS: &[(&str, &str)] = &[
     ),
     ("agent", "core file model registry proto grant identity replica server consul dns native"),
     ("mirror", "core model client"),
-    ("cli", "core file model registry storage grant identity client replica server consul native xds mirror"),
+    (
+        "cli",
+        "core file model registry proto storage grant identity client replica server consul native xds mirror",
+    ),
     ("api", "core registry consul dns native ui"),
     ("node", "core api client storage replica server agent cli"),
     ("two-services", "client"),

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
-from . import keys
+from . import keys, split
 from .balancer import choose, not_found, of_version, passing, sharing
 from .exceptions import Conflict, Forbidden, SpineError, Unavailable
 from .instance import Instance, Registration
@@ -91,7 +91,11 @@ def lookup(name: str, version: str | None = None) -> Operation[str]:
     instances = instances_in(answer)
     if not instances and version is None:
         return (yield from _lookup_key(name, answer.visibility))
-    return choose(sharing(passing(name, of_version(name, instances, version, answer.visibility)))).url
+    healthy = passing(name, of_version(name, instances, version, answer.visibility))
+    if version is None and split.could_matter(healthy):
+        with suppress(SpineError):
+            healthy = split.apply(split.shares_in(name, (yield split.request(name))), healthy)
+    return choose(sharing(healthy)).url
 
 
 def health(name: str, index: int = 0, wait: float = 0.0) -> Request:

@@ -9,12 +9,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import TracebackType
 
+from . import split
 from .breaker import BreakerPolicy
 from .exceptions import SpineError, trouble_of
 from .instance import Instance
 from .service import Service
 from .transport import CONNECT_TIMEOUT, Cut, Line, Transport
-from .watch import Watch
+from .watch import SplitWatch, Watch
 
 
 class Resolver:
@@ -24,7 +25,8 @@ class Resolver:
     can be reached, the last known instances remain in use. The circuit breakers count the calls made through `call`.
 
     May be shared by threads, but not by processes: create it after a fork. It uses a thread and a connection until
-    `close`, or until the end of its `with` block.
+    `close`, or until the end of its `with` block. Once the instances differ in their versions, it uses a second pair
+    for the split of the service.
     """
 
     def __init__(self, transport: Transport, name: str, breaker: BreakerPolicy) -> None:
@@ -36,6 +38,8 @@ class Resolver:
         # Set after the first response or error of the registry.
         self._has_result = threading.Event()
         self._stop_requested = threading.Event()
+        self._split_connection = Line()
+        self._split_thread: threading.Thread | None = None
         self._thread = threading.Thread(target=self._follow, name=f"hms_spine: {name}", daemon=True)
         self._thread.start()
 
@@ -73,8 +77,11 @@ class Resolver:
         """Stops the updates. The last known instances are kept."""
         self._stop_requested.set()
         self._connection.cut()
+        self._split_connection.cut()
         # `cut` can't end an attempt to connect, so the thread may need this long.
         self._thread.join(2 * CONNECT_TIMEOUT)
+        if self._split_thread is not None:
+            self._split_thread.join(2 * CONNECT_TIMEOUT)
 
     def __enter__(self) -> Resolver:
         return self
@@ -94,7 +101,10 @@ class Resolver:
             while not self._stop_requested.is_set():
                 try:
                     response = self._transport.request(watch.ask(time.monotonic()), self._connection)
-                    self._service.learn(watch.answered(response), response.visibility)
+                    instances = watch.answered(response)
+                    if self._split_thread is None and split.could_matter(instances):
+                        self._begin_to_follow_split()
+                    self._service.learn(instances, response.visibility)
                 except Cut:
                     break
                 except Exception as error:
@@ -105,3 +115,26 @@ class Resolver:
                 self._stop_requested.wait(watch.pause(time.monotonic()))
         finally:
             self._has_result.set()
+
+    def _begin_to_follow_split(self) -> None:
+        has_result = threading.Event()
+        name = f"hms_spine: split of {self._service.name}"
+        thread = threading.Thread(target=self._follow_split, args=[has_result], name=name, daemon=True)
+        thread.start()
+        self._split_thread = thread
+        has_result.wait(split.FIRST_READ_MAX)
+
+    def _follow_split(self, has_result: threading.Event) -> None:
+        watch = SplitWatch(self._service.name)
+        while not self._stop_requested.is_set():
+            try:
+                response = self._transport.request(watch.ask(time.monotonic()), self._split_connection)
+                self._service.learn_shares(watch.answered(response))
+            except Cut:
+                break
+            except Exception:
+                # The last shares remain in use. The other thread reports an outage.
+                watch.failed()
+            finally:
+                has_result.set()
+            self._stop_requested.wait(watch.pause(time.monotonic()))

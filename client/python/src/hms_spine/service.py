@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import NoReturn
 
+from . import split
 from .balancer import choose, of_version, passing, sharing
 from .breaker import Breaker, BreakerPolicy
 from .exceptions import CircuitOpen, NonePasses, SpineError, Unavailable
@@ -42,6 +43,9 @@ class Service:
         self._breakers: dict[tuple[str, str, str], Breaker] = {}
         self._trouble: SpineError | None = None
         self._visibility = Visibility.ALL
+        self._shares: split.Shares = {}
+        # Healthy instances with their weights under the shares. `None` until a lookup needs them.
+        self._sharing: Sequence[Instance] | None = None
 
     def learn(self, instances: Sequence[Instance], visibility: Visibility = Visibility.ALL) -> None:
         """Replaces the known instances by those that the registry returned."""
@@ -58,6 +62,13 @@ class Service:
             self._breakers = breakers
             self._visibility = visibility
             self._trouble = None
+            self._sharing = None
+
+    def learn_shares(self, shares: split.Shares) -> None:
+        """Replaces the shares of the versions, which hold for the calls that name no version."""
+        with self._lock:
+            self._shares = shares
+            self._sharing = None
 
     def lost(self, trouble: SpineError) -> None:
         """Records a failed request to the registry. The last known instances remain in use."""
@@ -121,7 +132,12 @@ class Service:
 
     def _healthy(self, version: str | None) -> Sequence[Instance]:
         instances = self._known_instances()
-        return passing(self.name, of_version(self.name, instances, version, self._visibility), NonePasses)
+        healthy = passing(self.name, of_version(self.name, instances, version, self._visibility), NonePasses)
+        if version is not None or not self._shares:
+            return healthy
+        if self._sharing is None:
+            self._sharing = split.apply(self._shares, healthy)
+        return self._sharing
 
     def _awaiting_probe(self, healthy: Sequence[Instance], now: float) -> Instance | None:
         """Returns the first instance whose breaker awaits a probe, regardless of its weight."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from . import split
 from ._queries import WAIT as WAIT
 from ._queries import Queries as Queries
 from .instance import Instance
@@ -23,3 +24,17 @@ class Watch(Queries):
         instances = instances_in(answer)
         self.advance(answer)
         return instances
+
+
+class SplitWatch(Queries):
+    """Progress of one resolver in following the split of a service."""
+
+    def __init__(self, name: str) -> None:
+        """Starts before the first query."""
+        super().__init__(split.request(name))
+        self._name = name
+
+    def answered(self, answer: Answer) -> split.Shares:
+        """Returns the shares in the response."""
+        self.advance(answer)
+        return split.shares_in(self._name, answer)

@@ -38,10 +38,7 @@ pub(super) async fn node_with(
 }
 
 async fn ask(agent: &Url, token: &str, id: &str, connection: &Connection) -> reqwest::Result<Option<String>> {
-    // This fails if the process has a provider already, which works as well.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().timeout(connection.timeout).no_proxy().tls_certs_only([]);
-    let client = client.redirect(reqwest::redirect::Policy::none()).build()?;
+    let client = super::local_http_client().timeout(connection.timeout).build()?;
     let get = |path: &[&str]| {
         let mut url = agent.clone();
         url.path_segments_mut().expect("an HTTP URL has a path").extend(path);

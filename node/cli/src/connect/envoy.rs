@@ -1,4 +1,5 @@
-//! Start of Envoy, as a sidecar or as a gateway.
+//! Runs Envoy, as a sidecar or as a gateway. The command stays beside it, [relays](super::relay) its xDS, and
+//! [drains](super::drain) it before the end.
 
 use std::{
     env,
@@ -6,20 +7,26 @@ use std::{
     fs,
     io::{Seek, Write},
     net::{IpAddr, SocketAddr},
-    os::unix::{fs::PermissionsExt, process::CommandExt},
+    os::unix::fs::PermissionsExt,
     path::PathBuf,
-    process::Command,
+    time::Duration,
 };
 
 use clap::{Args, ValueEnum};
+use rustix::process::Signal;
 use spine_client::Client;
 use spine_xds::{
     Identity,
-    bootstrap::{AdminAddress, EnvoyBootstrap},
+    bootstrap::{AdminAddress, EnvoyBootstrap, Servers},
 };
+use tempfile::TempDir;
+use tokio::{net::UnixListener, time::timeout};
 
-use super::servers;
-use crate::{Connection, Streams, exit::Failure, print};
+use super::{drain::Admin, process::EnvoyProcess, registration::OwnRegistration, relay::Relay, servers};
+use crate::{Connection, Streams, exit::Failure, print, signals::Signals};
+
+/// Longest path of a folder in which the paths of sockets are still short enough.
+const FOLDER_BYTES_MAX: usize = 70;
 
 /// Options of Envoy that are set unless the user sets them.
 const DEFAULTS: [&[&str]; 3] = [
@@ -45,6 +52,9 @@ pub(crate) struct EnvoyOptions {
     /// Program to run
     #[arg(long, env = "SPINE_ENVOY_BINARY", default_value = "envoy", value_name = "FILE")]
     envoy_binary: PathBuf,
+    /// Longest time for running requests after SIGTERM or Ctrl-C. A second signal ends it
+    #[arg(long, value_name = "TIME", default_value = "25s", value_parser = crate::duration)]
+    drain_time: Duration,
     /// Print the bootstrap, which contains the credential, and don't run Envoy
     #[arg(long)]
     bootstrap: bool,
@@ -60,6 +70,15 @@ enum XdsProtocol {
     Delta,
     /// State of the world
     Sotw,
+}
+
+/// Proxy that a command runs.
+pub(crate) struct Proxy {
+    pub(crate) identity: Identity,
+    /// Address at which the metrics are served.
+    pub(crate) address: IpAddr,
+    /// `None` for a gateway.
+    pub(crate) registration: Option<OwnRegistration>,
 }
 
 impl EnvoyOptions {
@@ -79,39 +98,97 @@ impl EnvoyOptions {
         Err(Failure::NotRun(format!("{} was not found; {remedy}", binary.display()), 127))
     }
 
-    /// Replaces this process with Envoy, or prints the bootstrap. The metrics are served at `address`.
+    /// Runs Envoy until it ends or a signal comes, or prints the bootstrap.
     pub(crate) async fn run(
         &self,
-        identity: Identity,
-        address: IpAddr,
+        proxy: Proxy,
         connection: &Connection,
         client: &Client,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        let bootstrap = EnvoyBootstrap {
-            identity,
-            servers: servers::find(connection, client).await?,
-            token: connection.credential()?,
+        let mut bootstrap = EnvoyBootstrap {
+            identity: proxy.identity,
+            servers: Servers { addresses: Vec::new(), tls: None },
+            token: None,
             is_delta: self.xds == XdsProtocol::Delta,
-            admin: self.admin()?,
-            metrics: self.metrics_port.map(|port| (address, port).into()),
+            admin: self.admin_bind.map(AdminAddress::Tcp),
+            metrics: self.metrics_port.map(|port| (proxy.address, port).into()),
         };
-        if self.bootstrap {
-            return Ok(print::json(streams, &bootstrap.to_json())?);
+        // A file that can't be read is an error of the command, also if only the relay needs it.
+        let token = connection.credential()?;
+        if !self.bootstrap {
+            let relay = Relay::new(connection.clone(), connection.following(client)?);
+            return match self.supervise(bootstrap, relay, proxy.registration.as_ref(), streams).await? {
+                0 => Ok(()),
+                code => Err(Failure::Command(code)),
+            };
         }
-        // A file without a name keeps the credential from other users, and ends with the process.
+        // The port of the metrics may be one that the sidecar has registered earlier.
+        self.check_admin()?;
+        if connection.has_token_file() {
+            let note = "this has the file's present credential; an Envoy that the command runs gets renewed ones too";
+            writeln!(streams.err, "note: {note}")?;
+        }
+        (bootstrap.servers, bootstrap.token) = (servers::find(connection, client).await?, token);
+        Ok(print::json(streams, &bootstrap.to_json())?)
+    }
+
+    /// Returns Envoy's exit code.
+    async fn supervise(
+        &self,
+        mut bootstrap: EnvoyBootstrap,
+        relay: Relay,
+        sidecar: Option<&OwnRegistration>,
+        streams: &mut Streams<'_>,
+    ) -> Result<u8, Failure> {
+        let mut stops = Signals::of(&[Signal::TERM, Signal::INT])?;
+        // Envoy opens its logs again for the second one.
+        let mut others = Signals::of(&[Signal::HUP, Signal::USR1])?;
+        let _claim = match sidecar {
+            Some(sidecar) => tokio::select! {
+                claim = sidecar.await_ports(streams) => Some(claim),
+                _ = stops.next() => return Ok(0),
+            },
+            None => None,
+        };
+        let folder = private_folder()?;
+        let admin = bootstrap.admin.get_or_insert_with(|| AdminAddress::Socket(folder.path().join("admin")));
+        let admin = Admin::new(admin).map_err(|error| Failure::Other(error.to_string()))?;
+        let socket = folder.path().join("xds");
+        let mut relaying = std::pin::pin!(relay.serve(UnixListener::bind(&socket)?));
         let mut file = tempfile::tempfile()?;
-        file.write_all(bootstrap.to_json().to_string().as_bytes())?;
+        file.write_all(bootstrap.to_json_with_relay(&socket).to_string().as_bytes())?;
         file.rewind()?;
+        let mut envoy = EnvoyProcess::start(&self.envoy_binary, &self.envoy_arguments(), file)?;
+        let mut stopping = std::pin::pin!(async {
+            stops.next().await;
+            tokio::select! {
+                drained = timeout(self.drain_time, admin.drain(sidecar)) => drained.is_ok(),
+                _ = stops.next() => false,
+            }
+        });
+        let is_drained = loop {
+            tokio::select! {
+                code = envoy.ended() => return Ok(code?),
+                error = &mut relaying => return Err(error.into()),
+                signal = others.next() => envoy.signal(signal),
+                is_drained = &mut stopping => break is_drained,
+            }
+        };
+        if !is_drained {
+            let _ = writeln!(
+                streams.err,
+                "warning: the drain was cut short, so requests and connections may be cut too"
+            );
+        }
+        Ok(envoy.end().await?)
+    }
+
+    fn envoy_arguments(&self) -> Vec<OsString> {
         let defaults =
             DEFAULTS.into_iter().filter(|option| !self.arguments.iter().any(|given| given == option[0]));
-        let error = Command::new(&self.envoy_binary)
-            .args(["--config-path", "/dev/fd/0"])
-            .args(defaults.flatten())
-            .args(&self.arguments)
-            .stdin(file)
-            .exec();
-        Err(Failure::NotRun(format!("can't run {}: {error}", self.envoy_binary.display()), 126))
+        let own = ["--config-path", "/dev/fd/0"].iter().chain(defaults.flatten());
+        own.map(OsString::from).chain(self.arguments.iter().cloned()).collect()
     }
 
     fn check_admin(&self) -> Result<(), Failure> {
@@ -123,21 +200,16 @@ impl EnvoyOptions {
         }
         Ok(())
     }
+}
 
-    /// Admin interface. Envoy has its metrics only there, so for them it gets a socket that no other user can
-    /// reach.
-    fn admin(&self) -> Result<Option<AdminAddress>, Failure> {
-        if self.admin_bind.is_some() || self.metrics_port.is_none() {
-            return Ok(self.admin_bind.map(AdminAddress::Tcp));
-        }
-        // The port may be one that the sidecar has registered earlier.
-        self.check_admin()?;
-        let folder = tempfile::Builder::new()
-            .prefix("spine-envoy-")
-            .permissions(fs::Permissions::from_mode(0o700))
-            .tempdir()?;
-        Ok(Some(AdminAddress::Socket(folder.keep().join("admin"))))
-    }
+/// Folder for sockets that no other user can reach: they lend the credential, and can end the proxy.
+fn private_folder() -> std::io::Result<TempDir> {
+    let parent = std::path::absolute(env::temp_dir())?;
+    let parent = if parent.as_os_str().len() > FOLDER_BYTES_MAX { "/tmp".into() } else { parent };
+    tempfile::Builder::new()
+        .prefix("spine-envoy-")
+        .permissions(fs::Permissions::from_mode(0o700))
+        .tempdir_in(parent)
 }
 
 /// Parses `IP:PORT` or `localhost:PORT`. Other names aren't looked up, so that no name server decides who

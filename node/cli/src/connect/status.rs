@@ -15,6 +15,8 @@ use crate::{
 
 /// Pause between two rounds of questions while a command waits for acknowledgements.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time in which a gateway takes a change, unless it rejects it.
+const GATEWAY_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Serialize)]
 struct ProxyRow {
@@ -157,6 +159,35 @@ pub(crate) async fn retirement_warning(connection: &Connection, client: &Client)
             behind.join(", ")
         )
     })
+}
+
+/// Gives the running gateways of a name a moment to take the state at `index`. Returns what they haven't taken.
+pub(crate) async fn problems_of_gateway(
+    connection: &Connection,
+    client: &Client,
+    name: &str,
+    index: u64,
+) -> Vec<String> {
+    let started = Instant::now();
+    loop {
+        let Ok(Survey { mut proxies, .. }) = Survey::take(connection, client).await else {
+            return vec![
+                "it is unknown whether the gateways have taken this; see spine connect status".into(),
+            ];
+        };
+        proxies.retain(|proxy| proxy.kind == "gateway" && proxy.id == name);
+        let is_behind = |proxy: &ProxyRow| proxy.acknowledged_index < index;
+        if !proxies.iter().any(is_behind) || started.elapsed() >= GATEWAY_WAIT {
+            let problems = proxies.iter().flat_map(|proxy| {
+                let behind =
+                    is_behind(proxy).then(|| format!("it keeps its old rules. {}", proxy.last_rejection));
+                let all = behind.into_iter().chain(proxy.warnings.iter().cloned());
+                all.map(|problem| format!("the gateway at {}: {}", proxy.address, problem.trim_end()))
+            });
+            return problems.collect();
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Waits until each connected proxy has acknowledged the state at `index`, and returns their number. It

@@ -12,6 +12,7 @@ mod login;
 mod machine;
 mod members;
 mod memory;
+mod mesh;
 mod mirror;
 mod network;
 mod protection;
@@ -58,6 +59,7 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         certificates::expiry,
         certificates::cluster_ca,
         certificates::mesh_root,
+        mesh::dormant_settings,
         backups::schedule,
         state::mass_failure,
         mirror::copies,

@@ -109,6 +109,7 @@ async fn put(call: Call) -> HandlerResult {
     let cx = call.context(Consistency::Linearizable);
     let entry =
         compiling::config_entry(call.registry(), &cx, call.body.clone(), config_entry::decode).await??;
+    spine_registry::mesh::check_replacement(call.registry(), &cx, &entry).await?;
     let done = change_entry(&call, ConfigChange::Set(entry.clone())).await?;
     Ok(call.json(&(done == StoredDone::Stored)).with_ignored(&config_entry::ignored_fields(&entry)))
 }

@@ -5,6 +5,7 @@ use spine_core::{
     ServiceName, ServiceSummariesAfter, ServiceSummary, ServicesAfter, Status as Health,
 };
 use spine_proto::{
+    split::VersionShares,
     v1::{self, catalog_server::Catalog},
     version::will_do,
 };
@@ -132,15 +133,26 @@ impl Catalog for Api {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let query = ServiceHealth(decode::service_name(&request.service)?);
-        let v1::ResolveRequest { version, tags, include_warning, filter, .. } = request;
+        let v1::ResolveRequest { service, version, tags, include_warning, filter, .. } = request;
+        let (api, sender) = (self.clone(), cx.clone());
         let response =
             self.answer_filtered(&cx, query, &filter, ENDPOINTS, move |mut found, filter, header| {
                 found.retain(|endpoint| matches(endpoint, &version, &tags) && filter.keeps(endpoint));
                 let registered = u32::try_from(found.len()).unwrap_or(u32::MAX);
                 let worst = if include_warning { Health::Warning } else { Health::Passing };
                 let targets = found.iter().filter(|endpoint| endpoint.status() <= worst);
-                let (targets, more) =
-                    page::cut_at(targets.map(encode::target), limits::TARGETS_MAX, limits::TARGETS_BYTES_MAX);
+                let shares = if version.is_empty() {
+                    api.version_shares(&sender, &service)
+                } else {
+                    VersionShares::default()
+                };
+                let targets =
+                    targets.map(|endpoint| (encode::target(endpoint), &endpoint.instance.service.tags[..]));
+                let (targets, more) = page::cut_at(
+                    shares.apply(targets.collect()).into_iter(),
+                    limits::TARGETS_MAX,
+                    limits::TARGETS_BYTES_MAX,
+                );
                 v1::ResolveResponse {
                     header: Some(header),
                     targets,

@@ -89,6 +89,13 @@ pub(super) fn topic(wire: v1::Topic) -> Decoded<Topic> {
         Some(WireTopic::Servers(v1::Servers {})) => Topic::Members,
         Some(WireTopic::Everything(v1::Everything {})) => Topic::All,
         Some(WireTopic::UserEvents(v1::UserEvents {})) => Topic::UserEvents,
+        Some(WireTopic::Split(name)) => {
+            let key = spine_core::stored::ConfigKey::new(
+                spine_core::ConfigKind::ServiceSplitter,
+                ServiceName::parse(&name)?.as_str(),
+            );
+            Topic::ConfigEntry(key)
+        }
         None => return invalid("a topic must have a kind"),
     })
 }

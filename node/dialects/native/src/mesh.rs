@@ -17,7 +17,10 @@ use spine_model::config_entry::{
     self,
     edit::{Editable, Intentions, Splitter},
 };
-use spine_proto::v1::{self, mesh_server::Mesh};
+use spine_proto::{
+    split::VersionShares,
+    v1::{self, mesh_server::Mesh},
+};
 use spine_registry::{
     access::{Demand, precheck},
     compiling,
@@ -267,6 +270,14 @@ impl Mesh for Api {
 }
 
 impl Api {
+    /// Shares of a service's versions in lookups. There are none for a sender who may not read its split.
+    pub(super) fn version_shares(&self, cx: &Context, service: &str) -> VersionShares {
+        let found =
+            self.registry.newest_view(cx).ask(&OneConfigEntry(ConfigKey::new(Splitter::KIND, service)));
+        let row = found.ok().and_then(|found| found.value);
+        row.map(|row| VersionShares::of(&typed::encode_split(&row))).unwrap_or_default()
+    }
+
     /// Decodes and stores a config entry. Returns the index of the request, whether the entry was stored, and
     /// its fields without effect.
     async fn put_json(
@@ -277,6 +288,7 @@ impl Api {
     ) -> Result<(u64, bool, spine_model::Ignored), Error> {
         let decode = self.settings.config_decoder.unwrap_or(|json| Ok(config_entry::decode(json)?));
         let entry = compiling::config_entry(&*self.registry, cx, json.into(), decode).await??;
+        mesh::check_replacement(&*self.registry, cx, &entry).await?;
         let (index, stored) = self.change_config(cx, ConfigChange::Set(entry.clone()), expected).await?;
         Ok((index, stored, config_entry::ignored_fields(&entry)))
     }

@@ -2,7 +2,7 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use serde_json::{Value, json};
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::{
     Identity,
     envoy::{HttpConnectionManager, HttpProtocolOptions, Packed, Router, UpstreamTlsContext},
+    identity::DRAINED,
 };
 
 /// File with the CAs of the machine, as Debian, Alpine and Envoy's images have it.
@@ -127,6 +128,18 @@ impl EnvoyBootstrap {
             }
         }
         bootstrap["static_resources"]["clusters"] = clusters.into();
+        bootstrap
+    }
+
+    /// Content for an Envoy whose command stays beside it. That command passes xDS on from the socket `relay`, in the
+    /// place of the servers, and drains it.
+    #[doc(hidden)]
+    pub fn to_json_with_relay(&self, relay: &Path) -> Value {
+        let mut bootstrap = self.to_json();
+        bootstrap["node"]["metadata"][DRAINED] = "true".into();
+        let socket = json!({"pipe": {"path": relay.to_string_lossy()}});
+        bootstrap["static_resources"]["clusters"][0]["load_assignment"] =
+            endpoints(SERVERS_CLUSTER, [socket]);
         bootstrap
     }
 }

@@ -6,6 +6,7 @@
 pub(crate) mod cluster;
 pub(crate) mod common;
 pub(crate) mod gateway;
+mod http;
 pub(crate) mod intentions;
 pub(crate) mod listener;
 mod permissions;

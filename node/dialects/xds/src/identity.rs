@@ -12,6 +12,9 @@ const NODE_NAME: &str = "node_name";
 /// Field of the metadata with the address on which a gateway listens.
 const GATEWAY_ADDRESS: &str = "gateway_address";
 
+/// Field of the metadata that a proxy has if its command drains it.
+pub(crate) const DRAINED: &str = "drained";
+
 /// Client of the xDS server. This is a claim: the stream's credential must have the rights for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Identity {
@@ -97,4 +100,9 @@ impl Identity {
             Self::Proxyless(node.id.clone())
         })
     }
+}
+
+/// True if the command of a proxy drains it.
+pub(crate) fn is_drained(node: Option<&Node>) -> bool {
+    node.and_then(|node| node.metadata.as_ref()).is_some_and(|metadata| metadata.fields.contains_key(DRAINED))
 }

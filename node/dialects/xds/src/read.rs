@@ -62,6 +62,8 @@ pub(crate) enum ReadError {
 /// Reader for one client.
 pub(crate) struct ClientReader {
     identity: Identity,
+    /// True for a sidecar whose command drains it.
+    is_drained: bool,
     /// Targets that a gRPC client calls.
     listeners: BTreeSet<Name>,
     /// Newest registration of a sidecar.
@@ -89,9 +91,10 @@ impl Source {
 }
 
 impl ClientReader {
-    pub(crate) fn new(identity: Identity) -> Self {
+    pub(crate) fn new(identity: Identity, is_drained: bool) -> Self {
         Self {
             identity,
+            is_drained,
             listeners: BTreeSet::new(),
             registration: None,
             callers: UnnamedCallers::default(),
@@ -150,7 +153,7 @@ impl ClientReader {
                 let registered =
                     self.registration.as_ref().and_then(|it| Some((it, it.instance.details.proxy.as_ref()?)));
                 let (sidecar, proxy) = registered.ok_or_else(|| ReadError::NoSidecar(key.clone()))?;
-                reader.sidecar(sidecar, proxy, &mut self.callers)?;
+                reader.sidecar(sidecar, proxy, &mut self.callers, self.is_drained)?;
             }
             Identity::Gateway { name, address } => reader.gateway(name.as_str(), *address)?,
             Identity::Proxyless(_) => reader.proxyless(&self.listeners)?,

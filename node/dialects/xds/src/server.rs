@@ -33,7 +33,7 @@ use crate::{
         self,
         aggregated_discovery_service_server::{AggregatedDiscoveryService, AggregatedDiscoveryServiceServer},
     },
-    limits,
+    identity, limits,
     read::{ClientReader, ReadError, Source},
     resource::ResourceType,
     stream::{StreamError, wire::WireRequest},
@@ -100,7 +100,7 @@ impl Server {
         let first = first.ok_or_else(|| Status::invalid_argument("the stream has no request"))?;
         let identity =
             Identity::from_node(first.node()).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let mut reader = ClientReader::new(identity);
+        let mut reader = ClientReader::new(identity, identity::is_drained(first.node()));
         let view = match self.authorize(&mut reader, &cx).await {
             Ok(view) => view,
             Err(ReadError::Registry(error)) => {

@@ -11,6 +11,7 @@
 //! - A changed cluster gets its endpoints again. Envoy waits for them, and doesn't ask.
 //! - A listener or routes wait for their own clusters. Envoy answers 503 on a route to an unknown cluster.
 //! - The last endpoint of a cluster is removed after the routes that avoid the cluster are sent.
+//! - A listener whose port is busy is sent again each second. Envoy tries to bind it only once.
 //! - Each type has one response in flight at most. Changes in the meantime are sent together.
 //! - With state of the world, Envoy keeps the version of a type when it drops the resources, and repeats it
 //!   when it needs them again. So the versions of endpoints, secrets and routes count only together with
@@ -43,6 +44,11 @@ use crate::{
 /// already.
 const REMOVAL_DELAY: Duration = Duration::from_secs(1);
 
+/// Pause before listeners are sent again of which one had a busy port.
+const BIND_RETRY: Duration = Duration::from_secs(1);
+/// Words in Envoy's rejection of such a listener. A rejection has nothing but text.
+const CANNOT_BIND: &str = "cannot bind";
+
 /// State of one stream. Times are durations since its start.
 pub(crate) struct Stream {
     protocol: Protocol,
@@ -57,6 +63,8 @@ pub(crate) struct Stream {
     provisional: BTreeSet<ResourceType>,
     /// True once it is known that the client didn't come with the clusters and listeners that it should have.
     has_new_lists: bool,
+    /// Time at which rejected listeners are sent again.
+    bind_retry_at: Option<Duration>,
     last_nonce: u64,
 }
 
@@ -138,6 +146,7 @@ impl Stream {
             routed_since: None,
             provisional: BTreeSet::new(),
             has_new_lists: false,
+            bind_retry_at: None,
             last_nonce: 0,
         }
     }
@@ -194,6 +203,9 @@ impl Stream {
             }
         }
         self.subscriptions[kind].check_bounds()?;
+        if kind == Listener && error.as_ref().is_some_and(|text| text.contains(CANNOT_BIND)) {
+            self.bind_retry_at.get_or_insert(now + BIND_RETRY);
+        }
         Ok(sent.map(|sent| Reply { kind, took: now.saturating_sub(sent), error }))
     }
 
@@ -202,6 +214,9 @@ impl Stream {
     pub(crate) fn next(&mut self, now: Duration) -> Result<Option<Response>, StreamError> {
         if self.reply_deadline().is_some_and(|deadline| deadline <= now) {
             return Err(StreamError::Silent);
+        }
+        if self.bind_retry_at.take_if(|at| *at <= now).is_some() {
+            self.subscriptions[Listener].retry_rejected();
         }
         self.fall_back();
         self.routed_since = self.is_routed().then(|| self.routed_since.unwrap_or(now));
@@ -238,7 +253,12 @@ impl Stream {
     /// Time at which [`next`](Self::next) may have a result without a request or a new target.
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         let removal = self.routed_since.map(|since| since + REMOVAL_DELAY);
-        removal.filter(|removal| *removal > now).into_iter().chain(self.reply_deadline()).min()
+        removal
+            .filter(|removal| *removal > now)
+            .into_iter()
+            .chain(self.reply_deadline())
+            .chain(self.bind_retry_at)
+            .min()
     }
 
     /// True if the client has acknowledged all resources of a type in the target.

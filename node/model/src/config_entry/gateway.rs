@@ -8,15 +8,20 @@ mod jwt;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     num::NonZeroU32,
 };
 
 use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
 use serde_json::Value;
-use spine_core::ServiceName;
+use spine_core::{ConfigEntry, ServiceName, mesh::ANY_SERVICE};
 
 pub use self::jwt::{JwtKeys, JwtProvider};
-use super::settings::PassiveHealthCheck;
+use super::{
+    Check, dormant,
+    mesh::TlsLimits,
+    settings::{HeaderChanges, PassiveHealthCheck, UpstreamLimits},
+};
 use crate::limits;
 
 /// Entry `ingress-gateway`.
@@ -41,6 +46,9 @@ pub struct Gateway {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct GatewayDefaults {
+    /// Limits beyond which calls fail at once.
+    #[serde(flatten)]
+    pub limits: UpstreamLimits,
     /// Circuit breaker for single instances.
     #[serde(deserialize_with = "null_as_default")]
     pub passive_health_check: PassiveHealthCheck,
@@ -49,7 +57,9 @@ pub struct GatewayDefaults {
     pub other: OtherFields,
 }
 
-fn null_as_default<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PassiveHealthCheck, D::Error> {
+fn null_as_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
@@ -63,6 +73,8 @@ pub struct GatewayListener {
     /// TLS instead of the gateway's.
     #[serde(rename = "TLS")]
     pub tls: Option<GatewayTls>,
+    /// Number of load balancers in front of it, whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
+    pub trusted_hops: u32,
     /// Routes. A listener for TCP has one.
     pub services: Vec<GatewayRoute>,
     /// Fields that aren't supported.
@@ -74,12 +86,15 @@ pub struct GatewayListener {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct GatewayTls {
-    /// True if TLS is required. Files imply it.
+    /// True if TLS is required. Files imply it. Without them, the gateway has a certificate of the mesh.
     pub enabled: bool,
     /// File with the certificate chain, on the gateway's machine.
     pub cert_file: String,
     /// File with the private key.
     pub key_file: String,
+    /// Versions and cipher suites.
+    #[serde(flatten)]
+    pub limits: TlsLimits,
     /// Fields that aren't supported.
     #[serde(flatten)]
     pub other: OtherFields,
@@ -103,6 +118,17 @@ pub struct GatewayRoute {
     pub jwt: Option<JwtRequirement>,
     /// Service that decides about each request.
     pub ext_authz: Option<ExternalAuthorization>,
+    /// True if the preflight requests of browsers reach the service without these two checks.
+    pub pass_preflights: bool,
+    /// Changes of a request's headers.
+    #[serde(deserialize_with = "null_as_default")]
+    pub request_headers: HeaderChanges,
+    /// Changes of a response's headers.
+    #[serde(deserialize_with = "null_as_default")]
+    pub response_headers: HeaderChanges,
+    /// Limits for the calls to the service, on all its routes.
+    #[serde(flatten)]
+    pub limits: UpstreamLimits,
     /// Circuit breaker for the service's instances, on all its routes.
     #[serde(deserialize_with = "null_as_default")]
     pub passive_health_check: PassiveHealthCheck,
@@ -174,7 +200,75 @@ impl OtherFields {
     }
 }
 
+/// Port of a gateway, or one of its routes by host and path.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GatewayPart {
+    port: u16,
+    route: Option<String>,
+}
+
+impl fmt::Display for GatewayPart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.route.iter().try_for_each(|route| write!(f, "the route {route} of "))?;
+        write!(f, "port {}", self.port)
+    }
+}
+
 impl Gateway {
+    /// Reads a stored entry. `None` if it is one that an old release has stored unchecked.
+    pub fn of(entry: &ConfigEntry) -> Option<Self> {
+        dormant::read(entry).ok()
+    }
+
+    /// TLS of one of the listeners.
+    pub fn tls_of<'a>(&'a self, listener: &'a GatewayListener) -> &'a GatewayTls {
+        listener.tls.as_ref().unwrap_or(&self.tls)
+    }
+
+    /// Fails if one of the listeners has fields that aren't supported. It stays closed then.
+    pub fn check_served(&self, listener: &GatewayListener) -> Result<(), String> {
+        let others = [&self.other, &self.defaults.other, &listener.other, &self.tls_of(listener).other];
+        others.into_iter().try_for_each(OtherFields::check_unset)
+    }
+
+    /// Ports and routes that can't be served, with the reasons.
+    pub fn problems(&self) -> BTreeMap<GatewayPart, String> {
+        self.parts().into_iter().filter_map(|(part, served)| Some((part, served.err()?))).collect()
+    }
+
+    /// Fails if this entry can't serve a port or a route that `before` serves. One that it doesn't have any more is
+    /// closed on purpose.
+    pub fn check_replaces(&self, before: &Self) -> Result<(), String> {
+        let served = before.parts();
+        let is_served = |part: &GatewayPart| served.get(part).is_some_and(Result::is_ok);
+        self.problems().into_iter().find(|(part, _)| is_served(part)).map_or(Ok(()), |(part, problem)| {
+            Err(format!("this entry would close {part} of the gateway, because {problem}; remove that"))
+        })
+    }
+
+    fn parts(&self) -> BTreeMap<GatewayPart, Result<(), String>> {
+        let mut parts = BTreeMap::new();
+        for listener in &self.listeners {
+            let (port, served) = (listener.port, self.check_served(listener));
+            for route in &listener.services {
+                for host in route.hosts() {
+                    let name = if listener.is_tcp() {
+                        "for TCP".to_owned()
+                    } else {
+                        format!("{host}{}/", route.path())
+                    };
+                    let served = served.clone().and_then(|()| route.check_served());
+                    parts.insert(GatewayPart { port, route: Some(name) }, served);
+                }
+            }
+            let is_useless = listener.services.iter().all(|route| route.name == ANY_SERVICE);
+            let of_routes =
+                listener.services.first().filter(|_| is_useless).map_or(Ok(()), GatewayRoute::check_served);
+            parts.insert(GatewayPart { port, route: None }, served.and(of_routes));
+        }
+        parts
+    }
+
     /// Checks the entry before it is stored.
     pub fn check(&self) -> Result<(), String> {
         self.tls.check()?;
@@ -208,7 +302,7 @@ impl GatewayListener {
     fn check(&self) -> Result<(), String> {
         self.tls.iter().try_for_each(GatewayTls::check)?;
         if self.is_tcp() {
-            if !matches!(&self.services[..], [route] if !route.needs_http()) {
+            if self.trusted_hops > 0 || !matches!(&self.services[..], [route] if !route.needs_http()) {
                 return Err(
                     "Protocol tcp takes one service, without hosts, paths, limits or checks; use http".into(),
                 );
@@ -230,9 +324,14 @@ impl GatewayListener {
 }
 
 impl GatewayTls {
+    /// True if the certificate comes from the CA of the mesh.
+    pub fn has_mesh_certificate(&self) -> bool {
+        self.enabled && self.cert_file.is_empty()
+    }
+
     fn check(&self) -> Result<(), String> {
         if self.cert_file.is_empty() == self.key_file.is_empty() {
-            return Ok(());
+            return self.limits.check();
         }
         Err("TLS needs both CertFile and KeyFile".into())
     }
@@ -259,13 +358,28 @@ impl GatewayRoute {
         self.prefix_rewrite.as_ref().map_or(self.path(), |path| path.trim_end_matches('/'))
     }
 
+    /// Fails if the route has something that isn't supported. It answers 503 then.
+    pub fn check_served(&self) -> Result<(), String> {
+        if self.name == ANY_SERVICE {
+            return Err("the service * is not supported".into());
+        }
+        self.other.check_unset()
+    }
+
     fn needs_http(&self) -> bool {
+        let changes_headers =
+            [&self.request_headers, &self.response_headers] != [&HeaderChanges::default(); 2];
         let has_guard = self.rate_limit.is_some() || self.jwt.is_some() || self.ext_authz.is_some();
-        has_guard || !self.hosts.is_empty() || !self.path().is_empty() || self.prefix_rewrite.is_some()
+        has_guard
+            || changes_headers
+            || !self.hosts.is_empty()
+            || !self.path().is_empty()
+            || self.prefix_rewrite.is_some()
     }
 
     fn check(&self) -> Result<(), String> {
         self.passive_health_check.check()?;
+        self.request_headers.check().and_then(|()| self.response_headers.check())?;
         let authorizer = self.ext_authz.as_ref();
         for service in authorizer.map(|it| &it.service).into_iter().chain([&self.name]) {
             ServiceName::parse(service).map_err(|error| error.to_string())?;
@@ -308,6 +422,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_entry_may_remove_what_is_served_but_not_break_it() {
+        let with = |mut listeners: Value, pointer: &str, field: &str| {
+            if let Some(object) = listeners.pointer_mut(pointer).filter(|_| !field.is_empty()) {
+                object[field] = true.into();
+            }
+            Gateway::deserialize(json!({"Listeners": listeners})).unwrap()
+        };
+        let listener =
+            |port| json!({"Port": port, "Protocol": "http", "Services": [{"Name": "a", "Hosts": ["*"]}]});
+        let running = with(json!([listener(1)]), "", "");
+        let error = with(json!([listener(1)]), "/0", "Typo").check_replaces(&running).unwrap_err();
+        assert!(error.contains("close port 1 of the gateway, because the field Typo"), "{error}");
+        let broken = with(json!([listener(1)]), "/0/Services/0", "Typo");
+        assert!(broken.check_replaces(&running).unwrap_err().contains("close the route */ of port 1"));
+        assert_eq!(broken.check_replaces(&broken), Ok(()));
+        assert_eq!(with(json!([listener(2)]), "/0", "Typo").check_replaces(&running), Ok(()));
+    }
 
     #[test]
     fn a_gateway_has_a_limited_number_of_routes() {

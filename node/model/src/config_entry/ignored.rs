@@ -10,6 +10,7 @@ use spine_core::{ConfigEntry, ConfigKind};
 use super::{
     chain_part::{ResolverBody, SplitterBody},
     gateway::{Gateway, JwtProvider, OtherFields},
+    mesh::Mesh,
     permissions::Intentions,
     settings::{IDLE_TIMEOUT, PROTOCOL, Router, ServiceDefaults},
 };
@@ -46,6 +47,7 @@ pub fn ignored_fields(entry: &ConfigEntry) -> Ignored {
         ConfigKind::ServiceResolver => read::<ResolverBody>(node).1,
         ConfigKind::ServiceSplitter => read::<SplitterBody>(node).1,
         ConfigKind::ServiceIntentions => read::<Intentions>(node).1,
+        ConfigKind::Mesh => read::<Mesh>(node).1,
         ConfigKind::ServiceRouter => of_router(read(node)),
         ConfigKind::IngressGateway => of_gateway(read(node)),
         ConfigKind::JwtProvider => {

@@ -59,7 +59,7 @@ const FIELDS: [(Form, &str); 14] = [
     (Form::Flag, "AllowEnablingPermissiveMutualTLS CaseInsensitive Checks DefaultForFailover DialedDirectly \
         DisableAutoHostRewrite DisableListenerLogs Enabled FetchAsynchronously Forward IgnoreCase \
         IncludeLocal InsecureDisablePathNormalization Invert MergeSlashes MeshDestinationsOnly OnlyPassing \
-        PadForwardPayloadHeader ParsedFromCheck PeerThroughMeshGateways Present Priority Required \
+        PadForwardPayloadHeader ParsedFromCheck PassPreflights PeerThroughMeshGateways Present Priority Required \
         RetryOnConnectFailure SanitizeXForwardedClientCert Session SourceIP Terminal UseSNI \
         ValidateClusters"),
     (Form::Whole, "ChoiceCount ClockSkewSeconds ConnectTimeoutMs Consecutive5xx ConsecutiveGatewayFailure \
@@ -67,7 +67,7 @@ const FIELDS: [(Form, &str); 14] = [
         LocalConnectTimeoutMs LocalPathPort LocalRequestTimeoutMs MaxConcurrentRequests MaxConnections \
         MaxEjectionPercent MaxFailures MaxInboundConnections MaxPendingRequests MaxRequestHeadersKB \
         MaximumRingSize MinimumRingSize ModifyIndex NumRetries OutboundListenerPort Port Precedence \
-        RequestTimeoutMs RequestsMaxBurst RequestsPerSecond Size"),
+        RequestTimeoutMs RequestsMaxBurst RequestsPerSecond Size TrustedHops"),
     (Form::Number, "ReadRate Weight WriteRate"),
     (Form::TextDuration, "ConnectTimeout IdleTimeout RequestTimeout"),
     (Form::NumberDuration, "BaseEjectionTime Interval"),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, de::Error};
 use serde_json::{Map, Value};
 use spine_core::{ConfigEntry, mesh::Upstream};
 
+use super::dormant;
 use crate::duration::GoDuration;
 
 /// Key of the protocol of all services in the `Config` of `proxy-defaults`.
@@ -266,6 +267,28 @@ pub struct HashPolicy {
     pub source_ip: bool,
     /// True if later parts are left out when this one exists.
     pub terminal: bool,
+    /// Cookie that a caller gets who has none.
+    pub cookie_config: CookieConfig,
+}
+
+/// Cookie that a proxy sets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct CookieConfig {
+    /// True for a cookie that ends with the browser's session.
+    pub session: bool,
+    /// Lifetime of another cookie.
+    #[serde(rename = "TTL", deserialize_with = "duration")]
+    pub ttl: Option<Duration>,
+    /// Path for which it is sent.
+    pub path: String,
+}
+
+impl CookieConfig {
+    /// Lifetime of the cookie, which is 0 for that of a session. `None` if the proxy sets no cookie.
+    pub fn lifetime(&self) -> Option<Duration> {
+        self.ttl.or(self.session.then_some(Duration::ZERO))
+    }
 }
 
 macro_rules! read_from_entries {
@@ -273,7 +296,7 @@ macro_rules! read_from_entries {
         impl $settings {
             /// Reads the settings of an entry of this kind. They were validated when it was written.
             pub fn of(entry: &ConfigEntry) -> Self {
-                serde_json::from_str(&entry.text).unwrap_or_default()
+                dormant::read(entry).unwrap_or_default()
             }
         }
     )*};
@@ -367,7 +390,7 @@ fn with_pascal_case(value: Value) -> Value {
     Value::Object(fields.collect())
 }
 
-fn unless_zero<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
+pub(super) fn unless_zero<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
     u32::deserialize(deserializer).map(|number| (number != 0).then_some(number))
 }
 

@@ -4,9 +4,10 @@
 pub mod ca;
 
 use spine_core::{
-    Command, ConfigEntry, Feature, PartialRegistration, PlanSidecar, Registration, Rejection, UnstatedFields,
+    Command, ConfigEntry, ConfigKind, Feature, OneConfigEntry, PartialRegistration, PlanSidecar,
+    Registration, Rejection, UnstatedFields,
 };
-use spine_model::config_entry;
+use spine_model::config_entry::{self, gateway::Gateway};
 pub use spine_model::config_entry::{permissions, settings};
 
 use crate::{
@@ -25,6 +26,26 @@ impl From<config_entry::Error> for Error {
             Unsupported(feature) => Self::Unsupported(feature.into()),
         }
     }
+}
+
+/// Refuses an entry that would close a port or a route which the stored one serves.
+pub async fn check_replacement(
+    registry: &dyn Registry,
+    cx: &Context,
+    entry: &ConfigEntry,
+) -> Result<(), Error> {
+    let new = Some(entry).filter(|entry| entry.kind == ConfigKind::IngressGateway).and_then(Gateway::of);
+    let Some(new) = new.filter(|new| !new.problems().is_empty()) else { return Ok(()) };
+    // Whoever may write the entry may lack the right to read it.
+    let internal = Context {
+        consistency: cx.consistency,
+        deadline: cx.deadline,
+        ..Context::new(spine_core::Dialect::Internal)
+    };
+    let stored = registry.read(&internal, &OneConfigEntry(entry.key()), None).await?.value;
+    let checked =
+        stored.and_then(|row| Gateway::of(&row.content)).map_or(Ok(()), |stored| new.check_replaces(&stored));
+    Ok(checked.map_err(|problem| Rejection::Invalid(problem.into()))?)
 }
 
 /// Registers the sidecar of an instance, and returns its complete registration.

@@ -6,7 +6,10 @@ mod upkeep;
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use spine_consul::NOTATION;
-use spine_core::{HostProblems, Index, OldHostAgents, Query, RULES_KNOWN, access::Mode};
+use spine_core::{
+    ConfigEntriesOfKind, ConfigKind, HostProblems, Index, OldHostAgents, Query, RULES_KNOWN, State,
+    access::Mode,
+};
 use spine_proto::v1;
 use spine_registry::{Registry, Role, login};
 use spine_replica::{
@@ -208,6 +211,7 @@ impl spine_native::Host for Host {
                 .map(|(host, problem)| v1::HostProblem { host: host.to_string(), problem })
                 .collect(),
             methods_for_any_audience: login::methods_for_any_audience(state.governance(), NOTATION),
+            dormant_entries: dormant_entries(&state),
             suspects: state.hold().map_or(0, |hold| hold.suspects as u64),
             upkeep: Some(upkeep),
             // Measured last, so that the client can tell the time spent here from that on the network.
@@ -296,4 +300,16 @@ fn millis(duration: Duration) -> u64 {
 
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// First config entries with settings that an older release has stored without effect.
+fn dormant_entries(state: &State) -> Vec<v1::DormantEntry> {
+    const NAMED: usize = 64;
+    let kinds = [ConfigKind::Mesh, ConfigKind::IngressGateway, ConfigKind::ServiceResolver];
+    let entries = kinds.into_iter().flat_map(|kind| ConfigEntriesOfKind(kind).ask(state).value).map(|row| {
+        let entry = &row.content;
+        let fields = spine_model::config_entry::dormant_fields(entry);
+        v1::DormantEntry { kind: entry.kind.as_str().into(), name: entry.name.to_string(), fields }
+    });
+    entries.filter(|entry| !entry.fields.is_empty()).take(NAMED).collect()
 }

@@ -8,11 +8,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from types import TracebackType
 
+from .. import split
 from ..breaker import BreakerPolicy
 from ..exceptions import SpineError, trouble_of
 from ..instance import Instance
 from ..service import Service
-from ..watch import Watch
+from ..watch import SplitWatch, Watch
 from .transport import Transport
 
 
@@ -99,11 +100,17 @@ class _Follower:
 
     async def _run(self, transport: Transport, service: Service) -> None:
         watch = Watch(service.name)
+        split_task: asyncio.Task[None] | None = None
         try:
             while True:
                 try:
                     response = await transport.request(watch.ask(time.monotonic()))
-                    service.learn(watch.answered(response), response.visibility)
+                    instances = watch.answered(response)
+                    if split_task is None and split.could_matter(instances):
+                        has_split = asyncio.get_running_loop().create_future()
+                        split_task = asyncio.ensure_future(_follow_split(transport, service, has_split))
+                        await asyncio.wait([has_split], timeout=split.FIRST_READ_MAX)
+                    service.learn(instances, response.visibility)
                 except Exception as error:
                     # Includes unexpected exceptions: `trouble` reports them, and the task tries again.
                     watch.failed()
@@ -112,3 +119,19 @@ class _Follower:
                 await asyncio.sleep(watch.pause(time.monotonic()))
         finally:
             self.has_result.set()
+            if split_task is not None:
+                split_task.cancel()
+                await asyncio.wait([split_task])
+
+
+async def _follow_split(transport: Transport, service: Service, has_result: asyncio.Future[None]) -> None:
+    watch = SplitWatch(service.name)
+    while True:
+        try:
+            service.learn_shares(watch.answered(await transport.request(watch.ask(time.monotonic()))))
+        except Exception:
+            # The last shares remain in use. The other task reports an outage.
+            watch.failed()
+        if not has_result.done():
+            has_result.set_result(None)
+        await asyncio.sleep(watch.pause(time.monotonic()))

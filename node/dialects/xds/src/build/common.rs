@@ -85,6 +85,10 @@ pub(super) fn exact(text: impl Into<String>) -> StringMatcher {
     StringMatcher { exact: Some(text.into()), ..Default::default() }
 }
 
+pub(super) fn header_present(name: &str) -> HeaderMatcher {
+    HeaderMatcher { name: name.into(), present_match: Some(true), ..Default::default() }
+}
+
 /// Condition that a regular expression matches the whole value of a header.
 pub(super) fn header_matching(name: &str, regex: String) -> HeaderMatcher {
     let matcher = StringMatcher { safe_regex: Some(RegexMatcher { regex }), ..Default::default() };

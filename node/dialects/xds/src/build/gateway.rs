@@ -24,6 +24,7 @@ use self::{
 };
 use super::{
     common::{duration, file},
+    http,
     listener::{self, Caller},
     route, tls,
     upstream::Upstream,
@@ -31,7 +32,7 @@ use super::{
 use crate::{
     envoy::{
         DirectResponseAction, Filter, FilterChain, HttpConnectionManager, PathWithEscapedSlashesAction,
-        Route, RouteConfiguration,
+        Route, RouteConfiguration, TrafficDirection,
     },
     resource::{Name, Resource, Snapshot},
 };
@@ -61,13 +62,8 @@ impl GatewayConfig<'_> {
     }
 
     fn add_listener(&self, config: &GatewayListener, snapshot: &mut Snapshot) -> Result<(), String> {
-        let tls = config.tls.as_ref().unwrap_or(&self.entry.tls);
-        for fields in [&self.entry.other, &self.entry.defaults.other, &config.other, &tls.other] {
-            fields.check_unset()?;
-        }
-        if tls.enabled && tls.cert_file.is_empty() {
-            return Err("TLS without CertFile and KeyFile is not supported".into());
-        }
+        self.entry.check_served(config)?;
+        let tls = self.entry.tls_of(config);
         let name = format!("@gateway-{}", config.port);
         let ((filters, clusters), protocols) = match &config.services[..] {
             [route] if config.is_tcp() => {
@@ -75,15 +71,18 @@ impl GatewayConfig<'_> {
                 let filters = self.caller.tcp_filters(GATEWAY, cluster, &route.port_name);
                 ((filters, [cluster.into()].into()), &[][..])
             }
-            routes => (self.http(&name, routes, snapshot), &["h2", "http/1.1"][..]),
+            _ => (self.http(&name, config, snapshot), &["h2", "http/1.1"][..]),
         };
         let mut chain = FilterChain { filters, ..Default::default() };
         if !tls.cert_file.is_empty() {
             // Envoy reads the files of a secret again when they are replaced.
             snapshot.add(tls::certificate(&name, file(&tls.cert_file), file(&tls.key_file)));
-            chain.transport_socket = Some(tls::from_outside(&name, protocols));
+            chain.transport_socket = Some(tls::from_outside(&name, protocols, &tls.limits));
+        } else if tls.has_mesh_certificate() {
+            chain.transport_socket = Some(tls::from_outside(tls::GATEWAY_LEAF, protocols, &tls.limits));
         }
-        snapshot.add(listener::resource((self.address, config.port).into(), vec![chain], clusters));
+        let bind = (self.address, config.port).into();
+        snapshot.add(listener::resource(bind, vec![chain], clusters, TrafficDirection::Unspecified));
         Ok(())
     }
 
@@ -91,10 +90,10 @@ impl GatewayConfig<'_> {
     fn http(
         &self,
         name: &str,
-        routes: &[GatewayRoute],
+        config: &GatewayListener,
         snapshot: &mut Snapshot,
     ) -> (Vec<Filter>, BTreeSet<Name>) {
-        let mut routes = Vec::from_iter(routes);
+        let mut routes = Vec::from_iter(&config.services);
         routes.sort_by_key(|route| Reverse((route.path().matches('/').count(), route.path().len())));
         let (mut guards, mut hosts) = (Guards::default(), BTreeMap::<_, Vec<Mounted>>::new());
         for route in routes {
@@ -117,13 +116,15 @@ impl GatewayConfig<'_> {
         let (filters, clusters) = guards.finish();
         let manager = HttpConnectionManager {
             use_remote_address: Some(true),
-            strip_any_host_port: Some(true),
+            xff_num_trusted_hops: config.trusted_hops,
+            // Callers are strangers, so Envoy's limit of 60 KiB stays.
+            max_request_headers_kb: None,
             request_headers_timeout: Some(duration(HEADERS_TIMEOUT)),
             // Otherwise a path such as `/public/../admin` would pass the checks of another route.
             normalize_path: Some(true),
             merge_slashes: true,
             path_with_escaped_slashes_action: PathWithEscapedSlashesAction::RejectRequest.into(),
-            ..listener::http(GATEWAY, &name, filters)
+            ..http::downstream(listener::http(GATEWAY, &name, filters))
         };
         (vec![listener::filter("http", &manager)], clusters)
     }
@@ -140,11 +141,21 @@ impl GatewayConfig<'_> {
         mount.check(own)?;
         let enabled = guards.add(route, self, snapshot)?;
         let mounted = own.iter().flat_map(|route| mount.apply(route));
-        Ok(mounted.map(|route| Route { typed_per_filter_config: enabled.clone(), ..route }).collect())
+        let guarded = mounted.map(|mut mounted| {
+            mounted.typed_per_filter_config = enabled.clone();
+            mounted.request_headers_to_add.extend(route::added_headers(&route.request_headers));
+            mounted.request_headers_to_remove.extend_from_slice(&route.request_headers.remove);
+            mounted.response_headers_to_add.extend(route::added_headers(&route.response_headers));
+            mounted.response_headers_to_remove.extend_from_slice(&route.response_headers.remove);
+            mounted
+        });
+        let guarded: Vec<_> = guarded.collect();
+        let preflights = guarded.iter().filter(|_| route.pass_preflights).filter_map(guards::for_preflights);
+        Ok(preflights.chain(guarded.iter().cloned()).collect())
     }
 
     fn destination<'s>(&'s self, route: &'s GatewayRoute) -> Result<&'s Upstream, String> {
-        route.other.check_unset()?;
+        route.check_served()?;
         self.upstream(&route.name, &route.port_name)
     }
 
@@ -162,6 +173,7 @@ fn route_resource(name: &str, hosts: &BTreeMap<String, Vec<Mounted>>) -> Resourc
             .iter()
             .map(|(host, mounted)| route::virtual_host(host, ambiguous::with_refusals(mounted, precision)));
         route::resource(&RouteConfiguration {
+            ignore_port_in_host_matching: true,
             internal_only_headers: guards::IDENTITY_HEADERS.map(String::from).into(),
             ..route::outbound(name, hosts.collect())
         })

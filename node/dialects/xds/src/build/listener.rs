@@ -3,17 +3,21 @@
 use std::{collections::BTreeSet, net::SocketAddr};
 
 use super::{
-    common::{address, inline, same_stream},
+    common::{address, inline, millis, same_stream},
     route::RETRIES,
     tls,
 };
 use crate::{
     envoy::{
         Filter, FilterChain, FilterStateValue, HttpConnectionManager, HttpFilter, Listener, ListenerFilter,
-        Packed, Rds, Router, SetFilterState, SubstitutionFormatString, TcpProxy, TlsInspector, UpgradeConfig,
+        Packed, Rds, Router, SetFilterState, SubstitutionFormatString, TcpProxy, TlsInspector,
+        TrafficDirection, UpgradeConfig,
     },
     resource::{Name, Resource},
 };
+
+/// Silence after which Envoy closes a TCP connection by default.
+const TCP_IDLE_MS: u64 = 60 * 60 * 1_000;
 
 /// Listener whose filters name these clusters. Its name is its address, so another use of a port replaces the
 /// listener, and doesn't collide with it.
@@ -21,6 +25,7 @@ pub(super) fn resource(
     bind: SocketAddr,
     filter_chains: Vec<FilterChain>,
     clusters: BTreeSet<Name>,
+    direction: TrafficDirection,
 ) -> Resource {
     let reads_server_name = filter_chains.iter().any(|chain| chain.filter_chain_match.is_some());
     let inspector = reads_server_name
@@ -33,6 +38,7 @@ pub(super) fn resource(
         enable_reuse_port: Some(false),
         listener_filters: inspector.into_iter().collect(),
         filter_chains,
+        traffic_direction: direction.into(),
         api_listener: None,
     };
     Resource { clusters, ..Resource::new(&listener.name, &listener) }
@@ -62,6 +68,8 @@ pub(crate) struct Caller<'a> {
     pub service: &'a str,
     /// False while the sidecars of some servers would close a connection to a named port that has the name.
     pub is_named_at_all_ports: bool,
+    /// Setting of `local_idle_timeout_ms`.
+    pub idle_timeout_ms: Option<u64>,
 }
 
 impl Caller<'_> {
@@ -78,7 +86,10 @@ impl Caller<'_> {
             };
             filter("caller", &SetFilterState { on_new_connection: vec![value] })
         });
-        naming.into_iter().chain([filter("tcp", &tcp(stat_prefix, cluster))]).collect()
+        // A shorter time is a matter of the called service, and of its sidecar.
+        let longer = self.idle_timeout_ms.filter(|millis| *millis == 0 || *millis > TCP_IDLE_MS);
+        let proxy = TcpProxy { idle_timeout: longer.map(millis), ..tcp(stat_prefix, cluster) };
+        naming.into_iter().chain([filter("tcp", &proxy)]).collect()
     }
 }
 

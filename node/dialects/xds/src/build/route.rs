@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use spine_registry::mesh::settings::{self, Destination, HeaderChanges, HttpMatch, ValueMatch};
 
-use super::common::{added_header, header_matching, unless_empty};
+use super::common::{added_header, duration, header_matching, header_present, unless_empty};
 use crate::{
     envoy::{
         ConnectionProperties, HashPolicy, HashedCookie, HashedHeader, HashedParameter, HeaderAppendAction,
-        HeaderMatcher, HeaderValueOption, Packed, PreviousHostsPredicate, QueryParameterMatcher,
-        RegexMatcher, RetryHostPredicate, RetryPolicy, Route, RouteAction, RouteConfiguration, RouteMatch,
-        StringMatcher, VirtualHost,
+        HeaderMatcher, HeaderValueOption, Packed, PreviousHostsPredicate, PreviousPrioritiesConfig,
+        QueryParameterMatcher, RegexMatcher, RetryHostPredicate, RetryPolicy, RetryPriority, Route,
+        RouteAction, RouteConfiguration, RouteMatch, StringMatcher, VirtualHost,
     },
     resource::Resource,
 };
@@ -18,6 +18,8 @@ use crate::{
 /// Header with which a sidecar reports that it couldn't connect to its instance. The caller's proxy then
 /// tries another one. A 503 without it isn't retried: the instance may have acted on the request.
 pub(super) const NOT_DELIVERED: &str = "x-spine-not-delivered";
+/// Header with which a sidecar reports that its instance has failed several requests in a row.
+const DEGRADED: &str = "x-envoy-degraded";
 /// Default number of retries.
 pub(super) const RETRIES: u32 = 2;
 /// Failures after which no instance has seen the request.
@@ -46,7 +48,7 @@ pub(super) fn outbound(name: &str, virtual_hosts: Vec<VirtualHost>) -> RouteConf
     RouteConfiguration {
         name: name.into(),
         virtual_hosts,
-        response_headers_to_remove: vec![NOT_DELIVERED.into()],
+        response_headers_to_remove: vec![NOT_DELIVERED.into(), DEGRADED.into()],
         ..Default::default()
     }
 }
@@ -86,8 +88,13 @@ pub(super) fn condition(http: &HttpMatch) -> RouteMatch {
     }
 }
 
+/// Condition that a response has the header [`NOT_DELIVERED`].
+pub(super) fn was_not_delivered() -> HeaderMatcher {
+    header_present(NOT_DELIVERED)
+}
+
 /// Retries at other instances: those that are always safe, and those that a route asks for.
-pub(super) fn retries(destination: &Destination) -> RetryPolicy {
+pub(super) fn retries(destination: &Destination, has_failover: bool) -> RetryPolicy {
     let mut reasons = BTreeSet::from(SAFE_TO_RETRY);
     reasons.extend(destination.retry_on.iter().map(String::as_str));
     if !destination.retry_on_status_codes.is_empty() {
@@ -97,11 +104,12 @@ pub(super) fn retries(destination: &Destination) -> RetryPolicy {
         retry_on: Vec::from_iter(reasons).join(","),
         num_retries: Some(destination.num_retries.unwrap_or(RETRIES)),
         retriable_status_codes: destination.retry_on_status_codes.clone(),
-        retriable_headers: vec![HeaderMatcher {
-            name: NOT_DELIVERED.into(),
-            present_match: Some(true),
-            ..Default::default()
-        }],
+        retriable_headers: vec![was_not_delivered()],
+        // The third attempt goes to the failover, so that no request fails before the circuit is open.
+        retry_priority: has_failover.then(|| RetryPriority {
+            name: "previous_priorities".into(),
+            typed_config: Some(PreviousPrioritiesConfig { update_frequency: 2 }.pack()),
+        }),
         retry_host_predicate: vec![RetryHostPredicate {
             name: "previous_hosts".into(),
             typed_config: Some(PreviousHostsPredicate {}.pack()),
@@ -121,7 +129,11 @@ pub(super) fn hash_policy(policy: &settings::HashPolicy) -> HashPolicy {
     let name_if = |field| (policy.field == field).then(|| policy.field_value.clone());
     HashPolicy {
         header: name_if("header").map(|header_name| HashedHeader { header_name }),
-        cookie: name_if("cookie").map(|name| HashedCookie { name }),
+        cookie: name_if("cookie").map(|name| HashedCookie {
+            name,
+            ttl: policy.cookie_config.lifetime().map(duration),
+            path: policy.cookie_config.path.clone(),
+        }),
         query_parameter: name_if("query_parameter").map(|name| HashedParameter { name }),
         connection_properties: policy.source_ip.then_some(ConnectionProperties { source_ip: true }),
         terminal: policy.terminal,

@@ -14,11 +14,13 @@ use spine_core::{
     Endpoint,
     mesh::{self, Proxy},
 };
+use spine_model::config_entry::mesh::{Mesh, RequestNormalization};
 use spine_registry::mesh::settings::{IDLE_TIMEOUT, ServiceDefaults};
 
 use super::{
     cluster,
-    common::{added_header, address, header_matching, inline, ip_of, is_http, millis, with_part},
+    common::{added_header, address, header_matching, inline, ip_of, is_http, is_http2, millis, with_part},
+    http,
     intentions::Intentions,
     listener::{self, Caller},
     readings::Reading,
@@ -29,10 +31,11 @@ use super::{
 use crate::{
     envoy::{
         AccessLogFilter, Cluster, ConnectionLimit, Filter, FilterChain, FilterChainMatch,
-        ForwardClientCertDetails, HeaderAppendAction, HttpConnectionManager, HttpFilter, HttpRbac,
-        LocalReplyConfig, Lua, LuaPerRoute, Packed, RbacPerRoute, RbacRules, ResponseFlagFilter,
-        ResponseMapper, RetryPolicy, Route, RouteAction, RouteConfiguration, SetCurrentClientCertDetails,
-        TcpProxy,
+        ForwardClientCertDetails, GrpcStats, HeaderAppendAction, HeadersWithUnderscoresAction,
+        HttpConnectionManager, HttpFilter, HttpRbac, LocalReplyConfig, Lua, LuaPerRoute, Packed,
+        PathWithEscapedSlashesAction, RbacPerRoute, RbacRules, ResponseFlagFilter, ResponseMapper,
+        RetryPolicy, Route, RouteAction, RouteConfiguration, SetCurrentClientCertDetails, TcpProxy,
+        TrafficDirection,
     },
     resource::{Resource, Snapshot},
 };
@@ -46,7 +49,6 @@ const INTENTIONS: &str = "intentions";
 /// Name of the filter that normalizes paths. Envoy's own normalization is a setting of the listener: it would
 /// either change the paths of all services, or close connections when a service gets its first permissions.
 const NORMALIZATION: &str = "normalization";
-/// Key in the `Config` of a proxy or of `proxy-defaults`, as in Consul.
 /// Envoy's flag for a connection that couldn't be made.
 const CONNECTION_FAILED: &str = "UF";
 
@@ -61,7 +63,7 @@ pub(crate) fn add_outbound(
     let stat_prefix = format!("to_{}", routes.name);
     let (filters, clusters) = if is_http(&upstream.protocol) {
         snapshot.add(routes.clone());
-        let manager = listener::http(&stat_prefix, &routes.name, Vec::new());
+        let manager = http::downstream(listener::http(&stat_prefix, &routes.name, Vec::new()));
         (vec![listener::filter("http", &manager)], BTreeSet::new())
     } else {
         let filters = caller.tcp_filters(&stat_prefix, upstream.main_cluster(), &registered.port_name);
@@ -69,7 +71,7 @@ pub(crate) fn add_outbound(
     };
     let bind = (local_ip(&registered.bind_address), registered.bind_port);
     let chain = FilterChain { filters, ..Default::default() };
-    let listener = listener::resource(bind.into(), vec![chain], clusters);
+    let listener = listener::resource(bind.into(), vec![chain], clusters, TrafficDirection::Unspecified);
     snapshot.add(Resource { version: listener.version.of_outbound_listener(), ..listener });
 }
 
@@ -80,8 +82,12 @@ pub(crate) struct Inbound<'a> {
     pub proxy: &'a Proxy,
     pub protocol: &'a str,
     pub defaults: &'a ServiceDefaults,
-    /// `Config` of `proxy-defaults`.
-    pub global_config: &'a Value,
+    pub mesh: &'a Mesh,
+    /// Setting of `local_idle_timeout_ms`.
+    pub idle_timeout_ms: Option<u64>,
+    /// True if the command that runs Envoy closes this port first. Envoy then has to know which one it is, and the
+    /// news would close the connections of an Envoy that runs already.
+    pub is_drained: bool,
     pub intentions: &'a Intentions,
     /// Allowed services that get filter chains of their own. Empty unless the protocol is TCP.
     pub callers: &'a BTreeSet<Arc<str>>,
@@ -92,7 +98,7 @@ impl Inbound<'_> {
     /// Adds the listener, with filter chains and a cluster for each port of the instance.
     pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
         let config: Value = serde_json::from_str(&self.proxy.config).unwrap_or_default();
-        let idle_timeout = self.idle_timeout(&config, snapshot);
+        let idle_timeout = self.idle_timeout_ms.map(millis);
         if !is_http(self.protocol) && !self.intentions.permissions.is_empty() {
             snapshot.warn("sources with Permissions are denied, because the service's protocol is tcp");
         }
@@ -102,15 +108,15 @@ impl Inbound<'_> {
         let mut clusters = BTreeSet::new();
         for (port_name, port) in ports {
             if port == 0 {
-                chains.push(chain(shared_names(&port_name), Vec::new()));
+                chains.push(self.chain(shared_names(&port_name), Vec::new()));
                 continue;
             }
             let name = with_part(LOCAL, '@', &port_name);
             snapshot.add(self.cluster(&name, port));
             if is_http(self.protocol) {
                 snapshot.add(self.routes(&name, idle_timeout));
-                let manager = listener::filter("http", &connection_manager(&name));
-                chains.push(chain(shared_names(&port_name), self.limited([manager])));
+                let manager = listener::filter("http", &self.connection_manager(&name));
+                chains.push(self.chain(shared_names(&port_name), self.limited([manager])));
             } else {
                 let proxy = TcpProxy { idle_timeout, ..listener::tcp(INBOUND, &name) };
                 chains.extend(self.tcp_chains(&port_name, &proxy));
@@ -118,25 +124,17 @@ impl Inbound<'_> {
             clusters.insert(name.into());
         }
         // Calls to a named port that is gone must not reach the default one.
-        chains.push(chain(vec![format!("*.{}", tls::PORT_DOMAIN)], Vec::new()));
+        chains.push(self.chain(vec![format!("*.{}", tls::PORT_DOMAIN)], Vec::new()));
         let bind = (self.bind_address(&config), self.sidecar.instance.service.port);
-        snapshot.add(listener::resource(bind.into(), chains, clusters));
+        let direction =
+            if self.is_drained { TrafficDirection::Inbound } else { TrafficDirection::Unspecified };
+        snapshot.add(listener::resource(bind.into(), chains, clusters, direction));
     }
 
     /// Registered address, or `bind_address` of the proxy's `Config`, as in Consul.
     fn bind_address(&self, config: &Value) -> IpAddr {
         let host = config["bind_address"].as_str().unwrap_or(self.sidecar.address());
         ip_of(host).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
-    }
-
-    /// Time limit for silence that the proxy's `Config` sets, or else `proxy-defaults`. 0 means no limit.
-    fn idle_timeout(&self, config: &Value, snapshot: &mut Snapshot) -> Option<prost_types::Duration> {
-        let value = config.get(IDLE_TIMEOUT).or_else(|| self.global_config.get(IDLE_TIMEOUT))?;
-        let count = value.as_u64().or_else(|| value.as_str()?.parse().ok());
-        if count.is_none() {
-            snapshot.warn(format!("{IDLE_TIMEOUT} is ignored: it must be a whole number, 0 or more"));
-        }
-        count.map(millis)
     }
 
     fn cluster(&self, name: &str, port: u16) -> Resource {
@@ -152,6 +150,47 @@ impl Inbound<'_> {
             }
         }
         Resource::new(name, &cluster)
+    }
+
+    /// Filter chain for server names, or for all others if there are none. Without filters it closes connections.
+    fn chain(&self, server_names: Vec<String>, filters: Vec<Filter>) -> FilterChain {
+        FilterChain {
+            filter_chain_match: (!server_names.is_empty()).then_some(FilterChainMatch { server_names }),
+            transport_socket: Some(tls::from_mesh(Vec::new(), &self.mesh.tls.incoming)),
+            filters,
+        }
+    }
+
+    fn connection_manager(&self, routes: &str) -> HttpConnectionManager {
+        let nobody = HttpRbac { rules: Some(RbacRules::default()) };
+        let mut filters = vec![
+            HttpFilter { disabled: true, ..listener::http_filter(NORMALIZATION, &Lua::default()) },
+            listener::http_filter(INTENTIONS, &nobody),
+            listener::http_filter(
+                "errors",
+                &Lua { default_source_code: Some(inline(include_str!("count_errors.lua"))) },
+            ),
+        ];
+        // The failures of gRPC have the status 200.
+        filters.extend(is_http2(self.protocol).then(|| listener::http_filter("grpc_stats", &GrpcStats {})));
+        let not_delivered = ResponseMapper {
+            filter: Some(AccessLogFilter {
+                response_flag_filter: Some(ResponseFlagFilter { flags: vec![CONNECTION_FAILED.into()] }),
+            }),
+            headers_to_add: vec![added_header(
+                route::NOT_DELIVERED,
+                "true",
+                HeaderAppendAction::OverwriteIfExistsOrAdd,
+            )],
+        };
+        let mut manager = http::downstream(listener::http(INBOUND, routes, filters));
+        manager.local_reply_config = Some(LocalReplyConfig { mappers: vec![not_delivered] });
+        if !self.mesh.http.sanitize_x_forwarded_client_cert {
+            manager.forward_client_cert_details = ForwardClientCertDetails::SanitizeSet.into();
+            manager.set_current_client_cert_details = Some(SetCurrentClientCertDetails { uri: true });
+        }
+        normalize(&mut manager, &self.mesh.http.incoming.request_normalization);
+        manager
     }
 
     /// Puts filters behind the limit on connections.
@@ -213,34 +252,29 @@ fn shared_names(port_name: &str) -> Vec<String> {
     if name.is_empty() { Vec::new() } else { vec![tls::any_caller(port_name), name] }
 }
 
-/// Filter chain for server names, or for all others if there are none. Without filters it closes connections.
-fn chain(server_names: Vec<String>, filters: Vec<Filter>) -> FilterChain {
-    FilterChain {
-        filter_chain_match: (!server_names.is_empty()).then_some(FilterChainMatch { server_names }),
-        transport_socket: Some(tls::from_mesh(Vec::new())),
-        filters,
+/// Time limit for silence that a proxy's `Config` sets, or else that of `proxy-defaults`. 0 means no limit.
+pub(crate) fn idle_timeout_ms(config: &str, global_config: &Value, snapshot: &mut Snapshot) -> Option<u64> {
+    let config: Value = serde_json::from_str(config).unwrap_or_default();
+    let value = config.get(IDLE_TIMEOUT).or_else(|| global_config.get(IDLE_TIMEOUT))?;
+    let count = value.as_u64().or_else(|| value.as_str()?.parse().ok());
+    if count.is_none() {
+        snapshot.warn(format!("{IDLE_TIMEOUT} is ignored: it must be a whole number, 0 or more"));
     }
+    count
 }
 
-fn connection_manager(routes: &str) -> HttpConnectionManager {
-    let nobody = HttpRbac { rules: Some(RbacRules::default()) };
-    let normalization = HttpFilter { disabled: true, ..listener::http_filter(NORMALIZATION, &Lua {}) };
-    let not_delivered = ResponseMapper {
-        filter: Some(AccessLogFilter {
-            response_flag_filter: Some(ResponseFlagFilter { flags: vec![CONNECTION_FAILED.into()] }),
-        }),
-        headers_to_add: vec![added_header(
-            route::NOT_DELIVERED,
-            "true",
-            HeaderAppendAction::OverwriteIfExistsOrAdd,
-        )],
-    };
-    HttpConnectionManager {
-        forward_client_cert_details: ForwardClientCertDetails::SanitizeSet.into(),
-        set_current_client_cert_details: Some(SetCurrentClientCertDetails { uri: true }),
-        local_reply_config: Some(LocalReplyConfig { mappers: vec![not_delivered] }),
-        ..listener::http(INBOUND, routes, vec![normalization, listener::http_filter(INTENTIONS, &nobody)])
+/// Applies the normalization of the entry `mesh`.
+fn normalize(manager: &mut HttpConnectionManager, wanted: &RequestNormalization) {
+    if *wanted == RequestNormalization::default() {
+        return;
     }
+    manager.normalize_path = Some(!wanted.insecure_disable_path_normalization);
+    manager.merge_slashes = wanted.merge_slashes;
+    let slashes = PathWithEscapedSlashesAction::from_str_name(&wanted.path_with_escaped_slashes_action);
+    manager.path_with_escaped_slashes_action = slashes.unwrap_or_default().into();
+    let name = format!("HEADERS_WITH_UNDERSCORES_ACTION_{}", wanted.headers_with_underscores_action);
+    manager.common_http_protocol_options.get_or_insert_default().headers_with_underscores_action =
+        HeadersWithUnderscoresAction::from_str_name(&name).unwrap_or_default().into();
 }
 
 fn local_ip(registered: &str) -> IpAddr {

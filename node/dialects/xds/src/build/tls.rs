@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use spine_core::mesh::spiffe_id;
+use spine_model::config_entry::mesh::{MeshTls, TlsLimits, TlsVersion};
 use spine_registry::mesh::ca::{Leaf, LeafTerm};
 
 use super::common::{escaped, exact, file, inline, same_stream};
@@ -10,13 +11,15 @@ use crate::{
     envoy::{
         CertificateValidationContext, CombinedCertificateValidationContext, CommonTlsContext, DataSource,
         DownstreamTlsContext, Packed, SanType, SdsSecretConfig, Secret, SubjectAltNameMatcher,
-        TlsCertificate, TransportSocket, UpstreamTlsContext,
+        TlsCertificate, TlsParameters, TlsProtocol, TransportSocket, UpstreamTlsContext,
     },
     resource::{Resource, Version},
 };
 
 /// Secret with the proxy's own certificate and key.
 const LEAF: &str = "leaf";
+/// Secret with the certificate that a gateway shows to its callers, if it has no files for that.
+pub(crate) const GATEWAY_LEAF: &str = "gateway-leaf";
 /// Secret with the roots that the proxy trusts.
 const ROOTS: &str = "roots";
 /// Domain of the server names (SNI) by which a caller chooses a named port.
@@ -42,12 +45,6 @@ impl TrustDomain {
 
 /// Secrets of a proxy in the mesh. `ordinary` is the term of the leaves that servers with a leader sign.
 pub(crate) fn secrets(leaf: &Leaf, ordinary: LeafTerm, roots_pem: &str) -> [Resource; 2] {
-    let mut own = certificate(LEAF, inline(&leaf.chain_pem), inline(&leaf.key_pem));
-    // Each server signs a certificate of its own. Those of one term are as good as each other.
-    let version = |term: LeafTerm| Version::of(format!("{} {}", leaf.uri, term.version).as_bytes());
-    own.version = version(leaf.term);
-    // With a short-lived leaf in the place of its own, a proxy would fail sooner once no server is left.
-    own.better_version = (ordinary != leaf.term).then(|| version(ordinary));
     let roots = Secret {
         name: ROOTS.into(),
         validation_context: Some(CertificateValidationContext {
@@ -56,7 +53,20 @@ pub(crate) fn secrets(leaf: &Leaf, ordinary: LeafTerm, roots_pem: &str) -> [Reso
         }),
         tls_certificate: None,
     };
-    [own, Resource::new(ROOTS, &roots)]
+    [signed(LEAF, leaf, ordinary, &[]), Resource::new(ROOTS, &roots)]
+}
+
+/// Secret with a certificate of the mesh's CA, which has these DNS names.
+pub(crate) fn signed(name: &str, leaf: &Leaf, ordinary: LeafTerm, hosts: &[String]) -> Resource {
+    // Each server signs a certificate of its own. Those of one term are as good as each other.
+    let version =
+        |term: LeafTerm| Version::of(format!("{} {}{}", leaf.uri, term.version, hosts.join(" ")).as_bytes());
+    Resource {
+        version: version(leaf.term),
+        // With a short-lived leaf in the place of its own, a proxy would fail sooner once no server is left.
+        better_version: (ordinary != leaf.term).then(|| version(ordinary)),
+        ..certificate(name, inline(&leaf.chain_pem), inline(&leaf.key_pem))
+    }
 }
 
 pub(super) fn certificate(name: &str, chain: DataSource, key: DataSource) -> Resource {
@@ -90,26 +100,32 @@ pub(super) fn any_caller(port: &str) -> String {
 }
 
 /// TLS with a proxy that must have one of these identities.
-pub(super) fn to_mesh(ids: impl IntoIterator<Item = String>, port: &str) -> TransportSocket {
+pub(super) fn to_mesh(ids: impl IntoIterator<Item = String>, port: &str, mesh: &MeshTls) -> TransportSocket {
     let names = ids.into_iter().map(|id| subject_name(SanType::Uri, id));
+    // As a client, Envoy doesn't offer TLS 1.3 by default, which the other side may require.
+    let tls_params = (*mesh != MeshTls::default()).then(|| parameters(&mesh.outgoing));
     socket(&UpstreamTlsContext {
-        common_tls_context: Some(mutual(names.collect())),
+        common_tls_context: Some(CommonTlsContext { tls_params, ..mutual(names.collect()) }),
         sni: port_server_name(port),
     })
 }
 
 /// TLS with a caller that has one of these identities, or with any caller of the mesh if there are none.
-pub(super) fn from_mesh(ids: Vec<String>) -> TransportSocket {
+pub(super) fn from_mesh(ids: Vec<String>, limits: &TlsLimits) -> TransportSocket {
     let names = ids.into_iter().map(|id| subject_name(SanType::Uri, id));
     socket(&DownstreamTlsContext {
-        common_tls_context: Some(mutual(names.collect())),
+        common_tls_context: Some(CommonTlsContext {
+            tls_params: unless_default(limits),
+            ..mutual(names.collect())
+        }),
         require_client_certificate: Some(true),
     })
 }
 
 /// TLS with the callers of a gateway, with the certificate in a secret.
-pub(super) fn from_outside(secret_name: &str, protocols: &[&str]) -> TransportSocket {
+pub(super) fn from_outside(secret_name: &str, protocols: &[&str], limits: &TlsLimits) -> TransportSocket {
     let context = CommonTlsContext {
+        tls_params: unless_default(limits),
         tls_certificate_sds_secret_configs: vec![secret(secret_name)],
         alpn_protocols: protocols.iter().map(ToString::to_string).collect(),
         ..Default::default()
@@ -130,6 +146,25 @@ pub(super) fn to_outside(host: &str, ca_file: &str) -> TransportSocket {
     };
     let context = CommonTlsContext { validation_context: Some(validation), ..Default::default() };
     socket(&UpstreamTlsContext { common_tls_context: Some(context), sni: sni.into() })
+}
+
+fn unless_default(limits: &TlsLimits) -> Option<TlsParameters> {
+    (*limits != TlsLimits::default()).then(|| parameters(limits))
+}
+
+fn parameters(limits: &TlsLimits) -> TlsParameters {
+    let protocol = |version| match version {
+        TlsVersion::Unset => TlsProtocol::TlsAuto,
+        TlsVersion::V1_0 => TlsProtocol::TlSv10,
+        TlsVersion::V1_1 => TlsProtocol::TlSv11,
+        TlsVersion::V1_2 => TlsProtocol::TlSv12,
+        TlsVersion::V1_3 => TlsProtocol::TlSv13,
+    };
+    TlsParameters {
+        tls_minimum_protocol_version: protocol(limits.oldest()).into(),
+        tls_maximum_protocol_version: protocol(limits.newest()).into(),
+        cipher_suites: limits.envoy_cipher_suites().map(String::from).collect(),
+    }
 }
 
 fn mutual(names: Vec<SubjectAltNameMatcher>) -> CommonTlsContext {

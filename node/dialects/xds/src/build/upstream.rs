@@ -14,7 +14,7 @@ use spine_core::{
         DiscoveryChain, StoredRow,
     },
 };
-use spine_model::filter::SubsetFilter;
+use spine_model::{config_entry::mesh::MeshTls, filter::SubsetFilter};
 use spine_registry::mesh::settings::{self, HeaderChanges, LoadBalancer, Split, UpstreamSettings};
 
 use super::{
@@ -46,6 +46,7 @@ pub(crate) struct UpstreamConfig {
     /// Routers, splitters and resolvers of the chain.
     pub entries: BTreeMap<ConfigKey, Arc<StoredRow<ConfigEntry>>>,
     pub domain: TrustDomain,
+    pub tls: MeshTls,
     /// Topics of all entries that were read or looked for. Two equal chains may have come through different
     /// redirects.
     pub interest: Interest,
@@ -114,7 +115,8 @@ struct Destination<'a> {
     cluster: String,
     resolver: &'a ChainResolver,
     balancer: LoadBalancer,
-    weights: BTreeMap<SocketAddr, u16>,
+    /// Healthy instances with their weights, of each target that has some: the first ones get the traffic.
+    groups: Vec<BTreeMap<SocketAddr, u16>>,
 }
 
 impl<'a> Builder<'a> {
@@ -137,8 +139,16 @@ impl<'a> Builder<'a> {
     fn resolve(&mut self, resolver: &'a ChainResolver) -> Destination<'a> {
         let first = &self.config.chain.targets[&resolver.target];
         let to = &first.target.to;
-        let weights =
-            self.targets(resolver).map(|target| self.weights(target)).find(|weights| !weights.is_empty());
+        let mut groups: Vec<BTreeMap<_, _>> = Vec::new();
+        for target in self.targets(resolver) {
+            // Only Envoy goes on to the failover by itself, when it has ejected the others.
+            if self.key.client == ClientKind::Grpc && !groups.is_empty() {
+                break;
+            }
+            let mut weights = self.weights(target);
+            weights.retain(|address, _| !groups.iter().any(|earlier| earlier.contains_key(address)));
+            groups.extend((!weights.is_empty()).then_some(weights));
+        }
         Destination {
             cluster: with_part(
                 &resource_name(&to.service, &to.subset, &self.key.port),
@@ -149,7 +159,7 @@ impl<'a> Builder<'a> {
             balancer: self
                 .settings(ConfigKind::ServiceResolver, &to.service, settings::Resolver::of)
                 .load_balancer,
-            weights: weights.unwrap_or_default(),
+            groups,
         }
     }
 
@@ -212,6 +222,8 @@ impl<'a> Builder<'a> {
             ChainNode::Resolver(_) | ChainNode::Router { .. } => (node, None),
         };
         let first = &self.destinations[first];
+        let has_failover = self.key.client == ClientKind::Envoy
+            && self.destinations.values().any(|destination| !destination.resolver.failover.is_empty());
         // Without a setting, a call has the time that its caller gives it, and not Envoy's 15 s.
         let timeout = millis(first.resolver.request_timeout.map_or(0, |ttl| ttl.0));
         let action = RouteAction {
@@ -221,7 +233,7 @@ impl<'a> Builder<'a> {
             timeout: Some(destination.request_timeout.map_or(timeout, duration)),
             // 0 lifts Envoy's 5 minutes.
             idle_timeout: Some(duration(destination.idle_timeout.unwrap_or_default())),
-            retry_policy: Some(route::retries(destination)),
+            retry_policy: Some(route::retries(destination, has_failover)),
             hash_policy: first.balancer.hash_policies.iter().map(route::hash_policy).collect(),
         };
         Route {
@@ -249,7 +261,7 @@ impl<'a> Builder<'a> {
             }
             definitions = vec![Split::default(); splits.len()];
         }
-        let is_healthy = |split: &ChainSplit| !self.destinations[&*split.next].weights.is_empty();
+        let is_healthy = |split: &ChainSplit| !self.destinations[&*split.next].groups.is_empty();
         let has_healthy = splits.iter().any(|split| split.weight > 0 && is_healthy(split));
         let mut clusters = Vec::new();
         for (split, definition) in splits.iter().zip(definitions).filter(|(split, _)| split.weight > 0) {
@@ -281,11 +293,16 @@ impl<'a> Builder<'a> {
                 ClientKind::Grpc if used.contains(name) => cluster::for_grpc(name, &self.key.settings),
                 ClientKind::Grpc => continue,
             };
-            let addresses =
-                destination.weights.iter().map(|(at, weight)| (address(&at.ip(), at.port()), *weight));
-            let endpoints = Resource::new(name, &cluster::endpoints(name, addresses));
+            let addresses = |weights: &BTreeMap<SocketAddr, u16>| {
+                weights.iter().map(|(at, weight)| (address(&at.ip(), at.port()), *weight)).collect()
+            };
+            let mut groups: Vec<Vec<_>> = destination.groups.iter().map(addresses).collect();
+            groups.resize(groups.len().max(1), Vec::new());
+            let endpoints =
+                cluster::endpoints(name, groups, cluster::can_use_degraded(&destination.balancer.policy));
+            let endpoints = Resource::new(name, &endpoints);
             self.output.add(Resource::new(name, &cluster));
-            self.output.add(Resource { is_empty: destination.weights.is_empty(), ..endpoints });
+            self.output.add(Resource { is_empty: destination.groups.is_empty(), ..endpoints });
         }
         self.output
     }
@@ -295,7 +312,7 @@ impl<'a> Builder<'a> {
         let ids: BTreeSet<_> = services.map(|service| self.config.domain.id_of(service)).collect();
         Cluster {
             connect_timeout: Some(millis(resolver.connect_timeout.0)),
-            transport_socket: Some(tls::to_mesh(ids, &self.key.port)),
+            transport_socket: Some(tls::to_mesh(ids, &self.key.port, &self.config.tls)),
             ..cluster::for_envoy(cluster, &self.key.settings, &self.config.chain.protocol, &balancer.policy)
         }
     }

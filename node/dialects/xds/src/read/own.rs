@@ -15,12 +15,13 @@ use spine_core::{
     mesh::{ANY_SERVICE, Proxy},
     stored::{ChainOptions, ConfigEntry, ConfigKey, ConfigKind},
 };
+use spine_model::config_entry::mesh::Mesh;
 use spine_registry::{
     Error, View,
-    gateway::{Gateway, JwtProvider},
+    gateway::{Gateway, GatewayRoute, JwtProvider},
     mesh::{
         ca, permissions,
-        settings::{PassiveHealthCheck, ServiceDefaults, UpstreamSettings},
+        settings::{PassiveHealthCheck, ServiceDefaults, UpstreamLimits, UpstreamSettings},
     },
 };
 
@@ -139,6 +140,7 @@ impl<'a> OwnReader<'a> {
         sidecar: &Endpoint,
         proxy: &Proxy,
         unnamed: &mut UnnamedCallers,
+        is_drained: bool,
     ) -> Result<(), Error> {
         let service = &proxy.destination;
         let domain = self.add_secrets(service)?;
@@ -163,20 +165,21 @@ impl<'a> OwnReader<'a> {
             let now = ca::now(&*self.source.registry, self.full);
             callers = unnamed.update(&intentions.callers, callers, now, snapshot);
         }
-        let parse = |entry: &ConfigEntry| serde_json::from_str::<Value>(&entry.text).unwrap_or_default();
-        let global = self.entry(ConfigKind::ProxyDefaults, "global", parse)?.unwrap_or_default();
+        let caller = self.caller(service, &proxy.config)?;
+        let mesh = self.entry(ConfigKind::Mesh, "mesh", Mesh::of)?.unwrap_or_default();
         let inbound = Inbound {
             sidecar,
             proxy,
             protocol: &protocol,
             defaults: &defaults,
-            global_config: &global["Config"],
+            mesh: &mesh,
+            idle_timeout_ms: caller.idle_timeout_ms,
+            is_drained,
             intentions: &intentions,
             callers: &callers,
             domain: &domain,
         };
         inbound.add_to(&mut self.part.snapshot);
-        let caller = self.caller(service);
         for registered in &proxy.upstreams {
             let name = &registered.service;
             let settings = UpstreamSettings::of(registered).or(defaults.upstream(name));
@@ -193,15 +196,13 @@ impl<'a> OwnReader<'a> {
 
     pub(super) fn gateway(&mut self, name: &str, address: IpAddr) -> Result<(), Error> {
         self.client.require(Need::named(Access::Write, Resource::Service, name))?;
-        let entry = self
-            .entry(ConfigKind::IngressGateway, name, |entry| serde_json::from_str::<Gateway>(&entry.text))?;
-        let Some(Ok(entry)) = entry else {
+        let Some(Some(entry)) = self.entry(ConfigKind::IngressGateway, name, Gateway::of)? else {
             self.warn("it has no valid ingress-gateway config entry, so its ports are closed");
             return Ok(());
         };
         let mut config = GatewayConfig {
             entry: &entry,
-            caller: self.caller(name),
+            caller: self.caller(name, "")?,
             address,
             upstreams: BTreeMap::new(),
             providers: BTreeMap::new(),
@@ -232,6 +233,7 @@ impl<'a> OwnReader<'a> {
         if !config.upstreams.is_empty() {
             self.add_secrets(name)?;
         }
+        self.add_gateway_certificate(name, &entry)?;
         config.add_to(&mut self.part.snapshot);
         Ok(())
     }
@@ -261,6 +263,30 @@ impl<'a> OwnReader<'a> {
         }
         self.part.renew_at = Some(leaf.term.renew_at);
         Ok(TrustDomain { name: ca.trust_domain().into(), datacenter: self.source.datacenter.clone() })
+    }
+
+    /// Adds the certificate for the callers of a gateway, if one of its ports wants one from the mesh's CA.
+    fn add_gateway_certificate(&mut self, name: &str, entry: &Gateway) -> Result<(), Error> {
+        let is_served = |listener: &&_| {
+            entry.tls_of(listener).has_mesh_certificate() && entry.check_served(listener).is_ok()
+        };
+        let listeners: Vec<_> = entry.listeners.iter().filter(is_served).collect();
+        if listeners.is_empty() {
+            return Ok(());
+        }
+        let named = listeners.iter().flat_map(|listener| &listener.services).flat_map(GatewayRoute::hosts);
+        // Those of Consul stand for the routes without hosts.
+        let defaults =
+            ["*.ingress.consul".to_owned(), format!("*.ingress.{}.consul", self.source.datacenter)];
+        let hosts: BTreeSet<_> =
+            named.chain(defaults).filter(|host| !host.ends_with('*') && host.is_ascii()).collect();
+        let (hosts, registry) = (Vec::from_iter(hosts), &*self.source.registry);
+        let leaf = self.source.leaves.get_with_hosts(registry, self.client, name, &hosts)?;
+        let ordinary =
+            ca::LeafTerm::at(&self.client.ask(&MeshCa)?.value, name, ca::now(registry, self.client));
+        self.part.snapshot.add(tls::signed(tls::GATEWAY_LEAF, &leaf, ordinary, &hosts));
+        self.part.renew_at = self.part.renew_at.or(Some(leaf.term.renew_at));
+        Ok(())
     }
 
     /// Adds an upstream. If it can't be called, adds a warning and returns `None`.
@@ -308,11 +334,15 @@ impl<'a> OwnReader<'a> {
         }
     }
 
-    fn caller<'s>(&self, service: &'s str) -> Caller<'s> {
-        Caller {
+    /// `config` is that of the proxy's registration.
+    fn caller<'s>(&mut self, service: &'s str, config: &str) -> Result<Caller<'s>, Error> {
+        let parse = |entry: &ConfigEntry| serde_json::from_str::<Value>(&entry.text).unwrap_or_default();
+        let global = self.entry(ConfigKind::ProxyDefaults, "global", parse)?.unwrap_or_default();
+        Ok(Caller {
             service,
             is_named_at_all_ports: self.full.rules() >= Feature::CallersNamedAtAllPorts.level(),
-        }
+            idle_timeout_ms: sidecar::idle_timeout_ms(config, &global["Config"], &mut self.part.snapshot),
+        })
     }
 
     fn intentions(&mut self, service: &Arc<str>) -> Result<Intentions, Error> {
@@ -350,13 +380,14 @@ impl<'a> OwnReader<'a> {
 fn gateway_settings(entry: &Gateway, service: &str) -> UpstreamSettings {
     let routes = entry.listeners.iter().flat_map(|listener| &listener.services);
     let routes = routes.filter(|route| route.name.eq_ignore_ascii_case(service));
-    let checks =
-        routes.map(|route| &route.passive_health_check).chain([&entry.defaults.passive_health_check]);
-    let with = |check: &PassiveHealthCheck| UpstreamSettings {
+    let with = |limits: &UpstreamLimits, check: &PassiveHealthCheck| UpstreamSettings {
+        limits: limits.clone(),
         passive_health_check: check.clone(),
         ..UpstreamSettings::default()
     };
-    checks.map(with).fold(UpstreamSettings::default(), UpstreamSettings::or)
+    let own = routes.map(|route| with(&route.limits, &route.passive_health_check));
+    let defaults = with(&entry.defaults.limits, &entry.defaults.passive_health_check);
+    own.chain([defaults]).fold(UpstreamSettings::default(), UpstreamSettings::or)
 }
 
 /// Reads a stored `jwt-provider`. Release 0.5.0 accepted any type within `JSONWebKeySet`, and used only the

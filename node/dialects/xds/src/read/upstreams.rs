@@ -11,6 +11,7 @@ use spine_core::{
     Answer, ChainOf, Index, Interest, MeshEndpoints, OneConfigEntry, ServiceHealth, ServiceName, Ttl,
     stored::{ChainNode, ChainOptions, ConfigKey, ConfigKind},
 };
+use spine_model::config_entry::mesh::Mesh;
 use spine_registry::{Error, View};
 
 use super::Source;
@@ -106,7 +107,7 @@ impl SharedUpstream {
             protocol: (!settings.protocol.is_empty()).then(|| settings.protocol.as_str().into()),
             connect_timeout: settings.connect_timeout_ms.map(|millis| Ttl(millis.into())),
         };
-        let Answer { value: mut found, interest, .. } = view.ask(&ChainOf(options))?;
+        let Answer { value: mut found, mut interest, .. } = view.ask(&ChainOf(options))?;
         for node in found.chain.iter().flat_map(|chain| chain.nodes.values()) {
             if let ChainNode::Splitter { service, .. } = node {
                 let key = ConfigKey::new(ConfigKind::ServiceSplitter, service);
@@ -115,7 +116,10 @@ impl SharedUpstream {
         }
         let entries: BTreeMap<_, _> = found.entries.into_iter().map(|row| (row.content.key(), row)).collect();
         let domain = TrustDomain { name: found.trust_domain, datacenter: datacenter.clone() };
-        Ok(found.chain.map(|chain| UpstreamConfig { chain, entries, domain, interest }))
+        let mesh = view.ask(&OneConfigEntry(ConfigKey::new(ConfigKind::Mesh, "mesh")))?;
+        interest.extend(mesh.interest);
+        let tls = mesh.value.map(|row| Mesh::of(&row.content).tls).unwrap_or_default();
+        Ok(found.chain.map(|chain| UpstreamConfig { chain, entries, domain, tls, interest }))
     }
 
     fn instances_changed(&self, view: &View, built: &BuiltUpstream, since: Index) -> Result<bool, Error> {

@@ -206,6 +206,13 @@ impl Subscription {
         Some(response.since)
     }
 
+    /// Has the resources sent again that aren't acknowledged.
+    pub(super) fn retry_rejected(&mut self) {
+        for delivery in self.held.values_mut() {
+            delivery.is_suspect |= delivery.acknowledged != Some(delivery.sent);
+        }
+    }
+
     /// Has a resource sent once more.
     pub(super) fn repeat(&mut self, name: &Name) {
         self.repeated.insert(name.clone());

@@ -59,7 +59,17 @@ fn entries() -> Vec<Value> {
                 "NumRetries": 7, "RetryOn": ["unavailable"], "RetryOnStatusCodes": [507], "RequestHeaders": headers
             }
         }]}),
-        json!({"Kind": "mesh", "Name": "mesh", "TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}}),
+        json!({
+            "Kind": "mesh", "Name": "mesh", "TransparentProxy": {"MeshDestinationsOnly": true},
+            "TLS": {
+                "Incoming": {"TLSMinVersion": "TLSv1_1", "TLSMaxVersion": "TLSv1_2"},
+                "Outgoing": {"CipherSuites": ["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"]}
+            },
+            "HTTP": {"SanitizeXForwardedClientCert": true, "Incoming": {"RequestNormalization": {
+                "InsecureDisablePathNormalization": true, "MergeSlashes": true,
+                "PathWithEscapedSlashesAction": "REJECT_REQUEST", "HeadersWithUnderscoresAction": "DROP_HEADER"
+            }}}
+        }),
         json!({
             "Kind": "jwt-provider", "Name": "login", "Issuer": "a", "Audiences": ["b"], "ClockSkewSeconds": 7,
             "JSONWebKeySet": {"Remote": {

@@ -48,6 +48,15 @@ impl Check for LoadBalancer {
             return Err("Bad LoadBalancer: HashPolicies need the policy ring_hash or maglev".into());
         }
         for (position, hash) in self.hash_policies.iter().enumerate() {
+            let cookie = &hash.cookie_config;
+            let is_path = cookie.path.bytes().all(|c| c.is_ascii_graphic() && c != b';');
+            if cookie.lifetime().is_some() && hash.field != "cookie"
+                || cookie.session && cookie.ttl.is_some()
+                || !is_path
+            {
+                let needs = "the Field cookie, a Path without spaces, and either Session or a TTL";
+                return Err(format!("Bad LoadBalancer HashPolicy[{position}]: CookieConfig needs {needs}"));
+            }
             match (&*hash.field, hash.field_value.is_empty(), hash.source_ip) {
                 ("header" | "cookie" | "query_parameter", false, false) | ("", true, true) => {}
                 _ => {

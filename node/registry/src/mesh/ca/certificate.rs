@@ -42,12 +42,16 @@ impl Signer {
     pub(super) fn leaf(
         &self,
         uri: String,
+        hosts: &[String],
         now: WallTime,
         ttl: Ttl,
         term: LeafTerm,
     ) -> Result<Leaf, rcgen::Error> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(&uri, &key, now)?;
+        for host in hosts {
+            params.subject_alt_names.push(SanType::DnsName(host.as_str().try_into()?));
+        }
         params.not_after = moment(WallTime(now.0.saturating_add(ttl.0)));
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

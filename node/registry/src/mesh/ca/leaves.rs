@@ -90,9 +90,9 @@ impl LeafTerm {
     }
 }
 
-/// Leaf certificates that this server has signed, by service.
+/// Leaf certificates that this server has signed, by service and by the hash of their DNS names.
 #[derive(Debug, Default)]
-pub struct Leaves(Mutex<BTreeMap<ServiceName, Arc<Leaf>>>);
+pub struct Leaves(Mutex<BTreeMap<(ServiceName, u64), Arc<Leaf>>>);
 
 impl Leaves {
     /// Returns the certificate of a service for the present term. The first call of a term signs it.
@@ -104,7 +104,18 @@ impl Leaves {
     /// The service can't have a SPIFFE ID, the sender may not write it, or this server can't sign
     /// ([`Error::NoSealKey`]).
     pub fn get(&self, registry: &dyn Registry, view: &View, service: &str) -> Result<Arc<Leaf>, Error> {
-        let name = ServiceName::parse(service)?.folded();
+        self.get_with_hosts(registry, view, service, &[])
+    }
+
+    /// The same for a gateway, whose certificate also has the DNS names of its routes.
+    pub fn get_with_hosts(
+        &self,
+        registry: &dyn Registry,
+        view: &View,
+        service: &str,
+        hosts: &[String],
+    ) -> Result<Arc<Leaf>, Error> {
+        let name = (ServiceName::parse(service)?.folded(), xxh3_64(hosts.join(" ").as_bytes()));
         // A verifier that normalizes the path would see an ID that names no service.
         if matches!(service, "." | "..") {
             let text = format!("a SPIFFE ID can't end with {service:?}; give the service another name");
@@ -125,7 +136,7 @@ impl Leaves {
             return Ok(leaf.clone());
         }
         let uri = spiffe_id(ca.trust_domain(), &status.datacenter, service);
-        let signed = signer(&ca, registry.seal_keys())?.leaf(uri, now, lifetime, term);
+        let signed = signer(&ca, registry.seal_keys())?.leaf(uri, hosts, now, lifetime, term);
         let mut leaf = signed.map_err(|error| unsigned(&error))?;
         leaf.chain_pem.extend(ca.intermediates());
         let (leaf, mut kept) = (Arc::new(leaf), self.0.lock());

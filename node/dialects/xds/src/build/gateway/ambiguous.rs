@@ -1,13 +1,14 @@
 //! Routes that answer 400 to paths which a service may read otherwise than the gateway does.
 //!
 //! Envoy has normalized a path when it chooses a route. But servers also drop the parameters of segments,
-//! decode all escapes, or decode twice:
+//! decode all escapes, decode twice, or ignore case:
 //!
 //! ```text
 //!  path                    route      a server may read
 //!  /public/..;/admin       /public    /admin            a hidden dot segment: always refused
 //!  /admin;x, /;x/admin     /          /admin            a spelling of another route's path: refused if that
 //!  /users%3Apurge          /          /users:purge        route has a guard which the chosen one lacks
+//!  /ADMIN                  /          /admin
 //! ```
 //!
 //! Envoy's `ignore_path_parameters_in_path_matching` would cover only parameters, and would send
@@ -26,6 +27,7 @@ const SEMICOLON: &str = "(?:;|%(?:25)?3[Bb])";
 
 /// Route of the gateway, as Envoy's routes.
 pub(super) struct Mounted {
+    path: String,
     /// Decoded segments of the route's path.
     segments: Vec<Vec<u8>>,
     routes: Vec<Route>,
@@ -37,19 +39,19 @@ pub(super) enum Precision {
     /// They refuse only ambiguous paths.
     Exact,
     /// They fit Envoy's default limit, and also refuse other paths with a semicolon, an escape, or a dot at
-    /// the end of a segment.
+    /// the end of a segment, and those that only begin like a guarded one.
     Coarse,
 }
 
 impl Mounted {
     pub(super) fn new(path: &str, routes: Vec<Route>) -> Self {
         let segments = path.split('/').skip(1).map(|segment| percent_decode_str(segment).collect());
-        Self { segments: segments.collect(), routes }
+        Self { path: path.into(), segments: segments.collect(), routes }
     }
 
-    /// Names of the filters that guard it.
+    /// Names of the filters that guard it. Its first routes may be those for preflight requests.
     fn guards(&self) -> BTreeSet<&String> {
-        self.routes.iter().take(1).flat_map(|route| route.typed_per_filter_config.keys()).collect()
+        self.routes.last().into_iter().flat_map(|route| route.typed_per_filter_config.keys()).collect()
     }
 
     fn is_closed(&self) -> bool {
@@ -86,10 +88,10 @@ pub(super) fn with_refusals(mounted: &[Mounted], precision: Precision) -> Vec<Ro
         }
         // Requests that come this far are neither for this route nor for one below it.
         if mount.can_be_bypassed(&mounted[position + 1..]) {
-            routes.push(match precision {
-                Precision::Exact => refusal(spellings(&mount.segments)),
-                Precision::Coarse => refusal(".*[;%].*".into()),
-            });
+            match precision {
+                Precision::Exact => routes.push(refusal(spellings(&mount.segments))),
+                Precision::Coarse => routes.extend([refusal(".*[;%].*".into()), in_any_case(&mount.path)]),
+            }
         }
     }
     routes
@@ -116,7 +118,12 @@ fn spellings(segments: &[Vec<u8>]) -> String {
         // Repeated, because a segment that has only parameters vanishes.
         _ = write!(pattern, "(?:(?:{SEMICOLON}[^/]*)?{SLASH})+");
         for byte in segment {
-            _ = write!(pattern, r"(?:\x{byte:02X}|%(?:25)?(?i:{byte:02X}))");
+            let (lower, upper) = (byte.to_ascii_lowercase(), byte.to_ascii_uppercase());
+            _ = if lower == upper {
+                write!(pattern, r"(?:\x{byte:02X}|%(?:25)?(?i:{byte:02X}))")
+            } else {
+                write!(pattern, r"(?:[\x{lower:02X}\x{upper:02X}]|%(?:25)?(?i:{lower:02X}|{upper:02X}))")
+            };
         }
     }
     pattern + &end_of_segment()
@@ -129,6 +136,13 @@ fn end_of_segment() -> String {
 
 fn prefix_rewrite(route: &Route) -> &str {
     route.route.as_ref().map_or("", |action| &action.prefix_rewrite)
+}
+
+/// Refusal of all paths that begin like this one, without regard to case.
+fn in_any_case(path: &str) -> Route {
+    let condition =
+        RouteMatch { prefix: Some(path.into()), case_sensitive: Some(false), ..Default::default() };
+    Route { r#match: Some(condition), ..refusal(String::new()) }
 }
 
 fn refusal(regex: String) -> Route {

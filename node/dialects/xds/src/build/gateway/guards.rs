@@ -16,15 +16,15 @@ use crate::{
     bootstrap::SYSTEM_CA_FILE,
     build::{
         cluster,
-        common::{address, duration, escaped, exact, file, inline},
+        common::{address, duration, escaped, exact, file, header_matching, header_present, inline},
         listener, route, tls,
         upstream::Upstream,
     },
     envoy::{
         Any, ApiVersion, AuthorizationResponse, Cluster, DiscoveryType, DnsLookupFamily, EnvoyGrpc, ExtAuthz,
-        FilterConfig, FractionalPercent, GrpcService, HttpFilter, HttpService, HttpStatus, HttpUri,
-        JwtAuthentication, JwtProvider, JwtRequirement, JwtRequirementOrList, ListStringMatcher,
-        LocalRateLimit, Packed, RemoteJwks, RequirementRule, RuntimeFractionalPercent, StatusCode,
+        FilterConfig, FractionalPercent, GrpcService, HeaderMatcher, HttpFilter, HttpService, HttpStatus,
+        HttpUri, JwtAuthentication, JwtProvider, JwtRequirement, JwtRequirementOrList, ListStringMatcher,
+        LocalRateLimit, Packed, RemoteJwks, RequirementRule, Route, RuntimeFractionalPercent, StatusCode,
         TokenBucket,
     },
     resource::{Name, Resource, Snapshot, Version},
@@ -36,6 +36,10 @@ const JWT_PAYLOAD: &str = "x-jwt-payload";
 const AUTH_USER: &str = "x-auth-user";
 /// Headers that only guards may set. They are removed from each request of a caller.
 pub(super) const IDENTITY_HEADERS: [&str; 2] = [AUTH_USER, JWT_PAYLOAD];
+/// Beginning of the name of a filter that limits the rate.
+const RATE: &str = "1 rate";
+/// Headers by which some servers would take a preflight request for another one.
+const METHOD_HEADERS: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 /// Time limit for the authorizing service, and for fetching keys.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -57,7 +61,7 @@ impl Guards {
     ) -> Result<BTreeMap<String, Any>, String> {
         let mut filters = Vec::new();
         if let Some(limit) = route.rate_limit {
-            let name = format!("1 rate {}{}/", route.hosts().pop_first().unwrap_or_default(), route.path());
+            let name = format!("{RATE} {}{}/", route.hosts().pop_first().unwrap_or_default(), route.path());
             filters.push(listener::http_filter(&name, &rate_limit(limit)));
         }
         if let Some(jwt) = &route.jwt {
@@ -123,6 +127,23 @@ impl Guards {
         }
         Ok(provider)
     }
+}
+
+/// Copy of a route for the preflight requests of browsers, which carry no credential. It keeps the rate limit.
+/// `None` if the route has no other guard.
+pub(super) fn for_preflights(route: &Route) -> Option<Route> {
+    let mut copy = route.clone();
+    copy.typed_per_filter_config.retain(|name, _| name.starts_with(RATE));
+    let without = |matcher| HeaderMatcher { invert_match: true, ..matcher };
+    copy.r#match.as_mut()?.headers.extend([
+        header_matching(":method", "OPTIONS".into()),
+        header_present("origin"),
+        header_present("access-control-request-method"),
+        without(header_present("transfer-encoding")),
+        without(header_present("content-type")),
+    ]);
+    copy.request_headers_to_remove.extend(METHOD_HEADERS.map(String::from));
+    (copy.typed_per_filter_config != route.typed_per_filter_config).then_some(copy)
 }
 
 fn rate_limit(limit: RateLimit) -> LocalRateLimit {

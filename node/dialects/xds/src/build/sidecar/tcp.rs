@@ -14,7 +14,7 @@
 
 use spine_core::mesh::Callers;
 
-use super::{INBOUND, INTENTIONS, Inbound, chain, shared_names};
+use super::{INBOUND, INTENTIONS, Inbound, shared_names};
 use crate::{
     build::{common::millis, intentions, listener, tls},
     envoy::{FilterChain, NetworkRbac, RbacRules, TcpProxy, UpstreamConnectMode},
@@ -81,6 +81,7 @@ impl Inbound<'_> {
     ) -> FilterChain {
         let guard = NetworkRbac { rules: Some(rules), stat_prefix: INBOUND.into() };
         let filters = [listener::filter(INTENTIONS, &guard), listener::filter("tcp", proxy)];
-        FilterChain { transport_socket: Some(tls::from_mesh(ids)), ..chain(names, self.limited(filters)) }
+        let socket = tls::from_mesh(ids, &self.mesh.tls.incoming);
+        FilterChain { transport_socket: Some(socket), ..self.chain(names, self.limited(filters)) }
     }
 }

@@ -1,0 +1,89 @@
+//! Process of Envoy. It never outlives the command.
+
+use std::{
+    ffi::OsString,
+    fs::File,
+    io,
+    os::unix::process::CommandExt,
+    path::Path,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, getppid, kill_process_group};
+use tokio::{
+    process::{Child, Command},
+    time::timeout,
+};
+
+use crate::{exit::Failure, lock::status_code};
+
+/// First argument of this program if it is to become Envoy. The id of its parent and Envoy's command line follow.
+const ARGUMENT: &str = "become-envoy";
+/// Time in which Envoy must end after SIGTERM.
+const END_WITHIN: Duration = Duration::from_secs(3);
+
+/// Set if this program calls [`answer_envoy`].
+static IS_OFFERED: AtomicBool = AtomicBool::new(false);
+
+/// Replaces the program with Envoy, if it was started for that. Only a child itself can ask to be killed with its
+/// parent, so Envoy is started through this. A program calls it before it reads its command line.
+#[expect(clippy::print_stderr, reason = "this is a process of its own, without a command")]
+pub fn answer_envoy() {
+    IS_OFFERED.store(true, Ordering::Relaxed);
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    let [first, parent, program, rest @ ..] = &arguments[..] else { return };
+    if first != ARGUMENT {
+        return;
+    }
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
+    // The parent may have ended before that.
+    if getppid().is_some_and(|id| parent.to_str() == Some(&id.as_raw_nonzero().to_string())) {
+        let error = std::process::Command::new(program).args(rest).exec();
+        eprintln!("error: can't run {}: {error}", program.display());
+    }
+    std::process::exit(126);
+}
+
+/// Running Envoy. Dropping it kills it.
+pub(super) struct EnvoyProcess(Child);
+
+impl EnvoyProcess {
+    /// Starts Envoy with its bootstrap as the standard input.
+    pub(super) fn start(program: &Path, arguments: &[OsString], bootstrap: File) -> Result<Self, Failure> {
+        let mut command = Command::new(program);
+        if IS_OFFERED.load(Ordering::Relaxed) {
+            // The file of this program may have been replaced while it waited for its ports.
+            let own = Path::new("/proc/self/exe");
+            command = Command::new(if own.exists() { own.to_owned() } else { std::env::current_exe()? });
+            command.arg(ARGUMENT).arg(std::process::id().to_string()).arg(program);
+        }
+        // Signals of the terminal must reach only the command, which drains Envoy first.
+        let child = command.args(arguments).stdin(bootstrap).process_group(0).kill_on_drop(true).spawn();
+        child
+            .map(Self)
+            .map_err(|error| Failure::NotRun(format!("can't run {}: {error}", program.display()), 126))
+    }
+
+    /// Sends a signal to Envoy, and to a script that has started it.
+    pub(super) fn signal(&self, signal: Signal) {
+        if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            let _ = kill_process_group(group, signal);
+        }
+    }
+
+    /// Waits for its end, and returns its exit code.
+    pub(super) async fn ended(&mut self) -> io::Result<u8> {
+        self.0.wait().await.map(status_code)
+    }
+
+    /// Ends it, and returns its exit code.
+    pub(super) async fn end(mut self) -> io::Result<u8> {
+        self.signal(Signal::TERM);
+        if timeout(END_WITHIN, self.ended()).await.is_err() {
+            self.signal(Signal::KILL);
+        }
+        self.ended().await
+    }
+}

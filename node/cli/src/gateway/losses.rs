@@ -1,0 +1,90 @@
+//! Comparison of a gateway's stored entry with the one that replaces it. Pure.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use serde_json::Value;
+use spine_model::says_nothing;
+
+/// Fields of a route that check its callers.
+const CHECKS: [&str; 2] = ["JWT", "ExtAuthz"];
+
+/// Options by which a user agrees to a loss.
+#[derive(Args, Debug)]
+pub(super) struct Consent {
+    /// Remove the stored TLS
+    #[arg(long, requires = "routes", conflicts_with = "tls_cert")]
+    no_tls: bool,
+    /// Remove the stored checks of callers that this command doesn't repeat
+    #[arg(long, requires = "routes")]
+    no_auth: bool,
+    /// Close the stored ports other than that of --listen
+    #[arg(long, requires = "routes")]
+    close_other_ports: bool,
+}
+
+impl Consent {
+    /// Refuses the losses that the user hasn't agreed to. Returns warnings about the harmless ones.
+    pub(super) fn check(
+        &self,
+        old: &Value,
+        new: &Value,
+        drops_audiences: bool,
+    ) -> Result<Vec<String>, String> {
+        let port = &new["Listeners"][0]["Port"];
+        let other =
+            listeners(old).find(|listener| listener["Port"] != *port).filter(|_| !self.close_other_ports);
+        if let Some(other) = other {
+            return Err(format!(
+                "this would close port {} of the gateway; add --close-other-ports, or keep it with `spine config write`",
+                other["Port"]
+            ));
+        }
+        if has_tls(old) && !has_tls(new) && !self.no_tls {
+            return Err(
+                "this would remove the gateway's TLS; repeat --tls-cert and --tls-key, or add --no-tls"
+                    .into(),
+            );
+        }
+        let has = |entry, field: &str| routes(entry).any(|route| !says_nothing(&route[field]));
+        let lost = [("JWT", "--jwt-issuer"), ("ExtAuthz", "--authz")]
+            .into_iter()
+            .find(|(field, _)| has(old, field) && !has(new, field));
+        let lost = lost
+            .map(|(_, option)| option)
+            .or((drops_audiences && has(old, CHECKS[0])).then_some("--jwt-audience"));
+        if let Some(option) = lost.filter(|_| !self.no_auth) {
+            return Err(format!(
+                "this would remove a check of the gateway's callers; repeat {option}, or add --no-auth"
+            ));
+        }
+        let (before, after) = (field_names(old), field_names(new));
+        let is_agreed = |name: &str| CHECKS.contains(&name) || name == "TLS";
+        let dropped: Vec<_> = before.difference(&after).copied().filter(|name| !is_agreed(name)).collect();
+        Ok(Vec::from_iter(
+            (!dropped.is_empty()).then(|| format!("this removes the stored {}", dropped.join(", "))),
+        ))
+    }
+}
+
+fn listeners(entry: &Value) -> impl Iterator<Item = &Value> {
+    entry["Listeners"].as_array().into_iter().flatten()
+}
+
+fn routes(entry: &Value) -> impl Iterator<Item = &Value> {
+    listeners(entry).filter_map(|listener| listener["Services"].as_array()).flatten()
+}
+
+fn has_tls(entry: &Value) -> bool {
+    listeners(entry).any(|listener| {
+        let tls = listener.get("TLS").unwrap_or(&entry["TLS"]);
+        tls["Enabled"] == true || !says_nothing(&tls["CertFile"])
+    })
+}
+
+/// Names of the fields that are set in the entry, its listeners or its routes.
+fn field_names(entry: &Value) -> BTreeSet<&str> {
+    let objects =
+        [entry].into_iter().chain(listeners(entry)).chain(routes(entry)).filter_map(Value::as_object);
+    objects.flatten().filter(|(_, value)| !says_nothing(value)).map(|(name, _)| name.as_str()).collect()
+}

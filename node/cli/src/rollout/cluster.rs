@@ -1,0 +1,259 @@
+//! Reads and writes of a rollout. They wait through an election or the loss of a server.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher, RandomState},
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use spine_client::{Client, Error, proto as v1};
+use spine_core::CheckId;
+use spine_model::config_entry::edit::{Resolver, Splitter};
+use tokio::time::{Instant, sleep};
+
+use super::{PROGRESS, Rollout, plan::Progress, say};
+use crate::{
+    Connection, Streams,
+    config::EditedEntry,
+    connect::status::await_acknowledged,
+    exit::Failure,
+    split::entries::{self, Share},
+};
+
+/// Time for which a call is repeated while the cluster doesn't answer.
+const PATIENCE: Duration = Duration::from_mins(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Time in which the proxies must acknowledge a step.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(30);
+
+/// Service of a rollout in its cluster.
+pub(super) struct Cluster {
+    connection: Connection,
+    client: Client,
+    service: String,
+    /// Filters of the subsets, by version.
+    filters: BTreeMap<String, String>,
+    /// True if the service got calls through sidecars at the start.
+    is_in_mesh: bool,
+    /// False if the credential may not list the proxies.
+    sees_proxies: bool,
+    /// Index of the split's last change before this command.
+    first_index: u64,
+    /// True once this command has changed it. A split that is removed has its first index again, if it was new.
+    has_written: AtomicBool,
+}
+
+/// Instances of a version, each as `ID on NODE`.
+#[derive(Default)]
+pub(super) struct Health {
+    pub(super) passing: BTreeSet<String>,
+    /// Critical ones that aren't in maintenance.
+    pub(super) failing: BTreeSet<String>,
+    lacks_sidecar: bool,
+}
+
+impl Health {
+    /// Fails if the version can't take its share. The others would get it, and nothing would show that.
+    pub(super) fn check_serves(&self, version: &str) -> Result<(), String> {
+        if self.passing.is_empty() {
+            return Err(format!("{version} has no healthy instance"));
+        }
+        if self.lacks_sidecar {
+            return Err(format!("no instance of {version} has a healthy sidecar"));
+        }
+        Ok(())
+    }
+}
+
+impl Cluster {
+    /// Finds where the rollout begins, and writes what a split needs. No traffic moves yet.
+    pub(super) async fn prepare(
+        rollout: &Rollout,
+        connection: &Connection,
+        client: Client,
+        streams: &mut Streams<'_>,
+    ) -> Result<(Self, Progress), Failure> {
+        let (service, mesh) = (&rollout.service, &client.mesh);
+        let instances = client.catalog.instances(service).await?;
+        if instances.is_empty() {
+            return Err(Failure::NotFound(format!(
+                "no instance of {service:?} is registered, or you may not read its nodes"
+            )));
+        }
+        let splitter = EditedEntry::<Splitter>::read(mesh, service).await?;
+        let [a, b, c, d, ..] = RandomState::new().hash_one(0).to_le_bytes();
+        let progress =
+            Progress::begin(&rollout.to, &splitter.content, &instances, u32::from_le_bytes([a, b, c, d]));
+        let progress = progress.map_err(Failure::GuardFailed)?;
+        let subsets = EditedEntry::<Resolver>::read(mesh, service).await?.content.subsets;
+        let filters = progress.first.iter().map(|Share { version, .. }| {
+            (
+                version.clone(),
+                subsets.get(version).cloned().unwrap_or_else(|| entries::subset(version)).filter,
+            )
+        });
+        let sidecars = client.catalog.mesh_instances(service, "").await?;
+        let cluster = Self {
+            connection: connection.clone(),
+            service: service.clone(),
+            filters: filters.collect(),
+            is_in_mesh: sidecars.iter().any(|sidecar| sidecar.status() != v1::Status::Critical),
+            sees_proxies: !matches!(client.proxies.list().await, Err(Error::Refused(_))),
+            first_index: splitter.modify_index,
+            has_written: false.into(),
+            client: client.clone(),
+        };
+        let is_resumed = Progress::of(&splitter.content).is_some();
+        if progress.remaining(&rollout.steps).is_empty() || is_resumed {
+            // A new version that has failed meanwhile is rolled back.
+            return Ok((cluster, progress));
+        }
+        let refusal = |problem| {
+            Failure::GuardFailed(format!(
+                "{problem}, so nothing was changed; see `spine service list {service}`"
+            ))
+        };
+        cluster.health(&progress.to).await?.check_serves(&progress.to).map_err(refusal)?;
+        entries::ensure_protocol(&client, service, rollout.protocol.as_deref(), true, streams).await?;
+        entries::add_subsets(mesh, service, &progress.first).await?;
+        for warning in cluster.warnings(&progress, &splitter.content).await? {
+            say(streams.err, &format!("warning: {warning}"));
+        }
+        Ok((cluster, progress))
+    }
+
+    async fn warnings(&self, progress: &Progress, before: &Splitter) -> Result<Vec<String>, Failure> {
+        let mut warnings = Vec::new();
+        if before.splits.is_empty() {
+            let to = &progress.to;
+            warnings.push(format!("without a split, {to} has got traffic since it was healthy; the split stays for the next version"));
+        }
+        if self.is_in_mesh && !self.sees_proxies {
+            warnings.push("no step waits for the proxies, because the credential may not read `mesh`".into());
+        }
+        for (version, filter) in &self.filters {
+            let own = entries::subset(version).filter;
+            let instances = |filter| self.client.catalog.instances_where(&self.service, filter);
+            if *filter != own && instances(filter).await?.len() != instances(&own).await?.len() {
+                warnings.push(format!("the subset {version} has other instances than that version, and lookups go by the version"));
+            }
+        }
+        Ok(warnings)
+    }
+
+    /// Reads the instances of one of the rollout's versions.
+    pub(super) async fn health(&self, version: &str) -> Result<Health, Failure> {
+        let (catalog, filter) = (&self.client.catalog, &self.filters[version]);
+        let mut health = Health::default();
+        for endpoint in catalog.instances_where(&self.service, filter).await? {
+            let Some(v1::Instance { node, service: Some(service), .. }) = &endpoint.instance else {
+                continue;
+            };
+            let mut ids = endpoint
+                .checks
+                .iter()
+                .filter_map(|check| CheckId::parse(&check.definition.as_ref()?.id).ok());
+            let (name, has_weight) =
+                (format!("{} on {node}", service.id), service.weights.is_none_or(|it| it.passing > 0));
+            if endpoint.held || endpoint.status() == v1::Status::Critical {
+                health.failing.extend((!ids.any(|id| id.is_maintenance())).then_some(name));
+            } else if endpoint.status() == v1::Status::Passing && has_weight {
+                health.passing.insert(name);
+            }
+        }
+        if self.is_in_mesh {
+            let sidecars = catalog.mesh_instances(&self.service, filter).await?;
+            health.lacks_sidecar = sidecars.iter().all(|sidecar| sidecar.status() == v1::Status::Critical);
+        }
+        Ok(health)
+    }
+
+    /// Fails if somebody else has changed the split.
+    pub(super) async fn check_is_own(&self, progress: &Progress) -> Result<(), Failure> {
+        let splitter = patiently(|| EditedEntry::read(&self.client.mesh, &self.service)).await?;
+        self.require_own(&splitter, progress)
+    }
+
+    fn require_own(&self, splitter: &EditedEntry<Splitter>, progress: &Progress) -> Result<(), Failure> {
+        let is_own = Progress::of(&splitter.content).is_some_and(|stored| stored.run == progress.run);
+        if is_own || splitter.modify_index == self.first_index && !self.has_written.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        Err(Failure::GuardFailed(format!(
+            "somebody else has changed the split of {}, so this rollout has stopped",
+            self.service
+        )))
+    }
+
+    /// Stores a step, and returns the index of the split.
+    pub(super) async fn store(&self, step: &Progress) -> Result<u64, Failure> {
+        let text = serde_json::to_string(step).expect("it has only texts and numbers");
+        let shares = step.shares();
+        patiently(|| self.write(step, &shares, Some(&text))).await
+    }
+
+    /// Stores the shares with which the rollout ends.
+    pub(super) async fn finish(&self, progress: &Progress, shares: &[Share]) -> Result<u64, Failure> {
+        patiently(|| self.write(progress, shares, None)).await
+    }
+
+    /// Changes the split by compare-and-set. It can be repeated after an unknown outcome.
+    async fn write(
+        &self,
+        progress: &Progress,
+        shares: &[Share],
+        stored: Option<&String>,
+    ) -> Result<u64, Failure> {
+        loop {
+            let mut splitter = EditedEntry::<Splitter>::read(&self.client.mesh, &self.service).await?;
+            if entries::shares(&splitter.content) == shares && splitter.content.meta.get(PROGRESS) == stored {
+                self.has_written.store(true, Ordering::Relaxed);
+                return Ok(splitter.modify_index);
+            }
+            self.require_own(&splitter, progress)?;
+            entries::set_shares(&mut splitter.content, shares);
+            entries::set_lookups(&mut splitter.content, true);
+            splitter.content.meta.remove(PROGRESS);
+            splitter.content.meta.extend(stored.map(|text| (PROGRESS.to_owned(), text.clone())));
+            if let Some(index) = splitter.try_store(&self.client.mesh).await? {
+                self.has_written.store(true, Ordering::Relaxed);
+                return Ok(index);
+            }
+        }
+    }
+
+    /// Waits until the connected proxies have the split with this index.
+    pub(super) async fn await_proxies(&self, index: u64, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        if !self.sees_proxies {
+            return Ok(());
+        }
+        let end = Instant::now() + PATIENCE;
+        loop {
+            match await_acknowledged(&self.connection, &self.client, index, ACKNOWLEDGED_WITHIN, streams)
+                .await
+            {
+                Err(failure) if may_pass(&failure) && Instant::now() < end => sleep(RETRY_PAUSE).await,
+                result => return result.map(drop),
+            }
+        }
+    }
+}
+
+/// Repeats a call while the cluster doesn't answer.
+pub(super) async fn patiently<T, F: Future<Output = Result<T, Failure>>>(
+    mut call: impl FnMut() -> F,
+) -> Result<T, Failure> {
+    let end = Instant::now() + PATIENCE;
+    loop {
+        match call().await {
+            Err(failure) if may_pass(&failure) && Instant::now() < end => {}
+            result => return result,
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+fn may_pass(failure: &Failure) -> bool {
+    matches!(failure, Failure::Client(error) if !matches!(error, Error::Refused(_) | Error::Config(_)))
+}

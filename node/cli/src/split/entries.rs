@@ -1,0 +1,154 @@
+//! Config entries of a split between versions: a subset for each version in the `service-resolver`, and the shares
+//! in the `service-splitter`.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Number;
+use spine_client::{Client, Mesh};
+use spine_model::config_entry::edit::{self, ProxyDefaults, Resolver, ServiceDefaults, Splitter, Subset};
+use spine_proto::split::LOOKUPS;
+
+use crate::{Streams, config::EditedEntry, exit::Failure, print::Row};
+
+/// Share of one version.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Share {
+    pub(crate) version: String,
+    pub(crate) percent: f64,
+}
+
+/// Shares of a splitter. One that names a service is shown as `SERVICE/SUBSET`.
+pub(crate) fn shares(splitter: &Splitter) -> Vec<Share> {
+    splitter.splits.iter().map(|split| Share { version: name(split), percent: split.percent() }).collect()
+}
+
+fn name(split: &edit::Split) -> String {
+    match (&*split.service, &*split.subset) {
+        ("", subset) => subset.into(),
+        (service, subset) => format!("{service}/{subset}"),
+    }
+}
+
+/// Replaces the shares. Each keeps its other fields, such as changes of headers.
+pub(crate) fn set_shares(splitter: &mut Splitter, shares: &[Share]) {
+    let splits = shares.iter().map(|share| {
+        let before = splitter.splits.iter().find(|split| name(split) == share.version);
+        let new = || edit::Split { subset: share.version.clone(), ..edit::Split::default() };
+        edit::Split { weight: Number::from_f64(share.percent), ..before.cloned().unwrap_or_else(new) }
+    });
+    splitter.splits = splits.collect();
+}
+
+/// True if the shares also hold for the lookups of Spine's clients.
+pub(crate) fn steers_lookups(splitter: &Splitter) -> bool {
+    splitter.meta.get(LOOKUPS).is_some_and(|value| value == "true")
+}
+
+pub(crate) fn set_lookups(splitter: &mut Splitter, steers: bool) {
+    splitter.meta.remove(LOOKUPS);
+    splitter.meta.extend(steers.then(|| (LOOKUPS.into(), "true".into())));
+}
+
+/// Adds the subsets that the versions lack.
+pub(crate) async fn add_subsets(mesh: &Mesh, service: &str, shares: &[Share]) -> Result<(), Failure> {
+    let mut resolver = EditedEntry::<Resolver>::read(mesh, service).await?;
+    for Share { version, .. } in shares {
+        resolver.content.subsets.entry(version.clone()).or_insert_with(|| subset(version));
+    }
+    resolver.store(mesh).await.map(drop)
+}
+
+/// Subset of the instances that have a version as metadata or as a tag. As in lookups, a leading `v` doesn't
+/// matter.
+pub(crate) fn subset(version: &str) -> Subset {
+    let bare = version.strip_prefix('v').unwrap_or(version);
+    let test = |text: &str| format!(r#"Service.Meta.version == "{text}" or "{text}" in Service.Tags"#);
+    Subset { filter: format!("{} or {}", test(&format!("v{bare}")), test(bare)), ..Subset::default() }
+}
+
+/// Parses the name of a version.
+pub(crate) fn version(text: &str) -> Result<String, &'static str> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
+    if matches!(text, "" | "v") || !text.chars().all(is_plain) {
+        return Err("a version consists of letters, digits and . _ + -");
+    }
+    Ok(text.into())
+}
+
+/// Parses a share in percent.
+pub(crate) fn percent(text: &str) -> Result<f64, &'static str> {
+    let percent = text.trim_end_matches('%').parse().ok().filter(|percent| (0.0..=100.0).contains(percent));
+    percent.ok_or("a share is a number from 0 to 100")
+}
+
+/// Sets or checks the protocol. It is never guessed for a service in the mesh: proxies that take a database for HTTP
+/// would cut off its clients.
+pub(crate) async fn ensure_protocol(
+    client: &Client,
+    service: &str,
+    wanted: Option<&str>,
+    steers_lookups: bool,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let mut own = EditedEntry::<ServiceDefaults>::read(&client.mesh, service).await?;
+    let global = EditedEntry::<ProxyDefaults>::read(&client.mesh, "global").await?;
+    let present =
+        if own.content.protocol.is_empty() { global.content.protocol() } else { &own.content.protocol };
+    let has_sidecars = has_sidecars(client, service).await;
+    own.content.protocol = match (wanted, present) {
+        (Some(wanted), _) => {
+            if wanted != present && has_sidecars == Some(true) {
+                writeln!(
+                    streams.err,
+                    "warning: the new protocol closes the open connections to {service} in the mesh"
+                )?;
+            }
+            wanted.into()
+        }
+        (None, "") if steers_lookups && has_sidecars == Some(false) => {
+            let note = "a split needs a protocol, which only sidecars use; --protocol sets another one";
+            writeln!(streams.err, "note: {service} gets the protocol http: {note}")?;
+            "http".into()
+        }
+        (None, "" | "tcp") => {
+            return Err(Failure::GuardFailed(format!(
+                "the protocol of {service:?} is tcp, which has no requests to split; add --protocol with http, http2 or grpc"
+            )));
+        }
+        (None, _) => return Ok(()),
+    };
+    own.store(&client.mesh).await.map(drop)
+}
+
+/// True if an instance of the service is in the mesh. `None` if the server doesn't say.
+pub(crate) async fn has_sidecars(client: &Client, service: &str) -> Option<bool> {
+    Some(!client.catalog.mesh_instances(service, "").await.ok()?.is_empty())
+}
+
+/// Note about the callers that a split doesn't reach.
+pub(crate) fn unsteered(steers_lookups: bool) -> String {
+    let (clients, option) = if steers_lookups {
+        ("Spine's clients before 0.6", "")
+    } else {
+        ("Spine's Rust and Python clients", "for Spine's clients add --lookups, and ")
+    };
+    format!(
+        "these callers ignore the shares: those by DNS, by Consul's API, and {clients}; {option}for the others set \
+         weights with `spine service update`, or take a version out with `spine maint write`"
+    )
+}
+
+impl fmt::Display for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.version, self.percent)
+    }
+}
+
+impl Row for Share {
+    const HEADER: &'static [&'static str] = &["VERSION", "PERCENT"];
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.version.clone(), self.percent.to_string()]
+    }
+}
