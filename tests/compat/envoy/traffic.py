@@ -156,6 +156,8 @@ def generate(rng):
     request = Message(f"{method} {target} HTTP/1.{int(not is_old)}", framing="none")
     if not is_old or rng.random() < 0.5:
         request.headers.append(("Host", rng.choice(["shop.test", "Shop.Test:8080", "[::1]:80"])))
+    # This method's standard demands the header, and so does Envoy.
+    request.headers += [("Content-Type", "text/plain")] * (method == "QUERY")
     request.headers += sometimes(
         [("X_Under", "1"), ("X-Empty", "")],
         [("Accept", "a/b"), ("Accept", "c/d")],
@@ -212,7 +214,7 @@ def compare_generated(ports):
         matching = [text for text in found if re.fullmatch(pattern, text)]
         print(f"{sum(found.pop(text) for text in matching):6} {pattern}")
         assert matching, f"this difference doesn't occur: {pattern}"
-    assert not found, f"differences that aren't intended: {found}"
+    assert not found, f"differences that aren't intended: {found.most_common(20)}"
 
 
 class Counting(socketserver.StreamRequestHandler):

@@ -137,7 +137,7 @@ impl Outside<'_> {
 
     fn jwt(&self, keys: &str) {
         self.store(&format!(
-            "--route /cart=shop --route /=shop,public --jwt-issuer id --jwt-audience shop --jwks {keys}"
+            "--route /cart=shop --route /=shop,public --no-auth --jwt-issuer id --jwt-audience shop --jwks {keys}"
         ));
         self.await_target("any", "/cart", "401");
         let echo = self.get("any", "/cart/1", VALID).unwrap();
@@ -164,7 +164,7 @@ impl Outside<'_> {
     }
 
     fn authorization(&self, identity: Application) {
-        self.store("--route /cart=shop --route /=shop,public --authz identity/check");
+        self.store("--route /cart=shop --route /=shop,public --no-auth --authz identity/check");
         self.await_target("any", "/cart", "403");
         assert_eq!(self.get("any", "/cart", "ada").unwrap()["headers"]["x-auth-user"], "ada");
         drop(identity);

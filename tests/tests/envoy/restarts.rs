@@ -138,9 +138,7 @@ fn a_sidecar_outlives_the_servers_that_it_has_begun_with() {
     let (mesh, mut cluster) = Mesh::of_three();
     mesh.register("web", "web", 80);
     let _sidecar = mesh.sidecar("web", "");
-    let key = mesh.file("seal.key").display().to_string();
     let newcomer = cluster.add();
-    cluster.set_binary(newcomer, spine_tests::spine_process::binary(), &["--seal-key", &key]);
     cluster.spawn(newcomer);
     cluster.await_ready(newcomer);
     // Whichever server has the stream is restarted, so the sidecar goes through all that it knows.

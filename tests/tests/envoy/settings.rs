@@ -35,7 +35,7 @@ fn the_entry_mesh_and_sticky_cookies_take_effect() {
     mesh.register("web", "web", 0);
     let _web = mesh.sidecar("web", &format!("--upstream api={} --admin-bind {admin}", api.port()));
     await_stat(admin, "cluster.api.membership_healthy", 2);
-    Caller::new(api).await_answer("a1");
+    until_true("an answer", WITHIN, || arrival(api, "GET /") == "/");
 
     assert!(stat(admin, "cluster.api.ssl.versions.TLSv1.3") > Some(0));
     assert_eq!(stat(admin, "cluster.api.ssl.versions.TLSv1.2"), None);

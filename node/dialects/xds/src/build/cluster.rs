@@ -43,9 +43,10 @@ const PROBE_ANSWER_SECONDS: u32 = 15;
 const PROBE_INTERVAL_SECONDS: u32 = 3;
 /// Level and name of Linux's socket option `TCP_USER_TIMEOUT`.
 const USER_TIMEOUT: (i64, i64) = (6, 18);
-/// Percent of the traffic that Envoy believes one instance can take. With its 140, the failover would get a part as
-/// soon as a third of the instances are ejected.
-const OVERPROVISIONING: u32 = 1_000_000;
+/// Percent of its own share of the requests that an instance takes, before degraded ones and the failover get any.
+/// With Envoy's 140, one failing instance of two would keep 30 %. Without a limit, the first of a hundred degraded
+/// instances that serves a request would get all of them.
+const OVERPROVISIONING: u32 = 500;
 
 /// Cluster of Envoy whose endpoints come on the stream.
 pub(super) fn for_envoy(name: &str, settings: &UpstreamSettings, protocol: &str, policy: &str) -> Cluster {

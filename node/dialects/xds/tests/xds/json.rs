@@ -55,6 +55,7 @@ fn field(value: &Field, kind: &Kind) -> Value {
         Field::U32(value) => (*value).into(),
         Field::U64(value) => (*value).into(),
         Field::F64(value) => (*value).into(),
+        Field::I32(value) => (*value).into(),
         Field::I64(value) => (*value).into(),
         // Keys are random, so only the labels of their blocks are shown.
         Field::String(pem) if pem.starts_with("-----") => {
