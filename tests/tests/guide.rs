@@ -36,7 +36,8 @@ const SERVERS: &[&str] = &[
     "coredns ",
 ];
 /// Words of commands that change data. These run once; others are repeated until their output is right.
-const CHANGES: &[&str] = &["PUT", " put ", " remove ", " transfer ", " lock ", " rotate ", " cutover "];
+const CHANGES: &[&str] =
+    &["PUT", " put ", " remove ", " transfer ", " lock ", " rotate ", " cutover ", " rollout "];
 
 fn is_any(command: &str, beginnings: &[&str]) -> bool {
     beginnings.iter().any(|beginning| command.starts_with(beginning))

@@ -119,9 +119,11 @@ impl Terms {
         let Some(name) = self.name.as_ref().filter(|_| self.replace && self.policies.is_empty()) else {
             return Ok(());
         };
+        let unknown =
+            || Failure::Usage(format!("the policies of {name} aren't known; name them with --policy"));
         let described = match client.identities().describe_operator(name).await {
-            // There is nobody to replace, or the servers can't tell.
-            Err(spine_client::Error::Refused(_)) => return Ok(()),
+            Err(spine_client::Error::Refused(refusal)) if refusal.code == "unknown_identity" => return Ok(()),
+            Err(spine_client::Error::Refused(_)) => return Err(unknown()),
             described => described?,
         };
         let Some(identity) = described.identity.filter(|identity| !identity.revoked) else { return Ok(()) };
@@ -130,9 +132,7 @@ impl Terms {
             token.as_ref().and_then(stored::<Token>).map(|token| token.object.policies).unwrap_or_default();
         self.policies = links.into_iter().map(|link| link.name).collect();
         if self.policies.is_empty() {
-            return Err(Failure::Usage(format!(
-                "the policies of {name} aren't known; name them with --policy"
-            )));
+            return Err(unknown());
         }
         Ok(())
     }

@@ -32,10 +32,7 @@ use tokio::{
 };
 
 pub use self::watchdog::answer_watchdog;
-use self::{
-    processes::{Processes, ignores_hangups},
-    watchdog::Watchdog,
-};
+use self::{processes::Processes, watchdog::Watchdog};
 use super::{Connection, Streams, duration, exit::Failure, signals::Signals};
 
 /// Shortest time for renewals, as of any lease.
@@ -91,7 +88,7 @@ pub struct Lock {
 
 impl Lock {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let mut signals = forwarded_signals()?;
+        let mut signals = Signals::of(&FORWARDED_SIGNALS)?;
         let client = self.connection.client(streams).await?;
         // A separate lease. Revoking it releases the lock, or the position in the queue, at once.
         let lease = client.lease.grant(self.lease_ttl()).await?;
@@ -274,13 +271,6 @@ fn exit_of(status: ExitStatus) -> Result<(), Failure> {
         0 => Ok(()),
         code => Err(Failure::Command(code)),
     }
-}
-
-/// Handles the signals that are forwarded.
-fn forwarded_signals() -> io::Result<Signals> {
-    // Under `nohup`, a handler would also keep the command from inheriting that SIGHUP is ignored.
-    let wanted = FORWARDED_SIGNALS.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangups());
-    Signals::of(&wanted.collect::<Vec<_>>())
 }
 
 /// Exit code that a shell would return for this status.

@@ -14,7 +14,7 @@ mod check;
 mod cluster;
 mod plan;
 
-use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, pin::pin, time::Duration};
 
 use clap::Args;
 use rustix::process::Signal;
@@ -77,6 +77,17 @@ impl From<Failure> for Stop {
     }
 }
 
+impl From<Signal> for Stop {
+    fn from(signal: Signal) -> Self {
+        if signal == Signal::INT {
+            return Self::Failed("it was interrupted".into());
+        }
+        Self::Left(Failure::Other(
+            "the rollout was stopped, and the shares stay; run it again to go on".into(),
+        ))
+    }
+}
+
 impl Rollout {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         if !self.steps.is_sorted_by(|a, b| a < b) || self.steps.contains(&0.0) {
@@ -93,14 +104,7 @@ impl Rollout {
         };
         say(streams.err, &format!("note: {}", entries::unsteered(true)));
         let mut signals = Signals::of(&[Signal::INT, Signal::TERM, Signal::HUP])?;
-        let outcome = tokio::select! {
-            outcome = self.advance(&cluster, &progress, &steps, streams) => outcome,
-            signal = signals.next() => Err(if signal == Signal::INT {
-                Stop::Failed("it was interrupted".into())
-            } else {
-                Stop::Left(Failure::Other("the rollout was stopped, and the shares stay; run it again to go on".into()))
-            }),
-        };
+        let outcome = self.advance(&cluster, &progress, &steps, &mut signals, streams).await;
         let ending = async {
             match outcome {
                 Ok(()) => {
@@ -114,8 +118,13 @@ impl Rollout {
         };
         tokio::select! {
             ended = ending => ended,
-            _ = signals.next() => Err(Failure::Other(format!("it was stopped; `spine split {}` shows the shares", self.service))),
+            _ = signals.next() => Err(self.abandoned()),
         }
+    }
+
+    /// Error after a second signal, which waits for nothing.
+    fn abandoned(&self) -> Failure {
+        Failure::Other(format!("it was stopped; `spine split {}` shows the shares", self.service))
     }
 
     async fn advance(
@@ -123,21 +132,33 @@ impl Rollout {
         cluster: &Cluster,
         progress: &Progress,
         steps: &[f64],
+        signals: &mut Signals,
         streams: &mut Streams<'_>,
     ) -> Result<(), Stop> {
         let mut has_passed = BTreeSet::new();
         for (number, percent) in (1..).zip(steps) {
-            look(cluster, progress, &mut has_passed).await?;
+            until_signal(signals, look(cluster, progress, &mut has_passed)).await?;
             let step = progress.at(*percent);
-            let index = cluster.store(&step).await?;
+            let mut storing = pin!(cluster.store(&step));
+            let index = tokio::select! {
+                stored = &mut storing => stored?,
+                // A write that is dropped could be applied after the rollback.
+                signal = signals.next() => tokio::select! {
+                    _ = storing => return Err(signal.into()),
+                    _ = signals.next() => return Err(Stop::Left(self.abandoned())),
+                },
+            };
             say(streams.out, &format!("step {number} of {}: {}", steps.len(), listed(&step.shares())));
-            cluster.await_proxies(index, streams).await?;
+            let judging = async {
+                cluster.await_proxies(index, streams).await?;
+                self.await_verdict(&step, streams).await
+            };
             tokio::select! {
                 Err(stop) = watch(cluster, progress, &mut has_passed) => return Err(stop),
-                checked = self.await_verdict(&step, streams) => checked?,
+                judged = until_signal(signals, judging) => judged?,
             }
         }
-        look(cluster, progress, &mut has_passed).await
+        until_signal(signals, look(cluster, progress, &mut has_passed)).await
     }
 
     /// Waits for the time of a step, and for a check at its end that passes.
@@ -164,6 +185,16 @@ impl Rollout {
                 Verdict::Passed | Verdict::NoData => {}
             }
         }
+    }
+}
+
+async fn until_signal(
+    signals: &mut Signals,
+    work: impl Future<Output = Result<(), Stop>>,
+) -> Result<(), Stop> {
+    tokio::select! {
+        result = work => result,
+        signal = signals.next() => Err(signal.into()),
     }
 }
 

@@ -68,7 +68,7 @@ impl Split {
         print::rows(streams, self.printing.output, &entries::shares(&splitter.content))?;
         if let Some(within) = self.wait {
             let index = changed_at.filter(|_| self.clear).unwrap_or(splitter.modify_index);
-            let proxies = await_acknowledged(&self.connection, &client, index, within, streams).await?;
+            let proxies = await_acknowledged(&self.connection, &client, index, within, &[], streams).await?;
             writeln!(streams.err, "acknowledged by all connected proxies: {proxies}")?;
         }
         Ok(())
@@ -128,13 +128,14 @@ impl Split {
     /// Removes the subsets that earlier splits have added, so that they don't pile up with each release.
     async fn remove_unused_subsets(&self, mesh: &Mesh) -> Result<(), Failure> {
         let mut resolver = EditedEntry::<Resolver>::read(mesh, &self.service).await?;
-        if resolver.content.subsets.is_empty() {
-            return Ok(());
-        }
+        let count = resolver.content.subsets.len();
         resolver.content.subsets.retain(|name, defined| {
             let is_generated = defined.filter == subset(name).filter && defined.other.is_empty();
             !is_generated || self.shares.iter().any(|share| share.version == *name)
         });
+        if resolver.content.subsets.len() == count {
+            return Ok(());
+        }
         match resolver.store(mesh).await {
             // They stay if a route still needs one of them.
             Ok(_) | Err(Failure::GuardFailed(_) | Failure::Client(Error::Refused(_))) => Ok(()),

@@ -173,6 +173,8 @@ pub enum Feature {
     CreatorsRecorded,
     /// Auth methods of the type `oidc`, by which people log in with a browser.
     BrowserLogins,
+    /// All servers give proxies the settings of the entry `mesh`, sticky cookies, and Consul's settings of a gateway.
+    MeshSettingsApply,
 }
 
 impl Feature {
@@ -255,6 +257,7 @@ impl Feature {
             | Self::KeysRotate
             | Self::CreatorsRecorded
             | Self::BrowserLogins
+            | Self::MeshSettingsApply
             | Self::NewInstancesGetAMinute
             | Self::ShortHeartbeatsCount
             | Self::QueuesHaveLockDelays

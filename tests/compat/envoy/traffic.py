@@ -27,8 +27,8 @@ INTENDED = [
     r".*: request header host is added",
     r".*: request header upgrade is removed",
     r".*: response header (date|x-envoy-upstream-service-time) is added",
-    r"gateway: with a path that isn't normal, .*",
-    r"gateway: with more than 60 KiB of headers, .*",
+    r"gateway: with a path that isn't normal, (it is refused|request target is .*)",
+    r"gateway: with more than 60 KiB of headers, it is refused",
     r".*: with a half-closed connection, .*",
 ]
 # Each hop has these for itself.
@@ -199,9 +199,12 @@ def compare_generated(ports):
         direct = call(ports[0], request, False)
         assert direct["response"]["status"] != "none", request.line
         for way, port in zip(WAYS[1:], ports[1:]):
-            reason = f"with {excuse}, " if excuse and way == "gateway" else ""
-            for difference in differences(direct, call(port, request, False)):
-                text = f"{way}: {reason}{difference}"
+            proxied, is_excused = call(port, request, False), excuse and way == "gateway"
+            # A refusal can reset the connection while the request is sent.
+            is_refused = is_excused and not proxied["request"] and proxied["response"]["status"] in (b"400", b"431", "none")
+            for difference in ["it is refused"] if is_refused else differences(direct, proxied):
+                has_reason = is_excused and difference.startswith(("it is refused", "request target"))
+                text = f"{way}: with {excuse}, {difference}" if has_reason else f"{way}: {difference}"
                 if not found[text] and not any(re.fullmatch(pattern, text) for pattern in INTENDED):
                     print(f"{text}\n  {request.head()[:300]}\n  {Service.response.head()[:200]}", file=sys.stderr)
                 found[text] += 1

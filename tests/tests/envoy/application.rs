@@ -57,6 +57,9 @@ impl Application {
             if uri == "/slow" {
                 tokio::time::sleep(Duration::from_secs(2)).await;
             }
+            if uri == "/stuck" {
+                std::future::pending::<()>().await;
+            }
             let fails = uri == "/broken" || count.fetch_add(1, Ordering::Relaxed).is_multiple_of(n);
             (
                 if fails { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK },

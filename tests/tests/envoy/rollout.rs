@@ -60,19 +60,18 @@ fn roll_back(mesh: &Mesh, mut has_failed: impl FnMut() -> bool) {
     assert_ends(rollout, 1, "rolled back to v1=0 v2=100 v3=0, because the check has failed at 20 %");
 }
 
-fn versions(mesh: &Mesh) -> [Application; 3] {
-    [("v1", 0), ("v2", 0), ("v3", 10)].map(|(id, every)| {
-        let application = Application::faulty(id, every);
-        mesh.register("api", id, application.address.port());
-        application
-    })
+/// Registers a version that fails each `n`th request, or none for 0.
+fn version(mesh: &Mesh, id: &'static str, n: u32) -> Application {
+    let application = Application::faulty(id, n);
+    mesh.register("api", id, application.address.port());
+    application
 }
 
 #[test]
 fn through_sidecars_a_good_version_arrives_and_a_bad_one_is_rolled_back() {
     let (mesh, mut cluster) = Mesh::of_three();
     mesh.spine("split api v1=100 --protocol http").unwrap();
-    let _applications = versions(&mesh);
+    let _applications = [version(&mesh, "v1", 0), version(&mesh, "v2", 0), version(&mesh, "v3", 10)];
     let error = {
         let _only = mesh.sidecar("v1", "");
         mesh.await_passing("api", "v1");
@@ -89,6 +88,11 @@ fn through_sidecars_a_good_version_arrives_and_a_bad_one_is_rolled_back() {
     });
     assert_eq!(api.calls(100), [("v2".into(), 100)].into());
     mesh.await_passing("api", "v3");
+    // A proxy that takes no changes has no say in the verdict.
+    let busy = std::net::TcpListener::bind(free_address()).unwrap();
+    let _stuck = mesh
+        .start_envoy("gateway", &format!("gateway --listen {} --route /=api", busy.local_addr().unwrap()));
+    until_true("its rejection", WITHIN, || mesh.spine("connect status").unwrap().contains("last rejected"));
     roll_back(&mesh, || api.calls(20).contains_key("500"));
     assert_eq!(api.calls(100), [("v2".into(), 100)].into());
 }
@@ -125,7 +129,7 @@ impl Drop for PythonCaller {
 fn without_a_mesh_the_clients_follow_a_rollout() {
     let (mesh, mut cluster) = Mesh::of_three();
     mesh.spine("split api v1=100 --lookups").unwrap();
-    let _applications = versions(&mesh);
+    let _applications = [version(&mesh, "v1", 0), version(&mesh, "v2", 0)];
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let starting = async { Client::connect(&cluster.grpc_of_all(0))?.resolver("api").start().await };
     let resolver = runtime.block_on(starting).unwrap();
@@ -141,6 +145,7 @@ fn without_a_mesh_the_clients_follow_a_rollout() {
     println!("Python, a rollout without its leader: {answers:?}");
     assert!(answers.keys().eq(["v1", "v2"]), "{answers:?}");
     until_true("only v2", WITHIN, || python.answers().keys().eq(["v2"]) && weights() == "v2=65535");
+    let _faulty = version(&mesh, "v3", 10);
     roll_back(&mesh, || weights() == "v2=65535 v3=16384" && python.answers().contains_key("failed"));
     until_true("only v2", WITHIN, || python.answers().keys().eq(["v2"]) && weights() == "v2=65535");
     let resolved: Value = serde_json::from_str(&mesh.spine("service resolve api -o json").unwrap()).unwrap();
@@ -186,6 +191,8 @@ fn a_rollout_goes_on_after_a_kill_and_goes_back_only_where_that_is_safe() {
     assert_eq!(shares(&mesh), "v1=50 v2=50");
     assert_ends(start(&mesh, "last", "--to v2 --every 1s", "step 1"), 0, "v2 has 100 % of api");
     assert_eq!(mesh.spine("rollout api --to v2").unwrap(), "v2 has 100 % already\n");
+    mesh.spine("split api v2=100 --lookups=false").unwrap();
+    assert!(mesh.spine("rollout api --to v2").unwrap_err().contains("but only in the mesh"));
 }
 
 #[test]

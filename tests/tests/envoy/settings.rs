@@ -75,6 +75,8 @@ fn a_gateway_takes_consuls_settings_and_loses_none_unasked() {
 
     let preflight = "OPTIONS /admin origin:https://shop.test access-control-request-method:PUT";
     assert_eq!(arrival(front, preflight), "/admin");
+    assert_eq!(arrival(front, &format!("{preflight} content-length:0")), "/admin");
+    assert_eq!(arrival(front, &format!("{preflight} content-length:1")), "401");
     assert_eq!(
         ["OPTIONS /admin", "GET /admin", "GET /ADMIN"].map(|request| arrival(front, request)),
         ["401", "401", "400"]

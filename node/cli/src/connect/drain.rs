@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Nothing is written: the check only finds what is so, and passes again when a successor listens. The command waits
-//! for its failure, because callers have ejected the sidecar meanwhile. Otherwise they would avoid the successor for the
+//! a few seconds for its failure, because callers have ejected the sidecar meanwhile. Otherwise they would avoid the successor for the
 //! whole time of an ejection.
 
 use std::time::Duration;
@@ -17,11 +17,16 @@ use tokio::time::{Instant, sleep};
 
 use super::registration::OwnRegistration;
 
+/// Default time for running requests. Kubernetes kills a process 30 s after SIGTERM.
+const DRAIN_TIME: Duration = Duration::from_secs(25);
+/// The same for the only healthy sidecar of a service. Nobody takes its new calls until its successor can begin, and one
+/// idle connection in a pool would use the whole time.
+const DRAIN_TIME_ALONE: Duration = Duration::from_secs(5);
 /// Interval in which Envoy and the registry are asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Longest wait for the failure of the check, and for callers to close their idle connections. The default check runs
 /// every 3 s.
-const NOTICE_MAX: Duration = Duration::from_secs(5);
+const NOTICE_MAX: Duration = Duration::from_secs(4);
 /// Time for one answer of Envoy or of the registry.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
@@ -32,6 +37,17 @@ const GATEWAY_WORK: &str =
     r"^(http\.gateway\.downstream_(rq_active|cx_tx_bytes_buffered)|cluster\.[^@].*\.upstream_rq_active)$";
 /// Metrics of the callers' connections for HTTP.
 const CONNECTIONS: &str = r"^http\.(inbound|gateway)\.downstream_cx_active$";
+
+/// Returns when a drain that begins now must end.
+pub(super) async fn time_is_up(given: Option<Duration>, sidecar: Option<&OwnRegistration>) {
+    let began = Instant::now();
+    let time = match (given, sidecar) {
+        (Some(given), _) => given,
+        (None, Some(sidecar)) if sidecar.is_alone(ANSWER_WITHIN).await => DRAIN_TIME_ALONE,
+        (None, _) => DRAIN_TIME,
+    };
+    sleep(time.saturating_sub(began.elapsed())).await;
+}
 
 /// Envoy's admin interface.
 pub(super) struct Admin {
@@ -51,17 +67,17 @@ impl Admin {
     }
 
     /// Returns when the proxy has no more work. `sidecar` is `None` for a gateway.
-    ///
-    /// # Errors
-    /// Envoy can't be told to close its port.
-    pub(super) async fn drain(&self, sidecar: Option<&OwnRegistration>) -> reqwest::Result<()> {
+    pub(super) async fn drain(&self, sidecar: Option<&OwnRegistration>) {
         // A sidecar's running requests may still need its upstreams.
         let (scope, work) =
             if sidecar.is_some() { ("inboundonly", SIDECAR_WORK) } else { ("", GATEWAY_WORK) };
         // The first asks callers to close their connections after a response, and the second closes the port.
         for manner in ["graceful&skip_exit&", ""] {
             let url = format!("{}/drain_listeners?{manner}{scope}", self.url);
-            self.client.post(url.trim_end_matches(['&', '?'])).send().await?.error_for_status()?;
+            let order = || self.client.post(url.trim_end_matches(['&', '?'])).send();
+            while order().await.and_then(reqwest::Response::error_for_status).is_err() {
+                sleep(POLL_INTERVAL).await;
+            }
         }
         let began = Instant::now();
         while began.elapsed() < NOTICE_MAX {
@@ -77,7 +93,6 @@ impl Admin {
         while !self.are_zero(work).await {
             sleep(POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// True if Envoy answers, and all metrics with such a name are 0.

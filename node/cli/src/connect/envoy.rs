@@ -20,9 +20,15 @@ use spine_xds::{
     bootstrap::{AdminAddress, EnvoyBootstrap, Servers},
 };
 use tempfile::TempDir;
-use tokio::{net::UnixListener, time::timeout};
+use tokio::net::UnixListener;
 
-use super::{drain::Admin, process::EnvoyProcess, registration::OwnRegistration, relay::Relay, servers};
+use super::{
+    drain::{self, Admin},
+    process::EnvoyProcess,
+    registration::OwnRegistration,
+    relay::Relay,
+    servers,
+};
 use crate::{Connection, Streams, exit::Failure, print, signals::Signals};
 
 /// Longest path of a folder in which the paths of sockets are still short enough.
@@ -52,9 +58,10 @@ pub(crate) struct EnvoyOptions {
     /// Program to run
     #[arg(long, env = "SPINE_ENVOY_BINARY", default_value = "envoy", value_name = "FILE")]
     envoy_binary: PathBuf,
-    /// Longest time for running requests after SIGTERM or Ctrl-C. A second signal ends it
-    #[arg(long, value_name = "TIME", default_value = "25s", value_parser = crate::duration)]
-    drain_time: Duration,
+    /// Longest time for running requests after SIGTERM or Ctrl-C. A second signal ends it [default: 25s; 5s for the
+    /// only healthy sidecar of a service]
+    #[arg(long, value_name = "TIME", value_parser = crate::duration)]
+    drain_time: Option<Duration>,
     /// Print the bootstrap, which contains the credential, and don't run Envoy
     #[arg(long)]
     bootstrap: bool,
@@ -163,7 +170,8 @@ impl EnvoyOptions {
         let mut stopping = std::pin::pin!(async {
             stops.next().await;
             tokio::select! {
-                drained = timeout(self.drain_time, admin.drain(sidecar)) => drained.is_ok(),
+                () = admin.drain(sidecar) => true,
+                () = drain::time_is_up(self.drain_time, sidecar) => false,
                 _ = stops.next() => false,
             }
         });

@@ -66,18 +66,23 @@ impl OwnRegistration {
         let mut told = None;
         loop {
             let busy = ports.iter().copied().find(|port| is_busy(*port));
-            let obstacle = match (claim(own), busy) {
+            let (obstacle, is_predecessor) = match (claim(own), busy) {
                 (Some(claim), None) => {
                     self.end_maintenance(streams).await;
                     return claim;
                 }
-                (Some(_), Some(busy)) => busy,
-                (None, _) => own,
+                (Some(_), Some(busy)) => (busy, false),
+                (None, _) => (own, true),
             };
             if told.replace(obstacle) != Some(obstacle) {
                 // A closed pipe must not stop the command.
                 let _ = writeln!(streams.err, "note: {obstacle} is in use; Envoy starts once it is free");
-                if self.may_write && busy == Some(own) && !speaks_tls(own).await && is_busy(own) {
+                if self.may_write
+                    && obstacle == own
+                    && !is_predecessor
+                    && !speaks_tls(own).await
+                    && is_busy(own)
+                {
                     let begun = self.maintenance().begin(PORT_IS_TAKEN).await;
                     warn_of(begun, "its check passes although it doesn't listen", streams);
                 }
@@ -93,14 +98,28 @@ impl OwnRegistration {
             .is_none_or(|found| found.iter().any(|endpoint| endpoint.status() != proto::Status::Critical))
     }
 
+    /// True if the registry says within this time that no other sidecar of the service can take calls.
+    pub(super) async fn is_alone(&self, within: Duration) -> bool {
+        let Some(proxy) = self.service.as_ref().and_then(|it| it.proxy.as_ref()) else { return false };
+        let all = self.client.within(within).stale().catalog.mesh_instances(&proxy.destination, "").await;
+        let all = all.unwrap_or_default();
+        let is_own = |it: &proto::Endpoint| {
+            let id = it.instance.as_ref().and_then(|instance| Some(instance.service.as_ref()?.id.as_str()));
+            self.is_on_own_node(it) && id == Some(self.key.id.as_str())
+        };
+        all.iter().any(is_own) && all.iter().all(|it| is_own(it) || it.status() == proto::Status::Critical)
+    }
+
+    fn is_on_own_node(&self, endpoint: &proto::Endpoint) -> bool {
+        endpoint.node.as_ref().is_some_and(|node| node.name.eq_ignore_ascii_case(self.key.node.as_str()))
+    }
+
     /// The sidecar with its checks. `None` if it can't be read.
     async fn endpoints(&self, client: &Client) -> Option<Vec<proto::Endpoint>> {
         let service = &self.service.as_ref()?.proxy.as_ref()?.destination;
         let filter = format!("Service.ID == {}", serde_json::json!(self.key.id.as_str()));
         let mut found = client.catalog.mesh_instances(service, &filter).await.ok()?;
-        found.retain(|it| {
-            it.node.as_ref().is_some_and(|node| node.name.eq_ignore_ascii_case(self.key.node.as_str()))
-        });
+        found.retain(|it| self.is_on_own_node(it));
         // A reader without the right to the node gets an empty list too.
         (!found.is_empty()).then_some(found)
     }

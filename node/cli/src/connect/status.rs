@@ -17,6 +17,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time in which a gateway takes a change, unless it rejects it.
 const GATEWAY_WAIT: Duration = Duration::from_secs(3);
+/// Time without progress after which a proxy counts as stuck.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]
 struct ProxyRow {
@@ -46,6 +48,11 @@ impl ProxyRow {
             last_rejection: proxy.last_rejection,
             warnings: proxy.warnings,
         }
+    }
+
+    /// The proxy as a message names it.
+    fn name(&self) -> String {
+        format!("{:?} at {}", self.id, self.address)
     }
 }
 
@@ -109,7 +116,7 @@ impl Survey {
     /// Proxies that may lack the newest certificates, as a message names them.
     fn not_up_to_date(&self) -> Vec<String> {
         let pending = self.proxies.iter().filter(|proxy| !proxy.pending.is_empty());
-        let pending = pending.map(|proxy| format!("{:?} at {}", proxy.id, proxy.address));
+        let pending = pending.map(ProxyRow::name);
         let unknown = self.silent.iter().map(|server| format!("the proxies of server {}", server.name));
         pending.chain(unknown).collect()
     }
@@ -190,8 +197,23 @@ pub(crate) async fn problems_of_gateway(
     }
 }
 
+/// Names of the proxies that have something pending, and make no progress with it.
+pub(crate) async fn stuck_proxies(connection: &Connection, client: &Client) -> Result<Vec<String>, Failure> {
+    let pending = async || -> Result<Vec<_>, Failure> {
+        let proxies = Survey::take(connection, client).await?.proxies.into_iter();
+        Ok(proxies.filter(|it| !it.pending.is_empty()).map(|it| (it.name(), it.acknowledged_index)).collect())
+    };
+    let (mut stuck, started) = (pending().await?, Instant::now());
+    while !stuck.is_empty() && started.elapsed() < STUCK_AFTER {
+        sleep(POLL_INTERVAL).await;
+        let now = pending().await?;
+        stuck.retain(|proxy| now.contains(proxy));
+    }
+    Ok(stuck.into_iter().map(|(name, _)| name).collect())
+}
+
 /// Waits until each connected proxy has acknowledged the state at `index`, and returns their number. It
-/// doesn't wait for a silent server that the leader has marked as failed.
+/// doesn't wait for the `stuck` ones, or for a silent server that the leader has marked as failed.
 ///
 /// # Errors
 /// Names those that are missing after `within`.
@@ -200,13 +222,14 @@ pub(crate) async fn await_acknowledged(
     client: &Client,
     index: u64,
     within: Duration,
+    stuck: &[String],
     streams: &mut Streams<'_>,
 ) -> Result<usize, Failure> {
     let started = Instant::now();
     loop {
         let survey = Survey::take(connection, client).await?;
         let behind = survey.proxies.iter().filter(|proxy| proxy.acknowledged_index < index);
-        let behind = behind.map(|proxy| format!("{:?} at {}", proxy.id, proxy.address));
+        let behind = behind.map(ProxyRow::name).filter(|name| !stuck.contains(name));
         let unknown = survey.silent.iter().filter(|server| !server.failed);
         let missing: Vec<_> =
             behind.chain(unknown.map(|server| format!("the proxies of server {}", server.name))).collect();

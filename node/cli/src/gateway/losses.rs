@@ -6,8 +6,8 @@ use clap::Args;
 use serde_json::Value;
 use spine_model::says_nothing;
 
-/// Fields of a route that check its callers.
-const CHECKS: [&str; 2] = ["JWT", "ExtAuthz"];
+/// Fields of a route that check its callers, with their options.
+const CHECKS: [(&str, &str); 2] = [("JWT", "--jwt-issuer"), ("ExtAuthz", "--authz")];
 
 /// Options by which a user agrees to a loss.
 #[derive(Args, Debug)]
@@ -47,19 +47,17 @@ impl Consent {
             );
         }
         let has = |entry, field: &str| routes(entry).any(|route| !says_nothing(&route[field]));
-        let lost = [("JWT", "--jwt-issuer"), ("ExtAuthz", "--authz")]
-            .into_iter()
-            .find(|(field, _)| has(old, field) && !has(new, field));
+        let lost = CHECKS.into_iter().find(|(field, _)| has(old, field) && !has(new, field));
         let lost = lost
             .map(|(_, option)| option)
-            .or((drops_audiences && has(old, CHECKS[0])).then_some("--jwt-audience"));
+            .or((drops_audiences && has(old, "JWT")).then_some("--jwt-audience"));
         if let Some(option) = lost.filter(|_| !self.no_auth) {
             return Err(format!(
                 "this would remove a check of the gateway's callers; repeat {option}, or add --no-auth"
             ));
         }
         let (before, after) = (field_names(old), field_names(new));
-        let is_agreed = |name: &str| CHECKS.contains(&name) || name == "TLS";
+        let is_agreed = |name: &str| CHECKS.iter().any(|(field, _)| *field == name) || name == "TLS";
         let dropped: Vec<_> = before.difference(&after).copied().filter(|name| !is_agreed(name)).collect();
         Ok(Vec::from_iter(
             (!dropped.is_empty()).then(|| format!("this removes the stored {}", dropped.join(", "))),

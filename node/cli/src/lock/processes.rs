@@ -150,14 +150,6 @@ fn read_process(number: i32) -> Option<Process> {
     Some(Process { id, parent: field(4)?.parse().ok()?, group: field(5)?.parse().ok()? })
 }
 
-/// True if this process ignores SIGHUP, as under `nohup`. False on a system without `/proc`.
-pub(super) fn ignores_hangups() -> bool {
-    let status = spine_file::read_text("/proc/self/status", SMALL_FILE_BYTES_MAX).unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    // The lowest bit of the mask is signal 1.
-    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::process::{Child, Command};

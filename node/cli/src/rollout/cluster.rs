@@ -8,15 +8,15 @@ use std::{
 };
 
 use spine_client::{Client, Error, proto as v1};
-use spine_core::CheckId;
+use spine_core::{CheckId, Feature};
 use spine_model::config_entry::edit::{Resolver, Splitter};
 use tokio::time::{Instant, sleep};
 
-use super::{PROGRESS, Rollout, plan::Progress, say};
+use super::{PROGRESS, Rollout, listed, plan::Progress, say};
 use crate::{
     Connection, Streams,
     config::EditedEntry,
-    connect::status::await_acknowledged,
+    connect::status::{await_acknowledged, stuck_proxies},
     exit::Failure,
     split::entries::{self, Share},
 };
@@ -38,9 +38,11 @@ pub(super) struct Cluster {
     is_in_mesh: bool,
     /// False if the credential may not list the proxies.
     sees_proxies: bool,
+    /// Proxies that took no changes before the rollout began. They would fail every step.
+    stuck: Vec<String>,
     /// Index of the split's last change before this command.
     first_index: u64,
-    /// True once this command has changed it. A split that is removed has its first index again, if it was new.
+    /// True once this command has changed it. The index 0 stands for a split that was never written, and for a deleted one.
     has_written: AtomicBool,
 }
 
@@ -81,12 +83,24 @@ impl Cluster {
                 "no instance of {service:?} is registered, or you may not read its nodes"
             )));
         }
-        let splitter = EditedEntry::<Splitter>::read(mesh, service).await?;
+        let mut splitter = EditedEntry::<Splitter>::read(mesh, service).await?;
+        let Resolver { subsets, other } = EditedEntry::read(mesh, service).await?.content;
+        let default = other.get("DefaultSubset").and_then(|it| it.as_str()).filter(|it| !it.is_empty());
+        if let Some(version) = default.filter(|_| splitter.content.splits.is_empty()) {
+            entries::set_shares(&mut splitter.content, &[Share { version: version.into(), percent: 100.0 }]);
+        }
         let [a, b, c, d, ..] = RandomState::new().hash_one(0).to_le_bytes();
         let progress =
             Progress::begin(&rollout.to, &splitter.content, &instances, u32::from_le_bytes([a, b, c, d]));
         let progress = progress.map_err(Failure::GuardFailed)?;
-        let subsets = EditedEntry::<Resolver>::read(mesh, service).await?.content.subsets;
+        let is_done = progress.remaining(&rollout.steps).is_empty();
+        if is_done && !entries::steers_lookups(&splitter.content) {
+            let (to, percent, shares) = (&progress.to, progress.percent, listed(&progress.first));
+            return Err(Failure::GuardFailed(format!(
+                "{to} has {percent} % already, but only in the mesh; for Spine's clients run `spine split {service} {shares} \
+                 --lookups`"
+            )));
+        }
         let filters = progress.first.iter().map(|Share { version, .. }| {
             (
                 version.clone(),
@@ -94,18 +108,31 @@ impl Cluster {
             )
         });
         let sidecars = client.catalog.mesh_instances(service, "").await?;
+        let sees_proxies = !matches!(client.proxies.list().await, Err(Error::Refused(_)));
+        let stuck =
+            if sees_proxies && !is_done { stuck_proxies(connection, &client).await? } else { Vec::new() };
+        if !stuck.is_empty() {
+            let names = stuck.join(", ");
+            say(
+                streams.err,
+                &format!(
+                    "warning: no step waits for these proxies, which take no changes: {names}; see spine connect status"
+                ),
+            );
+        }
         let cluster = Self {
             connection: connection.clone(),
             service: service.clone(),
             filters: filters.collect(),
             is_in_mesh: sidecars.iter().any(|sidecar| sidecar.status() != v1::Status::Critical),
-            sees_proxies: !matches!(client.proxies.list().await, Err(Error::Refused(_))),
+            sees_proxies,
+            stuck,
             first_index: splitter.modify_index,
             has_written: false.into(),
             client: client.clone(),
         };
         let is_resumed = Progress::of(&splitter.content).is_some();
-        if progress.remaining(&rollout.steps).is_empty() || is_resumed {
+        if is_done || is_resumed {
             // A new version that has failed meanwhile is rolled back.
             return Ok((cluster, progress));
         }
@@ -131,6 +158,18 @@ impl Cluster {
         }
         if self.is_in_mesh && !self.sees_proxies {
             warnings.push("no step waits for the proxies, because the credential may not read `mesh`".into());
+        }
+        if self
+            .client
+            .admin
+            .upgrade_status()
+            .await
+            .is_ok_and(|it| it.rules < Feature::MeshSettingsApply.level())
+        {
+            warnings.push(
+                "Rust clients ignore the shares while they use a server before 0.6; see spine upgrade status"
+                    .into(),
+            );
         }
         for (version, filter) in &self.filters {
             let own = entries::subset(version).filter;
@@ -230,9 +269,8 @@ impl Cluster {
         }
         let end = Instant::now() + PATIENCE;
         loop {
-            match await_acknowledged(&self.connection, &self.client, index, ACKNOWLEDGED_WITHIN, streams)
-                .await
-            {
+            let Self { connection, client, stuck, .. } = self;
+            match await_acknowledged(connection, client, index, ACKNOWLEDGED_WITHIN, stuck, streams).await {
                 Err(failure) if may_pass(&failure) && Instant::now() < end => sleep(RETRY_PAUSE).await,
                 result => return result.map(drop),
             }

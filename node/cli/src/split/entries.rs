@@ -53,6 +53,9 @@ pub(crate) fn set_lookups(splitter: &mut Splitter, steers: bool) {
 /// Adds the subsets that the versions lack.
 pub(crate) async fn add_subsets(mesh: &Mesh, service: &str, shares: &[Share]) -> Result<(), Failure> {
     let mut resolver = EditedEntry::<Resolver>::read(mesh, service).await?;
+    if shares.iter().all(|share| resolver.content.subsets.contains_key(&share.version)) {
+        return Ok(());
+    }
     for Share { version, .. } in shares {
         resolver.content.subsets.entry(version.clone()).or_insert_with(|| subset(version));
     }

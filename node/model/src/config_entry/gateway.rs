@@ -83,7 +83,7 @@ pub struct GatewayListener {
 }
 
 /// TLS towards the callers of a gateway.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct GatewayTls {
     /// True if TLS is required. Files imply it. Without them, the gateway has a certificate of the mesh.
@@ -220,15 +220,18 @@ impl Gateway {
         dormant::read(entry).ok()
     }
 
-    /// TLS of one of the listeners.
-    pub fn tls_of<'a>(&'a self, listener: &'a GatewayListener) -> &'a GatewayTls {
-        listener.tls.as_ref().unwrap_or(&self.tls)
+    /// TLS of one of the listeners. One that only has limits keeps the gateway's certificate.
+    pub fn tls_of(&self, listener: &GatewayListener) -> GatewayTls {
+        let own = listener.tls.as_ref().unwrap_or(&self.tls);
+        let source = if !own.is_on() && own.has_limits() { &self.tls } else { own };
+        GatewayTls { limits: own.limits.or(&self.tls.limits), ..source.clone() }
     }
 
     /// Fails if one of the listeners has fields that aren't supported. It stays closed then.
     pub fn check_served(&self, listener: &GatewayListener) -> Result<(), String> {
-        let others = [&self.other, &self.defaults.other, &listener.other, &self.tls_of(listener).other];
-        others.into_iter().try_for_each(OtherFields::check_unset)
+        let (tls, own) = (self.tls_of(listener), listener.tls.as_ref().map(|tls| &tls.other));
+        let others = [&self.other, &self.defaults.other, &listener.other, &tls.other];
+        others.into_iter().chain(own).try_for_each(OtherFields::check_unset)
     }
 
     /// Ports and routes that can't be served, with the reasons.
@@ -287,9 +290,25 @@ impl Gateway {
             if port == 0 || !ports.insert(port) {
                 return Err(format!("each listener needs a Port of its own, which {port} is not"));
             }
-            listener.check().map_err(|problem| format!("listener on port {port}: {problem}"))?;
+            let checked = listener.check().and_then(|()| self.check_tls_of(listener));
+            checked.map_err(|problem| format!("listener on port {port}: {problem}"))?;
         }
         Ok(())
+    }
+
+    fn check_tls_of(&self, listener: &GatewayListener) -> Result<(), String> {
+        let tls = self.tls_of(listener);
+        let is_meant = listener.tls.as_ref().map_or_else(
+            || self.tls.has_limits() && !self.listeners.iter().any(|any| self.tls_of(any).is_on()),
+            GatewayTls::has_limits,
+        );
+        if is_meant && !tls.is_on() && self.check_served(listener).is_ok() {
+            return Err(
+                "it would serve plain text despite its limits for TLS; set Enabled, or CertFile and KeyFile"
+                    .into(),
+            );
+        }
+        tls.limits.check()
     }
 }
 
@@ -327,6 +346,14 @@ impl GatewayTls {
     /// True if the certificate comes from the CA of the mesh.
     pub fn has_mesh_certificate(&self) -> bool {
         self.enabled && self.cert_file.is_empty()
+    }
+
+    fn is_on(&self) -> bool {
+        self.enabled || !self.cert_file.is_empty()
+    }
+
+    fn has_limits(&self) -> bool {
+        self.limits != TlsLimits::default()
     }
 
     fn check(&self) -> Result<(), String> {
@@ -422,6 +449,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn limits_of_a_listener_never_turn_its_tls_off() {
+        let with = |all: Value, own: Value| {
+            let listener = json!({"Port": 1, "TLS": own, "Services": [{"Name": "a"}]});
+            let gateway = Gateway::deserialize(json!({"TLS": all, "Listeners": [listener]})).unwrap();
+            let tls = gateway.tls_of(&gateway.listeners[0]);
+            gateway.check().map(|()| format!("{} from {:?}", tls.cert_file, tls.limits.oldest()))
+        };
+        let (files, limit) = (json!({"CertFile": "a", "KeyFile": "b"}), json!({"TLSMinVersion": "TLSv1_3"}));
+        assert_eq!(with(files.clone(), limit.clone()).unwrap(), "a from V1_3");
+        assert_eq!(with(limit.clone(), files).unwrap(), "a from V1_3");
+        for refused in [with(json!({}), limit.clone()), with(limit, Value::Null)] {
+            assert!(refused.unwrap_err().contains("plain text"));
+        }
+    }
 
     #[test]
     fn an_entry_may_remove_what_is_served_but_not_break_it() {

@@ -158,6 +158,17 @@ impl TlsLimits {
         if self.max_version == TlsVersion::Unset { TlsVersion::V1_3 } else { self.max_version }
     }
 
+    /// These limits, with the `defaults` for those that aren't set.
+    pub(super) fn or(&self, defaults: &Self) -> Self {
+        let version = |own, default| if own == TlsVersion::Unset { default } else { own };
+        let suites = if self.cipher_suites.is_empty() { defaults } else { self };
+        Self {
+            min_version: version(self.min_version, defaults.min_version),
+            max_version: version(self.max_version, defaults.max_version),
+            cipher_suites: suites.cipher_suites.clone(),
+        }
+    }
+
     /// Cipher suites by their names in Envoy.
     pub fn envoy_cipher_suites(&self) -> impl Iterator<Item = &'static str> {
         let in_envoy = |name: &String| CIPHER_SUITES.iter().find(|(known, _)| known == name);

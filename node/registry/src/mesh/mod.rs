@@ -28,12 +28,21 @@ impl From<config_entry::Error> for Error {
     }
 }
 
-/// Refuses an entry that would close a port or a route which the stored one serves.
+/// Refuses an entry that would close a port or a route which the stored one serves, or that only some of the
+/// servers would follow.
 pub async fn check_replacement(
     registry: &dyn Registry,
     cx: &Context,
     entry: &ConfigEntry,
 ) -> Result<(), Error> {
+    if let Some(field) = config_entry::new_fields(entry).first()
+        && registry.rules() < Feature::MeshSettingsApply.level()
+    {
+        let problem = format!(
+            "{field} needs release 0.6.0 on all servers; upgrade them, and run `spine upgrade finalize`"
+        );
+        return Err(Rejection::Invalid(problem.into()).into());
+    }
     let new = Some(entry).filter(|entry| entry.kind == ConfigKind::IngressGateway).and_then(Gateway::of);
     let Some(new) = new.filter(|new| !new.problems().is_empty()) else { return Ok(()) };
     // Whoever may write the entry may lack the right to read it.

@@ -133,6 +133,7 @@ fn header(condition: &HeaderCondition) -> HeaderMatcher {
         present_match: condition.present.then_some(true),
         string_match: (!condition.present).then_some(value),
         invert_match: condition.invert,
+        treat_missing_header_as_empty: false,
     }
 }
 

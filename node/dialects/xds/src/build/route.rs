@@ -68,6 +68,7 @@ pub(super) fn condition(http: &HttpMatch) -> RouteMatch {
         present_match: header.present.then_some(true),
         string_match: value_matcher(header),
         invert_match: header.invert,
+        treat_missing_header_as_empty: false,
     });
     let parameters = http.query_param.iter().map(|parameter| QueryParameterMatcher {
         name: parameter.name.clone(),

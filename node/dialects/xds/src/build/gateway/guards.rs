@@ -141,6 +141,11 @@ pub(super) fn for_preflights(route: &Route) -> Option<Route> {
         header_present("access-control-request-method"),
         without(header_present("transfer-encoding")),
         without(header_present("content-type")),
+        without(header_present("upgrade")),
+        HeaderMatcher {
+            treat_missing_header_as_empty: true,
+            ..header_matching("content-length", "0?".into())
+        },
     ]);
     copy.request_headers_to_remove.extend(METHOD_HEADERS.map(String::from));
     (copy.typed_per_filter_config != route.typed_per_filter_config).then_some(copy)
