@@ -3,6 +3,7 @@
 mod losses;
 
 use std::{
+    collections::BTreeSet,
     net::{Ipv4Addr, SocketAddr},
     num::NonZeroU32,
     path::{self, PathBuf},
@@ -26,6 +27,7 @@ use super::{
         status,
     },
     exit::Failure,
+    split::entries::has_sidecars,
 };
 
 const KIND: &str = "ingress-gateway";
@@ -113,13 +115,14 @@ impl Gateway {
         stored: Option<ConfigEntry>,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
-        let (name, entry, provider) = (self.name.as_str(), self.entry()?, self.jwt_provider()?);
+        let (name, mut entry, provider) = (self.name.as_str(), self.entry()?, self.jwt_provider()?);
         let old_provider = match &provider {
             Some(_) => client.mesh.get_config("jwt-provider", name).await?,
             None => None,
         };
         let [old, old_provider] =
             [&stored, &old_provider].map(|it| it.as_ref().map(content).unwrap_or_default());
+        losses::keep_tls_limits(&old, &mut entry);
         let drops_audiences = !says_nothing(&old_provider["Audiences"]) && self.jwt_audience.is_empty();
         for warning in self.consent.check(&old, &entry, drops_audiences).map_err(Failure::GuardFailed)? {
             writeln!(streams.err, "warning: {warning}")?;
@@ -138,11 +141,32 @@ impl Gateway {
             }
         }
         writeln!(streams.err, "note: stored {KIND} {name}; routes: {}", self.routes.len())?;
-        if self.store_only {
-            let index = client.mesh.get_config(KIND, name).await?.map_or(0, |stored| stored.modify_index);
-            for problem in status::problems_of_gateway(&self.connection, client, name, index).await {
-                writeln!(streams.err, "warning: {problem}")?;
+        if self.store_only { self.report_effect(client, streams).await } else { Ok(()) }
+    }
+
+    /// Says what the running gateways make of the stored entry. Fails if one of them has rejected it.
+    async fn report_effect(&self, client: &Client, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let name = self.name.as_str();
+        let services: BTreeSet<_> =
+            self.routes.iter().filter_map(|route| route.fields["Name"].as_str()).collect();
+        for service in services {
+            if has_sidecars(client, service).await == Some(false) {
+                writeln!(
+                    streams.err,
+                    "warning: no instance of {service} has a sidecar, so its routes answer 503"
+                )?;
             }
+        }
+        let index = client.mesh.get_config(KIND, name).await?.map_or(0, |stored| stored.modify_index);
+        let (problems, is_rejected) =
+            status::problems_of_gateway(&self.connection, client, name, index).await;
+        for problem in problems {
+            writeln!(streams.err, "warning: {problem}")?;
+        }
+        if is_rejected {
+            return Err(Failure::Other(
+                "a gateway has rejected the stored entry; correct it, and store it again".into(),
+            ));
         }
         Ok(())
     }

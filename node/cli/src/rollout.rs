@@ -18,6 +18,7 @@ use std::{collections::BTreeSet, convert::Infallible, pin::pin, time::Duration};
 
 use clap::Args;
 use rustix::process::Signal;
+use spine_client::Error;
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub(crate) use self::plan::PROGRESS;
@@ -141,7 +142,11 @@ impl Rollout {
             let step = progress.at(*percent);
             let mut storing = pin!(cluster.store(&step));
             let index = tokio::select! {
-                stored = &mut storing => stored?,
+                stored = &mut storing => match stored {
+                    // Nothing has changed.
+                    Err(refusal @ Failure::Client(Error::Refused(_))) if number == 1 => return Err(Stop::Left(refusal)),
+                    stored => stored?,
+                },
                 // A write that is dropped could be applied after the rollback.
                 signal = signals.next() => tokio::select! {
                     _ = storing => return Err(signal.into()),
@@ -230,13 +235,12 @@ async fn roll_back(
     streams: &mut Streams<'_>,
 ) -> Failure {
     let first = listed(&progress.first);
+    say(streams.out, &format!("going back to {first}"));
     let restoring = async {
-        for share in progress.first.iter().filter(|share| share.percent > 0.0 && share.version != progress.to)
-        {
-            let health = patiently(|| cluster.health(&share.version)).await?;
-            health.check_serves(&share.version).map_err(Failure::Other)?;
+        match cluster.obstacle_to_rollback(progress).await? {
+            Some(problem) => Err(Failure::Other(problem)),
+            None => cluster.finish(progress, &progress.first).await,
         }
-        cluster.finish(progress, &progress.first).await
     };
     match restoring.await {
         Ok(index) => {

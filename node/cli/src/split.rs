@@ -43,6 +43,9 @@ pub struct Split {
     #[arg(long, value_name = "TIME", value_parser = super::duration)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "30s")]
     wait: Option<Duration>,
+    /// Don't ask if no version with a share has an instance
+    #[arg(long, requires = "shares")]
+    yes: bool,
     #[command(flatten)]
     connection: Connection,
     #[command(flatten)]
@@ -66,6 +69,12 @@ impl Split {
         }
         let splitter = EditedEntry::<Splitter>::read(mesh, &self.service).await?;
         print::rows(streams, self.printing.output, &entries::shares(&splitter.content))?;
+        if changed_at.is_none() && entries::steers_lookups(&splitter.content) {
+            writeln!(streams.err, "note: the shares also hold for the lookups of Spine's clients")?;
+        }
+        if splitter.content.meta.contains_key(rollout::PROGRESS) {
+            writeln!(streams.err, "note: a rollout has set these shares, and hasn't ended")?;
+        }
         if let Some(within) = self.wait {
             let index = changed_at.filter(|_| self.clear).unwrap_or(splitter.modify_index);
             let proxies = await_acknowledged(&self.connection, &client, index, within, &[], streams).await?;
@@ -98,11 +107,37 @@ impl Split {
         Some(format!("no instance of the service {service:?} is registered{hint}"))
     }
 
+    /// Warns of the versions that get a share and have no instance, although the service has some.
+    async fn warn_of_empty_versions(
+        &self,
+        client: &Client,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        let is_empty = async |filter: &str| {
+            client.catalog.instances_where(&self.service, filter).await.is_ok_and(|found| found.is_empty())
+        };
+        if is_empty("").await {
+            return Ok(());
+        }
+        let subsets = EditedEntry::<Resolver>::read(&client.mesh, &self.service).await?.content.subsets;
+        let (mut warnings, mut has_instances) = (Vec::new(), false);
+        for Share { version, .. } in self.shares.iter().filter(|share| share.percent > 0.0) {
+            if is_empty(&subsets.get(version).cloned().unwrap_or_else(|| subset(version)).filter).await {
+                warnings.push(format!("no instance of {} has the version {version}", self.service));
+            } else {
+                has_instances = true;
+            }
+        }
+        warnings.extend((!has_instances).then(|| "so all requests through the mesh will fail".into()));
+        streams.announce(&warnings, self.yes || has_instances)
+    }
+
     /// Writes the entries, and returns the index at which the shares changed.
     async fn write(&self, client: &Client, streams: &mut Streams<'_>) -> Result<u64, Failure> {
         let (mesh, service) = (&client.mesh, &self.service);
         let mut splitter = EditedEntry::<Splitter>::read(mesh, service).await?;
         let steers_lookups = self.lookups.unwrap_or(entries::steers_lookups(&splitter.content));
+        self.warn_of_empty_versions(client, streams).await?;
         entries::ensure_protocol(client, service, self.protocol.as_deref(), steers_lookups, streams).await?;
         entries::add_subsets(mesh, service, &self.shares).await?;
         entries::set_shares(&mut splitter.content, &self.shares);

@@ -82,6 +82,7 @@ fn through_sidecars_a_good_version_arrives_and_a_bad_one_is_rolled_back() {
     let (address, _web) = mesh.caller("web", "api");
     let api = Caller::new(address);
     api.await_answer("v1");
+    mesh.await_passing("api", "v1");
     mesh.await_passing("api", "v2");
     api.without_failures("a rollout without its leader", &["v1", "v2"], || {
         roll_out_without_leader(&mesh, &mut cluster)
@@ -159,7 +160,7 @@ fn a_rollout_goes_on_after_a_kill_and_goes_back_only_where_that_is_safe() {
         mesh.register("api", id, 80);
     }
     let set = |verb, id| mesh.put(&format!("agent/check/{verb}/{id}"), &Value::Null);
-    let waiting = |name, text| start(&mesh, name, "--to v2 --every 1h", text);
+    let waiting = |name, text| start(&mesh, name, "--to v2 --every 1h --check true", text);
 
     let interrupted = waiting("interrupted", "step 1 of 3: v1=80 v2=20");
     interrupted.signal(Signal::INT).unwrap();
@@ -174,6 +175,9 @@ fn a_rollout_goes_on_after_a_kill_and_goes_back_only_where_that_is_safe() {
     set("fail", "v2");
     assert_ends(ill, 1, "rolled back to v1=90 v2=10, because the instance v2 on");
     set("pass", "v2");
+    set("fail", "v1");
+    assert!(mesh.spine("rollout api --to v2").unwrap_err().contains("there would be no way back"));
+    set("pass", "v1");
 
     let no_data = mesh.write_script("no-data", "exit 75");
     let blind =
@@ -182,6 +186,7 @@ fn a_rollout_goes_on_after_a_kill_and_goes_back_only_where_that_is_safe() {
 
     let stuck = mesh.write_script("stuck", "[ $SPINE_ROLLOUT_PERCENT = 20 ] || exit 75");
     start(&mesh, "killed", &format!("--to v2 --every 1s --check {stuck}"), "step 2 of 3").kill().unwrap();
+    assert!(mesh.spine("rollout api --to v2").unwrap_err().contains("was begun with a check"));
     let first = waiting("again", "step 1 of 2: v1=50 v2=50");
     let second = waiting("second", "step 1 of 2: v1=50 v2=50");
     assert_ends(first, 4, "somebody else");
@@ -189,7 +194,7 @@ fn a_rollout_goes_on_after_a_kill_and_goes_back_only_where_that_is_safe() {
     second.signal(Signal::INT).unwrap();
     assert_ends(second, 1, "It is not rolled back to v1=90 v2=10: v1 has no healthy instance");
     assert_eq!(shares(&mesh), "v1=50 v2=50");
-    assert_ends(start(&mesh, "last", "--to v2 --every 1s", "step 1"), 0, "v2 has 100 % of api");
+    assert_ends(start(&mesh, "last", "--to v2 --every 1s --check true", "step 1"), 0, "v2 has 100 % of api");
     assert_eq!(mesh.spine("rollout api --to v2").unwrap(), "v2 has 100 % already\n");
     mesh.spine("split api v2=100 --lookups=false").unwrap();
     assert!(mesh.spine("rollout api --to v2").unwrap_err().contains("but only in the mesh"));

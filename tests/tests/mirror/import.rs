@@ -1,6 +1,11 @@
 //! `spine mirror import` from a real Consul with ACLs.
 
-use std::{fs, net::SocketAddr};
+use std::{
+    fs,
+    io::{self, Read, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
+    thread,
+};
 
 use serde_json::{Value, json};
 use spine_fixtures::certificates::Certificates;
@@ -214,19 +219,43 @@ fn what_was_deleted_in_spine_comes_back_only_on_purpose() {
     assert_has(&both.import(ROOT, "", 0), &["new: 0, replaced: 0"]);
 }
 
+/// Relay to a server, in whose responses all extensions are required.
+fn requiring_extensions(server: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        for mut client in listener.incoming().map_while(Result::ok) {
+            let mut responses = TcpStream::connect(server).unwrap();
+            let (mut from, mut to) = (client.try_clone().unwrap(), responses.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            thread::spawn(move || {
+                let mut buffer = vec![0; 1 << 16];
+                while let Ok(length @ 1..) = responses.read(&mut buffer) {
+                    // Both have the same length.
+                    let text = String::from_utf8_lossy(&buffer[..length])
+                        .replace(r#""Required":false"#, r#""Required": true"#);
+                    let _ = client.write_all(text.as_bytes());
+                }
+            });
+        }
+    });
+    address
+}
+
 /// The real Consul of these tests has no extensions, so a second Spine stands in for it.
 #[test]
 fn a_service_that_requires_an_extension_is_not_opened_without_it() {
     let (old, new) = (SpineProcess::dev(), SpineProcess::dev());
-    let extensions = json!([{"Name": "builtin/ext-authz", "Required": true}]);
+    let extensions = json!([{"Name": "builtin/ext-authz", "Required": false}]);
     for entry in [
         json!({"Kind": "service-defaults", "Name": "api", "EnvoyExtensions": extensions}),
         json!({"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "web", "Action": "allow"}]}),
     ] {
         old.put("/v1/config", &entry.to_string());
     }
-    let operator = Operator { spine: new.grpc_addr(), old: format!("consul {}", old.http_addr()) };
-    operator.sees("mirror import OLD", 1, "it requires the Envoy extension \"builtin/ext-authz\"");
+    let operator =
+        Operator { spine: new.grpc_addr(), old: format!("consul {}", requiring_extensions(old.http_addr())) };
+    operator.sees("mirror import OLD", 1, "builtin/ext-authz");
     operator.sees("mirror import OLD --overwrite", 1, "it needs service-defaults api");
     for kind in ["service-defaults", "service-intentions"] {
         assert_eq!(http::get_json(&new.url(&format!("/v1/config/{kind}"))), Some(json!([])));

@@ -168,21 +168,24 @@ pub(crate) async fn retirement_warning(connection: &Connection, client: &Client)
     })
 }
 
-/// Gives the running gateways of a name a moment to take the state at `index`. Returns what they haven't taken.
+/// Gives the running gateways of a name a moment to take the state at `index`. Returns what they haven't taken,
+/// and true if one has rejected it.
 pub(crate) async fn problems_of_gateway(
     connection: &Connection,
     client: &Client,
     name: &str,
     index: u64,
-) -> Vec<String> {
+) -> (Vec<String>, bool) {
     let started = Instant::now();
     loop {
         let Ok(Survey { mut proxies, .. }) = Survey::take(connection, client).await else {
-            return vec![
-                "it is unknown whether the gateways have taken this; see spine connect status".into(),
-            ];
+            let problem = "it is unknown whether the gateways have taken this; see spine connect status";
+            return (vec![problem.into()], false);
         };
         proxies.retain(|proxy| proxy.kind == "gateway" && proxy.id == name);
+        if proxies.is_empty() {
+            return (vec![format!("no gateway with the name {name} is connected")], false);
+        }
         let is_behind = |proxy: &ProxyRow| proxy.acknowledged_index < index;
         if !proxies.iter().any(is_behind) || started.elapsed() >= GATEWAY_WAIT {
             let problems = proxies.iter().flat_map(|proxy| {
@@ -191,7 +194,10 @@ pub(crate) async fn problems_of_gateway(
                 let all = behind.into_iter().chain(proxy.warnings.iter().cloned());
                 all.map(|problem| format!("the gateway at {}: {}", proxy.address, problem.trim_end()))
             });
-            return problems.collect();
+            return (
+                problems.collect(),
+                proxies.iter().any(|it| is_behind(it) && !it.last_rejection.is_empty()),
+            );
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -65,6 +65,20 @@ impl Consent {
     }
 }
 
+/// Copies the stored versions and cipher suites of TLS into the new entry. The command has no options for them.
+pub(super) fn keep_tls_limits(old: &Value, new: &mut Value) {
+    let port = new["Listeners"][0]["Port"].clone();
+    let Some(tls) = new["Listeners"][0].get_mut("TLS") else { return };
+    let same_port = listeners(old).filter(|listener| listener["Port"] == port);
+    for stored in [old].into_iter().chain(same_port) {
+        for name in ["TLSMinVersion", "TLSMaxVersion", "CipherSuites"] {
+            if !says_nothing(&stored["TLS"][name]) {
+                tls[name] = stored["TLS"][name].clone();
+            }
+        }
+    }
+}
+
 fn listeners(entry: &Value) -> impl Iterator<Item = &Value> {
     entry["Listeners"].as_array().into_iter().flatten()
 }
@@ -85,4 +99,19 @@ fn field_names(entry: &Value) -> BTreeSet<&str> {
     let objects =
         [entry].into_iter().chain(listeners(entry)).chain(routes(entry)).filter_map(Value::as_object);
     objects.flatten().filter(|(_, value)| !says_nothing(value)).map(|(name, _)| name.as_str()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_new_certificate_keeps_the_stored_limits() {
+        let old = json!({"TLS": {"TLSMinVersion": "TLSv1_2"}, "Listeners": [{"Port": 1, "TLS": {"TLSMinVersion": "TLSv1_3"}}]});
+        let mut new = json!({"Listeners": [{"Port": 1, "TLS": {"CertFile": "a"}}]});
+        keep_tls_limits(&old, &mut new);
+        assert_eq!(new["Listeners"][0]["TLS"], json!({"CertFile": "a", "TLSMinVersion": "TLSv1_3"}));
+    }
 }

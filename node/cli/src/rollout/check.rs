@@ -50,6 +50,10 @@ impl Drop for Group {
 }
 
 impl Check {
+    pub(super) fn is_given(&self) -> bool {
+        self.command.is_some()
+    }
+
     /// Pause between two runs in a step of this length.
     pub(super) fn interval(step: Duration) -> Duration {
         step.clamp(INTERVAL_MIN, INTERVAL)

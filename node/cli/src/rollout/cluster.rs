@@ -92,7 +92,14 @@ impl Cluster {
         let [a, b, c, d, ..] = RandomState::new().hash_one(0).to_le_bytes();
         let progress =
             Progress::begin(&rollout.to, &splitter.content, &instances, u32::from_le_bytes([a, b, c, d]));
-        let progress = progress.map_err(Failure::GuardFailed)?;
+        let mut progress = progress.map_err(Failure::GuardFailed)?;
+        if progress.has_check && !rollout.check.is_given() {
+            return Err(Failure::GuardFailed(format!(
+                "the rollout to {} was begun with a check; repeat --check, or give `--check true` to go on without one",
+                progress.to
+            )));
+        }
+        progress.has_check = rollout.check.is_given();
         let is_done = progress.remaining(&rollout.steps).is_empty();
         if is_done && !entries::steers_lookups(&splitter.content) {
             let (to, percent, shares) = (&progress.to, progress.percent, listed(&progress.first));
@@ -132,6 +139,12 @@ impl Cluster {
             client: client.clone(),
         };
         let is_resumed = Progress::of(&splitter.content).is_some();
+        if is_resumed {
+            say(
+                streams.err,
+                "note: this goes on with an earlier rollout, whose command stops if it still runs",
+            );
+        }
         if is_done || is_resumed {
             // A new version that has failed meanwhile is rolled back.
             return Ok((cluster, progress));
@@ -142,6 +155,11 @@ impl Cluster {
             ))
         };
         cluster.health(&progress.to).await?.check_serves(&progress.to).map_err(refusal)?;
+        if let Some(problem) = cluster.obstacle_to_rollback(&progress).await? {
+            return Err(Failure::GuardFailed(format!(
+                "{problem}, so there would be no way back; give the shares to versions that run, with `spine split`"
+            )));
+        }
         entries::ensure_protocol(&client, service, rollout.protocol.as_deref(), true, streams).await?;
         entries::add_subsets(mesh, service, &progress.first).await?;
         for warning in cluster.warnings(&progress, &splitter.content).await? {
@@ -206,6 +224,19 @@ impl Cluster {
             health.lacks_sidecar = sidecars.iter().all(|sidecar| sidecar.status() == v1::Status::Critical);
         }
         Ok(health)
+    }
+
+    /// Reason why one of the first versions couldn't take its share again.
+    pub(super) async fn obstacle_to_rollback(&self, progress: &Progress) -> Result<Option<String>, Failure> {
+        for share in progress.first.iter().filter(|share| share.percent > 0.0 && share.version != progress.to)
+        {
+            if let Err(problem) =
+                patiently(|| self.health(&share.version)).await?.check_serves(&share.version)
+            {
+                return Ok(Some(problem));
+            }
+        }
+        Ok(None)
     }
 
     /// Fails if somebody else has changed the split.

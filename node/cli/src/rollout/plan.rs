@@ -23,6 +23,8 @@ pub(super) struct Progress {
     pub(super) first: Vec<Share>,
     /// Number of the command that runs it. A second command takes over, and the first one stops.
     pub(super) run: u32,
+    /// True if it has a check. Only that is stored, because no command from the registry is run.
+    pub(super) has_check: bool,
 }
 
 impl Progress {
@@ -60,7 +62,7 @@ impl Progress {
             first.push(Share { version: to.into(), percent: 0.0 });
         }
         let own = first.iter().find(|share| will_do(&share.version, to)).cloned().expect("it was just added");
-        Ok(Self { to: own.version, percent: own.percent, first, run })
+        Ok(Self { to: own.version, percent: own.percent, first, run, has_check: false })
     }
 
     /// The same at another step.
