@@ -701,11 +701,13 @@ fn an_import_never_empties_a_key_for_its_spelling() {
 #[test]
 fn a_split_of_an_unknown_service_warns() {
     let site = Site::start();
-    site.http("PUT /v1/agent/service/register", r#"{"Name": "api"}"#);
-    assert!(!site.spine("split api v1=100 --protocol http").contains("warning"));
+    site.http("PUT /v1/agent/service/register", r#"{"Name": "api", "Tags": ["v1"]}"#);
+    assert!(!site.spine("split api v1=100 --protocol http --lookups").contains("warning"));
+    let said = site.spine("split api v11=100");
+    assert!(said.contains("no instance of api has the version v11\nwarning: so all requests"), "{said}");
     let said = site.spine("split apii v1=100 --protocol http");
     assert!(
-        said.ends_with("warning: no instance of the service \"apii\" is registered; did you mean \"api\"?\n"),
+        said.contains("warning: no instance of the service \"apii\" is registered; did you mean \"api\"?\n"),
         "{said}"
     );
 }

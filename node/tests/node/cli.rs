@@ -596,6 +596,14 @@ fn masked(shown: &str) -> String {
             (64, 64) => "SHA256",
             (32, 32) if !word.contains('-') => "DIGEST",
             (36, 32) => "UUID",
+            // A restore takes its numbers from the clock.
+            (13..=16, _)
+                if ["index", "revision"]
+                    .iter()
+                    .any(|name| out.trim_end_matches([' ', ':', '"']).ends_with(name)) =>
+            {
+                "NUMBER"
+            }
             (8, 8) if out.trim_end_matches([' ', ':', '"']).ends_with("key") => "KEYID",
             _ => word,
         });

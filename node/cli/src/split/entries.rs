@@ -131,14 +131,10 @@ pub(crate) async fn has_sidecars(client: &Client, service: &str) -> Option<bool>
 
 /// Note about the callers that a split doesn't reach.
 pub(crate) fn unsteered(steers_lookups: bool) -> String {
-    let (clients, option) = if steers_lookups {
-        ("Spine's clients before 0.6", "")
-    } else {
-        ("Spine's Rust and Python clients", "for Spine's clients add --lookups, and ")
-    };
+    let clients = if steers_lookups { "before 0.6" } else { "without --lookups" };
     format!(
-        "these callers ignore the shares: those by DNS, by Consul's API, and {clients}; {option}for the others set \
-         weights with `spine service update`, or take a version out with `spine maint write`"
+        "DNS, Consul's API and Spine's clients {clients} ignore the shares; steer their callers by weights, with \
+         `spine service update`"
     )
 }
 

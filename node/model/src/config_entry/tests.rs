@@ -154,7 +154,7 @@ fn repeated_blocks_are_a_list_or_one_object() {
 #[test]
 fn fields_without_effect_are_named() {
     let listeners =
-        json!([{"Port": 1, "TLS": {"TLSMinVersion": "a"}, "Services": [{"Name": "a", "JTW": 1}]}]);
+        json!([{"Port": 1, "TLS": {"SDS": {"ClusterName": "a"}}, "Services": [{"Name": "a", "JTW": 1}]}]);
     for (kind, written, expected) in [
         // Go's client sends such fields unasked.
         (
@@ -174,7 +174,7 @@ fn fields_without_effect_are_named() {
         (
             "ingress-gateway",
             json!({"Listeners": listeners}),
-            "Listeners[0].TLS.TLSMinVersion, Listeners[0].Services[0].JTW",
+            "Listeners[0].TLS.SDS, Listeners[0].Services[0].JTW",
         ),
     ] {
         assert_eq!(ignored_fields(&entry(kind, written).unwrap()).to_string(), expected);
