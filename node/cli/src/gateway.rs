@@ -12,7 +12,7 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::Args;
 use serde_json::{Value, json};
-use spine_client::{Client, proto::ConfigEntry};
+use spine_client::{Client, Error, proto::ConfigEntry};
 use spine_core::ServiceName;
 use spine_file::limits::DOCUMENT_BYTES_MAX;
 use spine_model::says_nothing;
@@ -116,12 +116,12 @@ impl Gateway {
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
         let (name, mut entry, provider) = (self.name.as_str(), self.entry()?, self.jwt_provider()?);
-        let old_provider = match &provider {
+        let stored_provider = match &provider {
             Some(_) => client.mesh.get_config("jwt-provider", name).await?,
             None => None,
         };
         let [old, old_provider] =
-            [&stored, &old_provider].map(|it| it.as_ref().map(content).unwrap_or_default());
+            [&stored, &stored_provider].map(|it| it.as_ref().map(content).unwrap_or_default());
         losses::keep_tls_limits(&old, &mut entry);
         let drops_audiences = !says_nothing(&old_provider["Audiences"]) && self.jwt_audience.is_empty();
         for warning in self.consent.check(&old, &entry, drops_audiences).map_err(Failure::GuardFailed)? {
@@ -131,7 +131,12 @@ impl Gateway {
             client.mesh.put_config(provider.to_string()).await?;
         }
         let expected = stored.map_or(0, |stored| stored.modify_index);
-        if client.mesh.put_config_if(entry.to_string(), expected).await?.is_none() {
+        let written = client.mesh.put_config_if(entry.to_string(), expected).await;
+        if let (Err(Error::Refused(_)), Some(provider)) = (&written, stored_provider) {
+            // The stored routes use it.
+            client.mesh.put_config(provider.json).await?;
+        }
+        if written?.is_none() {
             // Several gateways may start at once, with the same command.
             let now = client.mesh.get_config(KIND, name).await?;
             if now.is_none_or(|now| content(&now) != entry) {

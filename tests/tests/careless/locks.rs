@@ -189,7 +189,7 @@ async fn compete(program: &Program, name: &str, is_election: bool, mut dice: Dic
             program.places.kept.lock().unwrap().push(guard.lease().clone());
         }
         if dice.one_in(2) {
-            program.impatiently(&format!("release of {name}"), &mut dice, guard.release()).await;
+            program.impatiently(&format!("release of {name}"), &mut dice, Box::pin(guard.release())).await;
         } else {
             program.journal.step(format!("the guard of {name} is dropped"));
             program.discard(guard, &mut dice);

@@ -118,7 +118,7 @@ pub(crate) async fn leave_unread(program: Arc<Program>) {
     for prefix in [DATA, WRITES, WRITES].repeat(4) {
         watches.push(program.plain.watch.topics([Topic::prefix(prefix)]).start().await);
     }
-    pending().await
+    pending::<()>().await;
 }
 
 /// Writes large values to a few keys, and deletes some.

@@ -68,7 +68,7 @@ impl Host {
             self.spawn(async move { [barrier.wait(), barrier.wait()] });
         }
         barrier.wait();
-        let _release = scopeguard::guard(barrier, |barrier| drop(barrier.wait()));
+        let _release = scopeguard::guard(barrier, |barrier| _ = barrier.wait());
         meanwhile()
     }
 }
@@ -145,9 +145,10 @@ pub(crate) fn nodes(directory: &Path, hosts: &[Host; 3]) -> Vec<Node> {
 }
 
 /// Waits until all are ready, and returns the position of the leader.
-pub(crate) fn leader(registries: impl Iterator<Item = Arc<dyn Registry>> + Clone) -> usize {
+pub(crate) fn leader(registries: impl Iterator<Item = Arc<dyn Registry>>) -> usize {
+    let registries: Vec<_> = registries.collect();
     wait::until("one leads", WITHIN, || {
-        let all: Vec<_> = registries.clone().map(|registry| registry.status()).collect();
+        let all: Vec<_> = registries.iter().map(|registry| registry.status()).collect();
         all.iter().position(|status| status.role == Role::Leader).filter(|_| all.iter().all(|one| one.ready))
     })
 }

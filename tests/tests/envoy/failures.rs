@@ -95,7 +95,9 @@ fn requests_to_a_dead_host_end_and_silent_streams_to_a_living_one_stay() {
                 })
             };
             // One request will wait for its response, and one will go out on an open connection.
-            [request("/slow"), request("/slow")].into_iter().for_each(|request| drop(request.join()));
+            for opening in [request("/slow"), request("/slow")] {
+                opening.join().unwrap();
+            }
             let running = request("/stuck");
             await_stat(admin, "cluster.dead.upstream_rq_active", 1);
             for side in ["--sport", "--dport"] {

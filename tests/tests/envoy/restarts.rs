@@ -48,7 +48,9 @@ fn restarts_of_all_sidecars_in_turn_fail_no_request() {
                     )
                 };
                 let early = overlaps.then(start);
-                early.iter().for_each(|successor| await_output(successor, "is in use"));
+                if let Some(successor) = &early {
+                    await_output(successor, "is in use");
+                }
                 thread::scope(|scope| {
                     let running = [(); 6].map(|()| scope.spawn(|| slow.call()));
                     until_true("running requests", WITHIN, || {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use axum::Router;
-use serde_json::Value;
+use serde_json::{Value, json};
 use spine_client::Client;
 use spine_testbed::process::{Process, Signal};
 use spine_tests::{
@@ -85,7 +85,7 @@ fn through_sidecars_a_good_version_arrives_and_a_bad_one_is_rolled_back() {
     mesh.await_passing("api", "v1");
     mesh.await_passing("api", "v2");
     api.without_failures("a rollout without its leader", &["v1", "v2"], || {
-        roll_out_without_leader(&mesh, &mut cluster)
+        roll_out_without_leader(&mesh, &mut cluster);
     });
     assert_eq!(api.calls(100), [("v2".into(), 100)].into());
     mesh.await_passing("api", "v3");
@@ -161,6 +161,13 @@ fn a_rollout_goes_on_after_a_kill_and_goes_back_only_where_that_is_safe() {
     }
     let set = |verb, id| mesh.put(&format!("agent/check/{verb}/{id}"), &Value::Null);
     let waiting = |name, text| start(&mesh, name, "--to v2 --every 1h --check true", text);
+
+    let stable = json!({"stable": {"Filter": "Service.ID == v1"}});
+    mesh.configure(
+        &json!({"Kind": "service-resolver", "Name": "api", "DefaultSubset": "stable", "Subsets": stable}),
+    );
+    assert!(mesh.spine("rollout api --to v2").unwrap_err().contains("stable is a subset and no version"));
+    mesh.spine("config delete service-resolver api").unwrap();
 
     let interrupted = waiting("interrupted", "step 1 of 3: v1=80 v2=20");
     interrupted.signal(Signal::INT).unwrap();

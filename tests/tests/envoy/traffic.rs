@@ -45,9 +45,9 @@ fn a_call_that_works_directly_works_through_the_proxies() {
         .push(mesh.envoy("gateway", &format!("gateway --listen {} --admin-bind {}", ways[0][2], admins[1])));
     for admin in admins {
         await_stat(admin, "listener_manager.workers_started", 1);
-        services
-            .iter()
-            .for_each(|(name, ..)| await_stat(admin, &format!("cluster.{name}.membership_healthy"), 1));
+        for (name, ..) in services {
+            await_stat(admin, &format!("cluster.{name}.membership_healthy"), 1);
+        }
     }
 
     let [http, database, grpc, sockets] = ways;

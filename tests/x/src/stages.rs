@@ -14,9 +14,11 @@ use crate::{debian, install, jepsen, programs::Suite, run::Stage, workspace::Wor
 ///
 /// Warnings are no errors in other builds, so that unfinished work compiles.
 pub(crate) fn check(workspace: &Workspace) -> Vec<Stage> {
-    let mut clippy = in_root(workspace, ["clippy", "--workspace", "--keep-going"]);
-    // `--all-targets` omits targets with `test = false`.
-    clippy.args(["--all-targets", "--test", "*", "--", "-D", "warnings"]);
+    let clippy = |targets: &[&str]| {
+        let mut clippy = in_root(workspace, ["clippy", "--workspace", "--keep-going"]);
+        clippy.args(targets).args(["--", "-D", "warnings"]);
+        clippy
+    };
     // A build of the workspace has all features of the client.
     let mut fewest = in_root(workspace, ["clippy", "-p", "spine-client", "-p", "spine-proto"]);
     fewest.args(["--no-default-features", "--", "-D", "warnings"]);
@@ -24,7 +26,9 @@ pub(crate) fn check(workspace: &Workspace) -> Vec<Stage> {
     doc.env("RUSTDOCFLAGS", "-D warnings");
     vec![
         Stage::tool("fmt", in_root(workspace, ["fmt", "--all", "--check"])),
-        Stage::tool("clippy", clippy),
+        Stage::tool("clippy", clippy(&["--all-targets"])),
+        // `--all-targets` omits targets with `test = false`, also beside `--test`.
+        Stage::tool("clippy of the other test programs", clippy(&["--test", "*"])),
         Stage::tool("clippy of the client's fewest features", fewest),
         Stage::tool("doc", doc),
     ]

@@ -50,6 +50,12 @@ impl ProxyRow {
         }
     }
 
+    /// Its name without the port, which changes with each stream.
+    fn lasting_name(&self) -> String {
+        let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
+        format!("{:?} at {host}", self.id)
+    }
+
     /// The proxy as a message names it.
     fn name(&self) -> String {
         format!("{:?} at {}", self.id, self.address)
@@ -207,7 +213,10 @@ pub(crate) async fn problems_of_gateway(
 pub(crate) async fn stuck_proxies(connection: &Connection, client: &Client) -> Result<Vec<String>, Failure> {
     let pending = async || -> Result<Vec<_>, Failure> {
         let proxies = Survey::take(connection, client).await?.proxies.into_iter();
-        Ok(proxies.filter(|it| !it.pending.is_empty()).map(|it| (it.name(), it.acknowledged_index)).collect())
+        Ok(proxies
+            .filter(|it| !it.pending.is_empty())
+            .map(|it| (it.lasting_name(), it.acknowledged_index))
+            .collect())
     };
     let (mut stuck, started) = (pending().await?, Instant::now());
     while !stuck.is_empty() && started.elapsed() < STUCK_AFTER {
@@ -235,7 +244,7 @@ pub(crate) async fn await_acknowledged(
     loop {
         let survey = Survey::take(connection, client).await?;
         let behind = survey.proxies.iter().filter(|proxy| proxy.acknowledged_index < index);
-        let behind = behind.map(ProxyRow::name).filter(|name| !stuck.contains(name));
+        let behind = behind.filter(|proxy| !stuck.contains(&proxy.lasting_name())).map(ProxyRow::name);
         let unknown = survey.silent.iter().filter(|server| !server.failed);
         let missing: Vec<_> =
             behind.chain(unknown.map(|server| format!("the proxies of server {}", server.name))).collect();

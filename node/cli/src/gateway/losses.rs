@@ -8,6 +8,8 @@ use spine_model::says_nothing;
 
 /// Fields of a route that check its callers, with their options.
 const CHECKS: [(&str, &str); 2] = [("JWT", "--jwt-issuer"), ("ExtAuthz", "--authz")];
+/// Fields of `TLS` that name no certificate.
+const TLS_LIMITS: [&str; 3] = ["TLSMinVersion", "TLSMaxVersion", "CipherSuites"];
 
 /// Options by which a user agrees to a loss.
 #[derive(Args, Debug)]
@@ -71,7 +73,7 @@ pub(super) fn keep_tls_limits(old: &Value, new: &mut Value) {
     let Some(tls) = new["Listeners"][0].get_mut("TLS") else { return };
     let same_port = listeners(old).filter(|listener| listener["Port"] == port);
     for stored in [old].into_iter().chain(same_port) {
-        for name in ["TLSMinVersion", "TLSMaxVersion", "CipherSuites"] {
+        for name in TLS_LIMITS {
             if !says_nothing(&stored["TLS"][name]) {
                 tls[name] = stored["TLS"][name].clone();
             }
@@ -88,9 +90,11 @@ fn routes(entry: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn has_tls(entry: &Value) -> bool {
+    let is_on = |tls: &Value| tls["Enabled"] == true || !says_nothing(&tls["CertFile"]);
     listeners(entry).any(|listener| {
-        let tls = listener.get("TLS").unwrap_or(&entry["TLS"]);
-        tls["Enabled"] == true || !says_nothing(&tls["CertFile"])
+        let own = &listener["TLS"];
+        let inherits = own.is_null() || TLS_LIMITS.iter().any(|name| !says_nothing(&own[name]));
+        is_on(own) || inherits && is_on(&entry["TLS"])
     })
 }
 
@@ -106,6 +110,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_listener_with_only_limits_has_the_gateways_tls() {
+        let with = |own| json!({"TLS": {"CertFile": "a"}, "Listeners": [{"Port": 1, "TLS": own}]});
+        let found =
+            [json!({"TLSMinVersion": "TLSv1_3"}), Value::Null, json!({})].map(|own| has_tls(&with(own)));
+        assert_eq!(found, [true, true, false]);
+    }
 
     #[test]
     fn a_new_certificate_keeps_the_stored_limits() {

@@ -115,7 +115,8 @@ impl Cluster {
             )
         });
         let sidecars = client.catalog.mesh_instances(service, "").await?;
-        let sees_proxies = !matches!(client.proxies.list().await, Err(Error::Refused(_)));
+        let sees_proxies = !matches!(client.proxies.list().await, Err(Error::Refused(_)))
+            && !client.stale().members.list().await?.is_empty();
         let stuck =
             if sees_proxies && !is_done { stuck_proxies(connection, &client).await? } else { Vec::new() };
         if !stuck.is_empty() {
@@ -160,12 +161,36 @@ impl Cluster {
                 "{problem}, so there would be no way back; give the shares to versions that run, with `spine split`"
             )));
         }
+        cluster.check_lookups(&progress).await?;
         entries::ensure_protocol(&client, service, rollout.protocol.as_deref(), true, streams).await?;
         entries::add_subsets(mesh, service, &progress.first).await?;
         for warning in cluster.warnings(&progress, &splitter.content).await? {
             say(streams.err, &format!("warning: {warning}"));
         }
         Ok((cluster, progress))
+    }
+
+    /// Fails if lookups know the new version and not one of the others, because that is only the name of a subset. They
+    /// would give the new version its share too.
+    async fn check_lookups(&self, progress: &Progress) -> Result<(), Failure> {
+        let is_version = async |name: &str| -> Result<bool, Failure> {
+            Ok(!self
+                .client
+                .catalog
+                .instances_where(&self.service, &entries::subset(name).filter)
+                .await?
+                .is_empty())
+        };
+        for Share { version, .. } in progress.first.iter().filter(|share| share.percent > 0.0) {
+            if !is_version(version).await? && is_version(&progress.to).await? {
+                return Err(Failure::GuardFailed(format!(
+                    "{version} is a subset and no version, so lookups would give its share to {}; give the shares to \
+                     versions, with `spine split`",
+                    progress.to
+                )));
+            }
+        }
+        Ok(())
     }
 
     async fn warnings(&self, progress: &Progress, before: &Splitter) -> Result<Vec<String>, Failure> {
@@ -175,7 +200,7 @@ impl Cluster {
             warnings.push(format!("without a split, {to} has got traffic since it was healthy; the split stays for the next version"));
         }
         if self.is_in_mesh && !self.sees_proxies {
-            warnings.push("no step waits for the proxies, because the credential may not read `mesh`".into());
+            warnings.push("no step waits for the proxies, because the credential may not read `mesh` and the servers' nodes".into());
         }
         if self
             .client
