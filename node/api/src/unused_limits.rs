@@ -18,7 +18,6 @@ pub const WATCH_PROGRESS_MAX: Duration = Duration::from_mins(10);
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 pub const TARGETS_MAX: usize = 10_000;
 pub const TARGETS_BYTES_MAX: usize = 3 << 20;
-pub const RESTORED_FILE_QUOTAS: u64 = 2;
 pub const SHARED_ANSWERS_MAX: usize = 2_048;
 pub const SHARED_BYTES_MAX: usize = 64 << 20;
 pub const CACHED_READS_MAX: usize = 4_096;

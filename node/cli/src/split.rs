@@ -10,7 +10,10 @@ use std::time::Duration;
 
 use clap::Args;
 use spine_client::{Client, Error, Mesh, proto as v1};
-use spine_model::config_entry::edit::{Editable, Resolver, Splitter};
+use spine_model::{
+    config_entry::edit::{Editable, Resolver, Splitter},
+    says_nothing,
+};
 
 use self::entries::{Share, subset};
 use super::{
@@ -77,8 +80,9 @@ impl Split {
         }
         if let Some(within) = self.wait {
             let index = changed_at.filter(|_| self.clear).unwrap_or(splitter.modify_index);
-            let proxies = await_acknowledged(&self.connection, &client, index, within, &[], streams).await?;
-            writeln!(streams.err, "acknowledged by all connected proxies: {proxies}")?;
+            let survey = await_acknowledged(&self.connection, &client, index, within, &[]).await?;
+            survey.warn_of_silent(streams)?;
+            writeln!(streams.err, "acknowledged by all connected proxies: {}", survey.proxy_count())?;
         }
         Ok(())
     }
@@ -119,16 +123,18 @@ impl Split {
         if is_empty("").await {
             return Ok(());
         }
-        let subsets = EditedEntry::<Resolver>::read(&client.mesh, &self.service).await?.content.subsets;
+        let resolver = EditedEntry::<Resolver>::read(&client.mesh, &self.service).await?.content;
         let (mut warnings, mut has_instances) = (Vec::new(), false);
         for Share { version, .. } in self.shares.iter().filter(|share| share.percent > 0.0) {
-            if is_empty(&subsets.get(version).cloned().unwrap_or_else(|| subset(version)).filter).await {
+            if is_empty(&entries::filter_in(&resolver, version)).await {
                 warnings.push(format!("no instance of {} has the version {version}", self.service));
             } else {
                 has_instances = true;
             }
         }
-        warnings.extend((!has_instances).then(|| "so all requests through the mesh will fail".into()));
+        let fails_over = resolver.other.get("Failover").is_some_and(|it| !says_nothing(it));
+        let result = if fails_over { "depend on the resolver's Failover" } else { "fail" };
+        warnings.extend((!has_instances).then(|| format!("so all requests through the mesh will {result}")));
         streams.announce(&warnings, self.yes || has_instances)
     }
 

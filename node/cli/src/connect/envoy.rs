@@ -177,7 +177,14 @@ impl EnvoyOptions {
         });
         let is_drained = loop {
             tokio::select! {
-                code = envoy.ended() => return Ok(code?),
+                code = envoy.ended() => {
+                    // Envoy ends with 0 after a SIGTERM of its own. systemd sets this variable.
+                    if matches!(code, Ok(0)) && env::var_os("INVOCATION_ID").is_some() {
+                        let advice = "if systemd has stopped it, set KillMode=mixed in the unit";
+                        let _ = writeln!(streams.err, "warning: Envoy has ended without a drain; {advice}");
+                    }
+                    return Ok(code?);
+                }
                 error = &mut relaying => return Err(error.into()),
                 signal = others.next() => envoy.signal(signal),
                 is_drained = &mut stopping => break is_drained,

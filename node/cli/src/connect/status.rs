@@ -82,7 +82,7 @@ impl Row for ProxyRow {
 
 /// Answers of all servers.
 #[derive(Default)]
-struct Survey {
+pub(crate) struct Survey {
     proxies: Vec<ProxyRow>,
     /// Servers that didn't answer.
     silent: Vec<proto::Member>,
@@ -127,7 +127,11 @@ impl Survey {
         pending.chain(unknown).collect()
     }
 
-    fn warn_of_silent(&self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    pub(crate) fn proxy_count(&self) -> usize {
+        self.proxies.len()
+    }
+
+    pub(crate) fn warn_of_silent(&self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         for proto::Member { name, grpc_address, .. } in &self.silent {
             writeln!(
                 streams.err,
@@ -184,12 +188,12 @@ pub(crate) async fn problems_of_gateway(
 ) -> (Vec<String>, bool) {
     let started = Instant::now();
     loop {
-        let Ok(Survey { mut proxies, .. }) = Survey::take(connection, client).await else {
-            let problem = "it is unknown whether the gateways have taken this; see spine connect status";
-            return (vec![problem.into()], false);
+        let unknown = "it is unknown whether the gateways have taken this; see spine connect status";
+        let Ok(Survey { mut proxies, silent }) = Survey::take(connection, client).await else {
+            return (vec![unknown.into()], false);
         };
         proxies.retain(|proxy| proxy.kind == "gateway" && proxy.id == name);
-        if proxies.is_empty() {
+        if proxies.is_empty() && silent.is_empty() {
             return (vec![format!("no gateway with the name {name} is connected")], false);
         }
         let is_behind = |proxy: &ProxyRow| proxy.acknowledged_index < index;
@@ -201,7 +205,7 @@ pub(crate) async fn problems_of_gateway(
                 all.map(|problem| format!("the gateway at {}: {}", proxy.address, problem.trim_end()))
             });
             return (
-                problems.collect(),
+                problems.chain((!silent.is_empty()).then(|| unknown.into())).collect(),
                 proxies.iter().any(|it| is_behind(it) && !it.last_rejection.is_empty()),
             );
         }
@@ -227,7 +231,7 @@ pub(crate) async fn stuck_proxies(connection: &Connection, client: &Client) -> R
     Ok(stuck.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Waits until each connected proxy has acknowledged the state at `index`, and returns their number. It
+/// Waits until each connected proxy has acknowledged the state at `index`, and returns the last answers. It
 /// doesn't wait for the `stuck` ones, or for a silent server that the leader has marked as failed.
 ///
 /// # Errors
@@ -238,8 +242,7 @@ pub(crate) async fn await_acknowledged(
     index: u64,
     within: Duration,
     stuck: &[String],
-    streams: &mut Streams<'_>,
-) -> Result<usize, Failure> {
+) -> Result<Survey, Failure> {
     let started = Instant::now();
     loop {
         let survey = Survey::take(connection, client).await?;
@@ -249,8 +252,7 @@ pub(crate) async fn await_acknowledged(
         let missing: Vec<_> =
             behind.chain(unknown.map(|server| format!("the proxies of server {}", server.name))).collect();
         if missing.is_empty() {
-            survey.warn_of_silent(streams)?;
-            return Ok(survey.proxies.len());
+            return Ok(survey);
         }
         if started.elapsed() >= within {
             return Err(Failure::Other(format!(

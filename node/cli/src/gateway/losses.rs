@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use serde::Deserialize;
 use serde_json::Value;
-use spine_model::says_nothing;
+use spine_model::{config_entry::gateway::Gateway, says_nothing};
 
 /// Fields of a route that check its callers, with their options.
 const CHECKS: [(&str, &str); 2] = [("JWT", "--jwt-issuer"), ("ExtAuthz", "--authz")];
@@ -89,13 +90,10 @@ fn routes(entry: &Value) -> impl Iterator<Item = &Value> {
     listeners(entry).filter_map(|listener| listener["Services"].as_array()).flatten()
 }
 
+/// True if a listener has TLS. An entry that can't be read has no open port.
 fn has_tls(entry: &Value) -> bool {
-    let is_on = |tls: &Value| tls["Enabled"] == true || !says_nothing(&tls["CertFile"]);
-    listeners(entry).any(|listener| {
-        let own = &listener["TLS"];
-        let inherits = own.is_null() || TLS_LIMITS.iter().any(|name| !says_nothing(&own[name]));
-        is_on(own) || inherits && is_on(&entry["TLS"])
-    })
+    Gateway::deserialize(entry)
+        .is_ok_and(|gateway| gateway.listeners.iter().any(|it| gateway.tls_of(it).is_on()))
 }
 
 /// Names of the fields that are set in the entry, its listeners or its routes.

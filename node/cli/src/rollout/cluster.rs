@@ -12,7 +12,11 @@ use spine_core::{CheckId, Feature};
 use spine_model::config_entry::edit::{Resolver, Splitter};
 use tokio::time::{Instant, sleep};
 
-use super::{PROGRESS, Rollout, listed, plan::Progress, say};
+use super::{
+    PROGRESS, Rollout,
+    plan::{self, Progress},
+    say,
+};
 use crate::{
     Connection, Streams,
     config::EditedEntry,
@@ -53,6 +57,8 @@ pub(super) struct Health {
     /// Critical ones that aren't in maintenance.
     pub(super) failing: BTreeSet<String>,
     lacks_sidecar: bool,
+    /// Time after which the checks of each passing one would show a failure.
+    noticed_within: Duration,
 }
 
 impl Health {
@@ -84,36 +90,20 @@ impl Cluster {
             )));
         }
         let mut splitter = EditedEntry::<Splitter>::read(mesh, service).await?;
-        let Resolver { subsets, other } = EditedEntry::read(mesh, service).await?.content;
-        let default = other.get("DefaultSubset").and_then(|it| it.as_str()).filter(|it| !it.is_empty());
+        let resolver = EditedEntry::<Resolver>::read(mesh, service).await?.content;
+        let default =
+            resolver.other.get("DefaultSubset").and_then(|it| it.as_str()).filter(|it| !it.is_empty());
         if let Some(version) = default.filter(|_| splitter.content.splits.is_empty()) {
             entries::set_shares(&mut splitter.content, &[Share { version: version.into(), percent: 100.0 }]);
         }
         let [a, b, c, d, ..] = RandomState::new().hash_one(0).to_le_bytes();
         let progress =
-            Progress::begin(&rollout.to, &splitter.content, &instances, u32::from_le_bytes([a, b, c, d]));
-        let mut progress = progress.map_err(Failure::GuardFailed)?;
-        if progress.has_check && !rollout.check.is_given() {
-            return Err(Failure::GuardFailed(format!(
-                "the rollout to {} was begun with a check; repeat --check, or give `--check true` to go on without one",
-                progress.to
-            )));
-        }
-        progress.has_check = rollout.check.is_given();
+            Progress::begin(&rollout.to, &splitter.content, &instances, u32::from_le_bytes([a, b, c, d]))
+                .and_then(|progress| progress.with_options(rollout, &splitter.content))
+                .map_err(Failure::GuardFailed)?;
         let is_done = progress.remaining(&rollout.steps).is_empty();
-        if is_done && !entries::steers_lookups(&splitter.content) {
-            let (to, percent, shares) = (&progress.to, progress.percent, listed(&progress.first));
-            return Err(Failure::GuardFailed(format!(
-                "{to} has {percent} % already, but only in the mesh; for Spine's clients run `spine split {service} {shares} \
-                 --lookups`"
-            )));
-        }
-        let filters = progress.first.iter().map(|Share { version, .. }| {
-            (
-                version.clone(),
-                subsets.get(version).cloned().unwrap_or_else(|| entries::subset(version)).filter,
-            )
-        });
+        let filters =
+            progress.first.iter().map(|it| (it.version.clone(), entries::filter_in(&resolver, &it.version)));
         let sidecars = client.catalog.mesh_instances(service, "").await?;
         let sees_proxies = !matches!(client.proxies.list().await, Err(Error::Refused(_)))
             && !client.stale().members.list().await?.is_empty();
@@ -139,35 +129,51 @@ impl Cluster {
             has_written: false.into(),
             client: client.clone(),
         };
-        let is_resumed = Progress::of(&splitter.content).is_some();
-        if is_resumed {
+        if Progress::of(&splitter.content).is_some() {
+            // A new version that has failed meanwhile is rolled back.
             say(
                 streams.err,
                 "note: this goes on with an earlier rollout, whose command stops if it still runs",
             );
+        } else if !is_done {
+            cluster.begin(rollout, &progress, &splitter.content, streams).await?;
         }
-        if is_done || is_resumed {
-            // A new version that has failed meanwhile is rolled back.
-            return Ok((cluster, progress));
-        }
+        Ok((cluster, progress))
+    }
+
+    /// Refuses a new rollout that couldn't end well. Otherwise it writes the protocol and the subsets.
+    async fn begin(
+        &self,
+        rollout: &Rollout,
+        progress: &Progress,
+        before: &Splitter,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        let Self { client, service, .. } = self;
         let refusal = |problem| {
             Failure::GuardFailed(format!(
                 "{problem}, so nothing was changed; see `spine service list {service}`"
             ))
         };
-        cluster.health(&progress.to).await?.check_serves(&progress.to).map_err(refusal)?;
-        if let Some(problem) = cluster.obstacle_to_rollback(&progress).await? {
+        let health = self.health(&progress.to).await?;
+        health.check_serves(&progress.to).map_err(refusal)?;
+        if let Some(problem) = self.obstacle_to_rollback(progress).await? {
             return Err(Failure::GuardFailed(format!(
                 "{problem}, so there would be no way back; give the shares to versions that run, with `spine split`"
             )));
         }
-        cluster.check_lookups(&progress).await?;
-        entries::ensure_protocol(&client, service, rollout.protocol.as_deref(), true, streams).await?;
-        entries::add_subsets(mesh, service, &progress.first).await?;
-        for warning in cluster.warnings(&progress, &splitter.content).await? {
+        self.check_lookups(progress).await?;
+        entries::ensure_protocol(client, service, rollout.protocol.as_deref(), true, streams).await?;
+        entries::add_subsets(&client.mesh, service, &progress.first).await?;
+        let mut warnings = self.warnings(progress, before).await?;
+        if rollout.every < health.noticed_within && !rollout.check.is_given() {
+            let time = humantime::format_duration(health.noticed_within);
+            warnings.push(format!("the health checks of {} need {time} to notice a failure, so a step may pass without them; raise --every", progress.to));
+        }
+        for warning in warnings {
             say(streams.err, &format!("warning: {warning}"));
         }
-        Ok((cluster, progress))
+        Ok(())
     }
 
     /// Fails if lookups know the new version and not one of the others, because that is only the name of a subset. They
@@ -242,6 +248,7 @@ impl Cluster {
                 health.failing.extend((!ids.any(|id| id.is_maintenance())).then_some(name));
             } else if endpoint.status() == v1::Status::Passing && has_weight {
                 health.passing.insert(name);
+                health.noticed_within = health.noticed_within.max(plan::time_to_notice(&endpoint));
             }
         }
         if self.is_in_mesh {
@@ -323,14 +330,10 @@ impl Cluster {
         if !self.sees_proxies {
             return Ok(());
         }
-        let end = Instant::now() + PATIENCE;
-        loop {
-            let Self { connection, client, stuck, .. } = self;
-            match await_acknowledged(connection, client, index, ACKNOWLEDGED_WITHIN, stuck, streams).await {
-                Err(failure) if may_pass(&failure) && Instant::now() < end => sleep(RETRY_PAUSE).await,
-                result => return result.map(drop),
-            }
-        }
+        let Self { connection, client, stuck, .. } = self;
+        patiently(|| await_acknowledged(connection, client, index, ACKNOWLEDGED_WITHIN, stuck))
+            .await?
+            .warn_of_silent(streams)
     }
 }
 

@@ -1,12 +1,13 @@
 //! Shares of a rollout. Pure.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use spine_client::proto as v1;
 use spine_model::config_entry::edit::Splitter;
 use spine_proto::version::will_do;
 
+use super::{Rollout, listed};
 use crate::split::entries::{self, Share};
 
 /// Key in the metadata of a split while a rollout is under way. Its value is a [`Progress`] in JSON.
@@ -65,6 +66,24 @@ impl Progress {
         Ok(Self { to: own.version, percent: own.percent, first, run, has_check: false })
     }
 
+    /// Takes over the options of the command, unless they drop a check or would leave lookups unsteered.
+    pub(super) fn with_options(self, rollout: &Rollout, splitter: &Splitter) -> Result<Self, String> {
+        let Self { to, percent, first, .. } = &self;
+        if self.has_check && !rollout.check.is_given() {
+            return Err(format!(
+                "the rollout to {to} was begun with a check; repeat --check, or give `--check true` to go on without one"
+            ));
+        }
+        if self.remaining(&rollout.steps).is_empty() && !entries::steers_lookups(splitter) {
+            let (service, shares) = (&rollout.service, listed(first));
+            return Err(format!(
+                "{to} has {percent} % already, but only in the mesh; for Spine's clients run `spine split {service} {shares} \
+                 --lookups`"
+            ));
+        }
+        Ok(Self { has_check: rollout.check.is_given(), ..self })
+    }
+
     /// The same at another step.
     pub(super) fn at(&self, percent: f64) -> Self {
         Self { percent, ..self.clone() }
@@ -89,6 +108,26 @@ impl Progress {
             .filter_map(|share| if is_other(&share) { others.next() } else { Some(own()) })
             .collect()
     }
+}
+
+/// Time after which the fastest check of an instance would be critical, if the instance failed now. 0 without one.
+pub(super) fn time_to_notice(endpoint: &v1::Endpoint) -> Duration {
+    use v1::check_definition::Kind;
+    let millis = |check: &v1::CheckDefinition| {
+        let pace = match check.kind.as_ref()? {
+            Kind::TtlMs(ttl) => return Some(*ttl),
+            Kind::Http(probe) => probe.pace?,
+            Kind::Tcp(probe) => probe.pace?,
+            Kind::Grpc(probe) => probe.pace?,
+            Kind::Alias(_) | Kind::External(_) => return None,
+        };
+        let failures = check.thresholds.map_or(1, |it| it.failures_before_critical.max(1));
+        Some(pace.interval_ms.saturating_mul(failures.into()))
+    };
+    let checks = endpoint.checks.iter().filter_map(|check| check.definition.as_ref());
+    Duration::from_millis(
+        checks.filter(|check| !check.instance.is_empty()).filter_map(millis).min().unwrap_or(0),
+    )
 }
 
 /// First shares of a service without a split: the other versions get all, by the weights of their healthy instances.
@@ -137,7 +176,7 @@ fn rounded(percent: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::listed, *};
+    use super::*;
 
     fn split(shares: &[(&str, f64)]) -> Splitter {
         let shares: Vec<_> = shares
@@ -163,6 +202,25 @@ mod tests {
                 "{shares:?}"
             );
         }
+    }
+
+    #[test]
+    fn the_fastest_check_of_the_instance_notices_a_failure() {
+        use v1::check_definition::Kind;
+        let check = |instance: &str, kind| {
+            let thresholds = Some(v1::Thresholds { failures_before_critical: 3, ..Default::default() });
+            let definition = v1::CheckDefinition {
+                instance: instance.into(),
+                kind: Some(kind),
+                thresholds,
+                ..Default::default()
+            };
+            v1::Check { definition: Some(definition), ..Default::default() }
+        };
+        let pace = Some(v1::Pace { interval_ms: 2_000, ..Default::default() });
+        let tcp = Kind::Tcp(v1::TcpProbe { pace, ..Default::default() });
+        let checks = vec![check("", Kind::TtlMs(1_000)), check("a", Kind::TtlMs(9_000)), check("a", tcp)];
+        assert_eq!(time_to_notice(&v1::Endpoint { checks, ..Default::default() }), Duration::from_secs(6));
     }
 
     #[test]

@@ -70,6 +70,11 @@ pub(crate) fn subset(version: &str) -> Subset {
     Subset { filter: format!("{} or {}", test(&format!("v{bare}")), test(bare)), ..Subset::default() }
 }
 
+/// Filter by which the mesh finds the instances of a version, once its subset is stored.
+pub(crate) fn filter_in(resolver: &Resolver, version: &str) -> String {
+    resolver.subsets.get(version).map_or_else(|| subset(version).filter, |stored| stored.filter.clone())
+}
+
 /// Parses the name of a version.
 pub(crate) fn version(text: &str) -> Result<String, &'static str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);

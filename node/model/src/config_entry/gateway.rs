@@ -348,7 +348,8 @@ impl GatewayTls {
         self.enabled && self.cert_file.is_empty()
     }
 
-    fn is_on(&self) -> bool {
+    /// True if callers must use TLS.
+    pub fn is_on(&self) -> bool {
         self.enabled || !self.cert_file.is_empty()
     }
 
