@@ -17,6 +17,7 @@ const NATIVE: &[&str] = &[
     "spine/v1/identity.proto",
     "spine/v1/kv.proto",
     "spine/v1/lease.proto",
+    "spine/v1/link.proto",
     "spine/v1/lock.proto",
     "spine/v1/maintenance.proto",
     "spine/v1/members.proto",
@@ -47,6 +48,7 @@ const INTERNAL: &[&str] = &[
 const SECRET: &[&str] = &[
     ".spine.internal.v1.Requester",
     ".spine.v1.AccessToken",
+    ".spine.v1.AddLinkRequest",
     ".spine.v1.CreateFirstTokenRequest",
     ".spine.v1.CreateFirstTokenResponse",
     ".spine.v1.EnrollRequest",

@@ -4,6 +4,7 @@ use spine_proto::v1::{self, deregister_request::Target};
 
 use crate::{
     error::{Error, Kind, Result},
+    links::{LinkedCatalog, check_datacenter},
     pool::{Caller, RegisteredInstance},
     registration::strict,
     rpc::WithWarning,
@@ -14,16 +15,25 @@ use crate::{
 /// The methods that end in `_where` take a filter, with the syntax and the selectors of `?filter` in Consul's
 /// API. The servers evaluate it. With a server before 0.6, a call that has a filter fails as `unsupported`.
 #[derive(Clone, Debug)]
-pub struct Catalog(pub(crate) Caller);
+pub struct Catalog(
+    pub(crate) Caller,
+    /// Data centre of the reads. Empty, except in a [`LinkedCatalog`].
+    String,
+);
 
 impl Catalog {
     pub(crate) fn new(caller: Caller) -> Self {
-        Self(caller)
+        Self(caller, String::new())
+    }
+
+    /// Returns the reads of the services that a linked cluster exports, by the name of its link.
+    pub fn datacenter(&self, name: impl Into<String>) -> LinkedCatalog {
+        LinkedCatalog(Self(self.0.clone(), name.into()))
     }
 
     /// Returns the same catalog with linearizable reads, also for a stale client.
     pub(crate) fn consistent(&self) -> Self {
-        Self(Caller { consistency: v1::Consistency::Linearizable, ..self.0.clone() })
+        Self::new(Caller { consistency: v1::Consistency::Linearizable, ..self.0.clone() })
     }
 
     /// Registers a node, an instance or checks: pass a [`Registration`](crate::Registration), or the complete
@@ -107,9 +117,16 @@ impl Catalog {
         loop {
             let after = all.last().map(|node| node.name.clone()).unwrap_or_default();
             let consistency = self.0.consistency();
-            let request = v1::ListNodesRequest { limit: 0, after, consistency, filter: filter.to_owned() };
+            let request = v1::ListNodesRequest {
+                limit: 0,
+                after,
+                consistency,
+                filter: filter.to_owned(),
+                datacenter: self.1.clone(),
+            };
             let page: v1::ListNodesResponse = self.0.pool.call(Kind::Read, request).await?;
             check_filtered(filter, page.filtered)?;
+            check_datacenter(&self.1, page.header.as_ref())?;
             all.extend(page.nodes);
             if !page.more {
                 return Ok(all);
@@ -129,9 +146,16 @@ impl Catalog {
         loop {
             let after = all.last().map(|service| service.name.clone()).unwrap_or_default();
             let consistency = self.0.consistency();
-            let request = v1::ListServicesRequest { limit: 0, after, consistency, filter: filter.to_owned() };
+            let request = v1::ListServicesRequest {
+                limit: 0,
+                after,
+                consistency,
+                filter: filter.to_owned(),
+                datacenter: self.1.clone(),
+            };
             let page: v1::ListServicesResponse = self.0.pool.call(Kind::Read, request).await?;
             check_filtered(filter, page.filtered)?;
+            check_datacenter(&self.1, page.header.as_ref())?;
             all.extend(page.services);
             if !page.more {
                 return Ok(all);
@@ -177,6 +201,7 @@ impl Catalog {
             service: service.to_owned(),
             filter: filter.to_owned(),
             after: read.last().and_then(key),
+            datacenter: self.1.clone(),
             consistency: self.0.consistency(),
             ..v1::ServiceInstancesRequest::default()
         }
@@ -194,6 +219,7 @@ impl Catalog {
                 limit: 0,
                 after: last.map(|service| service.id.clone()).unwrap_or_default(),
                 consistency: self.0.consistency(),
+                datacenter: String::new(),
             };
             let page = self.0.pool.call(Kind::Read, request).await;
             let page = page.map_err(|error| error.lacking("lists of a node's instances"))?;
@@ -214,13 +240,18 @@ impl Catalog {
         }
         let page = self.0.pool.call(Kind::Read, request.clone()).await?;
         check_filtered(&request.filter, page.filtered)?;
+        check_datacenter(&request.datacenter, page.header.as_ref())?;
         Ok(page)
     }
 
     /// Reads the instances that may receive requests for a service: the passing ones, with their weights.
     pub async fn resolve(&self, service: &str) -> Result<v1::ResolveResponse> {
-        self.resolve_with(v1::ResolveRequest { service: service.to_owned(), ..v1::ResolveRequest::default() })
-            .await
+        self.resolve_with(v1::ResolveRequest {
+            service: service.to_owned(),
+            datacenter: self.1.clone(),
+            ..v1::ResolveRequest::default()
+        })
+        .await
     }
 
     /// Resolves a service like [`resolve`](Self::resolve), selected by version, tags, health and a filter. Uses the
@@ -231,6 +262,7 @@ impl Catalog {
         }
         let resolved = self.0.pool.call(Kind::Read, request.clone()).await?;
         check_filtered(&request.filter, resolved.filtered)?;
+        check_datacenter(&request.datacenter, resolved.header.as_ref())?;
         Ok(resolved)
     }
 }

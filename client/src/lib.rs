@@ -31,6 +31,7 @@ mod into_bytes;
 mod kv;
 mod lease;
 mod limits;
+mod links;
 mod lock;
 mod maintenance;
 mod members;
@@ -76,6 +77,7 @@ pub use self::{
     into_bytes::IntoBytes,
     kv::{Guard, KeyRange, Kv, Listing, Scan},
     lease::{Lease, LeaseId, LeaseLost, Leases},
+    links::{LinkedCatalog, Links},
     lock::{Election, Leadership, Lock, LockGuard, Observer},
     maintenance::Maintenance,
     members::Members,

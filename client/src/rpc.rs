@@ -178,6 +178,12 @@ methods! {
         renew(v1::LeaseRenewRequest) -> v1::LeaseRenewResponse;
         revoke(v1::LeaseRevokeRequest) -> v1::LeaseRevokeResponse;
     }
+    links_client::LinksClient {
+        add_link(v1::AddLinkRequest) -> v1::AddLinkResponse;
+        list_links(v1::ListLinksRequest) -> v1::ListLinksResponse;
+        remove_link(v1::RemoveLinkRequest) -> v1::RemoveLinkResponse;
+        set_export(v1::SetExportRequest) -> v1::SetExportResponse;
+    }
     lock_client::LockClient {
         acquire(v1::LockAcquireRequest) -> v1::LockAcquireResponse;
         holder(v1::LockHolderRequest) -> v1::LockHolderResponse;

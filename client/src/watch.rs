@@ -44,6 +44,15 @@ pub enum Topic {
     UserEvents,
     /// The split of a service. [`Mesh::get_split`](crate::Mesh::get_split) returns it.
     Split(String),
+    /// The instances of a service in the copy of a link. Events only say that they have changed.
+    CopiedService {
+        /// Name of the link.
+        link: String,
+        /// Name of the service.
+        service: String,
+    },
+    /// Names and statuses of the links.
+    Links,
 }
 
 impl Topic {
@@ -244,6 +253,10 @@ impl From<Topic> for v1::Topic {
             Topic::Everything => WireTopic::Everything(v1::Everything {}),
             Topic::UserEvents => WireTopic::UserEvents(v1::UserEvents {}),
             Topic::Split(service) => WireTopic::Split(service),
+            Topic::CopiedService { link, service } => {
+                WireTopic::CopiedService(v1::CopiedService { link, service })
+            }
+            Topic::Links => WireTopic::Links(v1::AllLinks {}),
         };
         Self { topic: Some(topic) }
     }

@@ -21,6 +21,7 @@ pub mod governance;
 pub mod history;
 pub mod holders;
 pub mod hosts;
+pub mod links;
 pub mod load;
 pub mod matrix;
 pub mod nemesis;
@@ -30,6 +31,7 @@ pub mod report;
 pub mod run;
 pub mod schedule;
 pub mod self_test;
+mod site;
 pub mod soak;
 pub mod workload;
 

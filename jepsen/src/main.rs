@@ -23,6 +23,7 @@ use spine_jepsen::{
         record::{HolderFault, Program, Target, Trial},
     },
     hosts::{self, HostFault, HostsPlan},
+    links::{self, LinkFault, LinksPlan},
     matrix::{self, Grid, MatrixPlan},
     operate::{self, Defect, OperatePlan, OperateReport, Step, Task},
     report,
@@ -63,6 +64,8 @@ enum Command {
     Hold { actions: PathBuf, lock: String, addresses: String },
     /// Type sequences of the manual's tasks on a secure cluster, and check what the commands have promised
     Operate(Operate),
+    /// Break two linked clusters and the network between them, and check the copy and the failover
+    Links(Links),
     /// Run a cluster under a steady load with ever new names, and check that it leaks nothing
     Soak(Soak),
     /// Check the history of an earlier run again, without a cluster
@@ -173,6 +176,22 @@ struct Operate {
 }
 
 #[derive(Debug, Args)]
+struct Links {
+    /// Seed of the faults' order, and of the choices within them
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Faults, in their order. Default: each one once
+    #[arg(long, value_delimiter = ',')]
+    fault: Vec<LinkFault>,
+    /// Inject no faults, and time changes and lookups with this many instances
+    #[arg(long, value_name = "INSTANCES", conflicts_with = "fault")]
+    measure: Option<usize>,
+    /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
+    #[arg(long)]
+    directory: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
 struct Soak {
     /// Time of the load. A run of less than the default is void
     #[arg(long, default_value = "2h", value_parser = humantime::parse_duration)]
@@ -252,6 +271,7 @@ fn main() -> ExitCode {
         Command::Operate(operate) => {
             finish(operate.run().map(|report| (report.to_string(), report.violation.is_none())))
         }
+        Command::Links(links) => finish(links.run()),
         Command::Soak(soak) => conclude_soak(soak.run()),
         Command::Replay { directory } if directory.join(soak::SAMPLES).exists() => {
             conclude_soak(soak::replay(&directory).map_err(Into::into))
@@ -375,6 +395,21 @@ impl Operate {
         let plan =
             OperatePlan { steps, seed, defect: plant, is_slow: slow, directory, binary: db::binary()? };
         Ok(operate::run(&plan, |line| println!("{line}"))?)
+    }
+}
+
+impl Links {
+    /// Returns the report, and whether all is well.
+    fn run(self) -> Result<(String, bool), Box<dyn Error>> {
+        namespace::enter()?;
+        let Self { seed, fault, measure, directory } = self;
+        let directory = new_directory(directory, "links", seed)?;
+        println!("writing to {}", directory.display());
+        let plan = LinksPlan { seed, faults: fault, measure, directory, binary: db::binary()? };
+        Ok(match links::run(&plan, &|line| println!("{line}"))? {
+            None => (format!("seed {seed}: ok\n"), true),
+            Some(violation) => (format!("seed {seed}: FAIL: {violation}\n"), false),
+        })
     }
 }
 

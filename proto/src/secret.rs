@@ -48,5 +48,5 @@ macro_rules! opaque {
     )+};
 }
 
-opaque!(EnrollRequest, EnrollResponse, InviteResponse, Object, PutObjectRequest);
+opaque!(AddLinkRequest, EnrollRequest, EnrollResponse, InviteResponse, Object, PutObjectRequest);
 opaque!(CreateFirstTokenRequest, CreateFirstTokenResponse, RestoreSnapshotRequest, Subscription);

@@ -39,11 +39,22 @@ pub(super) enum Source {
         /// Time after which the feed is first asked for.
         retry: Duration,
     },
+    /// The feed has no copies of links.
+    Link(CompleteRead),
 }
 
 impl Source {
     /// Reads the service for the first time.
-    pub(super) async fn start(client: &Client, wanted: &InstanceFilter) -> Result<(Self, Resolved)> {
+    pub(super) async fn start(client: &Client, wanted: &mut InstanceFilter) -> Result<(Self, Resolved)> {
+        if !wanted.link.is_empty() {
+            let read = Follower::new(client.clone(), wanted.clone()).read().await?;
+            if read.link_age.is_some() {
+                let resolved = read.resolved(wanted);
+                return Ok((Self::Link(read), resolved));
+            }
+            // It is the name of this data centre.
+            wanted.link.clear();
+        }
         let starting = client.feed().service(&wanted.service).with_fallback().start();
         let is_stale = client.kv.caller().consistency == v1::Consistency::Stale;
         let started =
@@ -77,6 +88,9 @@ impl Source {
                     Self::Feed(feed, split) => {
                         follow(&client, *feed, split, &shared).await;
                         Self::Watch { read: None, retry: FEED_RETRY }
+                    }
+                    Self::Link(read) => {
+                        return Follower::new(client, shared.wanted.clone()).run(Some(read), shared).await;
                     }
                     Self::Watch { read, retry } => {
                         let watch = Follower::new(client.clone(), shared.wanted.clone());

@@ -1,4 +1,4 @@
-//! Keeps a service's instances up to date at servers before 0.6: one complete read, then a watch, and a new read
+//! Keeps a service's instances up to date at servers before 0.6, and in the copy of a link: one complete read, then a watch, and a new read
 //! when the watch can't continue.
 
 use std::{sync::Arc, time::Duration};
@@ -34,6 +34,8 @@ pub(super) struct Follower {
 pub(super) struct CompleteRead {
     view: ServiceView,
     index: u64,
+    /// Age of the link's copy that was read; zero while the link is up. `None` for the cluster's own instances.
+    pub(super) link_age: Option<Duration>,
 }
 
 impl CompleteRead {
@@ -52,13 +54,14 @@ impl Follower {
     pub(super) async fn read(&self) -> Result<CompleteRead> {
         let mut request = v1::ServiceInstancesRequest {
             service: self.wanted.service.clone(),
+            datacenter: self.wanted.link.clone(),
             ..v1::ServiceInstancesRequest::default()
         };
         let mut endpoints: Vec<v1::Endpoint> = Vec::new();
-        let mut index = None;
+        let mut header = None;
         loop {
             let page = self.client.catalog.instances_page(request.clone()).await?;
-            index.get_or_insert(page.header.unwrap_or_default().applied_index);
+            header = header.or(page.header);
             endpoints.extend(page.endpoints);
             let next = endpoints.last().and_then(crate::catalog::key);
             if !page.more || next.is_none() || endpoints.len() >= INSTANCES_MAX {
@@ -67,9 +70,11 @@ impl Follower {
             request.after = next;
         }
         endpoints.truncate(INSTANCES_MAX);
+        let header = header.unwrap_or_default();
         Ok(CompleteRead {
             view: ServiceView::read(&self.wanted.service, endpoints),
-            index: index.unwrap_or_default(),
+            index: header.applied_index,
+            link_age: header.link_age_ms.map(Duration::from_millis),
         })
     }
 
@@ -79,16 +84,15 @@ impl Follower {
             let mut reading = first;
             let mut pause = None;
             loop {
-                let followed = match reading.take() {
-                    Some(reading) => self.follow(reading, &shared).await,
-                    None => Ok(()),
-                };
-                // The watch ended for an unknown node, for discarded history, or because another cluster took
-                // over these addresses. The instances known so far are kept.
-                pause = if followed.is_ok() { None } else { Some(longer(pause)) };
-                match followed {
-                    Ok(()) | Err(Error::Compacted { .. }) => {}
-                    Err(error) => shared.report(error),
+                if let Some(reading) = reading.take() {
+                    // The watch ends for an unknown node, for discarded history, or because another cluster took
+                    // over these addresses. The instances known so far are kept.
+                    let followed = self.follow(reading, &shared).await;
+                    pause = followed.is_err().then(|| longer(pause));
+                    match followed {
+                        Ok(()) | Err(Error::Compacted { .. }) => {}
+                        Err(error) => shared.report(error),
+                    }
                 }
                 sleep(jittered(pause.unwrap_or(READ_AGAIN_AFTER))).await;
                 match self.read().await {
@@ -108,7 +112,9 @@ impl Follower {
 
     /// Follows the changes after a complete read, until an event doesn't contain enough to update the view.
     async fn follow(&self, reading: CompleteRead, shared: &Shared) -> Result<()> {
-        let CompleteRead { mut view, index } = reading;
+        let CompleteRead { mut view, index, link_age } = reading;
+        let down_for = link_age.filter(|age| !age.is_zero());
+        down_for.inspect(|age| shared.link_is_down(*age));
         let watch = self.client.watch.topics(self.topics(&view)).after(index);
         let mut stream = watch.progress_every(PROGRESS_EVERY).start().await?;
         loop {
@@ -117,7 +123,12 @@ impl Follower {
                 continue;
             };
             let batch = batch?;
-            shared.confirmed_for(SILENCE_MAX);
+            if down_for.is_none() {
+                shared.confirmed_for(SILENCE_MAX);
+            }
+            if link_age.is_some() && !batch.events.is_empty() {
+                return Ok(());
+            }
             let mut changed = false;
             for event in batch.events {
                 match view.apply(event) {
@@ -135,7 +146,11 @@ impl Follower {
     /// Topics to watch: the service, and the nodes of its instances. With too many nodes for single topics,
     /// all nodes and checks.
     fn topics(&self, view: &ServiceView) -> Vec<Topic> {
-        let service = Topic::service(&self.wanted.service);
+        let InstanceFilter { service, link, .. } = &self.wanted;
+        if !link.is_empty() {
+            return vec![Topic::CopiedService { link: link.clone(), service: service.clone() }, Topic::Links];
+        }
+        let service = Topic::service(service);
         if view.nodes().len() < TOPICS_MAX {
             let nodes = view.nodes().cloned().map(Topic::Node);
             std::iter::once(service).chain(nodes).collect()

@@ -100,6 +100,13 @@ impl ResolverBuilder {
         self
     }
 
+    /// Selects the instances of another data centre, by the name of its link, in the place of this cluster's. No split
+    /// applies to them. While the link is down, [`Resolver::problem`] and [`Resolver::age`] say so.
+    pub fn datacenter(mut self, name: impl Into<String>) -> Self {
+        self.wanted.link = name.into();
+        self
+    }
+
     /// Includes instances whose checks are warning, with their weight for that status.
     pub fn include_warning(mut self) -> Self {
         self.wanted.warning = true;
@@ -124,12 +131,12 @@ impl ResolverBuilder {
     /// # Errors
     /// [`Error::Config`] outside of a tokio runtime, and those of every read. There are no instances to return
     /// before the first read succeeds.
-    pub async fn start(self) -> Result<Resolver> {
+    pub async fn start(mut self) -> Result<Resolver> {
         let runtime = Handle::try_current().map_err(|_| {
             Error::Config("a resolver needs a tokio runtime that updates it: start it within one".to_owned())
         })?;
         let confirmed = (self.clock)();
-        let (source, resolved) = Source::start(&self.client, &self.wanted).await?;
+        let (source, resolved) = Source::start(&self.client, &mut self.wanted).await?;
         let shared = Arc::new(Shared {
             wanted: self.wanted,
             clock: self.clock,
@@ -371,6 +378,13 @@ impl Shared {
         let now = (self.clock)();
         let mut state = self.state();
         (state.confirmed, state.silence_max, state.problem) = (now, time, None);
+    }
+
+    /// Records that the instances are from the copy of a link that has been down for so long.
+    fn link_is_down(&self, age: Duration) {
+        let now = (self.clock)();
+        self.state().confirmed = now.checked_sub(age).unwrap_or(now);
+        self.report(unconfirmed(age));
     }
 
     /// Records why the instances may be outdated.

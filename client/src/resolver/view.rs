@@ -25,6 +25,8 @@ pub(crate) struct InstanceFilter {
     pub(crate) version: String,
     pub(crate) tags: Vec<String>,
     pub(crate) warning: bool,
+    /// Link whose copy has the service. Empty for this cluster's own.
+    pub(crate) link: String,
 }
 
 /// Effect of an event on the view.

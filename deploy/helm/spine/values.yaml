@@ -60,3 +60,23 @@ clusterDomain: cluster.local
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
+
+# Copies this cluster's Services into a catalog: docs/kubernetes-sync.md.
+sync:
+  # Name of this Kubernetes cluster in Spine. Empty: no sync runs.
+  name: ""
+  # Installs no servers, because they run elsewhere.
+  only: false
+  # Addresses of their gRPC ports. Default: the servers of this release.
+  addr: ""
+  # Secret with the keys `token` and `ca.crt`. Servers in the mode open without TLS need none.
+  secret: ""
+  # Options of `spine sync kubernetes`. Each of `allowNames` is NAMESPACE=NAME.
+  all: false
+  namespaces: []
+  allowNames: []
+  keep: 10m
+  # One copies, and the others wait for its lock.
+  replicas: 2
+  resources:
+    requests: { cpu: 50m, memory: 64Mi }

@@ -62,6 +62,7 @@ impl Scenario {
         self.eventually(Rule::Effect, |it| same("the keys", &it.keys()?, &it.model.keys))?;
         self.eventually(Rule::Effect, Self::compare_identities)?;
         self.eventually(Rule::Effect, Self::compare_mode)?;
+        self.check_links()?;
         for operator in self.model.operators.clone() {
             self.eventually(Rule::Effect, |it| {
                 same("the secret", &it.ask_text(&operator, "spine secret get shop/database")?.trim(), &SECRET)
@@ -99,7 +100,7 @@ impl Scenario {
         Rule::Process.require(failures.is_empty(), || failures.join("\n"))
     }
 
-    fn ask_text(&self, machine: &str, line: &str) -> Result<String, String> {
+    pub(super) fn ask_text(&self, machine: &str, line: &str) -> Result<String, String> {
         let output = self.site.ask(machine, line).map_err(|error| error.to_string())?;
         if output.is_success() { Ok(output.stdout) } else { Err(output.to_string()) }
     }

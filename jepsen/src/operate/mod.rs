@@ -15,35 +15,33 @@ mod application;
 mod checks;
 mod defect;
 mod doctor;
+mod linking;
 mod newcomers;
 mod recovery;
 mod schedule;
 mod servers;
 mod settings;
-mod site;
 mod typing;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
     path::PathBuf,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use self::site::Site;
 pub use self::{
     defect::Defect,
     schedule::{Manner, Step, Task},
 };
+use crate::site::{self, PATIENCE, Site};
 
 /// Operator who types the tasks, and their machine. They are in every backup, and never revoked.
 const OPERATOR: &str = "ada";
 /// Host that is in every backup, and never revoked.
 const FIRST_HOST: &str = "web";
-/// Time limit of each command, and of each wait for the cluster.
-const PATIENCE: Duration = Duration::from_mins(2);
 
 /// Parameters of a run.
 #[derive(Debug)]
@@ -120,6 +118,8 @@ struct Model {
     operators: BTreeSet<String>,
     /// True if a former server knows the keys in use.
     has_former_servers: bool,
+    /// Number of the invitation with which the other cluster has linked to this one.
+    link: u32,
 }
 
 /// Run in progress. Each server, host and operator has the name of its machine.
@@ -146,8 +146,13 @@ struct Scenario {
 /// # Errors
 /// The run could not be carried out.
 pub fn run(plan: &OperatePlan, progress: impl Fn(&str)) -> io::Result<OperateReport> {
+    let mut site = Site::build(&plan.directory, &plan.binary, plan.seed)?;
+    site.is_slow = plan.is_slow;
+    if let Some(defect) = plan.defect {
+        site.program = defect.plant(site::BINARY.as_ref())?;
+    }
     let mut scenario = Scenario {
-        site: Site::build(plan)?,
+        site,
         model: Model { mode: "writes", ..Model::default() },
         servers: Vec::new(),
         lost_servers: 0,
@@ -191,6 +196,7 @@ impl Scenario {
         self.install_application()?;
         self.add_host(FIRST_HOST)?;
         self.invite_host()?;
+        self.link_both_ways()?;
         self.back_up()
     }
 

@@ -107,6 +107,9 @@ impl Scenario {
         let before = mem::replace(&mut self.model, Model { has_former_servers: false, ..backup.model });
         let hosts_return = !admit.is_empty() && !said.contains("Hosts and operators that have joined since");
         self.catch_up(&before, hosts_return)?;
+        if self.model.link != before.link {
+            self.link_again(OPERATOR)?;
+        }
         self.require_signing(&self.recovery_file.clone(), true)
     }
 

@@ -105,6 +105,7 @@ impl Scenario {
         }
         self.await_members(&servers[0])?;
 
+        self.link_again(&servers[0])?;
         let unsaid = || Rule::Effect.broken(format!("nothing says how hosts and operators follow:\n{said}"));
         let option = printed(&said, "once with --").ok_or_else(unsaid)?.trim_start_matches("once with ");
         self.refresh_contexts(printed(&said, "spine context refresh").ok_or_else(unsaid)?)?;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use serde_json::{Map, Value};
+use spine_consul::host::LINK_AGE;
 use spine_core::{CheckId, InstanceId, NodeName};
 
 use super::{
@@ -30,7 +31,8 @@ pub(super) fn corrected(
 ) -> Option<Answer> {
     let is_about_host = question.is_below(&["/v1/agent/"]);
     let may_show_host = is_about_host || question.is_discovery() && old.text().contains(host.as_str());
-    if !may_show_host {
+    // Another cluster may have a node with this host's name.
+    if !may_show_host || old.headers.contains_key(LINK_AGE) {
         return None;
     }
     let before: Value = serde_json::from_slice(&old.body).ok()?;

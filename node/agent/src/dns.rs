@@ -223,7 +223,7 @@ impl DnsRelay {
             Err(_) => asking.await,
         };
         match response {
-            Some(response) if message::code(&response) != SERVFAIL => response,
+            Some(response) if !message::is_failure(&response) => response,
             failure => kept().or(failure).unwrap_or_else(|| message::failure(question)),
         }
     }
@@ -232,7 +232,7 @@ impl DnsRelay {
     async fn ask_and_keep(self: Arc<Self>, key: QuestionKey, question: Vec<u8>) -> Option<Vec<u8>> {
         let host = &*self.host;
         let response = self.ask_servers(key.0, &question).await?;
-        if message::code(&response) == SERVFAIL {
+        if message::is_failure(&response) {
             return Some(response);
         }
         let new = kept_response(host, &response);

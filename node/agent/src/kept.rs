@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use spine_consul::host::{RIGHTS, Statement};
+use spine_consul::host::{LINK_AGE, RIGHTS, Statement};
 use spine_core::{WallTime, codec::content_hash};
 use tokio::time::Instant;
 
@@ -48,11 +48,18 @@ pub(super) struct SavedAnswer {
     /// End of the question's credential.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires: Option<WallTime>,
+    /// Seconds in the header of a response from a link's copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    link_age: Option<u64>,
 }
 
 /// Index of a response, by which a client waits for the next one.
 pub(super) fn index_of(headers: &HeaderMap) -> Option<u64> {
-    headers.get(INDEX)?.to_str().ok()?.parse().ok()
+    number_in(headers, &INDEX)
+}
+
+fn number_in(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
 /// False if the server says that it knows no leader.
@@ -128,6 +135,7 @@ impl KeptAnswers {
                 body: body.to_string(),
                 age: now - kept.at + kept.age,
                 expires: kept.answer.statement().and_then(|it| it.expires),
+                link_age: number_in(&kept.answer.headers, &LINK_AGE),
             })
         });
         saved.collect()
@@ -135,12 +143,13 @@ impl KeptAnswers {
 
     /// Keeps responses that were saved some time ago.
     pub(super) fn restore(&mut self, saved: Vec<SavedAnswer>, since: Duration, now: Instant) {
-        for SavedAnswer { question, index, body, age, expires } in saved {
+        for SavedAnswer { question, index, body, age, expires, link_age } in saved {
             let json = HeaderValue::from_static("application/json");
             let mut headers = HeaderMap::from_iter([(INDEX, index.into()), (header::CONTENT_TYPE, json)]);
             let statement =
                 serde_json::to_vec(&Statement { expires, ..Statement::default() }).expect("it has no maps");
             headers.extend(HeaderValue::from_bytes(&statement).map(|statement| (RIGHTS, statement)));
+            headers.extend(link_age.map(|seconds| (LINK_AGE, seconds.into())));
             let answer = Answer { status: StatusCode::OK, headers, body: body.into() };
             self.keep_aged(&question, &answer, now, age.saturating_add(since));
         }
@@ -167,6 +176,9 @@ fn describe_age(headers: &mut HeaderMap, age: Duration) {
     headers.insert(KNOWN_LEADER, HeaderValue::from_static("false"));
     headers.insert(LAST_CONTACT, HeaderValue::from(milliseconds));
     headers.insert(EFFECTIVE_CONSISTENCY, HeaderValue::from_static("stale"));
+    if let Some(seconds) = number_in(headers, &LINK_AGE) {
+        headers.insert(LINK_AGE, seconds.saturating_add(age.as_secs()).into());
+    }
 }
 
 #[cfg(test)]

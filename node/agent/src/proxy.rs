@@ -181,7 +181,7 @@ impl Proxy {
     }
 
     async fn get(self: Arc<Self>, parts: &Parts) -> Response<Body> {
-        if let Some(service) = listed_service(parts.uri.path()) {
+        if let Some(service) = listed_service(parts.uri.path()).filter(|_| !self.is_for_link(parts)) {
             return passed_on(Box::pin(self.list_instances(&service, parts)).await);
         }
         let is_about_host = super::offline::is_about_host(parts);
@@ -205,6 +205,18 @@ impl Proxy {
             return response;
         }
         passed_on(outcome)
+    }
+
+    /// True if a request names another cluster. Its indexes say nothing about the agent's copy of a service.
+    fn is_for_link(&self, parts: &Parts) -> bool {
+        let query = parts.uri.query().unwrap_or_default();
+        if !query.contains("dc=") && !query.contains("peer=") {
+            return false;
+        }
+        let (question, own) =
+            (Read::of(&parts.uri, &parts.headers).question, self.host.store.get().rights.datacenter.clone());
+        let others = question.values("dc").filter(|name| Some(&**name) != own.as_deref());
+        others.chain(question.values("peer")).any(|name| !name.is_empty())
     }
 
     /// Reads the instances of a service, from the copy or from a server. The index doesn't fall between the two.
@@ -348,7 +360,7 @@ impl Proxy {
         {
             return Reply::Whole(last.answer);
         }
-        if answer.status == StatusCode::FORBIDDEN {
+        if answer.status == StatusCode::FORBIDDEN || answer.lacks_copy() {
             host.memory.forget(|question| *question == read.question);
         } else if read.may_be_old {
             host.memory.keep_answer(&read.question, &answer);

@@ -180,6 +180,12 @@ impl Answer {
         self.status == StatusCode::INTERNAL_SERVER_ERROR && self.body == NO_LEADER
     }
 
+    /// True if the request was for a cluster of which the servers have no copy, or no longer.
+    pub(super) fn lacks_copy(&self) -> bool {
+        let texts = ["No path to datacenter", "Remote DC has no server currently reachable"];
+        self.status == StatusCode::INTERNAL_SERVER_ERROR && texts.iter().any(|text| self.body == *text)
+    }
+
     /// True if this response to a request shows that its credential is unknown, revoked or expired.
     pub(super) fn says_credential_ended(&self, target: &str) -> bool {
         if self.status != StatusCode::FORBIDDEN {

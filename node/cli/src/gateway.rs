@@ -127,23 +127,28 @@ impl Gateway {
         for warning in self.consent.check(&old, &entry, drops_audiences).map_err(Failure::GuardFailed)? {
             writeln!(streams.err, "warning: {warning}")?;
         }
-        if let Some(provider) = provider {
-            client.mesh.put_config(provider.to_string()).await?;
-        }
+        let provider_index = match provider {
+            Some(provider) => Some(client.mesh.put_config(provider.to_string()).await?),
+            None => None,
+        };
         let expected = stored.map_or(0, |stored| stored.modify_index);
-        let written = client.mesh.put_config_if(entry.to_string(), expected).await;
-        if let (Err(Error::Refused(_)), Some(provider)) = (&written, stored_provider) {
-            // The stored routes use it.
-            client.mesh.put_config(provider.json).await?;
-        }
-        if written?.is_none() {
+        let refusal = match client.mesh.put_config_if(entry.to_string(), expected).await {
+            Ok(Some(_)) => None,
             // Several gateways may start at once, with the same command.
-            let now = client.mesh.get_config(KIND, name).await?;
-            if now.is_none_or(|now| content(&now) != entry) {
-                return Err(Failure::GuardFailed(format!(
-                    "somebody else has just changed the {KIND}; try again"
-                )));
+            Ok(None) => {
+                client.mesh.get_config(KIND, name).await?.is_none_or(|now| content(&now) != entry).then(
+                    || Failure::GuardFailed(format!("somebody else has just changed the {KIND}; try again")),
+                )
             }
+            Err(error @ Error::Refused(_)) => Some(error.into()),
+            Err(error) => return Err(error.into()),
+        };
+        if let Some(failure) = refusal {
+            // The stored routes use the former provider, unless somebody else has replaced that too.
+            if let Some((former, index)) = stored_provider.zip(provider_index) {
+                client.mesh.put_config_if(former.json, index).await?;
+            }
+            return Err(failure);
         }
         writeln!(streams.err, "note: stored {KIND} {name}; routes: {}", self.routes.len())?;
         if self.store_only { self.report_effect(client, streams).await } else { Ok(()) }

@@ -26,7 +26,7 @@ const FIRST_STEPS: [&str; 4] = [
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Run a server or an agent", &["dev", "init", "join", "serve", "move", "agent"]),
     ("Find out what is wrong", &["overview", "doctor", "audit", "health", "debug"]),
-    ("Services", &["service", "nodes", "maint", "query"]),
+    ("Services", &["service", "nodes", "maint", "query", "link", "sync"]),
     ("Keys, locks and secrets", &["kv", "watch", "lock", "lease", "secret"]),
     ("Service mesh", &["connect", "split", "rollout", "intention", "config", "gateway", "ca"]),
     ("Configuration in files", &["apply", "validate"]),

@@ -30,7 +30,7 @@ pub struct Identity {
 enum IdentityCommand {
     /// List the servers, hosts and operators
     List,
-    /// End the identity of a host or an operator. An operator's grants and open invitations end with it
+    /// End the identity of a host, an operator or a linked cluster. An operator's grants and open invitations end with it
     Revoke(Revoke),
 }
 
@@ -38,7 +38,7 @@ enum IdentityCommand {
 struct Revoke {
     /// Role
     role: RevokedRole,
-    /// Name of the host's node, or of the operator
+    /// Name of the host's node, of the operator or of the cluster
     name: String,
     #[command(flatten)]
     kept: KeptGrants,
@@ -54,6 +54,7 @@ struct Revoke {
 enum RevokedRole {
     Host,
     Operator,
+    Cluster,
     #[value(hide = true)]
     Server,
 }
@@ -86,12 +87,13 @@ impl Revoke {
                     "the identity of a server ends with `spine members remove {name}`"
                 )));
             }
-            RevokedRole::Host if has_options => {
+            RevokedRole::Host | RevokedRole::Cluster if has_options => {
                 return Err(Failure::Usage(
                     "only an operator has grants and tokens to keep or to end".into(),
                 ));
             }
             RevokedRole::Host => Role::Host,
+            RevokedRole::Cluster => Role::Cluster,
             RevokedRole::Operator => match Departure::read(connection, client, name).await {
                 Ok(departure) => return self.revoke_operator(&departure, client, streams).await,
                 // Servers before release 0.6.0 know nothing more about an operator.

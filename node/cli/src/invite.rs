@@ -16,13 +16,14 @@ use crate::{
     grant,
     identity::departure::{Departure, KeptGrants},
     items::stored,
+    link,
     print::{self, Row},
 };
 
 /// Policy of an operator whose invitation names none.
 const MANAGEMENT: &str = "global-management";
 
-/// Invite a server, a host or an operator
+/// Invite a server, a host, an operator or another cluster
 #[derive(Args, Debug)]
 pub struct Invite {
     #[command(subcommand)]
@@ -47,6 +48,8 @@ enum InviteCommand {
         #[command(flatten)]
         kept: KeptGrants,
     },
+    /// Print an invitation for `spine link add`, with which another cluster copies services of this one
+    Cluster(ClusterTerms),
     /// List the invitations, with those that have ended recently
     List,
     /// Revoke an invitation. Servers, hosts and operators that have used it stay
@@ -77,6 +80,27 @@ struct Terms {
     /// Write the invitation to this file, which only you can read, instead of printing it
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+    #[arg(skip)]
+    exports: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+struct ClusterTerms {
+    /// Name by which this cluster knows the other one
+    #[arg(long)]
+    name: String,
+    /// Names of the services that it gets, and prefixes with * at their end
+    #[arg(long, required = true, value_name = "NAME,…", value_delimiter = ',', value_parser = link::pattern)]
+    services: Vec<String>,
+    /// Time until it expires
+    #[arg(long, default_value = "1h", value_parser = ttl_ms, value_name = "TIME")]
+    ttl: u64,
+    /// Allow a name that is in use. The present link of that name goes down
+    #[arg(long)]
+    replace: bool,
+    /// Write the invitation to this file, which only you can read, instead of printing it
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
 }
 
 impl Invite {
@@ -94,6 +118,19 @@ impl Invite {
                 terms.inherit_policies(&client).await?;
                 let kept = terms.kept_grants(&kept, &self.connection, &client, streams).await?;
                 terms.invite(Role::Operator, kept, &client, format, streams).await
+            }
+            InviteCommand::Cluster(ClusterTerms { name, services, ttl, replace, out }) => {
+                link::warn_of_unused(&client, &services, streams).await?;
+                let terms = Terms {
+                    name: Some(name),
+                    policies: Vec::new(),
+                    ttl,
+                    uses: 1,
+                    replace,
+                    out,
+                    exports: services,
+                };
+                terms.invite(Role::Cluster, Vec::new(), &client, format, streams).await
             }
             InviteCommand::List => {
                 let invitations = client.identities().invitations().await?;
@@ -183,6 +220,7 @@ impl Terms {
             uses: self.uses,
             replace: self.replace,
             kept_grants,
+            exports: self.exports,
         };
         let v1::InviteResponse { text, invitation } = client.identities().invite(request).await?;
         let mut row = InvitationRow::of(invitation.unwrap_or_default());
@@ -206,7 +244,8 @@ impl Terms {
         if gets_management {
             writeln!(streams.err, "That policy allows everything; --policy gives others in its place.")?;
         }
-        Ok(writeln!(streams.err, "Keep it secret. On the newcomer's machine, run:\n  {command}")?)
+        let place = if role == Role::Cluster { "At the other cluster" } else { "On the newcomer's machine" };
+        Ok(writeln!(streams.err, "Keep it secret. {place}, run:\n  {command}")?)
     }
 }
 
@@ -248,6 +287,8 @@ struct InvitationRow {
     expires: Option<String>,
     replace: bool,
     creator: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    services: Vec<String>,
 }
 
 impl InvitationRow {
@@ -277,6 +318,7 @@ impl InvitationRow {
             expires: expires.map(|time| WallTime(time).to_string()),
             replace: invitation.replace,
             creator: invitation.creator,
+            services: invitation.exports,
         }
     }
 
@@ -303,6 +345,10 @@ impl InvitationRow {
                 format!("A host gets a credential for its own node, and the rights of: {policies}.")
             }
             Role::Operator => format!("An operator gets the rights of: {policies}."),
+            Role::Cluster => format!(
+                "A cluster gets a copy of these services, and no other right: {}.",
+                self.services.join(", ")
+            ),
         }
     }
 }

@@ -38,6 +38,7 @@ mod kv;
 mod lease;
 #[doc(hidden)]
 pub mod limits;
+mod link;
 mod lock;
 mod login;
 mod manual;
@@ -56,6 +57,7 @@ mod service;
 mod signals;
 mod snapshot;
 mod split;
+mod sync;
 mod tls;
 mod upgrade;
 mod used_credentials;
@@ -99,7 +101,7 @@ pub enum ClientCommand {
     Members(members::Members),
     /// Make a server leave the cluster permanently
     Leave(members::Leave),
-    /// Invite a server, a host or an operator
+    /// Invite a server, a host, an operator or another cluster
     Invite(invite::Invite),
     /// List or revoke joined servers, hosts and operators
     Identity(identity::Identity),
@@ -129,6 +131,10 @@ pub enum ClientCommand {
     Recover(recover::Recover),
     /// Migrate from Consul or etcd while both registries run
     Mirror(mirror::Mirror),
+    /// Find the services of other clusters in this one
+    Link(link::Link),
+    /// Copy the services of Kubernetes into the catalog
+    Sync(sync::SyncCommand),
     /// Show the status of an upgrade, or make it final
     Upgrade(upgrade::Upgrade),
     /// Print changes as they happen, one JSON event per line
@@ -327,6 +333,8 @@ async fn dispatch(
         ClientCommand::Snapshot(snapshot) => snapshot.run(streams).await,
         ClientCommand::Recover(recover) => recover.run(streams).await,
         ClientCommand::Mirror(mirror) => mirror.run(streams).await,
+        ClientCommand::Link(link) => link.run(streams).await,
+        ClientCommand::Sync(sync) => sync.run(streams).await,
         ClientCommand::Upgrade(upgrade) => upgrade.run(streams).await,
         ClientCommand::Watch(watch) => watch.run(streams).await,
         ClientCommand::Lock(lock) => lock.run(streams).await,

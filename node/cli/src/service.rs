@@ -53,6 +53,9 @@ enum ServiceCommand {
     List {
         /// Name of a service, to list its instances
         service: Option<String>,
+        /// Name of a link, to list what another cluster exports
+        #[arg(long, value_name = "LINK", default_value = "", alias = "dc")]
+        datacenter: String,
     },
     /// Show recent changes of status, instances and config entries
     History(History),
@@ -69,6 +72,9 @@ enum ServiceCommand {
         /// Include instances with a warning
         #[arg(long)]
         include_warning: bool,
+        /// Name of a link, to resolve a service of another cluster
+        #[arg(long, value_name = "LINK", default_value = "", alias = "dc")]
+        datacenter: String,
     },
 }
 
@@ -200,13 +206,13 @@ impl Service {
                 deregister(&client, streams, format, &id, node.as_deref()).await
             }
             ServiceCommand::Heartbeat(arguments) => heartbeat(&client, streams, format, arguments).await,
-            ServiceCommand::List { service: None } => {
-                let services = client.catalog.services().await?;
+            ServiceCommand::List { service: None, datacenter } => {
+                let services = client.catalog.datacenter(datacenter).services().await?;
                 let rows: Vec<_> = services.into_iter().map(ServiceRow::from).collect();
                 Ok(print::rows(streams, format, &rows)?)
             }
-            ServiceCommand::List { service: Some(service) } => {
-                let endpoints = client.catalog.instances(&service).await?;
+            ServiceCommand::List { service: Some(service), datacenter } => {
+                let endpoints = client.catalog.datacenter(datacenter).instances(&service).await?;
                 if endpoints.is_empty() {
                     return Err(unregistered(&service));
                 }
@@ -214,12 +220,13 @@ impl Service {
                 Ok(print::rows(streams, format, &rows)?)
             }
             ServiceCommand::History(history) => history.run(&client, streams, format).await,
-            ServiceCommand::Resolve { service, version, tags, include_warning } => {
+            ServiceCommand::Resolve { service, version, tags, include_warning, datacenter } => {
                 let request = v1::ResolveRequest {
                     service,
                     version,
                     tags,
                     include_warning,
+                    datacenter,
                     ..v1::ResolveRequest::default()
                 };
                 resolve(&client, streams, format, request).await

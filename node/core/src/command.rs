@@ -46,6 +46,7 @@ use crate::{
     },
     identity::IdentityChange,
     kv::KeyRange,
+    link::LinkChange,
     mesh::CaUpdate,
     mirror::MirrorUpdate,
     time::{Time, Ttl, WallTime},
@@ -238,6 +239,8 @@ pub enum Command {
     RestoreStep(Box<RestoreStep>),
     /// Renew the lease of a host, and state which rows its agent times.
     HostTiming(Box<HostTiming>),
+    /// Change a link to another cluster, or its copy.
+    Link(Box<LinkChange>),
 }
 
 /// Store a value under a key.

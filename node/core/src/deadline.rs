@@ -42,6 +42,8 @@ pub enum DeadlineKey {
     UserToken(SecretHash),
     /// End of the time for which the agent of a host times rows without a renewal. They get deadlines again.
     HostTiming(NodeName),
+    /// End of the time for which the copy of a link that is down is read.
+    Link(Arc<str>),
 }
 
 /// Time of a deadline, and its position in the queue, which may be earlier.

@@ -76,6 +76,10 @@ pub enum Change {
     /// Item that clients store for others, such as a prepared query, was stored (`true`) or removed. The
     /// event doesn't hold its content.
     Stored(StoredItem, bool),
+    /// Link with this name was added or has another status (`true`), or was removed.
+    Link(Arc<str>, bool),
+    /// Instances of a service have changed in the copy of a link. The service's name is in lower case.
+    Copy(Arc<str>, ServiceName),
     /// One request deleted many keys. The change log returns one event for each key: see [`Event::each`]. It
     /// must stay the last variant: a skipped one before others would shift their numbers when they are read.
     #[serde(skip)]
@@ -120,6 +124,8 @@ pub enum RowId {
     Secret(Arc<str>),
     /// Stored item.
     Stored(StoredItem),
+    /// Link, or one service of its copy.
+    Link(Arc<str>, Option<ServiceName>),
 }
 
 /// Subject that a watcher can wait for.
@@ -180,6 +186,10 @@ pub enum Topic {
     /// Proxies that have one service as an upstream. The state doesn't store an index for this topic: it is
     /// that of [`Instances`](Self::Instances).
     Callers(ServiceName),
+    /// Names and statuses of all links.
+    Links,
+    /// Instances in the copy of a link: those of one service, or all.
+    Copy(Arc<str>, Option<ServiceName>),
 }
 
 impl Topic {
@@ -194,7 +204,9 @@ impl Topic {
             Self::Endpoints(service) => Self::Endpoints(service.folded()),
             Self::Proxies(service) => Self::Proxies(service.folded()),
             Self::Callers(service) => Self::Callers(service.folded()),
+            Self::Copy(link, service) => Self::Copy(link.clone(), service.as_ref().map(ServiceName::folded)),
             Self::Keys(_)
+            | Self::Links
             | Self::Nodes
             | Self::Services
             | Self::Checks
@@ -235,6 +247,8 @@ impl Change {
             Self::Governance(row) => RowId::Governance(row.clone()),
             Self::Secret(name) => RowId::Secret(name.clone()),
             Self::Stored(item, _) => RowId::Stored(item.clone()),
+            Self::Link(name, _) => RowId::Link(name.clone(), None),
+            Self::Copy(link, service) => RowId::Link(link.clone(), Some(service.clone())),
             Self::KeysDeleted(keys) => RowId::Key(Key::clone(keys.span().start())),
         }
     }
@@ -268,6 +282,10 @@ impl Change {
                 vec![Topic::ConfigEntries, Topic::ConfigKind(key.kind), Topic::ConfigEntry(key.clone())]
             }
             Self::Stored(StoredItem::Event(_), _) => vec![Topic::UserEvents],
+            Self::Link(..) => vec![Topic::Links],
+            Self::Copy(link, service) => {
+                vec![Topic::Copy(link.clone(), None), Topic::Copy(link.clone(), Some(service.clone()))]
+            }
             Self::Hold(service, _) => vec![Topic::Instances, Topic::Service(service.clone())],
         }
     }

@@ -175,6 +175,8 @@ pub enum Feature {
     BrowserLogins,
     /// All servers give proxies the settings of the entry `mesh`, sticky cookies, and Consul's settings of a gateway.
     MeshSettingsApply,
+    /// Links to other clusters, and exports to them.
+    Links,
 }
 
 impl Feature {
@@ -258,6 +260,7 @@ impl Feature {
             | Self::CreatorsRecorded
             | Self::BrowserLogins
             | Self::MeshSettingsApply
+            | Self::Links
             | Self::NewInstancesGetAMinute
             | Self::ShortHeartbeatsCount
             | Self::QueuesHaveLockDelays

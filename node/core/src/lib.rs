@@ -57,6 +57,7 @@ pub mod identity;
 pub mod kv;
 pub mod lease;
 pub mod limits;
+pub mod link;
 pub mod member;
 pub mod mesh;
 pub mod mirror;

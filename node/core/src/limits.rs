@@ -376,6 +376,23 @@ pub const TIMELINE_MINUTES_MAX: usize = 400;
 /// Greatest number of failing services and nodes in one answer.
 pub const FAILURES_LISTED_MAX: usize = 50;
 
+/// Links to other clusters.
+pub const LINKS_MAX: usize = bound(32, 2);
+/// New, changed and removed instances of one import.
+pub const IMPORT_ROWS_MAX: usize = bound(512, 4);
+/// Encoded size of one import. The largest instance that a cluster exports has less than half of it.
+pub const IMPORT_BYTES_MAX: usize = bound(1 << 20, 1 << 10);
+/// Text that says why a link is down.
+pub const LINK_PROBLEM_BYTES_MAX: usize = bound(1 << 10, 16);
+/// Ids of the earlier clusters of a restored exporter that a link refuses. The oldest one makes room.
+pub const FORMER_CLUSTERS_MAX: usize = bound(8, 2);
+/// Names and prefixes of the services that are exported to one cluster.
+pub const EXPORT_PATTERNS_MAX: usize = bound(1_024, 4);
+/// Prefixes among them. Each is a subscription of the feed.
+pub const EXPORT_PREFIXES_MAX: usize = bound(16, 2);
+/// Checks that are exported with an instance, those of its node included.
+pub const EXPORTED_CHECKS_MAX: usize = bound(64, 2);
+
 /// Earlier name of [`SESSION_REPLACEABLE_AFTER`].
 #[deprecated(since = "0.4.0", note = "renamed to `SESSION_REPLACEABLE_AFTER`")]
 pub const SESSION_SPARED: Ttl = SESSION_REPLACEABLE_AFTER;

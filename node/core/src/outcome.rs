@@ -13,6 +13,7 @@ use crate::{
     etcd::{EtcdRejection, TxnResult},
     id::{CheckId, Index, InstanceId, Key, LeaseId, NameError, NodeName, Revision, SessionId},
     identity::IdentityRejection,
+    link::LinkRejection,
     stored::StoredDone,
     time::Ttl,
 };
@@ -177,6 +178,8 @@ pub enum Outcome {
     OperationRecorded,
     /// A change of an invitation, an identity or the cluster's CA was executed, or was in force already.
     IdentityChanged,
+    /// A change of a link was executed.
+    LinkChanged,
 }
 
 /// Result of a governance update.
@@ -419,6 +422,9 @@ pub enum Rejection {
         /// Memory that it may take, in bytes.
         limit: u64,
     },
+    /// A link can't be read or changed.
+    #[error(transparent)]
+    Link(#[from] LinkRejection),
 }
 
 /// Row of the error table in the documentation: explains one kind of rejection.
@@ -569,6 +575,7 @@ impl Rejection {
             ),
             Self::Forbidden(refusal) => return refusal.row(),
             Self::Identity(rejection) => return rejection.row(),
+            Self::Link(rejection) => return rejection.row(),
             Self::StaleAuthorization(_) => (
                 "stale_authorization",
                 "a right or a credential changed while the request was on its way",

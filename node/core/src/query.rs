@@ -23,6 +23,7 @@ mod identities;
 mod key_revisions;
 mod keys;
 mod leases;
+mod links;
 mod maintenance;
 mod mesh;
 mod mirror;
@@ -46,6 +47,8 @@ use std::{
     sync::Arc,
 };
 
+use serde::{Deserialize, Serialize};
+
 pub use self::{
     addresses::{AddressHolder, AddressHolders, HasOnlyIpv4},
     audit::{AuditFilter, AuditPage, AuditRecords},
@@ -67,6 +70,7 @@ pub use self::{
     key_revisions::{KeyRevisions, RevisionPage, RevisionSummary},
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, KeysAndFolders, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease, TtlTexts, WithTtlTexts},
+    links::{AllLinks, CopyQuery, InLink, LinkView},
     mesh::{IntentionsFor, MatchingIntentions, MayCall, MeshCa, MeshEndpoints},
     mirror::{MirrorSafeguards, MirrorStatus, MirrorView, SafeguardsView},
     newest::{NewestAuditRecords, NewestEvents, NewestRows, ServiceAuditRecords},
@@ -154,6 +158,11 @@ pub trait Query: Send + Sync {
     fn protected(&self) -> Option<FindProtected<Self::Value>> {
         None
     }
+
+    /// The same query for the copies of [links](crate::link). `None` if copies can't answer it.
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        None
+    }
 }
 
 /// Number of rows above which an answer is large. Reading and encoding this many instances takes about 0.1
@@ -221,6 +230,10 @@ impl<Q: Query> Query for HeadOf<Q> {
     fn secrecy(&self) -> Secrecy {
         self.0.secrecy()
     }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
+    }
 }
 
 /// All nodes, by name.
@@ -245,6 +258,10 @@ impl Query for Nodes {
     fn restrict(&self, mut nodes: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         nodes.retain(|node| reader.sees(reader.may_read_node(&node.name)));
         Ok(nodes)
+    }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
     }
 }
 
@@ -300,6 +317,10 @@ impl Query for NodeServices {
             found
         }))
     }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
+    }
 }
 
 /// All services, each with the tags of its instances.
@@ -329,10 +350,14 @@ impl Query for Services {
         services.retain(|service, _| reader.sees(reader.may_read_service(service)));
         Ok(services)
     }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
+    }
 }
 
 /// Instance with its node and all checks that monitor it.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Endpoint {
     /// Node of the instance.
     pub node: Arc<Node>,
@@ -359,6 +384,14 @@ impl Endpoint {
     pub fn address(&self) -> &str {
         let own = &self.instance.service.address;
         if own.is_empty() { &self.node.definition.address } else { own }
+    }
+
+    /// True if it has one address, of IPv4.
+    #[doc(hidden)]
+    pub fn has_only_ipv4(&self) -> bool {
+        self.address().parse().is_ok_and(|address: core::net::IpAddr| address.to_canonical().is_ipv4())
+            && !self.instance.service.tagged_addresses.contains_key("lan_ipv6")
+            && !self.node.definition.tagged_addresses.contains_key("lan_ipv6")
     }
 
     /// Removes the endpoints that a reader may not see.
@@ -402,6 +435,10 @@ impl Query for ServiceHealth {
 
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
+    }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
     }
 }
 
@@ -474,6 +511,10 @@ impl Query for AllEndpoints {
 
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
+    }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
     }
 }
 

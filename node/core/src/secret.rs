@@ -152,13 +152,19 @@ impl Secrets {
         SecretDone::Deleted { found }
     }
 
-    /// Stores a data key. Removes those with which no value is encrypted.
-    pub(crate) fn add_data_key(&mut self, index: Index, key: &NewDataKey) -> Result<SecretDone, Rejection> {
+    /// Stores a data key. Removes those with which no secret and none of the `others` is encrypted.
+    pub(crate) fn add_data_key<'a>(
+        &mut self,
+        index: Index,
+        key: &NewDataKey,
+        others: impl Iterator<Item = &'a EncryptedValue>,
+    ) -> Result<SecretDone, Rejection> {
         let newest = self.newest_data_key().map(|(id, _)| id);
         if newest != key.after.as_ref() || self.data_keys.contains(&key.id) {
             return Ok(SecretDone::KeyConflict);
         }
-        for id in self.unused_data_keys() {
+        let others: Vec<_> = others.map(|value| &value.data_key).collect();
+        for id in self.unused_data_keys().into_iter().filter(|id| !others.contains(&id)) {
             self.data_keys.remove(&id);
         }
         if self.data_keys.len() >= limits::DATA_KEYS_MAX {

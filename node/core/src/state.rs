@@ -21,6 +21,7 @@ mod hold;
 mod host_timing;
 mod identity;
 mod lease;
+mod link;
 mod lost_hosts;
 mod lost_locks;
 mod lost_revocations;
@@ -83,6 +84,7 @@ use crate::{
     kv::{Kv, OpenRevision},
     lease::Leases,
     limits,
+    link::Links,
     member::Liveness,
     outcome::{Applied, Outcome, Rejection},
     secret::Secrets,
@@ -124,6 +126,7 @@ pub struct State {
     audit: AuditTrail,
     secrets: Secrets,
     stored: Stored,
+    links: Links,
     user_tokens: Table<SecretHash, UserLogin>,
     changes: ChangeLog,
     touched: Touched,
@@ -199,6 +202,7 @@ impl Default for State {
             audit: AuditTrail::default(),
             secrets: Secrets::default(),
             stored: Stored::default(),
+            links: Links::default(),
             user_tokens: Table::default(),
             changes: ChangeLog::default(),
             touched: Touched::default(),
@@ -374,6 +378,7 @@ impl State {
             Command::NestedTxn(txn) => self.nested_txn(w, txn).map(Outcome::NestedTxn),
             Command::Etcd(update) => self.update_etcd(w, update),
             Command::Identity(change) => self.change_identity(w, author, change),
+            Command::Link(change) => self.change_link(w, author, change),
             Command::RestoreStep(step) => self.execute(w, author, step.command()),
         }
     }
@@ -440,6 +445,9 @@ impl State {
             {
                 let topic = Topic::Service(before.service.name.clone());
                 self.touched.remove(&self.topic_key(topic));
+            }
+            Change::Copy(link, service) if self.links.copy(link).of_service(service).next().is_none() => {
+                self.touched.remove(&Topic::Copy(link.clone(), Some(service.clone())));
             }
             _ => {}
         }

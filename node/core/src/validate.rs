@@ -103,6 +103,7 @@ impl Command {
             Self::NestedTxn(txn) => txn.check(),
             Self::Etcd(update) => update.check(),
             Self::Identity(change) => change.check(),
+            Self::Link(change) => change.check(),
             Self::Ca(update) => check_ca(update),
             Self::Compact(_)
             | Self::LeaseRevoke(_)
@@ -134,7 +135,7 @@ pub(crate) fn check_count(what: &str, count: usize, limit: usize) -> Result<(), 
     if count > limit { Err(Rejection::too_many(what, limit)) } else { Ok(()) }
 }
 
-fn check_ttl(what: &str, ttl: Ttl) -> Result<(), Rejection> {
+pub(crate) fn check_ttl(what: &str, ttl: Ttl) -> Result<(), Rejection> {
     if ttl == Ttl(0) || ttl > limits::TTL_MAX {
         return Err(Rejection::invalid(format!(
             "{what} {ttl} must be above 0 and at most {}",

@@ -106,6 +106,11 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
 
 /// Connects to the native API of a server at `HOST:PORT`.
 pub(crate) async fn connect(address: &str, trust: &Trust) -> Result<EnrollmentClient<Channel>, Error> {
+    channel(address, trust).await.map(EnrollmentClient::new)
+}
+
+/// The same for any service.
+pub(crate) async fn channel(address: &str, trust: &Trust) -> Result<Channel, Error> {
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, handshake(address, trust)).await;
     let stream = connected
         .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer")))
@@ -117,7 +122,7 @@ pub(crate) async fn connect(address: &str, trust: &Trust) -> Result<EnrollmentCl
     });
     let endpoint = Endpoint::from_static("http://spine").timeout(CALL_TIMEOUT);
     let channel = endpoint.connect_with_connector(connector).await;
-    channel.map(EnrollmentClient::new).map_err(|error| Error::Unreachable(format!("{address}: {error}")))
+    channel.map_err(|error| Error::Unreachable(format!("{address}: {error}")))
 }
 
 #[expect(clippy::disallowed_methods, reason = "a newcomer has no node yet, and no simulation runs it")]

@@ -120,21 +120,21 @@ pub async fn renew_or_enroll(
         }
     };
     let servers = [also, &enrolled.grpc_addresses].concat();
-    let response = ask_own_cluster(directory, &servers, call).await?;
+    let (lineage, trust) = (Lineage::read(directory)?, Trust::roots(&read_text(&directory.ca_file())?));
+    let response = ask_own_cluster(&lineage, &trust, &servers, call).await?;
     store(directory, enrolled.role, &enrolled.name, response)
 }
 
 /// Makes a call at the cluster of an identity, or else at one that was restored from its backup.
-async fn ask_own_cluster<F: Future<Output = Result<Response<v1::EnrollResponse>, Status>>>(
-    directory: &IdentityDirectory,
+pub(crate) async fn ask_own_cluster<F: Future<Output = Result<Response<v1::EnrollResponse>, Status>>>(
+    lineage: &Lineage,
+    trust: &Trust,
     servers: &[String],
     call: impl Fn(EnrollmentClient<Channel>) -> F,
 ) -> Result<v1::EnrollResponse, Error> {
-    let lineage = Lineage::read(directory)?;
-    let trust = Trust::roots(&read_text(&directory.ca_file())?);
     let (mut failures, mut restored) = (Failures::default(), None);
     for address in grpc_addresses(servers) {
-        match failures.ask(&address, &trust, &call).await? {
+        match failures.ask(&address, trust, &call).await? {
             // The backup's CA has certified its CA. The original has precedence, if it still has a quorum.
             Some(response) if lineage.is_newly_restored(&response) => restored = Some(response),
             Some(response) => return Ok(response),
@@ -180,7 +180,7 @@ async fn describe_with(address: &str, trust: &Trust) -> Result<v1::DescribeRespo
 fn proof(directory: &IdentityDirectory, role: Role, name: &str) -> Result<v1::IdentityProof, Error> {
     let authority_key = match role {
         Role::Operator => directory.signing_key()?.public().to_bytes().to_vec(),
-        Role::Server | Role::Host => Vec::new(),
+        Role::Server | Role::Host | Role::Cluster => Vec::new(),
     };
     directory.key()?.prove(v1::IdentityClaim {
         role: IdentityRole::from(role).into(),
@@ -212,7 +212,7 @@ fn store(
 }
 
 /// Makes a call at one server after the other, until one answers it.
-async fn ask_any<T, F: Future<Output = Result<Response<T>, Status>>>(
+pub(crate) async fn ask_any<T, F: Future<Output = Result<Response<T>, Status>>>(
     servers: &[String],
     trust: &Trust,
     call: impl Fn(EnrollmentClient<Channel>) -> F,

@@ -24,10 +24,12 @@ pub enum Role {
     Host,
     /// Person or pipeline that uses the command line.
     Operator,
+    /// Other cluster, which imports services.
+    Cluster,
 }
 
 impl Role {
-    const ALL: [Self; 3] = [Self::Server, Self::Host, Self::Operator];
+    const ALL: [Self; 4] = [Self::Server, Self::Host, Self::Operator, Self::Cluster];
 
     /// Word for the role.
     pub const fn as_str(self) -> &'static str {
@@ -35,6 +37,7 @@ impl Role {
             Self::Server => "server",
             Self::Host => "host",
             Self::Operator => "operator",
+            Self::Cluster => "cluster",
         }
     }
 
@@ -44,6 +47,7 @@ impl Role {
             Self::Server => "spine join",
             Self::Host => "spine agent --join",
             Self::Operator => "spine context add NAME",
+            Self::Cluster => "spine link add NAME",
         }
     }
 
@@ -59,6 +63,7 @@ impl From<Role> for IdentityRole {
             Role::Server => Self::Server,
             Role::Host => Self::Host,
             Role::Operator => Self::Operator,
+            Role::Cluster => Self::Cluster,
         }
     }
 }

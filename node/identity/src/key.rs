@@ -1,5 +1,6 @@
 //! Private key of a server, a host or an operator, and the proof that one has it.
 
+use p256::pkcs8::{EncodePrivateKey, LineEnding};
 use prost::Message;
 use rcgen::{KeyPair, SigningKey};
 use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
@@ -17,6 +18,11 @@ pub struct IdentityKey(KeyPair);
 impl IdentityKey {
     pub(crate) fn generate() -> Result<Self, Error> {
         Ok(Self(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?))
+    }
+
+    /// `None` for one seed in four billion.
+    pub(crate) fn from_seed(seed: &[u8; 32]) -> Option<Self> {
+        Self::from_pem(&p256::SecretKey::from_slice(seed).ok()?.to_pkcs8_pem(LineEnding::LF).ok()?)
     }
 
     pub(crate) fn from_pem(text: &str) -> Option<Self> {

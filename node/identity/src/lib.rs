@@ -20,6 +20,7 @@ mod founding;
 mod invitation;
 mod key;
 mod lineage;
+mod link;
 mod private_file;
 mod recovery;
 mod wrapping;
@@ -42,6 +43,7 @@ pub mod internal {
         authority::RestoreTerms,
         development::{Authority, IssuedCertificate},
         enrollment::{describe_unverified, renew_or_enroll},
+        link::LinkIdentity,
         private_file::PrivateDraft,
         recovery::{RecoveryFile, RecoveryKey},
         wrapping::{WrappingKey, wrap},

@@ -10,7 +10,7 @@ use crate::{Error, Fingerprint, IdentityDirectory, recovery::RecoveryKey, update
 const AHEAD_MAX: u64 = 24 * 60 * 60 * 1_000;
 
 /// Content of `recovery.json`, as the cluster has told it at the last renewal.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Lineage {
     /// Public recovery key in hexadecimal. Empty if the cluster has none.
     recovery_key: String,
@@ -27,13 +27,22 @@ impl Lineage {
         Ok(directory.read(&directory.lineage_file(), parse)?.unwrap_or_default())
     }
 
-    pub(crate) fn store(directory: &IdentityDirectory, response: &v1::EnrollResponse) -> Result<(), Error> {
-        let lineage = Self {
+    pub(crate) fn of(response: &v1::EnrollResponse) -> Self {
+        Self {
             recovery_key: hex::encode(&response.recovery_key),
             restored_ms: response.restored_ms,
             vouchers_after_ms: response.vouchers_after_ms,
-        };
-        let text = serde_json::to_string_pretty(&lineage).expect("numbers and texts have a JSON form");
+        }
+    }
+
+    /// True if they differ at most in the time up to which restores are refused, which moves with each renewal.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        self.recovery_key == other.recovery_key && self.restored_ms == other.restored_ms
+    }
+
+    pub(crate) fn store(directory: &IdentityDirectory, response: &v1::EnrollResponse) -> Result<(), Error> {
+        let text =
+            serde_json::to_string_pretty(&Self::of(response)).expect("numbers and texts have a JSON form");
         update_private(&directory.lineage_file(), &text).map(drop)
     }
 

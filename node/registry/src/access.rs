@@ -534,7 +534,11 @@ impl Hash for RulesAddress {
 
 impl ReadRights<'_> {
     /// Answers a query with what the sender may read.
-    pub(crate) fn ask<Q: Query>(&self, query: &Q, state: &State) -> Result<Answer<Q::Value>, Error> {
+    pub(crate) fn ask<V: Send>(
+        &self,
+        query: &dyn Query<Value = V>,
+        state: &State,
+    ) -> Result<Answer<V>, Error> {
         self.check_credential(state)?;
         let rules = principal(&self.holder).ok().map(|principal| &*principal.rules);
         let reads_nothing = !rules.is_some_and(|rules| allows_any(rules, Access::Read));
@@ -557,7 +561,11 @@ impl ReadRights<'_> {
     }
 
     /// Refuses a query that would be refused even if there were no rows, without reading them.
-    pub(crate) fn refuse_without_rows<Q: Query>(&self, query: &Q, state: &State) -> Result<(), Error> {
+    pub(crate) fn refuse_without_rows<V: Send>(
+        &self,
+        query: &dyn Query<Value = V>,
+        state: &State,
+    ) -> Result<(), Error> {
         static EMPTY: LazyLock<State> = LazyLock::new(State::new);
 
         let rules = principal(&self.holder).ok().map(|principal| &*principal.rules);

@@ -182,6 +182,11 @@ pub struct SentInstance {
 type Encodings = [OnceLock<Bytes>; 2];
 
 impl SentInstance {
+    /// The instance.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
     /// Bytes of the instance. For a change, only the first follower with this form calls `encode`.
     pub fn encoded(&self, form: Form, encode: impl FnOnce(&Endpoint) -> Vec<u8>) -> Bytes {
         let encoded = || encode(&self.endpoint).into();

@@ -8,6 +8,7 @@ use http::HeaderMap;
 use spine_core::{
     Index, Rejection, RejectionRow,
     access::{Reason, Refusal},
+    link::LinkRejection,
 };
 use tonic::{
     Code, Status,
@@ -298,6 +299,13 @@ fn code_of_rejection(rejection: &Rejection) -> Code {
         Rejection::AlreadyBootstrapped { .. } => Code::PermissionDenied,
         Rejection::StaleAuthorization(_) => Code::Aborted,
         Rejection::Identity(rejection) => code_of_identity_rejection(rejection),
+        Rejection::Link(rejection) => match rejection {
+            LinkRejection::Unknown(_) => Code::NotFound,
+            LinkRejection::Exists(_) => Code::AlreadyExists,
+            // Not `UNAVAILABLE`: a client would blame this server, and try all others.
+            LinkRejection::Unavailable(_) | LinkRejection::TooLarge { .. } => Code::FailedPrecondition,
+            LinkRejection::Changed(_) => Code::Aborted,
+        },
     }
 }
 

@@ -2,6 +2,7 @@
 //! API show the same.
 
 mod clients;
+mod links;
 mod servers;
 mod upkeep;
 
@@ -10,6 +11,7 @@ use std::time::Duration;
 use spine_core::{
     CaRoots, CountSeries, CountsUntil, Failure, Failures, InstanceCounts, MassFailure, ServiceList, Status,
     access::{Access, Need, Resource},
+    link::AllLinks,
 };
 use tokio::time::timeout;
 
@@ -36,7 +38,7 @@ pub struct Overview {
     pub cluster: Finding,
     /// Servers that can be restarted now.
     pub restart: Finding,
-    /// Mass failure, certificates and backups.
+    /// Mass failure, certificates, backups and links.
     pub upkeep: Vec<Finding>,
     /// Present numbers of instances and sidecars. `None` unless the sender may read all services and nodes.
     pub instances: Option<InstanceCounts>,
@@ -101,11 +103,13 @@ pub fn of(
     let upkeep = if is_operator(view) {
         let roots = view.ask(&CaRoots)?.value;
         let root_expiry = roots.iter().find(|root| root.active).map(|root| root.root.not_after);
-        vec![
+        let mut findings = vec![
             upkeep::mass_failure(&view.ask(&MassFailure)?.value),
             upkeep::certificates(upkeep, root_expiry, view.wall()),
             upkeep::backups(upkeep, status),
-        ]
+        ];
+        findings.extend(view.ask(&AllLinks)?.value.iter().map(|link| links::finding(link, view.wall())));
+        findings
     } else {
         upkeep::SUBJECTS.map(|subject| Finding::new(subject, None, NEEDS_RIGHT)).into()
     };

@@ -7,8 +7,9 @@
 use std::{fmt, sync::Arc};
 
 use spine_core::{
-    Command, Dialect, NewDataKey, NodeName, OneSecret, Outcome, Query, Rejection, ResealedKey, SealedKeys,
-    SealedKeysView, SecretDelete, SecretDone, SecretPut, SecretUpdate, SecretVersion, State,
+    Command, Dialect, EncryptedValue, NewDataKey, NodeName, OneSecret, Outcome, Query, Rejection,
+    ResealedKey, SealedKeys, SealedKeysView, SecretDelete, SecretDone, SecretPut, SecretUpdate,
+    SecretVersion, State,
     access::{Access, AuthMethodKind, Need, Resource},
     identity::{ClusterCaStatus, ClusterCaView, IdentityChange},
 };
@@ -22,6 +23,8 @@ use crate::{
 
 /// Attempts to write the next version while others write the same secret.
 const WRITE_ATTEMPTS: usize = 10;
+/// Version that no secret has, so that none can be passed off as another encrypted value.
+const NO_VERSION: u64 = 0;
 /// Beginning of the names under which auth methods keep their client secrets.
 pub(crate) const AUTH_METHOD_PREFIX: &str = "spine/auth-method/";
 
@@ -175,6 +178,38 @@ pub async fn delete(
         SecretDone::VersionConflict { newest } => Err(newest),
         done => Ok(done.is_written()),
     })
+}
+
+/// Encrypts a value that another table stores, like a secret. `purpose` says what it is.
+///
+/// # Errors
+/// As for [`write()`].
+#[doc(hidden)]
+pub async fn encrypt(
+    registry: &dyn Registry,
+    cx: &Context,
+    purpose: &str,
+    plain: &[u8],
+) -> Result<EncryptedValue, Error> {
+    let key = data_key(registry, &own_context(cx)).await?;
+    Ok(registry.seal_keys().encrypt(&key, purpose, NO_VERSION, plain))
+}
+
+/// Decrypts what [`encrypt`] has returned.
+///
+/// # Errors
+/// [`Error::NoSealKey`].
+#[doc(hidden)]
+pub fn decrypt(
+    keys: &SealKeys,
+    state: &State,
+    purpose: &str,
+    value: &EncryptedValue,
+) -> Result<Vec<u8>, Error> {
+    let damaged = || Error::NoSealKey(format!("{purpose} can't be decrypted").into());
+    let sealed = state.secrets().data_key(&value.data_key).ok_or_else(damaged)?;
+    seal::decrypt(&keys.data_key(&value.data_key, &sealed.sealed)?, purpose, NO_VERSION, value)
+        .ok_or_else(damaged)
 }
 
 /// Data key for new values. The first write creates it.

@@ -1,6 +1,7 @@
 //! View of the registry's state for one request.
 
 mod check_secrets;
+mod link;
 mod protected;
 
 use std::sync::Arc;
@@ -32,11 +33,13 @@ pub struct View {
     access: Arc<AccessControl>,
     /// Index that the client has, if this is the first view of a blocking query.
     waits_beyond: Option<Index>,
+    /// Link whose copy answers the queries. `None` for this cluster's own rows.
+    link: Option<Arc<str>>,
 }
 
 impl View {
     pub(crate) fn new(state: Arc<State>, cx: &Context, access: &Arc<AccessControl>) -> Self {
-        Self { state, cx: cx.clone(), access: access.clone(), waits_beyond: None }
+        Self { state, cx: cx.clone(), access: access.clone(), waits_beyond: None, link: None }
     }
 
     /// Client under which the sender's work counts.
@@ -56,12 +59,13 @@ impl View {
     ///
     /// # Errors
     /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender may not read the answer at
-    /// all.
+    /// all, and those of [`in_link`](Self::in_link).
     pub fn ask<Q: Query>(&self, query: &Q) -> Result<Answer<Q::Value>, Error> {
-        let mut answer = match self.access.reading(&self.state, &self.cx, query) {
-            None => query.ask(&self.state),
-            Some(rights) => rights.ask(query, &self.state)?,
-        };
+        let rights = self.access.reading(&self.state, &self.cx, query);
+        let mut answer = self.at_source(query, |query| match &rights {
+            None => Ok(query.ask(&self.state)),
+            Some(rights) => rights.ask(query, &self.state),
+        })??;
         if let Some(visit) = query.checks() {
             self.conceal(&mut answer.value, visit);
         }
@@ -78,7 +82,7 @@ impl View {
     /// more, or if it is about to begin a wait for an answer that it may not read at all.
     pub fn head<Q: Query>(&self, query: &Q) -> Result<Answer<()>, Error> {
         let reader = self.reader(query)?;
-        reader.own_head(query, reader.common_head(query))
+        reader.own_head(query, reader.common_head(query)?)
     }
 
     /// Checks the sender's credential for a query, for answers that several senders share.
@@ -155,7 +159,7 @@ impl View {
     /// True if reading and encoding the answer may take so long that it would delay other requests
     /// noticeably.
     pub fn is_large<Q: Query>(&self, query: &Q) -> bool {
-        query.is_large(&self.state)
+        self.at_source(query, |query| query.is_large(&self.state)).unwrap_or(false)
     }
 
     /// Index of the last request that the state includes.
@@ -250,8 +254,8 @@ impl CheckedReader<'_> {
     }
 
     /// Index and interest of the answer as far as they are the same for all senders.
-    pub fn common_head<Q: Query>(&self, query: &Q) -> Answer<()> {
-        query.head(&self.view.state)
+    pub fn common_head<Q: Query>(&self, query: &Q) -> Result<Answer<()>, Error> {
+        self.view.at_source(query, |query| query.head(&self.view.state))
     }
 
     /// Adds the sender's rights to them.
@@ -264,11 +268,13 @@ impl CheckedReader<'_> {
         // when the answer changes. Only the first view checks that, so a wake-up costs no answer.
         let will_wait = view.waits_beyond.is_some_and(|floor| head.index <= floor);
         if will_wait && !view.state.governance().settings().content.dry_run {
-            if view.is_large(query) {
-                rights.refuse_without_rows(query, &view.state)?;
-            } else {
-                rights.ask(query, &view.state)?;
-            }
+            view.at_source(query, |query| {
+                if query.is_large(&view.state) {
+                    rights.refuse_without_rows(query, &view.state)
+                } else {
+                    rights.ask(query, &view.state).map(drop)
+                }
+            })??;
         }
         Ok(head)
     }

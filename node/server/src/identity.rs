@@ -224,6 +224,7 @@ fn core_role(role: Role) -> IdentityRole {
         Role::Server => IdentityRole::Server,
         Role::Host => IdentityRole::Host,
         Role::Operator => IdentityRole::Operator,
+        Role::Cluster => IdentityRole::Cluster,
     }
 }
 

@@ -220,6 +220,7 @@ pub struct Server {
     temporary: Option<tempfile::TempDir>,
     _replacing_root: Task,
     _keeping_meta: Task,
+    _importing: Task,
     _following_memory: Vec<Task>,
     main_runtime: MainRuntime,
 }
@@ -419,6 +420,7 @@ impl Server {
             temporary,
             _replacing_root: replacing_root,
             _keeping_meta: keeping_meta,
+            _importing: Task::spawn(spine_link::import(registry)),
             _following_memory: following_memory,
             main_runtime: MainRuntime::default(),
         })

@@ -74,7 +74,7 @@ impl Application {
         Self::serve(Routes::new(service).into_axum_router().layer(Extension(Arc::new(reporter))))
     }
 
-    /// Starts a service that accepts a web socket and sends back what it gets. It answers nothing else.
+    /// Starts a service that accepts a web socket and sends back what it gets, until that is `q`. It answers nothing else.
     pub(crate) fn web_sockets() -> Self {
         Self::with_connections(|mut connection| async move {
             let head =
@@ -87,8 +87,12 @@ impl Application {
                 return io::copy(&mut connection, &mut io::sink()).await;
             }
             connection.write_all(head).await?;
-            let (mut reader, mut writer) = connection.split();
-            io::copy(&mut reader, &mut writer).await
+            loop {
+                match connection.read_u8().await? {
+                    b'q' => return Ok(0),
+                    byte => connection.write_u8(byte).await?,
+                }
+            }
         })
     }
 

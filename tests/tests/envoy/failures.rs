@@ -111,6 +111,11 @@ fn requests_to_a_dead_host_end_and_silent_streams_to_a_living_one_stay() {
                 assert!(status == "503" && took < Duration::from_secs(45), "{status} after {took:?}");
             }
             assert!(silent.is_open());
+
+            let mut ending = [living; 4].map(WebSocket::open);
+            ending.iter_mut().for_each(WebSocket::quit);
+            ending.iter_mut().for_each(WebSocket::await_end);
+            assert!(WebSocket::try_open(living).is_some(), "the normal end of a web socket is no failure");
         },
     );
 }

@@ -71,6 +71,11 @@ impl WebSocket {
         self.0.write_all(b"x").and_then(|()| self.0.read_exact(&mut [0])).is_ok()
     }
 
+    /// Asks the service to close the connection.
+    pub(crate) fn quit(&mut self) {
+        self.0.write_all(b"q").unwrap();
+    }
+
     /// Waits silently until the other side closes it.
     pub(crate) fn await_end(&mut self) {
         let ended = self.0.read(&mut [0]).map_err(|error| error.kind());

@@ -53,6 +53,7 @@ fn the_objects_are_valid(node: &Node) {
         "governance=all,tlsSecret=tls,sealKeySecret=seal,managementTokenSecret=management,etcd=true",
         "governance=writes,tlsSecret=tls",
         "image.tag=0.4.0",
+        "sync.name=prod,sync.secret=sync,sync.all=true,sync.namespaces={a,b},sync.allowNames={a=api}",
     ] {
         let accepted = validate(values).unwrap_or_else(|error| panic!("{values}: {error}"));
         assert!(accepted.contains("statefulset.apps/spine created"), "{values}: {accepted}");

@@ -1,4 +1,4 @@
-//! Kubernetes' own programs on Spine: the move of `docs/kubernetes.md`, and the Helm chart. The tests need
+//! Kubernetes' own programs with Spine: the move of `docs/kubernetes.md`, the sync, and the Helm chart. The tests need
 //! root, and install the programs from conda-forge.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
@@ -10,6 +10,7 @@ mod cluster;
 mod moving;
 mod node;
 mod ports;
+mod sync;
 
 use std::{
     path::Path,

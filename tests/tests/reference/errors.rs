@@ -8,6 +8,7 @@ use spine_core::{
     access::{Access, Need, Reason, Refusal, Resource, Stale},
     etcd::EtcdRejection,
     identity::{IdentityRejection, IdentityRole},
+    link::LinkRejection,
 };
 use spine_node::cli::{ADVICE, DIFFERS, Exit};
 use tonic::Status;
@@ -139,6 +140,11 @@ fn of_requests() -> Vec<Rejection> {
         Rejection::KeyMirrored("x".into()),
         Rejection::MirrorConflict(text()),
         Rejection::Etcd(EtcdRejection::KeyNotFound),
+        LinkRejection::Unknown("x".into()).into(),
+        LinkRejection::Unavailable("x".into()).into(),
+        LinkRejection::Exists("x".into()).into(),
+        LinkRejection::Changed("x".into()).into(),
+        LinkRejection::TooLarge { link: "x".into(), share: 1 }.into(),
     ]
 }
 

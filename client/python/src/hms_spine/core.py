@@ -124,17 +124,20 @@ class Spine:
         """Deregisters the instance at `url`, or all instances of `name` without `url`. Succeeds if there are none."""
         self._transport.run(operations.deregister(name, url))
 
-    def lookup(self, name: str, *, version: str | None = None) -> str:
+    def lookup(self, name: str, *, version: str | None = None, datacenter: str | None = None) -> str:
         """Returns the URL of an instance that passes its checks, chosen at random by weight.
 
         Sends a request to the registry each time. Raises `CircuitOpen` if there are instances and none passes its
         checks, `NotFound` if there are none, and its subclass `Hidden` if the token may not see them.
-        """
-        return self._transport.run(operations.lookup(name, version))
 
-    def resolver(self, name: str, *, breaker: BreakerPolicy = BREAKER) -> Resolver:
+        `datacenter`: the name of a linked cluster, whose instances are used in the place of this one's. No split applies
+        to them. Raises `Unavailable` if there is no such link, or no copy of its services.
+        """
+        return self._transport.run(operations.lookup(name, version, datacenter))
+
+    def resolver(self, name: str, *, breaker: BreakerPolicy = BREAKER, datacenter: str | None = None) -> Resolver:
         """Creates a `Resolver`, which caches the instances of `name` for programs that call it often."""
-        return Resolver(self._transport, name, breaker)
+        return Resolver(self._transport, name, breaker, datacenter)
 
     def get(self, key: str) -> Entry | None:
         """Returns a key with its value and its index; `None` if it doesn't exist."""

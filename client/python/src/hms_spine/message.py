@@ -70,6 +70,8 @@ class Answer:
     visibility: Visibility = Visibility.ALL
     #: True if another server got this write before, and may have applied it.
     is_repeat: bool = False
+    #: Seconds since the copy of a linked cluster was last current, if it is from one whose link is down.
+    link_age: int = 0
 
     @property
     def is_filtered(self) -> bool:

@@ -85,24 +85,27 @@ def deregister(name: str, url: str | None = None) -> Operation[None]:
         raise not_found(name, None, answer.visibility)
 
 
-def lookup(name: str, version: str | None = None) -> Operation[str]:
+def lookup(name: str, version: str | None = None, datacenter: str | None = None) -> Operation[str]:
     """Returns the URL of an instance of `name` that passes its checks, chosen at random by weight."""
-    answer = yield health(name)
+    answer = yield health(name, datacenter=datacenter)
     instances = instances_in(answer)
-    if not instances and version is None:
+    # Keys and splits are this cluster's, and say nothing about another one.
+    is_plain = version is None and not datacenter
+    if not instances and is_plain:
         return (yield from _lookup_key(name, answer.visibility))
     healthy = passing(name, of_version(name, instances, version, answer.visibility))
-    if version is None and split.could_matter(healthy):
+    if is_plain and split.could_matter(healthy):
         with suppress(SpineError):
             healthy = split.apply(split.shares_in(name, (yield split.request(name))), healthy)
     return choose(sharing(healthy)).url
 
 
-def health(name: str, index: int = 0, wait: float = 0.0) -> Request:
+def health(name: str, index: int = 0, wait: float = 0.0, datacenter: str | None = None) -> Request:
     """Creates the request for all instances of `name` with their checks. With `index`, it is a blocking query."""
     if not name:
         raise ValueError("a service needs a name")
-    return Request("GET", f"/v1/health/service/{quote(name, safe='')}").after(index, wait)
+    query = {"dc": datacenter} if datacenter else {}
+    return Request("GET", f"/v1/health/service/{quote(name, safe='')}", query=query).after(index, wait)
 
 
 def instances_in(answer: Answer) -> list[Instance]:

@@ -29,10 +29,11 @@ class Resolver:
     for the split of the service.
     """
 
-    def __init__(self, transport: Transport, name: str, breaker: BreakerPolicy) -> None:
+    def __init__(self, transport: Transport, name: str, breaker: BreakerPolicy, datacenter: str | None = None) -> None:
         """Creates a resolver, and starts to follow `name`. Called by `Spine.resolver`."""
         self._transport = transport
         self._service = Service(name, breaker)
+        self._datacenter = datacenter
         self._connection = Line()
         self._owner_pid = os.getpid()
         # Set after the first response or error of the registry.
@@ -96,15 +97,15 @@ class Resolver:
         return self._service
 
     def _follow(self) -> None:
-        watch = Watch(self._service.name)
+        watch = Watch(self._service.name, self._datacenter)
         try:
             while not self._stop_requested.is_set():
                 try:
                     response = self._transport.request(watch.ask(time.monotonic()), self._connection)
                     instances = watch.answered(response)
-                    if self._split_thread is None and split.could_matter(instances):
+                    if self._split_thread is None and not self._datacenter and split.could_matter(instances):
                         self._begin_to_follow_split()
-                    self._service.learn(instances, response.visibility)
+                    self._service.learn(instances, response.visibility, response.link_age)
                 except Cut:
                     break
                 except Exception as error:

@@ -130,12 +130,17 @@ def answer_of(response: http.client.HTTPResponse, body: bytes, *, has_token: boo
         visibility = Visibility.FILTERED
     elif response.headers.get("X-Consul-Default-ACL-Policy") == "deny" and not has_token:
         visibility = Visibility.UNKNOWN
-    return Answer(response.status, body, index_of(response.headers), visibility)
+    link_age = _number_in(response.headers, "X-Spine-Link-Age")
+    return Answer(response.status, body, index_of(response.headers), visibility, link_age=link_age)
 
 
 def index_of(headers: http.client.HTTPMessage) -> int:
     """Returns the index in the header `X-Consul-Index`; 0 if it is missing or invalid."""
-    value = headers.get("X-Consul-Index", "")
+    return _number_in(headers, "X-Consul-Index")
+
+
+def _number_in(headers: http.client.HTTPMessage, name: str) -> int:
+    value = headers.get(name, "")
     return int(value) if re.fullmatch(r"[0-9]{1,20}", value) else 0
 
 

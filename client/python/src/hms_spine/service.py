@@ -47,8 +47,8 @@ class Service:
         # Healthy instances with their weights under the shares. `None` until a lookup needs them.
         self._sharing: Sequence[Instance] | None = None
 
-    def learn(self, instances: Sequence[Instance], visibility: Visibility = Visibility.ALL) -> None:
-        """Replaces the known instances by those that the registry returned."""
+    def learn(self, instances: Sequence[Instance], visibility: Visibility = Visibility.ALL, link_age: int = 0) -> None:
+        """Replaces the known instances by those that the registry returned, from a copy of this age."""
         with self._lock:
             failing = {_key(instance) for instance in self._instances or () if not instance.passing}
             breakers = {}
@@ -61,7 +61,7 @@ class Service:
             self._instances = tuple(instances)
             self._breakers = breakers
             self._visibility = visibility
-            self._trouble = None
+            self._trouble = Unavailable(f"the link is down: its copy is {link_age} s old") if link_age else None
             self._sharing = None
 
     def learn_shares(self, shares: split.Shares) -> None:

@@ -15,9 +15,9 @@ from .operations import instances_in as instances_in
 class Watch(Queries):
     """Progress of one resolver in following a service."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, datacenter: str | None = None) -> None:
         """Starts before the first query."""
-        super().__init__(health(name))
+        super().__init__(health(name, datacenter=datacenter))
 
     def answered(self, answer: Answer) -> list[Instance]:
         """Returns the instances in the response. Raises `SpineError` if it has another content: then call `failed`."""

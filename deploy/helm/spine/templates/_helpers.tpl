@@ -77,3 +77,8 @@ first pod that calls `acl/bootstrap` would get every right. `spine init` closes 
 {{- else if .Values.kubernetesLogin }}{{ include "spine.name" . }}
 {{- end }}
 {{- end -}}
+
+{{/* Not empty if the release has no servers. `helm upgrade --reuse-values` gives an older release no section `sync`. */}}
+{{- define "spine.onlySync" -}}
+{{- if (.Values.sync | default dict).only }}true{{ end -}}
+{{- end -}}

@@ -1,3 +1,4 @@
+{{- if not (include "spine.onlySync" .) -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -8,3 +9,4 @@ spec:
   selector:
     matchLabels:
       {{- include "spine.selector" . | nindent 6 }}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if not (include "spine.onlySync" .) -}}
 {{- if and (include "spine.init" .) (not .Values.foundingSecret) -}}
 {{- $name := include "spine.foundingSecret" . -}}
 {{- $stored := lookup "v1" "Secret" .Release.Namespace $name | dig "data" "founding-secret" "" -}}
@@ -15,4 +16,5 @@ metadata:
 immutable: true
 data:
   founding-secret: {{ $stored | default (randAlphaNum 48 | b64enc) | quote }}
+{{- end }}
 {{- end }}

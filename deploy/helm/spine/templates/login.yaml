@@ -1,3 +1,4 @@
+{{- if not (include "spine.onlySync" .) -}}
 {{- if .Values.kubernetesLogin -}}
 {{- /* Releases in other namespaces may have the same name. A namespace's name has no colon. */ -}}
 {{- $role := printf "spine:%s:%s" .Release.Namespace (include "spine.name" .) -}}
@@ -29,4 +30,5 @@ subjects:
   - kind: ServiceAccount
     name: {{ include "spine.serviceAccount" . | quote }}
     namespace: {{ .Release.Namespace | quote }}
+{{- end }}
 {{- end }}

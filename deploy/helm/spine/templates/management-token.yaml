@@ -1,3 +1,4 @@
+{{- if not (include "spine.onlySync" .) -}}
 {{- with include "spine.drawnTokenSecret" . -}}
 {{- $stored := lookup "v1" "Secret" $.Release.Namespace . | dig "data" "token" "" -}}
 # A cluster that has had a management token ignores this one. `helm template` draws another one each time: set the value
@@ -14,4 +15,5 @@ metadata:
 immutable: true
 data:
   token: {{ $stored | default (uuidv4 | b64enc) | quote }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if not (include "spine.onlySync" .) -}}
 {{- if .Values.networkPolicy -}}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -26,4 +27,5 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "spine.selector" . | nindent 14 }}
+{{- end }}
 {{- end }}

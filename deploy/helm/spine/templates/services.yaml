@@ -1,3 +1,4 @@
+{{- if not (include "spine.onlySync" .) -}}
 # One address for clients, which leads to the servers that are ready.
 apiVersion: v1
 kind: Service
@@ -35,3 +36,4 @@ spec:
     {{- if .Values.etcd }}
     - { name: etcd, port: 2379 }
     {{- end }}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if not (include "spine.onlySync" .) -}}
 {{- $init := include "spine.init" . -}}
 {{- $secrets := dict "tls" .Values.tlsSecret "seal" .Values.sealKeySecret -}}
 apiVersion: apps/v1
@@ -115,3 +116,4 @@ spec:
         {{- end }}
         resources:
           requests: { storage: {{ quote .Values.storage.size }} }
+{{- end }}

@@ -59,6 +59,11 @@ pub(super) async fn write_message(stream: &mut (impl AsyncWrite + Unpin), messag
     stream.write_all(&framed).await
 }
 
+/// True if a server couldn't look the name up. An authoritative SERVFAIL is its answer about a link without a copy.
+pub(super) fn is_failure(response: &[u8]) -> bool {
+    code(response) == SERVFAIL && response.get(2).is_none_or(|flags| flags & 0x04 == 0)
+}
+
 /// Response code of a message.
 pub(super) fn code(response: &[u8]) -> u8 {
     if response.len() >= HEADER_BYTES { response[3] & 0x0f } else { SERVFAIL }

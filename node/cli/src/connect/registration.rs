@@ -53,11 +53,7 @@ impl OwnRegistration {
     /// Waits until a predecessor has ended, and the sidecar's ports are free. Envoy would run without a busy one,
     /// and pass its check.
     pub(super) async fn await_ports(&self, streams: &mut Streams<'_>) -> Claim {
-        let Some(own) =
-            self.service.as_ref().and_then(|it| socket_address(&it.address, it.port, Ipv4Addr::UNSPECIFIED))
-        else {
-            return Claim { _socket: None };
-        };
+        let Some(own) = self.listens_at().await else { return Claim { _socket: None } };
         let upstreams =
             self.service.iter().filter_map(|it| it.proxy.as_ref()).flat_map(|proxy| &proxy.upstreams);
         let upstreams =
@@ -89,6 +85,18 @@ impl OwnRegistration {
             }
             sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Address that Envoy will bind: the sidecar's own, or that of its node.
+    async fn listens_at(&self) -> Option<SocketAddr> {
+        let proto::Service { address, port, .. } = self.service.as_ref()?;
+        let mut host = address.clone();
+        if host.is_empty() {
+            let stored =
+                self.endpoints(&self.client).await.and_then(|mut found| found.pop()?.node?.definition);
+            host = stored.unwrap_or_default().address;
+        }
+        socket_address(&host, *port, Ipv4Addr::UNSPECIFIED)
     }
 
     /// False if the registry says within this time that the sidecar is critical or gone.

@@ -17,6 +17,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time in which a gateway takes a change, unless it rejects it.
 const GATEWAY_WAIT: Duration = Duration::from_secs(3);
+/// Time after which a server without an answer hangs. One that has ended refuses at once.
+const HUNG_AFTER: Duration = Duration::from_secs(2);
 /// Time without progress after which a proxy counts as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 
@@ -86,6 +88,8 @@ pub(crate) struct Survey {
     proxies: Vec<ProxyRow>,
     /// Servers that didn't answer.
     silent: Vec<proto::Member>,
+    /// True if one of them hangs. Its proxies then take long to notice it.
+    pub(crate) has_hung_server: bool,
 }
 
 impl Survey {
@@ -104,8 +108,8 @@ impl Survey {
                 if is_alone { client.clone() } else { connection.client_for(&member.grpc_address)? };
             client.proxies.list().await
         });
+        let (began, mut survey) = (Instant::now(), Self::default());
         let lists = join_all(lists).await;
-        let mut survey = Self::default();
         for (member, list) in members.into_iter().zip(lists) {
             match list {
                 Ok(list) => {
@@ -115,6 +119,7 @@ impl Survey {
                 Err(_) => survey.silent.push(member),
             }
         }
+        survey.has_hung_server = !survey.silent.is_empty() && began.elapsed() >= HUNG_AFTER;
         survey.proxies.sort_by(|a, b| a.id.cmp(&b.id));
         Ok(survey)
     }
@@ -189,7 +194,7 @@ pub(crate) async fn problems_of_gateway(
     let started = Instant::now();
     loop {
         let unknown = "it is unknown whether the gateways have taken this; see spine connect status";
-        let Ok(Survey { mut proxies, silent }) = Survey::take(connection, client).await else {
+        let Ok(Survey { mut proxies, silent, .. }) = Survey::take(connection, client).await else {
             return (vec![unknown.into()], false);
         };
         proxies.retain(|proxy| proxy.kind == "gateway" && proxy.id == name);
@@ -278,6 +283,7 @@ mod tests {
         let survey = Survey {
             proxies: vec![proxy("api", Vec::new()), proxy("web", vec!["secrets".into()])],
             silent: vec![proto::Member { name: "n2".into(), ..Default::default() }],
+            has_hung_server: false,
         };
         assert_eq!(survey.not_up_to_date(), ["\"web\" at h:1", "the proxies of server n2"]);
     }

@@ -21,6 +21,10 @@ pub(crate) struct ClusterFacts {
     pub(super) voters: Option<usize>,
     /// Record of the mirror. `None` if no registry is mirrored.
     pub(super) mirror: Result<Option<v1::MirrorStatus>, Obstacle>,
+    /// Links to other clusters.
+    pub(super) links: Result<Vec<v1::Link>, Obstacle>,
+    /// Syncs of Kubernetes' services.
+    pub(super) syncs: Result<Vec<spine_kubernetes::Status>, Obstacle>,
     /// State of the cluster's CA.
     pub(super) ca: Result<v1::GetClusterCaResponse, Obstacle>,
     /// End of the mesh's active root, in milliseconds since 1970. `None` if there is none, or it wasn't told.

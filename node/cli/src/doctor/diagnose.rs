@@ -8,6 +8,7 @@ mod agents;
 mod backups;
 mod certificates;
 mod feature_level;
+mod links;
 mod login;
 mod machine;
 mod members;
@@ -17,6 +18,7 @@ mod mirror;
 mod network;
 mod protection;
 mod state;
+mod syncs;
 
 pub(super) use self::machine::untrusted;
 use super::{
@@ -63,6 +65,8 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         backups::schedule,
         state::mass_failure,
         mirror::copies,
+        links::statuses,
+        syncs::statuses,
     ];
     checks.iter().flat_map(|check| check(facts)).collect()
 }

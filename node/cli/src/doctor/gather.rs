@@ -63,8 +63,17 @@ async fn gather_through(
     let identities = stale.identities();
     let ca = async { if has_quorum { identities.ca().await } else { Err(Error::NoLeader) } };
     let used = UsedCredentials::read(connection, client);
-    let (servers, mut mirror, ca, governance, used, mesh) =
-        tokio::join!(servers, stale.admin.mirror(), ca, stale.governance.status(), used, stale.mesh.ca());
+    let links = stale.links();
+    let (servers, mut mirror, links, syncs, ca, governance, used, mesh) = tokio::join!(
+        servers,
+        stale.admin.mirror(),
+        links.list(),
+        spine_kubernetes::statuses(&stale),
+        ca,
+        stale.governance.status(),
+        used,
+        stale.mesh.ca()
+    );
     let mesh_root = mesh.into_iter().flat_map(|ca| ca.roots).find(|root| root.active);
     if let Ok(Some(status)) = &mut mirror {
         let problem = spine_mirror::restore_problem(status, &cluster.cluster_id);
@@ -75,6 +84,8 @@ async fn gather_through(
         has_quorum,
         voters: listed.voters.map(|voters| voters as usize),
         mirror: mirror.map_err(Obstacle::from),
+        links: links.map_err(Obstacle::from),
+        syncs: syncs.map_err(Obstacle::from),
         ca: ca.map_err(Obstacle::from),
         mesh_root_expires_ms: mesh_root.map(|root| root.not_after_ms),
         governance: governance.map_err(Obstacle::from),

@@ -15,7 +15,8 @@ use super::finding::{Finding, Verdict};
 use crate::print::{colour, sanitize, wrap};
 
 /// Checks that a summary shows even without a problem.
-const ALWAYS_SHOWN: [&str; 6] = ["quorum", "leader", "peer TLS", "certificates", "backups", "mirror"];
+const ALWAYS_SHOWN: [&str; 8] =
+    ["quorum", "leader", "peer TLS", "certificates", "backups", "mirror", "links", "sync"];
 /// Widths of the first two columns, with the blanks after them.
 const CHECK_WIDTH: usize = 14;
 const RESULT_WIDTH: usize = 9;

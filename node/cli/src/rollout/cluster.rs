@@ -30,6 +30,8 @@ const PATIENCE: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Time in which the proxies must acknowledge a step.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(30);
+/// Time in which a proxy leaves a server that hangs.
+const PROXIES_MOVE_WITHIN: Duration = Duration::from_secs(20);
 
 /// Service of a rollout in its cluster.
 pub(super) struct Cluster {
@@ -48,6 +50,8 @@ pub(super) struct Cluster {
     first_index: u64,
     /// True once this command has changed it. The index 0 stands for a split that was never written, and for a deleted one.
     has_written: AtomicBool,
+    /// True if the proxies of the servers that hang now have had their time to move.
+    has_waited_for_moves: AtomicBool,
 }
 
 /// Instances of a version, each as `ID on NODE`.
@@ -57,6 +61,8 @@ pub(super) struct Health {
     /// Critical ones that aren't in maintenance.
     pub(super) failing: BTreeSet<String>,
     lacks_sidecar: bool,
+    /// True if the credential may not read all instances of the service.
+    is_partial: bool,
     /// Time after which the checks of each passing one would show a failure.
     noticed_within: Duration,
 }
@@ -64,6 +70,9 @@ pub(super) struct Health {
 impl Health {
     /// Fails if the version can't take its share. The others would get it, and nothing would show that.
     pub(super) fn check_serves(&self, version: &str) -> Result<(), String> {
+        if self.is_partial {
+            return Err("the credential may not read all nodes of the service".into());
+        }
         if self.passing.is_empty() {
             return Err(format!("{version} has no healthy instance"));
         }
@@ -127,6 +136,7 @@ impl Cluster {
             stuck,
             first_index: splitter.modify_index,
             has_written: false.into(),
+            has_waited_for_moves: false.into(),
             client: client.clone(),
         };
         if Progress::of(&splitter.content).is_some() {
@@ -233,7 +243,10 @@ impl Cluster {
     /// Reads the instances of one of the rollout's versions.
     pub(super) async fn health(&self, version: &str) -> Result<Health, Failure> {
         let (catalog, filter) = (&self.client.catalog, &self.filters[version]);
-        let mut health = Health::default();
+        let first =
+            v1::ServiceInstancesRequest { service: self.service.clone(), limit: 1, ..Default::default() };
+        let is_partial = catalog.instances_page(first).await?.header.is_some_and(|header| header.restricted);
+        let mut health = Health { is_partial, ..Health::default() };
         for endpoint in catalog.instances_where(&self.service, filter).await? {
             let Some(v1::Instance { node, service: Some(service), .. }) = &endpoint.instance else {
                 continue;
@@ -262,9 +275,9 @@ impl Cluster {
     pub(super) async fn obstacle_to_rollback(&self, progress: &Progress) -> Result<Option<String>, Failure> {
         for share in progress.first.iter().filter(|share| share.percent > 0.0 && share.version != progress.to)
         {
-            if let Err(problem) =
-                patiently(|| self.health(&share.version)).await?.check_serves(&share.version)
-            {
+            let health = patiently(|| self.health(&share.version)).await?;
+            // Instances that can't be seen aren't gone, and they had these shares before.
+            if let Some(problem) = health.check_serves(&share.version).err().filter(|_| !health.is_partial) {
                 return Ok(Some(problem));
             }
         }
@@ -331,9 +344,19 @@ impl Cluster {
             return Ok(());
         }
         let Self { connection, client, stuck, .. } = self;
-        patiently(|| await_acknowledged(connection, client, index, ACKNOWLEDGED_WITHIN, stuck))
-            .await?
-            .warn_of_silent(streams)
+        let acknowledged =
+            || patiently(|| await_acknowledged(connection, client, index, ACKNOWLEDGED_WITHIN, stuck));
+        let mut survey = acknowledged().await?;
+        if survey.has_hung_server && !self.has_waited_for_moves.swap(true, Ordering::Relaxed) {
+            say(
+                streams.err,
+                "note: a server hangs, so this waits until its proxies have moved to another one",
+            );
+            sleep(PROXIES_MOVE_WITHIN).await;
+            survey = acknowledged().await?;
+        }
+        self.has_waited_for_moves.store(survey.has_hung_server, Ordering::Relaxed);
+        survey.warn_of_silent(streams)
     }
 }
 

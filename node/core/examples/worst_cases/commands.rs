@@ -19,6 +19,7 @@ use spine_core::{
     identity::{IdentityChange, IdentityRole, Invitation, KeyHash, Newcomer},
     kv::{RangeRead, SortField},
     limits,
+    link::{Import, LinkChange, NewLink, exported},
     mesh::CaUpdate,
     mirror::{MirrorStart, MirrorUpdate},
     stored::{ConfigChange, ConfigKey},
@@ -148,11 +149,38 @@ cases! { f:
         Command::Register(register.into()).into_restore_step()
     })],
     Mirror => [copies(f)],
+    Link => [import(f)],
     Operation => [f.many("record", |_| Command::Operation(Operation::RotateSeal))],
     Identity => identity_changes(f),
     Etcd => [f.many("long lease", |n| {
         Command::Etcd(EtcdUpdate::GrantLongLease(LeaseGrant { id: lease(n), ttl: limits::LONG_LEASE_TTL_MAX }))
     })],
+}
+
+/// As many rows as one import takes.
+fn import(f: &Fixture) -> Case {
+    let data_key = NewDataKey { id: "link".into(), sealed: bytes(32), after: None };
+    let identity = EncryptedValue { data_key: data_key.id.clone(), bytes: bytes(32) };
+    let link = NewLink {
+        name: "west".into(),
+        keep: Ttl::seconds(60),
+        uses_wan_addresses: false,
+        identity,
+        replaces: false,
+    };
+    let state = f.after([
+        Command::Secret(SecretUpdate::AddDataKey(data_key).into()),
+        Command::Link(LinkChange::Add(link).into()),
+    ]);
+    let rows = spine_core::Query::ask(&spine_core::AllEndpoints, &state).value;
+    let import = Import {
+        link: "west".into(),
+        follows: state.links().get("west").expect("it was added").version,
+        cluster_id: "west".into(),
+        puts: rows.iter().filter_map(exported).take(limits::IMPORT_ROWS_MAX).map(Into::into).collect(),
+        ..Import::default()
+    };
+    f.case("most rows", state, [Command::Link(LinkChange::Import(import).into())])
 }
 
 impl Fixture {

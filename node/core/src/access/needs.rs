@@ -177,6 +177,7 @@ impl<'a> Needs<'a> {
             | Command::QuotaSet(_)
             | Command::HoldLimitSet(_)
             | Command::AutopilotSet(_)
+            | Command::Link(_)
             | Command::HoldRelease => self.add(Need::unnamed(Access::Write, Resource::Operator)),
             // A lease without terms concerns nobody until keys are attached to it.
             Command::LeaseGrant(_)

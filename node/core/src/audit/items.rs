@@ -94,6 +94,7 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         | Command::CaRootInitial(_)
         | Command::Governance(_)
         | Command::Identity(_)
+        | Command::Link(_)
         | Command::Secret(_)
         | Command::PreparedQuery(_)
         | Command::ConfigEntry(_)
@@ -136,7 +137,9 @@ impl Collector {
                 }
                 self.add(ItemKind::Instance, &format!("{node}/{id}"), delta.after.is_none());
             }
-            Change::Check(..) | Change::Hold(..) | Change::MemberStatus(..) if by_cluster => {}
+            Change::Check(..) | Change::Hold(..) | Change::MemberStatus(..) | Change::Link(..)
+                if by_cluster => {}
+            Change::Link(name, exists) => self.add(ItemKind::Setting, &format!("link/{name}"), !exists),
             Change::Check(_, Some(service), _) => self.add(ItemKind::Service, service.as_str(), false),
             Change::Check(key, None, _) => self.add(ItemKind::Node, key.node.as_str(), false),
             Change::Lease(id, begun) => self.add(ItemKind::Lease, &id.to_string(), !begun),
@@ -154,8 +157,8 @@ impl Collector {
             }
             Change::Stored(item, is_there) => self.add(item.kind(), &item.name(), !is_there),
             // The command says that an operator released the hold. A client can't change the status of a
-            // server.
-            Change::Hold(..) | Change::MemberStatus(..) => {}
+            // server, or a copy.
+            Change::Hold(..) | Change::MemberStatus(..) | Change::Copy(..) => {}
         }
     }
 

@@ -118,6 +118,7 @@ impl Command {
             Self::Identity(change) => {
                 ("identity", change.feature(), Growth::of(change.host().is_some()), None)
             }
+            Self::Link(change) => (change.name(), Feature::Links, Growth::of(change.grows()), None),
             Self::RestoreStep(step) => {
                 let CommandRow { name, feature, .. } = step.command().row();
                 let feature = std::cmp::max_by_key(feature, Feature::RestoreSteps, |feature| feature.level());

@@ -12,6 +12,7 @@ use crate::{
     feature::Feature,
     id::check_name,
     limits,
+    link::check_patterns,
     outcome::Rejection,
     time::WallTime,
     validate::{check_count, check_size},
@@ -66,6 +67,13 @@ pub enum IdentityChange {
         /// Ids of the first blocks of the grants that stay valid.
         kept_grants: Vec<Bytes>,
     },
+    /// Replace the services that another cluster gets.
+    Export {
+        /// Name of the cluster.
+        name: Arc<str>,
+        /// Names and prefixes of the services.
+        services: Vec<Arc<str>>,
+    },
 }
 
 /// Server, host or operator that has proved to have a key.
@@ -97,6 +105,7 @@ impl IdentityChange {
             Self::RevokeInvitation(_) => "revoke_invitation",
             Self::Revoke { .. } | Self::RevokeOperator { .. } => "revoke_identity",
             Self::Keys(change) => change.name(),
+            Self::Export { .. } => "export",
             Self::SetCa(_) => "set_cluster_ca",
             Self::Enroll { .. } => "enroll",
             Self::Return { .. } => "return",
@@ -109,6 +118,10 @@ impl IdentityChange {
     pub(crate) fn feature(&self) -> Feature {
         match self {
             Self::Keys(_) => Feature::KeysRotate,
+            Self::Export { .. }
+            | Self::Invite(Invitation { role: IdentityRole::Cluster, .. })
+            | Self::Revoke { role: IdentityRole::Cluster, .. }
+            | Self::Enroll { newcomer: Newcomer { role: IdentityRole::Cluster, .. }, .. } => Feature::Links,
             Self::RevokeOperator { .. } => Feature::CreatorsRecorded,
             Self::Invite(invitation)
                 if invitation.creator.is_some() || !invitation.kept_grants.is_empty() =>
@@ -134,6 +147,7 @@ impl IdentityChange {
             Self::RevokeInvitation(_)
             | Self::Revoke { .. }
             | Self::RevokeOperator { .. }
+            | Self::Export { .. }
             | Self::SetCa(_) => false,
             Self::Enroll { .. } | Self::Return { .. } | Self::RegisterServer { .. } | Self::ResealCa(_) => {
                 true
@@ -145,7 +159,10 @@ impl IdentityChange {
     pub(crate) fn needs_operator(&self) -> bool {
         match self {
             Self::Invite(invitation) => invitation.role == IdentityRole::Server,
-            Self::RevokeInvitation(_) | Self::Revoke { .. } | Self::RevokeOperator { .. } => false,
+            Self::RevokeInvitation(_)
+            | Self::Revoke { .. }
+            | Self::RevokeOperator { .. }
+            | Self::Export { .. } => false,
             Self::SetCa(_)
             | Self::Keys(_)
             | Self::Enroll { .. }
@@ -177,6 +194,10 @@ impl IdentityChange {
             Self::RevokeOperator { name, kept_grants } => {
                 check_name("name", name)?;
                 check_kept_grants(kept_grants)
+            }
+            Self::Export { name, services } => {
+                check_name("name", name)?;
+                check_patterns(services)
             }
             Self::Keys(change) => change.check(),
             Self::SetCa(ca) if ca.generation == 0 => Err(Rejection::invalid("the first CA has generation 1")),

@@ -9,6 +9,7 @@ use crate::{
     access::{Creator, SecretHash},
     id::check_name,
     limits,
+    link::check_patterns,
     outcome::Rejection,
     tagged::tagged_fields,
     time::{Time, WallTime},
@@ -55,6 +56,8 @@ tagged_fields! {
         creator: Option<Creator> => Creator,
         /// Ids of the grants that outlive the operator whom the newcomer replaces.
         kept_grants: Vec<Bytes> => KeptGrants,
+        /// Names and prefixes of the services that a cluster gets.
+        exports: Vec<Arc<str>> => Exports,
     }
 }
 
@@ -70,6 +73,7 @@ impl Invitation {
         }
         check_count("policies", self.policies.len(), limits::ACCESS_LINKS_MAX)?;
         check_kept_grants(&self.kept_grants)?;
+        check_patterns(&self.exports)?;
         self.flaw().map_or(Ok(()), |flaw| Err(Rejection::invalid(flaw)))
     }
 
@@ -77,6 +81,7 @@ impl Invitation {
     fn flaw(&self) -> Option<String> {
         let is_server = self.role == IdentityRole::Server;
         let is_host = self.role == IdentityRole::Host;
+        let is_cluster = self.role == IdentityRole::Cluster;
         let is_unlimited = self.expires.is_none() || self.uses_max.is_none();
         let may_be_unlimited = self.is_founding || (is_host && !self.names.is_empty());
         let is_exact = !self.names.is_empty() && !self.names.ends_with('*');
@@ -87,6 +92,10 @@ impl Invitation {
             "the founding invitation is one for servers".into()
         } else if is_server && !self.policies.is_empty() {
             "an invitation for servers has no policies".into()
+        } else if is_cluster && !(is_exact && self.policies.is_empty()) {
+            "an invitation for a cluster needs one exact name, and has no policies".into()
+        } else if is_cluster == self.exports.is_empty() {
+            "an invitation has services to export if and only if it is one for a cluster".into()
         } else if is_unlimited && !may_be_unlimited {
             "only an invitation for hosts with a pattern of names may lack an expiry or a number of uses"
                 .into()

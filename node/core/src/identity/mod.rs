@@ -68,6 +68,8 @@ tagged_fields! {
         inviter: Option<Creator> => Inviter,
         /// Earlier identities of an operator with this name, the oldest first.
         predecessors: Vec<Predecessor> => Predecessors,
+        /// Names and prefixes of the services that a cluster gets.
+        exports: Vec<Arc<str>> => Exports,
     }
 }
 
@@ -101,6 +103,8 @@ pub enum IdentityRole {
     Host,
     /// Person or pipeline that uses the command line.
     Operator,
+    /// Other cluster, which [imports](crate::link) services. Since level 9.
+    Cluster,
 }
 
 impl IdentityRole {
@@ -110,6 +114,7 @@ impl IdentityRole {
             Self::Server => "server",
             Self::Host => "host",
             Self::Operator => "operator",
+            Self::Cluster => "cluster",
         }
     }
 

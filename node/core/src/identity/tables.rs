@@ -110,7 +110,9 @@ impl Identities {
 
     /// All operators by name, with the revoked ones.
     pub fn operators(&self) -> impl Iterator<Item = &Identity> {
-        self.rows.range((IdentityRole::Operator, Arc::default())..).map(|(_, row)| &row.content)
+        self.rows
+            .range((IdentityRole::Operator, Arc::default())..(IdentityRole::Cluster, Arc::default()))
+            .map(|(_, row)| &row.content)
     }
 
     /// Operator whose token or grant an author has used, also if that has ended since.
@@ -167,7 +169,9 @@ impl Identities {
     /// Index of the last change of an identity, which is given as `ROLE/NAME`.
     pub(crate) fn modify_index(&self, id: &str) -> Option<Index> {
         let (role, name) = id.split_once('/')?;
-        let mut roles = [IdentityRole::Server, IdentityRole::Host, IdentityRole::Operator].into_iter();
+        let mut roles =
+            [IdentityRole::Server, IdentityRole::Host, IdentityRole::Operator, IdentityRole::Cluster]
+                .into_iter();
         let role = roles.find(|known| known.as_str() == role)?;
         self.rows.get(&key(role, name)).map(|row| row.modify_index)
     }

@@ -2,7 +2,7 @@
 
 use core::net::IpAddr;
 
-use super::{Answer, Query};
+use super::{Answer, CopyQuery, Query};
 use crate::{
     access::{Need, Reader},
     event::Topic,
@@ -73,5 +73,9 @@ impl Query for HasOnlyIpv4 {
 
     fn restrict(&self, is_certain: bool, reader: &Reader<'_>) -> Result<bool, Need> {
         Ok(is_certain && reader.sees(reader.may_read_service(&self.0)))
+    }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
     }
 }

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Answer, HoldsChecks, Query, VisitChecks, has_many_rows, newest_index_in_log, newest_index_on};
+use super::{
+    Answer, CopyQuery, HoldsChecks, Query, VisitChecks, has_many_rows, newest_index_in_log, newest_index_on,
+};
 use crate::{
     access::{Need, Reader},
     catalog::{Instance, Node},
@@ -74,6 +76,10 @@ impl Query for NodeChecks {
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
     }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
+    }
 }
 
 impl NodeChecks {
@@ -127,6 +133,10 @@ impl Query for ServiceChecks {
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
     }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
+    }
 }
 
 impl ServiceChecks {
@@ -169,6 +179,10 @@ impl Query for AllChecks {
 
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
+    }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
     }
 }
 

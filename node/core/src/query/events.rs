@@ -90,13 +90,13 @@ pub(super) fn may_read(change: &Change, reader: &Reader<'_>) -> bool {
             let may_read_service = || service.as_ref().is_none_or(|name| reader.may_read_service(name));
             reader.may_read_node(&key.node) && may_read_service()
         }
-        Change::Hold(service, _) => reader.may_read_service(service),
+        Change::Hold(service, _) | Change::Copy(_, service) => reader.may_read_service(service),
         // The event doesn't tell with which node the lease ended.
         Change::Lease(..) => reader.may_read(Resource::Session, b""),
         Change::Governance(_) => reader.may_read(Resource::Governance, b""),
         Change::Secret(name) => reader.may_read(Resource::Secret, name.as_bytes()),
         Change::Stored(item, _) => item.is_readable(reader),
-        Change::Member(..) | Change::MemberStatus(..) | Change::CaRoots(_) => true,
+        Change::Member(..) | Change::MemberStatus(..) | Change::CaRoots(_) | Change::Link(..) => true,
         // The change log gives one event for each key.
         Change::KeysDeleted(_) => false,
     }

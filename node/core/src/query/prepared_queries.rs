@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-use super::{Answer, Endpoint, HoldsChecks, Query, ServiceHealth, VisitChecks};
+use super::{Answer, Endpoint, HoldsChecks, Query, ServiceHealth, ShuffledPage, VisitChecks, links::cloned};
 use crate::{
     access::{Access, Need, Principal, Reader, Reason, Resource},
     catalog::Instance,
     event::Topic,
     health::worst,
     id::{NodeName, ServiceName},
+    link::Link,
     state::State,
     stored::{PreparedQuery, QueryTarget, StoredRow},
     time::WallTime,
@@ -152,6 +153,10 @@ pub struct Execution {
     pub query: PreparedQuery,
     /// Instances, in the order in which clients should try them.
     pub endpoints: Vec<Endpoint>,
+    /// Link whose copy has them. `None` for this cluster's.
+    pub link: Option<Arc<Link>>,
+    /// Number of links that were asked.
+    pub failovers: usize,
     /// Result of looking up the prepared query's token. `None` if it has none.
     holder: Option<Result<Principal, Reason>>,
 }
@@ -164,18 +169,26 @@ impl Query for ExecutePreparedQuery {
             return AllPreparedQueries.head(state).with(None);
         };
         let mut interest = vec![Topic::PreparedQueries];
-        let mut endpoints = Vec::new();
+        let mut found = self.execution(state, query);
         // A template can make a name that no service has.
-        if let Ok(service) = ServiceName::parse(&query.target.service) {
-            endpoints = ServiceHealth(service.clone()).ask(state).value;
+        if let Ok(service) = ServiceName::parse(&found.query.target.service) {
+            found.endpoints = match &found.link {
+                Some(link) => cloned(state.links().copy(&link.name).of_service(&service)),
+                None => ServiceHealth(service.clone()).ask(state).value,
+            };
+            let failover = &found.query.target.failover;
+            let copy = |link: &Arc<Link>| Topic::Copy(link.name.clone(), Some(service.folded()));
+            interest.extend(state.links().asked_by(failover).into_iter().map(copy));
+            interest.extend((!failover.is_empty()).then_some(Topic::Links));
             interest.push(Topic::Endpoints(service));
         }
+        let Execution { query, endpoints, link, .. } = &mut found;
         endpoints.retain(|endpoint| query.target.finds(endpoint, self.only_passing));
-        shuffle(&mut endpoints, self.seed);
-        if let Some(near) = self.nearest_node(state, &query.target) {
+        shuffle(endpoints, self.seed);
+        if let Some(near) = self.nearest_node(state, &query.target).filter(|_| link.is_none()) {
             endpoints.sort_by_key(|endpoint| endpoint.node.name.folded() != near);
         }
-        Answer::new(state, interest, Some(self.execution(state, query, endpoints)))
+        Answer::new(state, interest, Some(found))
     }
 
     fn is_large(&self, state: &State) -> bool {
@@ -229,23 +242,18 @@ impl Query for ExecutionPage {
         let Some(StoredRow { content: query, .. }) = resolve(state, &of.name) else {
             return answer.with((None, false));
         };
-        let Ok(service) = ServiceName::parse(&query.target.service) else {
-            return answer.with((Some(of.execution(state, query, Vec::new())), false));
+        let mut found = of.execution(state, query);
+        let target = &found.query.target;
+        let Ok(service) = ServiceName::parse(&target.service) else {
+            return answer.with((Some(found), false));
         };
-        let catalog = state.catalog();
-        let near = of.nearest_node(state, &query.target).and_then(|name| catalog.node_called(&name));
-        let near = near.map(|node| &node.name);
-        let on_near =
-            near.filter(|_| positions.start == 0).into_iter().flat_map(|node| catalog.on_node(node));
-        let mut first: Vec<_> =
-            on_near.filter(|row| state.is_same_service(&row.service.name, &service)).collect();
-        shuffle(&mut first, of.seed);
-        let is_far = |instance: &&Arc<Instance>| Some(&instance.node) != near;
-        let others = state.shuffled(&service, of.seed, positions.clone()).filter(is_far);
-        let mut endpoints = state.endpoints_among(&service, first.into_iter().chain(others));
-        endpoints.retain(|endpoint| query.target.finds(endpoint, of.only_passing));
-        let has_more = positions.end < catalog.ranks_of(&service).len();
-        answer.with((Some(of.execution(state, query, endpoints)), has_more))
+        let ShuffledPage { mut endpoints, has_more } = match &found.link {
+            Some(link) => state.links().copy(&link.name).shuffled(&service, of.seed, positions.clone()),
+            None => self.local_page(state, target, &service),
+        };
+        endpoints.retain(|endpoint| target.finds(endpoint, of.only_passing));
+        found.endpoints = endpoints;
+        answer.with((Some(found), has_more))
     }
 
     fn head(&self, state: &State) -> Answer<()> {
@@ -265,9 +273,27 @@ impl Query for ExecutionPage {
     }
 }
 
+impl ExecutionPage {
+    fn local_page(&self, state: &State, target: &QueryTarget, service: &ServiceName) -> ShuffledPage {
+        let (Self { of, positions }, catalog) = (self, state.catalog());
+        let near = of.nearest_node(state, target).and_then(|name| catalog.node_called(&name));
+        let near = near.map(|node| &node.name);
+        let on_near =
+            near.filter(|_| positions.start == 0).into_iter().flat_map(|node| catalog.on_node(node));
+        let mut first: Vec<_> =
+            on_near.filter(|row| state.is_same_service(&row.service.name, service)).collect();
+        shuffle(&mut first, of.seed);
+        let is_far = |instance: &&Arc<Instance>| Some(&instance.node) != near;
+        let others = state.shuffled(service, of.seed, positions.clone()).filter(is_far);
+        let endpoints = state.endpoints_among(service, first.into_iter().chain(others));
+        ShuffledPage { endpoints, has_more: positions.end < catalog.ranks_of(service).len() }
+    }
+}
+
 impl ExecutePreparedQuery {
-    /// Result with these instances, and with the holder of the prepared query's token.
-    fn execution(&self, state: &State, query: PreparedQuery, endpoints: Vec<Endpoint>) -> Execution {
+    /// Result without its instances: their cluster, and the holder of the prepared query's token.
+    fn execution(&self, state: &State, query: PreparedQuery) -> Execution {
+        let (link, failovers) = self.fail_over(state, &query.target);
         let holder = query.token.as_ref().map(|token| {
             let holder = state.governance().token(token, &self.datacenter)?;
             match holder.expires {
@@ -275,7 +301,31 @@ impl ExecutePreparedQuery {
                 _ => Ok(holder),
             }
         });
-        Execution { query, endpoints, holder }
+        Execution { query, endpoints: Vec::new(), link, failovers, holder }
+    }
+
+    /// Chooses the first cluster that has a healthy instance, and counts the links up to it. Held instances count only if
+    /// no cluster has another one: a hold would delay the failover by minutes.
+    fn fail_over(&self, state: &State, target: &QueryTarget) -> (Option<Arc<Link>>, usize) {
+        let links = state.links().asked_by(&target.failover);
+        let Some(service) = ServiceName::parse(&target.service).ok().filter(|_| !links.is_empty()) else {
+            return (None, 0);
+        };
+        let finds = |endpoint: &Endpoint| target.finds(endpoint, self.only_passing);
+        let first_link = |counts: &dyn Fn(&Endpoint) -> bool| {
+            let at = links.iter().position(|link| {
+                state.links().copy(&link.name).of_service(&service).any(|row| counts(row))
+            })?;
+            Some((Some(links[at].clone()), at + 1))
+        };
+        if state.instances_of(&service).any(|instance| finds(&Endpoint::of(state, instance))) {
+            return (None, 0);
+        }
+        let has_held =
+            || state.hold().is_some() && ServiceHealth(service.clone()).ask(state).value.iter().any(finds);
+        first_link(&|row| !row.held && finds(row))
+            .or_else(|| if has_held() { None } else { first_link(&finds) })
+            .unwrap_or((None, links.len()))
     }
 
     /// Node whose instances come first, in lower case.

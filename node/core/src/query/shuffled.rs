@@ -3,12 +3,13 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-use super::{Answer, Endpoint, HoldsChecks, Query, ServiceHealth, VisitChecks};
+use super::{Answer, CopyQuery, Endpoint, HoldsChecks, Query, ServiceHealth, VisitChecks, links::cloned};
 use crate::{
     access::{Need, Reader},
     catalog::Instance,
     event::Topic,
     id::ServiceName,
+    link::LinkCopy,
     state::State,
 };
 
@@ -67,6 +68,32 @@ impl Query for ShuffledInstances {
 
     fn checks(&self) -> Option<VisitChecks<ShuffledPage>> {
         Some(|page, visitor| page.endpoints.visit_checks(visitor))
+    }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
+    }
+}
+
+impl CopyQuery for ShuffledInstances {
+    fn ask_copy(&self, copy: &LinkCopy) -> ShuffledPage {
+        let mut page = copy.shuffled(&self.service, self.seed, self.positions.clone());
+        page.endpoints.retain(|endpoint| self.has_tag(&endpoint.instance));
+        page
+    }
+
+    fn is_large_in(&self, _: &LinkCopy) -> bool {
+        false
+    }
+}
+
+impl LinkCopy {
+    /// Instances of a service at some positions of the order that a seed determines.
+    pub(super) fn shuffled(&self, service: &ServiceName, seed: u64, positions: Range<usize>) -> ShuffledPage {
+        let all = self.ranks_of(service);
+        let has_more = positions.end < all.len();
+        let ranks = shuffle(all, seed).take(positions.end).skip(positions.start);
+        ShuffledPage { endpoints: cloned(ranks.filter_map(|rank| self.at_rank(rank))), has_more }
     }
 }
 

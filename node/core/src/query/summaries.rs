@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::{
-    Answer, Endpoint, HoldsChecks, Query, ServicesAfter, VisitChecks, has_many_rows,
+    Answer, CopyQuery, Endpoint, HoldsChecks, Query, ServicesAfter, VisitChecks, has_many_rows,
     maintenance::Maintenances,
 };
 use crate::{
@@ -102,6 +102,10 @@ impl Query for ServiceSummariesAfter {
 
     fn restrict(&self, services: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         self.0.restrict(Vec::new(), reader).map(|_| services)
+    }
+
+    fn of_copies(&self) -> Option<&dyn CopyQuery<Value = Self::Value>> {
+        Some(self)
     }
 }
 

@@ -73,6 +73,7 @@ impl State {
             DeadlineKey::Output(check) => self.publish_output(w, &check),
             DeadlineKey::Hold => self.end_hold(w),
             DeadlineKey::HostTiming(node) => self.end_timing(w, &node, at),
+            DeadlineKey::Link(name) => self.expire_link(w, &name),
             DeadlineKey::CaRoot(id) => self.retire_ca_root(w, &id),
             DeadlineKey::UserToken(secret) => drop(self.user_tokens.remove(&secret)),
         }

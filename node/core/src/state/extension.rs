@@ -115,6 +115,7 @@ impl State {
             | DeadlineKey::Output(_)
             | DeadlineKey::Hold
             | DeadlineKey::CaRoot(_)
+            | DeadlineKey::Link(_)
             | DeadlineKey::UserToken(_) => return None,
         })
     }

@@ -174,6 +174,14 @@ impl<'a> Draft<'a> {
             IdentityChange::RevokeOperator { name, kept_grants } => {
                 self.revoke_by_name(IdentityRole::Operator, name, kept_grants)
             }
+            IdentityChange::Export { name, services } => {
+                let role = IdentityRole::Cluster;
+                let cluster = identities.get(role, name).filter(|row| !row.is_revoked);
+                let cluster =
+                    cluster.ok_or_else(|| IdentityRejection::UnknownIdentity { role, name: name.clone() })?;
+                self.put_identity(Identity { exports: services.clone(), ..cluster.clone() });
+                Ok(())
+            }
             IdentityChange::Keys(change) => self.execute_keys(change),
             IdentityChange::SetCa(ca) => self.set_ca(ca),
             IdentityChange::ResealCa(key) => self.reseal_ca(key),

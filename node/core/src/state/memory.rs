@@ -8,8 +8,11 @@ use std::sync::Arc;
 use super::{State, tables::TableNumber};
 use crate::{
     catalog::{Instance, Node},
+    codec,
     event::{Change, Delta, Event},
     id::Index,
+    link::LinkCopy,
+    query::Endpoint,
 };
 
 /// Memory of a state, in bytes.
@@ -66,7 +69,8 @@ impl RowWeight {
 pub(super) enum Counted {
     Live(RowWeight),
     History(RowWeight),
-    /// The change log counts its own events, and a deletion's rows are among the keys until they are archived.
+    /// The change log and the copies of links count their own rows. A deletion's rows are among the keys until they are
+    /// archived.
     Elsewhere,
 }
 
@@ -77,7 +81,7 @@ impl TableNumber {
             Self::History => Counted::History(RowWeight::PACKED),
             Self::Revisions => Counted::History(RowWeight::POINTER),
             Self::KeyTombstones | Self::TopicTombstones => Counted::Live(RowWeight::TOMBSTONE),
-            Self::Events | Self::Deletions | Self::DeletedKeys => Counted::Elsewhere,
+            Self::Events | Self::Deletions | Self::DeletedKeys | Self::LinkCopies => Counted::Elsewhere,
             Self::Nodes | Self::Instances => Counted::Live(RowWeight::CATALOG),
             Self::Checks => Counted::Live(RowWeight::CHECK),
             Self::Leases
@@ -115,6 +119,15 @@ impl Instance {
     }
 }
 
+impl Endpoint {
+    /// Memory of a row in the copy of a link, which shares nothing with others.
+    #[doc(hidden)]
+    pub fn copy_memory(&self) -> u64 {
+        let lists = self.node.lists_memory() + self.instance.lists_memory();
+        lists + RowWeight::CATALOG.of(2 + self.checks.len(), codec::encoded_len(self))
+    }
+}
+
 /// Memory of a short text: its pointer, and an allocation with two counters.
 const TEXT_BYTES: u64 = 48;
 /// Memory of an upstream, with its entry in the index of calls.
@@ -129,6 +142,7 @@ impl State {
     /// Estimates the memory that this state takes.
     pub fn memory(&self) -> StateMemory {
         let (mut live, mut history) = (self.kv.index_memory() + self.catalog.lists_memory, 0);
+        live += self.links.copies.values().map(LinkCopy::memory).sum::<u64>();
         for (table, rows, bytes) in self.table_sizes() {
             match table.counted() {
                 Counted::Live(weight) => live += weight.of(rows, bytes),

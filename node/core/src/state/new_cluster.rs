@@ -50,6 +50,7 @@ impl State {
         next.restart_deadlines();
         next.forget_what_hosts_said();
         next.resume_identities();
+        next.resume_links();
         next
     }
 
@@ -105,6 +106,7 @@ impl State {
             | DeadlineKey::LockDelay(_)
             | DeadlineKey::Output(_)
             | DeadlineKey::CaRoot(_)
+            | DeadlineKey::Link(_)
             | DeadlineKey::UserToken(_)
             | DeadlineKey::Hold => None,
         }

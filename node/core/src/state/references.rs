@@ -40,6 +40,7 @@ impl State {
             | DeadlineKey::Hold
             | DeadlineKey::HostTiming(_)
             | DeadlineKey::CaRoot(_)
+            | DeadlineKey::Link(_)
             | DeadlineKey::UserToken(_) => true,
         }
     }

@@ -25,7 +25,10 @@ impl State {
         let done = match update {
             SecretUpdate::Put(put) => self.secrets.put(w.index, w.wall, put)?,
             SecretUpdate::Delete(delete) => self.secrets.delete(delete),
-            SecretUpdate::AddDataKey(key) => self.secrets.add_data_key(w.index, key)?,
+            SecretUpdate::AddDataKey(key) => {
+                let identities = self.links.all().filter_map(|link| link.identity.as_ref());
+                self.secrets.add_data_key(w.index, key, identities)?
+            }
             SecretUpdate::ResealDataKey(key) => self.secrets.reseal_data_key(key),
             SecretUpdate::ResealCaRoot(key) => self.reseal_ca_root(key),
         };

@@ -9,6 +9,7 @@ use crate::{
     deadline::DeadlineKey,
     health::Check,
     id::{CheckKey, InstanceKey, NodeName},
+    link::CopyKey,
 };
 
 /// Declares the tables, and generates the functions that visit all of them.
@@ -206,4 +207,7 @@ tables! { state:
     RegistrationTimes = 58, Some(44), None, state.removal_delays.registered;
     ExtendedDeadlines = 59, Some(45), None, state.deadlines.extended;
     TimingMarks = 60, Some(46), None, state.timing_marks;
+    Links = 61, Some(47), Some("links"), state.links.rows;
+    LinkCopies = 62, Some(48), Some("imported instances"), *state.links.copies,
+        |(link, CopyKey { .. }), row| state.links.copy_mut(&link).put(row);
 }

@@ -101,6 +101,8 @@ impl State {
             | Change::CaRoots(_)
             | Change::Governance(_)
             | Change::Secret(_)
+            | Change::Link(..)
+            | Change::Copy(..)
             | Change::Stored(..) => Vec::new(),
         }
     }

@@ -15,6 +15,7 @@ use crate::{
     id::{CheckId, CheckKey, InstanceId, LeaseId, NodeName},
     identity::{IdentityChange, IdentityRole, KeysChange},
     limits,
+    link::LinkChange,
     mirror::MirrorUpdate,
     outcome::Rejection,
     stored::ConfigUpdate,
@@ -158,6 +159,7 @@ impl<'a> WorkCounter<'a> {
             Command::Renew(renewals) => ROW_WRITE * renewals.len() as u64,
             Command::Governance(update) => governance(state, &update.change),
             Command::Identity(change) => identity(state, change),
+            Command::Link(change) => link(state, change),
             // All versions of a secret are one row.
             Command::Secret(_) => {
                 2 * work::of_bytes(limits::SECRET_VERSIONS_MAX * limits::ENCRYPTED_VALUE_BYTES_MAX)
@@ -350,6 +352,18 @@ fn identity(state: &State, change: &IdentityChange) -> u64 {
     };
     // An invitation, the CA, and an identity with its token and authority, both the new and a replaced one.
     others + 8 * ROW_WRITE + ROW_READ * limits::SERVER_IDENTITIES_MAX as u64 + 4 * encoding(change)
+}
+
+fn link(state: &State, change: &LinkChange) -> u64 {
+    let rows = match change {
+        // A row has two indexes, and may have a service of its own, with its event and its topic.
+        LinkChange::Import(import) => 3 * (import.puts.len() + import.removals.len()),
+        LinkChange::Remove(name) => state.links.copy(name).len(),
+        LinkChange::Add(_) | LinkChange::SetIdentity { .. } | LinkChange::Report(_) => 0,
+    };
+    CATALOG_WRITE * (2 + rows as u64)
+        + 4 * encoding(change)
+        + 2 * work::of_bytes(limits::ENCRYPTED_VALUE_BYTES_MAX)
 }
 
 fn config_entry(state: &State, update: &ConfigUpdate) -> Result<u64, Rejection> {

@@ -45,6 +45,7 @@ pub(super) fn change(args: &mut ArgumentConsumer<'_>) -> Result<IdentityChange, 
         "revoke_operator" => {
             IdentityChange::RevokeOperator { name: pos(args)?.into(), kept_grants: kept_grants(args) }
         }
+        "export" => IdentityChange::Export { name: pos(args)?.into(), services: list(args.next_pos()) },
         "keys" => IdentityChange::Keys(keys_change(args)?),
         other => return Err(format!("no change {other:?}").into()),
     })
@@ -94,18 +95,20 @@ fn kept_grants(args: &mut ArgumentConsumer<'_>) -> Vec<Bytes> {
 
 fn role(args: &mut ArgumentConsumer<'_>) -> Result<IdentityRole, Box<dyn Error>> {
     let word = pos(args)?;
-    let mut roles = [IdentityRole::Server, IdentityRole::Host, IdentityRole::Operator].into_iter();
+    let mut roles =
+        [IdentityRole::Server, IdentityRole::Host, IdentityRole::Operator, IdentityRole::Cluster].into_iter();
     Ok(roles.find(|role| role.as_str() == word).ok_or("no such role")?)
 }
 
 /// `SECRET ROLE [names=N] [policies=A,B] [expires=TIME|never] [uses=N|any] [replaces=yes] [founding=yes]
-/// [keep=GRANT,…] [at=TIME]`. By default it has one use, and expires at 3600.
+/// [keep=GRANT,…] [exports=A,B] [at=TIME]`. By default it has one use, and expires at 3600.
 fn invitation(args: &mut ArgumentConsumer<'_>) -> Result<Invitation, Box<dyn Error>> {
     let mut invitation = Invitation::default();
     invitation.secret = secret(pos(args)?);
     invitation.role = role(args)?;
     invitation.names = args.take_key("names").unwrap_or_default().into();
     invitation.policies = list(args.take_key("policies"));
+    invitation.exports = list(args.take_key("exports"));
     let expires = args.take_key("expires").unwrap_or("3600");
     invitation.expires = (expires != "never").then(|| time(expires)).transpose()?;
     let uses = args.take_key("uses").unwrap_or("1");
@@ -174,8 +177,9 @@ fn show_identity(row: &Identity) -> String {
     let revoked = if row.is_revoked { " revoked" } else { "" };
     let earlier: Vec<_> = row.predecessors.iter().map(|it| format!(" after {}", it.token)).collect();
     let earlier = earlier.concat();
+    let exports = if row.exports.is_empty() { String::new() } else { format!(" exports={:?}", row.exports) };
     format!(
-        "{} {} key={key} token={} invitation={:?}{ca}{earlier}{revoked}",
+        "{} {} key={key} token={} invitation={:?}{ca}{earlier}{exports}{revoked}",
         row.role, row.name, row.token, row.invitation
     )
 }

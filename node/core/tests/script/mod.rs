@@ -14,6 +14,7 @@ mod etcd;
 mod governance;
 mod host_timing;
 mod identity;
+mod link;
 pub(crate) mod lists;
 mod mesh;
 mod mirror;
@@ -405,7 +406,7 @@ impl Script {
             "read" => show::answer(&ReadTxn(txn::txn(args)?).ask(state), |outcome| {
                 outcome.as_ref().map_or_else(ToString::to_string, show::outcome)
             }),
-            _ => return stored::ask(state, question, args),
+            _ => return link::ask(state, question, args),
         }))
     }
 }

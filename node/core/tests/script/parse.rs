@@ -147,6 +147,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "prepared_query" => Command::PreparedQuery(Box::new(super::stored::query_update(args)?)),
         "ca" => Command::Ca(super::mesh::ca_update(args)?),
         "mirror" => Command::Mirror(Box::new(super::mirror::update(args)?)),
+        "link" => Command::Link(Box::new(super::link::change(args)?)),
         "nested_txn" => Command::NestedTxn(super::etcd::nested_txn(args)?),
         "etcd" => Command::Etcd(super::etcd::update(args)?),
         "identity" => Command::Identity(Box::new(super::identity::change(args)?)),

@@ -63,6 +63,7 @@ pub(crate) fn outcome(outcome: &Outcome) -> String {
         Outcome::EtcdUpdated => "updated".into(),
         Outcome::MirrorUpdated => "mirror updated".into(),
         Outcome::KeysRestored { written, removed } => format!("{written} keys restored, {removed} removed"),
+        Outcome::LinkChanged => "link changed".into(),
         Outcome::AutopilotSet { written: false } => "autopilot unchanged: the guard failed".into(),
     }
 }
@@ -121,6 +122,10 @@ pub(crate) fn event(event: &Event) -> String {
             format!("hold of {service} {}", if *begins { "begins" } else { "ends" })
         }
         Change::Governance(row) => format!("{} {}", row.table(), String::from_utf8_lossy(row.id())),
+        Change::Link(name, is_there) => {
+            format!("link {name} {}", if *is_there { "stored" } else { "removed" })
+        }
+        Change::Copy(link, service) => format!("copy of {service} in {link}"),
         Change::Secret(name) => format!("secret {name}"),
         Change::Stored(item, is_there) => {
             let change = if *is_there { "stored" } else { "removed" };
@@ -188,6 +193,9 @@ fn topic(topic: &Topic) -> String {
         Topic::UserEvents => "user-events".into(),
         Topic::Callers(service) => format!("callers[{service}]"),
         Topic::Proxies(service) => format!("proxies[{service}]"),
+        Topic::Links => "links".into(),
+        Topic::Copy(link, None) => format!("copy[{link}]"),
+        Topic::Copy(link, Some(service)) => format!("copy[{link}/{service}]"),
         Topic::All => "all".into(),
     }
 }

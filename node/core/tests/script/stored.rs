@@ -68,6 +68,8 @@ fn query(args: &mut ArgumentConsumer<'_>) -> Result<PreparedQuery, Box<dyn Error
     target.only_passing = args.take_key("passing") == Some("yes");
     let ids = words(args, "ignore").map(|id| CheckId::parse(&id));
     target.ignored_checks = ids.collect::<Result<_, _>>()?;
+    target.failover.datacenters = words(args, "failover").collect();
+    target.failover.nearest = args.take_key("nearest").unwrap_or("0").parse()?;
     query.target = target;
     Ok(query)
 }
@@ -149,7 +151,10 @@ pub(super) fn execution(
 }
 
 pub(super) fn show_execution(found: Option<&Execution>) -> String {
-    found.map_or("none".into(), |found| show::lines(&found.endpoints, show::endpoint))
+    let Some(Execution { endpoints, link, failovers, .. }) = found else { return "none".into() };
+    let rows = show::lines(endpoints, show::endpoint);
+    let source = link.as_ref().map_or("nowhere", |link| &link.name);
+    if *failovers == 0 { rows } else { format!("from {source} after {failovers} links\n{rows}") }
 }
 
 fn show_query(row: &StoredRow<PreparedQuery>) -> String {

@@ -15,7 +15,7 @@ use spine_registry::{
 };
 use tokio::time::Instant;
 
-use super::{call::Call, error::Failure, params::Params};
+use super::{call::Call, datacenter::age_header, error::Failure, params::Params};
 use crate::limits;
 
 /// Result of a query, with the response headers that describe it.
@@ -105,7 +105,7 @@ impl Call {
             let had_view = AtomicBool::new(false);
             let head = |view: &View| {
                 had_view.store(true, Ordering::Relaxed);
-                head(view)
+                if self.link.is_some() { head(&self.addressed(view.clone())) } else { head(view) }
             };
             let view = match self.registry().view_after(&cx, blocking, &head).await {
                 Err(Error::NoLeader) if source == (Source::CacheMiss { or_hit: true }) => {
@@ -117,7 +117,7 @@ impl Call {
                 }
                 view => view?,
             };
-            return Ok(RequestedView { view, source });
+            return Ok(RequestedView { view: self.addressed(view), source });
         }
     }
 
@@ -179,7 +179,9 @@ pub(crate) const FILTERED_BY_ACLS: HeaderName = HeaderName::from_static("x-consu
 impl RequestedView {
     /// Headers of a response whose result has this index.
     pub(crate) fn headers(&self, index: Index, status: &NodeStatus) -> HeaderMap {
-        self.source.headers(index, status.leader.is_some(), status.last_contact)
+        let mut headers = self.source.headers(index, status.leader.is_some(), status.last_contact);
+        headers.extend(age_header(self.view.link_age().map(|age| status.age_of_copy(age))));
+        headers
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct Call {
     /// Encoding of values in the response, which depends on the mount.
     pub(crate) encoding: Encoding,
     pub(crate) peer: Option<Arc<str>>,
+    /// Link whose copy answers the request.
+    pub(crate) link: Option<Arc<str>>,
 }
 
 impl Call {
@@ -56,8 +58,9 @@ impl Call {
         &self.dialect.settings
     }
 
+    /// Name of the datacenter that answers the request.
     pub(crate) fn datacenter(&self) -> &str {
-        &self.dialect.settings.datacenter
+        self.link.as_ref().unwrap_or(&self.dialect.settings.datacenter)
     }
 
     /// Name at the end of the path, percent-decoded once. It may contain slashes.
@@ -149,7 +152,7 @@ impl Call {
     ) -> Reply {
         // A row may have a short list of its own, such as the checks of an instance.
         let rows_bytes = 2 * rows.capacity() * size_of::<T>();
-        let (mut rows, datacenter) = (rows.into_iter(), self.settings().datacenter.clone());
+        let (mut rows, datacenter) = (rows.into_iter(), self.datacenter().to_owned());
         self.json_pieces(shape, rows_bytes, move |piece| {
             while piece.has_room()
                 && let Some(row) = rows.next()

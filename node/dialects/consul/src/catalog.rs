@@ -62,9 +62,10 @@ pub(crate) async fn deregister(call: Call) -> HandlerResult {
     Ok(call.json(&true))
 }
 
-/// Lists the datacenter; there is only one.
+/// Lists this datacenter, and then the linked ones, the nearest first.
 pub(crate) async fn datacenters(call: Call) -> HandlerResult {
-    Ok(call.json(&[call.datacenter()]))
+    let own = call.settings().datacenter.clone();
+    Ok(call.json(&[vec![own], call.dialect.link_names()].concat()))
 }
 
 /// `?node-meta`: metadata that a node must have.

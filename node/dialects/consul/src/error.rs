@@ -11,6 +11,7 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use spine_core::{
     Index, NameError, NodeName, Rejection,
     access::{Reason, Refusal},
+    link::LinkRejection,
 };
 use spine_model::catalog::InvalidDefinition;
 use spine_registry::{objects::ObjectError, registry};
@@ -90,6 +91,9 @@ pub(crate) enum Failure {
     /// The request names another datacenter.
     #[error("No path to datacenter")]
     NoDatacenter,
+    /// The link to that datacenter has no copy to read.
+    #[error("Remote DC has no server currently reachable")]
+    LinkUnavailable,
     /// The key is missing.
     #[error("Missing key name")]
     MissingKey,
@@ -285,6 +289,7 @@ impl Failure {
             | Self::AclNotFound(_) => StatusCode::FORBIDDEN,
             Self::LegacyAcl(_) => StatusCode::GONE,
             Self::NoDatacenter
+            | Self::LinkUnavailable
             | Self::ConnectDisabled
             | Self::Session(_)
             | Self::Config(_)
@@ -368,6 +373,8 @@ impl From<ObjectError> for Failure {
 impl From<registry::Error> for Failure {
     fn from(error: registry::Error) -> Self {
         match error {
+            registry::Error::Refused(Rejection::Link(LinkRejection::Unknown(_))) => Self::NoDatacenter,
+            registry::Error::Refused(Rejection::Link(LinkRejection::Unavailable(_))) => Self::LinkUnavailable,
             registry::Error::Refused(rejection) => rejection.into(),
             registry::Error::Unsupported(what) => Self::Unsupported(what.to_string()),
             error => Self::Registry(error),
@@ -396,7 +403,9 @@ fn rejection_status(rejection: &Rejection) -> StatusCode {
         Rejection::Forbidden(_) | Rejection::AlreadyBootstrapped { .. } | Rejection::KeyMirrored(_) => {
             StatusCode::FORBIDDEN
         }
-        Rejection::MirrorConflict(_) | Rejection::Etcd(_) | Rejection::Identity(_) => StatusCode::CONFLICT,
+        Rejection::MirrorConflict(_) | Rejection::Etcd(_) | Rejection::Identity(_) | Rejection::Link(_) => {
+            StatusCode::CONFLICT
+        }
         // The leader proposes such a request again. This one was tried too often.
         Rejection::StaleAuthorization(_) => StatusCode::SERVICE_UNAVAILABLE,
         Rejection::Invalid(_)

@@ -3,6 +3,7 @@
 
 mod timing;
 
+pub use crate::datacenter::LINK_AGE;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

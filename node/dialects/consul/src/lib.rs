@@ -21,6 +21,7 @@ mod catalog;
 mod config_entry;
 mod connect;
 mod coordinate;
+mod datacenter;
 mod error;
 mod event;
 mod forbidden;
@@ -87,9 +88,7 @@ pub use self::{
     routes::routes,
     session::lifetime::is_short_session,
 };
-use self::{
-    cache::Cache, error::Failure, shared::SharedResponses, snapshot::SnapshotPermits, wire::Encoding,
-};
+use self::{cache::Cache, shared::SharedResponses, snapshot::SnapshotPermits, wire::Encoding};
 
 /// Release of Consul whose behaviour this API reproduces. Clients depend on it.
 pub const CONSUL_VERSION: &str = "1.22.0";
@@ -97,7 +96,7 @@ pub const CONSUL_VERSION: &str = "1.22.0";
 /// Settings of the Consul API.
 #[derive(Clone)]
 pub struct Settings {
-    /// Name of the datacenter. Requests for another one are rejected.
+    /// Name of the datacenter. Requests for another one are answered from the copy of its link.
     pub datacenter: Arc<str>,
     /// Node of this server. Everything that is registered through its agent endpoints belongs to it.
     pub node: NodeName,
@@ -272,15 +271,6 @@ impl ObjectHost for Dialect {
 }
 
 impl Dialect {
-    /// Rejects the name of another datacenter. An empty name means this one.
-    fn check_datacenter(&self, name: &str) -> Result<(), Failure> {
-        if name.is_empty() || name == &*self.settings.datacenter {
-            Ok(())
-        } else {
-            Err(Failure::NoDatacenter)
-        }
-    }
-
     /// Creates an id for a new session.
     fn draw_lease(&self) -> LeaseId {
         self.leases.lease_id(&self.registry.status())

@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::{
     blocking::QueryResult,
     call::{Call, HandlerResult},
+    datacenter::age_header,
     error::Failure,
     reply::Reply,
     routes::{Route, route_table},
@@ -36,7 +37,7 @@ struct ExecutionWire<'a> {
     #[serde(rename = "DNS")]
     dns: QueryDns,
     datacenter: &'a str,
-    failovers: u32,
+    failovers: usize,
 }
 
 /// Lists the prepared queries, reads one, or executes or explains it.
@@ -85,14 +86,17 @@ async fn execute(call: &Call, name: &str) -> HandlerResult {
     };
     let limit = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
     let endpoints = execution.endpoints.iter().take(limit);
+    let datacenter = execution.link.as_ref().map_or(call.datacenter(), |link| &link.name);
+    let age = execution.link.as_ref().and_then(|link| link.age(call.settings().host.wall()));
+    let age = age.map(|age| call.registry().status().age_of_copy(age));
     let reply = call.json(&ExecutionWire {
         service: &execution.query.target.service,
-        nodes: endpoints.map(|endpoint| EndpointWire::of(endpoint, call.datacenter())).collect(),
+        nodes: endpoints.map(|endpoint| EndpointWire::of(endpoint, datacenter)).collect(),
         dns: QueryDns { ttl: execution.query.dns_ttl_text.to_string() },
-        datacenter: call.datacenter(),
-        failovers: 0,
+        datacenter,
+        failovers: execution.failovers,
     });
-    Ok(reply.with_all(found.headers))
+    Ok(reply.with_all(found.headers).with_all(age_header(age)))
 }
 
 /// Shows which prepared query answers to a name, with the references of a template replaced.
@@ -173,6 +177,7 @@ async fn change(call: &Call, update: PreparedQueryUpdate) -> Result<(), Failure>
 fn decode(call: &Call) -> Result<(PreparedQuery, Ignored), Failure> {
     let (query, mut ignored) = Reader::LENIENT.read_json::<PreparedQuery>(&call.body)?;
     query.add_ignored_fields(call.datacenter(), &mut ignored);
+    query.add_idle_failover(&call.dialect.link_names(), &mut ignored);
     Ok((query, ignored))
 }
 

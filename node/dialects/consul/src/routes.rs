@@ -236,7 +236,8 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
     // Without the rest of the path: whoever follows the log may have no right to the names in it.
     tracing::debug!(method = %parts.method, route = route.path, "request");
     let params = Params::parse(parts.uri.query().unwrap_or_default());
-    check_realm(&dialect.settings.datacenter, &params)?;
+    let link = dialect.link_for(&parts.method, route.path, &params)?;
+    check_namespace(&params)?;
     let limit = match encoding {
         Encoding::Base64 => limits::BODY_BYTES_MAX,
         Encoding::Hex => limits::HEX_BODY_BYTES_MAX,
@@ -251,6 +252,7 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
         ignored: Arc::default(),
         encoding,
         peer: client_address::of(&parts.extensions),
+        link,
     };
     // A snapshot is longer than all other bodies, and is read while it arrives.
     if path == snapshot::PATH && parts.method == http::Method::PUT {
@@ -355,20 +357,21 @@ impl Route {
     }
 }
 
-/// Checks datacenter, namespace and partition. There is one of each.
+/// Checks that a request is for this datacenter, and for the only namespace and partition.
 pub(crate) fn check_realm(datacenter: &str, params: &Params) -> Result<(), Failure> {
-    if params.text("dc").is_some_and(|named| named != datacenter) {
+    if crate::datacenter::other_than(datacenter, params).is_some() {
         return Err(Failure::NoDatacenter);
     }
+    check_namespace(params)
+}
+
+fn check_namespace(params: &Params) -> Result<(), Failure> {
     for (name, feature) in [("ns", "Namespaces"), ("partition", "Partitions")] {
         if params.text(name).is_some_and(|value| !value.eq_ignore_ascii_case("default")) {
             return Err(Failure::Enterprise { name, feature });
         }
     }
-    match params.text("peer") {
-        Some(_) => Err(unsupported::error("cluster peering (?peer)")),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 /// Bytes for each of which a body keeps its room for another [`spine_registry::limits::BODY_ROOM_TIME_MAX`].

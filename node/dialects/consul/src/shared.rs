@@ -243,7 +243,7 @@ impl SharedResponses {
             let head = reader.own_head(query, known.head())?;
             return Ok((known, head));
         }
-        let head = reader.common_head(query);
+        let head = reader.common_head(query)?;
         let found = SharedResponse {
             index: head.index,
             interest: head.interest,
@@ -332,8 +332,10 @@ impl Call {
         encode: impl FnOnce(&Self, Q::Value) -> Reply + Send + 'static,
     ) -> HandlerResult {
         let local = self.context(Consistency::Stale);
-        let is_large =
-            || self.params.has_costly_filter() || self.registry().newest_view(&local).is_large(&query);
+        let is_large = || {
+            self.params.has_costly_filter()
+                || self.addressed(self.registry().newest_view(&local)).is_large(&query)
+        };
         if !self.params.has("index") && !is_large() {
             // A short response to a request that doesn't block: creating it is as fast as finding a shared
             // one.

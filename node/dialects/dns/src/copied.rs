@@ -13,7 +13,7 @@ use spine_registry::registry::Error;
 use crate::{
     Settings, Transport,
     encode::{self, Limits},
-    lookup::{self, Instances, Lookup},
+    lookup::{Instances, Lookup},
     message,
     question::{Question, Subject},
 };
@@ -47,7 +47,7 @@ pub struct CopiedService<'a> {
 
 /// True if no endpoint has an IPv6 address or a host name. Then a question for IPv6 needn't look at each.
 pub fn has_only_ipv4(endpoints: &[Arc<Endpoint>]) -> bool {
-    endpoints.iter().all(|endpoint| lookup::has_only_ipv4(endpoint))
+    endpoints.iter().all(|endpoint| endpoint.has_only_ipv4())
 }
 
 impl<'a> ServiceQuestion<'a> {
@@ -57,8 +57,8 @@ impl<'a> ServiceQuestion<'a> {
         response.metadata.recursion_available = settings.has_recursors;
         let query = message::question(&request).ok()?;
         let wanted = query.query_type();
-        let Question { name, domain, subject } = Question::of(query.name(), wanted, settings)?;
-        let Subject::Service { name: service, tag } = subject else { return None };
+        let Question { name, domain, subject, link } = Question::of(query.name(), wanted, settings)?;
+        let (Subject::Service { name: service, tag }, None) = (subject, link) else { return None };
         let limits = Limits::of(&request, transport, settings.truncate);
         Some(Self {
             service: ServiceName::parse(&service).ok()?,
@@ -78,6 +78,7 @@ impl<'a> ServiceQuestion<'a> {
         let lookup = Lookup {
             view: &copy,
             settings: self.settings,
+            datacenter: &self.settings.datacenter,
             agent: host,
             domain: self.domain,
             name: self.name,

@@ -55,7 +55,7 @@ pub use self::{
 use self::{
     encode::Limits,
     lookup::{Found, Lookup},
-    question::Question,
+    question::{Question, Subject},
 };
 use crate::limits::{DNS_ALIASES_MAX, DNS_PLAIN_ANSWERS_MAX, DNS_TARGETS_MAX};
 
@@ -208,7 +208,11 @@ impl Dns {
                 Some(Ok(found)) if !(found.is_foreign && self.settings.has_recursors) => {
                     return Some(self.reply_with(response, found, inquiry(query.query_type())));
                 }
-                Some(Err(error)) => response_code(&error),
+                Some(Err(error)) => {
+                    // This tells an agent that its server works, and that its kept answer is outdated.
+                    response.metadata.authoritative = matches!(error, Error::Refused(Rejection::Link(_)));
+                    response_code(&error)
+                }
                 _ if self.settings.has_recursors => return Some(Reply::Recurse),
                 _ => ResponseCode::Refused,
             },
@@ -295,9 +299,16 @@ impl Dns {
             // Consul's tokens decide here, and refusals are counted with those of its HTTP API.
             ..Context::new(Dialect::Consul)
         };
+        let view = self.registry.newest_view(&cx).in_link(question.link.clone());
+        // A link copies no prepared queries.
+        let is_in =
+            |link: &str| view.has_link(link) && !matches!(question.subject, Subject::PreparedQuery(_));
+        let subject =
+            if question.link.as_deref().is_none_or(is_in) { &question.subject } else { &Subject::Nothing };
         let lookup = Lookup {
-            view: &self.registry.newest_view(&cx),
+            view: &view,
             settings: &self.settings,
+            datacenter: question.link.as_ref().unwrap_or(&self.settings.datacenter),
             agent: host.map_or(&self.node, |host| &host.node),
             domain: question.domain.clone(),
             name: question.name.clone(),
@@ -306,7 +317,7 @@ impl Dns {
             order: self.answered.fetch_add(1, Ordering::Relaxed),
             may_compile,
         };
-        lookup.run(&question.subject)
+        lookup.run(subject)
     }
 }
 

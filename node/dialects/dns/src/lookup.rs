@@ -16,6 +16,8 @@ use crate::limits::DNS_SERVERS_MAX;
 pub(super) struct Lookup<'a, S = View> {
     pub(super) view: &'a S,
     pub(super) settings: &'a Settings,
+    /// Datacenter whose rows the view has, in which the names of the answer are.
+    pub(super) datacenter: &'a str,
     /// Node of the asking host, or else of this server.
     pub(super) agent: &'a NodeName,
     /// Domain of the question, in which the names of the answer are.
@@ -165,8 +167,18 @@ impl Lookup<'_> {
             let ttl = execution.query.dns_ttl;
             let ttl = ttl
                 .map_or_else(|| self.settings.service_ttls.of(service), |Ttl(ms)| Duration::from_millis(ms));
-            choice.add(execution.endpoints.iter().map(|endpoint| self.item(endpoint, ttl)));
-            if !has_more || self.is_complete(&choice, service)? {
+            // After a failover, the targets of SRV records must be names of the other datacenter.
+            let view = self.view.clone().in_link(execution.link.as_ref().map(|link| link.name.clone()));
+            let datacenter = view.link().map_or(self.datacenter, |link| link);
+            let there = Lookup {
+                view: &view,
+                datacenter,
+                domain: self.domain.clone(),
+                name: self.name.clone(),
+                ..*self
+            };
+            choice.add(execution.endpoints.iter().map(|endpoint| there.item(endpoint, ttl)));
+            if !has_more || there.is_complete(&choice, service)? {
                 return Ok(choice.found());
             }
         }
@@ -368,7 +380,7 @@ impl<S: Instances> Lookup<'_, S> {
     }
 
     fn below<'a>(&'a self, labels: impl Iterator<Item = &'a str>) -> Option<Name> {
-        let labels = labels.chain([&*self.settings.datacenter]).map(str::as_bytes);
+        let labels = labels.chain([self.datacenter]).map(str::as_bytes);
         let name = Name::from_labels(labels).ok()?;
         name.append_domain(&self.domain).ok()
     }
@@ -420,13 +432,6 @@ impl Location {
 /// Reads an IP address. `::ffff:10.0.0.1`, as a JVM may register it, is `10.0.0.1`.
 fn ip(address: &str) -> Option<IpAddr> {
     address.parse().ok().map(|address: IpAddr| address.to_canonical())
-}
-
-/// True if an instance has one address, of IPv4.
-pub(super) fn has_only_ipv4(endpoint: &Endpoint) -> bool {
-    ip(endpoint.address()).is_some_and(|address| address.is_ipv4())
-        && !endpoint.instance.service.tagged_addresses.contains_key("lan_ipv6")
-        && !endpoint.node.definition.tagged_addresses.contains_key("lan_ipv6")
 }
 
 /// Text of an attribute as in RFC 1464. That of a key that begins with `rfc1035-` is the value alone.

@@ -1,6 +1,9 @@
 //! Names in questions.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::Arc,
+};
 
 use hickory_proto::rr::{Name, RecordType};
 
@@ -14,6 +17,8 @@ pub(super) struct Question {
     /// Domain as the client wrote it. Names in the answer are in the same one.
     pub(super) domain: Name,
     pub(super) subject: Subject,
+    /// Other datacenter that the name is in, in lower case. There may be no such link.
+    pub(super) link: Option<Arc<str>>,
 }
 
 /// Item of the registry that a name stands for.
@@ -49,6 +54,7 @@ impl Question {
                 name: name.clone(),
                 domain: settings.domains.first()?.0.clone(),
                 subject: Subject::Reverse(address),
+                link: None,
             });
         };
         // `num_labels` leaves out a first label `*`.
@@ -56,11 +62,9 @@ impl Question {
         let below = name.iter().count() - domain_labels;
         let labels: Option<Vec<&str>> =
             name.iter().take(below).map(|label| str::from_utf8(label).ok()).collect();
-        Some(Self {
-            name: name.clone(),
-            domain: name.trim_to(domain_labels),
-            subject: labels.map_or(Subject::Nothing, |labels| subject(&labels, &settings.datacenter)),
-        })
+        let (subject, link) =
+            labels.and_then(|labels| read(&labels, &settings.datacenter)).unwrap_or((Subject::Nothing, None));
+        Some(Self { name: name.clone(), domain: name.trim_to(domain_labels), subject, link })
     }
 }
 
@@ -89,17 +93,25 @@ fn kind(label: &str) -> Option<Kind> {
     known.map(|(_, kind)| *kind)
 }
 
-/// Finds out what the labels below the domain stand for.
-fn subject(labels: &[&str], datacenter: &str) -> Subject {
-    let Some((at, kind)) = labels.iter().enumerate().rev().find_map(|(at, label)| Some((at, kind(label)?)))
-    else {
-        return without_kind(labels, datacenter);
+/// Finds out what the labels below the domain stand for, and in which other datacenter. `None` if they name no place.
+fn read(labels: &[&str], own: &str) -> Option<(Subject, Option<Arc<str>>)> {
+    let last_kind = labels.iter().enumerate().rev().find_map(|(at, label)| Some((at, kind(label)?)));
+    let (subject, place) = match last_kind {
+        Some((at, kind)) => (subject(kind, &labels[..at]), &labels[at + 1..]),
+        None => without_kind(labels),
     };
-    let names = &labels[..at];
-    let place = &labels[at + 1..];
-    if !is_here(place, datacenter) {
-        return Subject::Nothing;
-    }
+    let is = |label: &str, word: &str| label.eq_ignore_ascii_case(word);
+    let other = match place {
+        [] => None,
+        [name] => Some(name).filter(|name| !is(name, own)),
+        [name, word] if is(word, "dc") => Some(name).filter(|name| !is(name, own)),
+        [name, word] if is(word, "peer") => Some(name),
+        _ => return None,
+    };
+    Some((subject, other.map(|name| name.to_ascii_lowercase().into())))
+}
+
+fn subject(kind: Kind, names: &[&str]) -> Subject {
     match (kind, names) {
         (Kind::Unsupported, _) => Subject::Nothing,
         (_, []) => Subject::Parent,
@@ -114,26 +126,18 @@ fn subject(labels: &[&str], datacenter: &str) -> Subject {
     }
 }
 
-/// Names without the word `service`: those of RFC 2782 may leave it out.
-fn without_kind(labels: &[&str], datacenter: &str) -> Subject {
+/// Names without the word `service`: those of RFC 2782 may leave it out. Also returns the labels of the place.
+fn without_kind<'a>(labels: &'a [&'a str]) -> (Subject, &'a [&'a str]) {
     let underscored = labels.iter().take_while(|label| label.starts_with('_')).count();
-    let (names, place) = labels.split_at(underscored);
-    match names {
-        [] if place.is_empty() => Subject::Domain,
-        [] | [_] if is_here(place, datacenter) || is_same(place, &["dc"]) => Subject::Parent,
-        [_, _] if is_here(place, datacenter) => service(names),
-        _ => Subject::Nothing,
+    match labels.split_at(underscored) {
+        ([], []) => (Subject::Domain, &[]),
+        ([] | [_], [word]) if ["dc", "peer"].iter().any(|known| word.eq_ignore_ascii_case(known)) => {
+            (Subject::Parent, &[])
+        }
+        ([] | [_], place) => (Subject::Parent, place),
+        (names @ [_, _], place) => (service(names), place),
+        _ => (Subject::Nothing, &[]),
     }
-}
-
-/// True if the labels behind the kind name this datacenter, or none.
-fn is_here(place: &[&str], datacenter: &str) -> bool {
-    place.is_empty() || is_same(place, &[datacenter]) || is_same(place, &[datacenter, "dc"])
-}
-
-fn is_same(labels: &[&str], wanted: &[&str]) -> bool {
-    let mut both = labels.iter().zip(wanted);
-    labels.len() == wanted.len() && both.all(|(label, wanted)| label.eq_ignore_ascii_case(wanted))
 }
 
 fn service(names: &[&str]) -> Subject {

@@ -59,13 +59,14 @@ impl Catalog for Api {
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let v1::ListNodesRequest { limit, after, filter, .. } = request;
-        let response = self.answer_filtered(&cx, Nodes, &filter, NODES, move |nodes, filter, header| {
-            let start = nodes.partition_point(|node| node.name.as_str() <= after.as_str());
-            let wanted = nodes[start..].iter().filter(|node| filter.keeps(node));
-            let (nodes, more) = page::cut(wanted.map(|node| encode::node(node)), page::limit(limit));
-            v1::ListNodesResponse { header: Some(header), nodes, more, filtered: filter.is_set() }
-        });
+        let v1::ListNodesRequest { limit, after, filter, datacenter, .. } = request;
+        let response =
+            self.answer_filtered(&cx, &datacenter, Nodes, &filter, NODES, move |nodes, filter, header| {
+                let start = nodes.partition_point(|node| node.name.as_str() <= after.as_str());
+                let wanted = nodes[start..].iter().filter(|node| filter.keeps(node));
+                let (nodes, more) = page::cut(wanted.map(|node| encode::node(node)), page::limit(limit));
+                v1::ListNodesResponse { header: Some(header), nodes, more, filtered: filter.is_set() }
+            });
         Ok(Response::new(response.await?))
     }
 
@@ -81,14 +82,26 @@ impl Catalog for Api {
             after => Some(decode::service_name(after)?),
         };
         if !request.filter.is_empty() {
-            return Ok(Response::new(self.filtered_services(&cx, &request.filter, after, limit).await?));
+            return Ok(Response::new(self.filtered_services(&cx, &request, after, limit).await?));
         }
         // One row more than requested shows whether more follow.
         let query = ServiceSummariesAfter(ServicesAfter { after, limit: limit + 1 });
-        let response = self.answer(&cx, query, move |services, header| {
-            let (services, more) = page::cut(services.iter().map(summary), limit);
-            Response::new(v1::ListServicesResponse { header: Some(header), services, more, filtered: false })
-        });
+        let response = self.answer_filtered(
+            &cx,
+            &request.datacenter,
+            query,
+            "",
+            SERVICES,
+            move |services, _, header| {
+                let (services, more) = page::cut(services.iter().map(summary), limit);
+                Response::new(v1::ListServicesResponse {
+                    header: Some(header),
+                    services,
+                    more,
+                    filtered: false,
+                })
+            },
+        );
         Ok(response.await?)
     }
 
@@ -114,15 +127,24 @@ impl Catalog for Api {
     ) -> Result<Response<v1::NodeInstancesResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let v1::NodeInstancesRequest { node, filter, limit, after, .. } = request;
+        let v1::NodeInstancesRequest { node, filter, limit, after, datacenter, .. } = request;
         let query = NodeServices { node: decode::node_name(&node)?.as_str().into() };
-        let response = self.answer_filtered(&cx, query, &filter, INSTANCES, move |found, filter, header| {
-            let wanted = found.iter().flat_map(|found| &found.instances);
-            let wanted = wanted.filter(|row| row.service.id.as_str() > after.as_str() && filter.keeps(row));
-            let (instances, more) = page::cut(wanted.map(|row| encode::instance(row)), page::limit(limit));
-            let node = found.map(|found| encode::node(&found.node));
-            v1::NodeInstancesResponse { header: Some(header), node, instances, more }
-        });
+        let response = self.answer_filtered(
+            &cx,
+            &datacenter,
+            query,
+            &filter,
+            INSTANCES,
+            move |found, filter, header| {
+                let wanted = found.iter().flat_map(|found| &found.instances);
+                let wanted =
+                    wanted.filter(|row| row.service.id.as_str() > after.as_str() && filter.keeps(row));
+                let (instances, more) =
+                    page::cut(wanted.map(|row| encode::instance(row)), page::limit(limit));
+                let node = found.map(|found| encode::node(&found.node));
+                v1::NodeInstancesResponse { header: Some(header), node, instances, more }
+            },
+        );
         Ok(Response::new(response.await?))
     }
 
@@ -133,19 +155,24 @@ impl Catalog for Api {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let query = ServiceHealth(decode::service_name(&request.service)?);
-        let v1::ResolveRequest { service, version, tags, include_warning, filter, .. } = request;
+        let v1::ResolveRequest { service, version, tags, include_warning, filter, datacenter, .. } = request;
+        // This cluster's split says nothing about the versions in another one.
+        let is_split = version.is_empty()
+            && (datacenter.is_empty() || *datacenter == *self.registry.status().datacenter);
         let (api, sender) = (self.clone(), cx.clone());
-        let response =
-            self.answer_filtered(&cx, query, &filter, ENDPOINTS, move |mut found, filter, header| {
+        let response = self.answer_filtered(
+            &cx,
+            &datacenter,
+            query,
+            &filter,
+            ENDPOINTS,
+            move |mut found, filter, header| {
                 found.retain(|endpoint| matches(endpoint, &version, &tags) && filter.keeps(endpoint));
                 let registered = u32::try_from(found.len()).unwrap_or(u32::MAX);
                 let worst = if include_warning { Health::Warning } else { Health::Passing };
                 let targets = found.iter().filter(|endpoint| endpoint.status() <= worst);
-                let shares = if version.is_empty() {
-                    api.version_shares(&sender, &service)
-                } else {
-                    VersionShares::default()
-                };
+                let shares =
+                    if is_split { api.version_shares(&sender, &service) } else { VersionShares::default() };
                 let targets =
                     targets.map(|endpoint| (encode::target(endpoint), &endpoint.instance.service.tags[..]));
                 let (targets, more) = page::cut_at(
@@ -160,7 +187,8 @@ impl Catalog for Api {
                     more,
                     filtered: filter.is_set(),
                 }
-            });
+            },
+        );
         Ok(Response::new(response.await?))
     }
 }
@@ -170,13 +198,18 @@ impl Api {
     async fn filtered_services(
         &self,
         cx: &Context,
-        filter: &str,
+        v1::ListServicesRequest { filter, datacenter, .. }: &v1::ListServicesRequest,
         after: Option<ServiceName>,
         limit: usize,
     ) -> Result<v1::ListServicesResponse, Error> {
         let after = after.map(|name| name.folded());
-        let response =
-            self.answer_filtered(cx, AllEndpoints, filter, SERVICES, move |all, filter, header| {
+        let response = self.answer_filtered(
+            cx,
+            datacenter,
+            AllEndpoints,
+            filter,
+            SERVICES,
+            move |all, filter, header| {
                 let name = |endpoint: &Endpoint| endpoint.instance.service.name.folded();
                 let start = all.partition_point(|endpoint| Some(name(endpoint)) <= after);
                 let services =
@@ -187,7 +220,8 @@ impl Api {
                     });
                 let (services, more) = page::cut(services.map(|service| summary(&service)), limit);
                 v1::ListServicesResponse { header: Some(header), services, more, filtered: true }
-            });
+            },
+        );
         response.await
     }
 
@@ -200,9 +234,16 @@ impl Api {
     ) -> Result<v1::ServiceInstancesResponse, Error> {
         cx.consistency = consistency(request.consistency);
         let query = query(decode::service_name(&request.service)?);
-        let v1::ServiceInstancesRequest { version, tags, passing_only, limit, after, filter, .. } = request;
-        let response =
-            self.answer_filtered(&cx, query, &filter, ENDPOINTS, move |mut found, filter, header| {
+        let v1::ServiceInstancesRequest {
+            version, tags, passing_only, limit, after, filter, datacenter, ..
+        } = request;
+        let response = self.answer_filtered(
+            &cx,
+            &datacenter,
+            query,
+            &filter,
+            ENDPOINTS,
+            move |mut found, filter, header| {
                 found.sort_by(|one, other| position(one).cmp(&position(other)));
                 let wanted = found.iter().filter(|endpoint| {
                     after.as_ref().is_none_or(|after| position(endpoint) > (&after.node, &after.id))
@@ -217,7 +258,8 @@ impl Api {
                     more,
                     filtered: filter.is_set(),
                 }
-            });
+            },
+        );
         response.await
     }
 }

@@ -96,6 +96,11 @@ pub(super) fn topic(wire: v1::Topic) -> Decoded<Topic> {
             );
             Topic::ConfigEntry(key)
         }
+        Some(WireTopic::CopiedService(v1::CopiedService { link, service })) => {
+            // A link's name has no further rules here, and no greater length than any other name.
+            Topic::Copy(NodeName::parse(&link)?.as_str().into(), Some(ServiceName::parse(&service)?.folded()))
+        }
+        Some(WireTopic::Links(v1::AllLinks {})) => Topic::Links,
         None => return invalid("a topic must have a kind"),
     })
 }

@@ -217,6 +217,16 @@ fn change(change: &Change, with_before: bool) -> WireChange {
             name: item.name(),
             removed: !is_there,
         }),
+        Change::Link(name, exists) => WireChange::Stored(v1::StoredItemChange {
+            kind: "link".into(),
+            name: name.to_string(),
+            removed: !exists,
+        }),
+        Change::Copy(link, service) => WireChange::Stored(v1::StoredItemChange {
+            kind: "copy".into(),
+            name: format!("{link}/{service}"),
+            removed: false,
+        }),
         Change::Governance(row) => WireChange::Governance(v1::GovernanceChange {
             table: row.table().to_owned(),
             id: Bytes::copy_from_slice(row.id()),

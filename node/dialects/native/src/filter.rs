@@ -59,25 +59,34 @@ impl<Row> RowFilter<Row> {
 
 impl Api {
     /// Like [`Api::answer`], and passes the compiled `expression` to `respond`. A costly one is evaluated on the
-    /// threads for filters.
+    /// threads for filters. `datacenter` is the field of the request.
     pub(super) async fn answer_filtered<Q: Query + 'static, Row: 'static, T: Send + 'static>(
         &self,
         cx: &Context,
+        datacenter: &str,
         query: Q,
         expression: &str,
         selectors: Selectors<Row>,
         respond: impl FnOnce(Q::Value, &RowFilter<Row>, v1::ReadHeader) -> T + Send + 'static,
     ) -> Result<T, Error> {
+        let (own, named) = (self.registry.status().datacenter, datacenter.to_owned());
+        let link = (!datacenter.is_empty() && datacenter != &*own).then(|| Arc::<str>::from(datacenter));
+        let respond = move |value, filter: &RowFilter<Row>, header| {
+            respond(value, filter, v1::ReadHeader { datacenter: named, ..header })
+        };
         if expression.is_empty() {
             let all = RowFilter { filter: None, selectors };
-            return self.answer(cx, query, move |value, header| respond(value, &all, header)).await;
+            let view = self.registry.consistent_view(cx).await?.in_link(link);
+            return self
+                .answer_from(view, Effort::Brief, query, move |value, header| respond(value, &all, header))
+                .await;
         }
         let compiled = Arc::new(self.filters.compile(&*self.registry, cx, expression).await?);
         let _cancellation = Cancellation(compiled.clone());
         let filter = compiled.for_fields(selectors.fields);
         let filter = filter.map_err(|error| Rejection::Invalid(format!("invalid filter: {error}").into()))?;
-        let filter = RowFilter { filter: Some((filter, self.registry.status().datacenter)), selectors };
-        let view = self.registry.consistent_view(cx).await?;
+        let filter = RowFilter { filter: Some((filter, link.clone().unwrap_or(own))), selectors };
+        let view = self.registry.consistent_view(cx).await?.in_link(link);
         let (is_large, client) = (view.is_large(&query), view.client());
         let api = self.clone();
         let work = move || api.ask_view(&view, &query).map(|(value, header)| respond(value, &filter, header));

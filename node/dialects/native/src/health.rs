@@ -57,14 +57,14 @@ impl Health for Api {
         };
         let filter = &request.filter;
         Ok(match &request.of {
-            None => self.answer_filtered(&cx, AllChecks { status }, filter, CHECKS, respond).await?,
+            None => self.answer_filtered(&cx, "", AllChecks { status }, filter, CHECKS, respond).await?,
             Some(Of::Node(node)) => {
-                self.answer_filtered(&cx, NodeChecks(decode::node_name(node)?), filter, CHECKS, respond)
+                self.answer_filtered(&cx, "", NodeChecks(decode::node_name(node)?), filter, CHECKS, respond)
                     .await?
             }
             Some(Of::Service(service)) => {
                 let query = ServiceChecks(decode::service_name(service)?);
-                self.answer_filtered(&cx, query, filter, CHECKS, respond).await?
+                self.answer_filtered(&cx, "", query, filter, CHECKS, respond).await?
             }
         })
     }

@@ -318,7 +318,17 @@ impl Api {
         query: Q,
         respond: impl FnOnce(Q::Value, v1::ReadHeader) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let view = self.registry.consistent_view(cx).await?;
+        self.answer_from(self.registry.consistent_view(cx).await?, effort, query, respond).await
+    }
+
+    /// The same from a view.
+    async fn answer_from<Q: Query + 'static, T: Send + 'static>(
+        &self,
+        view: View,
+        effort: Effort,
+        query: Q,
+        respond: impl FnOnce(Q::Value, v1::ReadHeader) -> T + Send + 'static,
+    ) -> Result<T, Error> {
         let client = view.is_large(&query).then(|| view.client());
         let api = self.clone();
         let work = move || api.ask_view(&view, &query).map(|(value, header)| respond(value, header));
@@ -337,7 +347,13 @@ impl Api {
     /// Runs a query on a view. The header contains the index after which a watch can continue.
     fn ask_view<Q: Query>(&self, view: &View, query: &Q) -> Result<(Q::Value, v1::ReadHeader), Error> {
         let answer = view.ask(query)?;
-        Ok((answer.value, self.header(answer.index, view.index())))
+        let header = v1::ReadHeader {
+            link_age_ms: view.link_age().map(|age| self.registry.status().age_of_copy(age).0),
+            // As in Consul, a client without a credential doesn't learn that there are other rows.
+            restricted: answer.is_restricted && view.context().credential.is_some(),
+            ..self.header(answer.index, view.index())
+        };
+        Ok((answer.value, header))
     }
 
     /// Runs a query for keys at a revision. The header is that of the state which had this revision, so a
@@ -356,7 +372,12 @@ impl Api {
 
     /// Header of an answer with this index, from the state at `applied`.
     fn header(&self, index: Index, applied: Index) -> v1::ReadHeader {
-        v1::ReadHeader { index: index.0, applied_index: applied.0, server: self.name().to_string() }
+        v1::ReadHeader {
+            index: index.0,
+            applied_index: applied.0,
+            server: self.name().to_string(),
+            ..Default::default()
+        }
     }
 
     /// Name of this server, which is also the name of its node.

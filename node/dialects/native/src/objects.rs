@@ -58,6 +58,9 @@ impl Objects for Api {
         };
         let mut ignored = Ignored::default();
         definition.add_ignored_fields(&self.registry.status().datacenter, &mut ignored);
+        if let Definition::PreparedQuery(query) = &definition {
+            query.add_idle_failover(&self.registry.newest_view(&cx).link_names(), &mut ignored);
+        }
         let options = PutOptions {
             expected_index: request.expected_index.map(Index),
             check_only: request.check_only,

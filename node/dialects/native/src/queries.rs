@@ -29,7 +29,12 @@ impl Queries for Api {
             datacenter: status.datacenter,
             wall: self.registry.newest_view(&cx).wall(),
         };
-        let (found, header) = self.ask_compiling(&cx, query).await?;
+        let wall = query.wall;
+        let (found, mut header) = self.ask_compiling(&cx, query).await?;
+        if let Some(link) = found.as_ref().and_then(|found| found.link.as_ref()) {
+            (header.datacenter, header.link_age_ms) =
+                (link.name.to_string(), link.age(wall).map(|age| self.registry.status().age_of_copy(age).0));
+        }
         let execution = found.map(|found| encode_execution(&found, page::limit(request.limit)));
         Ok(Response::new(v1::ExecuteQueryResponse { header: Some(header), execution }))
     }
@@ -69,6 +74,8 @@ fn encode_execution(found: &Execution, limit: usize) -> v1::QueryExecution {
         endpoints,
         more,
         dns_ttl_ms: found.query.dns_ttl.map(|ttl| ttl.0),
+        datacenter: found.link.as_ref().map(|link| link.name.to_string()).unwrap_or_default(),
+        failovers: u32::try_from(found.failovers).unwrap_or(u32::MAX),
     }
 }
 

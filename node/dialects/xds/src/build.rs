@@ -16,3 +16,4 @@ mod route;
 pub(crate) mod sidecar;
 pub(crate) mod tls;
 pub(crate) mod upstream;
+mod web_socket;

@@ -138,8 +138,24 @@ impl Object for PreparedQuery {
         if kind.is_empty() && (!regexp.is_empty() || *remove_empty_tags) {
             ignored.add("Template");
         }
-        if !self.service.failover.is_empty() {
-            ignored.add("Service.Failover");
+    }
+}
+
+impl PreparedQuery {
+    /// Names the parts of the failover that lead to none of these links. A template's references may lead to any.
+    pub fn add_idle_failover(&self, links: &[std::sync::Arc<str>], ignored: &mut Ignored) {
+        let Failover { datacenters, targets, .. } = &self.service.failover;
+        if links.is_empty() {
+            if !self.service.failover.is_empty() {
+                ignored.add("Service.Failover");
+            }
+            return;
+        }
+        let targets = targets.iter().flatten().flat_map(|target| [&target.datacenter, &target.peer]);
+        for name in datacenters.iter().flatten().chain(targets).filter(|name| !name.is_empty()) {
+            if !name.contains("${") && links.iter().all(|link| **link != **name) {
+                ignored.add(&format!("Service.Failover.{name}"));
+            }
         }
     }
 }

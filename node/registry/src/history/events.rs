@@ -55,6 +55,12 @@ pub(super) fn clause(view: &View, change: &Change) -> Clause {
         Change::Governance(row) => {
             other("changed", vec![records::governance_row(view, row.table(), row.id())])
         }
+        Change::Link(name, exists) => {
+            other(if *exists { "changed" } else { "removed" }, vec![text(format!("the link {name}"))])
+        }
+        Change::Copy(link, service) => {
+            other("copied", vec![text(format!("changes of {service} from {link}"))])
+        }
         Change::Secret(name) => other("changed", vec![text(format!("the secret {name}"))]),
         Change::Stored(StoredItem::ConfigEntry(key), is_there) => rows::config(key, *is_there),
         Change::Stored(StoredItem::Event(name), _) => other("fired", vec![text(format!("the event {name}"))]),

@@ -69,6 +69,8 @@ fn summary(events: &[Event]) -> CatalogUpdate {
             | Change::Hold(..)
             | Change::Governance(_)
             | Change::Secret(_)
+            | Change::Link(..)
+            | Change::Copy(..)
             | Change::Stored(..) => {}
         }
     }

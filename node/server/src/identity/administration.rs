@@ -161,7 +161,7 @@ impl v1::identities_server::Identities for Administration {
         let change = match role {
             _ if kept_grants.is_empty() => IdentityChange::Revoke { role, name },
             IdentityRole::Operator => IdentityChange::RevokeOperator { name, kept_grants },
-            IdentityRole::Server | IdentityRole::Host => {
+            IdentityRole::Server | IdentityRole::Host | IdentityRole::Cluster => {
                 return Err(invalid("only an operator has grants").into());
             }
         };
@@ -286,7 +286,7 @@ fn describe_operator(state: &State, operator: &Identity, now: WallTime) -> v1::D
 }
 
 fn decode_role(role: v1::IdentityRole) -> Result<Role, Error> {
-    Role::of(role).ok_or_else(|| invalid("the role must be server, host or operator"))
+    Role::of(role).ok_or_else(|| invalid("the role must be server, host, operator or cluster"))
 }
 
 fn decode_invitation(
@@ -313,6 +313,7 @@ fn decode_invitation(
     invitation.replaces = request.replace;
     invitation.created = now;
     invitation.kept_grants.clone_from(&request.kept_grants);
+    invitation.exports = request.exports.iter().map(|pattern| pattern.as_str().into()).collect();
     Ok(invitation)
 }
 
@@ -329,6 +330,7 @@ fn encode_invitation(state: &State, invitation: &Invitation) -> v1::Invitation {
         revoked: invitation.is_revoked,
         founding: invitation.is_founding,
         creator: invitation.creator.as_ref().map(|it| it.name.to_string()).unwrap_or_default(),
+        exports: texts(&invitation.exports),
     }
 }
 
@@ -340,6 +342,7 @@ fn encode_identity(identity: &Identity) -> v1::Identity {
         invitation_id: identity.invitation.to_string(),
         joined_ms: identity.joined.0,
         revoked: identity.is_revoked,
+        exports: texts(&identity.exports),
     }
 }
 
@@ -348,6 +351,7 @@ fn encode_role(role: IdentityRole) -> i32 {
         IdentityRole::Server => v1::IdentityRole::Server,
         IdentityRole::Host => v1::IdentityRole::Host,
         IdentityRole::Operator => v1::IdentityRole::Operator,
+        IdentityRole::Cluster => v1::IdentityRole::Cluster,
     }
     .into()
 }

@@ -240,7 +240,7 @@ impl Call<'_> {
                 let certificate = authority.certify_host(&host, date_time(self.newcomer.now), lifetime);
                 response.certificate = certificate.map_err(|error| invalid(&error.to_string()))?;
             }
-            IdentityRole::Operator => {}
+            IdentityRole::Operator | IdentityRole::Cluster => {}
         }
         Ok(response)
     }

@@ -142,7 +142,7 @@ impl Keeper {
     }
 
     /// CA with which this server signs.
-    pub(super) fn authority(&self) -> ClusterAuthority {
+    pub(crate) fn authority(&self) -> ClusterAuthority {
         self.current.lock().authority.clone()
     }
 

@@ -128,7 +128,12 @@ impl RunningIdentity {
 
     /// Services for the native API.
     pub(super) fn services(&self, registry: Arc<dyn Registry>) -> Routes {
-        Routes::new(self.enrollment.service()).add_service(self.administration(registry).service())
+        let keeper = self.keeper.clone();
+        let links =
+            spine_link::service(registry.clone(), move || Some(keeper.as_ref()?.authority().fingerprint()));
+        Routes::new(self.enrollment.service())
+            .add_service(self.administration(registry).service())
+            .add_service(links)
     }
 }
 

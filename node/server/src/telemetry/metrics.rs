@@ -8,6 +8,7 @@ mod backups;
 mod clients;
 mod etcd;
 mod labelled;
+mod links;
 mod memory;
 mod process;
 mod registration;
@@ -119,6 +120,7 @@ pub struct Metrics {
     etcd: EtcdMetrics,
     budget: memory::MemoryMetrics,
     busiest: clients::ClientMetrics,
+    links: links::LinkMetrics,
     memory: Position,
     cpu: Counter<f64, AtomicU64>,
     open_fds: Position,
@@ -186,6 +188,7 @@ impl Metrics {
             etcd: EtcdMetrics::new(),
             budget: memory::MemoryMetrics::default(),
             busiest: clients::ClientMetrics::default(),
+            links: links::LinkMetrics::default(),
             memory: Gauge::default(),
             cpu: Counter::default(),
             open_fds: Gauge::default(),
@@ -216,6 +219,7 @@ impl Metrics {
         all.add("spine_state_quota_alarm", &self.quota_alarm);
         self.budget.register(&mut all);
         self.busiest.register(&mut all);
+        self.links.register(&mut all);
         all.add("spine_held_instances", &self.held);
         all.add("spine_credentials_expiring", &self.credentials_expiring);
         all.add("spine_log_flush_duration_seconds", &self.flush);
@@ -280,6 +284,7 @@ impl Metrics {
         let expiring = used.iter().filter(|used| used.is_expiring(access.wall())).count();
         self.credentials_expiring.set(i64::try_from(expiring).unwrap_or(i64::MAX));
         self.budget.observe(registry);
+        self.links.observe(registry);
         self.busiest.observe(registry.hub().workload());
     }
 

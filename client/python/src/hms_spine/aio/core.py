@@ -96,16 +96,16 @@ class Spine:
         """Deregisters the instance at `url`, or all instances of `name` without `url`. Succeeds if there are none."""
         await self._transport.run(operations.deregister(name, url))
 
-    async def lookup(self, name: str, *, version: str | None = None) -> str:
+    async def lookup(self, name: str, *, version: str | None = None, datacenter: str | None = None) -> str:
         """Returns the URL of an instance that passes its checks, chosen at random by weight.
 
         Sends a request to the registry each time.
         """
-        return await self._transport.run(operations.lookup(name, version))
+        return await self._transport.run(operations.lookup(name, version, datacenter))
 
-    def resolver(self, name: str, *, breaker: BreakerPolicy = BREAKER) -> Resolver:
+    def resolver(self, name: str, *, breaker: BreakerPolicy = BREAKER, datacenter: str | None = None) -> Resolver:
         """Creates a `Resolver`, which caches the instances of `name` for programs that call it often."""
-        return Resolver(self._transport, name, breaker)
+        return Resolver(self._transport, name, breaker, datacenter)
 
     async def get(self, key: str) -> Entry | None:
         """Returns a key with its value and its index; `None` if it doesn't exist."""

@@ -26,10 +26,11 @@ class Resolver:
     The task starts at the first use, in the event loop that runs then. It ends with `close` or the `async with` block.
     """
 
-    def __init__(self, transport: Transport, name: str, breaker: BreakerPolicy) -> None:
+    def __init__(self, transport: Transport, name: str, breaker: BreakerPolicy, datacenter: str | None = None) -> None:
         """Creates a resolver that follows `name` from its first use on. Called by `Spine.resolver`."""
         self._transport = transport
         self._service = Service(name, breaker)
+        self._datacenter = datacenter
         self._follower: _Follower | None = None
 
     async def lookup(self, *, version: str | None = None) -> str:
@@ -86,31 +87,31 @@ class Resolver:
     def _running_follower(self) -> _Follower:
         # The end of an event loop also ends its tasks. The next event loop needs a new one.
         if self._follower is None or self._follower.task.done():
-            self._follower = _Follower(self._transport, self._service)
+            self._follower = _Follower(self._transport, self._service, self._datacenter)
         return self._follower
 
 
 class _Follower:
     """Task that keeps a service up to date, and an event that is set after its first response or error."""
 
-    def __init__(self, transport: Transport, service: Service) -> None:
+    def __init__(self, transport: Transport, service: Service, datacenter: str | None) -> None:
         # Both are created in the event loop that runs them, because Python 3.9 binds an event to a loop at once.
         self.has_result = asyncio.Event()
-        self.task = asyncio.get_running_loop().create_task(self._run(transport, service))
+        self.task = asyncio.get_running_loop().create_task(self._run(transport, service, datacenter))
 
-    async def _run(self, transport: Transport, service: Service) -> None:
-        watch = Watch(service.name)
+    async def _run(self, transport: Transport, service: Service, datacenter: str | None) -> None:
+        watch = Watch(service.name, datacenter)
         split_task: asyncio.Task[None] | None = None
         try:
             while True:
                 try:
                     response = await transport.request(watch.ask(time.monotonic()))
                     instances = watch.answered(response)
-                    if split_task is None and split.could_matter(instances):
+                    if split_task is None and not datacenter and split.could_matter(instances):
                         has_split = asyncio.get_running_loop().create_future()
                         split_task = asyncio.ensure_future(_follow_split(transport, service, has_split))
                         await asyncio.wait([has_split], timeout=split.FIRST_READ_MAX)
-                    service.learn(instances, response.visibility)
+                    service.learn(instances, response.visibility, response.link_age)
                 except Exception as error:
                     # Includes unexpected exceptions: `trouble` reports them, and the task tries again.
                     watch.failed()

@@ -356,6 +356,8 @@ fn of(count: u64) -> ClusterFacts {
         has_quorum: true,
         voters: None,
         mirror: Ok(None),
+        links: Ok(Vec::new()),
+        syncs: Ok(Vec::new()),
         governance: Ok(v1::GovernanceStatusResponse {
             mode: v1::GovernanceMode::Writes.into(),
             ..Default::default()

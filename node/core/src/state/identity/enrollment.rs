@@ -41,6 +41,7 @@ impl<'a> Draft<'a> {
         };
         identity.invitation = invitation.id.clone();
         identity.policies = self.existing(&invitation.policies);
+        identity.exports.clone_from(&invitation.exports);
         identity.inviter = invitation.creator.clone().filter(|_| newcomer.role == IdentityRole::Operator);
         if let (None, Some(key)) = (&identity.authority, &newcomer.authority_key) {
             let name = self.governance.add_operators_authority(self.index, &identity.name, key)?;
@@ -73,8 +74,8 @@ impl<'a> Draft<'a> {
     }
 
     fn repeat_enrollment(&mut self, own: &Identity, newcomer: &Newcomer) -> Result<(), Rejection> {
-        // The token has expired and was forgotten. Only revocation ends a host, but an operator ends so.
-        if own.role == IdentityRole::Operator && self.governance.token_of(own).is_none() {
+        // The token has expired and was forgotten. Only revocation ends a host, but the others end so.
+        if own.role != IdentityRole::Host && self.governance.token_of(own).is_none() {
             return Err(revoked(own));
         }
         self.keep_token(own, newcomer)
@@ -158,7 +159,7 @@ impl<'a> Draft<'a> {
             || match role {
                 IdentityRole::Server => self.state.has_member_called(name),
                 IdentityRole::Host => self.state.has_node_called(name),
-                IdentityRole::Operator => false,
+                IdentityRole::Operator | IdentityRole::Cluster => false,
             };
         if is_in_use && own.is_none() && !invitation.replaces && !invitation.is_founding {
             return Err(IdentityRejection::NameTaken(name.clone()).into());
@@ -171,7 +172,9 @@ impl<'a> Draft<'a> {
         let role = match role {
             IdentityRole::Host if self.state.has_member_called(name) => IdentityRole::Server,
             IdentityRole::Server if self.is_living(IdentityRole::Host, name) => IdentityRole::Host,
-            IdentityRole::Server | IdentityRole::Host | IdentityRole::Operator => return Ok(()),
+            IdentityRole::Server | IdentityRole::Host | IdentityRole::Operator | IdentityRole::Cluster => {
+                return Ok(());
+            }
         };
         Err(IdentityRejection::NameOfOtherRole { name: name.clone(), role }.into())
     }

@@ -62,6 +62,7 @@ pub struct Survey {
     /// Present tables that a restore leaves as they are.
     governance: Governance,
     secrets: Secrets,
+    links: BTreeSet<Arc<str>>,
     left_out: BTreeSet<&'static str>,
 }
 
@@ -76,6 +77,7 @@ impl Survey {
             last_clients_node: None,
             governance: present.governance.clone(),
             secrets: present.secrets.clone(),
+            links: present.links.all().map(|link| link.name.clone()).collect(),
             left_out: BTreeSet::new(),
         }
     }
@@ -94,6 +96,7 @@ impl Survey {
             TableNumber::Users => ("users", present.users().contains(&id()?)),
             TableNumber::AuthMethods => ("auth methods", present.auth_methods().contains(&id()?)),
             TableNumber::Secrets => ("secrets", self.secrets.get(&id()?).is_some()),
+            TableNumber::Links => ("links", self.links.contains(&id()?)),
             _ => return Ok(()),
         };
         self.left_out.extend((!is_present).then_some(kind));

@@ -130,6 +130,7 @@ generators! {
     RestoreStep: 1, Client, "restore_step (keys_restore prefix=b/ 'b/1:x'|register <register>( <check>)?)";
     Ca: 1, Client, "ca (leaf-ttl 7200s|retire)";
     Mirror: 1, Client, "mirror (start shared by=<lease> overwrite=yes|copy \"put <key> value=3\" by=<lease>|skip-revision 9 by=<lease>|end)";
+    Link: 2, Both, "link (add west( replace=yes)? key=k[12]|remove west|report west( problem=p)?)";
     NestedTxn: 4, Client, "nested_txn( \"<plain op>\"){1,2}";
     Etcd: 2, Client, "etcd (lease <lease> 60s|add 7 'http://h:1'|alarm 1|token 1 60s)";
     Operation: 1, Client, "operation (remove s1|agent_leave s1|transfer|rotate_seal)";

@@ -68,7 +68,7 @@ impl Effect<'_> {
             11 | 17 | 44 | 45 => self.session(row.read()),
             // The services that a hold affects are checked by their answers.
             22 if self.old.hold() != self.new.hold() => Ok(()),
-            12 | 13 | 21 | 22 | 37 => unnamed(Resource::Operator),
+            12 | 13 | 21 | 22 | 37 | 61 | 62 => unnamed(Resource::Operator),
             26 | 29 | 51 | 53 if self.old.members().count() > self.new.members().count() => {
                 unnamed(Resource::Operator)
             }
@@ -302,7 +302,7 @@ impl Effect<'_> {
             // Their effects are checked when they are due.
             DeadlineKey::Orphans(_) | DeadlineKey::Hold => Ok(()),
             DeadlineKey::HostTiming(node) => self.named(Resource::Node, node.as_str()),
-            DeadlineKey::CaRoot(_) => self.named(Resource::Operator, ""),
+            DeadlineKey::CaRoot(_) | DeadlineKey::Link(_) => self.named(Resource::Operator, ""),
             DeadlineKey::UserToken(_) => self.named(Resource::Governance, ""),
         }
     }

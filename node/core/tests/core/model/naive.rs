@@ -215,6 +215,7 @@ impl Model {
             | Command::AutopilotSet(_)
             | Command::Ca(_)
             | Command::Mirror(_)
+            | Command::Link(_)
             | Command::NestedTxn(_)
             | Command::Etcd(_)
             | Command::Operation(_)

@@ -89,7 +89,7 @@ async fn a_page_is_full_of_matches_and_says_whether_more_of_them_follow() {
     let mut after = String::new();
     for _ in 0..3 {
         let filter = "blue in ServiceTags".into();
-        let request = v1::ListServicesRequest { limit: 1, after, filter, consistency: 0 };
+        let request = v1::ListServicesRequest { limit: 1, after, filter, ..Default::default() };
         let mut page = catalog.list_services(request).await.unwrap().into_inner();
         let service = page.services.pop().unwrap();
         pages.push(format!("{} {} {}", service.name, service.passing, page.more));

@@ -22,6 +22,7 @@ use super::{
     common::{address, duration, ip_of, millis, resource_name, with_part},
     route,
     tls::{self, TrustDomain},
+    web_socket,
 };
 use crate::{
     envoy::{Cluster, ClusterWeight, Route, RouteAction, WeightedCluster},
@@ -76,7 +77,10 @@ impl Upstream {
                 builder.destinations.insert(id, destination);
             }
         }
-        let routes = builder.routes();
+        let mut routes = builder.routes();
+        if builder.passes_web_sockets() {
+            routes = routes.into_iter().flat_map(|route| [web_socket::route(&route), route]).collect();
+        }
         let name = resource_name(&key.service, "", &key.port);
         let resource =
             route::resource(&route::outbound(&name, vec![route::virtual_host("*", routes.clone())]));
@@ -123,6 +127,10 @@ impl<'a> Builder<'a> {
     fn settings<S: Default>(&self, kind: ConfigKind, service: &str, parse: fn(&ConfigEntry) -> S) -> S {
         let row = self.config.entries.get(&ConfigKey::new(kind, service));
         row.map(|row| parse(&row.content)).unwrap_or_default()
+    }
+
+    fn passes_web_sockets(&self) -> bool {
+        self.key.client == ClientKind::Envoy && &*self.config.chain.protocol == "http"
     }
 
     /// Target of a resolver, and then those of its failover.
@@ -298,11 +306,15 @@ impl<'a> Builder<'a> {
             };
             let mut groups: Vec<Vec<_>> = destination.groups.iter().map(addresses).collect();
             groups.resize(groups.len().max(1), Vec::new());
-            let endpoints =
-                cluster::endpoints(name, groups, cluster::can_use_degraded(&destination.balancer.policy));
-            let endpoints = Resource::new(name, &endpoints);
-            self.output.add(Resource::new(name, &cluster));
-            self.output.add(Resource { is_empty: destination.groups.is_empty(), ..endpoints });
+            let can_use_degraded = cluster::can_use_degraded(&destination.balancer.policy);
+            let twin = self.passes_web_sockets().then(|| web_socket::cluster(&cluster));
+            for cluster in [cluster].into_iter().chain(twin) {
+                let name = &cluster.name;
+                let endpoints =
+                    Resource::new(name, &cluster::endpoints(name, groups.clone(), can_use_degraded));
+                self.output.add(Resource::new(name, &cluster));
+                self.output.add(Resource { is_empty: destination.groups.is_empty(), ..endpoints });
+            }
         }
         self.output
     }

@@ -62,6 +62,12 @@ pub const SERIES: &[Row] = &[
         "spine_credentials_expiring",
         "Grants and tokens that clients still use here in the last fifth of their life, at most a week, or after it",
     ),
+    row(
+        "spine_link_age_seconds",
+        "Time since the copy of a linked cluster was last known to be current, by link; 0: the link is up; NaN: it has never been",
+    ),
+    row("spine_link_readable", "1 while a link has a copy that is read, by link"),
+    row("spine_link_instances", "Instances in the copy of a linked cluster, by link"),
     row("spine_log_flush_duration_seconds", "Duration of a flush of the log to the disk"),
     row("spine_log_flushed_entries_total", "Log entries written by these flushes"),
     row("spine_log_flushed_bytes_total", "Bytes written by these flushes"),

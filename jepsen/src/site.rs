@@ -12,27 +12,29 @@ use std::{
     os::unix::{fs::chown, process::CommandExt},
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::Arc,
     time::Duration,
 };
 
 use rustix::mount::{mount_bind, mount_bind_recursive};
 use spine_testbed::{process::Process, wait};
 
-use super::{OperatePlan, PATIENCE};
-use crate::net::{Host, Network, Node};
+use crate::net::{Host, Matrix, Network, Node};
 
+/// Time limit of each command, and of each wait for a cluster.
+pub(crate) const PATIENCE: Duration = Duration::from_mins(2);
 /// Place of the run's directory in its mount namespace. The user may be unable to reach the real one.
 const ROOT: &str = "/srv";
 /// Directory to which the servers write backups.
-pub(super) const SCHEDULED_BACKUPS: &str = "/srv/backups";
+pub(crate) const SCHEDULED_BACKUPS: &str = "/srv/backups";
 /// Directory that all machines see, in the place of copying files between them.
-pub(super) const SHARED: &str = "/srv/shared";
+pub(crate) const SHARED: &str = "/srv/shared";
 /// Data directory of a server, within the home directory.
-pub(super) const SERVER_DATA: &str = ".local/state/spine/server";
+pub(crate) const SERVER_DATA: &str = ".local/state/spine/server";
 const HOMES: &str = "/srv/home";
 /// Configuration file of a server, within the home directory. It stands in for that of the package.
 const CONFIG: &str = "spine.toml";
-const BINARY: &str = "/srv/bin/spine";
+pub(crate) const BINARY: &str = "/srv/bin/spine";
 const TRANSCRIPT: &str = "/srv/steps.log";
 /// Commands that have no option `--timeout`.
 const WITHOUT_TIMEOUT: [&str; 8] = ["init", "join", "serve", "agent", "move", "restore", "context", "grant"];
@@ -42,16 +44,16 @@ const USER: u32 = 65534;
 const ADDRESSES: u8 = 30;
 
 /// All machines, and the record of what was typed on them.
-pub(super) struct Site {
+pub(crate) struct Site {
     machines: BTreeMap<String, Machine>,
-    network: Network,
+    network: Arc<Network>,
     /// Address that was given last.
     last_given: u8,
     /// True if an address without a machine drops packets. Otherwise it refuses connections.
     is_vacancy_silent: bool,
-    is_slow: bool,
+    pub(crate) is_slow: bool,
     /// The binary, or a script that adds a defect to it.
-    program: PathBuf,
+    pub(crate) program: PathBuf,
     transcript: File,
     /// Record of the commands by which the harness looks at the cluster.
     checks_log: File,
@@ -64,42 +66,56 @@ struct Machine {
     service: Option<String>,
 }
 
+/// Way into the network of a machine, for another thread.
+#[derive(Clone)]
+pub(crate) struct Place {
+    network: Arc<Network>,
+    pub(crate) host: Host,
+}
+
+impl Place {
+    /// Runs `work` there.
+    pub(crate) fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+        self.network.inside(self.host, work)
+    }
+}
+
 /// Command that has ended.
 #[derive(Clone, Debug)]
-pub(super) struct Output {
+pub(crate) struct Output {
     /// The machine's prompt, and the command.
     typed: String,
     /// Exit code. `None` if it was killed.
-    pub(super) code: Option<i32>,
-    pub(super) stdout: String,
-    pub(super) stderr: String,
+    pub(crate) code: Option<i32>,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
 }
 
 impl Site {
     /// Creates the directories and the network, without a machine.
-    pub(super) fn build(plan: &OperatePlan) -> io::Result<Self> {
-        fs::create_dir_all(plan.directory.join("bin"))?;
-        let binary = plan.directory.join("bin/spine");
+    pub(crate) fn build(directory: &Path, program: &Path, seed: u64) -> io::Result<Self> {
+        fs::create_dir_all(directory.join("bin"))?;
+        let binary = directory.join("bin/spine");
         File::create(&binary)?;
-        mount_bind(&plan.binary, &binary)?;
-        mount_bind_recursive(&plan.directory, ROOT)?;
+        mount_bind(program, &binary)?;
+        mount_bind_recursive(directory, ROOT)?;
         for directory in [HOMES, SHARED, SCHEDULED_BACKUPS] {
             create_for_user(Path::new(directory))?;
         }
         Ok(Self {
             machines: BTreeMap::new(),
-            network: Network::start(ADDRESSES, plan.seed)?,
+            network: Network::start(ADDRESSES, seed)?.into(),
             last_given: 0,
-            is_vacancy_silent: plan.seed.is_multiple_of(2),
-            is_slow: plan.is_slow,
-            program: plan.defect.map_or_else(|| Ok(BINARY.into()), |it| it.plant(Path::new(BINARY)))?,
+            is_vacancy_silent: seed.is_multiple_of(2),
+            is_slow: false,
+            program: BINARY.into(),
             transcript: File::create(TRANSCRIPT)?,
             checks_log: File::create(Path::new(ROOT).join("checks.log"))?,
         })
     }
 
     /// Adds a machine with an empty disk.
-    pub(super) fn add(&mut self, name: &str) -> io::Result<()> {
+    pub(crate) fn add(&mut self, name: &str) -> io::Result<()> {
         self.install(name)?;
         let process = Process::new(name, Path::new(ROOT).join(format!("{name}.log")));
         let host = self.vacant_address()?;
@@ -109,7 +125,7 @@ impl Site {
     }
 
     /// Destroys a machine.
-    pub(super) fn remove(&mut self, name: &str) -> io::Result<()> {
+    pub(crate) fn remove(&mut self, name: &str) -> io::Result<()> {
         self.machines.remove(name);
         self.update_network();
         fs::remove_dir_all(home(name))?;
@@ -117,26 +133,26 @@ impl Site {
     }
 
     /// Empties the disk of a machine that runs nothing.
-    pub(super) fn wipe(&mut self, name: &str) -> io::Result<()> {
+    pub(crate) fn wipe(&mut self, name: &str) -> io::Result<()> {
         fs::remove_dir_all(home(name))?;
         self.install(name)?;
         self.note(&format!("# {name} has an empty disk"))
     }
 
     /// Shuts a machine down, and gives it another address.
-    pub(super) fn readdress(&mut self, name: &str) -> io::Result<()> {
+    pub(crate) fn readdress(&mut self, name: &str) -> io::Result<()> {
         self.stop(name)?;
         self.machine(name).host = self.vacant_address()?;
         self.update_network();
         self.note(&format!("# {name} has the address {} now", self.address(name)))
     }
 
-    pub(super) fn address(&self, name: &str) -> Ipv4Addr {
+    pub(crate) fn address(&self, name: &str) -> Ipv4Addr {
         self.machines[name].host.address()
     }
 
     /// Starts the server or the agent of a machine, in the place of the one that runs.
-    pub(super) fn start(&mut self, name: &str, line: &str) -> io::Result<()> {
+    pub(crate) fn start(&mut self, name: &str, line: &str) -> io::Result<()> {
         self.stop(name)?;
         self.note(&format!("{name}$ {line} &"))?;
         let mut command = self.command(name, line);
@@ -146,72 +162,81 @@ impl Site {
     }
 
     /// Starts the server or the agent of a machine as it was started last.
-    pub(super) fn start_again(&mut self, name: &str) -> io::Result<()> {
+    pub(crate) fn start_again(&mut self, name: &str) -> io::Result<()> {
         let line = self.machine(name).service.clone().expect("it has run before");
         self.start(name, &line)
     }
 
-    pub(super) fn stop(&mut self, name: &str) -> io::Result<()> {
+    pub(crate) fn stop(&mut self, name: &str) -> io::Result<()> {
         self.machine(name)
             .process
             .stop(PATIENCE)?
             .map_or(Ok(()), |_| self.note(&format!("# {name} is stopped")))
     }
 
-    pub(super) fn kill(&mut self, name: &str) -> io::Result<()> {
+    pub(crate) fn kill(&mut self, name: &str) -> io::Result<()> {
         self.machine(name).process.kill()?;
         self.note(&format!("# {name} is killed"))
     }
 
     /// Server or agent of a machine.
-    pub(super) fn process(&self, name: &str) -> &Process {
+    pub(crate) fn process(&self, name: &str) -> &Process {
         &self.machines[name].process
     }
 
     /// Returns the panics and the unexpected ends of servers and agents since the last call.
-    pub(super) fn unexpected_failures(&mut self) -> io::Result<Vec<String>> {
+    pub(crate) fn unexpected_failures(&mut self) -> io::Result<Vec<String>> {
         let failures = self.machines.values_mut().map(|machine| machine.process.unexpected_failures());
         Ok(failures.collect::<io::Result<Vec<_>>>()?.concat())
     }
 
     /// Runs a command of a task, and kills it after `limit`.
-    pub(super) fn run(&mut self, name: &str, line: &str, limit: Duration) -> io::Result<Output> {
+    pub(crate) fn run(&mut self, name: &str, line: &str, limit: Duration) -> io::Result<Output> {
         let output = self.execute(name, line, limit)?;
         write!(self.transcript, "{output}")?;
         Ok(output)
     }
 
     /// Runs a command of a task, and kills it while it works.
-    pub(super) fn interrupt(&mut self, name: &str, line: &str, delay: Duration) -> io::Result<Output> {
+    pub(crate) fn interrupt(&mut self, name: &str, line: &str, delay: Duration) -> io::Result<Output> {
         // On an overloaded machine, the command wouldn't have begun by then.
         self.run(name, line, if self.is_slow { delay * 6 } else { delay })
     }
 
     /// Runs a command of a check. It stays out of the transcript.
-    pub(super) fn ask(&self, name: &str, line: &str) -> io::Result<Output> {
+    pub(crate) fn ask(&self, name: &str, line: &str) -> io::Result<Output> {
         let output = self.execute(name, line, PATIENCE)?;
         write!(&self.checks_log, "{output}")?;
         Ok(output)
     }
 
     /// Runs `work` in the network of a machine.
-    pub(super) fn inside<T: Send>(&self, name: &str, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    pub(crate) fn inside<T: Send>(&self, name: &str, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         self.network.inside(self.machines[name].host, work)
     }
 
+    pub(crate) fn place(&self, name: &str) -> Place {
+        Place { network: self.network.clone(), host: self.machines[name].host }
+    }
+
+    /// Rules of the network. Each new or removed machine heals it.
+    pub(crate) fn matrix(&self) -> &Matrix {
+        self.network.matrix()
+    }
+
     /// Adds a line to the transcript, and to the record of the checks.
-    pub(super) fn note(&mut self, line: &str) -> io::Result<()> {
+    pub(crate) fn note(&mut self, line: &str) -> io::Result<()> {
         writeln!(self.checks_log, "{line}")?;
         writeln!(self.transcript, "{line}")
     }
 
-    pub(super) fn transcript(&mut self) -> io::Result<String> {
+    pub(crate) fn transcript(&mut self) -> io::Result<String> {
         self.transcript.flush()?;
         fs::read_to_string(TRANSCRIPT)
     }
 
     /// Ends all machines, and keeps only the logs.
-    pub(super) fn remove_data(self) -> io::Result<()> {
+    pub(crate) fn remove_data(self) -> io::Result<()> {
         drop(self.machines);
         [HOMES, SHARED, SCHEDULED_BACKUPS].into_iter().try_for_each(fs::remove_dir_all)
     }
@@ -278,17 +303,17 @@ impl Site {
 }
 
 impl Output {
-    pub(super) fn is_success(&self) -> bool {
+    pub(crate) fn is_success(&self) -> bool {
         self.code == Some(0)
     }
 
     /// True if the command has ended with one of Spine's codes for an error, and not by a panic or a signal.
-    pub(super) fn is_error(&self) -> bool {
+    pub(crate) fn is_error(&self) -> bool {
         matches!(self.code, Some(1..=8))
     }
 
     /// Everything that the command has printed.
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         format!("{}{}", self.stdout, self.stderr)
     }
 }
@@ -306,7 +331,7 @@ impl fmt::Display for Output {
 }
 
 /// Home directory of a machine.
-pub(super) fn home(name: &str) -> PathBuf {
+pub(crate) fn home(name: &str) -> PathBuf {
     Path::new(HOMES).join(name)
 }
 

@@ -1,0 +1,91 @@
+//! `?dc` and `?peer`: requests for the copy of a linked cluster.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderName, Method};
+use spine_core::Ttl;
+use spine_registry::{Context, Read, View};
+
+use super::{Dialect, call::Call, error::Failure, params::Params, unsupported};
+
+/// Header of a response from a copy: the seconds since it was last known to be current. 0 while its link is up.
+pub const LINK_AGE: HeaderName = HeaderName::from_static("x-spine-link-age");
+
+/// Routes that a copy answers.
+const OF_COPIES: [&str; 9] = [
+    "/v1/catalog/nodes",
+    "/v1/catalog/node/",
+    "/v1/catalog/node-services/",
+    "/v1/catalog/services",
+    "/v1/catalog/service/",
+    "/v1/health/checks/",
+    "/v1/health/node/",
+    "/v1/health/service/",
+    "/v1/health/state/",
+];
+
+/// Name of the other cluster that a request is for. `None` if it is for the one with this name.
+pub(crate) fn other_than<'a>(own: &str, params: &'a Params) -> Option<&'a str> {
+    params.text("peer").or(params.text("dc").filter(|named| *named != own))
+}
+
+impl Dialect {
+    /// Link whose copy answers a request to a route. `None` if this cluster answers.
+    pub(crate) fn link_for(
+        &self,
+        method: &Method,
+        route: &str,
+        params: &Params,
+    ) -> Result<Option<Arc<str>>, Failure> {
+        let Some(name) = other_than(&self.settings.datacenter, params) else { return Ok(None) };
+        let is_read = method == Method::GET;
+        // Clients send their data centre with every request, and Consul's agents answer these themselves.
+        if is_read && (route.starts_with("/v1/agent/") || route == "/v1/catalog/datacenters") {
+            return Ok(None);
+        }
+        if is_read && OF_COPIES.contains(&route) && !params.has("consistent") && self.view().has_link(name) {
+            return Ok(Some(name.into()));
+        }
+        Err(self.not_forwarded(name))
+    }
+
+    /// Rejects the name of another datacenter. An empty name means this one.
+    pub(crate) fn check_datacenter(&self, name: &str) -> Result<(), Failure> {
+        if name.is_empty() || name == &*self.settings.datacenter {
+            Ok(())
+        } else {
+            Err(self.not_forwarded(name))
+        }
+    }
+
+    /// Names of the links, the nearest first.
+    pub(crate) fn link_names(&self) -> Vec<Arc<str>> {
+        self.view().link_names()
+    }
+
+    fn not_forwarded(&self, name: &str) -> Failure {
+        if !self.view().has_link(name) {
+            return Failure::NoDatacenter;
+        }
+        unsupported::error(format!(
+            "forwarding to {name}: its link has only a copy of its services; send this to its own servers, as with `spine \
+             --context {name}`"
+        ))
+    }
+
+    fn view(&self) -> View {
+        self.registry.newest_view(&Context::new(spine_core::Dialect::Consul))
+    }
+}
+
+impl Call {
+    /// Makes a view answer from the copy that the request names.
+    pub(crate) fn addressed(&self, view: View) -> View {
+        view.in_link(self.link.clone())
+    }
+}
+
+/// Header with the age of a copy, if a response is from one.
+pub(crate) fn age_header(age: Option<Ttl>) -> HeaderMap {
+    age.map(|age| (LINK_AGE, age.duration().as_secs().into())).into_iter().collect()
+}

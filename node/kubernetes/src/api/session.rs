@@ -1,0 +1,156 @@
+//! Connections to an API server with one credential, for as long as that can be trusted to be the present one.
+
+use std::{net::IpAddr, path::Path, time::Duration};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use reqwest::{
+    Certificate, Client, ClientBuilder, Identity, Proxy, RequestBuilder, Url,
+    dns::{Addrs, Name, Resolve, Resolving},
+    redirect,
+};
+use spine_file::limits::DOCUMENT_BYTES_MAX;
+use tokio::{net::lookup_host, time::Instant};
+
+use super::{
+    kubeconfig::{Access, Cluster, unreadable},
+    plugin::Issued,
+};
+use crate::{Error, Result};
+
+/// Time after which files with credentials are read again. A pod's token is replaced at least two minutes before its end.
+const FILE_LIFETIME: Duration = Duration::from_mins(1);
+/// Time after which a plugin runs again if it names no end.
+const PLUGIN_LIFETIME: Duration = Duration::from_mins(10);
+const CONNECT_TIME: Duration = Duration::from_secs(10);
+/// Silence after which a request has failed. The server ends a watch 10 s earlier.
+const SILENCE_TIME: Duration = Duration::from_secs(40);
+
+pub(super) struct Session {
+    client: Client,
+    server: Url,
+    token: Option<String>,
+    opened: Instant,
+    lifetime: Duration,
+}
+
+impl Session {
+    pub(super) async fn open(Access { cluster, user }: Access) -> Result<Self> {
+        let (issued, lifetime) = match &user.exec {
+            Some(plugin) => {
+                let issued = plugin.run(&cluster).await?;
+                let lifetime = issued.remaining().map_or(PLUGIN_LIFETIME, |remaining| remaining / 2);
+                (issued, lifetime)
+            }
+            None => (Issued::default(), FILE_LIFETIME),
+        };
+        let token_of_file = user.token_file.as_deref().map(read).transpose()?;
+        let token = issued.token.or(token_of_file).or(user.token).map(|token| token.trim().to_owned());
+        let certificate = pem(user.client_certificate_data.as_deref(), user.client_certificate.as_deref())?;
+        let key = pem(user.client_key_data.as_deref(), user.client_key.as_deref())?;
+        let (mut client, server) = connect_to(&cluster)?;
+        if let Some(certificate) = issued.client_certificate_data.or(certificate) {
+            let both = format!("{certificate}\n{}", issued.client_key_data.or(key).unwrap_or_default());
+            let identity = Identity::from_pem(both.as_bytes());
+            client =
+                client.identity(identity.map_err(|_| invalid("a client certificate or key that isn't PEM"))?);
+        }
+        let client = client.build().map_err(|_| invalid("a certificate or key that can't be used"))?;
+        Ok(Self {
+            client,
+            server,
+            token: token.filter(|token| !token.is_empty()),
+            opened: Instant::now(),
+            lifetime,
+        })
+    }
+
+    pub(super) fn is_fresh(&self) -> bool {
+        self.opened.elapsed() < self.lifetime
+    }
+
+    /// Parameters with empty values are left out.
+    pub(super) fn get(&self, path: &str, query: &[(&str, &str)]) -> RequestBuilder {
+        let mut url = self.server.clone();
+        // Rancher and other gateways put a path before the API's.
+        url.set_path(&format!("{}{path}", self.server.path().trim_end_matches('/')));
+        url.query_pairs_mut().extend_pairs(query.iter().filter(|(_, value)| !value.is_empty()));
+        let request = self.client.get(url).header("accept", "application/json");
+        match &self.token {
+            Some(token) => request.bearer_auth(token),
+            None => request,
+        }
+    }
+}
+
+/// Settings of a client that follow from the cluster, and the URL to ask.
+fn connect_to(cluster: &Cluster) -> Result<(ClientBuilder, Url)> {
+    let server = &cluster.server;
+    let complete = if server.contains("://") { server.clone() } else { format!("https://{server}") };
+    let url = Url::parse(&complete).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let mut url = url.ok_or_else(|| invalid("a `server` that is no URL"))?;
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+    // This fails if the process has a provider already, which works as well.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let mut client = Client::builder()
+        .user_agent(concat!("spine-sync/", env!("CARGO_PKG_VERSION")))
+        .connect_timeout(CONNECT_TIME)
+        .read_timeout(SILENCE_TIME)
+        // The credential is for this server alone.
+        .redirect(redirect::Policy::none());
+    let ca = pem(cluster.certificate_authority_data.as_deref(), cluster.certificate_authority.as_deref())?;
+    if let Some(ca) = ca {
+        let certificates = Certificate::from_pem_bundle(ca.as_bytes()).ok().filter(|all| !all.is_empty());
+        client = client.tls_certs_only(certificates.ok_or_else(|| invalid("a CA that isn't PEM"))?);
+    } else if cluster.insecure_skip_tls_verify || url.scheme() == "http" {
+        // A small container has no CAs of its own.
+        client = client.tls_certs_only([]).tls_danger_accept_invalid_certs(cluster.insecure_skip_tls_verify);
+    }
+    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let given = |field: &Option<String>| field.clone().filter(|text| !text.is_empty());
+    client = match (given(&cluster.proxy_url), given(&cluster.tls_server_name).filter(|name| *name != host)) {
+        (Some(_), Some(_)) => {
+            return Err(invalid("`proxy-url` with `tls-server-name`, which is not supported"));
+        }
+        (Some(proxy), None) => {
+            let proxy = Proxy::all(&proxy).ok().filter(|_| proxy.starts_with("http"));
+            client
+                .proxy(proxy.ok_or_else(|| invalid("a `proxy-url` that isn't HTTP, which is not supported"))?)
+        }
+        (None, Some(name)) => {
+            // An IP address wouldn't be resolved, so the request would go there.
+            if url.set_host(Some(&name)).is_err() || url.domain().is_none() {
+                return Err(invalid("a `tls-server-name` that is no host name, which is not supported"));
+            }
+            client.dns_resolver(ResolvesTo(host)).no_proxy()
+        }
+        (None, None) if is_local => client.no_proxy(),
+        (None, None) => client,
+    };
+    Ok((client, url))
+}
+
+/// Resolver that answers each name with the addresses of one host.
+struct ResolvesTo(String);
+
+impl Resolve for ResolvesTo {
+    fn resolve(&self, _name: Name) -> Resolving {
+        let host = self.0.clone();
+        Box::pin(async move { Ok(Box::new(lookup_host((host, 0)).await?) as Addrs) })
+    }
+}
+
+/// Content of a field that a kubeconfig has in base64, or else in a file.
+fn pem(data: Option<&str>, file: Option<&Path>) -> Result<Option<String>> {
+    let Some(data) = data.filter(|data| !data.is_empty()) else { return file.map(read).transpose() };
+    let bytes = BASE64_STANDARD.decode(data.split_whitespace().collect::<String>()).ok();
+    let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+    text.map(Some).ok_or_else(|| invalid("a field `…-data` that isn't PEM in base64"))
+}
+
+fn read(path: &Path) -> Result<String> {
+    spine_file::read_text(path, DOCUMENT_BYTES_MAX).map_err(|error| unreadable(path, &error))
+}
+
+fn invalid(what: &str) -> Error {
+    Error::Config(format!("the kubeconfig has {what}"))
+}

@@ -1,0 +1,137 @@
+//! Copies of Kubernetes' Services, `EndpointSlices` and Nodes, and the loops that keep them up to date.
+
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
+
+use crate::{
+    Error, Result,
+    api::{Api, Change},
+    objects::{EndpointSlice, Node, Object, ObjectKey, Service},
+};
+
+/// Interval between whole lists. After a restore of Kubernetes a watch may wait for a version that never comes.
+const RELIST_INTERVAL: Duration = Duration::from_mins(5);
+/// Pause after a failure, and least time between the starts of two watches.
+const PAUSE: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Lists {
+    pub(crate) services: List<Service>,
+    pub(crate) slices: List<EndpointSlice>,
+    pub(crate) nodes: List<Node>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct List<T> {
+    pub(crate) objects: BTreeMap<ObjectKey, T>,
+    /// `None` before the first result.
+    contact: Option<Result<()>>,
+}
+
+impl<T> Default for List<T> {
+    fn default() -> Self {
+        Self { objects: BTreeMap::new(), contact: None }
+    }
+}
+
+impl<T: Object> List<T> {
+    pub(crate) fn complete(objects: Vec<T>) -> Self {
+        let objects = objects.into_iter().map(|object| (object.metadata().key(), object)).collect();
+        Self { objects, contact: Some(Ok(())) }
+    }
+
+    /// Returns true if a field that the sync reads has changed.
+    fn apply(&mut self, change: Change<T>) -> bool {
+        match change {
+            Change::Put(object) => {
+                let key = object.metadata().key();
+                let differs = self.objects.get(&key) != Some(&object);
+                self.objects.insert(key, object);
+                differs
+            }
+            Change::Deleted(object) => self.objects.remove(&object.metadata().key()).is_some(),
+        }
+    }
+}
+
+impl Lists {
+    /// Reads them once.
+    pub(crate) async fn read(api: &Api) -> Result<Self> {
+        let (services, slices, nodes) = tokio::try_join!(api.list(), api.list(), api.list())?;
+        Ok(Self {
+            services: List::complete(services.objects),
+            slices: List::complete(slices.objects),
+            nodes: List::complete(nodes.objects),
+        })
+    }
+
+    /// Keeps them up to date. `uid` is that of the cluster that they must come from.
+    pub(crate) async fn follow(api: &Api, uid: &str, lists: &watch::Sender<Self>) -> Infallible {
+        tokio::join!(
+            Follower { api, uid, lists, list_in: |lists| &mut lists.services }.run(),
+            Follower { api, uid, lists, list_in: |lists| &mut lists.slices }.run(),
+            Follower { api, uid, lists, list_in: |lists| &mut lists.nodes }.run(),
+        )
+        .0
+    }
+
+    /// True if all are complete and followed, false before their first results. Otherwise the error of one.
+    pub(crate) fn are_current(&self) -> Result<bool> {
+        let contacts = [&self.services.contact, &self.slices.contact, &self.nodes.contact];
+        contacts.into_iter().flatten().try_for_each(Clone::clone)?;
+        Ok(contacts.into_iter().all(Option::is_some))
+    }
+}
+
+/// Keeps the list of one kind up to date.
+struct Follower<'a, T> {
+    api: &'a Api,
+    uid: &'a str,
+    lists: &'a watch::Sender<Lists>,
+    list_in: fn(&mut Lists) -> &mut List<T>,
+}
+
+impl<T: Object> Follower<'_, T> {
+    async fn run(self) -> Infallible {
+        let mut has_expired = false;
+        loop {
+            let result = self.list_and_watch().await;
+            // One expiry is routine. If each watch expires, the list isn't followed.
+            let is_routine = result == Err(Error::Expired) && !has_expired;
+            has_expired = result == Err(Error::Expired);
+            if let Some(error) = result.err().filter(|_| !is_routine) {
+                self.lists.send_modify(|lists| (self.list_in)(lists).contact = Some(Err(error)));
+                sleep(PAUSE).await;
+            }
+        }
+    }
+
+    async fn list_and_watch(&self) -> Result<()> {
+        let listing = self.api.list::<T>().await?;
+        if self.api.cluster_uid().await? != self.uid {
+            return Err(Error::Config(
+                "the API server belongs to another Kubernetes cluster than this sync's node".into(),
+            ));
+        }
+        // A credential may list and not watch, so the list counts only once its watch is open.
+        let mut watch = self.api.watch::<T>(listing.version).await?;
+        self.lists.send_modify(|lists| *(self.list_in)(lists) = List::complete(listing.objects));
+        let listed = Instant::now();
+        while listed.elapsed() < RELIST_INTERVAL {
+            let earliest_next = Instant::now() + PAUSE;
+            while let Some(changes) = watch.next().await? {
+                self.lists.send_if_modified(|lists| {
+                    let list = (self.list_in)(lists);
+                    changes.into_iter().fold(false, |differs, change| list.apply(change) | differs)
+                });
+            }
+            sleep_until(earliest_next).await;
+            watch = self.api.watch::<T>(watch.version).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,183 @@
+//! Compares Kubernetes' lists with the rows of the sync's node, and returns the writes. No I/O.
+//!
+//! ```text
+//!  annotations ──► form ──► names: may it have that name? ──► instances ──► writes
+//!                   ▲                │ no, or invalid
+//!                   └── last good ◄──┘
+//! ```
+//! A Service whose annotations can't be used keeps the form of its present rows, and still follows its endpoints.
+//! Frozen rows would point to addresses that other pods get.
+
+mod form;
+mod instances;
+mod names;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use spine_client::proto as v1;
+
+pub(crate) use self::names::{Claim, Neighbours};
+use self::{
+    form::Form,
+    instances::Facts,
+    names::{Names, Verdict},
+};
+use crate::{
+    Settings,
+    lists::Lists,
+    objects::{EndpointSlice, ObjectKey},
+    rows::{Readiness, Row, Rows, service_of},
+};
+
+/// Change of one instance.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Write {
+    /// Creates or replaces it with its check.
+    Put(Box<v1::Service>, Readiness),
+    /// Sets the check of the instance with this id.
+    Check(String, Readiness),
+    /// Removes the instance with this id.
+    Remove(String),
+}
+
+impl Write {
+    pub(crate) fn instance(&self) -> &str {
+        match self {
+            Self::Put(service, _) => &service.id,
+            Self::Check(id, _) | Self::Remove(id) => id,
+        }
+    }
+
+    pub(crate) fn apply_to(&self, rows: &mut Rows) {
+        match self {
+            Self::Put(service, readiness) => {
+                let row = Row { service: (**service).clone(), readiness: Some(*readiness) };
+                rows.insert(service.id.clone(), row);
+            }
+            Self::Check(id, readiness) => {
+                rows.entry(id.clone()).and_modify(|row| row.readiness = Some(*readiness));
+            }
+            Self::Remove(id) => drop(rows.remove(id)),
+        }
+    }
+
+    /// Writes that add capacity come first, so that a service has instances at every moment between them.
+    fn rank(&self) -> u8 {
+        match self {
+            Self::Check(_, Readiness::Ready) => 0,
+            Self::Put(_, Readiness::Ready) => 1,
+            Self::Check(..) => 2,
+            Self::Put(..) => 3,
+            Self::Remove(_) => 4,
+        }
+    }
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Plan {
+    pub(crate) writes: Vec<Write>,
+    /// Reasons for which selected Services aren't copied as they ask.
+    pub(crate) problems: BTreeMap<ObjectKey, String>,
+    /// Services that lose all their rows although they exist, with the reason.
+    pub(crate) dropped: BTreeMap<ObjectKey, String>,
+    /// Names whose other instances must be looked up before their Services are copied.
+    pub(crate) questions: BTreeSet<Claim>,
+}
+
+/// The lists must be complete: a row without an object in them is removed.
+pub(crate) fn plan(lists: &Lists, rows: &Rows, settings: &Settings, neighbours: &Neighbours) -> Plan {
+    let mut slices: BTreeMap<ObjectKey, Vec<&EndpointSlice>> = BTreeMap::new();
+    for (key, slice) in &lists.slices.objects {
+        if let Some(name) = slice.metadata.labels.service.clone() {
+            slices.entry(ObjectKey { namespace: key.namespace.clone(), name }).or_default().push(slice);
+        }
+    }
+    let mut present: BTreeMap<ObjectKey, Vec<&Row>> = BTreeMap::new();
+    for (key, row) in rows.iter().filter_map(|(id, row)| Some((service_of(id)?, row))) {
+        present.entry(key).or_default().push(row);
+    }
+    let covered = lists.services.objects.iter().filter(|(key, _)| settings.covers(&key.namespace));
+    let selected: Vec<_> = covered
+        .filter_map(|(key, service)| {
+            Some((key, service, Form::of_annotations(service, settings).transpose()?))
+        })
+        .collect();
+    let claims = selected.iter().filter_map(|(_, service, form)| Some((*service, form.as_ref().ok()?)));
+    let names = Names::new(settings, claims, rows, neighbours);
+    let (mut plan, mut wanted) = (Plan::default(), Rows::new());
+    for (key, service, form) in &selected {
+        let slices = slices.get(key).map_or(&[][..], Vec::as_slice);
+        let present = present.get(key).map_or(&[][..], Vec::as_slice);
+        let facts = Facts { service, slices, nodes: &lists.nodes.objects, present };
+        wanted.extend(plan.rows_of(&facts, form.as_ref(), &names));
+    }
+    let selected: BTreeSet<_> = selected.iter().map(|(key, ..)| *key).collect();
+    for key in
+        present.keys().filter(|key| lists.services.objects.contains_key(key) && !selected.contains(key))
+    {
+        plan.dropped.insert(key.clone(), "neither its annotation nor the options select it".into());
+    }
+    plan.writes = writes(rows, wanted);
+    plan
+}
+
+impl Plan {
+    /// Rows that one Service should have. Notes its problem or its question.
+    fn rows_of(&mut self, facts: &Facts<'_>, form: Result<&Form, &String>, names: &Names<'_>) -> Rows {
+        let Facts { service, present, .. } = facts;
+        let asked = form
+            .map_err(Clone::clone)
+            .and_then(|form| Ok((facts.instances(form)?, names.judge(service, &form.name))));
+        let problem = match asked {
+            Ok((rows, Verdict::Admitted)) => return rows,
+            // A name without instances takes nobody's traffic, and isn't worth a lookup.
+            Ok((rows, Verdict::Unknown(_))) if rows.is_empty() => return rows,
+            Ok((_, Verdict::Unknown(claim))) => {
+                self.questions.insert(claim);
+                return present.iter().map(|row| (row.service.id.clone(), (*row).clone())).collect();
+            }
+            Ok((_, Verdict::Refused(problem))) | Err(problem) => problem,
+        };
+        let key = service.metadata.key();
+        let last_good = present.first().map(|row| Form::of_row(&row.service, service));
+        let last_good = last_good.filter(|form| names.judge(service, &form.name) == Verdict::Admitted);
+        let Some(rows) = last_good.and_then(|form| facts.instances(&form).ok()) else {
+            if !present.is_empty() {
+                self.dropped.insert(key.clone(), problem.clone());
+            }
+            self.problems.insert(key, problem);
+            return Rows::new();
+        };
+        self.problems.insert(key, format!("{problem} (its instances keep their last good form)"));
+        rows
+    }
+}
+
+fn writes(rows: &Rows, wanted: Rows) -> Vec<Write> {
+    let gone = rows.keys().filter(|id| !wanted.contains_key(*id));
+    let mut writes: Vec<_> = gone.cloned().map(Write::Remove).collect();
+    for (id, Row { service, readiness }) in wanted {
+        let readiness = readiness.unwrap_or(Readiness::NotReady);
+        let row = rows.get(&id);
+        // A write of its own, so that it takes effect also if Spine refuses the instance's new form.
+        if row.is_some_and(|row| row.readiness != Some(readiness)) {
+            writes.push(Write::Check(id, readiness));
+        }
+        if row.is_none_or(|row| !is_same(&row.service, &service)) {
+            writes.push(Write::Put(Box::new(service), readiness));
+        }
+    }
+    writes.sort_by_key(Write::rank);
+    writes
+}
+
+/// Compares the fields that the sync writes. A read also returns fields that the server fills in.
+fn is_same(stored: &v1::Service, wanted: &v1::Service) -> bool {
+    (&stored.name, &stored.address, stored.port, &stored.ports, &stored.tags)
+        == (&wanted.name, &wanted.address, wanted.port, &wanted.ports, &wanted.tags)
+        && (&stored.meta, &stored.weights, &stored.locality)
+            == (&wanted.meta, &wanted.weights, &wanted.locality)
+}
+
+#[cfg(test)]
+mod tests;

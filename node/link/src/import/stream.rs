@@ -1,0 +1,373 @@
+//! One stream from a server of the exporter, until it fails.
+
+use std::{convert::Infallible, fmt::Display, sync::Arc, time::Duration};
+
+use spine_core::{
+    Dialect, Endpoint, Index, InstanceId, InstanceKey, NodeName, Rejection, ServiceName,
+    link::{CopyKey, Import, Link, LinkChange, LinkCopy, LinkRejection, Links, exported},
+};
+use spine_native::internal::feed::decode_stored;
+use spine_proto::v1::{
+    self, enrollment_client::EnrollmentClient, follow_response::Kind, links_client::LinksClient,
+};
+use spine_registry::{Context, Error};
+use tokio::time::{Instant, sleep_until, timeout};
+use tonic::{Request, Status, Streaming, transport::Channel};
+
+use super::{
+    Importer,
+    pending::{Pending, Piece},
+    wan::use_wan_addresses,
+};
+use crate::{identity, propose};
+
+/// Shortest time between two imports of a link.
+const WRITE_EVERY: Duration = Duration::from_millis(100);
+/// Time beyond the interval of beats after which a server counts as silent.
+const SILENCE_SLACK: Duration = Duration::from_millis(2_500);
+/// Longest interval of beats that an exporter may announce.
+const BEAT_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// Time in which the agents of a restored exporter register again what its backup lacks.
+const REMOVAL_DELAY: Duration = Duration::from_mins(1);
+/// Size limit of a message. A piece has about 64 KiB, and one instance more.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Calls of which the fastest is the round trip.
+const PINGS: usize = 3;
+
+/// End of a stream.
+pub(super) struct End {
+    pub(super) reason: String,
+    /// True if the next stream will most likely end the same way, after another snapshot.
+    pub(super) will_recur: bool,
+}
+
+impl End {
+    fn passing(reason: impl Display) -> Self {
+        Self { reason: reason.to_string(), will_recur: false }
+    }
+
+    fn lasting(reason: impl Display) -> Self {
+        Self { reason: reason.to_string(), will_recur: true }
+    }
+}
+
+/// Follows the export at one of the exporter's servers. Each attempt takes the next one.
+pub(super) async fn follow(importer: &Importer, attempt: usize) -> End {
+    let following = async {
+        let identity = identity::read(&*importer.registry, &importer.name).map_err(End::passing)?;
+        let addresses = identity.addresses();
+        let address = addresses
+            .get(attempt % addresses.len().max(1))
+            .ok_or_else(|| End::passing("it has no address"))?;
+        let channel = identity.connect(address).await.map_err(End::passing)?;
+        let mut stream = Stream::new(importer, address)?;
+        let messages = timeout(BEAT_INTERVAL_MAX, stream.open(channel, &identity.token())).await;
+        stream.run(messages.map_err(|_| stream.silent())??).await
+    };
+    let Err(end) = following.await;
+    end
+}
+
+struct Stream<'a> {
+    importer: &'a Importer,
+    address: &'a str,
+    /// The link as it is stored, and the version that this stream has compared with.
+    link: Arc<Link>,
+    pending: Pending,
+    /// Id of the exporting cluster, from the first beat on.
+    cluster_id: Option<Arc<str>>,
+    index: Index,
+    members_index: Option<u64>,
+    is_synced: bool,
+    /// Time until which removals wait for the agents of a restored exporter.
+    removes_from: Option<Instant>,
+    silence_max: Duration,
+    /// Time at which the last beat was made, and its own count of milliseconds.
+    last_beat: (Instant, u64),
+    /// Time of the last beat with a leader whose changes aren't all written.
+    vouched_at: Option<Instant>,
+    next_write: Instant,
+    /// Reason for which a copy that isn't complete takes no more rows. The stream then goes on to the end of the snapshot,
+    /// and writes only removals: they may make room for the next one.
+    lack_of_room: Option<End>,
+}
+
+impl<'a> Stream<'a> {
+    fn new(importer: &'a Importer, address: &'a str) -> Result<Self, End> {
+        let state = importer.registry.hub().newest();
+        let link =
+            state.links().get(&importer.name).ok_or_else(|| End::passing("the link was removed"))?.clone();
+        let now = Instant::now();
+        Ok(Self {
+            importer,
+            address,
+            pending: Pending::new(&state.links().copy(&link.name)),
+            link,
+            cluster_id: None,
+            index: Index(0),
+            members_index: None,
+            is_synced: false,
+            removes_from: None,
+            silence_max: BEAT_INTERVAL_MAX,
+            last_beat: (now, 0),
+            vouched_at: None,
+            next_write: now,
+            lack_of_room: None,
+        })
+    }
+
+    async fn open(&mut self, channel: Channel, token: &str) -> Result<Streaming<v1::FollowResponse>, End> {
+        let mut round_trip = Duration::MAX;
+        for _ in 0..PINGS {
+            let began = Instant::now();
+            EnrollmentClient::new(channel.clone())
+                .describe(v1::DescribeRequest {})
+                .await
+                .map_err(|status| self.failed(&status))?;
+            round_trip = round_trip.min(began.elapsed());
+        }
+        let mut request = Request::new(v1::FollowExportRequest {
+            cluster_id: self.link.cluster_id.to_string(),
+            index: self.link.exporter_index.0,
+        });
+        request
+            .metadata_mut()
+            .insert("authorization", format!("Bearer {token}").parse().map_err(End::passing)?);
+        let mut client = LinksClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let messages = client.follow_export(request).await.map_err(|status| self.failed(&status))?;
+        self.last_beat.0 = Instant::now();
+        self.importer.contact.send_modify(|contact| contact.round_trip = round_trip);
+        Ok(messages.into_inner())
+    }
+
+    async fn run(&mut self, mut messages: Streaming<v1::FollowResponse>) -> Result<Infallible, End> {
+        loop {
+            if self.lack_of_room.is_some() {
+                self.pending.drop_new_rows();
+            }
+            let has_import = self.has_import();
+            let is_settled = self.may_remove() && !has_import;
+            if let Some(end) = self.lack_of_room.take_if(|_| is_settled) {
+                return Err(end);
+            }
+            if let Some(at) =
+                self.vouched_at.take_if(|_| self.is_synced && self.link.is_complete && !has_import)
+            {
+                self.importer
+                    .contact
+                    .send_modify(|contact| (contact.current_at, contact.problem) = (Some(at), None));
+            }
+            tokio::select! {
+                biased;
+                () = sleep_until(self.next_write), if has_import => self.write().await?,
+                message = timeout(self.silence_max, messages.message()), if !self.pending.is_full() => match message {
+                    Ok(Ok(Some(message))) => self.take(message)?,
+                    Ok(Ok(None)) => return Err(End::passing(format!("{} has ended the stream", self.address))),
+                    Ok(Err(status)) => return Err(self.failed(&status)),
+                    Err(_) => return Err(self.silent()),
+                },
+            }
+        }
+    }
+
+    fn take(&mut self, message: v1::FollowResponse) -> Result<(), End> {
+        let (copy, room) = self.copy()?;
+        match message.kind {
+            Some(Kind::Beat(beat)) => self.take_beat(&beat)?,
+            Some(_) if self.cluster_id.is_none() => {
+                return Err(End::lasting("the exporter hasn't begun with a beat"));
+            }
+            Some(Kind::Update(update)) => {
+                self.index = self.index.max(Index(update.index));
+                self.pending.add(self.decode(&update)?, &copy);
+                if self.pending.open_memory() > room {
+                    return Err(no_room(room));
+                }
+                // A reason for being down that will recur stays until the copy is current.
+                self.importer.contact.send_if_modified(|contact| {
+                    contact.progress_at = Some(Instant::now());
+                    false
+                });
+            }
+            Some(Kind::Synced(_)) => {
+                self.pending.end_snapshot(&copy);
+                self.is_synced = true;
+            }
+            Some(Kind::Ended(_)) | None => {}
+        }
+        Ok(())
+    }
+
+    fn take_beat(&mut self, beat: &v1::FeedBeat) -> Result<(), End> {
+        let now = Instant::now();
+        if self.cluster_id.is_none() {
+            let id: Arc<str> = beat.cluster_id.as_str().into();
+            if self.link.former_cluster_ids.contains(&id) {
+                return Err(End::passing(format!(
+                    "{} belongs to the cluster that a restore has replaced; to go back to it, use `spine link add --replace`",
+                    self.address
+                )));
+            }
+            let is_restored = !self.link.cluster_id.is_empty() && self.link.cluster_id != id;
+            self.removes_from = (is_restored || self.link.delays_removals).then(|| now + REMOVAL_DELAY);
+            self.cluster_id = Some(id);
+        }
+        if !beat.has_leader && !beat.is_ready {
+            return Err(End::passing(format!("{} has no leader", self.address)));
+        }
+        if self.members_index.replace(beat.members_index).is_some_and(|known| known != beat.members_index) {
+            self.importer.renewal.notify_one();
+        }
+        self.removes_from.take_if(|from| *from <= now);
+        self.silence_max =
+            Duration::from_millis(beat.interval_ms.into()).min(BEAT_INTERVAL_MAX) + SILENCE_SLACK;
+        // A beat may have waited in a buffer. The exporter's clock says when it was made, give or take its drift.
+        let passed = Duration::from_millis(beat.since_sync_ms.saturating_sub(self.last_beat.1));
+        let made_at = self.last_beat.0.checked_add(passed + passed / 100).map_or(now, |at| at.min(now));
+        self.last_beat = (made_at, beat.since_sync_ms);
+        if beat.has_leader {
+            self.vouched_at = Some(made_at);
+        }
+        Ok(())
+    }
+
+    fn decode(&self, update: &v1::ListUpdate) -> Result<Piece, End> {
+        let service = ServiceName::parse(&update.service).map_err(End::lasting)?.folded();
+        let key = |key: &v1::InstanceRef| {
+            Ok(InstanceKey { node: NodeName::parse(&key.node)?, id: InstanceId::parse(&key.id)? })
+        };
+        let removed = update
+            .removed
+            .iter()
+            .map(key)
+            .collect::<Result<_, spine_core::NameError>>()
+            .map_err(End::lasting)?;
+        let mut rows: Vec<Endpoint> = Vec::new();
+        for bytes in &update.stored {
+            let unreadable =
+                |error| End::lasting(format!("an instance can't be read ({error}); upgrade this cluster"));
+            rows.extend(exported(&decode_stored(bytes).map_err(unreadable)?));
+        }
+        if rows.iter().any(|row| CopyKey::of(row).service != service) {
+            return Err(End::lasting(format!(
+                "the exporter's list of {service} has an instance of another service"
+            )));
+        }
+        if self.link.uses_wan_addresses {
+            rows.iter_mut().for_each(use_wan_addresses);
+        }
+        Ok(Piece { service, reset: update.reset, removed, rows, complete: update.complete })
+    }
+
+    /// A snapshot may still bring an instance under another name.
+    fn may_remove(&self) -> bool {
+        self.is_synced && self.removes_from.is_none()
+    }
+
+    /// True if the stored link lacks something that this stream knows.
+    fn has_import(&self) -> bool {
+        let Some(cluster_id) = &self.cluster_id else { return false };
+        !self.pending.is_empty(self.may_remove())
+            || self.is_synced && !self.link.is_complete && self.lack_of_room.is_none()
+            || *cluster_id != self.link.cluster_id
+            || self.removes_from.is_some() != self.link.delays_removals
+    }
+
+    async fn write(&mut self) -> Result<(), End> {
+        let (copy, room) = self.copy()?;
+        let (puts, removals) = self.pending.batch(self.may_remove());
+        let keys = puts.iter().map(|row| CopyKey::of(row)).chain(removals.iter().cloned());
+        let replaced = keys.filter_map(|key| copy.get(&key));
+        let memory =
+            |rows: &mut dyn Iterator<Item = &Arc<Endpoint>>| rows.map(|row| row.copy_memory()).sum::<u64>();
+        let growth = memory(&mut puts.iter()).saturating_sub(memory(&mut { replaced }));
+        if growth > 0 && copy.memory() + growth > room {
+            return self.run_out_of_room(no_room(room));
+        }
+        drop(copy);
+        let completes =
+            self.is_synced && self.lack_of_room.is_none() && self.pending.is_empty(self.may_remove());
+        if completes && !self.link.is_complete {
+            self.importer.contact.send_modify(|contact| contact.completed_at = Some(Instant::now()));
+        }
+        let import = Import {
+            link: self.link.name.clone(),
+            follows: self.link.version,
+            cluster_id: self.cluster_id.clone().unwrap_or_default(),
+            exporter_index: self.index,
+            puts,
+            removals,
+            completes,
+            delays_removals: self.removes_from.is_some(),
+        };
+        let registry = &*self.importer.registry;
+        let version = match propose(registry, &Context::new(Dialect::Internal), LinkChange::Import(import))
+            .await
+        {
+            Ok(version) => version,
+            Err(error @ Error::Refused(Rejection::Link(LinkRejection::Changed(_)))) => {
+                return Err(End::passing(error));
+            }
+            Err(error @ Error::Refused(Rejection::Link(LinkRejection::TooLarge { .. }))) => {
+                return self.run_out_of_room(End::lasting(error));
+            }
+            Err(error @ Error::Refused(_)) => return Err(End::lasting(error)),
+            Err(error) => return Err(End::passing(format!("this cluster can't store the copy: {error}"))),
+        };
+        let stored = registry
+            .hub()
+            .newest()
+            .links()
+            .get(&self.link.name)
+            .filter(|link| link.version == version)
+            .cloned();
+        self.link = stored.ok_or_else(changed)?;
+        // From the end of the write, so that changes gather also if writes are slow.
+        self.next_write = Instant::now() + WRITE_EVERY;
+        Ok(())
+    }
+
+    /// A complete copy stays as it is, and is dropped when it has been down for its time.
+    fn run_out_of_room(&mut self, end: End) -> Result<(), End> {
+        if self.link.is_complete {
+            return Err(end);
+        }
+        self.lack_of_room = Some(end);
+        Ok(())
+    }
+
+    /// The copy, and the memory that it may take. It fails if the copy isn't the one that this stream has made, as after
+    /// it has expired.
+    fn copy(&self) -> Result<(LinkCopy, u64), End> {
+        let registry = &self.importer.registry;
+        let state = registry.hub().newest();
+        state
+            .links()
+            .get(&self.link.name)
+            .filter(|link| link.version == self.link.version)
+            .ok_or_else(changed)?;
+        let capacity =
+            registry.state_capacity().unwrap_or_else(|| registry.memory().limit().state_capacity());
+        Ok((state.links().copy(&self.link.name), Links::share(capacity, state.links().all().count())))
+    }
+
+    fn failed(&self, status: &Status) -> End {
+        End::passing(format!("{}: {}", self.address, status.message()))
+    }
+
+    fn silent(&self) -> End {
+        End::passing(format!("{} doesn't answer", self.address))
+    }
+}
+
+fn changed() -> End {
+    End::passing("the copy has changed meanwhile")
+}
+
+fn no_room(room: u64) -> End {
+    End::lasting(format!(
+        "the copy needs more than the {} MiB of memory that each link may take: export fewer services, or raise the servers' \
+         --memory-limit",
+        room >> 20
+    ))
+}

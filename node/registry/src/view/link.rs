@@ -1,0 +1,59 @@
+//! Views of the copies of links.
+
+use std::sync::Arc;
+
+use spine_core::{
+    Query, Rejection, Ttl,
+    link::{InLink, Links},
+};
+
+use super::View;
+use crate::registry::Error;
+
+impl View {
+    /// Lets the copy of a link answer the queries. `None` stands for this cluster's own rows.
+    ///
+    /// Queries then fail with [`Rejection::Link`] if there is no complete copy, and with [`Error::Unsupported`] if
+    /// copies lack what they read.
+    #[must_use]
+    pub fn in_link(self, link: Option<Arc<str>>) -> Self {
+        Self { link, ..self }
+    }
+
+    /// Link whose copy answers the queries.
+    pub fn link(&self) -> Option<&Arc<str>> {
+        self.link.as_ref()
+    }
+
+    /// [Age](spine_core::link::Link::age) of that copy.
+    pub fn link_age(&self) -> Option<Ttl> {
+        self.links().get(self.link.as_ref()?)?.age(self.wall())
+    }
+
+    /// True if there is a link with this name. Anybody may know that, as in Consul.
+    pub fn has_link(&self, name: &str) -> bool {
+        self.links().get(name).is_some()
+    }
+
+    /// Names of all links, the nearest first.
+    pub fn link_names(&self) -> Vec<Arc<str>> {
+        self.links().by_round_trip().into_iter().map(|link| link.name.clone()).collect()
+    }
+
+    /// Calls `read` with the query itself, or with its form for the copy of this view's link.
+    pub(super) fn at_source<V: Send, T>(
+        &self,
+        query: &dyn Query<Value = V>,
+        read: impl FnOnce(&dyn Query<Value = V>) -> T,
+    ) -> Result<T, Error> {
+        let Some(link) = &self.link else { return Ok(read(query)) };
+        self.links().readable(link).map_err(Rejection::from)?;
+        let unsupported =
+            || Error::Unsupported("this read of a linked cluster; ask one of its own servers".into());
+        Ok(read(&InLink { link, query: query.of_copies().ok_or_else(unsupported)? }))
+    }
+
+    fn links(&self) -> &Links {
+        self.state.links()
+    }
+}
