@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Bytes of a list or an import that a command keeps in memory. The rest passes in pieces.
 pub const HELD_BYTES_MAX: usize = 8 << 20;
 /// Size of an export that `kv import` reads. It ends the copy of an endless pipe.
-pub const IMPORT_BYTES_MAX: u64 = 16 << 30;
+pub const KEY_IMPORT_BYTES_MAX: u64 = 16 << 30;
 /// Bytes of JSON for one key of an import. The largest value takes 2 MiB in base64.
 pub const IMPORTED_KEY_BYTES_MAX: u64 = 4 << 20;
 /// Errors in files that a command prints. Further ones are counted.

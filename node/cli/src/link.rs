@@ -127,6 +127,12 @@ impl Add {
             replace: self.replace,
         };
         let before = if self.replace { find(client, &self.name).await? } else { None };
+        if before.as_ref().is_some_and(|link| link.wan_addresses) && !self.wan_addresses {
+            writeln!(
+                streams.err,
+                "warning: the link had --wan-addresses; without it, its instances get other addresses"
+            )?;
+        }
         let added = client.within(ADD_WITHIN).links().add(request).await?;
         if added.failover_queries_total > 0 {
             let mut names = added.failover_queries;

@@ -166,7 +166,7 @@ async fn remove(
         return Err(Failure::NotFound(format!("no sync {name}; `spine sync status` lists all")));
     }
     let count = instances.map(|all| all.len()).filter(|count| *count > 0);
-    if let Some(count) = count.filter(|_| status.is_some_and(|status| !status.is_running)) {
+    if let Some(count) = count.filter(|_| status.is_none_or(|status| !status.is_running)) {
         streams
             .announce(&[format!("callers no longer find the {count} instances of {}", name.node())], yes)?;
     }

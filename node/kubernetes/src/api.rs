@@ -229,12 +229,15 @@ fn refusal(path: &str, status: StatusCode, body: &Value) -> Error {
     }
 }
 
-/// Names the server and the innermost cause, such as a certificate that doesn't fit.
 fn failure(path: &str, error: &reqwest::Error) -> Error {
-    let cause = iter::successors(error.source(), |cause| (*cause).source()).last();
-    let cause = cause.map_or_else(|| error.to_string(), ToString::to_string);
     let server = error.url().map(|url| url.origin().ascii_serialization()).unwrap_or_default();
-    unavailable(&format!("{server}{path}"), &cause)
+    unavailable(&format!("{server}{path}"), &cause_of(error))
+}
+
+/// The innermost cause, such as a certificate that doesn't fit.
+fn cause_of(error: &reqwest::Error) -> String {
+    let cause = iter::successors(error.source(), |cause| (*cause).source()).last();
+    cause.map_or_else(|| error.to_string(), ToString::to_string)
 }
 
 fn unavailable(path: &str, reason: &str) -> Error {

@@ -82,10 +82,20 @@ pub(crate) struct Plan {
     pub(crate) dropped: BTreeMap<ObjectKey, String>,
     /// Names whose other instances must be looked up before their Services are copied.
     pub(crate) questions: BTreeSet<Claim>,
+    /// Replaces [`Memory::samples`].
+    pub(crate) samples: BTreeMap<ObjectKey, v1::Service>,
+}
+
+/// Knowledge from earlier plans. A new process has none, and changes no row because of that.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    pub(crate) neighbours: Neighbours,
+    /// An instance in the last good form of each Service that needs one, for the times in which it has no pods.
+    pub(crate) samples: BTreeMap<ObjectKey, v1::Service>,
 }
 
 /// The lists must be complete: a row without an object in them is removed.
-pub(crate) fn plan(lists: &Lists, rows: &Rows, settings: &Settings, neighbours: &Neighbours) -> Plan {
+pub(crate) fn plan(lists: &Lists, rows: &Rows, settings: &Settings, memory: &Memory) -> Plan {
     let mut slices: BTreeMap<ObjectKey, Vec<&EndpointSlice>> = BTreeMap::new();
     for (key, slice) in &lists.slices.objects {
         if let Some(name) = slice.metadata.labels.service.clone() {
@@ -103,13 +113,13 @@ pub(crate) fn plan(lists: &Lists, rows: &Rows, settings: &Settings, neighbours: 
         })
         .collect();
     let claims = selected.iter().filter_map(|(_, service, form)| Some((*service, form.as_ref().ok()?)));
-    let names = Names::new(settings, claims, rows, neighbours);
+    let names = Names::new(settings, claims, rows, &memory.neighbours);
     let (mut plan, mut wanted) = (Plan::default(), Rows::new());
     for (key, service, form) in &selected {
         let slices = slices.get(key).map_or(&[][..], Vec::as_slice);
         let present = present.get(key).map_or(&[][..], Vec::as_slice);
         let facts = Facts { service, slices, nodes: &lists.nodes.objects, present };
-        wanted.extend(plan.rows_of(&facts, form.as_ref(), &names));
+        wanted.extend(plan.rows_of(&facts, form.as_ref(), &names, memory));
     }
     let selected: BTreeSet<_> = selected.iter().map(|(key, ..)| *key).collect();
     for key in
@@ -117,39 +127,61 @@ pub(crate) fn plan(lists: &Lists, rows: &Rows, settings: &Settings, neighbours: 
     {
         plan.dropped.insert(key.clone(), "neither its annotation nor the options select it".into());
     }
+    for namespace in &settings.namespaces {
+        if lists.services.objects.keys().all(|key| key.namespace != *namespace) {
+            let key = ObjectKey { namespace: namespace.clone(), name: "*".into() };
+            plan.problems.insert(key, "this namespace has no Service; check --namespaces".into());
+        }
+    }
     plan.writes = writes(rows, wanted);
     plan
 }
 
 impl Plan {
     /// Rows that one Service should have. Notes its problem or its question.
-    fn rows_of(&mut self, facts: &Facts<'_>, form: Result<&Form, &String>, names: &Names<'_>) -> Rows {
-        let Facts { service, present, .. } = facts;
-        let asked = form
-            .map_err(Clone::clone)
-            .and_then(|form| Ok((facts.instances(form)?, names.judge(service, &form.name))));
-        let problem = match asked {
-            Ok((rows, Verdict::Admitted)) => return rows,
-            // A name without instances takes nobody's traffic, and isn't worth a lookup.
-            Ok((rows, Verdict::Unknown(_))) if rows.is_empty() => return rows,
-            Ok((_, Verdict::Unknown(claim))) => {
-                self.questions.insert(claim);
-                return present.iter().map(|row| (row.service.id.clone(), (*row).clone())).collect();
+    fn rows_of(
+        &mut self,
+        facts: &Facts<'_>,
+        form: Result<&Form, &String>,
+        names: &Names<'_>,
+        memory: &Memory,
+    ) -> Rows {
+        let (service, key) = (facts.service, facts.service.metadata.key());
+        let problem = match form.map_err(Clone::clone).and_then(|form| self.rows_in(facts, form, names)) {
+            Ok(rows) => {
+                self.problems.extend(form::unknown_annotation(service).map(|problem| (key, problem)));
+                return rows;
             }
-            Ok((_, Verdict::Refused(problem))) | Err(problem) => problem,
+            Err(problem) => problem,
         };
-        let key = service.metadata.key();
-        let last_good = present.first().map(|row| Form::of_row(&row.service, service));
-        let last_good = last_good.filter(|form| names.judge(service, &form.name) == Verdict::Admitted);
-        let Some(rows) = last_good.and_then(|form| facts.instances(&form).ok()) else {
-            if !present.is_empty() {
+        let sample = facts.present.first().map(|row| &row.service).or(memory.samples.get(&key));
+        let last_good = sample.and_then(|sample| {
+            Some((sample, self.rows_in(facts, &Form::of_row(sample, service), names).ok()?))
+        });
+        let Some((sample, rows)) = last_good else {
+            if !facts.present.is_empty() {
                 self.dropped.insert(key.clone(), problem.clone());
             }
             self.problems.insert(key, problem);
             return Rows::new();
         };
+        self.samples.insert(key.clone(), sample.clone());
         self.problems.insert(key, format!("{problem} (its instances keep their last good form)"));
         rows
+    }
+
+    fn rows_in(&mut self, facts: &Facts<'_>, form: &Form, names: &Names<'_>) -> Result<Rows, String> {
+        let rows = facts.instances(form)?;
+        match names.judge(facts.service, &form.name) {
+            Verdict::Admitted => Ok(rows),
+            Verdict::Refused(problem) => Err(problem),
+            // A name without instances takes nobody's traffic, and isn't worth a lookup.
+            Verdict::Unknown(_) if rows.is_empty() => Ok(rows),
+            Verdict::Unknown(claim) => {
+                self.questions.insert(claim);
+                Ok(facts.present.iter().map(|row| (row.service.id.clone(), (*row).clone())).collect())
+            }
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
     Error, Location, Problem, Result, Settings,
     api::Api,
     lists::Lists,
-    plan::{Claim, Neighbours, Plan, Write, plan},
+    plan::{Claim, Memory, Neighbours, Plan, Write, plan},
     rows::{Rows, StoredNode, namespace_of},
 };
 
@@ -58,7 +58,10 @@ pub async fn run(client: &Client, location: Location, settings: &Settings, stop:
             check_owner(&stored, settings, &uid)?;
             let lock = client.lock(settings.name.lock()).ttl(LOCK_TTL);
             if lock.holder().await?.holder.is_some() {
-                info!("another replica copies {}; this one waits", settings.name);
+                info!(
+                    "waiting for the lock of {}, which another replica holds or an earlier run has left",
+                    settings.name
+                );
             }
             Ok::<_, Error>((uid, lock.acquire().await?))
         };
@@ -107,11 +110,9 @@ pub async fn preview(client: &Client, location: Location, settings: &Settings) -
     let uid = api.cluster_uid().await?;
     let stored = StoredNode::read(client, &settings.name.node()).await?;
     check_owner(&stored, settings, &uid)?;
-    let lists = Lists::read(&api).await?;
-    let mut neighbours = Neighbours::new();
-    let first = plan(&lists, &stored.rows, settings, &neighbours);
-    look_up(client, &first, &mut neighbours).await?;
-    let Plan { writes, problems, .. } = plan(&lists, &stored.rows, settings, &neighbours);
+    let lists = watch::Sender::new(Lists::read(&api).await?).subscribe();
+    let Plan { writes, problems, .. } =
+        decide(client, &lists, &stored.rows, settings, &mut Memory::default()).await?;
     let problems = problems.into_iter().map(|(key, reason)| Problem { service: key.to_string(), reason });
     Ok(Preview {
         changes: writes.iter().map(|write| describe(write, &stored.rows)).collect(),
@@ -142,16 +143,29 @@ fn check_owner(stored: &StoredNode, settings: &Settings, uid: &str) -> Result<()
     }
 }
 
-/// Answers the questions of a plan.
-async fn look_up(client: &Client, plan: &Plan, neighbours: &mut Neighbours) -> Result<()> {
-    let lookups = plan.questions.iter().cloned().map(|claim| async move {
-        let others = others_of(client, &claim).await?;
-        Ok::<_, Error>((claim, others))
-    });
-    let lookups: Vec<_> = lookups.collect();
-    let answers: Neighbours = stream::iter(lookups).buffer_unordered(PARALLEL_LOOKUPS).try_collect().await?;
-    neighbours.extend(answers);
-    Ok(())
+/// Plans, and plans again if that needs lookups of names.
+async fn decide(
+    client: &Client,
+    lists: &watch::Receiver<Lists>,
+    rows: &Rows,
+    settings: &Settings,
+    memory: &mut Memory,
+) -> Result<Plan> {
+    let mut planned = plan(&lists.borrow(), rows, settings, memory);
+    if !planned.questions.is_empty() {
+        let lookups = stream::iter(planned.questions).map(|claim| async move {
+            let others = others_of(client, &claim).await?;
+            Ok::<_, Error>((claim, others))
+        });
+        memory
+            .neighbours
+            .extend(lookups.buffer_unordered(PARALLEL_LOOKUPS).try_collect::<Neighbours>().await?);
+        planned = plan(&lists.borrow(), rows, settings, memory);
+        // That a name was free isn't true for long.
+        memory.neighbours.retain(|_, others| others.is_some());
+    }
+    memory.samples = std::mem::take(&mut planned.samples);
+    Ok(planned)
 }
 
 /// Describes the instances with a name that aren't from the same namespace of some Kubernetes cluster.

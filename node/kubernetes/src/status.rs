@@ -143,7 +143,8 @@ pub(crate) fn now_ms() -> u64 {
 mod tests {
     use spine_core::limits::VALUE_BYTES_MAX;
 
-    use super::*;
+    use super::{Duration, ObjectKey, REPORT_LIFETIME, Report, Status, now_ms};
+    use crate::limits;
 
     #[test]
     fn an_old_report_is_no_good_news() {
@@ -158,9 +159,9 @@ mod tests {
     #[test]
     fn the_largest_report_fits_a_key() {
         let key = |number: usize| ObjectKey { namespace: "n".repeat(63), name: format!("{number:63}") };
-        let problem = |number| (key(number), "\u{1}".repeat(PROBLEM_CHARS_MAX + 1));
+        let problem = |number| (key(number), "\u{1}".repeat(limits::PROBLEM_CHARS_MAX + 1));
         let mut report = Report::default();
-        report.set_problems(&(0..=REPORTED_PROBLEMS_MAX).map(problem).collect());
+        report.set_problems(&(0..=limits::REPORTED_PROBLEMS_MAX).map(problem).collect());
         assert_eq!((report.problems.len(), report.problems_total), (200, 201));
         assert!(serde_json::to_vec(&report).unwrap().len() < VALUE_BYTES_MAX);
     }

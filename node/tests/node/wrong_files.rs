@@ -83,10 +83,12 @@ const NEEDED: &[(&str, &str)] = &[
     ("grant issue ", "--subject a --ttl 1h --read operator"),
     ("grant inspect --authority ", "grant"),
     ("kv put --", "k"),
+    ("link add ", "west"),
     ("login ", "--method m"),
     ("recover ", "--data-dir copy"),
     ("secret put --", "s"),
     ("snapshot restore ", "--data-dir new"),
+    ("sync kubernetes ", "--name k"),
 ];
 
 /// Forms of the commands below this one, each with the word `FILE`.
@@ -159,7 +161,7 @@ fn a_wrong_file_is_refused_by_its_name() {
     let user = User::new();
     let (server, own) = (user.serves(), own_host());
     assert!(user.command("cp").args(["-R", "data", "copy"]).status().unwrap().success());
-    File::create(user.file("huge.json")).unwrap().set_len(limits::IMPORT_BYTES_MAX + 1).unwrap();
+    File::create(user.file("huge.json")).unwrap().set_len(limits::KEY_IMPORT_BYTES_MAX + 1).unwrap();
     std::os::unix::fs::symlink("/dev/zero", user.file("endless.json")).unwrap();
     fs::write(user.file("seal"), [7; 32]).unwrap();
     assert!(

@@ -40,6 +40,8 @@ impl Site {
         let (api, mut node) = (Api::new(&cluster, 0), cluster.nodes.remove(0));
         node.enable(&["kube-apiserver"]);
         node.await_ready("kube-apiserver");
+        // Without a kubelet, this controller would mark all pods as not ready.
+        node.run("sed -i 's/--controllers=\\*/&,-node-lifecycle-controller/' /etc/kubernetes/manifests/kube-controller-manager.yaml");
         node.enable(&["kube-controller-manager"]);
         let chart = repository().join("deploy/helm/spine");
         node.run(&format!(
@@ -54,7 +56,7 @@ impl Site {
         ));
         let mut registry = Process::new("registry", node.home().join("registry.log"));
         let serve = "spine serve --governance all --data-dir registry --initial-management-token-file root.token \
-            --http-addr 10.0.0.1:8500";
+            --http-addr 10.0.0.1:8500 --governance-without-tls";
         registry.start(node.exec().args(serve.split(' '))).unwrap();
         registry.await_ready(SOON, || node.attempt(&format!("{AS_ROOT} policy list")).is_ok()).unwrap();
         node.run(&format!(
@@ -62,6 +64,7 @@ impl Site {
              spine policy write sync sync.hcl
              spine token write --policy sync --out sync.token"
         ));
+        api.create("/api/v1/nodes", &json!({ "metadata": { "name": "cp1" } }));
         let deployment = api.get("/apis/apps/v1/namespaces/shop/deployments/spine-sync");
         let arguments = deployment["spec"]["template"]["spec"]["containers"][0]["args"].clone();
         let replicas =
@@ -105,7 +108,7 @@ impl Site {
 
     fn add_pod(&self, number: u8) {
         let metadata = json!({ "name": format!("api-{number}"), "labels": { "app": "api" }, "finalizers": ["example.net/kubelet"] });
-        let spec = json!({ "containers": [{ "name": "api", "image": "api" }] });
+        let spec = json!({ "nodeName": "cp1", "containers": [{ "name": "api", "image": "api" }] });
         self.api.create(&format!("{SHOP}/pods"), &json!({ "metadata": metadata, "spec": spec }));
         self.set_ready(number, true);
     }

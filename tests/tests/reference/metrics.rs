@@ -16,6 +16,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Storage and backups", &["state", "log", "checkpoint", "backup"]),
     ("Health checks", &["probe", "held"]),
     ("Service mesh", &["xds"]),
+    ("Linked clusters", &["link"]),
 ];
 
 pub(crate) fn page() -> Page {

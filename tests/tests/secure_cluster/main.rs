@@ -11,6 +11,7 @@
 mod capture;
 mod founding;
 mod joining;
+mod linking;
 mod moving;
 mod page;
 mod people;

@@ -16,9 +16,9 @@ pub(crate) fn commands(variants: &[String], grammar: &Source, scripts: &[String]
 }
 
 /// Known rejections that no script shows. An entry that is no longer needed is a violation. `Forbidden` has
-/// the code of its reason, and the scripts in `access/` show the reasons. `Identity` has a table of its own,
+/// the code of its reason, and the scripts in `access/` show the reasons. `Identity` and `Link` have tables of their own,
 /// which a test of the core compares with the scripts. `MemoryFull` comes from a leader, and never from an entry.
-pub(crate) const ELSEWHERE: &[&str] = &["Forbidden", "Identity", "MemoryFull"];
+pub(crate) const ELSEWHERE: &[&str] = &["Forbidden", "Identity", "Link", "MemoryFull"];
 
 /// Rejections that no script shows, by their code in the table of rejections.
 pub(crate) fn rejections(

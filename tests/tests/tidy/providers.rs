@@ -4,7 +4,7 @@
 use crate::source::Source;
 
 /// Commands of the program `spine`, and the one place that makes clients of reqwest.
-const EXCEPTIONS: &[&str] = &["node/cli/", "node/mirror/", "node/server/src/outgoing.rs"];
+const EXCEPTIONS: &[&str] = &["node/cli/", "node/kubernetes/", "node/mirror/", "node/server/src/outgoing.rs"];
 
 /// Ends of the paths that need the default.
 const CALLS: &[[&str; 2]] = &[

@@ -75,14 +75,14 @@ const PROGRAMS: &[Program] = &[
     program("crash", Faults, Some(Faults1)),
     program("powercut_storage", Faults, Some(Faults2)),
     program("runbooks", Faults, Some(Faults2)),
-    program("failover", Faults, Some(Alone)),
-    program("careless", Faults, Some(Alone)),
+    program("failover", Faults, None),
+    program("careless", Faults, None),
     program("life", Faults, None),
     program("slow_disk", Faults, None),
     program("starved", Faults, None),
     program("nemesis", Faults, None),
     program("outage", Faults, None),
-    Program { part_in_ci: &["--skip", "each_filling"], ..program("memory", Memory, Some(Alone)) },
+    program("memory", Memory, None),
     Program { part_in_ci: &["three_servers"], ..program("sim_repeats", Sim, Some(Simulation)) },
 ];
 

@@ -17,6 +17,11 @@ from .tls import TlsFiles
 # Statuses after which the next server is asked. A server returns 500 if it has no leader or doesn't know the outcome. A
 # proxy returns 429 or 5xx if a server is overloaded or shuts down.
 _STATUSES_TO_RETRY = frozenset({429, 500, 502, 503, 504})
+#: Consul's texts for a `datacenter` that can't be read, with their meanings.
+_LINK_PROBLEMS = {
+    "No path to datacenter": "no cluster is linked under the name in `datacenter`",
+    "Remote DC has no server currently reachable": "the link in `datacenter` is new, or has been down for too long",
+}
 
 # Errors after which the server has certainly not received the request.
 _ERRORS_BEFORE_SENDING = (ConnectionRefusedError, socket.gaierror, ssl.SSLCertVerificationError)
@@ -102,6 +107,9 @@ class Round:
 
     def settle(self, server: Server, answer: Answer) -> Answer | None:
         """Returns the final response, or `None` if the next server must be asked."""
+        if answer.status == 500 and (problem := _LINK_PROBLEMS.get(answer.text())):
+            # All servers have the same links.
+            raise Unavailable(f"{problem}; see `spine link list`")
         if answer.status in _STATUSES_TO_RETRY:
             self._failures.append(f"{server.url}: {answer.status} {answer.text()[:200]}")
             self._may_be_applied |= answer.status != 429 and answer.text() != "No cluster leader"

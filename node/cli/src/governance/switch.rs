@@ -66,11 +66,28 @@ pub(super) async fn what_stops(client: &Client, from: GovernanceMode, to: Govern
     }
     if from != GovernanceMode::All && to == GovernanceMode::All {
         found.push(("discovery", discovery(client).await));
+        found.push(("linked clusters", importers(client).await));
     }
     let lines = found.into_iter().map(|(subject, lines)| {
         lines.unwrap_or_else(|error| vec![format!("{subject} can't be checked: {error}")])
     });
     lines.flatten().collect()
+}
+
+/// Their copies stay readable by their own rules.
+async fn importers(client: &Client) -> Result<Vec<String>, Error> {
+    let identities = match client.identities().list().await {
+        // The servers are of a release that has no links.
+        Err(Error::Refused(refusal)) if refusal.code == "unknown_method" => Vec::new(),
+        listed => listed?,
+    };
+    let clusters = identities.into_iter().filter(|it| it.role() == v1::IdentityRole::Cluster && !it.revoked);
+    let names: Vec<_> = clusters.map(|cluster| cluster.name).collect();
+    Ok(Vec::from_iter(some_of(&names).map(|names| {
+        format!(
+            "these clusters keep their copies of exported services, and decide who may read them: {names}"
+        )
+    })))
 }
 
 async fn anonymous_writers(client: &Client) -> Result<Vec<String>, Error> {

@@ -24,7 +24,7 @@ use super::transfer::ExportedKey;
 use crate::{
     Streams,
     exit::Failure,
-    limits::{HELD_BYTES_MAX, IMPORT_BYTES_MAX, IMPORTED_KEY_BYTES_MAX},
+    limits::{HELD_BYTES_MAX, IMPORTED_KEY_BYTES_MAX, KEY_IMPORT_BYTES_MAX},
     progress,
 };
 
@@ -103,7 +103,7 @@ fn validate(streams: &mut Streams<'_>, from: &str) -> Result<Validated, Failure>
     } else if from == "-" {
         read_pipe(streams.input)?
     } else {
-        let mut file: File = spine_file::open(name, IMPORT_BYTES_MAX).map_err(failed)?.into_inner();
+        let mut file: File = spine_file::open(name, KEY_IMPORT_BYTES_MAX).map_err(failed)?.into_inner();
         if file.metadata().map_err(failed)?.is_file() {
             read(&mut file)?;
             file.rewind().map_err(failed)?;
@@ -119,7 +119,7 @@ fn validate(streams: &mut Streams<'_>, from: &str) -> Result<Validated, Failure>
 type OnKey<'a> = &'a mut dyn FnMut(v1::PutRequest) -> Result<(), Failure>;
 
 fn each_key(name: &str, source: impl Read, on_key: OnKey<'_>) -> Result<(), Failure> {
-    let text = encoding::decoding(Bounded::new(source, IMPORT_BYTES_MAX));
+    let text = encoding::decoding(Bounded::new(source, KEY_IMPORT_BYTES_MAX));
     let text = text.map_err(|error| unreadable(name, &error))?;
     let (key_bytes, mut failure) = (Cell::new(0), None);
     let mut json = serde_json::Deserializer::from_reader(BufReader::new(KeyText { text, bytes: &key_bytes }));

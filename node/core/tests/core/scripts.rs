@@ -30,9 +30,13 @@ fn every_command_and_every_rejection_is_in_a_script() {
         .map(|path| std::fs::read_to_string(path).expect("a script is text"))
         .collect();
     let commands = first_column(include_str!("../../src/command/row.rs"));
-    let tables = [include_str!("../../src/outcome.rs"), include_str!("../../src/identity/rejection.rs")];
+    let tables = [
+        include_str!("../../src/outcome.rs"),
+        include_str!("../../src/identity/rejection.rs"),
+        include_str!("../../src/link/rejection.rs"),
+    ];
     let codes = tables.map(first_column).concat();
-    assert_eq!((commands.len(), codes.len()), (44, 40), "the sources were read");
+    assert_eq!((commands.len(), codes.len()), (45, 45), "the sources were read");
     let missing = |word: &&String, shape: &dyn Fn(&str) -> Vec<String>| {
         shape(word).iter().all(|shape| !scripts.contains(shape))
     };
@@ -41,8 +45,13 @@ fn every_command_and_every_rejection_is_in_a_script() {
     let refused = |word: &str| vec![format!(": refused {word} ")];
     let commands: Vec<_> = commands.iter().filter(|word| missing(word, &applied)).collect();
     // Only a leader refuses for memory, so no entry has that result.
-    let codes: Vec<_> =
-        codes.iter().filter(|word| *word != "memory_full" && missing(word, &refused)).collect();
+    // And only a read is refused for a missing copy.
+    let codes: Vec<_> = codes
+        .iter()
+        .filter(|word| {
+            !["memory_full", "link_unavailable"].contains(&word.as_str()) && missing(word, &refused)
+        })
+        .collect();
     assert!(commands.is_empty() && codes.is_empty(), "no script has {commands:?} {codes:?}");
 }
 

@@ -43,7 +43,8 @@ impl Dialect {
         if is_read && (route.starts_with("/v1/agent/") || route == "/v1/catalog/datacenters") {
             return Ok(None);
         }
-        if is_read && OF_COPIES.contains(&route) && !params.has("consistent") && self.view().has_link(name) {
+        if is_read && OF_COPIES.contains(&route) && !params.has("consistent") && self.newest().has_link(name)
+        {
             return Ok(Some(name.into()));
         }
         Err(self.not_forwarded(name))
@@ -60,11 +61,11 @@ impl Dialect {
 
     /// Names of the links, the nearest first.
     pub(crate) fn link_names(&self) -> Vec<Arc<str>> {
-        self.view().link_names()
+        self.newest().link_names()
     }
 
     fn not_forwarded(&self, name: &str) -> Failure {
-        if !self.view().has_link(name) {
+        if !self.newest().has_link(name) {
             return Failure::NoDatacenter;
         }
         unsupported::error(format!(
@@ -73,7 +74,7 @@ impl Dialect {
         ))
     }
 
-    fn view(&self) -> View {
+    fn newest(&self) -> View {
         self.registry.newest_view(&Context::new(spine_core::Dialect::Consul))
     }
 }

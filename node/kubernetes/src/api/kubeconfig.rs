@@ -213,7 +213,9 @@ impl Kubeconfig {
             ("username", &user.username),
             ("as", &user.impersonated),
         ];
-        if let Some((field, _)) = unsupported.iter().find(|(_, value)| value.is_some()) {
+        if let Some((field, _)) =
+            unsupported.iter().find(|(_, value)| value.as_ref().is_some_and(|value| value != ""))
+        {
             return Err(Error::Config(format!(
                 "`{field}` in a kubeconfig is not supported; give the user {:?} a token, a certificate or `exec`",
                 context.user

@@ -27,6 +27,8 @@ pub(super) struct Plugin {
     #[serde(deserialize_with = "or_default")]
     env: Vec<Variable>,
     provide_cluster_info: bool,
+    #[serde(deserialize_with = "or_default")]
+    install_hint: String,
 }
 
 #[derive(Clone, Deserialize)]
@@ -86,11 +88,14 @@ impl Plugin {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| format!("{error} {}", self.install_hint).trim_end().to_owned())?;
         let mut output = Vec::new();
-        let mut stdout = child.stdout.take().expect("it is piped").take(SMALL_FILE_BYTES_MAX);
-        stdout.read_to_end(&mut output).await.map_err(|error| error.to_string())?;
-        drop(stdout);
+        let stdout = child.stdout.take().expect("it is piped");
+        stdout
+            .take(SMALL_FILE_BYTES_MAX)
+            .read_to_end(&mut output)
+            .await
+            .map_err(|error| error.to_string())?;
         let status = child.wait().await.map_err(|error| error.to_string())?;
         if status.success() { Ok(output) } else { Err(status.to_string()) }
     }

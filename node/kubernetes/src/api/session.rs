@@ -54,7 +54,12 @@ impl Session {
             client =
                 client.identity(identity.map_err(|_| invalid("a client certificate or key that isn't PEM"))?);
         }
-        let client = client.build().map_err(|_| invalid("a certificate or key that can't be used"))?;
+        let client = client.build().map_err(|error| {
+            invalid(&format!(
+                "a certificate or key that can't be used: {}; a certificate must be of X.509 v3",
+                super::cause_of(&error)
+            ))
+        })?;
         Ok(Self {
             client,
             server,

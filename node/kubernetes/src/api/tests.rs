@@ -156,6 +156,7 @@ async fn a_kubeconfig_that_cannot_be_used_says_why_and_quotes_no_credential() {
 
 #[test]
 fn a_response_is_bounded() {
+    use crate::limits::RESPONSE_BYTES_MAX;
     let mut buffer = vec![0; RESPONSE_BYTES_MAX];
     assert!(append(&mut buffer, b"x", "/").unwrap_err().to_string().ends_with("over 256 MiB"));
 }

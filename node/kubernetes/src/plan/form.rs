@@ -80,6 +80,15 @@ impl Form {
     }
 }
 
+/// Names an annotation that looks like one of the sync's, and has no effect.
+pub(super) fn unknown_annotation(service: &Service) -> Option<String> {
+    let is_known = |name: &str| {
+        matches!(name, "sync" | "name" | "port" | "tags" | "weight") || name.starts_with("meta-")
+    };
+    let unknown = service.metadata.annotations.keys().find(|name| !is_known(name))?;
+    Some(format!("the annotation {ANNOTATION_PREFIX}{unknown} is unknown, and has no effect"))
+}
+
 pub(super) fn default_name(service: &Metadata) -> String {
     format!("{}-{}", service.name, service.namespace)
 }

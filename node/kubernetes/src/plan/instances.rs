@@ -59,7 +59,13 @@ impl Facts<'_> {
         let (key, mut rows) = (self.service.metadata.key(), Rows::new());
         for listener in &listeners {
             // After a port was renamed, the slices follow their Service one by one.
-            let former = || listener.port(&PortChoice::Number(*present_ports.get(listener.address)?));
+            let former = || {
+                listener
+                    .ports
+                    .iter()
+                    .copied()
+                    .find(|(_, number)| present_ports.get(listener.address) == Some(number))
+            };
             let Some(port) = listener.port(&form.port).or_else(former) else { continue };
             let row = listener.row(&key, form, port);
             // An endpoint can be in two slices, and a new pod can have the address of one that is terminating.

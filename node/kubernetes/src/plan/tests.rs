@@ -11,6 +11,7 @@ struct World {
     settings: Settings,
     /// Names with instances on other nodes.
     foreign: Vec<&'static str>,
+    samples: BTreeMap<ObjectKey, v1::Service>,
 }
 
 impl World {
@@ -18,7 +19,13 @@ impl World {
         let name = "prod".parse().unwrap();
         let settings =
             Settings { name, all: true, namespaces: Vec::new(), allowed_names: Vec::new(), keep: None };
-        Self { objects: objects.into_iter().collect(), rows: Rows::new(), settings, foreign: Vec::new() }
+        Self {
+            objects: objects.into_iter().collect(),
+            rows: Rows::new(),
+            settings,
+            foreign: Vec::new(),
+            samples: BTreeMap::new(),
+        }
     }
 
     fn allowing(mut self, allowed: &str) -> Self {
@@ -33,17 +40,18 @@ impl World {
 
     fn plan(&self) -> Plan {
         let lists = Lists { services: self.list(), slices: self.list(), nodes: self.list() };
-        let first = plan(&lists, &self.rows, &self.settings, &Neighbours::new());
-        let answer = |claim: Claim| {
+        let mut memory = Memory { samples: self.samples.clone(), ..Memory::default() };
+        for claim in plan(&lists, &self.rows, &self.settings, &memory).questions {
             let others = self.foreign.contains(&claim.name.as_str()).then(|| "other instances".to_owned());
-            (claim, others)
-        };
-        plan(&lists, &self.rows, &self.settings, &first.questions.into_iter().map(answer).collect())
+            memory.neighbours.insert(claim, others);
+        }
+        plan(&lists, &self.rows, &self.settings, &memory)
     }
 
     /// Carries a plan out, and returns a line for each instance and each problem.
     fn sync(&mut self) -> Vec<String> {
-        let Plan { writes, problems, .. } = self.plan();
+        let Plan { writes, problems, samples, .. } = self.plan();
+        self.samples = samples;
         for write in &writes {
             write.apply_to(&mut self.rows);
         }
@@ -215,6 +223,8 @@ fn an_invalid_annotation_keeps_the_form_and_not_the_pods() {
         world.annotate(name, value);
         assert_eq!(world.plan().writes, [], "{name}={value}");
         for world in [&mut world, &mut right] {
+            world.objects[1]["endpoints"] = Value::Null;
+            world.sync();
             world.objects[1]["endpoints"] = json!([pod(2, true), pod(4, true)]);
         }
         right.sync();
@@ -238,6 +248,18 @@ fn instances_stay_while_a_port_is_renamed_or_a_load_balancer_is_made() {
         *world.objects[object].pointer_mut(field).unwrap() = value.into();
         assert_eq!(world.sync(), before, "{kind} {field}");
     }
+}
+
+#[test]
+fn misspelled_annotations_and_namespaces_are_named() {
+    let mut world = api("NodePort");
+    world.annotate("nmae", "api");
+    world.settings.namespaces = vec!["shop".into(), "shpo".into()];
+    let problems = [
+        "shop/api: the annotation consul.hashicorp.com/service-nmae is unknown, and has no effect",
+        "shpo/*: this namespace has no Service; check --namespaces",
+    ];
+    assert_eq!(world.sync()[2..], problems);
 }
 
 #[test]

@@ -12,12 +12,12 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::{Endless, PAUSE, check_owner, look_up};
+use super::{Endless, PAUSE, check_owner, decide};
 use crate::{
     Error, Report, Result, Settings,
     lists::Lists,
     objects::ObjectKey,
-    plan::{Neighbours, plan},
+    plan::Memory,
     rows::{CLUSTER_UID, KUBERNETES, NODE_CHECK, SOURCE, StoredNode},
     status::{REPORT_INTERVAL, now_ms},
     writer::Writer,
@@ -41,8 +41,7 @@ pub(super) struct Term<'a> {
     lists: watch::Receiver<Lists>,
     writer: Writer<'a>,
     stored: StoredNode,
-    /// Only refusals are kept from one plan to the next. That a name was free isn't true for long.
-    neighbours: Neighbours,
+    memory: Memory,
     problems: BTreeMap<ObjectKey, String>,
     report: Report,
     /// Last report that was stored, without its time.
@@ -70,7 +69,7 @@ impl<'a> Term<'a> {
             node,
             lists,
             stored: StoredNode::default(),
-            neighbours: Neighbours::new(),
+            memory: Memory::default(),
             problems: BTreeMap::new(),
             report: Report::default(),
             reported: None,
@@ -113,7 +112,7 @@ impl<'a> Term<'a> {
             tokio::select! {
                 _ = self.lists.changed() => {}
                 _ = tick.tick() => {}
-                _ = lookups.tick() => self.neighbours.clear(),
+                _ = lookups.tick() => self.memory.neighbours.clear(),
                 batch = changes.next() => {
                     if !self.take(&batch?).await? {
                         continue;
@@ -155,12 +154,8 @@ impl<'a> Term<'a> {
 
     /// Brings the node in step with lists that are current.
     async fn copy(&mut self) -> Result<()> {
-        let mut planned = plan(&self.lists.borrow(), &self.stored.rows, self.settings, &self.neighbours);
-        if !planned.questions.is_empty() {
-            look_up(self.client, &planned, &mut self.neighbours).await?;
-            planned = plan(&self.lists.borrow(), &self.stored.rows, self.settings, &self.neighbours);
-            self.neighbours.retain(|_, others| others.is_some());
-        }
+        let mut planned =
+            decide(self.client, &self.lists, &self.stored.rows, self.settings, &mut self.memory).await?;
         for (service, reason) in &planned.dropped {
             warn!("removing the instances of {service}: {reason}");
         }

@@ -4,6 +4,7 @@
 //!
 //! Invariants:
 //! - Only complete lists count. The pieces of one that is on its way are kept apart.
+//! - A list that doesn't fit is refused as a whole, before any of its rows is written.
 //! - New rows are written before any removal, so a list that is replaced is never empty in between.
 
 use std::{
@@ -19,6 +20,8 @@ use spine_core::{
 
 /// Size at which a batch takes no further row. With the largest row it is still within the limit.
 const BATCH_BYTES: u64 = IMPORT_BYTES_MAX as u64 / 4;
+/// Greatest encoded size of a link's name, which the key of each row has.
+const LINK_NAME_BYTES: u64 = 64;
 /// Memory of a name that a piece brings.
 const NAME_BYTES: u64 = 1_200;
 
@@ -36,6 +39,30 @@ pub(super) struct Piece {
     pub(super) complete: bool,
 }
 
+/// Size of rows, or the room for them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Size {
+    /// Encoded, as the quota counts them.
+    pub(super) bytes: u64,
+    pub(super) memory: u64,
+}
+
+impl Size {
+    /// Size of a copy once these rows are written. What leaves doesn't count, because it is removed later.
+    fn with<'a>(copy: &LinkCopy, rows: impl Iterator<Item = &'a Endpoint>) -> Self {
+        let mut size = Self { bytes: copy.bytes(), memory: copy.memory() };
+        for row in rows {
+            let key = CopyKey::of(row);
+            let (bytes, memory) =
+                copy.get(&key).map_or((0, 0), |stored| (codec::encoded_len(stored), stored.copy_memory()));
+            let key_bytes = if bytes == 0 { codec::encoded_len(&key) + LINK_NAME_BYTES } else { 0 };
+            size.bytes += key_bytes + codec::encoded_len(row).saturating_sub(bytes);
+            size.memory += row.copy_memory().saturating_sub(memory);
+        }
+        size
+    }
+}
+
 /// Changes of one stream.
 #[derive(Debug)]
 pub(super) struct Pending {
@@ -45,6 +72,8 @@ pub(super) struct Pending {
     removals: BTreeSet<CopyKey>,
     /// Services of the copy of which the snapshot has had no list yet.
     unmentioned: BTreeSet<ServiceName>,
+    /// Services whose lists didn't fit. Their later changes are ignored.
+    refused: BTreeSet<ServiceName>,
 }
 
 /// Pieces of a list that isn't complete.
@@ -65,11 +94,17 @@ impl Pending {
             puts: BTreeMap::new(),
             removals: BTreeSet::new(),
             unmentioned,
+            refused: BTreeSet::new(),
         }
     }
 
-    /// Takes a piece. `copy` has all batches that were taken out.
-    pub(super) fn add(&mut self, Piece { service, reset, removed, rows, complete }: Piece, copy: &LinkCopy) {
+    /// Takes a piece. `copy` has all batches that were taken out. If it completes a list for which there is no room, the
+    /// error is the size that the copy would have.
+    pub(super) fn add(&mut self, piece: Piece, copy: &LinkCopy, room: Size) -> Result<(), Size> {
+        let Piece { service, reset, removed, rows, complete } = piece;
+        if self.refused.contains(&service) {
+            return Ok(());
+        }
         let mut list = self.open.remove(&service).unwrap_or_default();
         self.open_memory -= list.memory;
         if reset {
@@ -82,7 +117,13 @@ impl Pending {
         if !complete {
             self.open_memory += list.memory;
             self.open.insert(service, list);
-            return;
+            return Ok(());
+        }
+        let needed =
+            Size::with(copy, self.puts.values().map(Arc::as_ref).chain(list.rows.values().flatten()));
+        if needed.bytes > room.bytes.max(copy.bytes()) || needed.memory > room.memory.max(copy.memory()) {
+            self.refused.insert(service);
+            return Err(needed);
         }
         // The first list of a stream is a whole one, whatever it says.
         if self.unmentioned.remove(&service) | list.reset {
@@ -91,12 +132,17 @@ impl Pending {
         for (instance, row) in list.rows {
             self.set(CopyKey { service: service.clone(), instance }, row, copy);
         }
+        Ok(())
     }
 
     /// Takes the end of the snapshot. Only now a service that it hasn't mentioned is known to be gone.
-    pub(super) fn end_snapshot(&mut self, copy: &LinkCopy) {
+    ///
+    /// A service whose list was refused keeps its rows if the copy is being read. Otherwise they make room.
+    pub(super) fn end_snapshot(&mut self, copy: &LinkCopy, is_read: bool) {
         for service in std::mem::take(&mut self.unmentioned) {
-            self.remove_all(&service, copy);
+            if !(is_read && self.refused.contains(&service)) {
+                self.remove_all(&service, copy);
+            }
         }
     }
 
@@ -117,11 +163,6 @@ impl Pending {
             (Some(_), None) => drop(self.removals.insert(key)),
             (None, None) => {}
         }
-    }
-
-    /// Forgets the new and changed rows, and keeps the removals.
-    pub(super) fn drop_new_rows(&mut self) {
-        self.puts.clear();
     }
 
     /// Memory of the lists that aren't complete.
@@ -146,8 +187,15 @@ impl Pending {
 
     /// Takes the rows and removals of the next import out.
     pub(super) fn batch(&mut self, may_remove: bool) -> (Vec<Arc<Endpoint>>, Vec<CopyKey>) {
-        let (mut puts, mut removals, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut puts, mut removals, mut bytes) = (Vec::<Arc<Endpoint>>::new(), Vec::new(), 0);
         while bytes < BATCH_BYTES && puts.len() + removals.len() < IMPORT_ROWS_MAX {
+            // Readers see each batch, so only a list of more than half a batch is split.
+            let next = self.puts.first_key_value().map(|(key, _)| &key.service);
+            let begins_list =
+                puts.last().zip(next).is_some_and(|(last, next)| CopyKey::of(last).service != *next);
+            if begins_list && (2 * bytes >= BATCH_BYTES || 2 * puts.len() >= IMPORT_ROWS_MAX) {
+                break;
+            }
             if let Some((_, row)) = self.puts.pop_first() {
                 bytes += codec::encoded_len(&row);
                 puts.push(row);

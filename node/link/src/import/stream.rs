@@ -16,7 +16,7 @@ use tonic::{Request, Status, Streaming, transport::Channel};
 
 use super::{
     Importer,
-    pending::{Pending, Piece},
+    pending::{Pending, Piece, Size},
     wan::use_wan_addresses,
 };
 use crate::{identity, propose};
@@ -87,8 +87,8 @@ struct Stream<'a> {
     /// Time of the last beat with a leader whose changes aren't all written.
     vouched_at: Option<Instant>,
     next_write: Instant,
-    /// Reason for which a copy that isn't complete takes no more rows. The stream then goes on to the end of the snapshot,
-    /// and writes only removals: they may make room for the next one.
+    /// Reason for which a list was refused. The stream goes on to the end of the snapshot, whose removals may make room
+    /// for the next stream, and then ends.
     lack_of_room: Option<End>,
 }
 
@@ -142,17 +142,13 @@ impl<'a> Stream<'a> {
 
     async fn run(&mut self, mut messages: Streaming<v1::FollowResponse>) -> Result<Infallible, End> {
         loop {
-            if self.lack_of_room.is_some() {
-                self.pending.drop_new_rows();
-            }
             let has_import = self.has_import();
-            let is_settled = self.may_remove() && !has_import;
-            if let Some(end) = self.lack_of_room.take_if(|_| is_settled) {
+            let reads = self.lack_of_room.is_none() || !self.may_remove();
+            if let Some(end) = self.lack_of_room.take_if(|_| !reads && !has_import) {
                 return Err(end);
             }
-            if let Some(at) =
-                self.vouched_at.take_if(|_| self.is_synced && self.link.is_complete && !has_import)
-            {
+            let is_current = self.is_synced && !has_import && self.lack_of_room.is_none();
+            if let Some(at) = self.vouched_at.take_if(|_| is_current) {
                 self.importer
                     .contact
                     .send_modify(|contact| (contact.current_at, contact.problem) = (Some(at), None));
@@ -160,12 +156,19 @@ impl<'a> Stream<'a> {
             tokio::select! {
                 biased;
                 () = sleep_until(self.next_write), if has_import => self.write().await?,
-                message = timeout(self.silence_max, messages.message()), if !self.pending.is_full() => match message {
-                    Ok(Ok(Some(message))) => self.take(message)?,
-                    Ok(Ok(None)) => return Err(End::passing(format!("{} has ended the stream", self.address))),
-                    Ok(Err(status)) => return Err(self.failed(&status)),
-                    Err(_) => return Err(self.silent()),
-                },
+                message = timeout(self.silence_max, messages.message()), if reads && !self.pending.is_full() => {
+                    let taken = match message {
+                        Ok(Ok(Some(message))) => self.take(message),
+                        Ok(Ok(None)) => Err(End::passing(format!("{} has ended the stream", self.address))),
+                        Ok(Err(status)) => Err(self.failed(&status)),
+                        Err(_) => Err(self.silent()),
+                    };
+                    // The copy may have only the beginning of a long list.
+                    while taken.is_err() && !self.pending.is_empty(self.may_remove()) {
+                        self.write().await?;
+                    }
+                    taken?;
+                }
             }
         }
     }
@@ -179,9 +182,17 @@ impl<'a> Stream<'a> {
             }
             Some(Kind::Update(update)) => {
                 self.index = self.index.max(Index(update.index));
-                self.pending.add(self.decode(&update)?, &copy);
-                if self.pending.open_memory() > room {
-                    return Err(no_room(room));
+                if let Err(needed) = self.pending.add(self.decode(&update)?, &copy, room) {
+                    let too_large =
+                        LinkRejection::TooLarge { link: self.link.name.clone(), share: room.bytes };
+                    self.lack_of_room = Some(if needed.bytes > room.bytes {
+                        End::lasting(too_large)
+                    } else {
+                        no_memory(room)
+                    });
+                }
+                if self.pending.open_memory() > room.memory {
+                    return Err(no_memory(room));
                 }
                 // A reason for being down that will recur stays until the copy is current.
                 self.importer.contact.send_if_modified(|contact| {
@@ -190,7 +201,7 @@ impl<'a> Stream<'a> {
                 });
             }
             Some(Kind::Synced(_)) => {
-                self.pending.end_snapshot(&copy);
+                self.pending.end_snapshot(&copy, self.link.is_complete);
                 self.is_synced = true;
             }
             Some(Kind::Ended(_)) | None => {}
@@ -274,17 +285,7 @@ impl<'a> Stream<'a> {
     }
 
     async fn write(&mut self) -> Result<(), End> {
-        let (copy, room) = self.copy()?;
         let (puts, removals) = self.pending.batch(self.may_remove());
-        let keys = puts.iter().map(|row| CopyKey::of(row)).chain(removals.iter().cloned());
-        let replaced = keys.filter_map(|key| copy.get(&key));
-        let memory =
-            |rows: &mut dyn Iterator<Item = &Arc<Endpoint>>| rows.map(|row| row.copy_memory()).sum::<u64>();
-        let growth = memory(&mut puts.iter()).saturating_sub(memory(&mut { replaced }));
-        if growth > 0 && copy.memory() + growth > room {
-            return self.run_out_of_room(no_room(room));
-        }
-        drop(copy);
         let completes =
             self.is_synced && self.lack_of_room.is_none() && self.pending.is_empty(self.may_remove());
         if completes && !self.link.is_complete {
@@ -308,9 +309,6 @@ impl<'a> Stream<'a> {
             Err(error @ Error::Refused(Rejection::Link(LinkRejection::Changed(_)))) => {
                 return Err(End::passing(error));
             }
-            Err(error @ Error::Refused(Rejection::Link(LinkRejection::TooLarge { .. }))) => {
-                return self.run_out_of_room(End::lasting(error));
-            }
             Err(error @ Error::Refused(_)) => return Err(End::lasting(error)),
             Err(error) => return Err(End::passing(format!("this cluster can't store the copy: {error}"))),
         };
@@ -327,18 +325,9 @@ impl<'a> Stream<'a> {
         Ok(())
     }
 
-    /// A complete copy stays as it is, and is dropped when it has been down for its time.
-    fn run_out_of_room(&mut self, end: End) -> Result<(), End> {
-        if self.link.is_complete {
-            return Err(end);
-        }
-        self.lack_of_room = Some(end);
-        Ok(())
-    }
-
-    /// The copy, and the memory that it may take. It fails if the copy isn't the one that this stream has made, as after
+    /// The copy, and the size that it may have. It fails if the copy isn't the one that this stream has made, as after
     /// it has expired.
-    fn copy(&self) -> Result<(LinkCopy, u64), End> {
+    fn copy(&self) -> Result<(LinkCopy, Size), End> {
         let registry = &self.importer.registry;
         let state = registry.hub().newest();
         state
@@ -348,7 +337,9 @@ impl<'a> Stream<'a> {
             .ok_or_else(changed)?;
         let capacity =
             registry.state_capacity().unwrap_or_else(|| registry.memory().limit().state_capacity());
-        Ok((state.links().copy(&self.link.name), Links::share(capacity, state.links().all().count())))
+        let [bytes, memory] =
+            [state.quota(), capacity].map(|all| Links::share(all, state.links().all().count()));
+        Ok((state.links().copy(&self.link.name), Size { bytes, memory }))
     }
 
     fn failed(&self, status: &Status) -> End {
@@ -364,10 +355,10 @@ fn changed() -> End {
     End::passing("the copy has changed meanwhile")
 }
 
-fn no_room(room: u64) -> End {
+fn no_memory(room: Size) -> End {
     End::lasting(format!(
         "the copy needs more than the {} MiB of memory that each link may take: export fewer services, or raise the servers' \
          --memory-limit",
-        room >> 20
+        room.memory >> 20
     ))
 }

@@ -528,7 +528,9 @@ pub(crate) mod tests {
                 ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name)
             })
             .collect();
-        let table: BTreeSet<_> = SERIES.iter().map(|row| row.name).collect();
+        // The tests of two linked clusters see these.
+        let table: BTreeSet<_> =
+            SERIES.iter().map(|row| row.name).filter(|name| !name.starts_with("spine_link_")).collect();
         assert_eq!(shown, table, "{text}");
         for line in [
             "spine_raft_applied_position 10",

@@ -5,7 +5,7 @@ use spine_client::proto as v1;
 use super::{ClusterFacts, Finding, not_answered};
 use crate::link::age;
 
-const REMEDY: &str = "check the other cluster, and the way to its gRPC ports; `spine link add --replace` repairs a link that it refuses";
+const REMEDY: &str = "mend what the reason names; if there is no answer, check the other cluster and the way to its gRPC ports";
 
 /// One finding for each link.
 pub(super) fn statuses(facts: &ClusterFacts) -> Vec<Finding> {

@@ -10,7 +10,7 @@ use spine_core::{
     link::{CopyKey, Import, LinkChange, LinkCopy, NewLink},
 };
 
-use super::{Pending, Piece};
+use super::{Pending, Piece, Size};
 
 const SERVICES: [&str; 3] = ["a", "b", "c"];
 
@@ -56,6 +56,7 @@ struct Importer {
     state: State,
     pending: Pending,
     written_rows: usize,
+    room: Size,
 }
 
 impl Importer {
@@ -73,7 +74,12 @@ impl Importer {
         apply(&mut state, Command::RulesRaise(RULES_KNOWN));
         apply(&mut state, Command::Secret(SecretUpdate::AddDataKey(key).into()));
         apply(&mut state, Command::Link(LinkChange::Add(link).into()));
-        Self { pending: Pending::new(&state.links().copy("w")), state, written_rows: 0 }
+        Self {
+            pending: Pending::new(&state.links().copy("w")),
+            state,
+            written_rows: 0,
+            room: Size { bytes: u64::MAX, memory: u64::MAX },
+        }
     }
 
     fn copy(&self) -> LinkCopy {
@@ -91,9 +97,10 @@ impl Importer {
             rows,
             complete: !reset,
         };
-        self.pending.add(piece(rows, true), &self.copy());
+        self.pending.add(piece(rows, true), &self.copy(), self.room).unwrap();
         if !is_cut {
-            self.pending.add(piece(rest, false), &self.copy());
+            // A refusal shows in the copy.
+            let _ = self.pending.add(piece(rest, false), &self.copy(), self.room);
         }
     }
 
@@ -123,7 +130,7 @@ impl Importer {
                 self.write(false);
             }
         }
-        self.pending.end_snapshot(&self.copy());
+        self.pending.end_snapshot(&self.copy(), true);
         self.write(true);
     }
 }
@@ -159,6 +166,23 @@ proptest! {
         let before = importer.written_rows;
         importer.snapshot(&new, early);
         prop_assert_eq!(importer.written_rows, before, "an equal snapshot writes nothing");
+    }
+
+    #[test]
+    fn a_list_is_taken_whole_or_not_at_all(old in lists(), new in lists(), bytes in 0..1_500_u64) {
+        let mut importer = Importer::new();
+        importer.snapshot(&old, false);
+        importer.room.bytes = importer.copy().bytes() + bytes;
+        importer.pending = Pending::new(&importer.copy());
+        for (service, list) in SERVICES.iter().zip(&new) {
+            importer.send(service, list, false);
+        }
+        importer.pending.end_snapshot(&importer.copy(), true);
+        importer.write(true);
+        prop_assert!(importer.copy().bytes() <= importer.room.bytes);
+        for (at, service) in SERVICES.iter().enumerate() {
+            prop_assert!([&old[at], &new[at]].contains(&&importer.list(service)));
+        }
     }
 
     #[test]

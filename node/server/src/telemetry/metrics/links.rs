@@ -55,6 +55,10 @@ impl EncodeMetric for GaugeByLink {
     fn metric_type(&self) -> MetricType {
         MetricType::Gauge
     }
+
+    fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
 }
 
 /// Consul's JSON has only labels that are known when the server is built.
