@@ -114,7 +114,8 @@ impl<T: Object> Follower<'_, T> {
         let listing = self.api.list::<T>().await?;
         if self.api.cluster_uid().await? != self.uid {
             return Err(Error::Config(
-                "the API server belongs to another Kubernetes cluster than this sync's node".into(),
+                "the API server belongs to another Kubernetes cluster than this sync's node; choose another --name, or run \
+                 `spine sync remove` if the former one is gone".into(),
             ));
         }
         // A credential may list and not watch, so the list counts only once its watch is open.

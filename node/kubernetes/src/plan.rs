@@ -19,7 +19,7 @@ use spine_client::proto as v1;
 pub(crate) use self::names::{Claim, Neighbours};
 use self::{
     form::Form,
-    instances::Facts,
+    instances::{Facts, NO_ADDRESS},
     names::{Names, Verdict},
 };
 use crate::{
@@ -149,7 +149,12 @@ impl Plan {
         let (service, key) = (facts.service, facts.service.metadata.key());
         let problem = match form.map_err(Clone::clone).and_then(|form| self.rows_in(facts, form, names)) {
             Ok(rows) => {
-                self.problems.extend(form::unknown_annotation(service).map(|problem| (key, problem)));
+                let waiting = facts
+                    .awaits_address()
+                    .then(|| format!("{NO_ADDRESS} (its instances are those of its former type)"));
+                self.problems.extend(
+                    waiting.or_else(|| form::unknown_annotation(service)).map(|problem| (key, problem)),
+                );
                 return rows;
             }
             Err(problem) => problem,

@@ -17,6 +17,8 @@ use crate::{
     rows::{KUBERNETES, NAMESPACE, Readiness, Row, Rows, SOURCE, instance_id},
 };
 
+pub(super) const NO_ADDRESS: &str = "its load balancer has no address yet";
+
 /// Place at which a Service takes connections.
 struct Listener<'a> {
     address: &'a str,
@@ -37,19 +39,23 @@ pub(super) struct Facts<'a> {
 
 impl Facts<'_> {
     pub(super) fn instances(&self, form: &Form) -> Result<Rows, String> {
-        let Service { spec, status, .. } = self.service;
-        match spec.kind.as_str() {
+        match self.service.spec.kind.as_str() {
             "ExternalName" => Err("a Service of the type ExternalName is not supported".into()),
-            "LoadBalancer" if status.load_balancer.ingress.is_empty() && spec.external_ips.is_empty() => {
+            _ if self.awaits_address() => {
                 // It keeps the type that it had before, for the minutes until a cloud gives it an address.
                 let mut former =
                     ["ClusterIP", "NodePort"].into_iter().filter_map(|kind| self.as_kind(kind, form).ok());
-                let is_present =
-                    |rows: &Rows| self.present.iter().any(|row| rows.contains_key(&row.service.id));
-                former.find(is_present).ok_or_else(|| "its load balancer has no address yet".into())
+                let has_port = |port| self.present.iter().any(|row| row.service.port == port);
+                let is_present = |rows: &Rows| rows.values().any(|row| has_port(row.service.port));
+                former.find(is_present).ok_or_else(|| NO_ADDRESS.into())
             }
             kind => self.as_kind(kind, form),
         }
+    }
+
+    pub(super) fn awaits_address(&self) -> bool {
+        let Service { spec, status, .. } = self.service;
+        spec.kind == "LoadBalancer" && status.load_balancer.ingress.is_empty() && spec.external_ips.is_empty()
     }
 
     fn as_kind(&self, kind: &str, form: &Form) -> Result<Rows, String> {

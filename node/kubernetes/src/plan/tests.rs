@@ -246,7 +246,13 @@ fn instances_stay_while_a_port_is_renamed_or_a_load_balancer_is_made() {
         world.objects.push(second);
         let before = world.sync();
         *world.objects[object].pointer_mut(field).unwrap() = value.into();
-        assert_eq!(world.sync(), before, "{kind} {field}");
+        assert_eq!(world.sync()[..before.len()], before, "{kind} {field}");
+        if value == "LoadBalancer" {
+            (world.objects[1]["endpoints"], world.objects[4]["endpoints"]) =
+                (json!([pod(5, true)]), Value::Null);
+            let [instance, problem] = &world.sync()[..] else { panic!("{kind}") };
+            assert!(instance.ends_with(" Ready") && problem.ends_with("former type)"), "{kind}");
+        }
     }
 }
 
