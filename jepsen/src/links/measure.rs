@@ -44,11 +44,11 @@ impl Pair {
             "a change is visible after {median:.0?} (median), {p99:.0?} (p99), with a round trip of {ROUND_TRIP:?}"
         ));
 
-        let before = self.last_entry()?;
+        let before = self.link_commands()?;
         thread::sleep(IDLE_TIME);
         say(&format!(
-            "east's log has got {} entries in {IDLE_TIME:?} without a change",
-            self.last_entry()? - before
+            "the link has written {} entries in {IDLE_TIME:?} without a change",
+            self.link_commands()? - before
         ));
 
         say(&format!("lookups: {}", self.time_lookups()?));
@@ -88,17 +88,20 @@ impl Pair {
             })
         })??;
         let [local, copied] = times.map(|mut times| *times.select_nth_unstable(LOOKUPS / 2).1);
-        Ok(format!("local {local:.0?}, copy {copied:.0?}, {:.2} times", copied.div_duration_f64(local)))
+        Ok(format!("local {local:.2?}, copy {copied:.2?}, {:.2} times", copied.div_duration_f64(local)))
     }
 
-    fn last_entry(&self) -> Result<u64, Failure> {
-        let health = self.east.send(&self.site, "GET", "/v1/operator/autopilot/health", &Value::Null)?;
-        let last = health["Servers"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|server| server["LastIndex"].as_u64());
-        Ok(last.max().ok_or_else(|| format!("no index in {health}"))?)
+    /// Number of changes of links that east's servers have proposed.
+    fn link_commands(&self) -> Result<u64, Failure> {
+        let mut count = 0;
+        for place in self.east.places(&self.site) {
+            let response = request(&place, None, "GET", "/metrics", &Value::Null)?;
+            let page = response.text();
+            let rows =
+                page.lines().filter(|row| row.starts_with("spine_commands_total") && row.contains("\"link_"));
+            count += rows.filter_map(|row| row.rsplit_once(' ')?.1.parse::<u64>().ok()).sum::<u64>();
+        }
+        if count == 0 { Err("the metrics count no import".to_owned().into()) } else { Ok(count) }
     }
 }
 

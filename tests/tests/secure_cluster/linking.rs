@@ -1,7 +1,8 @@
 //! Two linked clusters of one server each, as callers at a server and at a host's agent see them.
 
-use std::path::Path;
+use std::{collections::BTreeMap, fs, path::Path};
 
+use serde_json::json;
 use spine_client::Client;
 use spine_tests::{namespace, wait};
 
@@ -93,15 +94,19 @@ fn an_export_that_is_too_large_takes_only_its_share_and_can_be_narrowed() {
         "linking::an_export_that_is_too_large_takes_only_its_share_and_can_be_narrowed",
         || {
             let (mut site, add) = linked("--state-quota-bytes 16777216", "*");
-            let meta: Vec<_> = (0..60).map(|key| format!("--meta k{key}=$value")).collect();
             // Each service has 3 MB, and the share is 4 MiB.
-            site.must(WEST, "value=$(printf %0500d 0)");
+            let meta: BTreeMap<_, _> = (0..60).map(|key| (format!("k{key}"), "0".repeat(500))).collect();
+            site.must(WEST, "spine token write --policy global-management --out token");
             for service in ["big", "huge"] {
-                let register = format!(
-                    "spine service register {service} --id {service}$n {} > /dev/null",
-                    meta.join(" ")
-                );
-                site.must(WEST, &format!("for n in $(seq 100); do {register}; done"));
+                for number in 0..100 {
+                    let instance =
+                        json!({ "Name": service, "ID": format!("{service}{number}"), "Meta": meta });
+                    fs::write(format!("{}/{service}{number}.json", site.home(WEST)), instance.to_string())
+                        .unwrap();
+                }
+                let put =
+                    "curl -fs -H \"X-Consul-Token: $(cat token)\" localhost:8500/v1/agent/service/register";
+                site.must(WEST, &format!("{put} -T '{service}[0-99].json'"));
             }
             site.says(1, EAST, &add, "export fewer services");
             site.must(EAST, "spine kv put there is-room");

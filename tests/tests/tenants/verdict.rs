@@ -69,6 +69,7 @@ impl Verdict {
     /// Routes that aren't listed as closed, and have accepted no request so far.
     pub(crate) fn never_accepted(&self) -> impl Iterator<Item = &'static Route> {
         let open = ROUTES.iter().filter(|route| !route.is_closed(self.mode));
+        let open = open.filter(|route| !GRAMMAR.closed["sometimes"].contains(&route.label()));
         open.filter(|route| !self.accepted.contains(&route.label()))
     }
 
