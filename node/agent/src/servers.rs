@@ -34,7 +34,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use spine_consul::host::{RIGHTS, ServerEntry, Statement};
+use spine_consul::host::{NO_COPY, NO_DATACENTER, RIGHTS, ServerEntry, Statement};
 use spine_core::NodeName;
 use tokio::{
     sync::{Notify, watch},
@@ -182,7 +182,7 @@ impl Answer {
 
     /// True if the request was for a cluster of which the servers have no copy, or no longer.
     pub(super) fn lacks_copy(&self) -> bool {
-        let texts = ["No path to datacenter", "Remote DC has no server currently reachable"];
+        let texts = [NO_DATACENTER, NO_COPY];
         self.status == StatusCode::INTERNAL_SERVER_ERROR && texts.iter().any(|text| self.body == *text)
     }
 

@@ -119,7 +119,8 @@ impl OverviewReport {
         print::rows(streams, Format::Table, &findings)?;
         writeln!(streams.out)?;
         if self.failures.is_empty() {
-            let nothing = if self.instances.is_some() { "nothing" } else { "nothing that you may read" };
+            let nothing =
+                if self.instances.is_some() { "no service or node" } else { "nothing that you may read" };
             let failing =
                 if stale { "was failing when this server last heard a leader" } else { "is failing" };
             writeln!(streams.out, "{nothing} {failing}")?;
@@ -220,7 +221,7 @@ mod tests {
             printed(answer).lines().skip(1).filter(|line| !line.is_empty()).collect::<Vec<_>>(),
             [
                 "instances  unknown  last known: 2 passing, 0 warning, 0 critical, sidecars included",
-                "nothing was failing when this server last heard a leader",
+                "no service or node was failing when this server last heard a leader",
                 "no changes are known",
                 "note: n1 knows no leader, so newer changes may be missing; run spine doctor",
             ]

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  Kubernetes ──► api ──► lists ──┐
-//!                                 ├──► plan ──► writer ──► Spine
+//!                                 ├──► plan ──► batches ──► writer ──► Spine
 //!  Spine ───────────────► rows ───┘
 //!  run:     holds the lock, and plans again after each change of either side
 //!  status:  the report that `spine sync status` and `spine doctor` read
@@ -17,6 +17,7 @@
 //! - The sync writes only to its own node, and removes only instances that it has made.
 
 mod api;
+mod batches;
 mod error;
 pub mod limits;
 mod lists;

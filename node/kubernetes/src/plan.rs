@@ -19,7 +19,7 @@ use spine_client::proto as v1;
 pub(crate) use self::names::{Claim, Neighbours};
 use self::{
     form::Form,
-    instances::{Facts, NO_ADDRESS},
+    instances::Facts,
     names::{Names, Verdict},
 };
 use crate::{
@@ -118,8 +118,9 @@ pub(crate) fn plan(lists: &Lists, rows: &Rows, settings: &Settings, memory: &Mem
     for (key, service, form) in &selected {
         let slices = slices.get(key).map_or(&[][..], Vec::as_slice);
         let present = present.get(key).map_or(&[][..], Vec::as_slice);
-        let facts = Facts { service, slices, nodes: &lists.nodes.objects, present };
-        wanted.extend(plan.rows_of(&facts, form.as_ref(), &names, memory));
+        let sample = present.first().map(|row| &row.service).or(memory.samples.get(key));
+        let facts = Facts { service, slices, nodes: &lists.nodes.objects, present, sample };
+        wanted.extend(plan.rows_of(&facts, form.as_ref(), &names));
     }
     let selected: BTreeSet<_> = selected.iter().map(|(key, ..)| *key).collect();
     for key in
@@ -139,28 +140,22 @@ pub(crate) fn plan(lists: &Lists, rows: &Rows, settings: &Settings, memory: &Mem
 
 impl Plan {
     /// Rows that one Service should have. Notes its problem or its question.
-    fn rows_of(
-        &mut self,
-        facts: &Facts<'_>,
-        form: Result<&Form, &String>,
-        names: &Names<'_>,
-        memory: &Memory,
-    ) -> Rows {
+    fn rows_of(&mut self, facts: &Facts<'_>, form: Result<&Form, &String>, names: &Names<'_>) -> Rows {
         let (service, key) = (facts.service, facts.service.metadata.key());
         let problem = match form.map_err(Clone::clone).and_then(|form| self.rows_in(facts, form, names)) {
             Ok(rows) => {
-                let waiting = facts
-                    .awaits_address()
-                    .then(|| format!("{NO_ADDRESS} (its instances are those of its former type)"));
+                let fallback = form.ok().and_then(|form| facts.fallback(form));
+                if let Some(sample) = facts.sample.filter(|_| fallback.is_some()) {
+                    self.samples.insert(key.clone(), sample.clone());
+                }
                 self.problems.extend(
-                    waiting.or_else(|| form::unknown_annotation(service)).map(|problem| (key, problem)),
+                    fallback.or_else(|| form::unknown_annotation(service)).map(|problem| (key, problem)),
                 );
                 return rows;
             }
             Err(problem) => problem,
         };
-        let sample = facts.present.first().map(|row| &row.service).or(memory.samples.get(&key));
-        let last_good = sample.and_then(|sample| {
+        let last_good = facts.sample.and_then(|sample| {
             Some((sample, self.rows_in(facts, &Form::of_row(sample, service), names).ok()?))
         });
         let Some((sample, rows)) = last_good else {

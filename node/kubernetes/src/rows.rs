@@ -92,9 +92,14 @@ pub(crate) struct StoredNode {
 }
 
 impl StoredNode {
-    pub(crate) async fn read(client: &Client, node: &str) -> Result<Self> {
+    /// Reads only the definition, which names the owner.
+    pub(crate) async fn without_rows(client: &Client, node: &str) -> Result<Self> {
         let found = client.catalog.nodes_where(&format!("Node == \"{node}\"")).await?;
-        let Some(definition) = found.into_iter().find_map(|node| node.definition) else {
+        Ok(Self { definition: found.into_iter().find_map(|node| node.definition), ..Self::default() })
+    }
+
+    pub(crate) async fn read(client: &Client, node: &str) -> Result<Self> {
+        let Some(definition) = Self::without_rows(client, node).await?.definition else {
             return Ok(Self::default());
         };
         let (instances, checks) = tokio::try_join!(

@@ -49,7 +49,7 @@ pub async fn run(client: &Client, location: Location, settings: &Settings, stop:
     loop {
         let waiting = async {
             let node = settings.name.node();
-            let stored = StoredNode::read(client, &node).await?;
+            let stored = StoredNode::without_rows(client, &node).await?;
             // Without Kubernetes it takes the lock all the same, to report the outage. Each list checks the UID.
             let uid = match (api.cluster_uid().await, stored.owner(&node)?) {
                 (Err(error), Some(owner)) if has_started || !error.is_lasting() => owner.to_owned(),

@@ -121,7 +121,7 @@ pub async fn remove(client: &Client, name: &SyncName) -> Result<()> {
     };
     let node = name.node();
     let removal = async {
-        if StoredNode::read(client, &node).await?.owner(&node)?.is_some() {
+        if StoredNode::without_rows(client, &node).await?.owner(&node)?.is_some() {
             let target = Some(v1::deregister_request::Target::WholeNode(v1::WholeNode {}));
             client.catalog.deregister_with(v1::DeregisterRequest { node, target }).await?;
         }

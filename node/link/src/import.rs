@@ -14,7 +14,7 @@ mod wan;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use spine_core::{Dialect, Index, link::LinkChange};
-use spine_registry::{Context, Registry, Role};
+use spine_registry::{Context, Registry, Role, internal::link::DOWN_AFTER};
 use tokio::{
     sync::{Notify, watch},
     task::JoinSet,
@@ -39,10 +39,16 @@ const STREAM_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub async fn import(registry: Arc<dyn Registry>) {
     // Dropping a set ends its task.
     let mut running = BTreeMap::<(Arc<str>, Index), JoinSet<()>>::new();
+    let mut leader_seen: Option<Instant> = None;
     loop {
+        let server = registry.status();
+        let follows_outage = leader_seen.is_none_or(|at| at.elapsed() >= DOWN_AFTER);
+        if server.leader.is_some() {
+            leader_seen = Some(Instant::now());
+        }
         let mut wanted: Vec<_> =
             registry.hub().newest().links().all().map(|link| (link.name.clone(), link.added)).collect();
-        wanted.retain(|_| registry.status().role == Role::Leader);
+        wanted.retain(|_| server.role == Role::Leader);
         running.retain(|link, task| wanted.contains(link) && task.try_join_next().is_none());
         for (name, added) in wanted {
             running.entry((name.clone(), added)).or_insert_with(|| {
@@ -50,6 +56,7 @@ pub async fn import(registry: Arc<dyn Registry>) {
                     registry: registry.clone(),
                     name,
                     added,
+                    follows_outage,
                     contact: watch::Sender::default(),
                     renewal: Notify::new(),
                 };
@@ -66,6 +73,8 @@ struct Importer {
     name: Arc<str>,
     /// Index at which the link was added.
     added: Index,
+    /// True if this server knew no leader for a while before it began to lead. Nobody has imported in that time.
+    follows_outage: bool,
     contact: watch::Sender<Contact>,
     /// Asks for a renewal before its time.
     renewal: Notify,
@@ -78,9 +87,10 @@ impl Importer {
 
     async fn follow(&self) {
         let mut pause = STREAM_PAUSE;
+        let mut delay = stream::RemovalDelay::default();
         for attempt in 0.. {
             let began = Instant::now();
-            let end = stream::follow(self, attempt).await;
+            let end = stream::follow(self, attempt, &mut delay).await;
             tracing::debug!(link = %self.name, reason = end.reason, "the stream of a link has ended");
             self.contact.send_modify(|contact| contact.problem = Some(end.reason));
             self.renewal.notify_one();

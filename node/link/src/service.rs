@@ -15,7 +15,9 @@ use spine_core::{
 use spine_identity::{Fingerprint, Invitation, Role, internal::LinkIdentity};
 use spine_native::context_of;
 use spine_proto::v1::{self, links_server::LinksServer};
-use spine_registry::{Context, Error, Read, Registry, seal::key_in_use};
+use spine_registry::{
+    Context, Error, NodeStatus, Read, Registry, internal::link::LinkHealth, seal::key_in_use,
+};
 use tonic::{Request, Response, Status};
 
 use crate::{export::Export, identity, propose};
@@ -192,18 +194,15 @@ impl Links {
     }
 }
 
-fn encode(
-    LinkView { link, instances }: &LinkView,
-    now: WallTime,
-    status: &spine_registry::NodeStatus,
-) -> v1::Link {
+fn encode(LinkView { link, instances }: &LinkView, now: WallTime, server: &NodeStatus) -> v1::Link {
+    let LinkHealth { status, age, problem } = LinkHealth::of(link, server, now);
     v1::Link {
         name: link.name.to_string(),
-        status: link.status().as_str().into(),
-        age_ms: link.age(now).map(|age| status.age_of_copy(age).0),
+        status: status.as_str().into(),
+        age_ms: age.map(|age| age.0),
         round_trip_ms: link.round_trip.0,
         instances: *instances as u64,
-        problem: link.problem.as_deref().unwrap_or_default().into(),
+        problem: problem.unwrap_or_default().into(),
         keep_ms: link.keep.0,
         wan_addresses: link.uses_wan_addresses,
     }

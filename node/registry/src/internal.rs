@@ -2,6 +2,7 @@
 
 pub mod execution;
 pub mod filter;
+pub mod link;
 pub mod maintenance;
 pub mod registration;
 pub mod snapshot_upload;

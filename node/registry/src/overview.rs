@@ -108,7 +108,8 @@ pub fn of(
             upkeep::certificates(upkeep, root_expiry, view.wall()),
             upkeep::backups(upkeep, status),
         ];
-        findings.extend(view.ask(&AllLinks)?.value.iter().map(|link| links::finding(link, view.wall())));
+        findings
+            .extend(view.ask(&AllLinks)?.value.iter().map(|link| links::finding(link, status, view.wall())));
         findings
     } else {
         upkeep::SUBJECTS.map(|subject| Finding::new(subject, None, NEEDS_RIGHT)).into()

@@ -291,19 +291,6 @@ pub struct NodeStatus {
     pub ready: bool,
 }
 
-impl NodeStatus {
-    /// Age of a link's copy at this server. Without a leader nobody imports, or records that the link is down.
-    pub fn age_of_copy(&self, stored: spine_core::Ttl) -> spine_core::Ttl {
-        /// An election is no outage of a link.
-        const TOLERATED: Duration = Duration::from_secs(10);
-        let silence = self.last_contact.unwrap_or(TOLERATED);
-        if self.leader.is_some() || silence < TOLERATED {
-            return stored;
-        }
-        stored.max(spine_core::Ttl::seconds(silence.as_secs()))
-    }
-}
-
 /// Administrative command.
 #[derive(Clone, Debug)]
 pub enum AdminCommand {

@@ -120,9 +120,11 @@ impl Link {
     /// Time since the copy was last known to be current. It is 0 while the link is up, because an idle link writes
     /// nothing. `None` if the copy has never been current.
     pub fn age(&self, now: WallTime) -> Option<Ttl> {
-        if self.status() == LinkStatus::Up {
-            return Some(Ttl(0));
-        }
+        if self.status() == LinkStatus::Up { Some(Ttl(0)) } else { self.since_current(now) }
+    }
+
+    /// Time since the last record that the copy was current.
+    pub fn since_current(&self, now: WallTime) -> Option<Ttl> {
         // The clocks of two servers may differ, and 0 would mean that the link is up.
         Some(Ttl(now.0.saturating_sub(self.current_at?.0).max(1_000)))
     }

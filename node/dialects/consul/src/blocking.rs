@@ -180,7 +180,7 @@ impl RequestedView {
     /// Headers of a response whose result has this index.
     pub(crate) fn headers(&self, index: Index, status: &NodeStatus) -> HeaderMap {
         let mut headers = self.source.headers(index, status.leader.is_some(), status.last_contact);
-        headers.extend(age_header(self.view.link_age().map(|age| status.age_of_copy(age))));
+        headers.extend(age_header(self.view.link_age(status)));
         headers
     }
 }

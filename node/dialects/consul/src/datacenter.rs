@@ -10,6 +10,10 @@ use super::{Dialect, call::Call, error::Failure, params::Params, unsupported};
 
 /// Header of a response from a copy: the seconds since it was last known to be current. 0 while its link is up.
 pub const LINK_AGE: HeaderName = HeaderName::from_static("x-spine-link-age");
+/// Consul's error for an unknown data centre. Clients match this text.
+pub const NO_DATACENTER: &str = "No path to datacenter";
+/// Consul's error for one that is down, and ours for a link without a complete copy.
+pub const NO_COPY: &str = "Remote DC has no server currently reachable";
 
 /// Routes that a copy answers.
 const OF_COPIES: [&str; 9] = [

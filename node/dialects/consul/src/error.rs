@@ -16,7 +16,12 @@ use spine_core::{
 use spine_model::catalog::InvalidDefinition;
 use spine_registry::{objects::ObjectError, registry};
 
-use super::{filter::FilterError, forbidden, reply::Reply};
+use super::{
+    datacenter::{NO_COPY, NO_DATACENTER},
+    filter::FilterError,
+    forbidden,
+    reply::Reply,
+};
 
 /// Reason for which a request fails.
 #[derive(Debug, thiserror::Error)]
@@ -89,10 +94,10 @@ pub(crate) enum Failure {
     #[error("Failed to create boolean expression evaluator: {0}")]
     Filter(#[from] FilterError),
     /// The request names another datacenter.
-    #[error("No path to datacenter")]
+    #[error("{NO_DATACENTER}")]
     NoDatacenter,
     /// The link to that datacenter has no copy to read.
-    #[error("Remote DC has no server currently reachable")]
+    #[error("{NO_COPY}")]
     LinkUnavailable,
     /// The key is missing.
     #[error("Missing key name")]

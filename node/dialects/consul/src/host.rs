@@ -3,7 +3,7 @@
 
 mod timing;
 
-pub use crate::datacenter::LINK_AGE;
+pub use crate::datacenter::{LINK_AGE, NO_COPY, NO_DATACENTER};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -10,7 +10,11 @@ use spine_model::{
     Ignored, Reader,
     objects::{Object, PreparedQuery, QueryDns, Stored},
 };
-use spine_registry::{internal::execution, objects::prepared_query, registry::Consistency};
+use spine_registry::{
+    internal::{execution, link::LinkHealth},
+    objects::prepared_query,
+    registry::Consistency,
+};
 use uuid::Uuid;
 
 use super::{
@@ -87,8 +91,10 @@ async fn execute(call: &Call, name: &str) -> HandlerResult {
     let limit = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
     let endpoints = execution.endpoints.iter().take(limit);
     let datacenter = execution.link.as_ref().map_or(call.datacenter(), |link| &link.name);
-    let age = execution.link.as_ref().and_then(|link| link.age(call.settings().host.wall()));
-    let age = age.map(|age| call.registry().status().age_of_copy(age));
+    let age = execution
+        .link
+        .as_ref()
+        .and_then(|link| LinkHealth::of(link, &call.registry().status(), call.settings().host.wall()).age);
     let reply = call.json(&ExecutionWire {
         service: &execution.query.target.service,
         nodes: endpoints.map(|endpoint| EndpointWire::of(endpoint, datacenter)).collect(),

@@ -348,7 +348,7 @@ impl Api {
     fn ask_view<Q: Query>(&self, view: &View, query: &Q) -> Result<(Q::Value, v1::ReadHeader), Error> {
         let answer = view.ask(query)?;
         let header = v1::ReadHeader {
-            link_age_ms: view.link_age().map(|age| self.registry.status().age_of_copy(age).0),
+            link_age_ms: view.link().and_then(|_| view.link_age(&self.registry.status())).map(|age| age.0),
             // As in Consul, a client without a credential doesn't learn that there are other rows.
             restricted: answer.is_restricted && view.context().credential.is_some(),
             ..self.header(answer.index, view.index())

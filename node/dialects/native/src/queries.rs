@@ -2,7 +2,10 @@
 
 use spine_core::{ExecutePreparedQuery, Execution, NodeName, PreparedQuery, Query, ResolvePreparedQuery};
 use spine_proto::v1::{self, queries_server::Queries};
-use spine_registry::{Context, Error, Read, internal::execution};
+use spine_registry::{
+    Context, Error, Read,
+    internal::{execution, link::LinkHealth},
+};
 use tonic::{Request, Response, Status};
 
 use super::{Api, consistency, encode, internal::HOST, page, registration::encode::pairs};
@@ -32,8 +35,8 @@ impl Queries for Api {
         let wall = query.wall;
         let (found, mut header) = self.ask_compiling(&cx, query).await?;
         if let Some(link) = found.as_ref().and_then(|found| found.link.as_ref()) {
-            (header.datacenter, header.link_age_ms) =
-                (link.name.to_string(), link.age(wall).map(|age| self.registry.status().age_of_copy(age).0));
+            header.datacenter = link.name.to_string();
+            header.link_age_ms = LinkHealth::of(link, &self.registry.status(), wall).age.map(|age| age.0);
         }
         let execution = found.map(|found| encode_execution(&found, page::limit(request.limit)));
         Ok(Response::new(v1::ExecuteQueryResponse { header: Some(header), execution }))

@@ -17,7 +17,10 @@ use crate::{
     rows::{KUBERNETES, NAMESPACE, Readiness, Row, Rows, SOURCE, instance_id},
 };
 
-pub(super) const NO_ADDRESS: &str = "its load balancer has no address yet";
+/// Metadata of an instance.
+const POD_NAME: &str = "external-k8s-ref-name";
+const NODE_NAME: &str = "external-k8s-node-name";
+const NO_ADDRESS: &str = "its load balancer has no address yet";
 
 /// Place at which a Service takes connections.
 struct Listener<'a> {
@@ -35,25 +38,42 @@ pub(super) struct Facts<'a> {
     pub(super) slices: &'a [&'a EndpointSlice],
     pub(super) nodes: &'a BTreeMap<ObjectKey, Node>,
     pub(super) present: &'a [&'a Row],
+    /// One of its present instances, or a former one while it has a problem.
+    pub(super) sample: Option<&'a v1::Service>,
 }
 
 impl Facts<'_> {
     pub(super) fn instances(&self, form: &Form) -> Result<Rows, String> {
         match self.service.spec.kind.as_str() {
             "ExternalName" => Err("a Service of the type ExternalName is not supported".into()),
-            _ if self.awaits_address() => {
-                // It keeps the type that it had before, for the minutes until a cloud gives it an address.
-                let mut former =
-                    ["ClusterIP", "NodePort"].into_iter().filter_map(|kind| self.as_kind(kind, form).ok());
-                let has_port = |port| self.present.iter().any(|row| row.service.port == port);
-                let is_present = |rows: &Rows| rows.values().any(|row| has_port(row.service.port));
-                former.find(is_present).ok_or_else(|| NO_ADDRESS.into())
-            }
+            // It keeps the type that it had before, for the minutes until a cloud gives it an address.
+            _ if self.awaits_address() => self.as_kind(self.former_kind().ok_or(NO_ADDRESS)?, form),
             kind => self.as_kind(kind, form),
         }
     }
 
-    pub(super) fn awaits_address(&self) -> bool {
+    /// Reason for which its instances rest on earlier ones, if they do.
+    pub(super) fn fallback(&self, form: &Form) -> Option<String> {
+        if self.awaits_address() {
+            return Some(format!("{NO_ADDRESS} (its instances are those of its former type)"));
+        }
+        let problem = missing_port(&listeners(&self.service.spec.kind, self), form)?;
+        Some(format!("{problem} (its instances keep their former port)"))
+    }
+
+    /// Type from which its instances were made. `None` if they were a load balancer's.
+    fn former_kind(&self) -> Option<&'static str> {
+        let sample = self.sample?;
+        let mut endpoints = self.slices.iter().flat_map(|slice| &slice.endpoints);
+        // Endpoints that were written by hand may name no pod.
+        let is_sample = |one: &Endpoint| one.target_ref.is_none() && one.addresses.contains(&sample.address);
+        if sample.meta.contains_key(POD_NAME) || endpoints.any(is_sample) {
+            return Some("ClusterIP");
+        }
+        sample.meta.contains_key(NODE_NAME).then_some("NodePort")
+    }
+
+    fn awaits_address(&self) -> bool {
         let Service { spec, status, .. } = self.service;
         spec.kind == "LoadBalancer" && status.load_balancer.ingress.is_empty() && spec.external_ips.is_empty()
     }
@@ -66,11 +86,9 @@ impl Facts<'_> {
         for listener in &listeners {
             // After a port was renamed, the slices follow their Service one by one.
             let former = || {
-                listener
-                    .ports
-                    .iter()
-                    .copied()
-                    .find(|(_, number)| present_ports.get(listener.address) == Some(number))
+                let own = present_ports.get(listener.address).copied();
+                let wanted = own.or(self.sample.map(|sample| sample.port))?;
+                listener.ports.iter().copied().find(|(_, number)| *number == wanted)
             };
             let Some(port) = listener.port(&form.port).or_else(former) else { continue };
             let row = listener.row(&key, form, port);
@@ -79,13 +97,14 @@ impl Facts<'_> {
                 rows.insert(row.service.id.clone(), row);
             }
         }
-        match &form.port {
-            PortChoice::Named(name) if rows.is_empty() && !listeners.is_empty() => {
-                Err(format!("no endpoint has the Service's port {name:?}; check its targetPort"))
-            }
-            PortChoice::Named(_) | PortChoice::Number(_) => Ok(rows),
-        }
+        missing_port(&listeners, form).filter(|_| rows.is_empty()).map_or(Ok(rows), Err)
     }
+}
+
+fn missing_port(listeners: &[Listener<'_>], form: &Form) -> Option<String> {
+    let PortChoice::Named(name) = &form.port else { return None };
+    let is_missing = !listeners.is_empty() && listeners.iter().all(|one| one.port(&form.port).is_none());
+    is_missing.then(|| format!("no endpoint has the Service's port {name:?}; check its targetPort"))
 }
 
 fn listeners<'a>(kind: &str, &Facts { service, slices, nodes, .. }: &Facts<'a>) -> Vec<Listener<'a>> {
@@ -198,8 +217,8 @@ impl Listener<'_> {
         let own = [
             (SOURCE, Some(KUBERNETES)),
             (NAMESPACE, Some(&service.namespace)),
-            ("external-k8s-ref-name", self.pod),
-            ("external-k8s-node-name", self.node.map(|node| node.metadata.name.as_str())),
+            (POD_NAME, self.pod),
+            (NODE_NAME, self.node.map(|node| node.metadata.name.as_str())),
         ];
         let mut meta = form.meta.clone();
         meta.extend(own.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned()))));

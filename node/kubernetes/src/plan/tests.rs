@@ -257,6 +257,31 @@ fn instances_stay_while_a_port_is_renamed_or_a_load_balancer_is_made() {
 }
 
 #[test]
+fn a_load_balancer_without_an_address_keeps_its_former_type_through_a_time_without_pods() {
+    for kind in ["ClusterIP", "NodePort"] {
+        let mut world = api(kind);
+        world.annotate("port", "30080");
+        let before = world.sync();
+        world.objects[0]["spec"]["type"] = "LoadBalancer".into();
+        assert_eq!(world.sync()[..before.len()], before, "{kind}");
+        let pods = world.objects[1]["endpoints"].take();
+        assert_eq!(world.sync().len(), 1, "only the problem");
+        world.objects[1]["endpoints"] = pods;
+        assert_eq!(world.sync()[..before.len()], before, "{kind}");
+    }
+}
+
+#[test]
+fn a_port_that_no_pod_has_is_reported_and_new_pods_get_the_former_one() {
+    let mut world = api("ClusterIP");
+    world.sync();
+    world.objects[0]["spec"]["ports"][0]["name"] = "grpc".into();
+    world.objects[1]["endpoints"] = json!([pod(1, true), pod(5, true)]);
+    let problem = "shop/api: no endpoint has the Service's port \"grpc\"; check its targetPort (its instances keep their former port)";
+    assert_eq!(world.sync(), ["api-shop 10.1.0.1:8080 Ready", "api-shop 10.1.0.5:8080 Ready", problem]);
+}
+
+#[test]
 fn misspelled_annotations_and_namespaces_are_named() {
     let mut world = api("NodePort");
     world.annotate("nmae", "api");

@@ -161,8 +161,9 @@ impl<'a> Term<'a> {
         }
         self.prepare_node().await?;
         self.writer.write(&planned.writes, &mut self.stored.rows).await?;
+        // Also after refusals: a failed check of the node would take all other Services out.
         self.renew().await?;
-        planned.problems.extend(self.writer.refusals());
+        planned.problems.extend(self.writer.refusals.reasons());
         for (service, reason) in &planned.problems {
             if self.problems.get(service) != Some(reason) {
                 warn!("{service}: {reason}");
@@ -174,8 +175,17 @@ impl<'a> Term<'a> {
         }
         self.has_copied = true;
         self.report.set_problems(&self.problems);
-        self.report.outage.clear();
-        self.report.contact_ms = now_ms();
+        let dead = self.writer.refusals.dead_but_listed(&planned.writes, &self.stored.rows);
+        if let Some(first) = dead.first() {
+            self.report.outage = format!(
+                "callers still get instances that are gone or not ready, such as {first} ({} in all), because Spine \
+                 refuses their removal; give the sync's token the right, or deregister them",
+                dead.len()
+            );
+        } else {
+            self.report.outage.clear();
+            self.report.contact_ms = now_ms();
+        }
         self.report.instances = self.stored.rows.len() as u64;
         self.store_report().await
     }

@@ -165,9 +165,9 @@ impl Pending {
         }
     }
 
-    /// Memory of the lists that aren't complete.
+    /// Memory of the lists that aren't complete, and of the names of the refused ones.
     pub(super) fn open_memory(&self) -> u64 {
-        self.open_memory
+        self.open_memory + NAME_BYTES * self.refused.len() as u64
     }
 
     /// True if a whole batch waits. No further piece should be read then.

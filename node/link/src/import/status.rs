@@ -5,16 +5,14 @@ use std::time::Duration;
 use spine_core::{
     Dialect, Ttl, WallTime,
     limits::LINK_PROBLEM_BYTES_MAX,
-    link::{Link, LinkChange, LinkReport},
+    link::{Link, LinkChange, LinkReport, LinkStatus},
 };
-use spine_registry::Context;
+use spine_registry::{Context, internal::link::DOWN_AFTER};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Importer;
 use crate::propose;
 
-/// Time for which a copy counts as current after the last beat with a leader.
-const DOWN_AFTER: Duration = Duration::from_secs(10);
 /// Time after which a new reason for being down is recorded. Each of the exporter's servers may give another one.
 const NEW_PROBLEM_AFTER: Duration = Duration::from_secs(15);
 /// Longest time between two comparisons with the stored status, and the pause after a report.
@@ -41,7 +39,13 @@ pub(super) async fn report(importer: &Importer) {
     loop {
         let _ = timeout(COMPARE_EVERY, changes.changed()).await;
         let Some(stored) = registry.hub().newest().links().get(name).cloned() else { return };
-        let times = Times { now: Instant::now(), wall: registry.access().wall(), began, reported_at };
+        let times = Times {
+            now: Instant::now(),
+            wall: registry.access().wall(),
+            began,
+            follows_outage: importer.follows_outage,
+            reported_at,
+        };
         let Some(report) = due_report(&stored, &changes.borrow_and_update(), times) else { continue };
         match (&stored.problem, &report.problem) {
             (None, Some(reason)) => tracing::warn!(link = %name, %reason, "a link is down"),
@@ -61,14 +65,16 @@ struct Times {
     wall: WallTime,
     /// Time since which this server runs the link.
     began: Instant,
+    follows_outage: bool,
     reported_at: Option<Instant>,
 }
 
-/// Report that the stored link lacks. A new leader says nothing until it has had its own time to reach the exporter.
+/// Report that the stored link lacks. A new leader says nothing until it has had its own time to reach the exporter,
+/// unless the copy has aged in an outage before.
 fn due_report(
     stored: &Link,
     contact: &Contact,
-    Times { now, wall, began, reported_at }: Times,
+    Times { now, wall, began, follows_outage, reported_at }: Times,
 ) -> Option<LinkReport> {
     let is_recent = |at: Instant| now.saturating_duration_since(at) < DOWN_AFTER;
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -77,6 +83,8 @@ fn due_report(
         !stored.is_complete && contact.problem.is_none() && contact.progress_at.is_some_and(is_recent);
     // The import that completes a copy comes before the first beat that counts.
     let was_just_completed = stored.is_complete && contact.completed_at.is_some_and(is_recent);
+    let is_first_try = contact.current_at.is_none() && is_recent(began);
+    let has_aged = follows_outage && stored.status() == LinkStatus::Up;
     let problem = if contact.current_at.is_some_and(is_recent) && stored.is_complete {
         // Small differences would reorder the links, and wake their readers, for nothing.
         let is_as_far = round_trip.0.abs_diff(stored.round_trip.0) <= (stored.round_trip.0 / 4).max(5);
@@ -84,13 +92,14 @@ fn due_report(
             return None;
         }
         None
-    } else if is_importing || was_just_completed || contact.current_at.is_none() && is_recent(began) {
+    } else if is_importing || was_just_completed || is_first_try && !has_aged {
         return None;
     } else {
-        let text = contact
-            .problem
-            .as_deref()
-            .unwrap_or("the exporter has no leader, or its changes arrive too slowly");
+        let text = contact.problem.as_deref().unwrap_or(if is_first_try {
+            "this cluster had no leader, and hasn't caught up with the exporter yet"
+        } else {
+            "the exporter has no leader, or its changes arrive too slowly"
+        });
         let text = &text[..text.floor_char_boundary(LINK_PROBLEM_BYTES_MAX)];
         let is_too_soon = reported_at.is_some_and(|at| now - at < NEW_PROBLEM_AFTER);
         if stored.problem.as_deref().is_some_and(|known| known == text || is_too_soon) {
@@ -123,7 +132,13 @@ mod tests {
             let report = due_report(
                 stored,
                 &contact,
-                Times { now: at(now), wall: WallTime(now * 1_000), began, reported_at: None },
+                Times {
+                    now: at(now),
+                    wall: WallTime(now * 1_000),
+                    began,
+                    follows_outage: false,
+                    reported_at: None,
+                },
             )?;
             Some((report.problem.is_some(), report.contact.map(|(WallTime(at), _)| at)))
         };
@@ -135,5 +150,18 @@ mod tests {
         stored.problem = Some("late".into());
         assert_eq!(due(&stored, None, 9), None, "only a beat brings it up");
         assert_eq!(due(&stored, Some(70), 71), Some((false, Some(70_000))));
+    }
+
+    #[test]
+    fn after_an_outage_of_the_importer_a_link_is_down_until_the_first_beat() {
+        let now = Instant::now();
+        let times = Times { now, wall: WallTime(0), began: now, follows_outage: true, reported_at: None };
+        let mut stored = Link::default();
+        assert!(due_report(&stored, &Contact::default(), times).is_none(), "it is still importing");
+        stored.is_complete = true;
+        stored.problem = due_report(&stored, &Contact::default(), times).unwrap().problem;
+        assert_eq!(stored.status(), LinkStatus::Down);
+        let beat = Contact { current_at: Some(now), ..Contact::default() };
+        assert_eq!(due_report(&stored, &beat, times).unwrap().problem, None);
     }
 }

@@ -51,8 +51,25 @@ impl End {
     }
 }
 
+/// Time for which a restored exporter was seen to serve. It outlives a stream, because each may be short.
+#[derive(Default)]
+pub(super) struct RemovalDelay {
+    cluster_id: String,
+    served: Duration,
+}
+
+impl RemovalDelay {
+    fn is_over_after(&mut self, cluster_id: &str, served: Duration) -> bool {
+        if self.cluster_id != cluster_id {
+            *self = Self { cluster_id: cluster_id.to_owned(), served: Duration::ZERO };
+        }
+        self.served += served;
+        self.served >= REMOVAL_DELAY
+    }
+}
+
 /// Follows the export at one of the exporter's servers. Each attempt takes the next one.
-pub(super) async fn follow(importer: &Importer, attempt: usize) -> End {
+pub(super) async fn follow(importer: &Importer, attempt: usize, delay: &mut RemovalDelay) -> End {
     let following = async {
         let identity = identity::read(&*importer.registry, &importer.name).map_err(End::passing)?;
         let addresses = identity.addresses();
@@ -60,7 +77,7 @@ pub(super) async fn follow(importer: &Importer, attempt: usize) -> End {
             .get(attempt % addresses.len().max(1))
             .ok_or_else(|| End::passing("it has no address"))?;
         let channel = identity.connect(address).await.map_err(End::passing)?;
-        let mut stream = Stream::new(importer, address)?;
+        let mut stream = Stream::new(importer, address, delay)?;
         let messages = timeout(BEAT_INTERVAL_MAX, stream.open(channel, &identity.token())).await;
         stream.run(messages.map_err(|_| stream.silent())??).await
     };
@@ -79,8 +96,9 @@ struct Stream<'a> {
     index: Index,
     members_index: Option<u64>,
     is_synced: bool,
-    /// Time until which removals wait for the agents of a restored exporter.
-    removes_from: Option<Instant>,
+    delay: &'a mut RemovalDelay,
+    /// True while removals wait for the agents of a restored exporter.
+    delays_removals: bool,
     silence_max: Duration,
     /// Time at which the last beat was made, and its own count of milliseconds.
     last_beat: (Instant, u64),
@@ -93,7 +111,7 @@ struct Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    fn new(importer: &'a Importer, address: &'a str) -> Result<Self, End> {
+    fn new(importer: &'a Importer, address: &'a str, delay: &'a mut RemovalDelay) -> Result<Self, End> {
         let state = importer.registry.hub().newest();
         let link =
             state.links().get(&importer.name).ok_or_else(|| End::passing("the link was removed"))?.clone();
@@ -107,7 +125,8 @@ impl<'a> Stream<'a> {
             index: Index(0),
             members_index: None,
             is_synced: false,
-            removes_from: None,
+            delay,
+            delays_removals: false,
             silence_max: BEAT_INTERVAL_MAX,
             last_beat: (now, 0),
             vouched_at: None,
@@ -220,7 +239,7 @@ impl<'a> Stream<'a> {
                 )));
             }
             let is_restored = !self.link.cluster_id.is_empty() && self.link.cluster_id != id;
-            self.removes_from = (is_restored || self.link.delays_removals).then(|| now + REMOVAL_DELAY);
+            self.delays_removals = is_restored || self.link.delays_removals;
             self.cluster_id = Some(id);
         }
         if !beat.has_leader && !beat.is_ready {
@@ -229,12 +248,15 @@ impl<'a> Stream<'a> {
         if self.members_index.replace(beat.members_index).is_some_and(|known| known != beat.members_index) {
             self.importer.renewal.notify_one();
         }
-        self.removes_from.take_if(|from| *from <= now);
         self.silence_max =
             Duration::from_millis(beat.interval_ms.into()).min(BEAT_INTERVAL_MAX) + SILENCE_SLACK;
         // A beat may have waited in a buffer. The exporter's clock says when it was made, give or take its drift.
         let passed = Duration::from_millis(beat.since_sync_ms.saturating_sub(self.last_beat.1));
         let made_at = self.last_beat.0.checked_add(passed + passed / 100).map_or(now, |at| at.min(now));
+        if self.delays_removals && beat.has_leader {
+            let served = made_at.saturating_duration_since(self.last_beat.0);
+            self.delays_removals = !self.delay.is_over_after(&beat.cluster_id, served);
+        }
         self.last_beat = (made_at, beat.since_sync_ms);
         if beat.has_leader {
             self.vouched_at = Some(made_at);
@@ -272,7 +294,7 @@ impl<'a> Stream<'a> {
 
     /// A snapshot may still bring an instance under another name.
     fn may_remove(&self) -> bool {
-        self.is_synced && self.removes_from.is_none()
+        self.is_synced && !self.delays_removals
     }
 
     /// True if the stored link lacks something that this stream knows.
@@ -281,7 +303,7 @@ impl<'a> Stream<'a> {
         !self.pending.is_empty(self.may_remove())
             || self.is_synced && !self.link.is_complete && self.lack_of_room.is_none()
             || *cluster_id != self.link.cluster_id
-            || self.removes_from.is_some() != self.link.delays_removals
+            || self.delays_removals != self.link.delays_removals
     }
 
     async fn write(&mut self) -> Result<(), End> {
@@ -299,7 +321,7 @@ impl<'a> Stream<'a> {
             puts,
             removals,
             completes,
-            delays_removals: self.removes_from.is_some(),
+            delays_removals: self.delays_removals,
         };
         let registry = &*self.importer.registry;
         let version = match propose(registry, &Context::new(Dialect::Internal), LinkChange::Import(import))
@@ -361,4 +383,16 @@ fn no_memory(room: Size) -> End {
          --memory-limit",
         room.memory >> 20
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_streams_add_up_to_the_delay_and_another_restore_begins_it_again() {
+        let mut delay = RemovalDelay::default();
+        let after_half = ["a", "b", "b"].map(|cluster| delay.is_over_after(cluster, REMOVAL_DELAY / 2));
+        assert_eq!(after_half, [false, false, true]);
+    }
 }

@@ -7,13 +7,18 @@ use spine_core::{
 };
 
 use super::Finding;
+use crate::{NodeStatus, internal::link::LinkHealth};
 
-pub(super) fn finding(LinkView { link, instances }: &LinkView, now: WallTime) -> Finding {
-    let age = link
-        .age(now)
-        .map_or_else(|| "never current".to_owned(), |age| format!("current {} ago", span(age.duration())));
-    let problem = link.problem.as_deref().unwrap_or_default();
-    let (status, text) = match link.status() {
+pub(super) fn finding(
+    LinkView { link, instances }: &LinkView,
+    server: &NodeStatus,
+    now: WallTime,
+) -> Finding {
+    let LinkHealth { status, age, problem } = LinkHealth::of(link, server, now);
+    let age =
+        age.map_or_else(|| "never current".to_owned(), |age| format!("current {} ago", span(age.duration())));
+    let problem = problem.unwrap_or_default();
+    let (status, text) = match status {
         LinkStatus::Up => {
             (Status::Passing, format!("is up: {instances} instances, round trip {} ms", link.round_trip.0))
         }

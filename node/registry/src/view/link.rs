@@ -8,7 +8,7 @@ use spine_core::{
 };
 
 use super::View;
-use crate::registry::Error;
+use crate::{NodeStatus, internal::link::LinkHealth, registry::Error};
 
 impl View {
     /// Lets the copy of a link answer the queries. `None` stands for this cluster's own rows.
@@ -25,9 +25,9 @@ impl View {
         self.link.as_ref()
     }
 
-    /// [Age](spine_core::link::Link::age) of that copy.
-    pub fn link_age(&self) -> Option<Ttl> {
-        self.links().get(self.link.as_ref()?)?.age(self.wall())
+    /// Time since a server last knew that copy to be current. It is 0 while the link is up.
+    pub fn link_age(&self, server: &NodeStatus) -> Option<Ttl> {
+        LinkHealth::of(self.links().get(self.link.as_ref()?)?, server, self.wall()).age
     }
 
     /// True if there is a link with this name. Anybody may know that, as in Consul.

@@ -143,6 +143,14 @@ fn lists() -> impl Strategy<Value = [List; 3]> {
     [list(), list(), list()]
 }
 
+#[test]
+fn the_names_of_refused_lists_count_as_memory() {
+    let mut importer = Importer::new();
+    importer.room.bytes = 0;
+    importer.send("a", &[(1, 80)].into(), false);
+    assert_eq!(importer.pending.open_memory(), super::NAME_BYTES);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 

@@ -9,7 +9,7 @@ use prometheus_client::{
 };
 use spine_consul::MetricValue;
 use spine_core::link::Link;
-use spine_registry::Registry;
+use spine_registry::{Registry, internal::link::LinkHealth};
 
 use super::{RegisteredMetrics, registration::ReadMetric};
 
@@ -34,7 +34,9 @@ impl LinkMetrics {
             *gauge.0.lock() = state.links().all().map(|link| (link.name.to_string(), value(link))).collect();
         };
         set(&self.age, &|link| {
-            link.age(now).map_or(f64::NAN, |age| registry.status().age_of_copy(age).duration().as_secs_f64())
+            LinkHealth::of(link, &registry.status(), now)
+                .age
+                .map_or(f64::NAN, |age| age.duration().as_secs_f64())
         });
         set(&self.readable, &|link| u8::from(link.is_complete).into());
         set(&self.instances, &|link| state.links().copy(&link.name).len() as f64);
