@@ -221,13 +221,22 @@ impl Catalog {
                 consistency: self.0.consistency(),
                 datacenter: String::new(),
             };
-            let page = self.0.pool.call(Kind::Read, request).await;
-            let page = page.map_err(|error| error.lacking("lists of a node's instances"))?;
+            let page = self.node_instances_page(request).await?;
             all.extend(page.instances);
             if !page.more {
                 return Ok(page.node.map(|_| all));
             }
         }
+    }
+
+    /// Reads one page of a node's instances.
+    #[doc(hidden)]
+    pub async fn node_instances_page(
+        &self,
+        request: v1::NodeInstancesRequest,
+    ) -> Result<v1::NodeInstancesResponse> {
+        let page = self.0.pool.call(Kind::Read, request).await;
+        page.map_err(|error| error.lacking("lists of a node's instances"))
     }
 
     /// Reads one page of a service's instances. Uses the client's consistency unless the request sets one.

@@ -244,6 +244,14 @@ pub(crate) fn age(age_ms: Option<u64>) -> String {
     age_ms.map_or_else(|| "-".to_owned(), |age| span(Duration::from_secs(age / 1_000)))
 }
 
+/// Says so if an answer is from the copy of a link that is down.
+pub(crate) fn warn_if_old(streams: &mut Streams<'_>, header: Option<v1::ReadHeader>) -> std::io::Result<()> {
+    match header.and_then(|header| header.link_age_ms) {
+        None | Some(0) => Ok(()),
+        old => writeln!(streams.err, "warning: the link is down, and this copy was current {} ago", age(old)),
+    }
+}
+
 #[derive(Serialize)]
 struct LinkRow {
     name: String,

@@ -212,7 +212,13 @@ impl Service {
                 Ok(print::rows(streams, format, &rows)?)
             }
             ServiceCommand::List { service: Some(service), datacenter } => {
-                let endpoints = client.catalog.datacenter(datacenter).instances(&service).await?;
+                let endpoints = client.catalog.datacenter(&datacenter).instances(&service).await?;
+                if !datacenter.is_empty() {
+                    let service = service.clone();
+                    let first =
+                        v1::ServiceInstancesRequest { service, datacenter, limit: 1, ..Default::default() };
+                    crate::link::warn_if_old(streams, client.catalog.instances_page(first).await?.header)?;
+                }
                 if endpoints.is_empty() {
                     return Err(unregistered(&service));
                 }
@@ -440,9 +446,12 @@ async fn resolve(
 ) -> Result<(), Failure> {
     let service = request.service.clone();
     let is_narrowed = !request.version.is_empty() || !request.tags.is_empty();
-    let v1::ResolveResponse { targets, registered, more, .. } = client.catalog.resolve_with(request).await?;
+    let catalog = client.catalog.datacenter(&request.datacenter);
+    let v1::ResolveResponse { targets, registered, more, header, .. } =
+        client.catalog.resolve_with(request).await?;
+    crate::link::warn_if_old(streams, header)?;
     match (targets.len(), registered) {
-        (0, 0) if is_narrowed && !client.catalog.instances(&service).await?.is_empty() => {
+        (0, 0) if is_narrowed && !catalog.instances(&service).await?.is_empty() => {
             Err(Failure::NotFound(format!(
                 "{service:?} is registered, and no instance of it has this version and these tags; see spine service \
                  list {service}"

@@ -5,7 +5,7 @@
 //! - A ready pod with a new port keeps its old row until it has the new one.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     mem::{self, Discriminant},
     time::Duration,
 };
@@ -28,7 +28,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 pub(crate) struct Batches<'a> {
     /// The next one is the last.
     pending: Vec<Vec<Write>>,
-    /// Ids of the ready instances that the plan adds, by their part without the port.
     successors: BTreeMap<&'a str, &'a str>,
 }
 
@@ -44,11 +43,8 @@ struct Refusal {
 
 impl<'a> Batches<'a> {
     pub(crate) fn of(writes: &'a [Write]) -> Self {
-        let ready = writes.iter().filter(|write| matches!(write, Write::Put(_, Readiness::Ready)));
-        Self {
-            pending: writes.chunks(BATCH_WRITES).rev().map(<[_]>::to_vec).collect(),
-            successors: ready.map(|put| (without_port(put.instance()), put.instance())).collect(),
-        }
+        let pending = writes.chunks(BATCH_WRITES).rev().map(<[_]>::to_vec).collect();
+        Self { pending, successors: successors(writes) }
     }
 
     /// Next transaction. `rows` must have the effects of the earlier ones.
@@ -104,13 +100,15 @@ impl Refusals {
     }
 
     /// Instances that callers still get after these writes were tried, although they are gone or not ready.
-    pub(crate) fn dead_but_listed<'w>(&self, writes: &'w [Write], rows: &Rows) -> Vec<&'w str> {
+    pub(crate) fn dead_but_listed<'w>(&self, writes: &'w [Write], rows: &Rows) -> BTreeSet<&'w str> {
         // An instance without a check passes.
         let is_listed = |id: &&str| {
             rows.get(*id).is_some_and(|row| row.readiness.is_none_or(|state| state == Readiness::Ready))
         };
         let dead = writes.iter().filter(|write| is_not_ready(write) || matches!(write, Write::Remove(_)));
-        let listed = dead.map(Write::instance).filter(is_listed);
+        let alive = successors(writes);
+        let listed =
+            dead.map(Write::instance).filter(is_listed).filter(|id| !alive.contains_key(without_port(id)));
         listed.filter(|id| self.cover(&Write::Remove((*id).to_owned()))).collect()
     }
 
@@ -125,6 +123,12 @@ impl Refusals {
         let mut of_service = self.0.get(&owner(write)).into_iter().flatten();
         of_service.any(|refusal| refusal.kind == mem::discriminant(write))
     }
+}
+
+/// Ids of the ready instances that a plan adds, by their part without the port.
+fn successors(writes: &[Write]) -> BTreeMap<&str, &str> {
+    let ready = writes.iter().filter(|write| matches!(write, Write::Put(_, Readiness::Ready)));
+    ready.map(|put| (without_port(put.instance()), put.instance())).collect()
 }
 
 fn owner(write: &Write) -> ObjectKey {
@@ -161,7 +165,7 @@ mod tests {
                 write.apply_to(&mut rows);
             }
         }
-        let dead = refusals.dead_but_listed(writes, &rows).join(" ");
+        let dead = Vec::from_iter(refusals.dead_but_listed(writes, &rows)).join(" ");
         [rows.into_keys().collect::<Vec<_>>().join(" "), dead]
     }
 

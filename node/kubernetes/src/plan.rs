@@ -145,7 +145,7 @@ impl Plan {
         let problem = match form.map_err(Clone::clone).and_then(|form| self.rows_in(facts, form, names)) {
             Ok(rows) => {
                 let fallback = form.ok().and_then(|form| facts.fallback(form));
-                if let Some(sample) = facts.sample.filter(|_| fallback.is_some()) {
+                if let Some(sample) = facts.sample.filter(|_| fallback.is_some() || rows.is_empty()) {
                     self.samples.insert(key.clone(), sample.clone());
                 }
                 self.problems.extend(

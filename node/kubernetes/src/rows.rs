@@ -89,6 +89,8 @@ pub(crate) struct StoredNode {
     pub(crate) definition: Option<v1::NodeDefinition>,
     pub(crate) check: Option<v1::CheckDefinition>,
     pub(crate) rows: Rows,
+    /// True if the node has instances that the sync's token may not read.
+    pub(crate) has_hidden: bool,
 }
 
 impl StoredNode {
@@ -102,7 +104,9 @@ impl StoredNode {
         let Some(definition) = Self::without_rows(client, node).await?.definition else {
             return Ok(Self::default());
         };
-        let (instances, checks) = tokio::try_join!(
+        let first = v1::NodeInstancesRequest { node: node.to_owned(), limit: 1, ..Default::default() };
+        let (first, instances, checks) = tokio::try_join!(
+            client.catalog.node_instances_page(first),
             client.catalog.node_instances(node, ""),
             client.health.checks(CheckScope::Node(node.to_owned()))
         )?;
@@ -117,7 +121,12 @@ impl StoredNode {
         };
         let rows = own.map(row).collect();
         let check = checks.remove(NODE_CHECK).and_then(|check| check.definition);
-        Ok(Self { definition: Some(definition), check, rows })
+        Ok(Self {
+            definition: Some(definition),
+            check,
+            rows,
+            has_hidden: first.header.is_some_and(|header| header.restricted),
+        })
     }
 
     /// UID of the Kubernetes cluster that owns the node. `None` if it doesn't exist, and an error if no sync has made it.

@@ -174,6 +174,7 @@ fn a_service_moves_to_pods_and_no_ready_instance_leaves() {
         assert_eq!(passing("payments"), BTreeSet::new());
         site.await_status("shop/thief: the name payments needs --allow-name shop=payments");
         changes_of_both_sides_are_followed(&site);
+        a_sync_that_may_not_read_its_rows_is_down(&mut site);
         without_a_sync_the_instances_become_critical(&mut site);
     });
 }
@@ -257,6 +258,16 @@ fn changes_of_both_sides_are_followed(site: &Site) {
     register.bearer_auth(ROOT_TOKEN).json(&other).send().unwrap().error_for_status().unwrap();
     let refusal = site.spine("sync kubernetes --name other").unwrap_err();
     assert!(refusal.contains("belongs to another Kubernetes cluster"), "{refusal}");
+}
+
+fn a_sync_that_may_not_read_its_rows_is_down(site: &mut Site) {
+    site.replicas[0].stop(SOON).unwrap();
+    site.node.run(r#"cd; (cat sync.hcl; echo 'service "api" { policy = "deny" }') > narrow.hcl"#);
+    site.spine("policy write sync narrow.hcl").unwrap();
+    site.start(0);
+    site.await_status("so they don't follow their pods");
+    site.spine("policy write sync sync.hcl").unwrap();
+    site.await_status(" up ");
 }
 
 fn without_a_sync_the_instances_become_critical(site: &mut Site) {

@@ -113,6 +113,11 @@ fn an_export_that_is_too_large_takes_only_its_share_and_can_be_narrowed() {
             site.must(WEST, "spine link export east --services huge");
             site.until_printed(EAST, "spine link list", " up ");
             site.says(0, EAST, &format!("{GET}/catalog/services?dc=west"), r#"{"huge":[]} 200"#);
+
+            site.must(WEST, "spine link export east --services huge,big");
+            site.until_printed(EAST, "spine link list", "big doesn't fit");
+            site.says(0, EAST, &format!("{GET}/health/service/big?dc=west"), "currently reachable 500");
+            site.says(0, EAST, "spine service resolve huge --datacenter west", "warning: the link is down");
         },
     );
 }

@@ -33,7 +33,7 @@ pub use self::{
 pub use crate::query::{AllLinks, CopyQuery, InLink, LinkView};
 use crate::{
     command::EncryptedValue,
-    id::Index,
+    id::{Index, ServiceName},
     stored::QueryFailover,
     table::Table,
     tagged::tagged_fields,
@@ -172,6 +172,16 @@ impl Links {
     pub fn readable(&self, name: &str) -> Result<&Arc<Link>, LinkRejection> {
         let link = self.get(name).ok_or_else(|| LinkRejection::Unknown(name.into()))?;
         if link.is_complete { Ok(link) } else { Err(LinkRejection::Unavailable(name.into())) }
+    }
+
+    /// Checks that a copy may answer for a service.
+    ///
+    /// # Errors
+    /// The link is down, and has no instance of it. The exporter may have some, which are new or didn't fit.
+    pub fn check_known(&self, name: &str, service: &ServiceName) -> Result<(), LinkRejection> {
+        let is_known =
+            self.readable(name)?.problem.is_none() || self.copy(name).of_service(service).next().is_some();
+        if is_known { Ok(()) } else { Err(LinkRejection::Unavailable(name.into())) }
     }
 
     /// Links that a failover names: the nearest ones, and then the listed ones. Unknown names are skipped.

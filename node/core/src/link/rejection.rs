@@ -13,9 +13,7 @@ pub enum LinkRejection {
     #[error("no cluster is linked as {0:?}: see `spine link list`")]
     Unknown(Arc<str>),
     /// The link with this name has no complete copy.
-    #[error(
-        "the link {0} has no copy to read: it is new, or has been down for too long; see `spine link list`"
-    )]
+    #[error("the link {0} is new or down, and has no copy of this to read; see `spine link list`")]
     Unavailable(Arc<str>),
     /// A link has this name already.
     #[error("the link {0} exists: choose another name, or add --replace")]
@@ -45,7 +43,7 @@ impl LinkRejection {
             }
             Self::Unavailable(_) => (
                 "link_unavailable",
-                "the link is new, or has been down for longer than its copy is kept",
+                "the link is new; or it is down, and its copy has expired or lacks the service",
                 "look at the list of links, which has the reason",
                 true,
             ),

@@ -6,7 +6,7 @@
 //! | `NodePort` | each node with an endpoint | an endpoint there is |
 //! | `ClusterIP`, headless | each endpoint | it is |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use spine_client::proto as v1;
 use spine_core::limits::META_PAIRS_MAX;
@@ -64,13 +64,20 @@ impl Facts<'_> {
     /// Type from which its instances were made. `None` if they were a load balancer's.
     fn former_kind(&self) -> Option<&'static str> {
         let sample = self.sample?;
+        let has_address = |node: &Node| node.status.addresses.iter().any(|one| one.address == sample.address);
+        let node =
+            sample.meta.get(NODE_NAME).map(|name| ObjectKey { namespace: String::new(), name: name.clone() });
+        // Endpoints that were written by hand may name neither pod nor node.
         let mut endpoints = self.slices.iter().flat_map(|slice| &slice.endpoints);
-        // Endpoints that were written by hand may name no pod.
-        let is_sample = |one: &Endpoint| one.target_ref.is_none() && one.addresses.contains(&sample.address);
-        if sample.meta.contains_key(POD_NAME) || endpoints.any(is_sample) {
-            return Some("ClusterIP");
+        let present: BTreeSet<_> = self.present.iter().map(|row| &row.service.address).collect();
+        match node {
+            _ if sample.meta.contains_key(POD_NAME) => Some("ClusterIP"),
+            Some(node) if self.nodes.get(&node).is_none_or(has_address) => Some("NodePort"),
+            Some(_) => Some("ClusterIP"),
+            None => endpoints
+                .any(|one| one.addresses.iter().any(|at| present.contains(at)))
+                .then_some("ClusterIP"),
         }
-        sample.meta.contains_key(NODE_NAME).then_some("NodePort")
     }
 
     fn awaits_address(&self) -> bool {

@@ -279,6 +279,20 @@ fn a_port_that_no_pod_has_is_reported_and_new_pods_get_the_former_one() {
     world.objects[1]["endpoints"] = json!([pod(1, true), pod(5, true)]);
     let problem = "shop/api: no endpoint has the Service's port \"grpc\"; check its targetPort (its instances keep their former port)";
     assert_eq!(world.sync(), ["api-shop 10.1.0.1:8080 Ready", "api-shop 10.1.0.5:8080 Ready", problem]);
+    world.objects[1]["endpoints"] = Value::Null;
+    assert_eq!(world.sync(), [""; 0]);
+    world.objects[1]["endpoints"] = json!([pod(6, true)]);
+    assert_eq!(world.sync(), ["api-shop 10.1.0.6:8080 Ready", problem]);
+}
+
+#[test]
+fn endpoints_without_pods_stay_while_a_load_balancer_is_made() {
+    let mut world = api("ClusterIP");
+    world.objects[1]["endpoints"] = json!([{ "addresses": ["10.2.0.1"] }, { "addresses": ["10.2.0.2"] }]);
+    world.sync();
+    world.objects[0]["spec"]["type"] = "LoadBalancer".into();
+    world.objects[1]["endpoints"] = json!([{ "addresses": ["10.2.0.2"] }]);
+    assert_eq!(world.sync()[0], "api-shop 10.2.0.2:8080 Ready");
 }
 
 #[test]

@@ -112,7 +112,12 @@ impl<'a> Term<'a> {
             tokio::select! {
                 _ = self.lists.changed() => {}
                 _ = tick.tick() => {}
-                _ = lookups.tick() => self.memory.neighbours.clear(),
+                _ = lookups.tick() => {
+                    self.memory.neighbours.clear();
+                    if self.stored.has_hidden {
+                        self.read_node().await?;
+                    }
+                }
                 batch = changes.next() => {
                     if !self.take(&batch?).await? {
                         continue;
@@ -181,6 +186,12 @@ impl<'a> Term<'a> {
                 "callers still get instances that are gone or not ready, such as {first} ({} in all), because Spine \
                  refuses their removal; give the sync's token the right, or deregister them",
                 dead.len()
+            );
+        } else if self.stored.has_hidden {
+            self.report.outage = format!(
+                "{} has instances that the sync's token may not read, so they don't follow their pods; give the \
+                 token the right, or deregister them",
+                self.node
             );
         } else {
             self.report.outage.clear();

@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Importer;
 use crate::propose;
 
+/// Time in which a leader reaches a healthy exporter, so that a quick restart raises no alarm.
+const RECONNECT_TIME: Duration = Duration::from_secs(2);
 /// Time after which a new reason for being down is recorded. Each of the exporter's servers may give another one.
 const NEW_PROBLEM_AFTER: Duration = Duration::from_secs(15);
 /// Longest time between two comparisons with the stored status, and the pause after a report.
@@ -27,6 +29,8 @@ pub(super) struct Contact {
     pub(super) progress_at: Option<Instant>,
     /// Time at which this leader has written the import that completes the copy.
     pub(super) completed_at: Option<Instant>,
+    /// True if a list was refused since the copy was last current. That is no matter of waiting.
+    pub(super) lacks_room: bool,
     pub(super) round_trip: Duration,
     /// Reason for which the last stream has ended. `None` while one works.
     pub(super) problem: Option<String>,
@@ -84,15 +88,15 @@ fn due_report(
     // The import that completes a copy comes before the first beat that counts.
     let was_just_completed = stored.is_complete && contact.completed_at.is_some_and(is_recent);
     let is_first_try = contact.current_at.is_none() && is_recent(began);
-    let has_aged = follows_outage && stored.status() == LinkStatus::Up;
-    let problem = if contact.current_at.is_some_and(is_recent) && stored.is_complete {
+    let has_aged = follows_outage && now - began >= RECONNECT_TIME && stored.status() == LinkStatus::Up;
+    let problem = if contact.current_at.is_some_and(is_recent) && stored.is_complete && !contact.lacks_room {
         // Small differences would reorder the links, and wake their readers, for nothing.
         let is_as_far = round_trip.0.abs_diff(stored.round_trip.0) <= (stored.round_trip.0 / 4).max(5);
         if stored.problem.is_none() && is_as_far && stored.round_trip.0 > 0 {
             return None;
         }
         None
-    } else if is_importing || was_just_completed || is_first_try && !has_aged {
+    } else if is_importing || was_just_completed || is_first_try && !has_aged && !contact.lacks_room {
         return None;
     } else {
         let text = contact.problem.as_deref().unwrap_or(if is_first_try {
@@ -154,11 +158,13 @@ mod tests {
 
     #[test]
     fn after_an_outage_of_the_importer_a_link_is_down_until_the_first_beat() {
-        let now = Instant::now();
-        let times = Times { now, wall: WallTime(0), began: now, follows_outage: true, reported_at: None };
+        let began = Instant::now();
+        let now = began + RECONNECT_TIME;
+        let times = Times { now, wall: WallTime(0), began, follows_outage: true, reported_at: None };
         let mut stored = Link::default();
         assert!(due_report(&stored, &Contact::default(), times).is_none(), "it is still importing");
         stored.is_complete = true;
+        assert!(due_report(&stored, &Contact::default(), Times { now: began, ..times }).is_none());
         stored.problem = due_report(&stored, &Contact::default(), times).unwrap().problem;
         assert_eq!(stored.status(), LinkStatus::Down);
         let beat = Contact { current_at: Some(now), ..Contact::default() };

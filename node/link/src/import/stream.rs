@@ -168,9 +168,10 @@ impl<'a> Stream<'a> {
             }
             let is_current = self.is_synced && !has_import && self.lack_of_room.is_none();
             if let Some(at) = self.vouched_at.take_if(|_| is_current) {
-                self.importer
-                    .contact
-                    .send_modify(|contact| (contact.current_at, contact.problem) = (Some(at), None));
+                self.importer.contact.send_modify(|contact| {
+                    contact.current_at = Some(at);
+                    (contact.lacks_room, contact.problem) = (false, None);
+                });
             }
             tokio::select! {
                 biased;
@@ -204,11 +205,16 @@ impl<'a> Stream<'a> {
                 if let Err(needed) = self.pending.add(self.decode(&update)?, &copy, room) {
                     let too_large =
                         LinkRejection::TooLarge { link: self.link.name.clone(), share: room.bytes };
-                    self.lack_of_room = Some(if needed.bytes > room.bytes {
-                        End::lasting(too_large)
+                    let lack = if needed.bytes > room.bytes {
+                        too_large.to_string()
                     } else {
-                        no_memory(room)
+                        no_memory(room).reason
+                    };
+                    let end = End::lasting(format!("{} doesn't fit: {lack}", update.service));
+                    self.importer.contact.send_modify(|contact| {
+                        (contact.lacks_room, contact.problem) = (true, Some(end.reason.clone()));
                     });
+                    self.lack_of_room = Some(end);
                 }
                 if self.pending.open_memory() > room.memory {
                     return Err(no_memory(room));

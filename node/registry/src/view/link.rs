@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use spine_core::{
     Query, Rejection, Ttl,
+    access::{Access, Need, Resource},
     link::{InLink, Links},
 };
 
@@ -50,7 +51,15 @@ impl View {
         self.links().readable(link).map_err(Rejection::from)?;
         let unsupported =
             || Error::Unsupported("this read of a linked cluster; ask one of its own servers".into());
-        Ok(read(&InLink { link, query: query.of_copies().ok_or_else(unsupported)? }))
+        let query = query.of_copies().ok_or_else(unsupported)?;
+        // Others get an empty list in any case, so that they don't learn which services the copy has.
+        if let Some(service) = query.service()
+            && let Err(rejection) = self.links().check_known(link, service)
+            && self.would_allow(&Need::named(Access::Read, Resource::Service, service.as_str()))
+        {
+            return Err(Rejection::from(rejection).into());
+        }
+        Ok(read(&InLink { link, query }))
     }
 
     fn links(&self) -> &Links {

@@ -68,6 +68,8 @@ pub(super) struct LeaderContact {
     /// Last term in which this node was leader, and its latest cluster time in that term, in milliseconds.
     own_time: Mutex<(u64, u64)>,
     last_contact: Mutex<Option<LastContact>>,
+    /// Last time at which a majority has confirmed this node as their leader.
+    led_at: Mutex<Option<Instant>>,
     time_progress: Mutex<TimeProgress>,
     /// Notified by a leader's message if [`has_leader`](Self::has_leader) was false before it.
     leader_returned: Notify,
@@ -96,6 +98,7 @@ impl LeaderContact {
             heartbeats_paused: AtomicBool::new(false),
             own_time: Mutex::default(),
             last_contact: Mutex::default(),
+            led_at: Mutex::default(),
             time_progress: Mutex::default(),
             leader_returned: Notify::new(),
             stream_ended: Notify::new(),
@@ -233,9 +236,11 @@ impl Consensus {
         self.contacts().into_keys().filter(move |id| *id != own)
     }
 
-    /// Time since the last message of any leader. `None` if there was none since this node's start.
+    /// Time since the last message of any leader, or since this node was a confirmed leader itself. `None` if
+    /// neither has happened since its start.
     pub fn leader_heard(&self) -> Option<Duration> {
-        self.contact.since_last_contact()
+        let since_leading = self.contact.led_at.lock().map(|at| at.elapsed());
+        self.contact.since_last_contact().into_iter().chain(since_leading).min()
     }
 
     /// Time since a majority of the voters, this node included, last confirmed this node as their leader.
@@ -383,6 +388,11 @@ async fn publish(publisher: LeadershipPublisher) {
         let unanswered = unanswered(&raft, &seen, &mut began);
         contact.heartbeats_paused.store(!contact.timing.sends_heartbeats(unanswered), Ordering::Relaxed);
         contact.is_learner.store(seen.state == ServerState::Learner, Ordering::Relaxed);
+        if seen.state == ServerState::Leader
+            && let Some(acked) = &raft.metrics().borrow_watched().last_quorum_acked
+        {
+            *contact.led_at.lock() = Instant::now().checked_sub(acked.elapsed());
+        }
         let entries = (*seen.membership_config.log_id(), *seen.committed_membership_config.log_id());
         if members.replace(entries) != Some(entries)
             && let Some(rosters) =
