@@ -1,4 +1,4 @@
-# Builds a release for a tag, and keeps its files as artifacts. It publishes nothing: docs/releasing.md.
+# Builds a release for a tag, and keeps its files as artifacts. It publishes nothing: tests/x/RELEASING.md.
 name: Release
 
 on:

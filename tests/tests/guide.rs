@@ -1,5 +1,6 @@
 //! Commands in `README.md` and in the pages under `docs/` that are named here, run in order, on the ports in
-//! the pages. Each must print the output that the page shows.
+//! the pages. Each must print the output that the page shows. A page that starts no server gets one from
+//! `spine init`.
 //!
 //! Needs root, because each page gets a network namespace. Run by `cargo x compat`.
 
@@ -28,6 +29,7 @@ const INSTALLATION: &[&str] = &["cargo ", "export PATH", "pip "];
 const SERVERS: &[&str] = &[
     "spine dev",
     "spine serve",
+    "spine init",
     "spine join",
     "spine connect envoy",
     "spine mirror consul",
@@ -35,6 +37,8 @@ const SERVERS: &[&str] = &[
     "dnsmasq ",
     "coredns ",
 ];
+/// Beginnings of commands with which a page makes its own cluster.
+const FOUNDERS: &[&str] = &["cargo run", "spine dev", "spine serve", "spine init"];
 /// Words of commands that change data. These run once; others are repeated until their output is right.
 const CHANGES: &[&str] =
     &["PUT", " put ", " remove ", " transfer ", " lock ", " rotate ", " cutover ", " rollout "];
@@ -80,7 +84,13 @@ fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
     // Without a terminal, curl prints its progress.
     shell.run("curl() { command curl -sS \"$@\"; }", WITHIN);
     let mut number_run = 0;
-    let mut has_server = false;
+    let mut has_server = !steps.iter().any(|step| is_any(&step.command, FOUNDERS));
+    if has_server {
+        // The commands find the server's identity in its default directory.
+        assert_eq!(shell.run("mount -t tmpfs tmpfs /var/lib", WITHIN).1, 0);
+        shell.run("cd /tmp; spine init --name n1 --advertise 127.0.0.1 > /tmp/server0 2>&1 &", WITHIN);
+        wait::until_true("the cluster is set up", WITHIN, || shell.run("spine identity list", WITHIN).1 == 0);
+    }
     for Step { command, shown, .. } in &steps {
         // The README begins with this.
         let command = command.replace("cargo run --", "spine");
@@ -158,8 +168,9 @@ fn commands_and_options_in_the_pages_exist() {
     let docs = fs::read_dir(root.join("docs")).expect("the folder is there");
     let pages = docs.map(|page| page.expect("it can be read").path());
     let mut missing = Vec::new();
-    // The options on that page are those of `cargo x bench`.
-    let pages = pages.filter(|page| page.is_file() && !page.ends_with("benchmark.md"));
+    let written = ["definitions", "limits", "policies", "ports"]
+        .map(|name| root.join(format!("docs/reference/{name}.md")));
+    let pages = pages.filter(|page| page.is_file()).chain(written);
     for page in pages.chain([root.join("README.md"), root.join("SECURITY.md")]) {
         for code in code(&fs::read_to_string(&page).expect("a page is text")) {
             // `--` precedes the command of another program.
@@ -199,8 +210,8 @@ fn tls() {
 }
 
 #[test]
-fn three_servers() {
-    namespace::sealed("three_servers", || run_page("docs/three-servers.md"));
+fn setup_by_hand() {
+    namespace::sealed("setup_by_hand", || run_page("docs/setup-by-hand.md"));
 }
 
 #[test]
@@ -262,7 +273,7 @@ fn health_checks() {
 
 #[test]
 fn policies() {
-    namespace::sealed("policies", || run_page("docs/policies.md"));
+    namespace::sealed("policies", || run_page("docs/reference/policies.md"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The programs in `docs/go-and-javascript.md`, as they are printed there.
+//! The programs in `examples/go-and-javascript.md`, as they are printed there.
 
 use std::{fs, net::SocketAddr, path::Path, process::Command, time::Duration};
 
@@ -41,7 +41,7 @@ fn javascript() {
 }
 
 fn files_of_the_page(names: &[&str]) -> TempDir {
-    let page = Blocks::of(include_str!("../../../docs/go-and-javascript.md"));
+    let page = Blocks::of(include_str!("../../../examples/go-and-javascript.md"));
     let directory = tempfile::tempdir().expect("a temporary directory");
     for name in names {
         fs::write(directory.path().join(name), page.file(name)).expect("an empty directory");
