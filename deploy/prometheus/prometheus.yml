@@ -9,7 +9,8 @@ rule_files:
 scrape_configs:
   - job_name: spine
     # A fixed list: discovery through Spine would fail together with the cluster.
+    # These are the ports of --metrics-addr. After `spine init`, port 8500 is open only on loopback.
     static_configs:
-      - targets: ["n1:8500", "n2:8500", "n3:8500"]
+      - targets: ["n1:2381", "n2:2381", "n3:2381"]
         labels:
           cluster: dc1

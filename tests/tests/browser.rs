@@ -18,6 +18,11 @@ fn an_operator_uses_every_page() {
 }
 
 #[test]
+fn an_operator_makes_each_repair() {
+    run("repair.test.js", &compat::node_modules("browser", &source()));
+}
+
+#[test]
 fn people_log_in_at_an_oidc_provider() {
     let modules = compat::node_modules("browser", &source());
     // `spine login` has a fixed port.

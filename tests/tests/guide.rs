@@ -168,7 +168,7 @@ fn commands_and_options_in_the_pages_exist() {
     let docs = fs::read_dir(root.join("docs")).expect("the folder is there");
     let pages = docs.map(|page| page.expect("it can be read").path());
     let mut missing = Vec::new();
-    let written = ["definitions", "limits", "policies", "ports"]
+    let written = ["compatibility", "definitions", "limits", "mirror", "policies", "ports"]
         .map(|name| root.join(format!("docs/reference/{name}.md")));
     let pages = pages.filter(|page| page.is_file()).chain(written);
     for page in pages.chain([root.join("README.md"), root.join("SECURITY.md")]) {

@@ -116,7 +116,7 @@ fn each_panel_has_data() {
 /// Starts Prometheus with the shipped configuration, but shorter intervals, and waits until it has scraped
 /// all servers.
 fn monitor(servers: &[SocketAddr]) -> Prometheus {
-    let example = r#"["n1:8500", "n2:8500", "n3:8500"]"#;
+    let example = r#"["n1:2381", "n2:2381", "n3:2381"]"#;
     assert!(CONFIGURATION.contains(example), "the example's servers must be replaced");
     let configuration = CONFIGURATION
         .replace(example, &json!(servers).to_string())

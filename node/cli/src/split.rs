@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use spine_client::{Client, Error, Mesh, proto as v1};
 use spine_model::{
-    config_entry::edit::{Editable, Resolver, Splitter},
+    config_entry::edit::{Editable, Resolver, Splitter, check_sum},
     says_nothing,
 };
 
@@ -57,7 +57,9 @@ pub struct Split {
 
 impl Split {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        self.check_shares()?;
+        if !self.shares.is_empty() {
+            check_sum(self.shares.iter().map(|share| share.percent)).map_err(Failure::Usage)?;
+        }
         let client = self.connection.client(streams).await?;
         let mesh = &client.mesh;
         let changed_at = if self.clear {
@@ -83,15 +85,6 @@ impl Split {
             let survey = await_acknowledged(&self.connection, &client, index, within, &[]).await?;
             survey.warn_of_silent(streams)?;
             writeln!(streams.err, "acknowledged by all connected proxies: {}", survey.proxy_count())?;
-        }
-        Ok(())
-    }
-
-    fn check_shares(&self) -> Result<(), Failure> {
-        let hundredths: f64 = self.shares.iter().map(|share| (share.percent * 100.0).round()).sum();
-        if !self.shares.is_empty() && (hundredths - 10_000.0).abs() >= 1.0 {
-            let sum = hundredths / 100.0;
-            return Err(Failure::Usage(format!("the shares add up to {sum}; they must add up to 100")));
         }
         Ok(())
     }

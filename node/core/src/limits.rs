@@ -369,6 +369,8 @@ pub const TIMELINE_PAGE_ROWS_MAX: usize = 500;
 pub const TIMELINE_OUTPUT_BYTES_MAX: usize = 300;
 /// Greatest number of shares or changed intentions that the timeline keeps of one config entry.
 pub const TIMELINE_DETAILS_MAX: usize = 4;
+/// Greatest number of written keys, and of deleted ones, among which the latest changes of keys are chosen.
+pub const RECENT_KEYS_VISITED_MAX: usize = 2_048;
 /// Greatest number of seconds with changes whose time the timeline keeps.
 pub const TIMELINE_MARKS_MAX: usize = 20_000;
 /// Greatest number of minutes with changes whose numbers of instances the timeline keeps.

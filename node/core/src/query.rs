@@ -24,7 +24,7 @@ mod key_revisions;
 mod keys;
 mod leases;
 mod links;
-mod maintenance;
+pub(crate) mod maintenance;
 mod mesh;
 mod mirror;
 mod newest;
@@ -32,6 +32,7 @@ mod prepared_queries;
 mod protected;
 mod proxies;
 mod queue;
+mod recent_keys;
 mod replaced;
 mod secrets;
 mod servers;
@@ -71,6 +72,7 @@ pub use self::{
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, KeysAndFolders, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease, TtlTexts, WithTtlTexts},
     links::{AllLinks, CopyQuery, InLink, LinkView},
+    maintenance::InMaintenance,
     mesh::{IntentionsFor, MatchingIntentions, MayCall, MeshCa, MeshEndpoints},
     mirror::{MirrorSafeguards, MirrorStatus, MirrorView, SafeguardsView},
     newest::{NewestAuditRecords, NewestEvents, NewestRows, ServiceAuditRecords},
@@ -84,6 +86,7 @@ pub use self::{
         FirstInQueue, HolderOfQueue, KeyQueue, NoDataKeyAhead, PlaceInQueue, QueueFront, QueuePlace,
         QueuePosition, RoomInQueue,
     },
+    recent_keys::{KeyEdit, KeyEditKind, RecentKeys},
     replaced::ReplacedBy,
     secrets::{ListSecrets, OneSecret, SealedKeys, SealedKeysView, SecretWithKeys},
     servers::{NodeOfInstanceCheck, RegisteredThrough, ServiceThrough},

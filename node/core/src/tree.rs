@@ -14,6 +14,7 @@
 //! range of ranks once. Counting, aggregating and iterating then use the ranks.
 
 mod iter;
+mod newest;
 mod node;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use std::{
 };
 
 pub use iter::Iter;
+pub(crate) use newest::NewestFirst;
 use node::{Separator, Summary, TreeNode};
 
 use crate::id::Index;

@@ -60,6 +60,7 @@
 //! - No `flatten`, `untagged` or `tag`. With them serde hides the names from the reader.
 //! - The message of a hand-written `Deserialize` may quote the value only at its end, as `{:?}`.
 
+pub mod applied;
 pub mod catalog;
 pub mod config_entry;
 pub mod duration;

@@ -1,18 +1,18 @@
 //! Recent changes as sentences, for the web page and the native API.
 //!
 //! Each change has a time and an author as far as they are known and the sender may read them. Sources are
-//! the [timeline](spine_core::timeline), the audit trail and the change log.
+//! the [timeline](spine_core::timeline), the audit trail, the change log and the keys.
 
 mod events;
 mod records;
 mod rows;
 mod sentence;
 
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
 use spine_core::{
-    AuthorOf, Check, Event, FailingSince, Index, NewestAuditRecords, RecentChanges, ServiceAuditRecords,
-    ServiceName, Status, TimeOf, WallTime, audit::AuditRecord, limits,
+    AuthorOf, Check, Event, FailingSince, Index, KeyEdit, NewestAuditRecords, RecentChanges, RecentKeys,
+    ServiceAuditRecords, ServiceName, Status, TimeOf, WallTime, audit::AuditRecord, limits,
 };
 
 use self::sentence::Clause;
@@ -62,6 +62,8 @@ pub enum ChangeKind {
     Hold,
     /// The maintenance of an instance or a node began or ended.
     Maintenance,
+    /// A key was written or deleted.
+    Key,
     /// Any other change.
     Other,
 }
@@ -76,12 +78,14 @@ impl ChangeKind {
             Self::Config => "config",
             Self::Hold => "hold",
             Self::Maintenance => "maintenance",
+            Self::Key => "key",
             Self::Other => "other",
         }
     }
 }
 
-/// Changes of a service: of its instances, its sidecars, its nodes' checks and its config entries.
+/// Changes of a service: of its instances, its sidecars, its nodes' checks, its config entries, and the keys that have its
+/// name as a segment.
 ///
 /// # Errors
 /// The sender may not read the service.
@@ -89,7 +93,7 @@ pub fn of_service(view: &View, service: &ServiceName, limit: usize) -> Result<Hi
     read(view, Some(service), limit)
 }
 
-/// Changes of all services that the sender may read.
+/// Changes of all services and keys that the sender may read.
 ///
 /// # Errors
 /// The sender's credential isn't valid.
@@ -111,7 +115,19 @@ fn read(view: &View, service: Option<&ServiceName>, limit: usize) -> Result<Hist
         let older = ServiceAuditRecords { service: service.cloned(), before, limit: limit - changes.len() };
         changes.extend(view.ask(&older)?.value.iter().map(|record| of_record(view, record)));
     }
-    Ok(History { changes, complete_since: page.start.map(|start| start.wall), is_restricted })
+    // Keys get half of the places, and those that are free.
+    let since = changes.last().filter(|_| changes.len() >= limit).map_or(Index(0), |oldest| oldest.index);
+    let places = (limit / 2).max(limit.saturating_sub(changes.len()));
+    let keys = view.ask(&RecentKeys { service: service.cloned(), since, limit: places })?.value;
+    changes.extend(keys.iter().map(|edit| of_key(view, edit)));
+    changes.sort_by_key(|change| Reverse(change.index));
+    let complete_since = page.start.map(|start| start.wall).max(changes.get(limit).and_then(|cut| cut.time));
+    changes.truncate(limit);
+    Ok(History { changes, complete_since, is_restricted })
+}
+
+fn of_key(view: &View, edit: &KeyEdit) -> Described {
+    describe(view, edit.index, Some(edit.wall), events::key(edit))
 }
 
 /// Describes an event that the sender has read.

@@ -27,8 +27,6 @@ use crate::{
 
 /// Longest wait for the leader's report. The overview is needed most when the leader doesn't answer.
 const REPORT_TIME: Duration = Duration::from_millis(700);
-/// Number of the latest changes.
-const CHANGES_SHOWN: usize = 15;
 const NEEDS_RIGHT: &str = "unknown without the right to read operator";
 
 /// Overview, as far as the sender may read it.
@@ -85,7 +83,8 @@ pub async fn ask_leader(registry: &dyn Registry, view: &View) -> Option<ServersR
     }
 }
 
-/// Makes the overview from a view, the answer of [`ask_leader`], and what this server knows of itself.
+/// Makes the overview from a view, the answer of [`ask_leader`], and what this server knows of itself. It has
+/// so many of the latest `changes`.
 ///
 /// # Errors
 /// Reads need a credential, and the sender has no valid one.
@@ -94,6 +93,7 @@ pub fn of(
     status: &NodeStatus,
     servers: Option<&ServersReport>,
     upkeep: Option<&Upkeep>,
+    changes: usize,
 ) -> Result<Overview, Error> {
     let failures = view.ask(&Failures)?.value;
     let sees_all = CountsUntil::needs().iter().all(|need| view.would_allow(need));
@@ -124,7 +124,7 @@ pub fn of(
         failures: failures.failures,
         more_failures: failures.more,
         is_restricted: !sees_all,
-        history: history::latest(view, CHANGES_SHOWN)?,
+        history: history::latest(view, changes)?,
     })
 }
 

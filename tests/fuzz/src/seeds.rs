@@ -22,9 +22,9 @@ pub(crate) fn text(folder: &str, end: &str) -> String {
     String::from_utf8(files(folder, end).concat()).unwrap()
 }
 
-/// Blocks of code in a language, from the pages of the manual whose names have this end.
-pub(crate) fn code_blocks(language: &str, page: &str) -> Vec<Vec<u8>> {
-    let text = text("docs", page);
+/// Blocks of code in a language, from the pages in a folder whose names have this end.
+pub(crate) fn code_blocks(language: &str, folder: &str, page: &str) -> Vec<Vec<u8>> {
+    let text = text(folder, page);
     let blocks = text.split("```").filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
     blocks.map(Vec::from).collect()
 }

@@ -22,7 +22,7 @@ const OURS: &[(&str, &str)] = &[
     ("dns", "core registry"),
     ("etcd", "core registry etcd-proto"),
     ("native", "core model registry grant proto"),
-    ("ui", "core registry"),
+    ("ui", "core model registry"),
     ("xds", "core model registry proto"),
     ("link", "core registry proto identity native"),
     ("replica", "core file registry proto storage"),

@@ -8,15 +8,14 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use spine_client::proto as v1;
+use spine_model::applied;
+pub(super) use spine_model::applied::PREFIX;
 
 use super::{
     diff,
     item::{ItemId, Kind},
     plan::StoredItem,
 };
-
-/// Prefix of the keys of all records.
-pub(super) const PREFIX: &str = "spine/apply/";
 
 /// Name of a set of files.
 #[derive(Clone, Debug)]
@@ -58,7 +57,7 @@ impl SetName {
     }
 
     pub(super) fn key(&self, id: &ItemId) -> String {
-        format!("{}{}/{}", self.prefix(), id.kind.as_str(), id.name)
+        applied::key(&self.0, id.kind.as_str(), &id.name)
     }
 
     /// Decodes a key of the set. `None` if it is no record that this release knows; it is left alone then.

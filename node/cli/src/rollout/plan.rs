@@ -11,7 +11,7 @@ use super::{Rollout, listed};
 use crate::split::entries::{self, Share};
 
 /// Key in the metadata of a split while a rollout is under way. Its value is a [`Progress`] in JSON.
-pub(crate) const PROGRESS: &str = "spine-rollout";
+pub(crate) const PROGRESS: &str = Splitter::ROLLOUT;
 
 /// State of a rollout.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -4,9 +4,9 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Number;
 use spine_client::{Client, Mesh};
-use spine_model::config_entry::edit::{self, ProxyDefaults, Resolver, ServiceDefaults, Splitter, Subset};
+use spine_model::config_entry::edit::{ProxyDefaults, Resolver, ServiceDefaults, Splitter, Subset};
+pub(crate) use spine_model::config_entry::edit::{percent, version};
 use spine_proto::split::LOOKUPS;
 
 use crate::{Streams, config::EditedEntry, exit::Failure, print::Row};
@@ -20,24 +20,11 @@ pub(crate) struct Share {
 
 /// Shares of a splitter. One that names a service is shown as `SERVICE/SUBSET`.
 pub(crate) fn shares(splitter: &Splitter) -> Vec<Share> {
-    splitter.splits.iter().map(|split| Share { version: name(split), percent: split.percent() }).collect()
+    splitter.splits.iter().map(|split| Share { version: split.name(), percent: split.percent() }).collect()
 }
 
-fn name(split: &edit::Split) -> String {
-    match (&*split.service, &*split.subset) {
-        ("", subset) => subset.into(),
-        (service, subset) => format!("{service}/{subset}"),
-    }
-}
-
-/// Replaces the shares. Each keeps its other fields, such as changes of headers.
 pub(crate) fn set_shares(splitter: &mut Splitter, shares: &[Share]) {
-    let splits = shares.iter().map(|share| {
-        let before = splitter.splits.iter().find(|split| name(split) == share.version);
-        let new = || edit::Split { subset: share.version.clone(), ..edit::Split::default() };
-        edit::Split { weight: Number::from_f64(share.percent), ..before.cloned().unwrap_or_else(new) }
-    });
-    splitter.splits = splits.collect();
+    splitter.set_shares(shares.iter().map(|share| (share.version.as_str(), share.percent)));
 }
 
 /// True if the shares also hold for the lookups of Spine's clients.
@@ -73,21 +60,6 @@ pub(crate) fn subset(version: &str) -> Subset {
 /// Filter by which the mesh finds the instances of a version, once its subset is stored.
 pub(crate) fn filter_in(resolver: &Resolver, version: &str) -> String {
     resolver.subsets.get(version).map_or_else(|| subset(version).filter, |stored| stored.filter.clone())
-}
-
-/// Parses the name of a version.
-pub(crate) fn version(text: &str) -> Result<String, &'static str> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
-    if matches!(text, "" | "v") || !text.chars().all(is_plain) {
-        return Err("a version consists of letters, digits and . _ + -");
-    }
-    Ok(text.into())
-}
-
-/// Parses a share in percent.
-pub(crate) fn percent(text: &str) -> Result<f64, &'static str> {
-    let percent = text.trim_end_matches('%').parse().ok().filter(|percent| (0.0..=100.0).contains(percent));
-    percent.ok_or("a share is a number from 0 to 100")
 }
 
 /// Sets or checks the protocol. It is never guessed for a service in the mesh: proxies that take a database for HTTP

@@ -10,6 +10,7 @@ mod mvcc;
 mod past;
 mod past_index;
 mod range;
+mod recent;
 mod record;
 mod replace_range;
 mod selection;
@@ -34,6 +35,7 @@ pub(crate) use self::{
     deletion::{Deletion, DeletionRow},
     mvcc::OpenRevision,
     past_index::PastIndex,
+    recent::top_folders,
     record::{Record, Slice},
     tables::{ByKey, ByVersion},
     txn::TxnBudget,

@@ -1,22 +1,57 @@
 //! Nodes and instances in maintenance. Their checks are expected to fail, so displays count no failure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use super::{Answer, Query, has_many_rows};
 use crate::{
+    access::{Need, Reader},
     catalog::Instance,
+    command::Status,
+    event::Topic,
     id::{InstanceId, InstanceKey, NodeName, ServiceName},
     state::State,
 };
 
+/// Instances and sidecars that a maintenance has taken out of the traffic.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct InMaintenance;
+
+impl Query for InMaintenance {
+    type Value = Vec<Arc<Instance>>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let drained = Maintenances::of(state).drained().into_iter().cloned().collect();
+        Answer::new(state, vec![Topic::Checks, Topic::Instances], drained)
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        has_many_rows(state.catalog().instances())
+    }
+
+    // As in `MeshEndpoints`, the right to a service suffices for its proxies.
+    fn restrict(&self, mut all: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        all.retain(|instance| {
+            let may_read_service = reader.may_read_service(&instance.service.name)
+                || instance.proxied_service().is_some_and(|owner| reader.may_read_service(&owner));
+            reader.sees(may_read_service && reader.may_read_node(&instance.node))
+        });
+        Ok(all)
+    }
+}
+
 /// Maintenances of a state.
-pub(super) struct Maintenances<'a> {
+pub(crate) struct Maintenances<'a> {
     state: &'a State,
     /// Instances with a maintenance check. `None` stands for the node itself.
     places: BTreeSet<(&'a NodeName, Option<&'a InstanceId>)>,
 }
 
 impl<'a> Maintenances<'a> {
-    pub(super) fn of(state: &'a State) -> Self {
+    pub(crate) fn of(state: &'a State) -> Self {
         Self { state, places: state.health().maintenances().collect() }
     }
 
@@ -28,6 +63,27 @@ impl<'a> Maintenances<'a> {
         }
         let proxied = id.and_then(|id| self.proxied_by(node, id));
         [None, id, proxied].into_iter().any(|id| self.places.contains(&(node, id)))
+    }
+
+    /// Critical instances that a maintenance covers.
+    pub(crate) fn drained(&self) -> Vec<&'a Arc<Instance>> {
+        let (mut drained, mut whole_node) = (Vec::new(), None);
+        if self.places.is_empty() {
+            return drained;
+        }
+        // The checks of a node come before those of its instances.
+        for (node, id, status) in self.state.health().failing() {
+            if status != Status::Critical || whole_node == Some(node) || !self.cover(node, id) {
+                continue;
+            }
+            if let Some(id) = id {
+                drained.extend(self.instance(node, id.clone()));
+            } else {
+                whole_node = Some(node);
+                drained.extend(self.state.catalog().on_node(node));
+            }
+        }
+        drained
     }
 
     /// Services with failing instances that are all in maintenance, by their names in lower case.
@@ -65,8 +121,7 @@ impl<'a> Maintenances<'a> {
         (sidecar.proxied_service()? == service.name.folded()).then_some(&service.id)
     }
 
-    fn instance(&self, node: &NodeName, id: InstanceId) -> Option<&'a Instance> {
-        let row = self.state.catalog().instance(&InstanceKey { node: node.clone(), id })?;
-        Some(row)
+    fn instance(&self, node: &NodeName, id: InstanceId) -> Option<&'a Arc<Instance>> {
+        self.state.catalog().instance(&InstanceKey { node: node.clone(), id })
     }
 }

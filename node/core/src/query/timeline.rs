@@ -110,15 +110,18 @@ impl Query for TimeOf {
     type Value = Option<WallTime>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let marked = || state.timeline().marks.wall_of_index(self.0).filter(|_| self.0 <= state.index());
-        let recorded = state.audit().at(self.0).map(|record| record.wall);
-        Answer::new(state, vec![Topic::All], recorded.or_else(marked))
+        Answer::new(state, vec![Topic::All], time_of(state, self.0))
     }
 
     // Every client can watch the index grow.
     fn restrict(&self, time: Self::Value, _reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(time)
     }
+}
+
+pub(super) fn time_of(state: &State, index: Index) -> Option<WallTime> {
+    let marked = || state.timeline().marks.wall_of_index(index).filter(|_| index <= state.index());
+    state.audit().at(index).map(|record| record.wall).or_else(marked)
 }
 
 /// Name of a request's author, from the timeline or the audit trail. It needs the right to read the trail.

@@ -11,6 +11,7 @@ use crate::{
     id::ServiceName,
     limits,
     mesh::{ANY_SERVICE, Intention},
+    query::maintenance::Maintenances,
     stored::{ChainPart, ConfigEntries, ConfigKey, ConfigKind, StoredItem},
     time::WallTime,
     timeline::{
@@ -168,7 +169,7 @@ impl State {
         (config_subject(key), change)
     }
 
-    /// Counts the instances by status. It visits only the checks that fail.
+    /// Counts the instances by status. It visits only the checks that fail, and the instances in maintenance.
     pub(crate) fn instance_counts(&self) -> InstanceCounts {
         let mut counts = [self.catalog.instances.len(), 0, 0];
         let mut failing_node = None;
@@ -187,6 +188,7 @@ impl State {
             }
         }
         let [passing, warning, critical] = counts;
+        let critical = critical.saturating_sub(Maintenances::of(self).drained().len());
         InstanceCounts { passing, warning, critical }
     }
 }

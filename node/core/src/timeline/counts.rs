@@ -18,7 +18,7 @@ const FAILING_CHEAP: usize = 32;
 const COSTLY_GAP_MS: u64 = 10_000;
 
 /// Numbers of instances by the worst status of their own checks and those of their node. A hold doesn't
-/// change them.
+/// change them. Instances in maintenance aren't counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InstanceCounts {
     /// Passing instances.

@@ -253,6 +253,29 @@ impl<K, V: Stamped> TreeNode<K, V> {
             }
         }
     }
+
+    /// First of these ranks whose value has an index of at least `least`.
+    pub(super) fn first_as_new_as(&self, least: Index, ranks: Range<usize>) -> Option<usize> {
+        match self {
+            Self::Leaf { values, .. } => ranks.into_iter().find(|rank| values[*rank].index() >= least),
+            Self::Branch { children, .. } => {
+                let mut first = 0;
+                for child in children {
+                    let next = first + child.summary.count;
+                    let part = ranks.start.max(first)..ranks.end.min(next);
+                    if !part.is_empty()
+                        && child.summary.newest >= least
+                        && let Some(rank) =
+                            child.node.first_as_new_as(least, part.start - first..part.end - first)
+                    {
+                        return Some(first + rank);
+                    }
+                    first = next;
+                }
+                None
+            }
+        }
+    }
 }
 
 impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {

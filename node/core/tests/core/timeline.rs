@@ -2,7 +2,7 @@
 
 use spine_core::{
     AuthorOf, CountsUntil, Entry, FailingSince, Failures, Index, InstanceCounts, Query, RecentChanges,
-    ServiceAuditRecords, ServiceName, State, Status, Time, TimeOf, TimelinePage, WallTime,
+    RecentKeys, ServiceAuditRecords, ServiceName, State, Status, Time, TimeOf, TimelinePage, WallTime,
     access::{Access, CredentialId, Mode, NamePattern, Reader, Resource, Rule, RuleSet},
     limits,
     snapshot::{self, Header, Restore},
@@ -355,4 +355,53 @@ fn counts_show_the_worst_of_each_step_and_nothing_before_the_start() {
     let (_, series) = CountsUntil(wall(minutes * 60)).ask(&state).value;
     assert_eq!(series.step.0 * series.counts.len() as u64, 6 * 3_600_000);
     assert_eq!(series.counts, [counts(0, 2, 0); 60]);
+}
+
+/// Latest changes of keys in short.
+fn key_edits(state: &State, service: Option<&str>, limit: usize) -> Vec<String> {
+    let service = service.map(|name| ServiceName::parse(name).expect("a name"));
+    let edits = RecentKeys { service, since: Index(0), limit }.ask(state).value;
+    edits.iter().map(|edit| format!("{} {:?}", edit.key.escape_ascii(), edit.kind)).collect()
+}
+
+#[test]
+fn a_service_has_the_changes_of_the_keys_with_its_name_as_a_segment() {
+    let mut state = two_services();
+    for key in
+        ["config/Web/size", "web.json", "config/webshop/size", "config/my-web", "spine/apply/s/key/web"]
+    {
+        apply(&mut state, 1, &format!("put '{key}' value=1"));
+    }
+    apply(&mut state, 2, "put 'config/Web/size' value=2");
+    apply(&mut state, 3, "delete 'web.json'");
+    let expected =
+        ["web.json Removed", "config/Web/size Changed", "web.json Created", "config/Web/size Created"];
+    assert_eq!(key_edits(&state, Some("web"), 9), expected);
+
+    let rule = Rule {
+        resource: Resource::Key,
+        names: NamePattern::Exact("config/my-web".into()),
+        access: Access::Read,
+    };
+    let rules = RuleSet::new(vec![rule]).unwrap();
+    let query = RecentKeys { service: None, since: Index(0), limit: 1 };
+    assert_eq!(
+        query.ask_as(&state, &Reader::new(Mode::All, Some(&rules))).unwrap().value[0].key,
+        "config/my-web"
+    );
+}
+
+#[test]
+fn busy_keys_and_a_flood_of_new_ones_hide_no_other_change() {
+    let mut state = two_services();
+    apply(&mut state, 1, "put 'yesterday/size' value=1");
+    apply(&mut state, 90_000, "put 'config/web/size' value=1");
+    for number in 0..=limits::RECENT_KEYS_VISITED_MAX {
+        apply(&mut state, 90_001, &format!("put 'jobs/{number}/state' value=1"));
+    }
+    for number in 0..30 {
+        apply(&mut state, 90_002, &format!("put 'config/web/beat{}' value={number}", number % 3));
+    }
+    assert_eq!(key_edits(&state, None, 2), ["jobs/2048/state Created", "config/web/size Created"]);
+    assert_eq!(key_edits(&state, Some("web"), 2), ["config/web/beat2 Changed", "config/web/size Created"]);
 }

@@ -1,15 +1,11 @@
 //! Maintenance mode of instances and nodes.
 
-use spine_core::{FindInstance, HostRows, InstanceId, InstanceKey, NodeServices, Rejection, Scope};
+use spine_core::{FindInstance, InstanceId, InstanceKey, NodeServices, Rejection, Scope};
 use spine_proto::v1::{self, maintenance_server, set_maintenance_request::Target};
 use spine_registry::{Context, Error, Read, internal::maintenance::Maintenance, workers};
 use tonic::{Request, Response, Status};
 
 use super::{Api, decode};
-
-/// Output of a maintenance on a host that didn't come through its agent. The agent's own have none. So it can
-/// tell this one from one that it has ended, and that a restore or a delayed request has brought back.
-const BEGUN_AT_A_SERVER: &str = "Begun at a server";
 
 #[tonic::async_trait]
 impl maintenance_server::Maintenance for Api {
@@ -22,7 +18,7 @@ impl maintenance_server::Maintenance for Api {
         workers::return_to_task().await;
         let set = if enable {
             let reason = Some(&*reason).filter(|reason| !reason.is_empty());
-            let output = if self.is_on_host(&maintenance)? { BEGUN_AT_A_SERVER } else { "" };
+            let output = maintenance.output_at_server(&*self.registry)?;
             maintenance.begin(&*self.registry, &cx, reason, output).await?
         } else {
             let ended = maintenance.end(&*self.registry, &cx, Scope::Node).await?;
@@ -57,12 +53,6 @@ impl Api {
             key = found?.unwrap_or(key);
         }
         Ok(Maintenance { node: key.node, instance: Some(key.id) })
-    }
-
-    /// True if the node is that of a host with an agent.
-    fn is_on_host(&self, maintenance: &Maintenance) -> Result<bool, Error> {
-        let own = self.registry.newest_view(&Context::new(spine_core::Dialect::Internal));
-        Ok(own.ask(&HostRows(maintenance.node.clone()))?.value.is_some())
     }
 
     /// Fails for a misspelt node, whose maintenance would seem to have ended.

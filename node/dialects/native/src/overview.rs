@@ -16,6 +16,9 @@ use super::{Api, encode};
 /// Number of changes for a request without a limit.
 const CHANGES_DEFAULT: usize = 50;
 
+/// Number of the latest changes in the overview.
+const CHANGES_SHOWN: usize = 15;
+
 #[tonic::async_trait]
 impl v1::overview_server::Overview for Api {
     async fn get_overview(
@@ -30,7 +33,7 @@ impl v1::overview_server::Overview for Api {
         let upkeep = self.settings.host.as_ref().and_then(|host| host.upkeep());
         let stale = status.leader.is_none();
         let (client, clients) = (view.client(), overview::clients(&view, &*self.registry));
-        let read = move || overview::of(&view, &status, servers.as_ref(), upkeep.as_ref());
+        let read = move || overview::of(&view, &status, servers.as_ref(), upkeep.as_ref(), CHANGES_SHOWN);
         // It mustn't wait behind clients' costly work, least of all while many checks fail.
         let found = self.workers.make(&client, Effort::Brief, read).await?;
         Ok(Response::new(v1::GetOverviewResponse {

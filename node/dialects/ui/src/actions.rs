@@ -46,6 +46,10 @@ pub(super) async fn run(visit: &Visit) -> Result<Response, Error> {
             );
         }
         PagePath::AccessCheck => pages::credentials::decision(visit),
+        PagePath::Repair(repair) => match repair.confirm(visit).await? {
+            Some(page) => page,
+            None => return Ok(go_to(visit, &repair.origin()).into_response()),
+        },
         _ => match change(visit).await {
             Ok(Some(next)) => return Ok(go_to(visit, &next).into_response()),
             Ok(None) if matches!(visit.path, PagePath::NewKey(_)) => {

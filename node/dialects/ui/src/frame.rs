@@ -10,8 +10,9 @@ use spine_core::{
 
 use crate::{
     diff::DiffLine,
-    page::{Block, Input, Page, Piece, in_order},
+    page::{Block, Input, Line, Page, Piece, in_order, text},
     path::{self, PagePath},
+    repair::Repair,
     visit::Visit,
 };
 
@@ -56,7 +57,7 @@ struct Document<'a> {
     base: String,
     section: PagePath,
     tabs: Vec<(&'static str, PagePath, bool)>,
-    warnings: Vec<String>,
+    warnings: Vec<Line>,
     account: Account,
 }
 
@@ -77,7 +78,11 @@ impl Page {
             visit,
             base: visit.base(),
             section: visit.path.section(),
-            tabs: if self.is_login { Vec::new() } else { tabs(&visit.path) },
+            tabs: if self.is_login || visit.path.before_form().is_some() {
+                Vec::new()
+            } else {
+                tabs(&visit.path)
+            },
             warnings: if self.is_login { Vec::new() } else { warnings(visit) },
             account: account(self, visit),
         };
@@ -98,7 +103,13 @@ impl Document<'_> {
         // A search reads the names of all keys, which is too much to repeat with each change.
         is_readable
             && self.page.form.is_none()
+            && !matches!(self.visit.path, PagePath::Repair(_))
             && !matches!(self.section, PagePath::Search | PagePath::Unknown)
+    }
+
+    /// Section whose changes update the page. A service's timeline has the same kinds as the overview.
+    fn followed(&self) -> &PagePath {
+        if matches!(self.visit.path, PagePath::Service(_)) { &PagePath::Overview } else { &self.section }
     }
 
     /// Text in the search field of the header.
@@ -150,21 +161,23 @@ fn tabs(path: &PagePath) -> Vec<(&'static str, PagePath, bool)> {
 }
 
 /// Problems of the cluster that every page shows.
-fn warnings(visit: &Visit) -> Vec<String> {
+fn warnings(visit: &Visit) -> Vec<Line> {
     let mut warnings = Vec::new();
     if visit.status.leader.is_none() {
         warnings.push(
-            "This server knows no leader: what you see may be old, and nothing can be changed.".to_owned(),
+            text("This server knows no leader: what you see may be old, and nothing can be changed.").into(),
         );
     }
     // A refusal would be counted and logged with each update of each page.
-    if visit.view.would_allow(&Need::unnamed(Access::Read, Resource::Operator))
+    if visit.path != PagePath::Repair(Repair::ReleaseHold)
+        && visit.view.would_allow(&Need::unnamed(Access::Read, Resource::Operator))
         && let Some(hold) = visit.ask(&MassFailure).ok().and_then(|failure| failure.hold)
     {
-        warnings.push(format!(
-            "A mass failure is held: {} failed instances may be shown as passing. \"spine health release\" ends the hold.",
-            hold.suspects
-        ));
+        let held =
+            format!("A mass failure is held: {} failed instances may be shown as passing.", hold.suspects);
+        warnings.push(
+            [text(held)].into_iter().chain(Repair::ReleaseHold.offer(visit, "Release the hold…")).collect(),
+        );
     }
     warnings
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  request ──► visit ──► path ──► pages ──► page ──► frame ──► templates/page.html
-//!                          └────► actions (POST)
+//!                          └────► actions (POST) ──► repair
 //!  live: tells the script in the browser when to fetch its page again
 //! ```
 //!
@@ -13,10 +13,11 @@
 //! Pages show the state that this server has applied. So they also work while the cluster has no leader, and
 //! then say so.
 //!
-//! The crate depends on `spine-registry` and `spine-core`, and on nothing that implements the registry.
+//! The crate depends on `spine-registry`, `spine-model` and `spine-core`, and on nothing that implements the registry.
 
 mod actions;
 mod chart;
+mod condition;
 mod diff;
 mod frame;
 mod graph;
@@ -26,6 +27,8 @@ mod oidc;
 mod page;
 mod pages;
 mod path;
+mod repair;
+mod shell;
 mod visit;
 
 use std::sync::Arc;
@@ -123,9 +126,7 @@ async fn show(State(site): State<Site>, request: Request) -> Response {
         }
         _ => None,
     };
-    let turn = visit.site.rendering.take(&visit.view.client()).await;
-    let rendering = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+    let rendering = visit.in_turn(move |visit| {
         let page = pages::of(&visit, report.as_ref()).unwrap_or_else(Page::from);
         pages::credentials::or_login(&visit, page).respond(&visit)
     });

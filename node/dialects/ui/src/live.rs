@@ -8,12 +8,15 @@ use axum::{
 };
 use spine_core::{Index, Interest, KeyRange, NodeName, Topic};
 use spine_registry::{Context, Read, Registry, read::CursorError};
+use tokio::time::Instant;
 
 use super::{Site, path::PagePath, visit::Visit};
 
 /// Shortest time between two events to one browser, and the interval at which changes without an event are
 /// looked for.
 const EVENT_GAP: Duration = Duration::from_millis(300);
+/// The same for changes of keys in a timeline, so that a busy key keeps no processor busy.
+const KEY_GAP: Duration = Duration::from_secs(3);
 /// Longest silence. The script takes a longer one for a lost connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
@@ -26,6 +29,8 @@ struct Subscription {
     seen: Index,
     /// Leader, and the number of changed outputs of checks. They change without an event.
     unannounced: (Option<NodeName>, u64),
+    /// Index up to which the browser knows of the changes of keys, and the time at which they were last looked for.
+    keys_seen: (Index, Instant),
 }
 
 /// Sends the changes of `?section` after the index `?from`.
@@ -34,9 +39,11 @@ pub(super) async fn events(State(site): State<Site>, request: Request) -> Respon
     let visit = Visit::new(site, &request);
     let resumed = request.headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let section: Vec<_> = visit.field("section").split('/').collect();
+    let seen = Index(resumed.unwrap_or(visit.field("from")).parse().unwrap_or(0));
     let subscription = Subscription {
         section: PagePath::within_datacenter(&section).unwrap_or(PagePath::Services),
-        seen: Index(resumed.unwrap_or(visit.field("from")).parse().unwrap_or(0)),
+        seen,
+        keys_seen: (seen, Instant::now()),
         cx: visit.view.context().clone(),
         unannounced: (visit.status.leader, visit.view.outputs_changed()),
         registry: visit.site.registry,
@@ -59,7 +66,8 @@ impl Subscription {
         // A greater index comes from before the cluster's data were replaced.
         let mut is_outdated = self.seen > self.registry.newest_view(&self.cx).index();
         let _waiter = self.registry.memory().try_reserve_waiter().ok()?;
-        let mut cursor = self.registry.events(&self.cx, self.interest(), self.seen);
+        let (registry, cx) = (self.registry.clone(), self.cx.clone());
+        let mut cursor = registry.events(&cx, self.interest(), self.seen);
         while !is_outdated {
             let has_events = match cursor.next(Some(EVENT_GAP)).await {
                 Ok(batch) => !batch.events.is_empty(),
@@ -68,11 +76,24 @@ impl Subscription {
             };
             let now = (self.registry.status().leader, self.registry.newest_view(&self.cx).outputs_changed());
             // The positions in the log change all the time.
-            is_outdated = has_events || now != self.unannounced || self.section == PagePath::Cluster;
+            is_outdated = has_events
+                || now != self.unannounced
+                || self.section == PagePath::Cluster
+                || self.section == PagePath::Overview && self.have_keys_changed();
             self.unannounced = now;
         }
         self.seen = self.registry.newest_view(&self.cx).index();
         Some(self.seen)
+    }
+
+    fn have_keys_changed(&mut self) -> bool {
+        let (index, at) = self.keys_seen;
+        if at.elapsed() < KEY_GAP {
+            return false;
+        }
+        let view = self.registry.newest_view(&self.cx);
+        self.keys_seen = (view.index(), Instant::now());
+        !view.is_quiet(&[Topic::Keys(KeyRange::all())], index)
     }
 
     fn interest(&self) -> Interest {

@@ -8,6 +8,7 @@ use spine_registry::Error;
 
 use crate::{
     chart::{self, Chart, Lanes, Segment},
+    condition::Condition,
     diff::DiffLine,
     graph::Graph,
     limits,
@@ -57,7 +58,7 @@ pub(super) enum Block {
 /// Answer to the first question of a page's reader, such as "is anything failing?".
 pub(super) struct Verdict {
     /// `None` if it is unknown.
-    pub(super) status: Option<Status>,
+    pub(super) status: Option<Condition>,
     pub(super) headline: String,
     pub(super) detail: Line,
 }
@@ -274,7 +275,7 @@ impl From<Error> for Page {
 
 impl Verdict {
     pub(super) fn class(&self) -> &'static str {
-        self.status.map_or("unknown", Status::as_str)
+        self.status.map_or("unknown", Condition::as_str)
     }
 }
 
@@ -371,8 +372,9 @@ pub(super) fn link(text: impl Display, to: impl Display) -> Piece {
     Piece::Link(text.to_string(), to.to_string())
 }
 
-pub(super) fn health(status: Status) -> Piece {
-    Piece::Health(status, status.as_str().to_owned())
+pub(super) fn health(condition: impl Into<Condition>) -> Piece {
+    let condition = condition.into();
+    condition.mark(condition.as_str())
 }
 
 pub(super) fn button(text: impl Display, to: impl Display) -> Piece {

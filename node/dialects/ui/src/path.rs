@@ -6,6 +6,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 use spine_core::{InstanceId, InstanceKey, Key, LeaseId, NodeName, ServiceName};
 use uuid::Uuid;
 
+use crate::repair::Repair;
+
 /// Page, with the names in its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PagePath {
@@ -38,6 +40,7 @@ pub(super) enum PagePath {
     Policy(String),
     Secrets,
     Events,
+    Repair(Repair),
     Login,
     Logout,
     Unknown,
@@ -92,6 +95,7 @@ impl PagePath {
             ["access"] | ["acls", ..] => Self::Access,
             ["access", "check"] => Self::AccessCheck,
             ["events"] => Self::Events,
+            ["repair", rest @ ..] => Self::Repair(Repair::parse(rest)?),
             ["login"] => Self::Login,
             ["logout"] => Self::Logout,
             _ => return None,
@@ -139,6 +143,7 @@ impl PagePath {
                 Self::Access
             }
             Self::Events => Self::Events,
+            Self::Repair(repair) => repair.origin().section(),
             Self::Login | Self::Logout | Self::Unknown => Self::Unknown,
         }
     }
@@ -152,6 +157,7 @@ impl PagePath {
             }
             Self::Deregister(name, instance) => Some(Self::Instance(name.clone(), instance.clone())),
             Self::Transfer(_) => Some(Self::Cluster),
+            Self::Repair(repair) => Some(repair.origin()),
             _ => None,
         }
     }
@@ -193,6 +199,7 @@ impl fmt::Display for PagePath {
             Self::Access => write!(f, "access"),
             Self::AccessCheck => write!(f, "access/check"),
             Self::Events => write!(f, "events"),
+            Self::Repair(repair) => write!(f, "repair/{repair}"),
             Self::Login => write!(f, "login"),
             Self::Logout => write!(f, "logout"),
         }

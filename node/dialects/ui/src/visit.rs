@@ -3,12 +3,12 @@
 //! The credential comes from the login form and stays in a cookie, which scripts can't read. It is never
 //! taken from a URL.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use axum::body::Body;
 use futures::TryStreamExt;
 use http::{HeaderMap, StatusCode, header, request::Parts};
-use spine_core::{Dialect, Query};
+use spine_core::{Check, Dialect, Endpoint, Query, ServiceSummary};
 use spine_registry::{
     Consistency, Context, Error, NodeStatus, Read, View,
     access::{BodyMeter, Demand, precheck},
@@ -20,6 +20,7 @@ use url::form_urlencoded;
 
 use super::{
     Site,
+    condition::{Condition, Maintenances, Tally},
     page::Page,
     path::{self, PagePath},
 };
@@ -37,6 +38,7 @@ pub(super) struct Visit {
     pub(super) view: View,
     /// True if the form was sent from a page with TLS.
     pub(super) is_secure: bool,
+    maintenances: OnceLock<Maintenances>,
 }
 
 impl Visit {
@@ -53,6 +55,7 @@ impl Visit {
             fields: parse_fields(request.uri.query().unwrap_or_default().as_bytes()),
             view: site.registry.newest_view(&cx),
             is_secure: text(&request.headers, "origin").is_some_and(|origin| origin.starts_with("https:")),
+            maintenances: OnceLock::new(),
             status,
             site,
         }
@@ -113,6 +116,48 @@ impl Visit {
 
     pub(super) fn ask<Q: Query>(&self, query: &Q) -> Result<Q::Value, Error> {
         Ok(self.view.ask(query)?.value)
+    }
+
+    /// The same request on a state that has all acknowledged writes.
+    pub(super) async fn consistent(&self) -> Result<Self, Error> {
+        Ok(Self {
+            site: self.site.clone(),
+            status: self.status.clone(),
+            path: self.path.clone(),
+            fields: self.fields.clone(),
+            view: self.site.registry.consistent_view(&self.context()).await?,
+            is_secure: self.is_secure,
+            maintenances: OnceLock::new(),
+        })
+    }
+
+    /// Runs work that may read much on another thread, once it is this visitor's turn.
+    pub(super) async fn in_turn<T: Send + 'static>(
+        self,
+        work: impl FnOnce(Self) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let turn = self.site.rendering.take(&self.view.client()).await;
+        let running = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            work(self)
+        });
+        running.await.map_err(|_| Error::ShuttingDown)
+    }
+
+    pub(super) fn condition(&self, endpoint: &Endpoint) -> Condition {
+        self.maintenances().condition(endpoint)
+    }
+
+    pub(super) fn check_condition(&self, check: &Check) -> Condition {
+        self.maintenances().check_condition(check)
+    }
+
+    pub(super) fn tally(&self, service: &ServiceSummary) -> Tally {
+        self.maintenances().tally(service)
+    }
+
+    fn maintenances(&self) -> &Maintenances {
+        self.maintenances.get_or_init(|| Maintenances::read(&self.view))
     }
 
     /// Value of a field. Empty if it is missing.

@@ -2,6 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
+#[path = "mesh_pages/repairs.rs"]
+mod repairs;
+
 use axum::{Router, body::Body};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
@@ -139,7 +142,7 @@ async fn send(router: Router, request: Request<Body>) -> (StatusCode, String) {
     (status, String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap())
 }
 
-/// Rows of the table with this name, as text with a bar between the cells.
+/// Rows of the table with this name, as text with a bar between the cells, and without the buttons of intentions.
 fn rows(page: &str, table: &str) -> Vec<String> {
     let between = |text, start: &str, end: &str| -> Option<&str> {
         Some(str::split_once(text, start)?.1.split_once(end)?.0)
@@ -147,7 +150,7 @@ fn rows(page: &str, table: &str) -> Vec<String> {
     let table = between(page, &format!(r#"aria-label="{table}""#), "</table>");
     let body = table.and_then(|table| between(table, "<tbody>", "</tbody>")).unwrap_or_default();
     let text = |row: &str| {
-        let row = row.replace("</td>", " | ");
+        let row = row.replace("</td>", " | ").replace("Allow…", "").replace("Deny…", "");
         let text: String =
             row.split('<').map(|part| part.split_once('>').map_or(part, |(_, it)| it)).collect();
         text.split_whitespace().collect::<Vec<_>>().join(" ").trim_end_matches([' ', '|']).to_owned()

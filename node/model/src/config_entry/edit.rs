@@ -146,7 +146,32 @@ editable! {
     }
 }
 
+impl Splitter {
+    /// Key in the metadata while `spine rollout` is under way.
+    pub const ROLLOUT: &str = "spine-rollout";
+
+    /// Replaces the shares, which are given by [name](Split::name) and in percent. Each keeps its other fields, such
+    /// as changes of headers.
+    pub fn set_shares<'a>(&mut self, shares: impl IntoIterator<Item = (&'a str, f64)>) {
+        let splits = shares.into_iter().map(|(name, percent)| {
+            let before = self.splits.iter().find(|split| split.name() == name);
+            let new = || Split { subset: name.to_owned(), ..Split::default() };
+            Split { weight: Number::from_f64(percent), ..before.cloned().unwrap_or_else(new) }
+        });
+        self.splits = splits.collect();
+    }
+}
+
 impl Split {
+    /// Name of its subset, after `SERVICE/` if it names a service.
+    pub fn name(&self) -> String {
+        if self.service.is_empty() {
+            self.subset.clone()
+        } else {
+            format!("{}/{}", self.service, self.subset)
+        }
+    }
+
     /// Share in percent.
     pub fn percent(&self) -> f64 {
         self.weight.as_ref().and_then(Number::as_f64).unwrap_or_default()
@@ -158,6 +183,30 @@ impl ProxyDefaults {
     pub fn protocol(&self) -> &str {
         self.config.get(PROTOCOL).and_then(Value::as_str).unwrap_or_default()
     }
+}
+
+/// Parses the name of a version.
+pub fn version(text: &str) -> Result<String, &'static str> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
+    if matches!(text, "" | "v") || !text.chars().all(is_plain) {
+        return Err("a version consists of letters, digits and . _ + -");
+    }
+    Ok(text.into())
+}
+
+/// Parses a share in percent.
+pub fn percent(text: &str) -> Result<f64, &'static str> {
+    let percent = text.trim_end_matches('%').parse().ok().filter(|percent| (0.0..=100.0).contains(percent));
+    percent.ok_or("a share is a number from 0 to 100")
+}
+
+/// Checks that shares in percent add up to 100.
+pub fn check_sum(shares: impl IntoIterator<Item = f64>) -> Result<(), String> {
+    let hundredths = shares.into_iter().fold(0.0, |sum, percent| sum + (percent * 100.0).round());
+    if (hundredths - 10_000.0).abs() >= 1.0 {
+        return Err(format!("the shares add up to {}; they must add up to 100", hundredths / 100.0));
+    }
+    Ok(())
 }
 
 /// Takes a field out of an object, if it has the right type.

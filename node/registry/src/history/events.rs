@@ -1,7 +1,7 @@
 //! Words for the events of the change log.
 
 use spine_core::{
-    Change, Delta, MemberStatus, StoredItem,
+    Change, Delta, KeyEdit, KeyEditKind, MemberStatus, StoredItem,
     timeline::{InstanceChange, StatusChange},
 };
 
@@ -68,6 +68,15 @@ pub(super) fn clause(view: &View, change: &Change) -> Clause {
             other(stored(*is_there), vec![text(format!("the prepared query {}", item.name()))])
         }
     }
+}
+
+pub(super) fn key(edit: &KeyEdit) -> Clause {
+    let verb = match edit.kind {
+        KeyEditKind::Created => "created",
+        KeyEditKind::Changed => "changed",
+        KeyEditKind::Removed => "removed",
+    };
+    Clause::action(ChangeKind::Key, verb, vec![text("the key"), Part::Key(edit.key.clone())])
 }
 
 fn verb<T>(delta: &Delta<T>) -> &'static str {

@@ -1,8 +1,8 @@
 //! Maintenance mode: a critical check that removes an instance or a node from the traffic.
 
 use spine_core::{
-    Applied, CheckDefinition, CheckId, CheckKind, Command, Deregister, Dialect, ExistingChecks, Index,
-    InstanceHealth, InstanceId, InstanceKey, NameError, NodeName, Outcome, Register, Rejection, Scope,
+    Applied, CheckDefinition, CheckId, CheckKind, Command, Deregister, Dialect, ExistingChecks, HostRows,
+    Index, InstanceHealth, InstanceId, InstanceKey, NameError, NodeName, Outcome, Register, Rejection, Scope,
     Status, Target, Thresholds,
     access::{Access, Need, Resource},
 };
@@ -66,6 +66,13 @@ impl Maintenance {
             registry.newest_view(cx).require(self.need_to_end(registry, scope)?)?;
         }
         Ok(MaintenanceSet { index, changed })
+    }
+
+    /// Output of its check if it doesn't come through the agent of its host. An agent's own have none. So the agent
+    /// can tell this one from one that it has ended, and that a restore or a delayed request has brought back.
+    pub fn output_at_server(&self, registry: &dyn Registry) -> Result<&'static str, Error> {
+        let own = registry.newest_view(&Context::new(Dialect::Internal));
+        Ok(if own.ask(&HostRows(self.node.clone()))?.value.is_some() { "Begun at a server" } else { "" })
     }
 
     /// Right that the end of the maintenance would need if there were one.

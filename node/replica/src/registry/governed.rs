@@ -158,11 +158,11 @@ impl RefusalObserver for RefusalLog {
         if !self.is_due(refusal) {
             return;
         }
-        let outcome = if is_dry_run { "would be refused" } else { "refused" };
+        let outcome = if is_dry_run { "would be refused" } else { "is refused" };
         tracing::warn!(
             accessor = &*refusal.principal,
             dialect = dialect.as_str(),
-            "a request is {outcome}: {refusal}"
+            "a request {outcome}: {refusal}"
         );
     }
 }

@@ -68,6 +68,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         r#"{"a": [null, -1.5, {"b": "\u00e9\n"}], "a": {}}"#,
     ];
     let files = seeds::files("tests/compat/clients/nomad", ".hcl");
-    [seeds::code_blocks("hcl", ".md"), seeds::code_blocks("json", ".md"), files, rare.map(Vec::from).into()]
-        .concat()
+    let manual = |language| {
+        ["docs", "docs/reference"].map(|folder| seeds::code_blocks(language, folder, ".md")).concat()
+    };
+    [manual("hcl"), manual("json"), files, rare.map(Vec::from).into()].concat()
 }

@@ -71,6 +71,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         serde_json::Deserializer::from_str(rest).into_iter::<String>().next()?.ok().map(Vec::from)
     });
     let rare = b"key = [{ \"\\u00e9\" = [{ policy = <<E\nlist\nE\n }] }], mesh: \"\" /* a */".to_vec();
-    let manual = ["hcl", "json"].map(|language| seeds::code_blocks(language, "reference/policies.md"));
+    let manual =
+        ["hcl", "json"].map(|language| seeds::code_blocks(language, "docs/reference", "policies.md"));
     texts.chain(manual.concat()).chain([rare]).collect()
 }

@@ -339,7 +339,7 @@ async fn a_short_lived_certificate_is_fine_until_its_renewal_is_overdue() {
     let served = TestServer::start().await;
     let finding = |days| {
         let upkeep = Upkeep { certificates: vec![("peer", expires_in(days, Some(6)))], backups: None };
-        let found = overview::of(&view(&served), &served.registry.status(), None, Some(&upkeep)).unwrap();
+        let found = overview::of(&view(&served), &served.registry.status(), None, Some(&upkeep), 0).unwrap();
         format!("{}: {}", found.upkeep[1].status.unwrap().as_str(), found.upkeep[1].text)
     };
     assert_eq!(
@@ -360,7 +360,8 @@ async fn late_backups_and_certificates_near_their_end_are_warnings() {
         certificates: vec![("grpc", expires_in(3, None)), ("peer", expires_in(2, Some(3)))],
         backups: Some(Backups { every: hours(2), age: Some(hours(5)), is_failing: false }),
     };
-    let found = overview::of(&view(&served), &served.registry.status(), None, Some(&upkeep)).unwrap().upkeep;
+    let found =
+        overview::of(&view(&served), &served.registry.status(), None, Some(&upkeep), 0).unwrap().upkeep;
     assert_eq!(found[1].text, "this server's grpc certificate expires in 3 days");
     assert_eq!(found[2].text, "the newest is 5 h old, but one is due every 2 h");
     assert!(found[1..].iter().all(|finding| finding.status == Some(spine_core::Status::Warning)));

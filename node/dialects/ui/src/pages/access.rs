@@ -1,16 +1,15 @@
 //! Page of authorities, grants and tokens. It shows no secrets, because the cluster stores none.
 
-use std::collections::BTreeSet;
-
 use spine_core::{
-    GovernanceStatus, GovernanceTables, NewestAuditRecords, Status, TokenWithLinks, WallTime,
-    access::{BUILTIN_POLICIES, CredentialId, Governance, Mode},
-    audit::AuditRecord,
+    GovernanceStatus, GovernanceTables, Status, TokenWithLinks, WallTime,
+    access::{ANONYMOUS, BUILTIN_POLICIES, Governance, Mode},
 };
+use spine_registry::Error;
 
 use super::{PageResult, parts::first_tags};
 use crate::{
     page::{Page, Piece, cells, code, quiet, text, time},
+    repair::{Repair, known_grants},
     visit::Visit,
 };
 
@@ -27,7 +26,7 @@ pub(super) fn overview(visit: &Visit) -> PageResult {
     match visit.ask(&GovernanceTables) {
         Ok(tables) => {
             add_authorities(&mut page, visit, &tables);
-            add_grants(&mut page, visit, &tables, visit.ask(&NewestAuditRecords { before: None })?.rows);
+            add_grants(&mut page, visit, &tables)?;
             add_tokens(&mut page, visit, &tables);
             Ok(page)
         }
@@ -54,38 +53,22 @@ fn add_authorities(page: &mut Page, visit: &Visit, tables: &Governance) {
     });
 }
 
-/// Grants are signed offline, so the cluster knows one only once it is used or revoked.
-fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance, mut records: Vec<AuditRecord>) {
-    let ids = |record: &AuditRecord| -> Vec<_> {
-        let ids = record.author.credentials.iter();
-        ids.filter_map(|id| if let CredentialId::Grant(id) = id { Some(id.clone()) } else { None }).collect()
-    };
-    let mut seen = BTreeSet::new();
-    records.retain(|record| ids(record).pop().is_some_and(|id| seen.insert(id)));
-    page.heading("Grants in the newest changes");
-    page.table(
-        visit,
-        "grants",
-        ["State", "Subject", "Authority", "Last change", "Expires", "ID"],
-        &records,
-        |record| {
-            let author = &record.author;
-            let ids = ids(record);
-            let is_revoked = ids.iter().any(|id| tables.is_revoked(id))
-                || author
-                    .credentials
-                    .first()
-                    .is_some_and(|id| !tables.accepts(id, author.authority.as_ref()));
-            cells![
-                validity(visit, is_revoked, author.expires),
-                text(&author.principal),
-                author.authority.as_ref().map(text),
-                time(visit, record.wall),
-                author.expires.map(|wall| time(visit, wall)),
-                ids.last().map(|id| code(hex::encode(id))),
-            ]
-        },
-    );
+fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance) -> Result<(), Error> {
+    page.heading("Grants in use");
+    let columns = ["State", "Subject", "Authority", "Last seen", "Expires", "ID"];
+    page.table(visit, "grants", columns, &known_grants(visit, tables)?, |grant| {
+        let button =
+            Repair::RevokeGrant(grant.id.clone()).offer(visit, "Revoke…").filter(|_| !grant.is_revoked);
+        cells![
+            [validity(visit, grant.is_revoked, grant.expires)].into_iter().chain(button),
+            text(&grant.subject),
+            grant.authority.as_ref().map(text),
+            time(visit, grant.used),
+            grant.expires.map(|wall| time(visit, wall)),
+            code(hex::encode(&grant.id)),
+        ]
+    });
+    page.paragraph(quiet("These have made the newest changes, or were used at this server. \"spine grant list\" asks all servers."));
     let revocations: Vec<_> = tables.revocations().iter().collect();
     page.heading("Revoked grants");
     page.table(visit, "revocations", ["Index", "Kept until", "ID"], &revocations, |(id, row)| {
@@ -95,6 +78,7 @@ fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance, mut records: 
             code(hex::encode(id))
         ]
     });
+    Ok(())
 }
 
 fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
@@ -124,8 +108,11 @@ fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
             let templates = links.templates.iter();
             let templates =
                 templates.map(|it| format!("{} {}", it.template.as_str(), it.name).trim_end().to_owned());
+            let button = Repair::RevokeToken(token.accessor.to_string()).offer(visit, "Revoke…");
             cells![
-                validity(visit, false, token.expires),
+                [validity(visit, false, token.expires)]
+                    .into_iter()
+                    .chain(button.filter(|_| *token.accessor != *ANONYMOUS)),
                 text(&token.description),
                 code(&token.accessor),
                 token.expires.map(|wall| time(visit, wall)),

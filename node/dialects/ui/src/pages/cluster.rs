@@ -23,7 +23,7 @@ pub(super) fn overview(visit: &Visit, report: Option<&ServersReport>) -> PageRes
     let status = &visit.status;
     let [cluster, restart] = overview::cluster(&visit.view, status, report);
     page.blocks.push(Block::Verdict(Verdict {
-        status: cluster.status,
+        status: cluster.status.map(Into::into),
         headline: capitalized(&cluster.text),
         detail: text(format!("{}.", capitalized(&restart.text))).into(),
     }));

@@ -2,7 +2,10 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, slice};
 
-use spine_core::{Check, Endpoint, InstanceHealth, InstanceKey, MeshEndpoints, ServiceName, Status};
+use spine_core::{
+    Check, Endpoint, InstanceHealth, InstanceKey, MeshEndpoints, ServiceName, Status,
+    access::{Access, Need, Resource},
+};
 use spine_registry::history;
 
 use super::{
@@ -14,11 +17,13 @@ use super::{
     topology::may_read_service,
 };
 use crate::{
+    condition::Condition,
     page::{
         Block, FoldedRow, Form, Line, Page, Piece, button, cells, code, filled, health, lasting, output,
         quiet, strong, tag, text,
     },
     path::PagePath,
+    repair::{self, Drained, Repair},
     visit::Visit,
 };
 
@@ -26,14 +31,14 @@ use crate::{
 const DETAILS_SHOWN: usize = 12;
 
 /// Instance with the sidecar through which the mesh reaches it.
-pub(super) struct InstanceWithSidecar<'a> {
-    pub(super) endpoint: &'a Endpoint,
+pub(crate) struct InstanceWithSidecar<'a> {
+    pub(crate) endpoint: &'a Endpoint,
     pub(super) sidecar: Option<&'a Endpoint>,
 }
 
 impl<'a> InstanceWithSidecar<'a> {
     /// Joins each instance of a service with the proxy that names it.
-    pub(super) fn all(endpoints: &'a [Endpoint], proxies: &'a [Endpoint]) -> Vec<Self> {
+    pub(crate) fn all(endpoints: &'a [Endpoint], proxies: &'a [Endpoint]) -> Vec<Self> {
         let by_instance = |sidecar: &'a Endpoint| {
             Some(((&sidecar.node.name, &*sidecar.instance.details.proxy.as_ref()?.destination_id), sidecar))
         };
@@ -45,8 +50,16 @@ impl<'a> InstanceWithSidecar<'a> {
         endpoints.iter().map(joined).collect()
     }
 
-    pub(super) fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         self.endpoint.status().max(self.sidecar.map_or(Status::Passing, Endpoint::status))
+    }
+
+    /// Condition of the instance, or of its sidecar if that is worse.
+    pub(super) fn condition(&self, visit: &Visit) -> Condition {
+        match visit.condition(self.endpoint) {
+            Condition::Maintenance => Condition::Maintenance,
+            own => own.max(self.sidecar.map_or(Condition::Passing, |sidecar| visit.condition(sidecar))),
+        }
     }
 
     /// Checks of both, the worst first.
@@ -59,7 +72,7 @@ impl<'a> InstanceWithSidecar<'a> {
             .filter(|check| check.definition.service.is_some());
         let mut checks: Vec<&Check> =
             self.endpoint.checks.iter().chain(of_sidecar).map(|check| &**check).collect();
-        checks.sort_by_key(|check| Reverse(check.status));
+        checks.sort_by_key(|check| Reverse((check.status, check.definition.id.is_maintenance())));
         checks
     }
 }
@@ -74,9 +87,9 @@ pub(super) fn add_rows(page: &mut Page, visit: &Visit, mut instances: Vec<Instan
         let names =
             [service.id.as_str(), service.name.as_str(), endpoint.node.name.as_str(), endpoint.address()];
         let labels = service.tags.iter().chain(service.meta.values()).map(|label| &**label);
-        search.allows(instance.status()) && search.finds(names.into_iter().chain(labels))
+        search.allows(instance.condition(visit)) && search.finds(names.into_iter().chain(labels))
     });
-    instances.sort_by_cached_key(|instance| Reverse(instance.status()));
+    instances.sort_by_cached_key(|instance| Reverse(instance.condition(visit)));
     page.heading("Instances");
     if instances.len() < total {
         page.paragraph(quiet(format!("The filter finds {} of {total}.", instances.len())));
@@ -93,8 +106,8 @@ fn row(visit: &Visit, instance: &InstanceWithSidecar<'_>) -> FoldedRow {
     let mut remarks =
         first_tags(version.into_iter().chain(service.tags.iter().filter(|tag| Some(*tag) != version)));
     remarks.0.extend(endpoint.held.then(|| quiet("held")));
-    let failing = sidecar.map(Endpoint::status).filter(|status| *status != Status::Passing);
-    remarks.0.extend(failing.map(|status| Piece::Health(status, "sidecar".to_owned())));
+    let failing = sidecar.map(|sidecar| visit.condition(sidecar)).filter(|condition| condition.is_failure());
+    remarks.0.extend(failing.map(|condition| condition.mark("sidecar")));
     let mut facts = filled([
         (
             "Instance",
@@ -108,6 +121,7 @@ fn row(visit: &Visit, instance: &InstanceWithSidecar<'_>) -> FoldedRow {
             .into(),
         ),
         ("Sidecar", sidecar_line(visit, sidecar)),
+        ("Traffic", drain_buttons(visit, endpoint).into()),
         ("Weight", text(endpoint.weight()).into()),
         ("Tags", service.tags.iter().take(DETAILS_SHOWN).map(|name| tag(excerpt(name))).into()),
         ("Metadata", pairs(&service.meta).take(DETAILS_SHOWN).map(|pair| tag(excerpt(&pair))).into()),
@@ -120,7 +134,7 @@ fn row(visit: &Visit, instance: &InstanceWithSidecar<'_>) -> FoldedRow {
     FoldedRow {
         key: PagePath::Instance(service.name.clone(), endpoint.instance.key()).to_string(),
         summary: cells![
-            health(instance.status()),
+            health(instance.condition(visit)),
             strong(&service.id),
             quiet(if matches!(visit.path, PagePath::Node(_)) {
                 service.name.as_str()
@@ -134,12 +148,32 @@ fn row(visit: &Visit, instance: &InstanceWithSidecar<'_>) -> FoldedRow {
     }
 }
 
+/// Buttons that end the maintenances of an instance and of its node, or else the one that drains it.
+pub(super) fn drain_buttons(visit: &Visit, endpoint: &Endpoint) -> Vec<Piece> {
+    let own = Drained::Instance(endpoint.instance.service.name.clone(), endpoint.instance.key());
+    if visit.condition(endpoint) != Condition::Maintenance {
+        return Vec::from_iter(Repair::Drain(own).offer(visit, "Drain…"));
+    }
+    let end = |check: &Check| match check.definition.service {
+        Some(_) => Repair::EndDrain(own.clone()).offer(visit, "End maintenance…"),
+        None => {
+            Repair::EndDrain(Drained::Node(check.node.clone())).offer(visit, "End the node's maintenance…")
+        }
+    };
+    endpoint
+        .checks
+        .iter()
+        .filter(|check| check.definition.id.is_maintenance())
+        .filter_map(|check| end(check))
+        .collect()
+}
+
 fn sidecar_line(visit: &Visit, sidecar: Option<&Endpoint>) -> Line {
     let Some(sidecar) = sidecar else { return Line::default() };
     let own = &sidecar.instance.service;
     // The right to a service shows its sidecars, but not their pages.
     let name = if may_read_service(visit, &own.name) { instance_link(sidecar) } else { text(&own.id) };
-    [health(sidecar.status()), name].into()
+    [health(visit.condition(sidecar)), name].into()
 }
 
 /// Name of a check, since when it fails, and its output.
@@ -148,8 +182,9 @@ pub(super) fn check_line(visit: &Visit, check: &Check) -> Line {
     let name = if definition.name.is_empty() { definition.id.as_str() } else { &definition.name };
     let since = history::failing_since(&visit.view, check);
     let since = since.map(|wall| lasting(visit, wall));
-    let status = [text(excerpt(name)), health(check.status)];
-    status.into_iter().chain(since).chain([output(excerpt(check.output.trim()))]).collect()
+    let status = [text(excerpt(name)), health(visit.check_condition(check))];
+    let said = if definition.id.is_maintenance() { &definition.notes } else { &check.output };
+    status.into_iter().chain(since).chain([output(excerpt(said.trim()))]).collect()
 }
 
 /// Shows everything about an instance, or asks whether it is to be deregistered.
@@ -166,7 +201,7 @@ pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageR
     let addresses =
         service.tagged_addresses.iter().map(|(name, at)| format!("{name}={}", address(&at.address, at.port)));
     page.facts([
-        ("State", health(endpoint.status()).into()),
+        ("State", health(visit.condition(&endpoint)).into()),
         ("Service", service_link(&service.name).into()),
         ("Kind", text(&service.kind).into()),
         ("Node", node_link(&endpoint.node.name).into()),
@@ -187,13 +222,23 @@ pub(super) fn one(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> PageR
         ("Metadata", pairs(&service.meta).map(tag).into()),
         ("Changed at index", text(endpoint.instance.modify_index).into()),
     ]);
+    let owners = [(Resource::Service, service.name.as_str()), (Resource::Node, key.node.as_str())];
+    let may_remove = owners
+        .iter()
+        .any(|(kind, name)| visit.view.allows_protected(&Need::named(Access::Write, *kind, name)));
     if matches!(visit.path, PagePath::Deregister(..)) {
+        let item = format!("{}/{}", key.node.as_str().to_ascii_lowercase(), key.id);
+        let managed = may_remove.then(|| repair::managed_warning(visit, "external-service", &item));
+        page.blocks.extend(managed.flatten().map(Block::Notice));
         page.paragraph(text(
             "Clients will no longer find this instance. A program that still runs may register it again.",
         ));
         page.form = Some(Form { fields: Vec::new(), button: "Deregister" });
     } else {
-        page.actions = vec![button("Deregister…", PagePath::Deregister(name.clone(), key.clone()))];
+        page.actions = drain_buttons(visit, &endpoint);
+        page.actions.extend(
+            may_remove.then(|| button("Deregister…", PagePath::Deregister(name.clone(), key.clone()))),
+        );
         parts::checks(&mut page, visit, endpoint.checks.iter().collect());
     }
     Ok(page)

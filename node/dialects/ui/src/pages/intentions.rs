@@ -18,12 +18,13 @@ use super::{
 use crate::{
     limits,
     page::{Line, Page, Piece, cells, code, quiet, shown_rows, text, wrapped},
+    repair::Repair,
     visit::Visit,
 };
 
 /// Decision about the calls from one service to another, the most restrictive first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Decision {
+pub(crate) enum Decision {
     Denied,
     /// Each request is decided by its path, method and headers.
     ByPermissions,
@@ -41,7 +42,7 @@ impl Decision {
         }
     }
 
-    pub(super) fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Denied => "denied",
             Self::ByPermissions => "by permissions",
@@ -60,14 +61,25 @@ impl Decision {
         }
     }
 
-    pub(super) fn piece(self) -> Piece {
+    pub(crate) fn piece(self) -> Piece {
         let word = self.as_str();
         self.status().map_or_else(|| quiet(word), |status| Piece::Health(status, word.into()))
+    }
+
+    /// The decision about a call, and the button that reverses it.
+    pub(super) fn with_button(self, visit: &Visit, caller: &str, called: &ServiceName) -> Line {
+        let (label, action) = if self == Self::Denied { ("Allow…", "allow") } else { ("Deny…", "deny") };
+        let button = Repair::Intention(called.clone()).offer_with(
+            visit,
+            label,
+            &[("caller", caller), ("action", action)],
+        );
+        [self.piece()].into_iter().chain(button).collect()
     }
 }
 
 /// Intentions for the calls to one service.
-pub(super) enum Destination {
+pub(crate) enum Destination {
     Readable {
         /// The service's own entry, then the one for all services.
         entries: Vec<Entry>,
@@ -79,7 +91,7 @@ pub(super) enum Destination {
     Hidden,
 }
 
-pub(super) struct Entry {
+pub(crate) struct Entry {
     row: Arc<StoredRow<ConfigEntry>>,
     /// Decoded when a decision needs them, because an entry may be large.
     permissions: OnceCell<BTreeMap<String, Vec<Permission>>>,
@@ -87,7 +99,7 @@ pub(super) struct Entry {
 
 impl Destination {
     /// Reads as much of the intentions for a service as the visitor may.
-    pub(super) fn read(visit: &Visit, name: &ServiceName) -> Self {
+    pub(crate) fn read(visit: &Visit, name: &ServiceName) -> Self {
         let callers = || visit.ask(&IntentionsFor(name.as_str().into())).ok();
         let read = || {
             let mut rows = visit.ask(&MatchingIntentions::Destination(name.as_str().into())).ok()?;
@@ -126,7 +138,7 @@ impl Destination {
     }
 
     /// Decision about a source, and its reason in words. [`ANY_SERVICE`] stands for those that aren't named.
-    pub(super) fn decide(&self, source: &str) -> (Decision, String) {
+    pub(crate) fn decide(&self, source: &str) -> (Decision, String) {
         let (entries, default) = match self {
             Self::Readable { entries, default } => (entries, *default),
             Self::Decisions(callers) => {
@@ -194,10 +206,14 @@ pub(super) fn list(visit: &Visit) -> PageResult {
         let source = intention.source.to_ascii_lowercase();
         let permissions = decoded.get(&entry.name).and_then(|by_source| by_source.get(&source));
         let description = descriptions.get(&entry.name).and_then(|by_source| by_source.get(&source));
+        let decision = Decision::of(intention.allows, permissions.is_some());
         cells![
             service(visit, &intention.source),
             [quiet("→"), service(visit, &entry.name)],
-            Decision::of(intention.allows, permissions.is_some()).piece(),
+            ServiceName::parse(&entry.name).map_or_else(
+                |_| decision.piece().into(),
+                |called| decision.with_button(visit, &intention.source, &called)
+            ),
             permissions.map(|all| permission_lines(all)).unwrap_or_default(),
             description.map(|words| wrapped(excerpt(words))),
         ]

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use spine_core::{GetKey, Key, KeyHistory, KvRow, Rejection};
+use spine_core::{
+    GetKey, Key, KeyHistory, KvRow, Rejection,
+    access::{Access, Need, Resource},
+};
 use spine_registry::Error;
 
 use super::{
@@ -12,8 +15,9 @@ use super::{
     parts::{below, missing},
 };
 use crate::{
-    page::{Field, Form, Input, Page, quiet, text},
+    page::{Block, Field, Form, Input, Page, quiet, text},
     path::PagePath,
+    repair,
     visit::Visit,
 };
 
@@ -31,7 +35,7 @@ pub(super) fn create(visit: &Visit, prefix: &Key) -> Page {
 
 /// Form with the present value. If it was sent and refused, it has the typed value, below the present one.
 pub(super) fn edit(visit: &Visit, key: &Key) -> PageResult {
-    let mut page = within_folders(key);
+    let mut page = begin(visit, key);
     let row = visit.ask(&GetKey(key.clone()))?;
     let typed = visit.fields.get("value");
     let present = row.as_ref().map_or(Some(""), |row| editable(&row.value));
@@ -51,7 +55,7 @@ pub(super) fn edit(visit: &Visit, key: &Key) -> PageResult {
 }
 
 pub(super) fn delete(visit: &Visit, key: &Key) -> PageResult {
-    let mut page = within_folders(key);
+    let mut page = begin(visit, key);
     let Some(row) = visit.ask(&GetKey(key.clone()))? else {
         return Ok(missing(page, "key"));
     };
@@ -61,7 +65,7 @@ pub(super) fn delete(visit: &Visit, key: &Key) -> PageResult {
 }
 
 pub(super) fn restore(visit: &Visit, key: &Key, revision: u64) -> PageResult {
-    let mut page = within_folders(key);
+    let mut page = begin(visit, key);
     let row = visit.ask(&GetKey(key.clone()))?;
     let earlier = version(visit, key, revision)?;
     add_present(&mut page, row.as_deref());
@@ -92,6 +96,16 @@ pub(crate) fn typed_value(visit: &Visit, present: Option<&KvRow>) -> Bytes {
 fn editable(value: &[u8]) -> Option<&str> {
     as_text(value)
         .filter(|text| !text.contains('\r') || !text.split("\r\n").any(|line| line.contains(['\r', '\n'])))
+}
+
+/// Page of a form, with a warning if `spine apply` would undo the change.
+fn begin(visit: &Visit, key: &Key) -> Page {
+    let mut page = within_folders(key);
+    if visit.view.allows_protected(&Need::one(Access::Write, Resource::Key, key.clone())) {
+        page.blocks
+            .extend(repair::managed_warning(visit, "key", &String::from_utf8_lossy(key)).map(Block::Notice));
+    }
+    page
 }
 
 fn add_present(page: &mut Page, row: Option<&KvRow>) {

@@ -5,21 +5,22 @@ mod changes;
 mod cluster;
 pub(super) mod credentials;
 mod events;
-mod instances;
-mod intentions;
+pub(super) mod instances;
+pub(super) mod intentions;
 pub(super) mod key_forms;
 mod keys;
 mod leases;
 mod nodes;
 mod overview;
-mod parts;
+pub(super) mod parts;
 mod policies;
 mod proxies;
 mod search;
 mod secrets;
 mod service;
 mod services;
-mod topology;
+pub(super) mod targets;
+pub(super) mod topology;
 
 use http::StatusCode;
 use spine_registry::{Error, registry::ServersReport};
@@ -60,6 +61,7 @@ pub(super) fn of(visit: &Visit, report: Option<&ServersReport>) -> PageResult {
         PagePath::Access => access::overview(visit),
         PagePath::AccessCheck => Ok(credentials::question(visit)),
         PagePath::Events => events::list(visit),
+        PagePath::Repair(repair) => repair.preview(visit),
         PagePath::Login => Ok(credentials::login(visit)),
         PagePath::Logout | PagePath::Unknown => {
             Ok(Page::problem(StatusCode::NOT_FOUND, "There is no such page."))

@@ -10,11 +10,13 @@ use spine_core::{
 use super::{
     PageResult,
     instances::{self, InstanceWithSidecar},
-    parts::{self, Search, Tally, below, first_tags, missing, node_link, pairs, unless_all_readable},
+    parts::{self, Search, below, first_tags, missing, node_link, pairs, unless_all_readable},
 };
 use crate::{
+    condition::{Condition, Tally},
     page::{Page, cells, code, health, quiet, shown_rows, tag, text},
     path::PagePath,
+    repair::{Drained, Repair},
     visit::Visit,
 };
 
@@ -25,11 +27,15 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     let mut statuses = BTreeMap::new();
     for status in [Status::Warning, Status::Critical] {
         let checks = visit.ask(&AllChecks { status: Some(status) })?.into_iter();
-        statuses.extend(
-            checks.filter(|view| view.instance.is_none()).map(|view| (view.node.name.clone(), status)),
-        );
+        for view in checks.filter(|view| view.instance.is_none()) {
+            let known = statuses.entry(view.node.name.clone()).or_insert(Condition::Passing);
+            // Checks are expected to fail during a maintenance.
+            if *known != Condition::Maintenance {
+                *known = visit.check_condition(&view.check);
+            }
+        }
     }
-    let status = |node: &NodeName| statuses.get(node).copied().unwrap_or(Status::Passing);
+    let status = |node: &NodeName| statuses.get(node).copied().unwrap_or(Condition::Passing);
     let mut nodes = visit.ask(&Nodes)?;
     let total = nodes.len();
     nodes.retain(|node| search.allows(status(&node.name)) && search.finds_node(node));
@@ -40,7 +46,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     let shown = shown_rows(visit, "nodes", &nodes).iter().map(|node| node.name.clone());
     let mut instances = BTreeMap::<_, Tally>::new();
     for endpoint in visit.ask(&EndpointsOn(shown.collect()))? {
-        instances.entry(endpoint.node.name.clone()).or_default().add(endpoint.status());
+        instances.entry(endpoint.node.name.clone()).or_default().add(visit.condition(&endpoint));
     }
     page.table(visit, "nodes", ["State", "Node", "Address", "Instances", "Metadata"], &nodes, |node| {
         cells![
@@ -74,6 +80,13 @@ pub(super) fn one(visit: &Visit, name: &NodeName) -> PageResult {
         endpoints.iter().flatten().map(|endpoint| InstanceWithSidecar { endpoint, sidecar: None });
     instances::add_rows(&mut page, visit, instances.collect());
     let checks = visit.ask(&NodeChecks(found.node.name.clone()))?;
+    let mut own = checks.iter().filter(|view| view.instance.is_none());
+    let node = Drained::Node(found.node.name.clone());
+    page.actions.extend(if own.any(|view| visit.check_condition(&view.check) == Condition::Maintenance) {
+        Repair::EndDrain(node).offer(visit, "End maintenance…")
+    } else {
+        Repair::Drain(node).offer(visit, "Drain the node…")
+    });
     parts::checks(&mut page, visit, checks.iter().map(|view| &view.check).collect());
     Ok(page)
 }

@@ -8,14 +8,16 @@ use spine_registry::{
 
 use super::{
     PageResult, changes,
-    parts::{Tally, capitalized, counted, excerpt, needs_nodes, node_link, service_link},
+    parts::{capitalized, counted, excerpt, needs_nodes, node_link, service_link},
     services::{self, ServiceWithSidecars},
     topology::may_read_service,
 };
 use crate::{
     chart::Chart,
+    condition::{Condition, Tally},
     page::{Block, FeedItem, Figure, Line, Page, Piece, Verdict, lasting, link, output, quiet, text},
     path::PagePath,
+    repair::{Drained, Repair},
     visit::Visit,
 };
 
@@ -26,7 +28,7 @@ const CHANGES_SHOWN: usize = 6;
 pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult {
     let mut page = Page::new("Overview");
     let upkeep = visit.site.host.as_ref().and_then(|host| host.upkeep());
-    let overview = overview::of(&visit.view, &visit.status, report, upkeep.as_ref())?;
+    let overview = overview::of(&visit.view, &visit.status, report, upkeep.as_ref(), CHANGES_SHOWN)?;
     let summaries = &overview.summaries.services;
     // Without a credential such a page is replaced by the login form.
     if overview.is_restricted && summaries.is_empty() && visit.view.context().credential.is_none() {
@@ -34,13 +36,13 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
         return Ok(page);
     }
     let services = ServiceWithSidecars::all(&overview.summaries);
-    let by_service = Tally::of(services.iter().filter_map(ServiceWithSidecars::status));
-    let by_instance = Tally::sum(summaries.iter().map(Tally::of_service));
+    let by_service = Tally::of(services.iter().map(ServiceWithSidecars::condition));
+    let by_instance = Tally::sum(summaries.iter().map(|summary| visit.tally(summary)));
 
-    let mut verdict = verdict(&overview, by_service, services.len() - by_service.total());
+    let mut verdict = verdict(&overview, by_service);
     verdict.detail.0.extend(needs_nodes(visit));
     page.blocks.push(Block::Verdict(verdict));
-    let counts = by_service.with_bar().chain(services::maintenance_count(&services));
+    let counts = by_service.with_bar();
     page.blocks.push(Block::Figures(vec![
         Figure::new("Services", link(services.len(), PagePath::Services), counts),
         Figure::new("Instances and sidecars", text(by_instance.total()), by_instance.with_bar()),
@@ -49,13 +51,18 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
     if !overview.is_restricted {
         services::add_first_step(&mut page, visit, &services)?;
     }
-    add_failures(&mut page, visit, &overview);
-    if overview.failures.is_empty() {
+    let (planned, failures): (Vec<_>, Vec<_>) =
+        overview.failures.iter().partition(|it| it.severity == Severity::Maintenance);
+    // Maintenances come last, so the unlisted ones are such if a listed one is.
+    let unlisted_failures = if planned.is_empty() { overview.more_failures } else { 0 };
+    add_failures(&mut page, visit, Block::HalfHeading("Failing now"), &failures, unlisted_failures);
+    if failures.is_empty() {
         page.heading("Latest changes");
     } else {
         page.half_heading("Latest changes");
     }
     changes::add(&mut page, visit, &overview.history, CHANGES_SHOWN);
+    add_failures(&mut page, visit, Block::Heading("In maintenance"), &planned, overview.more_failures);
 
     page.half_heading("Instances by state");
     match &overview.chart {
@@ -80,10 +87,8 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
     Ok(page)
 }
 
-/// `services` doesn't count those in maintenance.
-fn verdict(overview: &Overview, services: Tally, in_maintenance: usize) -> Verdict {
-    let down = services.count(Status::Critical);
-    let degraded = services.count(Status::Warning);
+fn verdict(overview: &Overview, services: Tally) -> Verdict {
+    let [down, degraded, in_maintenance, _] = Condition::ALL.map(|condition| services.count(condition));
     let (status, headline) = match (down, degraded) {
         (0, 0) if overview.failures.iter().any(|failure| failure.severity != Severity::Maintenance) => {
             (Some(Status::Warning), "Some checks are failing".to_owned())
@@ -104,12 +109,16 @@ fn verdict(overview: &Overview, services: Tally, in_maintenance: usize) -> Verdi
     findings.extend(upkeep.map(|it| (it.status, format!("{}: {}", capitalized(it.subject), it.text))));
     let urgent = findings.iter().find(|(own, _)| *own == Some(Status::Critical));
     if let Some((own, sentence)) = urgent.filter(|_| status != Some(Status::Critical)) {
-        return Verdict { status: *own, headline: sentence.clone(), detail: text(headline).into() };
+        return Verdict {
+            status: own.map(Condition::from),
+            headline: sentence.clone(),
+            detail: text(headline).into(),
+        };
     }
-    let mut verdict = Verdict { status, headline, detail: Line::default() };
+    let mut verdict = Verdict { status: status.map(Condition::from), headline, detail: Line::default() };
     for (own, sentence) in findings {
         let problem = own.filter(|own| *own != Status::Passing);
-        verdict.status = verdict.status.max(problem);
+        verdict.status = verdict.status.max(problem.map(Condition::from));
         verdict
             .detail
             .0
@@ -134,20 +143,32 @@ fn state_of(finding: &Finding) -> Line {
     }
 }
 
-fn add_failures(page: &mut Page, visit: &Visit, overview: &Overview) {
-    if overview.failures.is_empty() {
+/// Adds a card with the first of some failures or maintenances, and the number of the others.
+fn add_failures(page: &mut Page, visit: &Visit, heading: Block, all: &[&Failure], unlisted: usize) {
+    if all.is_empty() {
         return;
     }
-    page.half_heading("Failing now");
-    let shown = overview.failures.iter().take(FAILURES_SHOWN);
-    page.blocks.push(Block::Feed(shown.map(|failure| failure_item(visit, failure)).collect()));
-    let more = overview.more_failures + overview.failures.len().saturating_sub(FAILURES_SHOWN);
+    let shown = all.iter().take(FAILURES_SHOWN);
+    page.blocks.extend([heading, Block::Feed(shown.map(|failure| failure_item(visit, failure)).collect())]);
+    let more = unlisted + all.len().saturating_sub(FAILURES_SHOWN);
     if more > 0 {
         page.paragraph([
             quiet(format!("And {more} more:")),
             link("all services", PagePath::Services),
             link("all nodes", PagePath::Nodes),
         ]);
+    }
+}
+
+fn remedy(visit: &Visit, failure: &Failure) -> Option<Piece> {
+    let node = failure.node.clone();
+    let subject = match failure.instance.clone() {
+        Some(id) => Drained::Instance(failure.instance_service.clone()?, InstanceKey { node, id }),
+        None => Drained::Node(node),
+    };
+    match failure.severity {
+        Severity::Maintenance => Repair::EndDrain(subject).offer(visit, "End maintenance…"),
+        Severity::Degraded | Severity::Down => Repair::Drain(subject).offer(visit, "Drain…"),
     }
 }
 
@@ -164,9 +185,8 @@ fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
         }
         _ => vec![text("Node"), node_link(&failure.node)],
     };
-    let status = services::status_of(failure.severity);
-    let state = failure.state();
-    sentence.push(status.map_or_else(|| quiet(state), |status| Piece::Health(status, state.to_owned())));
+    let condition = Condition::from(failure.severity);
+    sentence.push(condition.mark(failure.state()));
     let others = failure.instances.saturating_sub(1);
     if failure.unhealthy > 0 {
         sentence.push(quiet(format!("{} of {}", failure.unhealthy, counted(failure.registered, "instance"))));
@@ -179,8 +199,9 @@ fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
     } else {
         format!("{}: {said}", failure.check)
     })));
+    sentence.extend(remedy(visit, failure));
     FeedItem {
-        status,
+        status: condition.status(),
         sentence: sentence.into(),
         when: failure.since.map_or_else(|| quiet("start unknown"), |wall| lasting(visit, wall)).into(),
         diff: Vec::new(),

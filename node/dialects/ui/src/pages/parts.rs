@@ -1,29 +1,27 @@
-//! Parts that several pages have: searches, counts by health, links, and the table of checks.
+//! Parts that several pages have: searches, links, and the table of checks.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
-    iter,
     sync::Arc,
 };
 
 use http::StatusCode;
 use spine_core::{
-    Check, Endpoint, Key, LeaseId, Node, NodeName, ServiceName, ServiceSummary, Status,
+    Check, Endpoint, Key, LeaseId, Node, NodeName, ServiceName,
     access::{Access, Need, Resource},
 };
 use spine_registry::history;
 
 use crate::{
-    chart, limits,
+    condition::Condition,
+    limits,
     page::{Field, Form, Input, Line, Page, Piece, cells, health, lasting, link, quiet, tag, text, wrapped},
     path::PagePath,
     visit::Visit,
 };
 
-/// Statuses, the worst first.
-pub(super) const STATUSES: [Status; 3] = [Status::Critical, Status::Warning, Status::Passing];
 /// Tags that one line of a list shows.
 const TAGS_SHOWN: usize = 4;
 /// Words of a search that count.
@@ -32,7 +30,7 @@ const WORDS_MAX: usize = 8;
 /// Words that a row must contain, in any case, and the status that it must have.
 pub(super) struct Search {
     words: BTreeSet<String>,
-    status: Option<Status>,
+    status: Option<Condition>,
 }
 
 impl Search {
@@ -47,14 +45,15 @@ impl Search {
     pub(super) fn of(visit: &Visit) -> Self {
         Self {
             words: visit.field("q").split_whitespace().take(WORDS_MAX).map(str::to_lowercase).collect(),
-            status: Status::parse(visit.field("state")),
+            status: Condition::ALL.into_iter().find(|it| it.as_str() == visit.field("state")),
         }
     }
 
     /// Like [`on`](Self::on), with a choice of the status.
     pub(super) fn with_status(page: &mut Page, visit: &Visit, label: &'static str) -> Self {
         let search = Self::on(page, visit, label);
-        let choice = Input::Choice(["any"].into_iter().chain(STATUSES.map(Status::as_str)).collect());
+        let choice =
+            Input::Choice(["any"].into_iter().chain(Condition::ALL.map(Condition::as_str)).collect());
         if let Some(form) = &mut page.search {
             form.fields.push(Field::new("state", "State", choice, visit.field("state")));
         }
@@ -81,65 +80,8 @@ impl Search {
         self.words.iter().map(String::as_str)
     }
 
-    pub(super) fn allows(&self, status: impl Into<Option<Status>>) -> bool {
-        self.status.is_none() || self.status == status.into()
-    }
-}
-
-/// Numbers of rows by status.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Tally([usize; 3]);
-
-impl Tally {
-    pub(super) fn of(statuses: impl IntoIterator<Item = Status>) -> Self {
-        let mut tally = Self::default();
-        statuses.into_iter().for_each(|status| tally.add(status));
-        tally
-    }
-
-    pub(super) fn of_service(service: &ServiceSummary) -> Self {
-        Self([Status::Passing, Status::Warning, Status::Critical].map(|status| service.count(status)))
-    }
-
-    pub(super) fn sum(tallies: impl IntoIterator<Item = Self>) -> Self {
-        tallies
-            .into_iter()
-            .fold(Self::default(), |sum, tally| Self([0, 1, 2].map(|at| sum.0[at] + tally.0[at])))
-    }
-
-    pub(super) fn add(&mut self, status: Status) {
-        self.0[status as usize] += 1;
-    }
-
-    /// Health of a service: critical if no instance can be called, passing if all pass.
-    pub(super) fn status(self) -> Status {
-        match STATUSES.map(|status| self.0[status as usize]) {
-            [0, 0, _] => Status::Passing,
-            [_, 0, 0] => Status::Critical,
-            _ => Status::Warning,
-        }
-    }
-
-    pub(super) fn count(self, status: Status) -> usize {
-        self.0[status as usize]
-    }
-
-    pub(super) fn total(self) -> usize {
-        self.0.iter().sum()
-    }
-
-    /// Bar of the proportions, followed by the counts.
-    pub(super) fn with_bar(self) -> impl Iterator<Item = Piece> {
-        let amounts = STATUSES.map(|status| (status.as_str(), self.count(status) as u64));
-        iter::once(Piece::Bar(chart::segments(&amounts))).chain(self.pieces())
-    }
-
-    /// Counts that aren't zero, the worst first.
-    pub(super) fn pieces(self) -> impl Iterator<Item = Piece> {
-        STATUSES.into_iter().filter_map(move |status| {
-            let count = self.0[status as usize];
-            (count > 0).then(|| Piece::Health(status, format!("{count} {}", status.as_str())))
-        })
+    pub(super) fn allows(&self, condition: Condition) -> bool {
+        self.status.is_none_or(|wanted| wanted == condition)
     }
 }
 
@@ -155,12 +97,12 @@ pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>
     page.table(
         visit,
         "checks",
-        ["State", "Check", "Instance", "Kind", "Failing", "Output"],
+        ["State", "Check", "Instance", "Kind", "Since", "Output"],
         &checks,
         |check| {
             let definition = &check.definition;
             cells![
-                health(check.status),
+                health(visit.check_condition(check)),
                 [
                     text(if definition.name.is_empty() { definition.id.as_str() } else { &definition.name }),
                     shown(&definition.notes)
@@ -240,17 +182,17 @@ pub(super) fn address(host: &str, port: u16) -> String {
 }
 
 /// Text with a capital as its first letter.
-pub(super) fn capitalized(text: &str) -> String {
+pub(crate) fn capitalized(text: &str) -> String {
     let mut letters = text.chars();
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
 }
 
 /// Number with its noun, such as "1 node" or "3 nodes".
-pub(super) fn counted(count: usize, noun: &str) -> String {
+pub(crate) fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-pub(super) fn service_link(name: &ServiceName) -> Piece {
+pub(crate) fn service_link(name: &ServiceName) -> Piece {
     link(name, PagePath::Service(name.clone()))
 }
 

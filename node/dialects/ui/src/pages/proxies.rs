@@ -6,10 +6,11 @@ use spine_core::{Answer, Endpoint, MeshEndpoints, ServicesWithProxies};
 
 use super::{
     PageResult,
-    parts::{Search, Tally, address, first_tags, instance_link, node_link},
+    parts::{Search, address, first_tags, instance_link, node_link},
     topology::{may_read_service, topology_link},
 };
 use crate::{
+    condition::Tally,
     limits,
     page::{Page, cells, code, health, quiet, text},
     visit::Visit,
@@ -42,10 +43,10 @@ pub(super) fn list(visit: &Visit) -> PageResult {
         let endpoints = answer.map(|answer| answer.value).unwrap_or_default();
         counted.set(counted.get() + endpoints.len());
         let proxies = || endpoints.iter().filter_map(|it| Some((it, it.instance.details.proxy.as_ref()?)));
-        let tally = Tally::of(proxies().map(|(endpoint, _)| endpoint.status()));
+        let tally = Tally::of(proxies().map(|(endpoint, _)| visit.condition(endpoint)));
         let upstreams = proxies().flat_map(|(_, proxy)| &proxy.upstreams).map(|upstream| &upstream.service);
         cells![
-            if is_complete { health(tally.status()) } else { quiet("unknown") },
+            if is_complete { health(tally.condition()) } else { quiet("unknown") },
             topology_link(visit, name),
             tally.with_bar().chain((!is_complete).then(|| quiet("some are hidden"))),
             first_tags(upstreams.collect::<BTreeSet<_>>()),
@@ -64,7 +65,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
 pub(super) fn add_of_service(page: &mut Page, visit: &Visit, endpoints: &Answer<Vec<Endpoint>>) {
     let mut rows: Vec<_> =
         endpoints.value.iter().filter_map(|it| Some((it, it.instance.details.proxy.as_ref()?))).collect();
-    rows.sort_by_key(|(endpoint, _)| Reverse(endpoint.status()));
+    rows.sort_by_key(|(endpoint, _)| Reverse(visit.condition(endpoint)));
     page.heading("Proxies");
     if endpoints.is_restricted {
         page.paragraph(quiet("Some are hidden, because you may not read their nodes."));
@@ -76,7 +77,7 @@ pub(super) fn add_of_service(page: &mut Page, visit: &Visit, endpoints: &Answer<
     page.table(visit, "proxies", columns, &rows, |(endpoint, proxy)| {
         let own = &endpoint.instance.service;
         cells![
-            health(endpoint.status()),
+            health(visit.condition(endpoint)),
             // The right to a service shows its proxies here, but not their own pages.
             if may_read_service(visit, &own.name) { instance_link(endpoint) } else { text(&own.id) },
             text(&proxy.destination_id),

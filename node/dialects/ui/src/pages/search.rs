@@ -1,14 +1,18 @@
-//! One search for services, nodes and keys.
+//! One search for services, instances, nodes and keys.
 
-use spine_core::{Key, KeyNames, Nodes, ServiceSummaries};
+use std::sync::Arc;
+
+use spine_core::{InstanceHealth, Key, KeyNames, Node, NodeServices, Nodes, ServiceSummaries};
+use spine_registry::Error;
 
 use super::{
     PageResult,
-    parts::{Search, first_tags, key_link, node_link, pairs},
+    parts::{Search, address, first_tags, key_link, node_link, pairs, service_link},
     services::{self, ServiceWithSidecars},
 };
 use crate::{
-    page::{Page, cells, code, quiet},
+    page::{Page, cells, code, health, link, quiet},
+    path::PagePath,
     visit::Visit,
 };
 
@@ -16,7 +20,7 @@ pub(super) fn page(visit: &Visit) -> PageResult {
     let mut page = Page::new("Search");
     let search = Search::of(visit);
     if search.words().next().is_none() {
-        page.paragraph(quiet("Type a part of a name, a tag or an address into the search field."));
+        page.paragraph(quiet("Type a part of a name, an ID, a tag or an address into the search field."));
         return Ok(page);
     }
     let summaries = visit.view.ask(&ServiceSummaries)?;
@@ -26,6 +30,7 @@ pub(super) fn page(visit: &Visit) -> PageResult {
         services::add_table(&mut page, visit, services, summaries.is_restricted);
     }
     let mut nodes = visit.ask(&Nodes)?;
+    add_instances(&mut page, visit, &search, &nodes)?;
     nodes.retain(|node| search.finds_node(node));
     if !nodes.is_empty() {
         page.heading("Nodes");
@@ -45,7 +50,48 @@ pub(super) fn page(visit: &Visit) -> PageResult {
         page.table(visit, "keys", ["Key"], &keys, |key| cells![key_link(key)]);
     }
     if page.blocks.is_empty() {
-        page.paragraph(quiet("No service, node or key that you may read matches."));
+        page.paragraph(quiet("No service, instance, node or key that you may read matches."));
     }
     Ok(page)
+}
+
+/// Adds the instances that have each word in their ID, or in their address with its port.
+fn add_instances(page: &mut Page, visit: &Visit, search: &Search, nodes: &[Arc<Node>]) -> Result<(), Error> {
+    let mut found = Vec::new();
+    for node in nodes {
+        let on_node = visit.ask(&NodeServices { node: node.name.as_str().into() })?;
+        for instance in on_node.into_iter().flat_map(|it| it.instances) {
+            let service = &instance.service;
+            let host = if service.address.is_empty() { &node.definition.address } else { &service.address };
+            let address = address(host, service.port);
+            if search.finds([service.id.as_str(), &address]) {
+                found.push((instance, address));
+            }
+        }
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+    page.heading("Instances");
+    page.table(
+        visit,
+        "instances",
+        ["State", "Instance", "Service", "Node", "Address"],
+        &found,
+        |(instance, address)| {
+            let service = &instance.service;
+            cells![
+                visit
+                    .ask(&InstanceHealth(instance.key()))
+                    .ok()
+                    .flatten()
+                    .map(|it| health(visit.condition(&it))),
+                link(&service.id, PagePath::Instance(service.name.clone(), instance.key())),
+                service_link(&service.name),
+                node_link(&instance.node),
+                code(address),
+            ]
+        },
+    );
+    Ok(())
 }

@@ -2,26 +2,26 @@
 
 use std::cmp::Reverse;
 
-use spine_core::{
-    Endpoint, MeshEndpoints, ServiceHealth, ServiceName, ServiceSummary, Status, stored::ChainTarget,
-};
+use spine_core::{Endpoint, MeshEndpoints, ServiceHealth, ServiceName, ServiceSummary};
 use spine_registry::{
     history::{self, Described, History},
-    shares::{ShareSource, Shares},
+    shares::{Share, ShareSource, Shares},
 };
 
 use super::{
     PageResult, changes,
-    instances::{self, InstanceWithSidecar, check_line},
-    parts::{Tally, below, counted, excerpt, instance_link, missing, needs_nodes},
+    instances::{self, InstanceWithSidecar, check_line, drain_buttons},
+    parts::{below, counted, excerpt, instance_link, missing, needs_nodes},
     services::{known_shares, share_bar},
-    topology,
+    targets, topology,
 };
 use crate::{
     chart::Lanes,
+    condition::{Condition, Tally},
     limits,
     page::{Block, Figure, Line, Page, Piece, Verdict, button, link, quiet, text},
     path::PagePath,
+    repair::{self, Repair},
     visit::Visit,
 };
 
@@ -29,10 +29,6 @@ use crate::{
 const CHANGES_SHOWN: usize = 6;
 /// Shares that are named in large type.
 const SHARES_SHOWN: usize = 4;
-/// Shares whose targets are searched for a healthy instance. Each costs the reading of a service.
-const SHARES_CHECKED: usize = 8;
-/// Healthy instances on which the filter of a subset is tried.
-const INSTANCES_FILTERED: usize = 500;
 
 pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     let mut page = below("Services", &PagePath::Services, name);
@@ -43,22 +39,28 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
         page.blocks.extend(needs_nodes(visit).map(|note| Block::Paragraph(note.into())));
         // The history tells who removed the last instance.
         if let Some(history) = history.ok().filter(|history| !history.changes.is_empty()) {
-            add_timeline(&mut page, visit, &history);
+            add_timeline(&mut page, visit, name, &history);
         }
         return Ok(missing(page, "service"));
     };
     let proxies = visit.view.ask(&MeshEndpoints(name.clone()))?;
     let instances = InstanceWithSidecar::all(&endpoints, &proxies.value);
-    let tally = Tally::of(instances.iter().map(InstanceWithSidecar::status));
+    let tally = Tally::of(instances.iter().map(|instance| instance.condition(visit)));
     page.actions = vec![button("Topology", PagePath::Topology(name.clone()))];
     let verdict = verdict(visit, tally, &instances);
-    let doubt = doubt(name, &proxies.value, is_partial).filter(|_| verdict.status == Some(Status::Passing));
+    let doubt = doubt(visit, name, &proxies.value, is_partial)
+        .filter(|doubt| verdict.status == Some(Condition::Passing) || verdict.status < doubt.status);
     let mut verdict = doubt.unwrap_or(verdict);
     let shares = known_shares(visit, &summary, is_partial);
-    let unserved = shares.as_ref().map(|shares| unserved(visit, shares)).unwrap_or_default();
-    if !unserved.is_empty() && verdict.status <= Some(Status::Passing) {
+    if shares.as_ref().is_some_and(|shares| shares.source == ShareSource::Split) {
+        page.actions.extend(Repair::Split(name.clone()).offer(visit, "Change the split…"));
+    }
+    let unserved = shares.as_ref().map(|shares| unserved(visit, name, shares)).unwrap_or_default();
+    if !unserved.is_empty() && verdict.status <= Some(Condition::Maintenance) {
         let headline = "Traffic goes to a target without a healthy instance".to_owned();
-        verdict = Verdict { status: Some(Status::Warning), headline, detail: Line::default() };
+        let detail =
+            if verdict.status == Some(Condition::Maintenance) { verdict.detail } else { Line::default() };
+        verdict = Verdict { status: Some(Condition::Warning), headline, detail };
     }
     verdict.detail.0.extend(unserved);
     verdict.detail.0.extend(
@@ -66,16 +68,17 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     );
     page.blocks.push(Block::Verdict(verdict));
 
-    let sidecars = Tally::of(instances.iter().filter_map(|instance| instance.sidecar).map(Endpoint::status));
-    let mut figures =
-        vec![Figure::new("Instances", text(tally.total()), Tally::of_service(&summary).with_bar())];
+    let sidecars = Tally::of(
+        instances.iter().filter_map(|instance| instance.sidecar).map(|sidecar| visit.condition(sidecar)),
+    );
+    let mut figures = vec![Figure::new("Instances", text(tally.total()), visit.tally(&summary).with_bar())];
     figures.extend(
         (sidecars.total() > 0).then(|| Figure::new("Sidecars", text(sidecars.total()), sidecars.with_bar())),
     );
     figures.extend(shares.as_ref().map(traffic));
     page.blocks.push(Block::Figures(figures));
 
-    add_timeline(&mut page, visit, &history?);
+    add_timeline(&mut page, visit, name, &history?);
     instances::add_rows(&mut page, visit, instances);
     topology::neighbours(&mut page, visit, name, &proxies);
     Ok(page)
@@ -83,49 +86,52 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
 
 /// State of the service, with the worst check of its worst instance.
 fn verdict(visit: &Visit, tally: Tally, instances: &[InstanceWithSidecar<'_>]) -> Verdict {
-    let worst = instances.iter().min_by_key(|instance| Reverse(instance.status()));
-    let Some(worst) = worst.filter(|worst| worst.status() != Status::Passing) else {
+    let worst = instances.iter().min_by_key(|instance| Reverse(instance.condition(visit)));
+    let Some(worst) = worst.filter(|worst| worst.condition(visit) != Condition::Passing) else {
         let held = instances.iter().filter(|instance| instance.endpoint.held).count();
         let (status, headline, detail) = if held > 0 {
             (
-                Status::Warning,
+                Condition::Warning,
                 "Failures are held",
                 format!("Critical, but served as passing: {}.", counted(held, "instance")),
             )
         } else if instances.iter().all(|instance| instance.checks().is_empty()) {
             (
-                Status::Passing,
+                Condition::Passing,
                 "Passing",
                 "No instance has a health check, so a failure would go unnoticed.".to_owned(),
             )
         } else {
-            (Status::Passing, "Passing", "All health checks pass.".to_owned())
+            (Condition::Passing, "Passing", "All health checks pass.".to_owned())
         };
         return Verdict { status: Some(status), headline: headline.to_owned(), detail: text(detail).into() };
     };
-    let status = worst.status();
-    let verb = match (status, tally.count(status)) {
-        (Status::Critical, 1) => "is critical",
-        (Status::Critical, _) => "are critical",
-        (Status::Warning | Status::Passing, 1) => "has a warning",
-        (Status::Warning | Status::Passing, _) => "have a warning",
+    let condition = worst.condition(visit);
+    let verb = match (condition, tally.count(condition)) {
+        (Condition::Warning, 1) => "has a",
+        (Condition::Warning, _) => "have a",
+        (_, 1) => "is",
+        _ => "are",
     };
-    let culprit = worst.sidecar.filter(|_| worst.endpoint.status() != status).unwrap_or(worst.endpoint);
+    let culprit =
+        worst.sidecar.filter(|_| visit.condition(worst.endpoint) != condition).unwrap_or(worst.endpoint);
     let check = worst.checks().first().map(|check| check_line(visit, check)).unwrap_or_default();
+    let remedy = drain_buttons(visit, if condition.is_failure() { worst.endpoint } else { culprit });
+    let all = counted(tally.total(), "instance");
     Verdict {
-        status: Some(tally.status()),
-        headline: format!("{} of {} {verb}", tally.count(status), counted(tally.total(), "instance")),
-        detail: [instance_link(culprit)].into_iter().chain(check.0).collect(),
+        status: Some(tally.condition()),
+        headline: format!("{} of {all} {verb} {}", tally.count(condition), condition.after_number()),
+        detail: [instance_link(culprit)].into_iter().chain(check.0).chain(remedy).collect(),
     }
 }
 
 /// Reason for which a service isn't called passing, although the instances that are shown pass.
-fn doubt(name: &ServiceName, proxies: &[Endpoint], is_partial: bool) -> Option<Verdict> {
+fn doubt(visit: &Visit, name: &ServiceName, proxies: &[Endpoint], is_partial: bool) -> Option<Verdict> {
     // A proxy need not name an instance.
-    let failing = proxies.iter().filter(|proxy| proxy.status() != Status::Passing).count();
+    let failing = proxies.iter().filter(|proxy| visit.condition(proxy).is_failure()).count();
     if failing > 0 {
         return Some(Verdict {
-            status: Some(Status::Warning),
+            status: Some(Condition::Warning),
             headline: format!("Failing proxies: {failing} of {}", proxies.len()),
             detail: link("See the proxies", PagePath::Topology(name.clone())).into(),
         });
@@ -137,40 +143,18 @@ fn doubt(name: &ServiceName, proxies: &[Endpoint], is_partial: bool) -> Option<V
     })
 }
 
-/// Shares that are known to go to a target without a healthy instance.
-fn unserved(visit: &Visit, shares: &Shares) -> Vec<Piece> {
-    let used = shares.shares.iter().filter(|share| share.hundredths > 0).take(SHARES_CHECKED);
-    used.filter(|share| share.instances.as_ref().and_then(|target| is_served(visit, target)) == Some(false))
-        .map(|share| Piece::Health(Status::Critical, format!("{share}: no healthy instance")))
-        .collect()
-}
-
-/// True if a target has a healthy instance. `None` if that is hidden from the visitor, or costly to find out.
-fn is_served(visit: &Visit, ChainTarget { target, subset, .. }: &ChainTarget) -> Option<bool> {
-    let name = ServiceName::parse(&target.to.service).ok()?;
-    if !topology::may_read_service(visit, &name) {
-        return None;
-    }
-    let own = visit.view.ask(&ServiceHealth(name.clone())).ok()?;
-    let proxies = visit.view.ask(&MeshEndpoints(name)).ok()?;
-    if own.is_restricted || proxies.is_restricted {
-        return None;
-    }
-    let worst = if subset.only_passing { Status::Passing } else { Status::Warning };
-    // A proxy need not name an instance.
-    let endpoints = if own.value.is_empty() { &proxies.value } else { &own.value };
-    let healthy: Vec<&Endpoint> = InstanceWithSidecar::all(endpoints, &proxies.value)
-        .iter()
-        .filter(|instance| instance.status() <= worst)
-        // The mesh applies the filter to the sidecar.
-        .map(|instance| instance.sidecar.unwrap_or(instance.endpoint))
-        .collect();
-    if healthy.is_empty() || subset.filter.is_empty() {
-        return Some(!healthy.is_empty());
-    }
-    let tried = &healthy[..healthy.len().min(INSTANCES_FILTERED)];
-    let is_found = visit.site.host.as_ref()?.matches_any(&subset.filter, &visit.status.datacenter, tried)?;
-    (is_found || tried.len() == healthy.len()).then_some(is_found)
+/// Shares without a healthy instance, each with the reason, and the button that takes their traffic away.
+fn unserved(visit: &Visit, name: &ServiceName, shares: &Shares) -> Vec<Piece> {
+    let unserved = targets::unserved(visit, shares, &|_| true);
+    let line = |(share, reason): &(&Share, String)| {
+        Condition::Critical.mark(format!("{share}: no healthy instance: {reason}"))
+    };
+    let targets: Vec<_> = unserved.iter().map(|(share, _)| share.target.as_str()).collect();
+    let others = (!targets.is_empty()).then(|| repair::split_without(visit, name, &targets)).flatten();
+    let button = others.and_then(|shares| {
+        Repair::Split(name.clone()).offer_with(visit, "Shift this traffic…", &[("shares", &shares)])
+    });
+    unserved.iter().map(line).chain(button).collect()
 }
 
 fn traffic(shares: &Shares) -> Figure {
@@ -189,7 +173,7 @@ fn traffic(shares: &Shares) -> Figure {
     Figure::new("Traffic", text(named.join(" · ")), detail)
 }
 
-fn add_timeline(page: &mut Page, visit: &Visit, history: &History) {
+fn add_timeline(page: &mut Page, visit: &Visit, name: &ServiceName, history: &History) {
     page.heading("Timeline");
     let mark = |change: &Described| {
         let status = changes::new_status(change);
@@ -199,7 +183,10 @@ fn add_timeline(page: &mut Page, visit: &Visit, history: &History) {
     let lanes = Lanes::new(marks, history.complete_since, visit.view.wall());
     page.blocks.extend(lanes.map(Block::Lanes));
     let limit = if visit.field("timeline") == "all" { limits::UI_ROWS_MAX } else { CHANGES_SHOWN };
-    changes::add(page, visit, history, limit);
+    // The beginning of the long list may have nothing but keys. A short one leaves room for the rest.
+    let short =
+        (history.changes.len() > limit).then(|| history::of_service(&visit.view, name, limit).ok()).flatten();
+    changes::add(page, visit, short.as_ref().unwrap_or(history), limit);
     if let Some(more) = history.changes.len().checked_sub(limit).filter(|more| *more > 0) {
         page.paragraph(link(
             format!("Show {}", counted(more, "earlier change")),

@@ -7,7 +7,6 @@ use std::{
 
 use spine_core::{
     NodeServices, Nodes, OneMember, ServiceList, ServiceName, ServiceSummaries, ServiceSummary, Severity,
-    Status,
     access::{Access, Need, Resource},
     mesh::SIDECAR_SUFFIX,
 };
@@ -18,10 +17,11 @@ use spine_registry::{
 
 use super::{
     PageResult,
-    parts::{STATUSES, Search, Tally, first_tags, needs_nodes, service_link},
+    parts::{Search, first_tags, needs_nodes, service_link},
 };
 use crate::{
     chart,
+    condition::{Condition, Tally},
     page::{Block, Line, Page, Piece, cells, health, quiet, text},
     visit::Visit,
 };
@@ -58,29 +58,14 @@ impl<'a> ServiceWithSidecars<'a> {
         listed
     }
 
-    /// Health of the instances or of their sidecars, whichever is worse. `None` for a maintenance.
-    pub(super) fn status(&self) -> Option<Status> {
-        self.severity.map_or(Some(Status::Passing), status_of)
+    /// Condition of the instances or of their sidecars, whichever is worse.
+    pub(super) fn condition(&self) -> Condition {
+        self.severity.map_or(Condition::Passing, Condition::from)
     }
 
     fn summaries(&self) -> impl Iterator<Item = &'a ServiceSummary> + use<'a> {
         [self.own].into_iter().chain(self.sidecars)
     }
-}
-
-/// Status as which a severity is shown. A maintenance has none.
-pub(super) fn status_of(severity: Severity) -> Option<Status> {
-    match severity {
-        Severity::Maintenance => None,
-        Severity::Degraded => Some(Status::Warning),
-        Severity::Down => Some(Status::Critical),
-    }
-}
-
-/// Number of the services in maintenance, unless it is zero.
-pub(super) fn maintenance_count(services: &[ServiceWithSidecars<'_>]) -> Option<Piece> {
-    let count = services.iter().filter(|service| service.status().is_none()).count();
-    (count > 0).then(|| quiet(format!("{count} in maintenance")))
 }
 
 /// Lists the services, one on each line, the least healthy first.
@@ -91,8 +76,7 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     let all = ServiceWithSidecars::all(&answer.value);
     let services = found(visit, &search, &all)?;
 
-    let by_status = Tally::of(services.iter().filter_map(ServiceWithSidecars::status)).pieces();
-    let by_status = by_status.chain(maintenance_count(&services));
+    let by_status = Tally::of(services.iter().map(ServiceWithSidecars::condition)).pieces();
     let hidden = answer.is_restricted.then(|| quiet("Others are hidden, because you may not read them."));
     page.paragraph(
         [quiet(format!("{} of {}", services.len(), all.len()))].into_iter().chain(by_status).chain(hidden),
@@ -120,10 +104,10 @@ pub(super) fn add_table(
     let columns = ["State", "Service", "Instances", "Sidecars", "Traffic", "Tags"];
     page.table(visit, "services", columns, &services, |service| {
         cells![
-            service.status().map_or_else(|| quiet("maintenance"), health),
+            health(service.condition()),
             service_link(&service.own.name),
-            Tally::of_service(service.own).with_bar(),
-            service.sidecars.map(Tally::of_service).unwrap_or_default().pieces(),
+            visit.tally(service.own).with_bar(),
+            service.sidecars.map(|sidecars| visit.tally(sidecars)).unwrap_or_default().pieces(),
             known_shares(visit, service.own, is_partial).map(|shares| traffic(&shares)).unwrap_or_default(),
             first_tags(&service.own.tags)
         ]
@@ -165,11 +149,11 @@ pub(super) fn found<'a>(
     all: &[ServiceWithSidecars<'a>],
 ) -> Result<Vec<ServiceWithSidecars<'a>>, Error> {
     let mut services: Vec<_> =
-        all.iter().filter(|service| search.allows(service.status())).copied().collect();
+        all.iter().filter(|service| search.allows(service.condition())).copied().collect();
     let on_nodes = by_word_in_node(visit, search)?;
     for word in search.words() {
         let has_word = |service: &ServiceSummary| {
-            let statuses = STATUSES.into_iter().filter(|status| service.count(*status) > 0);
+            let statuses = visit.tally(service).present();
             let tags = service.tags.iter().map(|tag| &**tag);
             let mut texts =
                 tags.chain([service.name.as_str()]).chain(statuses.map(|status| -> &str { status.as_str() }));

@@ -1,23 +1,26 @@
 //! Page of a service's place in the mesh: its callers, its upstreams and its proxies.
 
-mod calls;
+pub(crate) mod calls;
 
 use spine_core::{
-    Answer, Endpoint, MeshEndpoints, ServiceHealth, ServiceName, Status,
+    Answer, Endpoint, MeshEndpoints, ServiceHealth, ServiceName,
     access::{Access, Need, Resource},
+    mesh::ANY_SERVICE,
 };
 
 use self::calls::{Call, Neighbours};
 use super::{
     PageResult,
     instances::InstanceWithSidecar,
-    parts::{STATUSES, Tally, below, first_tags, service_link},
+    parts::{below, first_tags, service_link},
     proxies,
 };
 use crate::{
+    condition::{Condition, Tally},
     graph::{Edge, Graph, Side, Vertex},
     page::{Block, Line, Page, Piece, cells, link, quiet, text},
     path::{self, PagePath},
+    repair::Repair,
     visit::Visit,
 };
 
@@ -74,12 +77,19 @@ fn add_callers(page: &mut Page, visit: &Visit, name: &ServiceName, callers: &Nei
         let origin = if call.is_configured { text("its proxies") } else { quiet("an intention only") };
         cells![
             neighbour(visit, call, callers, edges.get(*at)),
-            call.decision.piece(),
+            call.decision.with_button(
+                visit,
+                call.service.as_ref().map_or(ANY_SERVICE, ServiceName::as_str),
+                name
+            ),
             quiet(&call.reason),
             call.service.is_some().then_some(origin),
         ]
     });
     add_gaps(page, name, callers);
+    if let Some(button) = Repair::Intention(name.clone()).offer(visit, "Another caller…") {
+        page.paragraph(button);
+    }
 }
 
 fn add_upstreams(page: &mut Page, visit: &Visit, name: &ServiceName, all: &Neighbours, edges: &[Edge]) {
@@ -99,7 +109,10 @@ fn add_upstreams(page: &mut Page, visit: &Visit, name: &ServiceName, all: &Neigh
                 };
                 cells![
                     neighbour(visit, call, all, edges.get(*at)),
-                    call.decision.piece(),
+                    call.service.as_ref().map_or_else(
+                        || call.decision.piece().into(),
+                        |upstream| call.decision.with_button(visit, name.as_str(), upstream)
+                    ),
                     quiet(&call.reason),
                     traffic
                 ]
@@ -175,27 +188,27 @@ fn vertex(visit: &Visit, name: &ServiceName) -> Vertex {
         return unknown;
     };
     let joined = InstanceWithSidecar::all(&instances.value, &proxies.value);
-    let own = Tally::of(joined.iter().map(InstanceWithSidecar::status));
-    let of_proxies = Tally::of(proxies.value.iter().map(Endpoint::status));
-    let (status, state) = match (own.total(), of_proxies.total()) {
+    let own = Tally::of(joined.iter().map(|instance| instance.condition(visit)));
+    let of_proxies = Tally::of(proxies.value.iter().map(|proxy| visit.condition(proxy)));
+    let (condition, state) = match (own.total(), of_proxies.total()) {
         (0, 0) => return Vertex { state: "no instance".into(), ..unknown },
-        (0, _) => (of_proxies.status(), counts(of_proxies)),
-        (_, 0) => (own.status(), format!("{}, no proxy", counts(own))),
+        (0, _) => (of_proxies.condition(), counts(of_proxies)),
+        (_, 0) => (own.condition(), format!("{}, no proxy", counts(own))),
         // A proxy need not name an instance.
-        _ if own.status() == Status::Passing && of_proxies.status() != Status::Passing => {
-            (Status::Warning, format!("proxies: {}", counts(of_proxies)))
+        _ if !own.condition().is_failure() && of_proxies.condition().is_failure() => {
+            (Condition::Warning, format!("proxies: {}", counts(of_proxies)))
         }
-        _ => (own.status(), counts(own)),
+        _ => (own.condition(), counts(own)),
     };
-    Vertex { status: Some(status), state, ..unknown }
+    Vertex { status: condition.status(), state, ..unknown }
 }
 
 /// Number of the instances with the worst status, as in `1 of 3 critical`.
 fn counts(tally: Tally) -> String {
-    let worst = STATUSES.into_iter().find(|status| tally.count(*status) > 0).unwrap_or(Status::Passing);
+    let worst = tally.present().next().unwrap_or(Condition::Passing);
     match (tally.count(worst), tally.total()) {
-        (some, all) if some < all => format!("{some} of {all} {}", worst.as_str()),
-        (_, all) => format!("{all} {}", worst.as_str()),
+        (some, all) if some < all => format!("{some} of {all} {}", worst.after_number()),
+        (_, all) => format!("{all} {}", worst.after_number()),
     }
 }
 
@@ -209,7 +222,7 @@ pub(super) fn topology_link(visit: &Visit, name: &ServiceName) -> Piece {
 }
 
 /// Pages ask this before they read a neighbour, because each refused query is counted and logged.
-pub(super) fn may_read_service(visit: &Visit, name: &ServiceName) -> bool {
+pub(crate) fn may_read_service(visit: &Visit, name: &ServiceName) -> bool {
     visit.view.would_allow(&service_need(name))
 }
 

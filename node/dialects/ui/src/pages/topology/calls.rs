@@ -20,8 +20,8 @@ use crate::{
 const NEIGHBOURS_MAX: usize = limits::UI_ROWS_MAX - 1;
 
 /// Callers or upstreams. Those that a proxy really calls come first, and among them the denied ones.
-pub(super) struct Neighbours {
-    pub(super) calls: Vec<Call>,
+pub(crate) struct Neighbours {
+    pub(crate) calls: Vec<Call>,
     /// True if there are more than [`NEIGHBOURS_MAX`].
     pub(super) is_cut: bool,
     /// True if some may be missing, because the visitor may not read them.
@@ -29,20 +29,20 @@ pub(super) struct Neighbours {
 }
 
 /// Calls between a service and one neighbour.
-pub(super) struct Call {
+pub(crate) struct Call {
     /// Name of the neighbour in lower case. `None` for all services that aren't named.
-    pub(super) service: Option<ServiceName>,
-    pub(super) decision: Decision,
+    pub(crate) service: Option<ServiceName>,
+    pub(crate) decision: Decision,
     /// Intention or default that decides, in words.
     pub(super) reason: String,
     /// True if a proxy has the upstream, false if only an intention names the call.
-    pub(super) is_configured: bool,
+    pub(crate) is_configured: bool,
     /// Branches by which requests reach an upstream, unless they all go straight to it.
     pub(super) shares: Vec<String>,
 }
 
 /// Services that call a service or that an intention names, and last the decision about all others.
-pub(super) fn callers(visit: &Visit, name: &ServiceName) -> Neighbours {
+pub(crate) fn callers(visit: &Visit, name: &ServiceName) -> Neighbours {
     let query = ReadableCallers(RegisteredCallers { service: name.clone(), limit: NEIGHBOURS_MAX + 1 });
     let (configured, is_restricted) = match visit.view.ask(&query) {
         Ok(answer) => (answer.value, answer.is_restricted),
