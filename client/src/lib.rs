@@ -172,6 +172,12 @@ impl Client {
         self.kv.caller().pool.addresses()
     }
 
+    /// Addresses of those members that a client with the same options may connect to.
+    #[doc(hidden)]
+    pub fn reachable<'a>(&self, members: &'a [proto::Member]) -> Vec<&'a str> {
+        self.kv.caller().pool.reachable(members)
+    }
+
     /// Node of the host, if the client's only address is that of a host's agent of 0.6 or later. It is known after
     /// the first call. Writes to that node, and those that name no node, go to the agent alone, also with
     /// [`Builder::follow_members`]. The exceptions are instances with a lease, and those that this client has
@@ -358,7 +364,7 @@ impl Builder {
     /// It reads the members in the background, every 10 s and as soon as a server has failed. It connects to
     /// the addresses that the servers advertise for the native API, and always tries those given here, too. A
     /// client that was idle while all servers moved recovers if one of the names given here resolves to one
-    /// of them.
+    /// of them. A client that speaks plain text to a host's agent learns no server that has TLS.
     #[must_use]
     pub fn follow_members(mut self, follow: bool) -> Self {
         self.0.follow_members = follow;

@@ -151,6 +151,10 @@ impl Pool {
         Ok(Self { shared, deadline: settings.deadline.min(DURATION_MAX), is_for_host: false })
     }
 
+    pub(crate) fn reachable<'a>(&self, members: &'a [v1::Member]) -> Vec<&'a str> {
+        self.shared.servers.reachable(members)
+    }
+
     /// Returns the same pool with another deadline for calls.
     pub(crate) fn within(&self, deadline: Duration) -> Self {
         Self { deadline: deadline.min(DURATION_MAX), ..self.clone() }

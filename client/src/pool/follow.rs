@@ -26,8 +26,8 @@ pub(super) async fn follow(pool: Weak<Shared>) {
             // Failed members are tried last, but they stay in the list: they may be back before the next
             // read.
             members.sort_by_key(|member| member.failed);
-            let reached = members.iter().map(|member| member.grpc_address.as_str());
-            pool_of_now.shared.servers.learn(reached.filter(|address| !address.is_empty()));
+            let servers = &pool_of_now.shared.servers;
+            servers.learn(servers.reachable(&members).into_iter());
         }
         drop(pool_of_now);
         sleep(READ_AGAIN_AFTER).await;

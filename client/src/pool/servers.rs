@@ -11,6 +11,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use spine_proto::v1;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
 
@@ -109,6 +110,15 @@ impl Servers {
     /// Node of that agent's host.
     pub(super) fn host(&self) -> Option<&str> {
         self.agent.get().map(|agent| &*agent.node)
+    }
+
+    /// Addresses of the members that the client may connect to. An agent takes plain text for servers that have TLS.
+    /// They would refuse such a client, but only after its credential has crossed the network.
+    pub(super) fn reachable<'a>(&self, members: &'a [v1::Member]) -> Vec<&'a str> {
+        let relies_on_agent = self.tls.is_none() && self.host().is_some();
+        let usable =
+            members.iter().filter(|member| !(relies_on_agent && member.addresses.contains_key("https")));
+        usable.map(|member| member.grpc_address.as_str()).filter(|address| !address.is_empty()).collect()
     }
 
     /// List for a call that may concern the client's host. A server would take it for one about its own node.

@@ -67,11 +67,8 @@ impl KnownServers {
             return;
         };
         let named = client.servers();
-        let others: Vec<_> = members
-            .into_iter()
-            .map(|member| member.grpc_address)
-            .filter(|address| !address.is_empty() && !named.contains(address))
-            .collect();
+        let mut others = client.reachable(&members);
+        others.retain(|address| named.iter().all(|given| given != address));
         let _ = self.write(&others.join(","));
         let _ = match client.host() {
             Some(host) => fs::write(self.host_file(), host),

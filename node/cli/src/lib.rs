@@ -334,7 +334,7 @@ async fn dispatch(
         ClientCommand::Recover(recover) => recover.run(streams).await,
         ClientCommand::Mirror(mirror) => mirror.run(streams).await,
         ClientCommand::Link(link) => link.run(streams).await,
-        ClientCommand::Sync(sync) => sync.run(streams).await,
+        ClientCommand::Sync(sync) => Box::pin(sync.run(streams)).await,
         ClientCommand::Upgrade(upgrade) => upgrade.run(streams).await,
         ClientCommand::Watch(watch) => watch.run(streams).await,
         ClientCommand::Lock(lock) => lock.run(streams).await,

@@ -57,7 +57,7 @@ struct InstanceCounts {
     critical: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 struct FailureRow {
     state: String,
     status: &'static str,
@@ -118,7 +118,9 @@ impl OverviewReport {
             self.findings.iter().cloned().chain([instances(self.instances, stale)]).collect();
         print::rows(streams, Format::Table, &findings)?;
         writeln!(streams.out)?;
-        if self.failures.is_empty() {
+        let (planned, failures): (Vec<_>, Vec<_>) =
+            self.failures.iter().cloned().partition(|row| row.state == "maintenance");
+        if failures.is_empty() {
             let nothing =
                 if self.instances.is_some() { "no service or node" } else { "nothing that you may read" };
             let failing =
@@ -128,7 +130,15 @@ impl OverviewReport {
                 writeln!(streams.out, "to see an instance, you must also be allowed to read its node")?;
             }
         } else {
-            print::rows(streams, Format::Table, &self.failures)?;
+            print::rows(streams, Format::Table, &failures)?;
+        }
+        if !planned.is_empty() {
+            writeln!(streams.out)?;
+            print::rows(
+                streams,
+                Format::Table,
+                &planned.into_iter().map(MaintenanceRow).collect::<Vec<_>>(),
+            )?;
         }
         if self.more_failures > 0 {
             writeln!(streams.out, "and {} more; spine service list shows all services", self.more_failures)?;
@@ -187,6 +197,18 @@ impl Row for FailureRow {
             (Some(id), count) => format!("{count} instances or sidecars, such as {id} on {node}"),
         };
         vec![name, self.state.clone(), self.age.clone(), with_output(&place, &self.output)]
+    }
+}
+
+#[derive(Serialize)]
+struct MaintenanceRow(FailureRow);
+
+impl Row for MaintenanceRow {
+    const HEADER: &'static [&'static str] = &["DRAINED", "STATUS", "FOR", "REASON"];
+    const ALIGNED_WIDTH_MAX: usize = FailureRow::ALIGNED_WIDTH_MAX;
+
+    fn cells(&self) -> Vec<String> {
+        self.0.cells()
     }
 }
 

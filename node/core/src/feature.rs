@@ -154,6 +154,8 @@ pub enum Feature {
     ShortHeartbeatsCount,
     /// Lost locks are recorded by host, and a hold doesn't serve the instances of such a host.
     LostLocksAreNotHeld,
+    /// An audit record names each maintenance that its request has begun or ended.
+    MaintenanceIsRecorded,
     /// The place of a lock's holder stays in its queue for the lock delay of its lease.
     QueuesHaveLockDelays,
     /// A lease can be renewed for twice its time to live, which Consul's sessions of older releases need.
@@ -264,6 +266,7 @@ impl Feature {
             | Self::NewInstancesGetAMinute
             | Self::ShortHeartbeatsCount
             | Self::QueuesHaveLockDelays
+            | Self::MaintenanceIsRecorded
             | Self::LostLocksAreNotHeld => 9,
         }
     }

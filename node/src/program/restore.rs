@@ -83,6 +83,9 @@ fn print_consequences(restoring: &Restoring, backup: &OpenedBackup) {
         println!(
             "Hosts and operators of the backup return by themselves, if a server has one of the former addresses."
         );
+        println!(
+            "Otherwise restart agents with --join ADDRESS, and run `spine context refresh --addr ADDRESS`."
+        );
         let hosts = if restoring.admit_later_hosts { "Operators" } else { "Hosts and operators" };
         println!("{hosts} that have joined since the backup need an invitation.");
     }

@@ -73,7 +73,7 @@ test("the pages tell which change broke a service, who may call it, and whether 
   await see("stops writes until it is back");
   await link("checkout").click();
   await see("1 of 4 instances is critical");
-  assert.deepEqual(await page.locator(".verdict").getByText("no healthy instance").allTextContents(), ["v2 20%: no healthy instance: the checks of its instances fail"]);
+  assert.deepEqual(await page.locator(".verdict").getByText("no healthy instance").allTextContents(), ["v2 20%: no healthy instance"]);
   const [failure, cause] = await page.locator(".feed li").allInnerTexts();
   assert.match(failure, /checkout-4[^]*critical/);
   assert.match(cause, /deploy-bot[^]*80/);

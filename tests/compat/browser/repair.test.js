@@ -14,7 +14,7 @@ const { DESKTOP, inspect } = require("./walk");
 const { SPINE_BIN, SPINE_GRPC, SPINE_URL } = process.env;
 /** Another origin on the same site, so the browser sends the login's cookie with its forms. */
 const other = http.createServer((_, response) => response.setHeader("content-type", "text/html").end("<body>"));
-let browser, operator, reader, revoked;
+let accessor, browser, operator, reader, revoked;
 
 const read = async (route) => JSON.parse(await call("GET", route));
 const isInMaintenance = async (node) => (await call("GET", `health/node/${encodeURIComponent(node)}`)).includes("_maintenance");
@@ -23,7 +23,7 @@ const isRefused = (credential) => call("PUT", "kv/app/probe", "1", credential).t
 const press = (page, name) => Promise.all([page.waitForEvent("load"), page.getByRole("button", { name, exact: true }).click()]);
 const offer = (within, name) => within.getByRole("link", { name, exact: true }).first();
 const inRow = (row, name) => (page) => offer(page.getByRole("row", { name: row }), name);
-const recordsOfOperator = () => spine("audit", "--principal", "on-call").split("\n").length;
+const recordsOfOperator = () => spine("audit", "--principal", accessor).split("\n");
 
 async function logIn(credential) {
   const page = await browser.newPage({ baseURL: `${SPINE_URL}/ui/dc1/`, viewport: DESKTOP });
@@ -47,8 +47,11 @@ async function sendCopy(page, copy) {
 
 async function failTogether() {
   const ids = Array.from({ length: 24 }, (_, number) => `worker-${number}`);
-  for (const ID of ids) await put("agent/service/register", { ID, Name: "worker", Check: { TTL: "10m", Status: "passing" } });
-  for (const status of ["pass", "fail"]) await Promise.all(ids.map((id) => put(`agent/check/${status}/service:${id}`)));
+  // A failure that a program reports itself isn't held.
+  await Promise.all(ids.map((ID) => put("agent/service/register", { ID, Name: "worker", Check: { TTL: "2s", Status: "passing" } })));
+  await Promise.all(ids.map((id) => put(`agent/check/pass/service:${id}`)));
+  await operator.goto("services");
+  await operator.getByText(`${ids.length} failed instances`).waitFor();
 }
 
 /** `cause` makes the problem. `find` gives the button on the page `at`. */
@@ -59,6 +62,7 @@ const REPAIRS = {
     find: (page) => offer(page, "Drain…"),
     effect: "keeps 3 of 3 healthy instances",
     button: "Drain",
+    record: "maintenance/web4/checkout-4",
     isDone: () => isInMaintenance("web4"),
   },
   "end-instance": {
@@ -67,6 +71,7 @@ const REPAIRS = {
     find: (page) => offer(page, "End maintenance…"),
     effect: "new disk",
     button: "End the maintenance",
+    record: "maintenance/web4/checkout-4",
     isDone: async () => !(await isInMaintenance("web4")),
   },
   "drain-node": {
@@ -75,6 +80,7 @@ const REPAIRS = {
     find: (page) => offer(page, "Drain the node…"),
     effect: "payments will have no healthy instance",
     button: "Drain",
+    record: "maintenance/web3",
     isDone: () => isInMaintenance("web3"),
   },
   "end-node": {
@@ -83,6 +89,7 @@ const REPAIRS = {
     find: (page) => offer(page, "End maintenance…"),
     effect: MARKUP,
     button: "End the maintenance",
+    record: "maintenance/",
     isDone: async () => !(await isInMaintenance(MARKUP)),
   },
   split: {
@@ -91,6 +98,7 @@ const REPAIRS = {
     find: (page) => offer(page, "Shift this traffic…"),
     effect: "20% → 0%",
     button: "Change the split",
+    record: "service-splitter/checkout",
     isDone: async () => (await read("config/service-splitter/checkout")).Splits[0].Weight === 100,
   },
   allow: {
@@ -99,6 +107,7 @@ const REPAIRS = {
     find: inRow(/^reports/, "Allow…"),
     effect: "from reports to checkout",
     button: "Allow the calls",
+    record: "service-intentions/checkout",
     isDone: () => mayCall("reports"),
   },
   deny: {
@@ -107,6 +116,7 @@ const REPAIRS = {
     find: inRow(/^storefront/, "Deny…"),
     effect: "Its calls will fail",
     button: "Deny the calls",
+    record: "service-intentions/checkout",
     isDone: async () => !(await mayCall("storefront")),
   },
   token: {
@@ -117,6 +127,7 @@ const REPAIRS = {
     find: inRow(/leaked/, "Revoke…"),
     effect: "can't be undone",
     button: "Revoke the token",
+    record: "token/",
     isDone: () => isRefused(revoked),
   },
   grant: {
@@ -128,6 +139,7 @@ const REPAIRS = {
     find: inRow(/^active.* lost /, "Revoke…"),
     effect: "narrowed from it",
     button: "Revoke the grant",
+    record: "revocation/",
     isDone: () => isRefused(revoked),
   },
   hold: {
@@ -136,6 +148,7 @@ const REPAIRS = {
     find: (page) => offer(page, "Release the hold…"),
     effect: "worker will have no healthy instance",
     button: "Release the hold",
+    record: "hold",
     isDone: async () => (await read("health/service/worker?passing")).length === 0,
   },
 };
@@ -144,7 +157,9 @@ before(async () => {
   await once(other.listen(0, "127.0.0.1"), "listening");
   browser = await chromium.launch({ executablePath: execSync("command -v chromium").toString().trim() });
   await fill();
-  operator = await logIn(await releaseCanary());
+  const secret = await releaseCanary();
+  accessor = JSON.parse(await call("GET", "acl/token/self", undefined, secret)).AccessorID;
+  operator = await logIn(secret);
   reader = await logIn(JSON.parse(await put("acl/token", { Policies: [{ Name: "builtin/global-read-only" }] })).SecretID);
 });
 after(async () => {
@@ -152,7 +167,7 @@ after(async () => {
   other.close();
 });
 
-for (const [name, { cause, at, find, effect, button, isDone }] of Object.entries(REPAIRS)) {
+for (const [name, { cause, at, find, effect, button, record, isDone }] of Object.entries(REPAIRS)) {
   const preview = async () => {
     await cause();
     await operator.goto(at);
@@ -175,12 +190,13 @@ for (const [name, { cause, at, find, effect, button, isDone }] of Object.entries
     await operator.getByText("Another site has sent this form").waitFor();
     assert.equal(await isDone(), false);
 
-    const records = recordsOfOperator();
+    const records = recordsOfOperator().length;
     await operator.goto(copy.address);
     await press(operator, button);
     assert.equal(await isDone(), true);
     assert.equal(await sendCopy(operator, copy), 422, "a second click does nothing");
-    assert.equal(recordsOfOperator(), records + 1);
+    const [added, ...others] = recordsOfOperator().slice(records);
+    assert(added.includes(record) && others.length === 0, added);
 
     await preview();
     assert.equal(await isDone(), false);
@@ -205,6 +221,6 @@ test("a changed key appears in the timeline, and a share says why it has no inst
   spine("maint", "write", "photo", "--node", "host-2");
   spine("split", "photo", "v1=80", "v2=10", "v3=10");
   await operator.goto("services/photo");
-  assert.match(await operator.locator(".verdict").innerText(), /v1 80%.*sidecars[^]*v2 10%.*in maintenance[^]*v3 10%.*no instance matches/);
+  assert.match(await operator.locator(".verdict").innerText(), /v1 80%[^]*sidecars[^]*v2 10%[^]*in maintenance[^]*v3 10%[^]*No instance matches/);
   await inspect(operator, "repair/shares");
 });

@@ -174,3 +174,18 @@ fn any_default_port_of_a_server_is_enough_and_tls_stays_tls() {
         site.until_logged(HOST, "join with an invitation of its cluster, or name its CA with --tls-ca");
     });
 }
+
+#[test]
+fn a_client_of_an_agent_never_goes_to_a_server_in_plain_text() {
+    namespace::sealed("joining::a_client_of_an_agent_never_goes_to_a_server_in_plain_text", || {
+        let mut site = Site::new();
+        site.found("n1", "");
+        let invitation = site.invite("n1", "host", "");
+        site.start(HOST, &format!("spine agent --join {invitation}"));
+        site.must("n1", "spine app web --out token");
+        let as_web = format!("SPINE_TOKEN_FILE={}/token spine", site.home("n1"));
+        site.until_printed(HOST, &format!("{as_web} service register web --id web --port 80"), "registered");
+        let bootstrap = site.must(HOST, &format!("{as_web} connect envoy --sidecar-for web --bootstrap"));
+        assert!(bootstrap.contains("127.0.0.1") && !bootstrap.contains("10.0.0.1"), "{bootstrap}");
+    });
+}

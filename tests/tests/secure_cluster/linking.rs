@@ -93,7 +93,7 @@ fn an_export_that_is_too_large_takes_only_its_share_and_can_be_narrowed() {
     namespace::sealed(
         "linking::an_export_that_is_too_large_takes_only_its_share_and_can_be_narrowed",
         || {
-            let (mut site, add) = linked("--state-quota-bytes 16777216", "*");
+            let (mut site, add) = linked("--state-quota-bytes 16777216 --dns-addr 127.0.0.1:8600", "*");
             // Each service has 3 MB, and the share is 4 MiB.
             let meta: BTreeMap<_, _> = (0..60).map(|key| (format!("k{key}"), "0".repeat(500))).collect();
             site.must(WEST, "spine token write --policy global-management --out token");
@@ -117,6 +117,7 @@ fn an_export_that_is_too_large_takes_only_its_share_and_can_be_narrowed() {
             site.must(WEST, "spine link export east --services huge,big");
             site.until_printed(EAST, "spine link list", "big doesn't fit");
             site.says(0, EAST, &format!("{GET}/health/service/big?dc=west"), "currently reachable 500");
+            site.says(0, EAST, &format!("{DIG} big.service.west.consul"), "SERVFAIL");
             site.says(0, EAST, "spine service resolve huge --datacenter west", "warning: the link is down");
         },
     );

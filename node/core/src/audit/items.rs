@@ -26,11 +26,15 @@ pub(crate) fn changed_items(
     request: &Request,
     events: &[Event],
     governance: &Governance,
+    names_maintenances: bool,
 ) -> Vec<ChangedItem> {
     let by_cluster = request.authorization.author.is_cluster;
     let mut found = Collector::default();
     for event in events {
         found.add_change(&event.change, request, governance);
+        if names_maintenances && !by_cluster {
+            found.add_maintenance(&event.change);
+        }
     }
     if let Some(setting) = changed_setting(&request.command)
         && !by_cluster
@@ -121,6 +125,21 @@ struct Collector {
 }
 
 impl Collector {
+    /// Other changes of a check name only its service or its node.
+    fn add_maintenance(&mut self, change: &Change) {
+        if let Change::Check(key, _, delta) = change
+            && key.id.is_maintenance()
+            && let (Some(check), None) | (None, Some(check)) = (&delta.before, &delta.after)
+        {
+            let instance = check.definition.service.as_ref().map(|id| format!("/{id}")).unwrap_or_default();
+            self.add(
+                ItemKind::Setting,
+                &format!("maintenance/{}{instance}", key.node),
+                delta.after.is_none(),
+            );
+        }
+    }
+
     fn add_change(&mut self, change: &Change, request: &Request, governance: &Governance) {
         let by_cluster = request.authorization.author.is_cluster;
         match change {

@@ -24,7 +24,13 @@ impl Query for InMaintenance {
     type Value = Vec<Arc<Instance>>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let drained = Maintenances::of(state).drained().into_iter().cloned().collect();
+        let (all, mut drained) = (Maintenances::of(state), Vec::new());
+        for (node, id) in all.drained() {
+            match id {
+                Some(id) => drained.extend(all.instance(node, id.clone()).cloned()),
+                None => drained.extend(state.catalog().on_node(node).cloned()),
+            }
+        }
         Answer::new(state, vec![Topic::Checks, Topic::Instances], drained)
     }
 
@@ -65,25 +71,25 @@ impl<'a> Maintenances<'a> {
         [None, id, proxied].into_iter().any(|id| self.places.contains(&(node, id)))
     }
 
-    /// Critical instances that a maintenance covers.
-    pub(crate) fn drained(&self) -> Vec<&'a Arc<Instance>> {
-        let (mut drained, mut whole_node) = (Vec::new(), None);
-        if self.places.is_empty() {
-            return drained;
-        }
+    /// Critical instances that a maintenance covers. Without an id, all those of the node.
+    fn drained(&self) -> impl Iterator<Item = (&'a NodeName, Option<&'a InstanceId>)> {
+        let mut whole_node = None;
         // The checks of a node come before those of its instances.
-        for (node, id, status) in self.state.health().failing() {
-            if status != Status::Critical || whole_node == Some(node) || !self.cover(node, id) {
-                continue;
-            }
-            if let Some(id) = id {
-                drained.extend(self.instance(node, id.clone()));
-            } else {
+        let failing = self.state.health().failing().take_while(|_| !self.places.is_empty());
+        failing.filter_map(move |(node, id, status)| {
+            let is_drained = status == Status::Critical && whole_node != Some(node) && self.cover(node, id);
+            if is_drained && id.is_none() {
                 whole_node = Some(node);
-                drained.extend(self.state.catalog().on_node(node));
             }
-        }
-        drained
+            is_drained.then_some((node, id))
+        })
+    }
+
+    /// Number of those instances. It doesn't visit those of a node.
+    pub(crate) fn count(&self) -> usize {
+        self.drained()
+            .map(|(node, id)| id.map_or_else(|| self.state.catalog().count_on_node(node), |_| 1))
+            .sum()
     }
 
     /// Services with failing instances that are all in maintenance, by their names in lower case.

@@ -82,6 +82,10 @@ impl CopyQuery for ShuffledInstances {
         page
     }
 
+    fn service(&self) -> Option<&ServiceName> {
+        Some(&self.service)
+    }
+
     fn is_large_in(&self, _: &LinkCopy) -> bool {
         false
     }

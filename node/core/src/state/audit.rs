@@ -6,6 +6,7 @@ use crate::{
     audit::{AuditRecord, AuditRetention, AuditTrail, changed_items},
     codec,
     command::{Command, Request},
+    feature::Feature,
     limits,
     outcome::Outcome,
     table::row_digest,
@@ -20,7 +21,8 @@ impl State {
 
     /// Records a request that was executed, if it changed something.
     pub(super) fn record_author(&mut self, w: &Writer, request: &Request) {
-        let items = changed_items(request, &w.events, &self.governance);
+        let items =
+            changed_items(request, &w.events, &self.governance, self.has(Feature::MaintenanceIsRecorded));
         if items.is_empty() {
             return;
         }

@@ -169,7 +169,7 @@ impl State {
         (config_subject(key), change)
     }
 
-    /// Counts the instances by status. It visits only the checks that fail, and the instances in maintenance.
+    /// Counts the instances by status. It visits only the checks that fail.
     pub(crate) fn instance_counts(&self) -> InstanceCounts {
         let mut counts = [self.catalog.instances.len(), 0, 0];
         let mut failing_node = None;
@@ -188,7 +188,7 @@ impl State {
             }
         }
         let [passing, warning, critical] = counts;
-        let critical = critical.saturating_sub(Maintenances::of(self).drained().len());
+        let critical = critical.saturating_sub(Maintenances::of(self).count());
         InstanceCounts { passing, warning, critical }
     }
 }

@@ -201,7 +201,9 @@ pub(crate) fn shown_output(check: &Check) -> Arc<str> {
             shortened(&check.output.replace(&*probe.url, &without_password(&probe.url)).into())
         }
         // A maintenance has its reason in the notes.
-        CheckKind::External if check.output.is_empty() => shortened(&check.definition.notes),
+        CheckKind::External if check.output.is_empty() || check.definition.id.is_maintenance() => {
+            shortened(&check.definition.notes)
+        }
         CheckKind::External
         | CheckKind::Ttl(_)
         | CheckKind::Http(_)

@@ -119,10 +119,14 @@ impl Maintenances {
         }
     }
 
+    pub(super) fn count(&self, service: &ServiceName) -> usize {
+        self.by_service.get(&service.folded()).copied().unwrap_or_default()
+    }
+
     pub(super) fn tally(&self, service: &ServiceSummary) -> Tally {
         let [passing, warning, out] =
             [Status::Passing, Status::Warning, Status::Critical].map(|it| service.count(it));
-        let drained = self.by_service.get(&service.name.folded()).map_or(0, |count| out.min(*count));
+        let drained = out.min(self.count(&service.name));
         Tally([passing, drained, warning, out - drained])
     }
 }

@@ -79,21 +79,21 @@ impl Subscription {
             is_outdated = has_events
                 || now != self.unannounced
                 || self.section == PagePath::Cluster
-                || self.section == PagePath::Overview && self.have_keys_changed();
+                || self.section == PagePath::Overview && self.have_keys_changed().await;
             self.unannounced = now;
         }
         self.seen = self.registry.newest_view(&self.cx).index();
         Some(self.seen)
     }
 
-    fn have_keys_changed(&mut self) -> bool {
+    async fn have_keys_changed(&mut self) -> bool {
         let (index, at) = self.keys_seen;
         if at.elapsed() < KEY_GAP {
             return false;
         }
-        let view = self.registry.newest_view(&self.cx);
-        self.keys_seen = (view.index(), Instant::now());
-        !view.is_quiet(&[Topic::Keys(KeyRange::all())], index)
+        self.keys_seen = (self.registry.newest_view(&self.cx).index(), Instant::now());
+        let mut cursor = self.registry.events(&self.cx, vec![Topic::Keys(KeyRange::all())], index);
+        !cursor.next(Some(EVENT_GAP / 10)).await.is_ok_and(|batch| batch.events.is_empty())
     }
 
     fn interest(&self) -> Interest {

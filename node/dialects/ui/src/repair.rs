@@ -30,9 +30,7 @@ use spine_core::{
 use spine_registry::Error;
 
 use self::write::Write;
-pub(super) use self::{
-    credential::known_grants, managed::warning as managed_warning, split::without as split_without,
-};
+pub(super) use self::{credential::known_grants, managed::warning as managed_warning, split::served_shares};
 use crate::{
     page::{Block, Field, Form, Line, Page, Piece, button},
     path::{self, PagePath},

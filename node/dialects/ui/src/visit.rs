@@ -156,7 +156,7 @@ impl Visit {
         self.maintenances().tally(service)
     }
 
-    fn maintenances(&self) -> &Maintenances {
+    pub(super) fn maintenances(&self) -> &Maintenances {
         self.maintenances.get_or_init(|| Maintenances::read(&self.view))
     }
 

@@ -29,9 +29,13 @@ pub(super) fn clause(view: &View, record: &AuditRecord) -> Clause {
     exact.unwrap_or_else(|| plain(view, record, main)).then(more)
 }
 
+/// Beginning of the name under which a record has a maintenance.
+const MAINTENANCE: &str = "maintenance/";
+
 /// Order in which items are taken as the subject of a request. Later ones are mostly consequences.
 fn rank(record: &AuditRecord, item: &ChangedItem) -> u8 {
     match item.kind {
+        ItemKind::Setting if item.name.starts_with(MAINTENANCE.as_bytes()) => 5,
         ItemKind::Setting => 0,
         ItemKind::Lease if record.command.starts_with("lease_") => 1,
         ItemKind::Server => 1,
@@ -105,7 +109,13 @@ fn plain(view: &View, record: &AuditRecord, item: &ChangedItem) -> Clause {
             let (table, id) = name.split_once('/').unwrap_or((&name, ""));
             (or_removed("set"), vec![governance_row(view, table, id.as_bytes())])
         }
-        ItemKind::Setting => setting(&name),
+        ItemKind::Setting => match name.strip_prefix(MAINTENANCE) {
+            Some(subject) => (
+                if item.is_removed { "ended" } else { "started" },
+                vec![text(format!("the maintenance of {subject}"))],
+            ),
+            None => setting(&name),
+        },
         ItemKind::Secret => (or_removed("set"), named("the secret", None)),
         ItemKind::Query => (or_removed("stored"), named("the prepared query", None)),
         ItemKind::ConfigEntry => (or_removed("set"), named("the config entry", None)),

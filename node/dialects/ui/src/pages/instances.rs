@@ -14,6 +14,7 @@ use super::{
         self, Search, address, below, excerpt, first_tags, instance_link, missing, node_link, pairs,
         service_link,
     },
+    targets::Stays,
     topology::may_read_service,
 };
 use crate::{
@@ -38,7 +39,7 @@ pub(crate) struct InstanceWithSidecar<'a> {
 
 impl<'a> InstanceWithSidecar<'a> {
     /// Joins each instance of a service with the proxy that names it.
-    pub(crate) fn all(endpoints: &'a [Endpoint], proxies: &'a [Endpoint]) -> Vec<Self> {
+    pub(super) fn all(endpoints: &'a [Endpoint], proxies: &'a [Endpoint]) -> Vec<Self> {
         let by_instance = |sidecar: &'a Endpoint| {
             Some(((&sidecar.node.name, &*sidecar.instance.details.proxy.as_ref()?.destination_id), sidecar))
         };
@@ -48,6 +49,16 @@ impl<'a> InstanceWithSidecar<'a> {
             sidecar: sidecars.get(&(&endpoint.node.name, endpoint.instance.service.id.as_str())).copied(),
         };
         endpoints.iter().map(joined).collect()
+    }
+
+    /// Like [`all`](Self::all), but a service without instances has its proxies: a proxy need not name an instance.
+    pub(crate) fn or_proxies(endpoints: &'a [Endpoint], proxies: &'a [Endpoint]) -> Vec<Self> {
+        Self::all(if endpoints.is_empty() { proxies } else { endpoints }, proxies)
+    }
+
+    /// True if both stay.
+    pub(crate) fn stays(&self, stays: Stays<'_>) -> bool {
+        stays(self.endpoint) && self.sidecar.is_none_or(stays)
     }
 
     pub(crate) fn status(&self) -> Status {

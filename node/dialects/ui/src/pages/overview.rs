@@ -188,8 +188,14 @@ fn failure_item(visit: &Visit, failure: &Failure) -> FeedItem {
     let condition = Condition::from(failure.severity);
     sentence.push(condition.mark(failure.state()));
     let others = failure.instances.saturating_sub(1);
-    if failure.unhealthy > 0 {
-        sentence.push(quiet(format!("{} of {}", failure.unhealthy, counted(failure.registered, "instance"))));
+    let drained = failure
+        .service
+        .as_ref()
+        .filter(|_| condition.is_failure())
+        .map_or(0, |name| visit.maintenances().count(name));
+    let unhealthy = failure.unhealthy.saturating_sub(drained);
+    if unhealthy > 0 {
+        sentence.push(quiet(format!("{unhealthy} of {}", counted(failure.registered, "instance"))));
     } else if others > 0 {
         sentence.push(quiet(format!("and {others} more")));
     }

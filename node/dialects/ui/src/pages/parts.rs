@@ -69,10 +69,10 @@ impl Search {
         self.words.iter().all(|word| all.contains(word))
     }
 
-    /// True if each word is in the name, the address or the metadata of a node.
+    /// True if each word is in the name, the address, the ID or the metadata of a node.
     pub(super) fn finds_node(&self, node: &Node) -> bool {
         let meta = node.definition.meta.values().map(|value| &**value);
-        self.finds(meta.chain([node.name.as_str(), &node.definition.address]))
+        self.finds(meta.chain([node.name.as_str(), &node.definition.address, &node.definition.id]))
     }
 
     /// Words of the search, in lower case.

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use spine_core::{Endpoint, MeshEndpoints, ServiceHealth, ServiceName, ServiceSummary};
 use spine_registry::{
     history::{self, Described, History},
-    shares::{Share, ShareSource, Shares},
+    shares::{ShareSource, Shares},
 };
 
 use super::{
@@ -13,13 +13,14 @@ use super::{
     instances::{self, InstanceWithSidecar, check_line, drain_buttons},
     parts::{below, counted, excerpt, instance_link, missing, needs_nodes},
     services::{known_shares, share_bar},
-    targets, topology,
+    targets::{self, TargetHealth},
+    topology,
 };
 use crate::{
     chart::Lanes,
     condition::{Condition, Tally},
     limits,
-    page::{Block, Figure, Line, Page, Piece, Verdict, button, link, quiet, text},
+    page::{Block, Figure, Line, Page, Piece, Verdict, button, link, output, quiet, text},
     path::PagePath,
     repair::{self, Repair},
     visit::Visit,
@@ -145,16 +146,23 @@ fn doubt(visit: &Visit, name: &ServiceName, proxies: &[Endpoint], is_partial: bo
 
 /// Shares without a healthy instance, each with the reason, and the button that takes their traffic away.
 fn unserved(visit: &Visit, name: &ServiceName, shares: &Shares) -> Vec<Piece> {
-    let unserved = targets::unserved(visit, shares, &|_| true);
-    let line = |(share, reason): &(&Share, String)| {
-        Condition::Critical.mark(format!("{share}: no healthy instance: {reason}"))
-    };
-    let targets: Vec<_> = unserved.iter().map(|(share, _)| share.target.as_str()).collect();
-    let others = (!targets.is_empty()).then(|| repair::split_without(visit, name, &targets)).flatten();
-    let button = others.and_then(|shares| {
-        Repair::Split(name.clone()).offer_with(visit, "Shift this traffic…", &[("shares", &shares)])
-    });
-    unserved.iter().map(line).chain(button).collect()
+    let mut pieces = Vec::new();
+    for (share, health) in targets::of_shares(visit, shares, &|_| true) {
+        if let TargetHealth::Unserved(reason) = health {
+            pieces
+                .extend([Condition::Critical.mark(format!("{share}: no healthy instance")), output(reason)]);
+        }
+    }
+    if !pieces.is_empty()
+        && let Some(shares) = repair::served_shares(visit, name)
+    {
+        pieces.extend(Repair::Split(name.clone()).offer_with(
+            visit,
+            "Shift this traffic…",
+            &[("shares", &shares)],
+        ));
+    }
+    pieces
 }
 
 fn traffic(shares: &Shares) -> Figure {

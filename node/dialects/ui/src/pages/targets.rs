@@ -1,9 +1,7 @@
 //! Targets of a service's shares: whether they have a healthy instance, and if not, why.
 
-use spine_core::{
-    Endpoint, MeshEndpoints, ServiceHealth, ServiceName, ServiceSummary, Status, stored::SubsetDefinition,
-};
-use spine_registry::shares::{self, Share, Shares};
+use spine_core::{Endpoint, MeshEndpoints, ServiceHealth, ServiceName, Status, stored::SubsetDefinition};
+use spine_registry::shares::{Share, ShareSource, Shares};
 
 use super::{instances::InstanceWithSidecar, parts::excerpt, topology::may_read_service};
 use crate::{condition::Condition, visit::Visit};
@@ -13,53 +11,49 @@ pub(crate) const SHARES_CHECKED: usize = 8;
 /// Instances on which the filter of a subset is tried.
 const INSTANCES_FILTERED: usize = 500;
 
-/// Shares that are known to have no healthy instance among those that `counts` accepts, each with the reason.
-pub(super) fn unserved<'a>(
+/// Test of the instances and sidecars that count. A drain leaves some out.
+pub(crate) type Stays<'a> = &'a dyn Fn(&Endpoint) -> bool;
+
+/// Answer to the question whether a target has a healthy instance.
+#[derive(PartialEq, Eq)]
+pub(crate) enum TargetHealth {
+    Served,
+    /// With the reason.
+    Unserved(String),
+    /// It is hidden from the visitor, or costly to find out.
+    Unknown,
+}
+
+/// Health of each share that gets traffic by a split or a resolver.
+pub(crate) fn of_shares<'a>(
     visit: &Visit,
     shares: &'a Shares,
-    counts: &dyn Fn(&Endpoint) -> bool,
-) -> Vec<(&'a Share, String)> {
-    let used = shares.shares.iter().filter(|share| share.hundredths > 0).take(SHARES_CHECKED);
-    let with_reason = |share: &'a Share| {
-        let target = share.instances.as_ref()?;
-        let name = ServiceName::parse(&target.target.to.service)
-            .ok()
-            .filter(|name| may_read_service(visit, name))?;
-        Some((share, why_unserved(visit, &name, &target.subset, counts)?))
+    stays: Stays<'_>,
+) -> Vec<(&'a Share, TargetHealth)> {
+    let used =
+        shares.shares.iter().filter(|share| share.hundredths > 0 && shares.source != ShareSource::Weights);
+    let with_health = |(position, share): (usize, &'a Share)| match &share.instances {
+        Some(it) if position < SHARES_CHECKED => {
+            (share, of_subset(visit, &it.target.to.service, &it.subset, stays))
+        }
+        Some(_) | None => (share, TargetHealth::Unknown),
     };
-    used.filter_map(with_reason).collect()
+    used.enumerate().map(with_health).collect()
 }
 
-/// Shares of the service with these instances that would have no healthy one if only some stayed.
-pub(crate) fn emptied_shares(
+pub(crate) fn of_subset(
     visit: &Visit,
-    all: &[Endpoint],
-    stays: &dyn Fn(&Endpoint) -> bool,
-) -> Vec<String> {
-    let shares = ServiceSummary::of(all)
-        .and_then(|summary| shares::of(&visit.view, &visit.status.datacenter, &summary));
-    let emptied = shares.iter().flat_map(|shares| unserved(visit, shares, stays));
-    emptied.map(|(share, _)| share.to_string()).collect()
-}
-
-/// Reason why a subset has no healthy instance. `None` if it has one, or if that is hidden or costly to find out.
-pub(crate) fn why_unserved(
-    visit: &Visit,
-    name: &ServiceName,
+    service: &str,
     subset: &SubsetDefinition,
-    counts: &dyn Fn(&Endpoint) -> bool,
-) -> Option<String> {
-    let own = visit.view.ask(&ServiceHealth(name.clone())).ok()?;
-    let proxies = visit.view.ask(&MeshEndpoints(name.clone())).ok()?;
-    if own.is_restricted || proxies.is_restricted {
-        return None;
-    }
-    // A proxy need not name an instance.
-    let mut all = InstanceWithSidecar::all(
-        if own.value.is_empty() { &proxies.value } else { &own.value },
-        &proxies.value,
-    );
-    all.retain(|instance| counts(instance.endpoint));
+    stays: Stays<'_>,
+) -> TargetHealth {
+    let read = || {
+        let name = ServiceName::parse(service).ok().filter(|name| may_read_service(visit, name))?;
+        Some((visit.view.ask(&ServiceHealth(name.clone())).ok()?, visit.view.ask(&MeshEndpoints(name)).ok()?))
+    };
+    let Some((own, proxies)) = read() else { return TargetHealth::Unknown };
+    let mut all = InstanceWithSidecar::or_proxies(&own.value, &proxies.value);
+    all.retain(|instance| instance.stays(stays));
     let worst = if subset.only_passing { Status::Passing } else { Status::Warning };
     // The mesh applies the filter to the sidecar.
     let is_in_subset = |wanted: &dyn Fn(&InstanceWithSidecar<'_>) -> bool| {
@@ -69,26 +63,28 @@ pub(crate) fn why_unserved(
             all.iter().filter(|it| wanted(it)).map(|it| it.sidecar.unwrap_or(it.endpoint)),
         )
     };
-    if is_in_subset(&|it| it.status() <= worst)? {
-        return None;
+    match is_in_subset(&|it| it.status() <= worst) {
+        Some(true) => return TargetHealth::Served,
+        Some(false) if !own.is_restricted && !proxies.is_restricted => {}
+        Some(false) | None => return TargetHealth::Unknown,
     }
     let has = |condition| is_in_subset(&|it| it.condition(visit) == condition);
     let healthy = all.iter().filter(|it| it.status() <= worst).map(|it| it.endpoint);
     let filter = excerpt(&subset.filter);
-    Some(if all.is_empty() {
-        format!("no instance of {name} is registered")
+    TargetHealth::Unserved(if all.is_empty() {
+        format!("No instance of {service} is registered.")
     } else if matches_any(visit, subset, healthy) == Some(true) {
         format!(
-            "the mesh filters sidecars, and those of its instances lack the tags or metadata for: {filter}"
+            "The mesh filters sidecars. Give them the tags or metadata of their instances, to match: {filter}"
         )
     } else if has(Condition::Warning) == Some(true) {
-        "its subset has OnlyPassing, and its instances have warnings".to_owned()
+        "Its subset has OnlyPassing, and its instances have warnings.".to_owned()
     } else {
         match [Condition::Critical, Condition::Maintenance].map(has) {
-            [Some(false), Some(false)] => format!("no instance matches its filter: {filter}"),
-            [Some(false), Some(true)] => "its instances are in maintenance".to_owned(),
-            [Some(true), _] => "the checks of its instances fail".to_owned(),
-            [None, _] | [_, None] => format!("no healthy one matches its filter: {filter}"),
+            [Some(false), Some(false)] => format!("No instance matches its filter: {filter}"),
+            [Some(false), Some(true)] => "Its instances are in maintenance.".to_owned(),
+            [Some(true), _] => "The checks of its instances fail.".to_owned(),
+            [None, _] | [_, None] => format!("No healthy one matches its filter: {filter}"),
         }
     })
 }

@@ -1,16 +1,17 @@
 //! Beginning and end of the maintenance of an instance or a node.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use spine_core::{
     CatalogKey, CatalogOp, CatalogRow, CatalogTxn, Check, CheckDefinition, CheckKey, Command, Endpoint,
-    EndpointsOn, Guard, Index, InstanceHealth, MeshEndpoints, NodeServices, OneCheck, ServiceHealth,
-    ServiceName, Status,
+    EndpointsOn, Guard, InstanceHealth, MeshEndpoints, NodeServices, OneCheck, ServiceHealth, ServiceName,
+    ServiceSummary, Status,
     access::{Access, Need, Resource},
 };
 use spine_registry::{
     Error,
     internal::maintenance::{self, Maintenance},
+    shares::{self, Shares},
 };
 
 use super::{Change, Drained, Plan, Write, write::unchanged};
@@ -20,7 +21,7 @@ use crate::{
     pages::{
         instances::InstanceWithSidecar,
         parts::{counted, excerpt, service_link},
-        targets,
+        targets::{self, Stays, TargetHealth},
     },
     shell,
     visit::Visit,
@@ -31,25 +32,37 @@ const MISSING: &str = "There is no such instance or node, or you may not read it
 /// Instance or node as it is now.
 struct Subject {
     maintenance: Maintenance,
-    /// Instances that its maintenance concerns, without proxies if it is a node.
+    /// Instances that its maintenance concerns.
     endpoints: Vec<Endpoint>,
     check_key: CheckKey,
-    /// Index of the check with that key, and its status.
-    check: Option<(Index, Status)>,
-    reason: String,
+    /// Check with that key. An instance may have given the id to a check of its own.
+    check: Option<Arc<Check>>,
 }
 
 pub(super) fn begin(visit: &Visit, drained: &Drained) -> Result<Plan, Error> {
     let Some(subject) = Subject::read(visit, drained)? else { return Ok(Plan::impossible(MISSING)) };
-    if matches!(subject.check, Some((_, Status::Critical))) {
-        return Ok(Plan::impossible(format!("It is in maintenance already: {}", subject.reason)));
+    if let Some(check) = subject.in_force() {
+        return Ok(Plan::impossible(format!(
+            "It is in maintenance already: {}",
+            excerpt(&check.definition.notes)
+        )));
     }
-    let mut effect = vec![Line::from(text(format!(
-        "Lookups and the mesh leave {} out until you end the maintenance. Nothing is stopped or deregistered.",
-        counted(subject.endpoints.len(), "instance")
-    )))];
-    let mut warnings = Vec::new();
-    let services: BTreeSet<_> = subject.endpoints.iter().map(|it| &it.instance.service.name).collect();
+    let mut effect = vec![Line::from(text(match drained {
+        Drained::Node(_) => {
+            "Lookups and the mesh leave all its instances out until you end the maintenance. Nothing is stopped."
+        }
+        Drained::Instance(..) => {
+            "Lookups and the mesh leave it out until you end the maintenance, or it is deregistered. Nothing is stopped."
+        }
+    }))];
+    let replaced = subject
+        .check
+        .iter()
+        .map(|it| format!("This replaces another check with the ID {}.", it.definition.id));
+    let mut warnings: Vec<_> = replaced.collect();
+    let owner =
+        |it: &Endpoint| it.instance.proxied_service().unwrap_or_else(|| it.instance.service.name.folded());
+    let services: BTreeSet<_> = subject.endpoints.iter().map(owner).collect();
     for name in services.iter().take(UI_ROWS_MAX) {
         effect.push(subject.effect_on(visit, name, &mut warnings)?);
     }
@@ -68,7 +81,7 @@ pub(super) fn begin(visit: &Visit, drained: &Drained) -> Result<Plan, Error> {
         output: subject.maintenance.output_at_server(&*visit.site.registry)?.into(),
         ..maintenance::check(instance, Some(reason).filter(|reason| !reason.is_empty()))?
     };
-    let index = subject.check.map(|(index, _)| index);
+    let index = subject.check.as_ref().map(|check| check.modify_index);
     Ok(Plan::from(Change {
         effect,
         warnings,
@@ -87,17 +100,24 @@ pub(super) fn begin(visit: &Visit, drained: &Drained) -> Result<Plan, Error> {
 
 pub(super) fn end(visit: &Visit, drained: &Drained) -> Result<Plan, Error> {
     let Some(subject) = Subject::read(visit, drained)? else { return Ok(Plan::impossible(MISSING)) };
-    let Some((index, _)) = subject.check else {
+    let Some(check) = subject.in_force() else {
         return Ok(Plan::impossible("It has no maintenance of its own."));
     };
-    let keeps_out = |check: &Check| check.status == Status::Critical && check.key() != subject.check_key;
-    let all = subject.endpoints.len();
-    let out = subject.endpoints.iter().filter(|it| it.checks.iter().any(|check| keeps_out(check))).count();
-    let mut effect = vec![Line::from(text(format!("Callers get {} again.", counted(all - out, "instance"))))];
+    let index = check.modify_index;
+    // The alias check of a sidecar passes again with its instance.
+    let keeps_out = |other: &Check| {
+        other.status == Status::Critical && other.key() != check.key() && !other.details.is_alias()
+    };
+    let out = subject.endpoints.iter().filter(|it| it.checks.iter().any(|other| keeps_out(other))).count();
+    let mut effect = vec![Line::from(text("It gets traffic again, as far as its checks pass."))];
     if out > 0 {
-        effect.push(text(format!("A failing check or another maintenance keeps {out} out.")).into());
+        effect.push(
+            text(format!("A failing check or another maintenance keeps {} out.", counted(out, "instance")))
+                .into(),
+        );
     }
-    effect.push([quiet("The reason of the maintenance was:"), output(&subject.reason)].into());
+    effect
+        .push([quiet("The reason of the maintenance was:"), output(excerpt(&check.definition.notes))].into());
     Ok(Plan::from(Change {
         effect,
         warnings: Vec::new(),
@@ -120,8 +140,7 @@ impl Subject {
                     return Ok(None);
                 };
                 let node = found.node.name.clone();
-                let mut endpoints = visit.ask(&EndpointsOn([node.clone()].into()))?;
-                endpoints.retain(|endpoint| endpoint.instance.details.proxy.is_none());
+                let endpoints = visit.ask(&EndpointsOn([node.clone()].into()))?;
                 (Maintenance { node, instance: None }, endpoints)
             }
             Drained::Instance(name, key) => {
@@ -134,14 +153,15 @@ impl Subject {
         };
         let id = maintenance::check(maintenance.instance.clone(), None)?.id;
         let check_key = CheckKey { node: maintenance.node.clone(), id };
-        // An instance may have given that id to a check of its own.
-        let stored = visit.ask(&OneCheck(check_key.clone()))?.map(|view| view.check);
-        let check = stored.as_ref().map(|check| {
-            let is_its_own = check.definition.service == maintenance.instance;
-            (check.modify_index, if is_its_own { check.status } else { Status::Passing })
-        });
-        let reason = stored.map(|check| excerpt(&check.definition.notes)).unwrap_or_default();
-        Ok(Some(Self { maintenance, endpoints, check_key, check, reason }))
+        let check = visit.ask(&OneCheck(check_key.clone()))?.map(|view| view.check);
+        Ok(Some(Self { maintenance, endpoints, check_key, check }))
+    }
+
+    /// Check of its maintenance, if it has one.
+    fn in_force(&self) -> Option<&Check> {
+        let check = self.check.as_deref()?;
+        (check.status == Status::Critical && check.definition.service == self.maintenance.instance)
+            .then_some(check)
     }
 
     /// Says how many healthy instances a service keeps, and warns if it or one of its shares keeps none.
@@ -158,17 +178,17 @@ impl Subject {
         };
         let (own, proxies) =
             (visit.view.ask(&ServiceHealth(name.clone()))?, visit.ask(&MeshEndpoints(name.clone()))?);
-        let mut healthy = InstanceWithSidecar::all(&own.value, &proxies);
+        let mut healthy = InstanceWithSidecar::or_proxies(&own.value, &proxies);
         healthy.retain(|it| it.status() != Status::Critical && !it.endpoint.held);
-        let kept = healthy.iter().filter(|it| stays(it.endpoint)).count();
+        let kept = healthy.iter().filter(|it| it.stays(&stays)).count();
         let visible = if own.is_restricted { " that you may read" } else { "" };
-        if kept == 0 && !healthy.is_empty() {
+        if kept == 0 && (!healthy.is_empty() || own.is_restricted) {
             warnings.push(format!("{name} will have no healthy instance{visible}."));
-        } else if kept < healthy.len() {
-            let emptied = targets::emptied_shares(visit, &own.value, &stays);
-            warnings.extend(
-                emptied.iter().map(|it| format!("The share {it} of {name} will have no healthy instance.")),
-            );
+        } else if kept < healthy.len()
+            && let Some(summary) = ServiceSummary::of(&own.value)
+            && let Some(shares) = shares::of(&visit.view, &visit.status.datacenter, &summary)
+        {
+            warnings.extend(emptied_shares(visit, name, &shares, &stays));
         }
         Ok([
             service_link(name),
@@ -182,6 +202,23 @@ impl Subject {
         let id = instance.as_ref().map(spine_core::InstanceId::as_str);
         shell::spine(command, id.as_slice(), &[("node", node.as_str()), ("reason", reason)])
     }
+}
+
+/// Warnings for the shares that lose their last healthy instance, or may.
+fn emptied_shares(visit: &Visit, name: &ServiceName, shares: &Shares, stays: Stays<'_>) -> Vec<String> {
+    let both = targets::of_shares(visit, shares, &|_| true)
+        .into_iter()
+        .zip(targets::of_shares(visit, shares, stays));
+    let warnings = both.filter_map(|((share, before), (_, after))| match (before, after) {
+        (TargetHealth::Unserved(_), _) | (_, TargetHealth::Served) => None,
+        (_, TargetHealth::Unserved(_)) => {
+            Some(format!("The share {share} of {name} will have no healthy instance."))
+        }
+        (_, TargetHealth::Unknown) => {
+            Some(format!("It isn't known whether each share of {name} keeps a healthy instance."))
+        }
+    });
+    warnings.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Unlike a registration, a transaction has a guard.

@@ -1,10 +1,13 @@
 //! Release of the hold of a mass failure.
 
-use spine_core::{Command, Failures, MassFailure, ServiceHealth, Status};
+use std::collections::BTreeSet;
+
+use spine_core::{AllChecks, Command, EndpointsOn, MassFailure, ServiceHealth, Status};
 use spine_registry::Error;
 
 use super::{Change, Plan, Write};
 use crate::{
+    limits::UI_ROWS_MAX,
     page::{Line, text},
     pages::parts::{counted, service_link},
     shell,
@@ -21,8 +24,13 @@ pub(super) fn plan(visit: &Visit) -> Result<Plan, Error> {
         counted(hold.suspects, "instance")
     )))];
     let mut warnings = Vec::new();
-    let failures = visit.view.ask(&Failures)?;
-    for name in failures.value.failures.iter().filter_map(|failure| failure.service.as_ref()) {
+    // By nodes, because the instances of a lost host have no failing check of their own.
+    let critical = visit.view.ask(&AllChecks { status: Some(Status::Critical) })?;
+    let nearby =
+        visit.view.ask(&EndpointsOn(critical.value.iter().map(|it| it.node.name.clone()).collect()))?;
+    let held: BTreeSet<_> =
+        nearby.value.iter().filter(|it| it.held).map(|it| it.instance.service.name.folded()).collect();
+    for name in held.iter().take(UI_ROWS_MAX) {
         let mut listed = visit.ask(&ServiceHealth(name.clone()))?;
         listed.retain(|endpoint| endpoint.status() != Status::Critical);
         let kept = listed.iter().filter(|endpoint| !endpoint.held).count();
@@ -34,8 +42,7 @@ pub(super) fn plan(visit: &Visit) -> Result<Plan, Error> {
             warnings.extend((kept == 0).then(|| format!("{name} will have no healthy instance.")));
         }
     }
-    warnings.sort();
-    if failures.is_restricted || failures.value.more > 0 {
+    if critical.is_restricted || nearby.is_restricted || held.len() > UI_ROWS_MAX {
         warnings.push("More services may lose instances than this page shows.".to_owned());
     }
     Ok(Plan::from(Change {

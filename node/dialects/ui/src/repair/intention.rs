@@ -25,6 +25,9 @@ pub(super) fn plan(visit: &Visit, service: &ServiceName) -> Result<Plan, Error> 
         Field::new("action", "Decision", Input::Choice(vec!["allow", "deny"]), action),
     ];
     let change = match (ServiceName::parse(caller), action) {
+        _ if caller != ANY_SERVICE && caller.contains(ANY_SERVICE) => {
+            Err("A * stands for all services, and can't be a part of a name.".to_owned())
+        }
         (Ok(caller), "allow" | "deny") => change(visit, service, row.as_deref(), &caller, action),
         (Err(error), _) if !caller.is_empty() => Err(format!("That is no name of a service: {error}.")),
         _ => Err("Name the caller, and choose a decision.".to_owned()),
@@ -67,9 +70,10 @@ fn change(
 
     let (before, reason) = Destination::read(visit, service).decide(caller.as_str());
     let [from, to] = names.map(|name| if name == ANY_SERVICE { "all other services" } else { name });
-    let calls = text(format!("Calls through the mesh from {from} to {to}:"));
-    let mut effect =
-        vec![Line::from([calls, before.piece(), quiet(format!("by {reason}")), text("→"), after.piece()])];
+    let mut effect: Vec<Line> = vec![
+        [text(format!("Calls through the mesh from {from} to {to} will be")), after.piece()].into(),
+        quiet(format!("So far they are {}, by {reason}.", before.as_str())).into(),
+    ];
     effect.extend(
         (after == Decision::Denied).then(|| text("That holds for their open connections, too.").into()),
     );
@@ -103,7 +107,11 @@ fn warnings(
             |name: &ServiceName| entry.sources.iter().any(|it| it.name.eq_ignore_ascii_case(name.as_str()));
         let is_meant =
             |name: &ServiceName| if is_for_all { !is_named(name) } else { *name == caller.folded() };
-        for call in calls::callers(visit, service).calls {
+        let callers = calls::callers(visit, service);
+        if callers.is_cut || callers.is_restricted && (is_for_all || !may_read_service(visit, caller)) {
+            warnings.push("This may concern callers that this page can't show.".to_owned());
+        }
+        for call in callers.calls {
             let Some(name) = call.service.filter(|name| is_meant(name) && call.decision != after) else {
                 continue;
             };

@@ -6,7 +6,10 @@ use spine_core::{
     ConfigEntry, OneConfigEntry, ServiceName, StoredRow,
     stored::{ConfigKey, SubsetDefinition},
 };
-use spine_model::config_entry::edit::{self, Editable, Resolver, Split, Splitter};
+use spine_model::{
+    config_entry::edit::{self, Editable, Resolver, Split, Splitter},
+    says_nothing,
+};
 use spine_registry::Error;
 
 use super::{Change, Plan, Write, managed, write::unchanged};
@@ -15,7 +18,7 @@ use crate::{
     page::{Field, Input, Line, quiet, strong, text},
     pages::{
         parts::{capitalized, excerpt},
-        targets::{self, SHARES_CHECKED},
+        targets::{self, SHARES_CHECKED, TargetHealth},
         topology::may_read_service,
     },
     shell,
@@ -35,49 +38,61 @@ pub(super) fn plan(visit: &Visit, service: &ServiceName) -> Result<Plan, Error> 
     Ok(Plan { input: vec![Field::new("shares", "Shares in percent", Input::Typed("text"), typed)], change })
 }
 
-/// Input that gives the shares of some subsets to the greatest other one. `None` if there is none.
-pub(crate) fn without(visit: &Visit, service: &ServiceName, subsets: &[&str]) -> Option<String> {
-    let row = visit.ask(&entry::<Splitter>(service.as_str())).ok()??;
-    let mut splitter = Splitter::parse(&row.content.text);
-    let mut shares: Vec<_> = splitter.splits.iter().map(|split| (split.name(), split.percent())).collect();
-    let lost = shares.iter_mut().filter(|(name, _)| subsets.contains(&name.as_str()));
-    let freed: f64 = lost.map(|(_, percent)| std::mem::take(percent)).sum();
-    let others = shares.iter_mut().filter(|(name, _)| !subsets.contains(&name.as_str()));
-    let (_, greatest) = others.max_by(|a, b| a.1.total_cmp(&b.1)).filter(|_| freed > 0.0)?;
-    *greatest = ((*greatest + freed) * 100.0).round() / 100.0;
-    splitter.set_shares(shares.iter().map(|(name, percent)| (name.as_str(), *percent)));
-    Some(words(&splitter).join(" "))
+/// Input that gives the shares without a healthy instance to the greatest one that has some. `None` if there is none.
+pub(crate) fn served_shares(visit: &Visit, service: &ServiceName) -> Option<String> {
+    let splitter = Splitter::parse(&visit.ask(&entry::<Splitter>(service.as_str())).ok()??.content.text);
+    let mut percents: Vec<_> = splitter.splits.iter().map(Split::percent).collect();
+    let (mut freed, mut served) = (0.0, Vec::new());
+    for (at, split) in splitter.splits.iter().enumerate().take(SHARES_CHECKED) {
+        match health(visit, service.as_str(), split) {
+            TargetHealth::Served => served.push(at),
+            TargetHealth::Unserved(_) => freed += std::mem::take(&mut percents[at]),
+            TargetHealth::Unknown => {}
+        }
+    }
+    let greatest =
+        served.into_iter().max_by(|a, b| percents[*a].total_cmp(&percents[*b])).filter(|_| freed > 0.0)?;
+    percents[greatest] = ((percents[greatest] + freed) * 100.0).round() / 100.0;
+    let words =
+        splitter.splits.iter().zip(percents).map(|(split, percent)| format!("{}={percent}", shown(split)));
+    Some(words.collect::<Vec<_>>().join(" "))
 }
 
 fn change(visit: &Visit, row: &StoredRow<ConfigEntry>, typed: &str) -> Result<Change, String> {
     let (service, before) = (&*row.content.name, Splitter::parse(&row.content.text));
-    let subsets = resolver(visit, service).subsets.into_keys();
-    let known = before.splits.iter().map(Split::name).chain(subsets).collect();
+    let mut names: Vec<_> = before.splits.iter().map(Split::name).collect();
+    let known = names.iter().cloned().chain(resolver(visit, service).subsets.into_keys()).collect();
+    let wanted = parse(typed, &known).map_err(|problem| format!("{}.", capitalized(&problem)))?;
+    // A share that isn't typed stays with 0, so that it keeps its other fields for the way back.
+    let new: Vec<_> =
+        wanted.keys().map(|name| (*name).to_owned()).filter(|name| !names.contains(name)).collect();
+    names.extend(new);
     let mut after = before.clone();
-    after.set_shares(parse(typed, &known).map_err(|problem| format!("{}.", capitalized(&problem)))?);
+    after.set_shares(
+        names.iter().map(|name| (name.as_str(), wanted.get(name.as_str()).copied().unwrap_or_default())),
+    );
     if words(&after) == words(&before) {
         return Err("These are the present shares. Type others to see their effect.".to_owned());
     }
 
-    let mut percents = BTreeMap::<_, [f64; 2]>::new();
-    for (column, splitter) in [&before, &after].into_iter().enumerate() {
-        for split in &splitter.splits {
-            percents.entry(shown(split)).or_default()[column] = split.percent();
-        }
-    }
-    let line =
-        |(name, [old, new]): (String, [f64; 2])| Line::from([strong(name), text(format!("{old}% → {new}%"))]);
-    let mut effect: Vec<_> = percents.into_iter().map(line).collect();
-    effect.push(quiet("A split steers the mesh. DNS and Consul's API ignore it.").into());
-
-    let used: Vec<_> = after.splits.iter().filter(|split| split.percent() > 0.0).collect();
-    let unserved = |split: &&Split| {
-        Some(format!("{} has no healthy instance: {}.", shown(split), why_unserved(visit, service, split)?))
+    let line = |(at, split): (usize, &Split)| {
+        let old = before.splits.get(at).map_or(0.0, Split::percent);
+        Line::from([strong(shown(split)), text(format!("{old}% → {}%", split.percent()))])
     };
-    let mut warnings: Vec<_> = used.iter().take(SHARES_CHECKED).filter_map(unserved).collect();
-    if used.len() > SHARES_CHECKED {
-        warnings.push(format!("Only the first {SHARES_CHECKED} shares were checked for healthy instances."));
-    }
+    let mut effect: Vec<_> = after.splits.iter().enumerate().map(line).collect();
+    let reach = "A split steers the mesh, and Spine's clients if it was made with --lookups. DNS and Consul's API ignore it.";
+    effect.push(quiet(reach).into());
+
+    let warning = |(position, split): (usize, &Split)| {
+        let name = shown(split);
+        match if position < SHARES_CHECKED { health(visit, service, split) } else { TargetHealth::Unknown } {
+            TargetHealth::Served => None,
+            TargetHealth::Unserved(reason) => Some(format!("{name} has no healthy instance. {reason}")),
+            TargetHealth::Unknown => Some(format!("It isn't known whether {name} has a healthy instance.")),
+        }
+    };
+    let used = after.splits.iter().filter(|split| split.percent() > 0.0);
+    let mut warnings: Vec<_> = used.enumerate().filter_map(warning).collect();
     if after.meta.remove(Splitter::ROLLOUT).is_some() {
         warnings.push("This ends the rollout that has set the present shares.".to_owned());
     }
@@ -107,10 +122,10 @@ fn change(visit: &Visit, row: &StoredRow<ConfigEntry>, typed: &str) -> Result<Ch
 }
 
 /// Reads shares such as `v1=80 v2=20`. Commas, percent signs and spaces around them are allowed.
-fn parse<'a>(typed: &'a str, known: &BTreeSet<String>) -> Result<Vec<(&'a str, f64)>, String> {
+fn parse<'a>(typed: &'a str, known: &BTreeSet<String>) -> Result<BTreeMap<&'a str, f64>, String> {
     let mut words =
         typed.split(|c: char| c.is_whitespace() || "=,%".contains(c)).filter(|word| !word.is_empty());
-    let mut shares = Vec::new();
+    let mut shares = BTreeMap::new();
     while let Some(word) = words.next() {
         let name = if word == DEFAULT_SUBSET { "" } else { word };
         let percent = words.next().ok_or("write each share as VERSION=PERCENT, such as v2=20")?;
@@ -120,22 +135,33 @@ fn parse<'a>(typed: &'a str, known: &BTreeSet<String>) -> Result<Vec<(&'a str, f
                 excerpt(word)
             ));
         }
-        if shares.len() >= UI_ROWS_MAX || shares.iter().any(|(earlier, _)| *earlier == name) {
+        if shares.len() >= UI_ROWS_MAX || shares.insert(name, edit::percent(percent)?).is_some() {
             return Err(format!("name each version once, and at most {UI_ROWS_MAX}"));
         }
-        shares.push((name, edit::percent(percent)?));
     }
-    edit::check_sum(shares.iter().map(|(_, percent)| *percent)).map(|()| shares)
+    edit::check_sum(shares.values().copied()).map(|()| shares)
 }
 
-fn why_unserved(visit: &Visit, own: &str, split: &Split) -> Option<String> {
+/// Health of a share's target. It is unknown if another config entry may send the requests elsewhere.
+fn health(visit: &Visit, own: &str, split: &Split) -> TargetHealth {
     let service = if split.service.is_empty() { own } else { &split.service };
-    let name = ServiceName::parse(service).ok().filter(|name| may_read_service(visit, name))?;
-    let subset = resolver(visit, service).subsets.remove(&split.subset).unwrap_or_default();
+    if !ServiceName::parse(service).is_ok_and(|name| may_read_service(visit, &name)) {
+        return TargetHealth::Unknown;
+    }
+    let Resolver { mut subsets, other } = resolver(visit, service);
+    let is_split_again = split.subset.is_empty()
+        && !service.eq_ignore_ascii_case(own)
+        && visit.ask(&entry::<Splitter>(service)).is_ok_and(|row| row.is_some());
+    if is_split_again || other.get("Redirect").is_some_and(|to| !says_nothing(to)) {
+        return TargetHealth::Unknown;
+    }
+    let default =
+        other.get("DefaultSubset").and_then(|name| name.as_str()).filter(|_| split.subset.is_empty());
+    let subset = subsets.remove(default.unwrap_or(&split.subset)).unwrap_or_default();
     let only_passing = subset.other.get("OnlyPassing").is_some_and(|value| *value == true);
-    targets::why_unserved(
+    targets::of_subset(
         visit,
-        &name,
+        service,
         &SubsetDefinition { filter: subset.filter.into(), only_passing },
         &|_| true,
     )

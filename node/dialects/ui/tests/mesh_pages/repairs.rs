@@ -88,9 +88,13 @@ async fn a_split_is_written_only_as_it_was_shown_and_keeps_its_other_fields() {
     site.split(80).await;
     site.put("/v1/kv/spine/apply/shop/service-splitter/api", "{}".into()).await;
     let shown = site.page(&format!("{path}?shares=v1=100"), None).await;
-    for text in
-        ["80% → 100%", "20% → 0%", "ends the rollout", "spine apply --set shop", "spine split api v1=100"]
-    {
+    for text in [
+        "80% → 100%",
+        "20% → 0%",
+        "ends the rollout",
+        "spine apply --set shop",
+        "spine split api v2=0 v1=100",
+    ] {
         says(&shown, text);
     }
     let before = site.entry("service-splitter/api").await;
@@ -113,7 +117,7 @@ async fn a_split_is_written_only_as_it_was_shown_and_keeps_its_other_fields() {
     says(&again, "70% → 100%");
     assert_eq!(site.confirm(path, &again, "shares=v1=100").await.0, StatusCode::SEE_OTHER);
     let stored = site.entry("service-splitter/api").await;
-    assert!(stored.contains("x-old") && !stored.contains("v2") && !stored.contains("rollout"), "{stored}");
+    assert!(stored.contains("x-old") && stored.contains("v2") && !stored.contains("rollout"), "{stored}");
 }
 
 #[tokio::test]
@@ -138,4 +142,25 @@ async fn the_search_finds_an_instance_by_its_id_and_its_address() {
         let page = site.page(&format!("search?q={text}"), None).await;
         assert_eq!(rows(&page, "instances"), ["warning | api-1 | api | host-1 | 10.0.0.1:80"][..found]);
     }
+}
+
+#[tokio::test]
+async fn a_preview_says_what_it_cannot_know() {
+    let site = Site::two_instances().await;
+    site.split(80).await;
+    says(
+        &site.page("repair/drain/host-1/api-sidecar-proxy/api-1-sidecar-proxy", None).await,
+        ">api</a> <span class=\"text\">keeps 1 of 2",
+    );
+    site.proxy("hidden", &["api"]).await;
+    site.restrict_by(
+        [Resource::Service, Resource::Intention].map(|kind| rule(Access::Write, kind, "api")).into(),
+    )
+    .await;
+    says(
+        &site.page("repair/split/api?shares=v2=100", Some("reader")).await,
+        "known whether v2 has a healthy instance",
+    );
+    let for_all = site.page("repair/intention/api?caller=*&action=deny", Some("reader")).await;
+    assert!(for_all.contains("may concern callers") && !for_all.contains("of hidden"), "{for_all}");
 }

@@ -23,9 +23,9 @@ const NEIGHBOURS_MAX: usize = limits::UI_ROWS_MAX - 1;
 pub(crate) struct Neighbours {
     pub(crate) calls: Vec<Call>,
     /// True if there are more than [`NEIGHBOURS_MAX`].
-    pub(super) is_cut: bool,
+    pub(crate) is_cut: bool,
     /// True if some may be missing, because the visitor may not read them.
-    pub(super) is_restricted: bool,
+    pub(crate) is_restricted: bool,
 }
 
 /// Calls between a service and one neighbour.
