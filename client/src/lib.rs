@@ -364,7 +364,7 @@ impl Builder {
     /// It reads the members in the background, every 10 s and as soon as a server has failed. It connects to
     /// the addresses that the servers advertise for the native API, and always tries those given here, too. A
     /// client that was idle while all servers moved recovers if one of the names given here resolves to one
-    /// of them. A client that speaks plain text to a host's agent learns no server that has TLS.
+    /// of them. A client that speaks plain text to a host's agent learns no servers if they have TLS.
     #[must_use]
     pub fn follow_members(mut self, follow: bool) -> Self {
         self.0.follow_members = follow;

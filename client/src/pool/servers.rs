@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, OnceLock, PoisonError, RwLock,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -52,6 +52,8 @@ pub(super) struct Servers {
     lookup: NameLookup,
     /// Set once the only configured address has turned out to be that of a host's agent.
     agent: OnceLock<HostAgent>,
+    /// True once any address has turned out to be an agent's.
+    has_met_agent: AtomicBool,
 }
 
 /// Agent of the client's host.
@@ -95,14 +97,15 @@ impl Servers {
             tls,
             lookup,
             agent: OnceLock::new(),
+            has_met_agent: AtomicBool::new(false),
         })
     }
 
     /// Learns from a response whether the client was pointed at an agent.
     pub(super) fn recognize_agent(&self, server: &Server, metadata: &MetadataMap) {
-        if self.named.len() == 1
-            && let Some(node) = metadata.get(HOST).and_then(|node| node.to_str().ok())
-        {
+        let Some(node) = metadata.get(HOST).and_then(|node| node.to_str().ok()) else { return };
+        self.has_met_agent.store(true, Ordering::Relaxed);
+        if self.named.len() == 1 {
             self.agent.get_or_init(|| HostAgent { node: node.to_owned(), machine: server.machine });
         }
     }
@@ -115,10 +118,16 @@ impl Servers {
     /// Addresses of the members that the client may connect to. An agent takes plain text for servers that have TLS.
     /// They would refuse such a client, but only after its credential has crossed the network.
     pub(super) fn reachable<'a>(&self, members: &'a [v1::Member]) -> Vec<&'a str> {
-        let relies_on_agent = self.tls.is_none() && self.host().is_some();
-        let usable =
-            members.iter().filter(|member| !(relies_on_agent && member.addresses.contains_key("https")));
-        usable.map(|member| member.grpc_address.as_str()).filter(|address| !address.is_empty()).collect()
+        let relies_on_agent = self.tls.is_none() && self.has_met_agent.load(Ordering::Relaxed);
+        // Members don't say whether their gRPC port has TLS. An agent with TLS needs an HTTPS port of at least one.
+        if relies_on_agent && members.iter().any(|member| member.addresses.contains_key("https")) {
+            return Vec::new();
+        }
+        members
+            .iter()
+            .map(|member| member.grpc_address.as_str())
+            .filter(|address| !address.is_empty())
+            .collect()
     }
 
     /// List for a call that may concern the client's host. A server would take it for one about its own node.

@@ -6,7 +6,7 @@ mod ports;
 
 use std::{path::PathBuf, time::Duration};
 
-use spine_client::{Builder, Client, Context, Error, TlsFiles, read_token_file};
+use spine_client::{Builder, Client, Context, Error, TlsFiles, proto as v1, read_token_file};
 
 use crate::{
     Streams, context,
@@ -88,7 +88,11 @@ impl Connection {
         let addresses = self.native_addresses(streams).await?;
         let mut client = self.client_for(&addresses)?;
         if let Some(directory) = streams.known {
-            let known = KnownServers::new(directory, &addresses);
+            let known = KnownServers::new(
+                directory,
+                &addresses,
+                self.tls.ca.is_some() || self.tls.certificate.is_some(),
+            );
             if known_servers::can_connect(&client).await {
                 known.learn(&client).await;
             } else if let Some(others) =
@@ -132,6 +136,23 @@ impl Connection {
     /// well, so that nothing is sent in plain text to servers that are learned from a cluster with TLS.
     pub(crate) fn client_for(&self, addresses: &str) -> Result<Client, Error> {
         self.builder_for(addresses)?.build()
+    }
+
+    /// Creates a client for one of the members that `lister` has listed.
+    ///
+    /// # Errors
+    /// The credential would go in plain text to a server that has TLS.
+    pub(crate) fn client_for_member(
+        &self,
+        lister: &Client,
+        members: &[v1::Member],
+        address: &str,
+    ) -> Result<Client, Error> {
+        if !address.is_empty() && !lister.reachable(members).contains(&address) {
+            let text = "this asks each server, which needs TLS; use a context, or give a server's --addr and --ca-file";
+            return Err(Error::Config(text.into()));
+        }
+        self.client_for(address)
     }
 
     /// Creates a client for a long run. It learns all servers of the cluster, and repeats a write that a lost

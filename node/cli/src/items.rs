@@ -165,7 +165,7 @@ pub(crate) fn warnings(response: &v1::PutObjectResponse) -> impl Iterator<Item =
                 ": it is limited to other datacenters than the cluster's"
             }
             "Template" => ": it lacks the Type name_prefix_match",
-            "Service.Failover" => ": a query asks no other cluster",
+            "Service.Failover" => ": no cluster is linked yet",
             _ => "",
         };
         format!("the field {path} has no effect{reason}")

@@ -32,12 +32,14 @@ pub(super) struct KnownServers {
 }
 
 impl KnownServers {
-    pub(super) fn new(directory: &Path, addresses: &str) -> Self {
+    pub(super) fn new(directory: &Path, addresses: &str, has_tls: bool) -> Self {
         let plain = |c: char| {
             if c.is_ascii_alphanumeric() || c == '.' { c } else { '_' }
         };
         let name: String = addresses.chars().take(NAME_CHARS_MAX).map(plain).collect();
-        Self { directory: directory.to_owned(), file: directory.join(name + ".servers") }
+        // A command without TLS must not get the servers that one with TLS has learned through an agent.
+        let extension = if has_tls { ".tls" } else { ".plain" };
+        Self { directory: directory.to_owned(), file: directory.join(name + extension) }
     }
 
     /// Addresses of the cluster's other servers, if any are known.

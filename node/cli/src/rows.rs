@@ -386,7 +386,8 @@ impl EndpointRow {
         let decisive = worst.find(|_| self.status != "passing");
         decisive.map_or_else(String::new, |check| {
             let output = check.output.lines().next().unwrap_or_default();
-            if output.is_empty() { check.name.clone() } else { output.to_owned() }
+            let is_maintenance = spine_core::CheckId::parse(&check.id).is_ok_and(|id| id.is_maintenance());
+            if output.is_empty() || is_maintenance { check.name.clone() } else { output.to_owned() }
         })
     }
 }

@@ -32,7 +32,9 @@ impl UsedCredentials {
     /// None of them has answered.
     pub(crate) async fn read(connection: &Connection, client: &Client) -> Result<Self, Error> {
         let members = client.stale().members.list().await?;
-        let ask = async |address: &str| connection.client_for(address)?.governance.used_credentials().await;
+        let ask = async |address: &str| {
+            connection.client_for_member(client, &members, address)?.governance.used_credentials().await
+        };
         let answers = join_all(members.iter().map(|member| ask(&member.grpc_address))).await;
         let silent = members.iter().zip(&answers).filter(|(_, answer)| answer.is_err());
         let mut unasked: Vec<_> = silent.map(|(member, _)| member.name.clone()).collect();

@@ -8,7 +8,7 @@ const http = require("node:http");
 const path = require("node:path");
 const { after, before, test } = require("node:test");
 const { chromium } = require("playwright-core");
-const { MARKUP, TOKEN, call, fill, put, releaseCanary, spine } = require("./registry");
+const { MARKUP, TOKEN, call, fill, put, releaseCanary, report, spine } = require("./registry");
 const { DESKTOP, inspect } = require("./walk");
 
 const { SPINE_BIN, SPINE_GRPC, SPINE_URL } = process.env;
@@ -223,4 +223,12 @@ test("a changed key appears in the timeline, and a share says why it has no inst
   await operator.goto("services/photo");
   assert.match(await operator.locator(".verdict").innerText(), /v1 80%[^]*sidecars[^]*v2 10%[^]*in maintenance[^]*v3 10%[^]*No instance matches/);
   await inspect(operator, "repair/shares");
+  await operator.goto("overview");
+  assert.match(await operator.locator(".verdict").innerText(), /photo\s+no share has a healthy instance/);
+  await operator.goto("repair/drain/web2");
+  assert.equal(await operator.getByText("through the mesh will fail").count(), 0);
+  spine("maint", "write", "checkout-1");
+  await report("checkout-4", "passing", "200 OK");
+  await operator.reload();
+  await operator.getByText("No share of checkout will have a healthy instance").waitFor();
 });

@@ -44,6 +44,8 @@ mod targets {
     pub(crate) mod invitation;
     pub(crate) mod jwt;
     pub(crate) mod log;
+    pub(crate) mod objects;
+    pub(crate) mod recovery_file;
     pub(crate) mod rules;
     pub(crate) mod snapshot;
 }
@@ -69,8 +71,21 @@ macro_rules! table {
 }
 
 /// All targets.
-pub const TARGETS: &[Target] =
-    table![dns, duration, etcd_snapshot, etcd_token, filter, hcl, invitation, jwt, log, rules, snapshot];
+pub const TARGETS: &[Target] = table![
+    dns,
+    duration,
+    etcd_snapshot,
+    etcd_token,
+    filter,
+    hcl,
+    invitation,
+    jwt,
+    log,
+    objects,
+    recovery_file,
+    rules,
+    snapshot
+];
 
 /// Limit of the allocated memory. The fuzzer only notices the part that is written to.
 const ALLOCATED_BYTES_MAX: u64 = 2 << 30;

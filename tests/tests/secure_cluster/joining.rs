@@ -187,5 +187,11 @@ fn a_client_of_an_agent_never_goes_to_a_server_in_plain_text() {
         site.until_printed(HOST, &format!("{as_web} service register web --id web --port 80"), "registered");
         let bootstrap = site.must(HOST, &format!("{as_web} connect envoy --sidecar-for web --bootstrap"));
         assert!(bootstrap.contains("127.0.0.1") && !bootstrap.contains("10.0.0.1"), "{bootstrap}");
+        site.add_servers("");
+        site.until_printed(
+            HOST,
+            &format!("{as_web} connect status || true"),
+            "this asks each server, which needs TLS",
+        );
     });
 }

@@ -45,7 +45,7 @@ const OURS: &[(&str, &str)] = &[
     ("jepsen", "client etcd-proto testbed"),
     ("jepsen-program", "jepsen testbed"),
     // Nothing that is slow to compile, because all of it is compiled again for the fuzzer.
-    ("fuzz", "core model registry storage identity etcd-proto consul dns etcd"),
+    ("fuzz", "core model registry storage grant identity etcd-proto consul dns etcd"),
     ("x", ""),
 ];
 

@@ -102,10 +102,14 @@ impl Survey {
         }
         members.retain(|member| !member.grpc_address.is_empty());
         let is_alone = members.len() == 1;
+        let all = &members;
         let lists = members.iter().map(|member| async move {
             // A single server may advertise an address that only its own machine reaches.
-            let client =
-                if is_alone { client.clone() } else { connection.client_for(&member.grpc_address)? };
+            let client = if is_alone {
+                client.clone()
+            } else {
+                connection.client_for_member(client, all, &member.grpc_address)?
+            };
             client.proxies.list().await
         });
         let (began, mut survey) = (Instant::now(), Self::default());
@@ -115,7 +119,7 @@ impl Survey {
                 Ok(list) => {
                     survey.proxies.extend(list.into_iter().map(|proxy| ProxyRow::new(&member.name, proxy)));
                 }
-                Err(error @ Error::Refused(_)) => return Err(error.into()),
+                Err(error @ (Error::Refused(_) | Error::Config(_))) => return Err(error.into()),
                 Err(_) => survey.silent.push(member),
             }
         }

@@ -10,6 +10,7 @@ use super::{
     PageResult, changes,
     parts::{capitalized, counted, excerpt, needs_nodes, node_link, service_link},
     services::{self, ServiceWithSidecars},
+    targets,
     topology::may_read_service,
 };
 use crate::{
@@ -40,6 +41,7 @@ pub(super) fn page(visit: &Visit, report: Option<&ServersReport>) -> PageResult 
     let by_instance = Tally::sum(summaries.iter().map(|summary| visit.tally(summary)));
 
     let mut verdict = verdict(&overview, by_service);
+    add_drained_outages(&mut verdict, visit, &services);
     verdict.detail.0.extend(needs_nodes(visit));
     page.blocks.push(Block::Verdict(verdict));
     let counts = by_service.with_bar();
@@ -125,6 +127,23 @@ fn verdict(overview: &Overview, services: Tally) -> Verdict {
             .push(problem.map_or_else(|| text(&sentence), |own| Piece::Health(own, sentence.clone())));
     }
     verdict
+}
+
+/// Names the services whose split leads only to instances in maintenance. They have healthy ones, and look harmless.
+fn add_drained_outages(verdict: &mut Verdict, visit: &Visit, all: &[ServiceWithSidecars<'_>]) {
+    let partly_drained =
+        all.iter().filter(|it| it.condition() == Condition::Maintenance && it.own.count(Status::Passing) > 0);
+    let split =
+        partly_drained.filter_map(|it| Some((&it.own.name, services::known_shares(visit, it.own, true)?)));
+    for (name, shares) in split.take(FAILURES_SHOWN) {
+        if targets::is_outage(&targets::of_shares(visit, &shares, &|_| true)) {
+            verdict.status = verdict.status.max(Some(Condition::Warning));
+            verdict
+                .detail
+                .0
+                .extend([service_link(name), Condition::Warning.mark("no share has a healthy instance")]);
+        }
+    }
 }
 
 fn restart(finding: &Finding) -> Figure {

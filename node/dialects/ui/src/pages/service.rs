@@ -58,7 +58,7 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     }
     let unserved = shares.as_ref().map(|shares| unserved(visit, name, shares)).unwrap_or_default();
     if !unserved.is_empty() && verdict.status <= Some(Condition::Maintenance) {
-        let headline = "Traffic goes to a target without a healthy instance".to_owned();
+        let headline = "A share of the traffic has no healthy instance".to_owned();
         let detail =
             if verdict.status == Some(Condition::Maintenance) { verdict.detail } else { Line::default() };
         verdict = Verdict { status: Some(Condition::Warning), headline, detail };

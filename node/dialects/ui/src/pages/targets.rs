@@ -41,6 +41,11 @@ pub(crate) fn of_shares<'a>(
     used.enumerate().map(with_health).collect()
 }
 
+/// True if no share has a healthy instance. As long as one has, the mesh gives it the requests of the others.
+pub(crate) fn is_outage(shares: &[(&Share, TargetHealth)]) -> bool {
+    !shares.is_empty() && shares.iter().all(|(_, health)| matches!(health, TargetHealth::Unserved(_)))
+}
+
 pub(crate) fn of_subset(
     visit: &Visit,
     service: &str,

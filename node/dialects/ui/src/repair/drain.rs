@@ -206,9 +206,13 @@ impl Subject {
 
 /// Warnings for the shares that lose their last healthy instance, or may.
 fn emptied_shares(visit: &Visit, name: &ServiceName, shares: &Shares, stays: Stays<'_>) -> Vec<String> {
-    let both = targets::of_shares(visit, shares, &|_| true)
-        .into_iter()
-        .zip(targets::of_shares(visit, shares, stays));
+    let after = targets::of_shares(visit, shares, stays);
+    if targets::is_outage(&after) {
+        return vec![format!(
+            "No share of {name} will have a healthy instance. Without a failover, its calls through the mesh will fail."
+        )];
+    }
+    let both = targets::of_shares(visit, shares, &|_| true).into_iter().zip(after);
     let warnings = both.filter_map(|((share, before), (_, after))| match (before, after) {
         (TargetHealth::Unserved(_), _) | (_, TargetHealth::Served) => None,
         (_, TargetHealth::Unserved(_)) => {
