@@ -172,10 +172,11 @@ impl Client {
         self.kv.caller().pool.addresses()
     }
 
-    /// Addresses of those members that a client with the same options may connect to.
+    /// True if the client speaks plain text to an agent whose servers have TLS. A client with the same options must
+    /// not connect to them. It is known after the first call.
     #[doc(hidden)]
-    pub fn reachable<'a>(&self, members: &'a [proto::Member]) -> Vec<&'a str> {
-        self.kv.caller().pool.reachable(members)
+    pub fn needs_agent(&self) -> bool {
+        self.kv.caller().pool.needs_agent()
     }
 
     /// Node of the host, if the client's only address is that of a host's agent of 0.6 or later. It is known after

@@ -151,8 +151,8 @@ impl Pool {
         Ok(Self { shared, deadline: settings.deadline.min(DURATION_MAX), is_for_host: false })
     }
 
-    pub(crate) fn reachable<'a>(&self, members: &'a [v1::Member]) -> Vec<&'a str> {
-        self.shared.servers.reachable(members)
+    pub(crate) fn needs_agent(&self) -> bool {
+        self.shared.servers.needs_agent()
     }
 
     /// Returns the same pool with another deadline for calls.

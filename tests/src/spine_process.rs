@@ -115,6 +115,17 @@ pub fn binary() -> &'static Path {
     })
 }
 
+/// Client command that uses none of the contexts of the user who runs the tests.
+pub fn client_command() -> Command {
+    without_contexts(Command::new(binary()))
+}
+
+/// The same for a program that starts that command.
+pub fn without_contexts(mut command: Command) -> Command {
+    command.env("XDG_CONFIG_HOME", "/nonexistent").env_remove("SPINE_CONTEXT");
+    command
+}
+
 /// Path of an example of this workspace. Cargo builds it in the profile of the test.
 pub fn example(name: &str) -> PathBuf {
     build(&["--example", name]).join("examples").join(name)

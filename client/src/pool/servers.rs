@@ -11,7 +11,6 @@ use std::{
 };
 
 use futures::future::join_all;
-use spine_proto::v1;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
 
@@ -33,6 +32,8 @@ const NO_LEADER: usize = usize::MAX;
 const LEADER: &str = "spine-leader";
 /// Metadata key of a response: node of the host whose agent has answered.
 const HOST: &str = "spine-host";
+/// Metadata key of an agent's response, if it reaches the servers by TLS.
+const SERVERS_TLS: &str = "spine-servers-tls";
 /// Interval between the lookups of a name that is in use.
 const LOOKUP_EVERY: Duration = Duration::from_secs(30);
 /// Longest wait for a lookup after an idle time, before the known addresses are used.
@@ -52,8 +53,8 @@ pub(super) struct Servers {
     lookup: NameLookup,
     /// Set once the only configured address has turned out to be that of a host's agent.
     agent: OnceLock<HostAgent>,
-    /// True once any address has turned out to be an agent's.
-    has_met_agent: AtomicBool,
+    /// True once an agent has said that it reaches the servers by TLS.
+    agent_uses_tls: AtomicBool,
 }
 
 /// Agent of the client's host.
@@ -97,14 +98,14 @@ impl Servers {
             tls,
             lookup,
             agent: OnceLock::new(),
-            has_met_agent: AtomicBool::new(false),
+            agent_uses_tls: AtomicBool::new(false),
         })
     }
 
     /// Learns from a response whether the client was pointed at an agent.
     pub(super) fn recognize_agent(&self, server: &Server, metadata: &MetadataMap) {
         let Some(node) = metadata.get(HOST).and_then(|node| node.to_str().ok()) else { return };
-        self.has_met_agent.store(true, Ordering::Relaxed);
+        self.agent_uses_tls.fetch_or(metadata.contains_key(SERVERS_TLS), Ordering::Relaxed);
         if self.named.len() == 1 {
             self.agent.get_or_init(|| HostAgent { node: node.to_owned(), machine: server.machine });
         }
@@ -115,19 +116,10 @@ impl Servers {
         self.agent.get().map(|agent| &*agent.node)
     }
 
-    /// Addresses of the members that the client may connect to. An agent takes plain text for servers that have TLS.
-    /// They would refuse such a client, but only after its credential has crossed the network.
-    pub(super) fn reachable<'a>(&self, members: &'a [v1::Member]) -> Vec<&'a str> {
-        let relies_on_agent = self.tls.is_none() && self.has_met_agent.load(Ordering::Relaxed);
-        // Members don't say whether their gRPC port has TLS. An agent with TLS needs an HTTPS port of at least one.
-        if relies_on_agent && members.iter().any(|member| member.addresses.contains_key("https")) {
-            return Vec::new();
-        }
-        members
-            .iter()
-            .map(|member| member.grpc_address.as_str())
-            .filter(|address| !address.is_empty())
-            .collect()
+    /// True if an agent adds the TLS that this client lacks. The servers would refuse the client, but only after its
+    /// credential has crossed the network.
+    pub(super) fn needs_agent(&self) -> bool {
+        self.tls.is_none() && self.agent_uses_tls.load(Ordering::Relaxed)
     }
 
     /// List for a call that may concern the client's host. A server would take it for one about its own node.

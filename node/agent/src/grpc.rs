@@ -60,6 +60,8 @@ use crate::limits::{AGENT_GRPC_CONNECTIONS_MAX, AGENT_GRPC_READ_BYTES_MAX, AGENT
 
 /// Metadata of every response: the node of this host. By it a client knows that it speaks to an agent.
 const HOST: HeaderName = HeaderName::from_static(spine_native::internal::HOST);
+/// Metadata of every response if the agent reaches the servers by TLS. A client without TLS must not try them itself.
+const SERVERS_TLS: HeaderName = HeaderName::from_static("spine-servers-tls");
 /// Metadata of a server's response: the address of the leader.
 const LEADER: HeaderName = HeaderName::from_static("spine-leader");
 const REGISTER: &str = "/spine.v1.Catalog/Register";
@@ -200,6 +202,9 @@ impl Connection {
             response.headers_mut().remove(LEADER);
         }
         response.headers_mut().insert(HOST, self.calls.host.name_header());
+        if self.calls.host.servers.use_tls() {
+            response.headers_mut().insert(SERVERS_TLS, 1.into());
+        }
         response
     }
 

@@ -318,6 +318,11 @@ impl Servers {
         address.at.is_loopback() && Some(address.at.port) == self.own_port
     }
 
+    /// True if the connections to the members have TLS.
+    pub(super) fn use_tls(&self) -> bool {
+        self.joined().iter().any(|server| server.tls)
+    }
+
     /// Addresses of the members' native API.
     pub(super) fn grpc_addresses(&self) -> Vec<String> {
         let (joined, members) = (self.joined(), self.members.borrow());

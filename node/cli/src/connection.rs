@@ -6,7 +6,7 @@ mod ports;
 
 use std::{path::PathBuf, time::Duration};
 
-use spine_client::{Builder, Client, Context, Error, TlsFiles, proto as v1, read_token_file};
+use spine_client::{Builder, Client, Context, Error, TlsFiles, read_token_file};
 
 use crate::{
     Streams, context,
@@ -142,14 +142,9 @@ impl Connection {
     ///
     /// # Errors
     /// The credential would go in plain text to a server that has TLS.
-    pub(crate) fn client_for_member(
-        &self,
-        lister: &Client,
-        members: &[v1::Member],
-        address: &str,
-    ) -> Result<Client, Error> {
-        if !address.is_empty() && !lister.reachable(members).contains(&address) {
-            let text = "this asks each server, which needs TLS; use a context, or give a server's --addr and --ca-file";
+    pub(crate) fn client_for_member(&self, lister: &Client, address: &str) -> Result<Client, Error> {
+        if lister.needs_agent() && lister.servers().iter().all(|given| given != address) {
+            let text = "this asks servers directly, which needs TLS; use a context, or give a server's --addr and --ca-file";
             return Err(Error::Config(text.into()));
         }
         self.client_for(address)

@@ -69,8 +69,11 @@ impl KnownServers {
             return;
         };
         let named = client.servers();
-        let mut others = client.reachable(&members);
-        others.retain(|address| named.iter().all(|given| given != address));
+        let others: Vec<_> = members
+            .into_iter()
+            .map(|member| member.grpc_address)
+            .filter(|address| !client.needs_agent() && !address.is_empty() && !named.contains(address))
+            .collect();
         let _ = self.write(&others.join(","));
         let _ = match client.host() {
             Some(host) => fs::write(self.host_file(), host),

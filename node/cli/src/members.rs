@@ -72,8 +72,8 @@ impl Members {
     /// well.
     async fn transfer_at_leader(&self, client: &Client, name: Option<&str>) -> Option<String> {
         let members = client.members.overview().await.ok()?.members;
-        let leader = members.iter().find(|member| member.leader)?;
-        let leader = self.connection.client_for_member(client, &members, &leader.grpc_address).ok()?;
+        let leader = members.into_iter().find(|member| member.leader)?;
+        let leader = self.connection.client_for_member(client, &leader.grpc_address).ok()?;
         leader.members.transfer_leadership(name).await.ok()
     }
 }

@@ -222,10 +222,9 @@ async fn wait_for_backup(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let schedule = async || {
-        let members = client.members.list().await?;
-        let leader = members.iter().find(|member| member.leader).ok_or(Error::NoLeader)?;
-        let diagnosis =
-            connection.client_for_member(client, &members, &leader.grpc_address)?.admin.diagnose().await?;
+        let leader =
+            client.members.list().await?.into_iter().find(|member| member.leader).ok_or(Error::NoLeader)?;
+        let diagnosis = connection.client_for_member(client, &leader.grpc_address)?.admin.diagnose().await?;
         Ok::<_, Error>(diagnosis.upkeep.and_then(|upkeep| upkeep.backups))
     };
     let end = Instant::now() + PATIENCE;

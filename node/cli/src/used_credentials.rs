@@ -33,7 +33,7 @@ impl UsedCredentials {
     pub(crate) async fn read(connection: &Connection, client: &Client) -> Result<Self, Error> {
         let members = client.stale().members.list().await?;
         let ask = async |address: &str| {
-            connection.client_for_member(client, &members, address)?.governance.used_credentials().await
+            connection.client_for_member(client, address)?.governance.used_credentials().await
         };
         let answers = join_all(members.iter().map(|member| ask(&member.grpc_address))).await;
         let silent = members.iter().zip(&answers).filter(|(_, answer)| answer.is_err());

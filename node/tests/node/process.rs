@@ -155,6 +155,7 @@ fn the_ca_of_a_development_server_works_without_options() {
     let address = grpc.split_whitespace().find(|word| word.contains("127.0.0.1:")).unwrap();
     let ca = |words: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_spine"));
+        command.env("XDG_CONFIG_HOME", directory.path()).env_remove("SPINE_CONTEXT");
         let output = command.args(["ca", "--addr", address]).args(words).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()

@@ -3,7 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use std::{fs, process::Command, time::Duration};
+use std::{fs, time::Duration};
 
 use spine_testbed::directory::copy_directory;
 use spine_tests::{
@@ -17,7 +17,7 @@ const READY_WITHIN: Duration = Duration::from_mins(1);
 
 /// Runs a command against this server. Returns its exit code and its output.
 fn ask(server: &Server, arguments: &[&str]) -> (Option<i32>, String) {
-    let mut command = Command::new(spine_process::binary());
+    let mut command = spine_process::client_command();
     let output = command
         .args(arguments)
         .args(["--addr", &server.grpc.to_string(), "--timeout", "30s"])

@@ -75,7 +75,7 @@ impl Drop for Scene {
 }
 
 fn lock(place: &TempDir, server: SocketAddr, options: &[&str], script: &str) -> Child {
-    let mut spine = Command::new(spine_process::binary());
+    let mut spine = spine_process::client_command();
     spine.args(["lock", "--addr", &server.to_string(), "--ttl", "3s", "--grace", "2s"]).args(options);
     spine.args(["job", "--", "sh", "-c", script]).current_dir(place).stdin(Stdio::null()).spawn().unwrap()
 }
@@ -148,7 +148,7 @@ fn a_waiter_whose_key_was_deleted_takes_a_new_place() {
 fn a_stopped_command_is_reported_and_can_be_ended() {
     let (server, place) = (SpineProcess::dev(), tempfile::tempdir().unwrap());
     let errors = place.path().join("errors");
-    let mut spine = Command::new(spine_process::binary());
+    let mut spine = spine_process::client_command();
     spine.args(["lock", "--addr", &server.grpc_addr().to_string(), "job", "--", "sh", "-c", "kill -STOP $$"]);
     let mut holder = spine.stderr(fs::File::create(&errors).unwrap()).spawn().unwrap();
     wait::until_true("the warning", PATIENCE, || fs::read_to_string(&errors).unwrap().contains("is stopped"));
@@ -159,7 +159,7 @@ fn a_stopped_command_is_reported_and_can_be_ended() {
 #[test]
 fn a_command_under_nohup_outlives_a_hangup() {
     let server = SpineProcess::dev();
-    let mut nohup = Command::new("nohup");
+    let mut nohup = spine_process::without_contexts(Command::new("nohup"));
     nohup.arg(spine_process::binary()).args(["lock", "--addr", &server.grpc_addr().to_string(), "job", "--"]);
     let output = nohup.args(["sh", "-c", "kill -HUP $PPID $$; echo alive"]).output().unwrap();
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b"alive\n"[..]));

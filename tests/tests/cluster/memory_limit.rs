@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use std::{process::Command, time::Duration};
+use std::time::Duration;
 
 use spine_tests::{
     cluster::{Cluster, SERVERS},
@@ -42,7 +42,7 @@ fn refusal(cluster: &Cluster, at: usize, key: &str) -> Option<String> {
 
 /// Output of a command, with that on standard error.
 fn spine(cluster: &Cluster, words: &[&str]) -> String {
-    let mut command = Command::new(spine_process::binary());
+    let mut command = spine_process::client_command();
     let output = command.args(words).env("SPINE_ADDR", cluster.grpc_of_all(0)).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }

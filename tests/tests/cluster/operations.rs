@@ -21,7 +21,7 @@ const SECRETS: [&str; 7] =
     ["token-4d1f", "key-8a22", "value-77c0", "seal-19bb", "service-5e3a", "tag-aa01", "path-c9d4"];
 
 fn spine(arguments: &[&str]) -> Command {
-    let mut spine = Command::new(spine_process::binary());
+    let mut spine = spine_process::client_command();
     spine.args(arguments).stdin(Stdio::null());
     spine
 }

@@ -3,10 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use std::{
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use spine_client::{Client, Error, KeyRange};
 use spine_tests::{
@@ -87,7 +84,7 @@ impl LimitedCluster {
 
     /// Results of the quota check in `spine doctor`.
     fn doctor(&self) -> Vec<String> {
-        let output = Command::new(spine_process::binary())
+        let output = spine_process::client_command()
             .args(["doctor", "-o", "json", "--addr", &self.cluster.grpc(0).to_string()])
             .output()
             .unwrap();

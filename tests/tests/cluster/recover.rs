@@ -5,7 +5,6 @@
 
 use std::{
     fs,
-    process::Command,
     time::{Duration, Instant},
 };
 
@@ -34,7 +33,7 @@ fn index(server: &Server, key: &str) -> u64 {
 
 /// Runs `spine recover` on the server's data directory.
 fn recover(server: &Server, arguments: &[&str]) -> (Option<i32>, String, String) {
-    let output = Command::new(spine_process::binary())
+    let output = spine_process::client_command()
         .args(["recover", "--data-dir"])
         .arg(server.data())
         .args(arguments)
@@ -297,7 +296,7 @@ fn a_server_takes_the_place_of_another_under_its_own_name() {
     fourth.join(seed, &["--replace", "n2"]);
     fourth.await_ready();
     let names = |server: &Server| {
-        let output = Command::new(spine_process::binary())
+        let output = spine_process::client_command()
             .args(["members", "-o", "json", "--addr", &server.grpc.to_string()])
             .output()
             .unwrap();

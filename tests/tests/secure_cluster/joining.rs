@@ -191,7 +191,7 @@ fn a_client_of_an_agent_never_goes_to_a_server_in_plain_text() {
         site.until_printed(
             HOST,
             &format!("{as_web} connect status || true"),
-            "this asks each server, which needs TLS",
+            "this asks servers directly, which needs TLS",
         );
     });
 }

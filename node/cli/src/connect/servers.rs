@@ -12,10 +12,10 @@ use crate::{Connection, exit::Failure};
 pub(super) async fn find(connection: &Connection, client: &Client) -> Result<Servers, Failure> {
     // The given ones suffice: a proxy also starts while no server answers, or without the right to list them.
     let members = client.stale().members.list().await.unwrap_or_default();
-    let learned = client.reachable(&members);
+    let learned = members.iter().filter(|_| !client.needs_agent()).map(|member| member.grpc_address.as_str());
     let mut addresses = Vec::new();
     let given = client.servers();
-    for text in given.iter().map(String::as_str).chain(learned) {
+    for text in given.iter().map(String::as_str).chain(learned).filter(|text| !text.is_empty()) {
         let HostPort { host, port } =
             text.parse().map_err(|error| Failure::Usage(format!("--addr: {error}")))?;
         let address = ServerAddress { host, port };

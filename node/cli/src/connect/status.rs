@@ -102,13 +102,12 @@ impl Survey {
         }
         members.retain(|member| !member.grpc_address.is_empty());
         let is_alone = members.len() == 1;
-        let all = &members;
         let lists = members.iter().map(|member| async move {
             // A single server may advertise an address that only its own machine reaches.
             let client = if is_alone {
                 client.clone()
             } else {
-                connection.client_for_member(client, all, &member.grpc_address)?
+                connection.client_for_member(client, &member.grpc_address)?
             };
             client.proxies.list().await
         });
@@ -119,7 +118,8 @@ impl Survey {
                 Ok(list) => {
                     survey.proxies.extend(list.into_iter().map(|proxy| ProxyRow::new(&member.name, proxy)));
                 }
-                Err(error @ (Error::Refused(_) | Error::Config(_))) => return Err(error.into()),
+                Err(error @ Error::Refused(_)) => return Err(error.into()),
+                Err(error @ Error::Config(_)) if client.needs_agent() => return Err(error.into()),
                 Err(_) => survey.silent.push(member),
             }
         }
@@ -254,7 +254,12 @@ pub(crate) async fn await_acknowledged(
 ) -> Result<Survey, Failure> {
     let started = Instant::now();
     loop {
-        let survey = Survey::take(connection, client).await?;
+        let survey = Survey::take(connection, client).await.map_err(|failure| match failure {
+            Failure::Client(Error::Config(reason)) => {
+                Failure::Other(format!("the change is stored, but can't be waited for: {reason}"))
+            }
+            other => other,
+        })?;
         let behind = survey.proxies.iter().filter(|proxy| proxy.acknowledged_index < index);
         let behind = behind.filter(|proxy| !stuck.contains(&proxy.lasting_name())).map(ProxyRow::name);
         let unknown = survey.silent.iter().filter(|server| !server.failed);

@@ -58,8 +58,8 @@ async fn gather_through(
         Err(error) => return Err(error),
     };
     let cluster_id = client.members.server_status().await?.cluster_id;
-    let cluster = AskedCluster { connection, given, cluster_id, lister: client, members: &listed.members };
-    let servers = join_all(listed.members.iter().cloned().map(|member| cluster.server(member)));
+    let cluster = AskedCluster { connection, given, cluster_id, lister: client };
+    let servers = join_all(listed.members.into_iter().map(|member| cluster.server(member)));
     let identities = stale.identities();
     let ca = async { if has_quorum { identities.ca().await } else { Err(Error::NoLeader) } };
     let used = UsedCredentials::read(connection, client);
@@ -116,7 +116,6 @@ struct AskedCluster<'a> {
     cluster_id: String,
     /// Client that has listed the members.
     lister: &'a Client,
-    members: &'a [v1::Member],
 }
 
 /// Connection to a member that has confirmed who it is.
@@ -157,10 +156,11 @@ impl AskedCluster<'_> {
         if address.is_empty() {
             return Err(Obstacle::new(Cause::NoAddress, "it has no address for clients (--grpc-addr off)"));
         }
-        let client = if self.given.iter().any(|given| given == address) {
-            self.connection.client_for(address)?
-        } else {
-            self.connection.client_for_member(self.lister, self.members, address)?
+        let client = match self.connection.client_for_member(self.lister, address) {
+            Err(error) if self.lister.needs_agent() => {
+                return Err(Obstacle::new(Cause::Tls, error.to_string()));
+            }
+            client => client?,
         };
         let status = client.members.server_status().await?;
         let other = if status.cluster_id != self.cluster_id {

@@ -36,10 +36,10 @@ pub(super) async fn check_servers(
     client: &Client,
     mode: GovernanceMode,
 ) -> Result<Option<String>, Failure> {
-    let members = client.members.list().await.unwrap_or_default();
     let ask = async |member: &v1::Member| {
-        connection.client_for_member(client, &members, &member.grpc_address)?.admin.diagnose().await
+        connection.client_for_member(client, &member.grpc_address)?.admin.diagnose().await
     };
+    let members = client.members.list().await.unwrap_or_default();
     let answers = join_all(members.iter().map(ask)).await;
     let stricter = answers.iter().flatten().filter(|server| !takes_writes(server, mode));
     let stricter: Vec<_> =
