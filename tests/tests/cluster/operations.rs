@@ -225,7 +225,7 @@ fn a_command_under_a_lock_gets_signals_and_is_ended_when_the_lock_is_lost() {
     );
     let lock = |script: &str| -> Child {
         // The tests may run under `nohup`, and `spine lock` passes on no signal that it is told to ignore.
-        Command::new("env")
+        spine_process::without_contexts(Command::new("env"))
             .arg("--default-signal=HUP")
             .arg(spine_process::binary())
             .args([

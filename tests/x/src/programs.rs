@@ -53,11 +53,11 @@ const PROGRAMS: &[Program] = &[
     // `ci.rs` has the test that compiles the example.
     Program { part_in_ci: &["--skip", "node_alone::"], ..program("embedding", Test, Some(Clients1)) },
     program("outside", Outside, None),
-    program("host_agent", Compat, Some(Clients1)),
+    Program { part_in_ci: &["--skip", "both_tutorials"], ..program("host_agent", Compat, Some(Clients1)) },
     program("tenants", Compat, Some(Alone)),
     program("tutorial", Compat, Some(Clients1)),
     program("secure_cluster", Compat, Some(Alone)),
-    program("demo", Compat, Some(Clients1)),
+    program("demo", Compat, None),
     Program { part_in_ci: &["--skip", "crate_etcd_client"], ..program("etcd_compat", Compat, Some(Alone)) },
     program("kubernetes", Compat, None),
     program("consul_compat", Compat, Some(Clients2)),
