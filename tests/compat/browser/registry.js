@@ -57,6 +57,8 @@ async function fill() {
   spine("authority", "add", "root", "--root", "--key", "keys/root.pub");
   const grant = spine("grant", "issue", "--authority", "keys/root.key", "--subject", MARKUP, "--write", "key:app/", "--ttl", "1h");
   spine("kv", "put", "app/size", "small", "--token", grant);
+  // A walk follows the link to the key that has changed last.
+  await put(`kv/${encodeURIComponent(MARKUP)}`, `later ${MARKUP}`);
   return { grant };
 }
 
