@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use spine_core::{
-    Query, Rejection, Ttl,
+    Query, Rejection,
     access::{Access, Need, Resource},
     link::{InLink, Links},
 };
 
 use super::View;
-use crate::{NodeStatus, internal::link::LinkHealth, registry::Error};
+use crate::registry::Error;
 
 impl View {
     /// Lets the copy of a link answer the queries. `None` stands for this cluster's own rows.
@@ -27,8 +27,10 @@ impl View {
     }
 
     /// Time since a server last knew that copy to be current. It is 0 while the link is up.
-    pub fn link_age(&self, server: &NodeStatus) -> Option<Ttl> {
-        LinkHealth::of(self.links().get(self.link.as_ref()?)?, server, self.wall()).age
+    #[cfg(feature = "dialects")]
+    pub fn link_age(&self, server: &crate::NodeStatus) -> Option<spine_core::Ttl> {
+        let link = self.links().get(self.link.as_ref()?)?;
+        crate::internal::link::LinkHealth::of(link, server, self.wall()).age
     }
 
     /// True if there is a link with this name. Anybody may know that, as in Consul.
