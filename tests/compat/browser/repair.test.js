@@ -206,6 +206,16 @@ for (const [name, { cause, at, find, effect, button, record, isDone }] of Object
   });
 }
 
+test("the revocation of the visitor's own grant has a warning", async () => {
+  const grant = spine("grant", "issue", "--authority", "keys/root.key", "--subject", "visitor", "--write", "acl", "--ttl", "1h");
+  for (const [page, warnings] of [[await logIn(grant), 1], [operator, 0]]) {
+    await page.goto("access");
+    await Promise.all([page.waitForEvent("load"), inRow(/^active.* visitor /, "Revoke…")(page).click()]);
+    await page.getByRole("button", { name: "Revoke the grant" }).waitFor();
+    assert.equal(await page.getByText("this may end your login").count(), warnings);
+  }
+});
+
 test("a changed key appears in the timeline, and a share says why it has no instance", async () => {
   await operator.goto("services/checkout");
   await put("kv/config/checkout/settings.json", "{}");

@@ -73,11 +73,12 @@ pub(super) fn grant(visit: &Visit, id: &Bytes) -> Result<Plan, Error> {
         strong(excerpt(&grant.subject)),
         text("and all grants that were narrowed from it."),
     ];
-    let is_own = visit.view.sender_name().is_some_and(|name| *name == *grant.subject);
+    let credential = CredentialId::Grant(id.clone());
+    let holder = tables.holder_name(&credential, &grant.subject, grant.authority.as_ref());
+    let is_own = visit.view.sender_name().is_some_and(|name| *name == *holder);
     // The audit trail may name an earlier end than the block's own. Without an end the revocation is kept for ever.
     let checked = visit.site.registry.access().used_credentials(&tables);
-    let expires =
-        checked.iter().find(|it| it.id == CredentialId::Grant(id.clone())).and_then(|it| it.expires);
+    let expires = checked.iter().find(|it| it.id == credential).and_then(|it| it.expires);
     let revocation =
         GrantRevocation { ids: vec![id.clone()], expires: expires.filter(|end| *end > visit.view.wall()) };
     let update = GovernanceUpdate::always(GovernanceChange::RevokeGrants(revocation));
