@@ -193,5 +193,6 @@ fn a_client_of_an_agent_never_goes_to_a_server_in_plain_text() {
             &format!("{as_web} connect status || true"),
             "this asks servers directly, which needs TLS",
         );
+        site.until_printed(HOST, &format!("{as_web} doctor || true"), "give a server's --addr and --ca-file");
     });
 }

@@ -157,8 +157,8 @@ impl AskedCluster<'_> {
             return Err(Obstacle::new(Cause::NoAddress, "it has no address for clients (--grpc-addr off)"));
         }
         let client = match self.connection.client_for_member(self.lister, address) {
-            Err(error) if self.lister.needs_agent() => {
-                return Err(Obstacle::new(Cause::Tls, error.to_string()));
+            Err(_) if self.lister.needs_agent() => {
+                return Err(Obstacle::new(Cause::BehindAgent, "this command speaks plain text to an agent"));
             }
             client => client?,
         };

@@ -22,6 +22,8 @@ pub(super) enum Cause {
     Closed,
     /// Client and server don't agree on TLS, or don't accept each other's certificates.
     Tls,
+    /// The server has TLS, and this command speaks plain text to an agent. No connection was tried.
+    BehindAgent,
     /// The address leads to another server, or to another kind of port.
     OtherServer,
     /// The server runs, but doesn't serve yet.

@@ -214,6 +214,7 @@ pub(super) fn diagnoses(facts: &ClusterFacts) -> Vec<Finding> {
             Cause::Credential => "give a credential that may read `operator`, with --token-file or --context",
             Cause::Unsupported => "upgrade it",
             Cause::NoAddress => "give it --grpc-addr, or look at its metrics",
+            Cause::BehindAgent => return None,
             Cause::Closed | Cause::Tls | Cause::OtherServer | Cause::Starting if server.status.is_none() => {
                 return None;
             }

@@ -72,6 +72,10 @@ fn port_problem(server: &ServerFacts, port: &AdvertisedAddress) -> Option<Findin
             format!("TLS doesn't work with its {name} port: {obstacle}"),
             "give all servers the same --grpc-tls, and certificates for their advertised addresses from a CA in --ca-file",
         ),
+        Cause::BehindAgent => (
+            format!("{address} wasn't asked, because it needs TLS: {obstacle}"),
+            "use a context, or give a server's --addr and --ca-file",
+        ),
         Cause::OtherServer => (
             format!("its {name} address doesn't lead to it: {obstacle}"),
             "let it advertise an address of its own (--advertise-grpc-addr)",

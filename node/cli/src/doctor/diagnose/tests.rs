@@ -214,6 +214,7 @@ fn a_server_that_only_this_machine_cannot_ask_fails_nothing() {
     for (cause, expected) in [
         (Cause::Closed, one("ports", Warn)),
         (Cause::Tls, one("ports", Warn)),
+        (Cause::BehindAgent, one("ports", Warn)),
         (Cause::OtherServer, one("ports", Warn)),
         (Cause::Starting, one("members", Warn)),
         (Cause::NoAddress, one("diagnosis", Unknown)),
