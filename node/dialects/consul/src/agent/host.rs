@@ -47,7 +47,7 @@ fn agents_node(call: &Call) -> Result<NodeName, Failure> {
         .ok_or_else(|| Failure::bad_request("Missing header X-Spine-Host: only host agents use this call"))
 }
 
-/// Registers a host, and begins its lease.
+/// Registers a host, and begins or renews its lease.
 pub(crate) async fn register(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
     let body: HostRegistration = body::decode(&call)?;
@@ -62,6 +62,9 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     }
     let check = lease_check(lease, call.offered_proof(), &body.problems)?;
     let has_rebooted = body.rebooted;
+    // An unchanged registration keeps the old deadline, but a restarted agent counts on a whole lease.
+    let needs_renewal = !has_rebooted && lease_of(&call, &node).is_some();
+    let renewal = lease_report(&node, &body.problems)?;
     let register = Register {
         node,
         node_update: Some(definition(body)),
@@ -77,6 +80,9 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
         call.register(with_ended_lease(registration.clone())).await?;
     }
     call.register(registration).await?;
+    if needs_renewal {
+        call.propose(Command::CheckUpdate(renewal)).await?;
+    }
     Ok(Reply::empty(StatusCode::OK))
 }
 
@@ -149,6 +155,17 @@ fn lease_check(lease: Ttl, proof: AgentProof, problems: &[String]) -> Result<Che
     })
 }
 
+fn lease_report(node: &NodeName, problems: &[String]) -> Result<CheckUpdate, Failure> {
+    Ok(CheckUpdate {
+        node: node.clone(),
+        check: CheckId::parse(LEASE)?,
+        status: Status::Passing,
+        output: host_lease_output(problems).into(),
+        source: UpdateSource::Service,
+        scope: Scope::Node,
+    })
+}
+
 /// Renews the lease of a host. If the host isn't registered any more, the error is that of an unknown check.
 /// Agents of every release register their host again at once after that error. So it also serves to store
 /// another proof, and to replace a restored node with the present one.
@@ -156,14 +173,7 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
     let body: LeaseRenewal =
         if call.body.is_empty() { LeaseRenewal::default() } else { body::decode(&call)? };
-    let update = CheckUpdate {
-        node: node.clone(),
-        check: CheckId::parse(LEASE)?,
-        status: Status::Passing,
-        output: host_lease_output(&body.problems).into(),
-        source: UpdateSource::Service,
-        scope: Scope::Node,
-    };
+    let update = lease_report(&node, &body.problems)?;
     let has_timing = call.registry().rules() >= Feature::HostsTimeTheirRows.level();
     let reply = if let Some(timing) = body.timing.filter(|_| has_timing) {
         call.json(&host_timing::renew(&call, update, &timing).await?)
