@@ -156,6 +156,8 @@ pub enum Feature {
     LostLocksAreNotHeld,
     /// An audit record names each maintenance that its request has begun or ended.
     MaintenanceIsRecorded,
+    /// When recoveries end a hold, the recent failures still count for the next one.
+    RecentFailuresOutlastHolds,
     /// The place of a lock's holder stays in its queue for the lock delay of its lease.
     QueuesHaveLockDelays,
     /// A lease can be renewed for twice its time to live, which Consul's sessions of older releases need.
@@ -267,6 +269,7 @@ impl Feature {
             | Self::ShortHeartbeatsCount
             | Self::QueuesHaveLockDelays
             | Self::MaintenanceIsRecorded
+            | Self::RecentFailuresOutlastHolds
             | Self::LostLocksAreNotHeld => 9,
         }
     }

@@ -161,6 +161,11 @@ impl State {
     /// Ends or narrows the hold if the failures that remain don't justify it.
     pub(super) fn narrow_hold(&mut self, w: &mut Writer) {
         match (self.hold_scope(), self.mass_failure()) {
+            // One recovery may fall between the failures of an outage. Those before it count for the next hold.
+            (Some(_), None) if self.has(Feature::RecentFailuresOutlastHolds) => {
+                self.stop_holding(w);
+                self.drop_old_failures(w);
+            }
             (_, None) => self.end_hold(w),
             (Some(HoldScope::Cluster), Some(scope @ HoldScope::Service(_))) => self.set_hold_scope(w, scope),
             _ => {}
@@ -191,18 +196,22 @@ impl State {
     /// Ends the hold, if there is one. Suspects that are still critical don't count any more: only a new mass
     /// failure begins another hold.
     pub(super) fn end_hold(&mut self, w: &mut Writer) {
-        if self.settings.held_since.is_none() {
-            return;
-        }
+        let Some(scope) = self.hold_scope() else { return };
+        self.stop_holding(w);
+        self.check_failures = match scope {
+            HoldScope::Service(name) => self.check_failures.without(&name),
+            HoldScope::Cluster => CheckFailures::default(),
+        };
+    }
+
+    /// Ends the hold, and keeps the recorded failures.
+    fn stop_holding(&mut self, w: &mut Writer) {
         for service in self.held_services() {
             w.emit(Change::Hold(service, false));
         }
         self.settings.held_since = None;
+        self.settings.held_service = None;
         self.deadlines.clear(&DeadlineKey::Hold);
-        self.check_failures = match self.settings.held_service.take() {
-            Some(service) => self.check_failures.without(&service.name),
-            None => CheckFailures::default(),
-        };
     }
 
     fn hold_scope(&self) -> Option<HoldScope> {
