@@ -207,7 +207,7 @@ for (const [name, { cause, at, find, effect, button, record, isDone }] of Object
 }
 
 test("the revocation of the visitor's own grant has a warning", async () => {
-  const grant = spine("grant", "issue", "--authority", "keys/root.key", "--subject", "visitor", "--write", "acl", "--ttl", "1h");
+  const grant = spine("grant", "issue", "--authority", "keys/root.key", "--subject", "visitor", "--write", "governance", "--ttl", "1h");
   for (const [page, warnings] of [[await logIn(grant), 1], [operator, 0]]) {
     await page.goto("access");
     await Promise.all([page.waitForEvent("load"), inRow(/^active.* visitor /, "Revoke…")(page).click()]);
