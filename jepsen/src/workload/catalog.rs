@@ -67,16 +67,11 @@ impl InstanceOwner {
             self.worker.register(self.service, &id, &instance, FAILURES).await;
             if is_steady {
                 context.stop().await;
-                return;
+            } else if self.live(&id, &instance).await {
+                self.deregister(&id).await;
             }
-            if !self.live(&id, &instance).await {
-                return;
-            }
-            self.deregister(&id).await;
-            // The instance still responds for a while after its deregistration, like a drained service.
-            drop(instance);
             if context.is_stopped() {
-                return;
+                return self.worker.end(&id, instance);
             }
         }
     }
@@ -124,6 +119,12 @@ impl Worker {
     pub(super) fn set(&self, id: &str, instance: &Instance, state: InstanceState) {
         instance.set(state);
         self.saw(id, state);
+    }
+
+    /// Ends an instance with its workload. That is recorded, because a read in flight may already miss it.
+    pub(super) fn end(&self, id: &str, instance: Instance) {
+        self.saw(id, InstanceState::Stopped);
+        drop(instance);
     }
 
     /// Records the behaviour of an instance from now on.

@@ -35,16 +35,13 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) {
 async fn run(mut worker: Worker) {
     let mut services = Vec::new();
     for service in SERVICES {
-        let Some(instances) = register(&mut worker, service).await else {
-            return;
-        };
-        services.push(instances);
+        services.push(register(&mut worker, service).await);
     }
     for round in 0.. {
         let many = round % 2 == 0;
         let pause = worker.between(WELL_MS);
         if !worker.context.rest(pause).await {
-            return;
+            break;
         }
         let mut ill = Vec::new();
         for instances in &services {
@@ -61,18 +58,18 @@ async fn run(mut worker: Worker) {
             worker.set(id, instance, InstanceState::Up);
         }
         if !goes_on {
-            return;
+            break;
         }
+    }
+    for (id, instance) in services.into_iter().flatten() {
+        worker.end(&id, instance);
     }
 }
 
-/// Registers all instances of a service. Returns `None` if the workload must stop.
-async fn register(worker: &mut Worker, service: &str) -> Option<Vec<(String, Instance)>> {
+/// Registers all instances of a service, or fewer if the workload must stop.
+async fn register(worker: &mut Worker, service: &str) -> Vec<(String, Instance)> {
     let mut instances = Vec::new();
-    while instances.len() < SIZE {
-        if worker.context.is_stopped() {
-            return None;
-        }
+    while instances.len() < SIZE && !worker.context.is_stopped() {
         let Ok(instance) = Instance::start(worker.context.harness()).await else {
             worker.context.rest(super::catalog::PAUSE).await;
             continue;
@@ -82,5 +79,5 @@ async fn register(worker: &mut Worker, service: &str) -> Option<Vec<(String, Ins
         worker.register(service, &id, &instance, FAILURES).await;
         instances.push((id, instance));
     }
-    Some(instances)
+    instances
 }
