@@ -1,5 +1,8 @@
 //! Upgrade of a cluster that the previous release has set up. All that it wrote still works: the servers'
-//! identities, the agent's store, the operator's context, invitations, backups and the recovery file.
+//! identities, the agent's store, the operator's context, invitations, backups and the recovery file. Until the
+//! upgrade is final, the previous release reads what this one writes.
+
+use std::path::Path;
 
 use spine_core::RULES_KNOWN;
 use spine_tests::{namespace, release};
@@ -16,10 +19,9 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
     namespace::sealed("upgrade::a_cluster_of_the_previous_release_is_upgraded_and_restored", || {
         let mut site = Site::new();
         for machine in SERVERS.into_iter().chain([HOST, LAPTOP]) {
-            site.must(machine, &format!("hash -p '{}' spine", old.display()));
+            downgrade(&mut site, machine, &old);
         }
         site.set_up("all", "");
-        assert!(site.must(LAPTOP, "spine --version").contains(&release::previous().version));
         let grant = site.grant("--write service:checkout --write key:app/ --read node:web7");
         site.must(LAPTOP, "spine kv put app/color blue");
         site.must("n1", "spine snapshot save old.snapshot");
@@ -34,18 +36,34 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
             assert_eq!(site.run(HOST, "curl -f localhost:8500/v1/kv/app/color").1, 22, "reads need a right");
         };
 
-        for server in SERVERS {
-            site.stop(server);
-            upgrade(&mut site, server);
-            site.start(server, &format!("spine serve --data-dir /var/lib/spine {PATIENT}"));
-            site.until_logged(server, "· ready");
-            must_serve(&mut site);
-        }
-        site.stop(HOST);
-        upgrade(&mut site, HOST);
-        site.start_agent("");
-        upgrade(&mut site, LAPTOP);
-        must_serve(&mut site);
+        let restart_all = |site: &mut Site, switch: &dyn Fn(&mut Site, &str)| {
+            for server in SERVERS {
+                site.stop(server);
+                switch(site, server);
+                site.start(server, &format!("spine serve --data-dir /var/lib/spine {PATIENT}"));
+                site.until_logged(server, "· ready");
+                must_serve(site);
+            }
+            site.stop(HOST);
+            switch(site, HOST);
+            site.start_agent("");
+            switch(site, LAPTOP);
+            must_serve(site);
+        };
+        let must_have_stored = |site: &mut Site| {
+            let ask = |list| format!("curl -f localhost:8500/v1/agent/{list}?token={grant}");
+            site.says(0, HOST, &ask("services"), r#""ID":"later""#);
+            site.says(0, HOST, &ask("checks"), "_service_maintenance:later");
+        };
+
+        restart_all(&mut site, &upgrade);
+        site.must(HOST, &format!(r#"curl -f -X PUT {register} -d '{{"Name": "checkout", "ID": "later"}}'"#));
+        let drain = format!("localhost:8500/v1/agent/service/maintenance/later?enable=true&token={grant}");
+        site.must(HOST, &format!("curl -f -X PUT '{drain}'"));
+        restart_all(&mut site, &|site, machine| downgrade(site, machine, &old));
+        must_have_stored(&mut site);
+        restart_all(&mut site, &upgrade);
+        must_have_stored(&mut site);
         site.until_printed(LAPTOP, "spine upgrade finalize", &format!("rules {RULES_KNOWN} are in force"));
         must_serve(&mut site);
         site.must(HOST, &format!("spine context add second {operator} --name bob"));
@@ -79,4 +97,10 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_restored() {
 fn upgrade(site: &mut Site, machine: &str) {
     let version = site.must(machine, "hash -r; spine --version");
     assert!(version.contains(env!("CARGO_PKG_VERSION")), "{version}");
+}
+
+/// Lets the command `spine` of a machine be the previous release.
+fn downgrade(site: &mut Site, machine: &str, binary: &Path) {
+    let version = site.must(machine, &format!("hash -p '{}' spine; spine --version", binary.display()));
+    assert!(version.contains(&release::previous().version), "{version}");
 }
