@@ -22,7 +22,7 @@ pub const CONNECTION_UNSENT_BYTES: usize = 64 << 10;
 pub const HEADERS_MAX: usize = 100;
 /// The same on the port of etcd's API, whose clients use one connection for everything.
 pub const ETCD_STREAMS_MAX: u32 = 10_000;
-/// Calls of a connection that were cancelled before the server began them, as after a pause. More end it.
+/// Calls of a connection that arrive together with their cancellation, as after a pause. More end it.
 /// etcd's port takes [`ETCD_STREAMS_MAX`].
 pub const CANCELLED_CALLS_MAX: usize = 2_000;
 /// Pause between two warnings of a port about TLS handshakes that it refused for the same reason.

@@ -36,6 +36,7 @@ mod memory;
 mod metrics_port;
 mod node_meta;
 mod ops;
+mod paced;
 mod port;
 mod refusals;
 mod router;

@@ -19,12 +19,12 @@ use http::uri::Authority;
 use spine_replica::world::net::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEAD_BYTES: usize = 9;
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const FRAME_HEAD_BYTES: usize = 9;
 /// Largest payload of a frame. The library ends the connection after a larger one.
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// Type of a frame with headers, and the flags that put further fields before them.
-const HEADERS: u8 = 1;
+pub(super) const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 /// Number of a call's first fields that are searched: two sizes of the table, and the four pseudo-headers.

@@ -1,6 +1,6 @@
 //! Accepts the connections of a port and passes their requests to a router, within limits.
 
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
 
 use axum::{body::Body, extract::ConnectInfo, response::Response};
 use futures::{
@@ -39,6 +39,7 @@ use super::{
     handshakes::Handshakes,
     large_head::ExplainedSocket,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
+    paced::{Paced, Turn},
     refusals::RefusalLog,
     router::{PortRouter, PortService, no_memory, tls_required},
     unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
@@ -204,10 +205,9 @@ impl BoundPort {
                 Protocol::Http1 | Protocol::Http2 => STREAMS_MAX,
                 Protocol::Etcd => ETCD_STREAMS_MAX,
             })
-            .max_pending_accept_reset_streams(match self.protocol {
-                Protocol::Http1 | Protocol::Http2 => CANCELLED_CALLS_MAX,
-                Protocol::Etcd => ETCD_STREAMS_MAX as usize,
-            })
+            // The late body of a refused call counts as such an error, and 1,024 of them would end the connection with
+            // its watches. `Paced` bounds the replies that wait.
+            .max_local_error_reset_streams(None)
             .auto_date_header(self.protocol != Protocol::Etcd)
             .max_header_list_size(HEAD_BYTES_MAX)
             .keep_alive_interval(PING_EVERY)
@@ -263,13 +263,12 @@ async fn connection(
         }
     };
     let stream = Box::new(ExplainedSocket::new(WatchedSocket::new(stream, backlog.clone())));
-    let stream: Box<dyn Stream> = match protocol {
-        // For HTTP/1.1, the timeout for the request's head starts with the connection.
-        Protocol::Http1 if !is_multiplexed => stream,
-        Protocol::Http1 => Box::new(Prefaced::new(stream, PREFACE_TIME_MAX)),
-        Protocol::Http2 | Protocol::Etcd => {
-            Box::new(AnyAuthority::new(Box::new(Prefaced::new(stream, PREFACE_TIME_MAX))))
-        }
+    let turn = Arc::<Turn>::default();
+    // For HTTP/1.1, the timeout for the request's head starts with the connection.
+    let stream: Box<dyn Stream> = if protocol == Protocol::Http1 && !is_multiplexed {
+        stream
+    } else {
+        for_http2(stream, protocol, turn.clone())
     };
     let (stream, corked): (Box<dyn Stream>, _) = match protocol {
         Protocol::Http1 | Protocol::Http2 => (stream, None),
@@ -282,6 +281,7 @@ async fn connection(
         address: Some(peer.to_string().into()),
         common_name: common_name.map(Into::into),
     });
+    let of_calls = turn.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         add_address(request.extensions_mut(), peer, etcd.as_ref());
         let client = router.count(protocol, &request).unwrap_or_else(|| peer.client());
@@ -301,7 +301,10 @@ async fn connection(
                 metrics.client_refused("memory");
                 Either::Left(future::ok(no_memory(protocol, &request.map(Body::new), refusal)))
             }
-            (_, Ok(_)) => Either::Right(answer(router, request, protocol)),
+            (_, Ok(_)) => {
+                of_calls.count_reserved();
+                Either::Right(answer(router, request, protocol))
+            }
         };
         let (counted, is_beyond) = (counted.clone(), memory.is_beyond());
         response.map_ok(move |mut response| {
@@ -312,7 +315,8 @@ async fn connection(
             if reads_chunks { counted.map(CountedBody::with_whole_chunks) } else { counted }
         })
     });
-    let connection = watcher.watch(server.serve_connection(TokioIo::new(stream), service));
+    let mut connection = pin!(watcher.watch(server.serve_connection(TokioIo::new(stream), service)));
+    let connection = future::poll_fn(|cx| turn.poll(connection.as_mut(), cx));
     let served = match corked {
         Some(corked) => corked.drive(connection).await,
         None => connection.await,
@@ -321,6 +325,16 @@ async fn connection(
         // Clients often disconnect during a request. That is no problem of the server.
         tracing::debug!(%peer, error = &*error, "a connection ended");
     }
+}
+
+/// Adds the limits and repairs that the library of HTTP/2 lacks.
+fn for_http2(stream: Box<dyn Stream>, protocol: Protocol, turn: Arc<Turn>) -> Box<dyn Stream> {
+    let stream = Box::new(Prefaced::new(stream, PREFACE_TIME_MAX));
+    Box::new(match protocol {
+        Protocol::Http1 => Paced::new(stream, turn, CANCELLED_CALLS_MAX),
+        Protocol::Http2 => Paced::new(Box::new(AnyAuthority::new(stream)), turn, CANCELLED_CALLS_MAX),
+        Protocol::Etcd => Paced::new(Box::new(AnyAuthority::new(stream)), turn, ETCD_STREAMS_MAX as usize),
+    })
 }
 
 /// Stream of a connection's requests.
