@@ -52,6 +52,16 @@ impl<K: Clone + Eq + Hash, V> Cache<K, V> {
         }
     }
 
+    /// Drops the least recently used entries while they are expired.
+    pub(super) fn drop_oldest_while(&mut self, is_expired: impl Fn(&V) -> bool) {
+        while let Some(oldest) = self.by_use.first_entry()
+            && is_expired(&self.entries[oldest.get()].value)
+        {
+            let key = oldest.remove();
+            self.remove(&key);
+        }
+    }
+
     /// Returns the value of a key, and counts that as a use.
     pub(super) fn get(&mut self, key: &K) -> Option<&mut V> {
         let entry = self.entries.get_mut(key)?;

@@ -46,7 +46,7 @@ pub const AGENT_COPIES_MAX: usize = 1_024;
 pub const AGENT_COPIES_BYTES_MAX: usize = 64 << 20;
 /// Bytes of the responses that are made from them. A server answers if one doesn't leave its own size free.
 pub const AGENT_COPY_BODIES_BYTES_MAX: usize = 32 << 20;
-/// Time without a lookup after which a copy is dropped.
+/// Time without a lookup after which a copy is dropped, and the responses that were made from it.
 pub const AGENT_COPY_IDLE_MAX: Duration = Duration::from_mins(5);
 /// Time by which an answer from a copy may lag, beyond the interval of the server's beats.
 pub const AGENT_COPY_DELAY_MAX: Duration = Duration::from_secs(2);

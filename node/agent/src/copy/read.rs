@@ -19,7 +19,7 @@ use super::{
 use crate::{
     cache::Cache,
     host::Host,
-    limits::AGENT_COPY_BODIES_BYTES_MAX,
+    limits::{AGENT_COPY_BODIES_BYTES_MAX, AGENT_COPY_IDLE_MAX},
     read::{Question, Read},
     room::{Buffer, Room},
     servers::Answer,
@@ -48,8 +48,13 @@ pub(crate) enum ListSource<T> {
 /// Encoded lists. The watchers that one change wakes share one body.
 pub(crate) struct Bodies {
     room: Room,
-    /// The last ones, each with the version of its list.
-    recent: Mutex<Cache<Question, (u64, Bytes)>>,
+    recent: Mutex<Cache<Question, RecentBody>>,
+}
+
+struct RecentBody {
+    body: Bytes,
+    list_version: u64,
+    used: Instant,
 }
 
 struct BodyWriter(Buffer);
@@ -99,15 +104,14 @@ impl<'a> CopyRead<'a> {
     /// Response with a list. `None` if there is no room for it, or its filter takes too long.
     pub(crate) fn answer(&self, snapshot: &Snapshot, bodies: &Bodies) -> Option<Answer> {
         let question = &self.read.question;
-        let known = bodies.recent.lock().get(question).cloned();
-        let body = if let Some((_, body)) = known.filter(|(version, _)| *version == snapshot.version) {
+        let now = Instant::now();
+        let body = if let Some(body) = bodies.find(question, snapshot.version, now) {
             body
         } else {
             let mut writer = BodyWriter(bodies.room.buffer());
             self.request.write(&snapshot.endpoints, &snapshot.datacenter, &mut writer).ok()?;
             let body = writer.0.into_bytes();
-            let bytes = 512 + 2 * question.content.len() + body.len();
-            bodies.recent.lock().insert(question.clone(), (snapshot.version, body.clone()), bytes);
+            bodies.keep(question, snapshot.version, body.clone(), now);
             body
         };
         let headers = self.request.headers(CopyFacts {
@@ -191,6 +195,21 @@ impl Bodies {
             recent: Cache::new(AGENT_COPY_BODIES_BYTES_MAX / 4).into(),
         }
     }
+
+    fn find(&self, question: &Question, list_version: u64, now: Instant) -> Option<Bytes> {
+        let mut recent = self.recent.lock();
+        let known = recent.get(question)?;
+        known.used = now;
+        (known.list_version == list_version).then(|| known.body.clone())
+    }
+
+    fn keep(&self, question: &Question, list_version: u64, body: Bytes, now: Instant) {
+        let mut recent = self.recent.lock();
+        // Otherwise the bodies of dropped lists would pile up for hours, until the cache is full.
+        recent.drop_oldest_while(|old| now - old.used >= AGENT_COPY_IDLE_MAX);
+        let bytes = 512 + 2 * question.content.len() + body.len();
+        recent.insert(question.clone(), RecentBody { body, list_version, used: now }, bytes);
+    }
 }
 
 impl io::Write for BodyWriter {
@@ -214,6 +233,20 @@ mod tests {
 
     use super::*;
     use crate::limits::AGENT_COPY_BODIES_BYTES_MAX;
+
+    #[test]
+    fn a_body_that_nobody_asks_for_is_dropped() {
+        let (bodies, start) = (Bodies::new(), Instant::now());
+        let [used, idle, new] = ["/used", "/idle", "/new"]
+            .map(|path| Read::of(&path.parse().unwrap(), &HeaderMap::new()).question);
+        bodies.keep(&used, 1, "a".into(), start);
+        bodies.keep(&idle, 1, "b".into(), start);
+        let later = start + AGENT_COPY_IDLE_MAX;
+        bodies.find(&used, 1, later);
+        bodies.keep(&new, 1, "c".into(), later);
+        let found = [used, idle, new].map(|question| bodies.find(&question, 1, later));
+        assert_eq!(found, [Some("a".into()), None, Some("c".into())]);
+    }
 
     #[test]
     fn bodies_that_are_still_being_sent_leave_no_room_for_another() {

@@ -592,6 +592,10 @@ impl Table {
     }
 
     fn drop_idle(&mut self, now: Instant) {
+        self.candidates.drop_oldest_while(|candidate| match *candidate {
+            Candidate::LookedUp { at, .. } => now - at >= AGENT_COPY_IDLE_MAX,
+            Candidate::BarredUntil(end) => now >= end,
+        });
         let idle = self.entries.values().filter(|entry| now - entry.used >= AGENT_COPY_IDLE_MAX);
         for id in idle.map(|entry| entry.id).collect::<Vec<_>>() {
             self.remove(id, None);

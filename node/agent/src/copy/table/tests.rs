@@ -256,10 +256,11 @@ fn the_second_lookup_subscribes_and_idle_time_unsubscribes() {
     assert_eq!(rig.requests(), (Vec::new(), 0));
     rig.find("web", false);
     let (subscriptions, sync) = rig.requests();
+    rig.find("asked-once", false);
     for (passed, lists) in [(AGENT_COPY_IDLE_MAX.saturating_sub(ms(1)), 1), (ms(1), 0)] {
         rig.now += passed;
         rig.table.beat(&beat(sync, 0), rig.now);
-        assert_eq!(rig.lists(), lists);
+        assert_eq!((rig.lists(), rig.table.candidates.keys().len()), (lists, lists));
     }
     assert_eq!(rig.table.take_requests(rig.now)[0].drop, [subscriptions[0].id]);
 }
