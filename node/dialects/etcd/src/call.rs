@@ -27,6 +27,7 @@ use crate::{
     ClientConnection, Host, Settings,
     auth::{Logins, token_of},
     encoding::Encoding,
+    hash::HashTurns,
     limits,
     messages::Responses,
     methods::MethodId,
@@ -49,6 +50,7 @@ pub(crate) struct Api {
     pub(crate) watchers: Semaphore,
     /// Room for further snapshots in progress.
     pub(crate) snapshots: Semaphore,
+    pub(crate) hashes: HashTurns,
     cluster_id: u64,
     node_id: u64,
     /// Member id, once this server has its row among the members.
@@ -80,6 +82,7 @@ impl Api {
             logins: Logins::default(),
             watchers: Semaphore::new(limits::WATCHERS_MAX),
             snapshots: Semaphore::new(spine_registry::limits::SNAPSHOTS_SENT_MAX),
+            hashes: HashTurns::new(),
             cluster_id: xxhash_rust::xxh3::xxh3_64(status.cluster_id.as_bytes()).max(1),
             node_id: status.node_id,
             member_id: OnceLock::new(),

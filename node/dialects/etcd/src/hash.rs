@@ -7,17 +7,42 @@ use spine_core::{
 };
 use spine_etcd_proto::etcdserverpb as pb;
 use spine_registry::{View, workers::Effort};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::timeout,
+};
 
-use crate::{call::Call, decode, encode, kv::RangePieces, status::Result};
+use crate::{
+    call::Call,
+    decode, encode,
+    kv::RangePieces,
+    limits,
+    status::{self, Result},
+};
 
 /// Start of every hash, as in etcd. With it the hash of an empty store isn't 0, which JSON would leave out.
 const SEED: &[u8] = b"key";
+
+/// Queue of the calls that hash the whole store.
+pub(crate) struct HashTurns(Semaphore);
+
+impl HashTurns {
+    pub(crate) fn new() -> Self {
+        Self(Semaphore::new(limits::HASHES_MAX))
+    }
+
+    async fn take(&self) -> Result<SemaphorePermit<'_>> {
+        let turn = timeout(limits::HASH_WAIT_MAX, self.0.acquire()).await;
+        Ok(turn.map_err(|_| status::too_many_requests())?.expect("it is never closed"))
+    }
+}
 
 /// Hashes the keys of this server as they were at a revision, and their changes since the last compaction.
 /// Two servers give the same hash for the same revision and the same compacted revision.
 pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
     call.require_operator()?;
     let api = call.api.clone();
+    let _turn = api.hashes.take().await?;
     // A server that has just restarted may not have its keys yet.
     let call = call.serializable(true);
     let mut view = call.consistent_view().await?;
@@ -77,4 +102,22 @@ fn next_changes(view: &View, from: Revision, last: Revision) -> Result<(u32, Rev
 fn of_change(KeyChange { revision, key, before, .. }: &KeyChange) -> u32 {
     let row = before.as_ref().map(|row| encode::key_value(key, row).encode_to_vec());
     [&revision.0.to_be_bytes()[..], key, &row.unwrap_or_default()].into_iter().fold(0, crc32c::crc32c_append)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hash_waits_for_its_turn_but_not_for_long() {
+        let (turns, began) = (HashTurns::new(), Instant::now());
+        let running = join_all((0..limits::HASHES_MAX).map(|_| turns.take())).await;
+        assert_eq!(turns.take().await.unwrap_err().0.message(), "etcdserver: too many requests");
+        assert_eq!(began.elapsed(), limits::HASH_WAIT_MAX);
+        let (next, ()) = tokio::join!(turns.take(), async { drop(running) });
+        assert!(next.is_ok());
+    }
 }

@@ -26,6 +26,10 @@ pub const READ_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub const WATCHERS_MAX: usize = 1_000_000;
 /// Renewals of one stream that are in progress. Further ones aren't read until then.
 pub const RENEWALS_PENDING_MAX: usize = 4_096;
+/// Hashes of the store that are computed at the same time. With many, none would end before its client gives up.
+pub const HASHES_MAX: usize = 2;
+/// Longest wait of a hash for its turn. Then it is refused.
+pub const HASH_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Passwords that wait to be hashed. A server hashes one at a time, which takes 19 MiB.
 pub const PASSWORDS_WAITING_MAX: usize = 256;
 /// Cost of a bcrypt hash that comes from etcd, whose default is 10. Each step doubles the time of a login,
