@@ -25,6 +25,9 @@ pub const ETCD_STREAMS_MAX: u32 = 10_000;
 /// Calls of a connection that arrive together with their cancellation, as after a pause. More end it.
 /// etcd's port takes [`ETCD_STREAMS_MAX`].
 pub const CANCELLED_CALLS_MAX: usize = 2_000;
+/// Stream errors of HTTP/2 in the life of a connection. Above it, the connection is closed. The late body of a
+/// refused call is such an error, so the library's 1,024 would cost honest clients their watches.
+pub const STREAM_ERRORS_MAX: usize = 50_000;
 /// Pause between two warnings of a port about TLS handshakes that it refused for the same reason.
 pub const REFUSAL_WARNING_PAUSE_MIN: Duration = Duration::from_secs(10);
 /// Lines of its text log that a server keeps for a report.

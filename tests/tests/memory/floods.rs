@@ -27,6 +27,8 @@ use crate::{
 const WATCHES: usize = 35_000;
 /// Watches on one connection of gRPC.
 const WATCHES_TOGETHER: usize = 500;
+/// Connections of a flood that has far more watches than fit, so that most are refused.
+const EXCESS_CONNECTIONS: usize = 600;
 const PUTS: usize = 1_000;
 const PUT_BYTES: usize = 512 << 10;
 const SERVER_CONNECTIONS: usize = 10_000;
@@ -70,6 +72,8 @@ pub(crate) fn watches(site: &mut Site) {
     let connections = site.plan.scaled(WATCHES / WATCHES_TOGETHER);
     let native = Request::json("spine.v1.Watch/Watch", json!({"topics": [{"keys": {"key": "watched"}}]}));
     wake(Flood::begin(site, "native watches", leader, Port::Grpc, &native, connections, WATCHES_TOGETHER));
+    let excess = site.plan.scaled(EXCESS_CONNECTIONS);
+    wake(Flood::begin(site, "too many watches", leader, Port::Grpc, &native, excess, WATCHES_TOGETHER));
     let agent = &site.agent;
     wake(Flood::begin(
         site,

@@ -24,6 +24,7 @@ use crate::{
     support::{PATIENCE, dev_server},
 };
 
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
@@ -134,6 +135,23 @@ async fn cancelled_calls_end_a_connection_only_as_a_flood() {
         };
         timeout(PATIENCE, flood).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn late_bodies_end_a_connection_only_as_a_flood() {
+    const TOGETHER: u32 = 500;
+    let (_site, [native, ..]) = site().await;
+    let mut connection = Connection::open(native).await;
+    // All streams before the first call count as closed.
+    connection.next_stream = 1_000_001;
+    let (mut sent, bound) = (0, u32::try_from(limits::STREAM_ERRORS_MAX).unwrap());
+    while connection.is_answered(b"\x01\x01a").await {
+        assert!(sent <= bound, "the connection is still open");
+        let bodies = (sent..sent + TOGETHER).flat_map(|call| frame(DATA, END_STREAM, 2 * call + 1, b"x"));
+        connection.socket.write_all(&bodies.collect::<Vec<_>>()).await.unwrap();
+        sent += TOGETHER;
+    }
+    assert_eq!(sent, bound + TOGETHER);
 }
 
 #[tokio::test]

@@ -38,7 +38,13 @@ impl Paced {
     /// Wraps a connection of which nothing was read yet. It fails if more than `cancelled_max` calls arrive
     /// together with their cancellation. The library's own limit never sees that many.
     pub(super) fn new(stream: Box<dyn Stream>, turn: Arc<Turn>, cancelled_max: usize) -> Self {
-        let calls = CallCounter { position: Position::Preface(PREFACE), turn, burst: None, cancelled_max };
+        let calls = CallCounter {
+            position: Position::Preface(PREFACE),
+            turn,
+            last_id: 0,
+            burst: None,
+            cancelled_max,
+        };
         Self { stream, calls, held: Vec::new() }
     }
 }
@@ -146,6 +152,8 @@ impl Turn {
 struct CallCounter {
     position: Position,
     turn: Arc<Turn>,
+    /// ID of the newest call.
+    last_id: u32,
     burst: Option<Burst>,
     cancelled_max: usize,
 }
@@ -163,6 +171,7 @@ enum Position {
 /// Calls since the socket was last empty.
 struct Burst {
     first_id: u32,
+    calls: usize,
     cancelled: usize,
 }
 
@@ -204,12 +213,14 @@ impl CallCounter {
 
     fn count(&mut self, kind: u8, id: u32) -> io::Result<()> {
         self.turn.frames.fetch_add(1, Relaxed);
-        if kind == HEADERS {
+        // Further headers of a call are its trailers.
+        if kind == HEADERS && id > self.last_id {
+            self.last_id = id;
             self.turn.calls.fetch_add(1, Relaxed);
             // The socket of a busy client is never empty, and its timeouts must not add up. So a burst has at most twice
-            // as many calls as may be cancelled. Their IDs rise by two.
-            self.burst.take_if(|burst| id.saturating_sub(burst.first_id) as usize > 4 * self.cancelled_max);
-            self.burst.get_or_insert(Burst { first_id: id, cancelled: 0 });
+            // as many calls as may be cancelled.
+            self.burst.take_if(|burst| burst.calls >= 2 * self.cancelled_max);
+            self.burst.get_or_insert(Burst { first_id: id, calls: 0, cancelled: 0 }).calls += 1;
         } else if kind == RST_STREAM
             && let Some(burst) = self.burst.as_mut().filter(|burst| id >= burst.first_id)
         {
@@ -238,7 +249,12 @@ mod tests {
 
     use super::*;
 
-    const CALL: &[u8] = b"\0\0\x02\x01\x04\0\0\0\x01ab";
+    const CALL_BYTES: usize = FRAME_HEAD_BYTES + 2;
+
+    fn many_calls() -> Vec<u8> {
+        let call = |id: u32| [&[0, 0, 2, HEADERS, 4][..], &id.to_be_bytes(), b"ab"].concat();
+        (1..400).step_by(2).flat_map(call).collect()
+    }
 
     /// Returns a connection that receives these bytes, in reads of at most `piece`.
     fn receiving(bytes: Vec<u8>, piece: usize) -> (Paced, Arc<Turn>) {
@@ -250,10 +266,10 @@ mod tests {
     #[tokio::test]
     async fn a_turn_has_few_calls_unless_they_get_memory() {
         for (reserved, calls) in [(0, 8), (5, 13), (200, 128)] {
-            let (mut paced, turn) = receiving([PREFACE, &CALL.repeat(200)].concat(), 4_096);
+            let (mut paced, turn) = receiving([PREFACE, &many_calls()].concat(), 4_096);
             (0..reserved).for_each(|_| turn.count_reserved());
             let passed = paced.read(&mut [0; 4_096]).await.unwrap();
-            assert_eq!((passed - PREFACE.len()) / CALL.len(), calls);
+            assert_eq!((passed - PREFACE.len()) / CALL_BYTES, calls);
             assert!(paced.read_u8().now_or_never().is_none());
         }
     }
@@ -261,7 +277,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_takes_no_responses_is_not_read_until_it_does() {
         let ((near, mut far), turn) = (tokio::io::duplex(4_096), Arc::<Turn>::default());
-        let mut calls = [PREFACE, &CALL.repeat(200)].concat();
+        let mut calls = [PREFACE, &many_calls()].concat();
         far.write_all(&calls).await.unwrap();
         let (mut from, mut to) = tokio::io::split(Paced::new(Box::new(near), turn.clone(), 0));
         let mut server = tokio::spawn(async move {
@@ -279,10 +295,25 @@ mod tests {
         timeout(Duration::from_secs(1), server).await.unwrap().unwrap();
     }
 
+    #[test]
+    fn cancellations_count_whatever_their_ids_and_rare_ones_do_not_add_up() {
+        for (id_step, cancels_every, expected) in [(2, 1, Some(11)), (1_000, 1, Some(11)), (2, 3, None)] {
+            let mut calls = Paced::new(Box::new(tokio::io::duplex(1).0), Arc::default(), 10).calls;
+            let fails_at = (1..1_000).find(|call| {
+                let id = 1 + call * id_step;
+                for _ in ["head", "trailers"] {
+                    calls.count(HEADERS, id).unwrap();
+                }
+                call % cancels_every == 0 && calls.count(RST_STREAM, id).is_err()
+            });
+            assert_eq!(fails_at, expected, "IDs rise by {id_step}");
+        }
+    }
+
     #[tokio::test]
     async fn every_byte_arrives_however_the_frames_are_cut() {
         for start in [PREFACE, b"PUT / HTTP/1.1\r\n\r\n"] {
-            let sent = [start, &CALL.repeat(200)].concat();
+            let sent = [start, &many_calls()].concat();
             for piece in (1..30).chain([500, 4_096]) {
                 let ((mut paced, turn), mut received) = (receiving(sent.clone(), piece), Vec::new());
                 let mut reading = pin!(paced.read_to_end(&mut received));

@@ -47,7 +47,7 @@ use super::{
 use crate::{
     limits::{
         BODY_PAUSE_MAX, CANCELLED_CALLS_MAX, ETCD_STREAMS_MAX, HEAD_TIME_MAX, HEADERS_MAX,
-        KEPT_CONNECTIONS_PARTS, PING_ANSWER_TIME_MAX,
+        KEPT_CONNECTIONS_PARTS, PING_ANSWER_TIME_MAX, STREAM_ERRORS_MAX,
     },
     telemetry::metrics::Metrics,
 };
@@ -205,9 +205,7 @@ impl BoundPort {
                 Protocol::Http1 | Protocol::Http2 => STREAMS_MAX,
                 Protocol::Etcd => ETCD_STREAMS_MAX,
             })
-            // The late body of a refused call counts as such an error, and 1,024 of them would end the connection with
-            // its watches. `Paced` bounds the replies that wait.
-            .max_local_error_reset_streams(None)
+            .max_local_error_reset_streams(STREAM_ERRORS_MAX)
             .auto_date_header(self.protocol != Protocol::Etcd)
             .max_header_list_size(HEAD_BYTES_MAX)
             .keep_alive_interval(PING_EVERY)
