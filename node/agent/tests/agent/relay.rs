@@ -234,7 +234,10 @@ async fn leave_unread(
     path: &str,
     message: &impl Message,
 ) -> (SendRequest<Body>, Vec<Incoming>) {
-    let stream = TokioIo::new(TcpStream::connect(site.agent.grpc.unwrap()).await.unwrap());
+    let stream = TcpStream::connect(site.agent.grpc.unwrap()).await.unwrap();
+    // Otherwise each call takes 40 ms, and hundreds take longer than another connection may stay unread.
+    stream.set_nodelay(true).unwrap();
+    let stream = TokioIo::new(stream);
     let mut builder = http2::Builder::new(TokioExecutor::new());
     let (mut sender, connection) = builder.initial_stream_window_size(1_000).handshake(stream).await.unwrap();
     tokio::spawn(connection);
