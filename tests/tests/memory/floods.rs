@@ -150,7 +150,7 @@ pub(crate) fn connections(site: &mut Site) {
     ];
     for (name, receiver, port, request, connections) in floods {
         let flood = Flood::begin(site, name, receiver, port, request, affordable(site, connections), 1);
-        flood.await_quiet(site);
+        flood.await_answers(site);
         flood.end(site);
     }
 }
