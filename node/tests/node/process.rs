@@ -89,13 +89,15 @@ fn consuls_command_line_starts_a_server_that_fills_no_files_in_advance() {
     let directory = tempfile::tempdir().unwrap();
     let words = ["agent", "-dev", "-ui", "-dns-port", "-1", "--etcd-addr=off"];
     let mut server = Server::start(directory.path(), &words, &[]);
-    server.out_line("temporary");
+    let line = server.out_line("temporary");
+    let data = &line[line.find('/').unwrap()..line.find(" (temporary").unwrap()];
     server.out_line("agent: Consul agent running!");
     let advice = "cargo install --locked --path node";
     assert_eq!(server.process.output().contains(advice), env!("BUILD_OPT_LEVEL") == "0");
-    let io = fs::read_to_string(format!("/proc/{}/io", server.process.id().unwrap())).unwrap();
-    let written: u64 = io.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap();
-    assert!(written < 1 << 20, "{written} bytes");
+    // Only root may read a server's `/proc/PID/io`.
+    let usage = Command::new("du").args(["-sk", data]).output().unwrap();
+    let kib: u64 = String::from_utf8_lossy(&usage.stdout).split('\t').next().unwrap().parse().unwrap();
+    assert!(kib < 1_024, "{kib} KiB");
 }
 
 #[test]
