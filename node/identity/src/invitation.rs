@@ -170,8 +170,7 @@ impl Invitation {
         let (fingerprint, rest) = content.split_first_chunk()?;
         let (secret, name) = rest.split_first_chunk()?;
         let servers: Vec<_> = servers.split(',').map(str::to_owned).collect();
-        // Two invitations in one file would run into each other.
-        let is_address = |text: &String| !text.is_empty() && !text.contains('@');
+        let is_address = |text: &String| !text.is_empty() && !has_text_appended(text);
         servers.iter().all(is_address).then_some(Self {
             role: Role::ALL.into_iter().find(|known| known.as_str() == role)?,
             name: Some(String::from_utf8(name.to_vec()).ok()?).filter(|name| !name.is_empty()),
@@ -180,6 +179,17 @@ impl Invitation {
             secret: InvitationSecret(*secret),
         })
     }
+}
+
+/// Line breaks are ignored, so the rest of a file would become part of the last address. It may be a secret.
+fn has_text_appended(address: &str) -> bool {
+    let after_ipv6 =
+        address.strip_prefix('[').and_then(|rest| rest.split_once(']')).map_or(address, |(_, rest)| rest);
+    let port =
+        after_ipv6.split(':').skip(1).find(|part| part.starts_with(|first: char| first.is_ascii_digit()));
+    port.is_some_and(|port| port.parse::<u16>().is_err())
+        || address.contains('@')
+        || address.contains(crate::founding::PREFIX)
 }
 
 impl FromStr for Invitation {
@@ -236,6 +246,11 @@ mod tests {
             let text = invitation.expose();
             let broken = format!("{}\r\n  {} {}", &text[..40], &text[40..80], &text[80..]);
             assert_eq!(broken.parse::<Invitation>().unwrap(), invitation);
+            for rest in ["# for web7", "[prod]", "expires: 12:00", "spine1-founding-abc", &text] {
+                for file in [format!("{text}\n{rest}"), format!("{text},n3:8502\n{rest}")] {
+                    assert!(file.parse::<Invitation>().is_err(), "{file}");
+                }
+            }
         }
         for address in ["spine1-a", "spine1-a.example.net:8300", "10.0.0.1"] {
             assert!(!Invitation::is_meant_by(address));

@@ -21,9 +21,10 @@ pub(crate) fn run(input: &[u8]) -> bool {
 
 fn check_invitation(text: &str) -> bool {
     let Ok(invitation) = text.parse::<Invitation>() else { return false };
-    assert!(Invitation::is_meant_by(text));
-    // An invitation has one spelling, so no character of it is ignored.
-    assert_eq!(invitation.expose(), text.trim_start_matches('\u{feff}').trim());
+    // Only the white space of a broken line is ignored.
+    let unbroken: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
+    assert_eq!(invitation.expose(), unbroken);
+    assert!(Invitation::is_meant_by(&unbroken));
     assert!(text.parse::<FoundingSecret>().is_err());
     true
 }
@@ -40,7 +41,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let root = format!("X{}", "f".repeat(31));
     let (keys, seed) = ("k".repeat(48), "s".repeat(32));
     vec![
-        joined(["spine1-server-", &keys, "@10.0.0.1:8502,[::1]:8502"]),
+        joined(["spine1-server-", &keys, "@10.0.0.1:8502,\n[::1]:8502"]),
         joined(["\u{feff}spine1-host-", &format!("{keys}web7"), "@spine.example:8502\r\n"]),
         joined(["spine1-operator-", &keys, "@a"]),
         joined(["spine1-founding-", &seed]),
