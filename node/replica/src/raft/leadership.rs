@@ -32,6 +32,7 @@ use super::{
     time_progress::TimeProgress,
     timing::Timing,
     types::{Membership, Peer, StoredMembership, Types},
+    vote_pause::VotePause,
 };
 use crate::{
     metrics_sink::{NodeMetrics, RaftEvent},
@@ -351,6 +352,7 @@ pub(super) struct LeadershipPublisher {
     pub(super) raft: openraft::Raft<Types, StateMachine>,
     pub(super) cluster: ClusterId,
     pub(super) contact: Arc<LeaderContact>,
+    pub(super) vote_pause: Arc<VotePause>,
     pub(super) links: Arc<Links>,
     pub(super) observer: Arc<dyn NodeMetrics>,
     /// Receives the members and the feature level in force.
@@ -374,8 +376,17 @@ pub(super) async fn follow(publisher: LeadershipPublisher) {
 /// Publishes the leader, the members and the feature level, and keeps Raft's [pace](super::pace), until Raft
 /// ends. Runs after each change of role or members, and by a timer, because a silent leader causes no change.
 async fn publish(publisher: LeadershipPublisher) {
-    let LeadershipPublisher { raft, cluster, contact, links, observer, gate, applied, leader_sender } =
-        publisher;
+    let LeadershipPublisher {
+        raft,
+        cluster,
+        contact,
+        vote_pause,
+        links,
+        observer,
+        gate,
+        applied,
+        leader_sender,
+    } = publisher;
     let mut metrics = raft.server_metrics();
     let mut members = None;
     let mut was_learner = false;
@@ -429,9 +440,10 @@ async fn publish(publisher: LeadershipPublisher) {
             // A follower that has left its leader, for example by a vote, may have to campaign sooner.
             _ => pace.follow(seen.current_leader.and(contact.since_last_contact()), Instant::now()),
         };
+        let may_campaign = decision.may_campaign && !vote_pause.is_active();
         // Each call wakes Raft.
-        if raft.runtime_config().is_elect_enabled() != decision.may_campaign {
-            raft.runtime_config().elect(decision.may_campaign);
+        if raft.runtime_config().is_elect_enabled() != may_campaign {
+            raft.runtime_config().elect(may_campaign);
         }
         if decision.sends_heartbeat && raft.trigger().heartbeat().await.is_err() {
             return;

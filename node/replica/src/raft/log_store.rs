@@ -25,6 +25,7 @@ use super::{
     read_ahead::ReadAhead,
     read_index::Submitted,
     types::{LogId, RaftEntry, RaftVote, Types},
+    vote_pause::VotePause,
     wire,
 };
 use crate::world::RaftHome;
@@ -40,14 +41,20 @@ pub(super) struct RaftLog {
     /// it has refused it.
     appended_end: Arc<Mutex<u64>>,
     submitted: Arc<Submitted>,
+    vote_pause: Arc<VotePause>,
     read_ahead: Arc<ReadAhead>,
     home: RaftHome,
 }
 
 impl RaftLog {
     /// Creates the interface for `store`.
-    pub(super) fn new(store: Arc<dyn LogStore>, submitted: Arc<Submitted>, home: RaftHome) -> Self {
-        Self { store, appended_end: Arc::default(), submitted, read_ahead: Arc::default(), home }
+    pub(super) fn new(
+        store: Arc<dyn LogStore>,
+        submitted: Arc<Submitted>,
+        vote_pause: Arc<VotePause>,
+        home: RaftHome,
+    ) -> Self {
+        Self { store, appended_end: Arc::default(), submitted, vote_pause, read_ahead: Arc::default(), home }
     }
 
     /// Entries that were read to be applied.
@@ -214,7 +221,7 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
         self.submitted.record_vote(vote);
-        self.submit_and_wait(Write::Vote(wire::encode_vote(vote))).await
+        self.vote_pause.time(self.submit_and_wait(Write::Vote(wire::encode_vote(vote)))).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

@@ -37,6 +37,7 @@ mod state_machine;
 mod time_progress;
 mod timing;
 mod types;
+mod vote_pause;
 pub(crate) mod wire;
 mod write_brake;
 
@@ -68,6 +69,7 @@ use self::{
     snapshot::{SnapshotOffers, SnapshotReceiver},
     state_machine::StateMachine,
     types::{Payload, ResponseCallback, SnapshotMeta, Types},
+    vote_pause::VotePause,
 };
 pub(crate) use self::{
     apply_progress::ApplyProgress, confirm::Confirmer, gate::NodeBoot, write_brake::WriteBrake,
@@ -247,7 +249,8 @@ impl Consensus {
         let applier = Applier::new(applied, marks, hub, contact.clone(), metrics.clone());
         let applied = applier.applied();
         let apply_progress = applier.progress();
-        let log = RaftLog::new(log, submitted.clone(), home);
+        let vote_pause = Arc::new(VotePause::new(timing, rng.clone()));
+        let log = RaftLog::new(log, submitted.clone(), vote_pause.clone(), home);
         let machine =
             StateMachine::new(applier, checkpoint_receiver, offers.clone(), log.clone(), home, apply);
         let (leader_sender, leader) = watch::channel(None);
@@ -274,6 +277,7 @@ impl Consensus {
                 raft,
                 cluster: identity.cluster,
                 contact,
+                vote_pause,
                 links,
                 gate,
                 applied,

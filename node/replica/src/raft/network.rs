@@ -227,11 +227,13 @@ impl NetVote<Types> for PeerClient {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let message = rpc::vote_request_message(&request, self.header());
-        let answer =
-            self.call(option.soft_ttl(), |mut client| async move { client.vote(message).await }).await;
+        // The peer flushes its vote before it responds, for which openraft's time limit is too short. A late
+        // response counts only if its election is still open.
+        let within = self.network.links.timing().unready_after();
+        let answer = self.call(within, |mut client| async move { client.vote(message).await }).await;
         self.vote_response(answer)
     }
 

@@ -26,6 +26,7 @@ mod reads;
 mod recovery;
 mod registry;
 mod root_key;
+mod slow_disks;
 mod snapshot;
 mod threads;
 mod wall_clocks;

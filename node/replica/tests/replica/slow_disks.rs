@@ -1,0 +1,100 @@
+//! Elections while the disks of all servers are slow.
+
+use std::{
+    ffi::OsString,
+    io,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use spine_fixtures::{cluster::Cluster, node::write};
+use spine_replica::{
+    World,
+    world::files::{File, Files, Open, OsFiles},
+};
+
+#[tokio::test]
+async fn a_leader_is_elected_although_each_flush_outlasts_a_campaign() {
+    let delay = FlushDelay::default();
+    let world = World { files: Arc::new(SlowFiles(delay.clone())), ..World::real() };
+    let mut cluster = Cluster::start_in(&world, |_| {}).await;
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    cluster.until_equal(&[0, 1, 2]).await;
+
+    delay.set(Duration::from_millis(300)).unwrap();
+    cluster.halt(leader).await;
+    let successor = cluster.leader_among(&[(leader + 1) % 3, (leader + 2) % 3]).await;
+    write(&*cluster.registry(successor), "key", "slow").await;
+    cluster.stop().await;
+}
+
+/// Time that is added to each flush, once it is set.
+type FlushDelay = Arc<OnceLock<Duration>>;
+
+#[derive(Debug)]
+struct SlowFiles(FlushDelay);
+
+impl Files for SlowFiles {
+    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
+        Ok(Arc::new(SlowFile { file: OsFiles.open(path, how)?, delay: self.0.clone() }))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        OsFiles.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        OsFiles.remove(path)
+    }
+
+    fn remove_all(&self, path: &Path) -> io::Result<()> {
+        OsFiles.remove_all(path)
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        OsFiles.sync_dir(path)
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
+        OsFiles.list(path)
+    }
+
+    fn names(&self, path: &Path) -> io::Result<Vec<OsString>> {
+        OsFiles.names(path)
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        OsFiles.create_dir(path)
+    }
+}
+
+#[derive(Debug)]
+struct SlowFile {
+    file: Arc<dyn File>,
+    delay: FlushDelay,
+}
+
+impl File for SlowFile {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.file.read_at(buf, offset)
+    }
+
+    fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
+        self.file.write_at(buf, offset)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the delay is the fault under test")]
+    fn sync_data(&self) -> io::Result<()> {
+        std::thread::sleep(self.delay.get().copied().unwrap_or_default());
+        self.file.sync_data()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+}
