@@ -81,6 +81,7 @@ const CORRECTIONS: &[(Feature, &str)] = &[
     (Feature::DoubledRenewals, "older sessions of Consul's API last twice their TTL"),
     (Feature::LostLocksAreNotHeld, "a hold doesn't serve a host that has lost a lock"),
     (Feature::RecentFailuresOutlastHolds, "one recovery doesn't cancel the hold of a growing outage"),
+    (Feature::OwnFailuresAreNotHeld, "a hold doesn't serve an instance that reports a failure"),
     (Feature::QueuesHaveLockDelays, "native locks and elections honour a lock delay"),
     (Feature::NewInstancesGetAMinute, "an instance that has never passed stays for a minute"),
     (Feature::RegistrationsRestartRemoval, "a registration restarts the removal of a critical instance"),

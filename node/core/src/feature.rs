@@ -158,6 +158,8 @@ pub enum Feature {
     MaintenanceIsRecorded,
     /// When recoveries end a hold, the recent failures still count for the next one.
     RecentFailuresOutlastHolds,
+    /// An instance that reports a failure after its TTL has expired stops counting for a hold.
+    OwnFailuresAreNotHeld,
     /// The place of a lock's holder stays in its queue for the lock delay of its lease.
     QueuesHaveLockDelays,
     /// A lease can be renewed for twice its time to live, which Consul's sessions of older releases need.
@@ -270,6 +272,7 @@ impl Feature {
             | Self::QueuesHaveLockDelays
             | Self::MaintenanceIsRecorded
             | Self::RecentFailuresOutlastHolds
+            | Self::OwnFailuresAreNotHeld
             | Self::LostLocksAreNotHeld => 9,
         }
     }

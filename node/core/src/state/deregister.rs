@@ -195,7 +195,7 @@ impl State {
         }
         let service = self.service_of(&check);
         self.health.write(w, key, service, None);
-        self.record_check_recovery(w, key);
+        self.forget_check_failure(w, key);
         if check.is_host_lease() {
             self.record_host_return(w, &key.node);
         }

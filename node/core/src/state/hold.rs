@@ -149,8 +149,8 @@ impl State {
         }
     }
 
-    /// Records that a check was removed or is not critical any more.
-    pub(super) fn record_check_recovery(&mut self, w: &mut Writer, check: &CheckKey) {
+    /// Stops counting a check for holds: it was removed, has recovered, or its instance has reported the failure.
+    pub(super) fn forget_check_failure(&mut self, w: &mut Writer, check: &CheckKey) {
         let was_suspect = self.is_suspect(check);
         self.check_failures.remove(check);
         if was_suspect {

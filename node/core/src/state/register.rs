@@ -233,7 +233,7 @@ impl State {
         }
         self.health.write(w, &key, service, Some(check));
         if !is_critical {
-            self.record_check_recovery(w, &key);
+            self.forget_check_failure(w, &key);
         }
         if host_returns {
             self.record_host_return(w, &key.node);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::State;
+use super::{State, expire::TTL_EXPIRED};
 use crate::{
     command::{
         Assignment, CheckDefinition, CheckDetails, CheckKind, CheckUpdate, MemberStatus, Status, Thresholds,
@@ -41,7 +41,11 @@ impl State {
         }
         self.check_source(&check, update)?;
         let after = Check::clone(&check).with_report(w, update.status, &update.output);
-        if after == *check && !created {
+        if self.confirms_failure(&check, update) {
+            // The status stays, but a hold may have shown another one. So watchers need the event at once.
+            self.put_check(w, Check { modify_index: w.index, ..after });
+            self.forget_check_failure(w, &check.key());
+        } else if after == *check && !created {
             self.set_check_deadlines(w, &check.key(), &check);
         } else if after.status == check.status && !created && self.has(Feature::OutputEventsDelayed) {
             self.note_output(w, &check, &after);
@@ -55,6 +59,16 @@ impl State {
             }
         }
         Ok(Outcome::CheckUpdated { created })
+    }
+
+    /// True if an instance reports a failure itself, while its silence counts for a hold.
+    fn confirms_failure(&self, check: &Check, update: &CheckUpdate) -> bool {
+        update.status == Status::Critical
+            && self.has(Feature::OwnFailuresAreNotHeld)
+            && !matches!(update.source, UpdateSource::Probe(_))
+            // With this output, a host's agent reports that the instance is silent.
+            && !update.output.starts_with(TTL_EXPIRED)
+            && (self.check_failures.rows.contains(&check.key()) || self.is_silenced(check))
     }
 
     /// Stores an output that changed without the status. Queries return it at once. Watchers get it with the
