@@ -62,7 +62,7 @@ impl Members {
     /// leader has not received any answers yet.
     ///
     /// # Errors
-    /// The node is shutting down.
+    /// The node is shutting down, or the result is unknown.
     pub(super) async fn transfer_here(&self, name: Option<&str>) -> Result<Transferred, Error> {
         let voters = self.consensus.voters();
         let voter = match name {
@@ -95,9 +95,12 @@ impl Members {
                 }
                 Err(TransferError::Ended) => Err(Error::ShuttingDown),
                 Err(TransferError::NotLeader) => Ok(Transferred::NotLeader),
-                Err(
-                    error @ (TransferError::Alone | TransferError::NoFollower | TransferError::NotTaken(_)),
-                ) => Ok(Transferred::Refused(error.to_string())),
+                Err(error @ TransferError::NotTaken(_)) => Err(Error::Unknown(
+                    format!("{error}, but may still do so; `spine members` shows the leader").into(),
+                )),
+                Err(error @ (TransferError::Alone | TransferError::NoFollower)) => {
+                    Ok(Transferred::Refused(error.to_string()))
+                }
             };
         }
     }

@@ -25,14 +25,15 @@ use tokio::{
 };
 
 use super::{
-    Consensus, Gate, failover,
+    Consensus, Gate,
+    campaign_pause::CampaignPause,
+    failover,
     pace::Pace,
     roster::{Roster, Rosters},
     state_machine::StateMachine,
     time_progress::TimeProgress,
     timing::Timing,
     types::{Membership, Peer, StoredMembership, Types},
-    vote_pause::VotePause,
 };
 use crate::{
     metrics_sink::{NodeMetrics, RaftEvent},
@@ -352,7 +353,7 @@ pub(super) struct LeadershipPublisher {
     pub(super) raft: openraft::Raft<Types, StateMachine>,
     pub(super) cluster: ClusterId,
     pub(super) contact: Arc<LeaderContact>,
-    pub(super) vote_pause: Arc<VotePause>,
+    pub(super) campaign_pause: Arc<CampaignPause>,
     pub(super) links: Arc<Links>,
     pub(super) observer: Arc<dyn NodeMetrics>,
     /// Receives the members and the feature level in force.
@@ -380,7 +381,7 @@ async fn publish(publisher: LeadershipPublisher) {
         raft,
         cluster,
         contact,
-        vote_pause,
+        campaign_pause,
         links,
         observer,
         gate,
@@ -440,7 +441,7 @@ async fn publish(publisher: LeadershipPublisher) {
             // A follower that has left its leader, for example by a vote, may have to campaign sooner.
             _ => pace.follow(seen.current_leader.and(contact.since_last_contact()), Instant::now()),
         };
-        let may_campaign = decision.may_campaign && !vote_pause.is_active();
+        let may_campaign = decision.may_campaign && !campaign_pause.is_active();
         // Each call wakes Raft.
         if raft.runtime_config().is_elect_enabled() != may_campaign {
             raft.runtime_config().elect(may_campaign);

@@ -22,10 +22,10 @@ use spine_storage::log::{LogEntry as StoredEntry, LogError, LogStore, Write};
 use tokio::sync::oneshot;
 
 use super::{
+    campaign_pause::CampaignPause,
     read_ahead::ReadAhead,
     read_index::Submitted,
     types::{LogId, RaftEntry, RaftVote, Types},
-    vote_pause::VotePause,
     wire,
 };
 use crate::world::RaftHome;
@@ -41,7 +41,7 @@ pub(super) struct RaftLog {
     /// it has refused it.
     appended_end: Arc<Mutex<u64>>,
     submitted: Arc<Submitted>,
-    vote_pause: Arc<VotePause>,
+    campaign_pause: Arc<CampaignPause>,
     read_ahead: Arc<ReadAhead>,
     home: RaftHome,
 }
@@ -51,10 +51,17 @@ impl RaftLog {
     pub(super) fn new(
         store: Arc<dyn LogStore>,
         submitted: Arc<Submitted>,
-        vote_pause: Arc<VotePause>,
+        campaign_pause: Arc<CampaignPause>,
         home: RaftHome,
     ) -> Self {
-        Self { store, appended_end: Arc::default(), submitted, vote_pause, read_ahead: Arc::default(), home }
+        Self {
+            store,
+            appended_end: Arc::default(),
+            submitted,
+            campaign_pause,
+            read_ahead: Arc::default(),
+            home,
+        }
     }
 
     /// Entries that were read to be applied.
@@ -221,7 +228,7 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
         self.submitted.record_vote(vote);
-        self.vote_pause.time(self.submit_and_wait(Write::Vote(wire::encode_vote(vote)))).await
+        self.campaign_pause.time_write(self.submit_and_wait(Write::Vote(wire::encode_vote(vote)))).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

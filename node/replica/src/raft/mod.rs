@@ -14,6 +14,7 @@
 mod append;
 mod applier;
 mod apply_progress;
+mod campaign_pause;
 pub mod checkpoint;
 mod checkpoint_schedule;
 pub mod checkpoint_writer;
@@ -37,7 +38,6 @@ mod state_machine;
 mod time_progress;
 mod timing;
 mod types;
-mod vote_pause;
 pub(crate) mod wire;
 mod write_brake;
 
@@ -62,6 +62,7 @@ use tokio::{
 
 use self::{
     applier::Applier,
+    campaign_pause::CampaignPause,
     leadership::{LeaderContact, LeadershipPublisher},
     log_store::RaftLog,
     network::{Network, PeerClientFactory},
@@ -69,7 +70,6 @@ use self::{
     snapshot::{SnapshotOffers, SnapshotReceiver},
     state_machine::StateMachine,
     types::{Payload, ResponseCallback, SnapshotMeta, Types},
-    vote_pause::VotePause,
 };
 pub(crate) use self::{
     apply_progress::ApplyProgress, confirm::Confirmer, gate::NodeBoot, write_brake::WriteBrake,
@@ -249,8 +249,8 @@ impl Consensus {
         let applier = Applier::new(applied, marks, hub, contact.clone(), metrics.clone());
         let applied = applier.applied();
         let apply_progress = applier.progress();
-        let vote_pause = Arc::new(VotePause::new(timing, rng.clone()));
-        let log = RaftLog::new(log, submitted.clone(), vote_pause.clone(), home);
+        let campaign_pause = Arc::new(CampaignPause::new(timing, rng.clone()));
+        let log = RaftLog::new(log, submitted.clone(), campaign_pause.clone(), home);
         let machine =
             StateMachine::new(applier, checkpoint_receiver, offers.clone(), log.clone(), home, apply);
         let (leader_sender, leader) = watch::channel(None);
@@ -277,7 +277,7 @@ impl Consensus {
                 raft,
                 cluster: identity.cluster,
                 contact,
-                vote_pause,
+                campaign_pause,
                 links,
                 gate,
                 applied,

@@ -66,8 +66,8 @@ impl Timing {
         self.heartbeat() * 10
     }
 
-    /// Time after which a server without a leader, or a leader without a majority, stops serving. Elections
-    /// are over by then, even several in a row, and clients still wait.
+    /// Time after which a server without a leader, or a leader without a majority, stops serving. Unless the
+    /// disks are very slow, even several elections in a row are over by then, and clients still wait.
     pub fn unready_after(self) -> Duration {
         self.heartbeat() * 30
     }

@@ -8,7 +8,12 @@ use std::{
     time::Duration,
 };
 
-use spine_fixtures::{cluster::Cluster, node::write};
+use spine_fixtures::{
+    cluster::Cluster,
+    node::{cx, put},
+    wait,
+};
+use spine_registry::{AdminCommand, Error};
 use spine_replica::{
     World,
     world::files::{File, Files, Open, OsFiles},
@@ -16,17 +21,31 @@ use spine_replica::{
 
 #[tokio::test]
 async fn a_leader_is_elected_although_each_flush_outlasts_a_campaign() {
+    let (mut cluster, leader) = slow_cluster(Duration::from_millis(300)).await;
+    cluster.halt(leader).await;
+    let survivor = cluster.registry((leader + 1) % 3);
+    let write = async || survivor.propose(&cx(), put("key", "slow")).await.ok();
+    assert!(wait::until(Duration::from_mins(1), write).await.is_some(), "no write succeeds");
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn the_result_of_a_transfer_that_outlasts_its_time_limit_is_unknown() {
+    let (cluster, leader) = slow_cluster(Duration::from_millis(600)).await;
+    let result = cluster.registry(leader).admin(&cx(), AdminCommand::Transfer { name: None }).await;
+    assert!(matches!(&result, Err(Error::Unknown(why)) if why.contains("may still")), "{result:?}");
+    cluster.stop().await;
+}
+
+/// Starts three servers, and then delays each of their flushes. Also returns the number of the leader.
+async fn slow_cluster(flush: Duration) -> (Cluster, usize) {
     let delay = FlushDelay::default();
     let world = World { files: Arc::new(SlowFiles(delay.clone())), ..World::real() };
-    let mut cluster = Cluster::start_in(&world, |_| {}).await;
-    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    let cluster = Cluster::start_in(&world, |_| {}).await;
     cluster.until_equal(&[0, 1, 2]).await;
-
-    delay.set(Duration::from_millis(300)).unwrap();
-    cluster.halt(leader).await;
-    let successor = cluster.leader_among(&[(leader + 1) % 3, (leader + 2) % 3]).await;
-    write(&*cluster.registry(successor), "key", "slow").await;
-    cluster.stop().await;
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    delay.set(flush).expect("it is new");
+    (cluster, leader)
 }
 
 /// Time that is added to each flush, once it is set.

@@ -19,7 +19,7 @@ const FLUSHES_RANDOM: u32 = 6;
 
 /// Times the writes of this server's votes, and decides whether it may campaign.
 #[derive(Debug)]
-pub(super) struct VotePause {
+pub(super) struct CampaignPause {
     timing: Timing,
     rng: Arc<dyn Rng>,
     writes: Mutex<VoteWrites>,
@@ -33,13 +33,13 @@ struct VoteWrites {
     paused_until: Option<Instant>,
 }
 
-impl VotePause {
+impl CampaignPause {
     pub(super) fn new(timing: Timing, rng: Arc<dyn Rng>) -> Self {
         Self { timing, rng, writes: Mutex::default() }
     }
 
     /// Awaits the write of a vote, and begins a pause if the disk is slow.
-    pub(super) async fn time<T>(&self, write: impl Future<Output = T>) -> T {
+    pub(super) async fn time_write<T>(&self, write: impl Future<Output = T>) -> T {
         let began = Instant::now();
         self.writes.lock().is_in_progress = true;
         let result = write.await;
@@ -53,7 +53,7 @@ impl VotePause {
         result
     }
 
-    /// Returns true if this server must not campaign now.
+    /// Returns true if openraft's timeout should begin no campaign now. It is asked once per heartbeat interval.
     pub(super) fn is_active(&self) -> bool {
         let writes = self.writes.lock();
         // openraft looks at its timeout as soon as the write ends, so the pause must begin before that.
@@ -92,9 +92,9 @@ mod tests {
 
     /// Length of the pause after writes of these durations. All times are in milliseconds.
     async fn pause_after(writes: &[u64], random: u64) -> u128 {
-        let pause = VotePause::new(Timing::default(), Arc::new(Fixed(random)));
+        let pause = CampaignPause::new(Timing::default(), Arc::new(Fixed(random)));
         for write in writes {
-            pause.time(advance(Duration::from_millis(*write))).await;
+            pause.time_write(advance(Duration::from_millis(*write))).await;
         }
         let began = Instant::now();
         while pause.is_active() {
@@ -119,12 +119,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_pause_begins_during_the_second_slow_write() {
-        let pause = VotePause::new(Timing::default(), Arc::new(Fixed(0)));
+        let pause = CampaignPause::new(Timing::default(), Arc::new(Fixed(0)));
         let write = async || {
             advance(Duration::from_millis(300)).await;
             pause.is_active()
         };
-        assert!(!pause.time(write()).await);
-        assert!(pause.time(write()).await);
+        assert!(!pause.time_write(write()).await);
+        assert!(pause.time_write(write()).await);
     }
 }
