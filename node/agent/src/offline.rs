@@ -8,14 +8,13 @@ use spine_consul::{
     HOST_LISTENERS,
     offer::{self, HostDescription},
 };
-use spine_core::{Check, CheckKind, Index, Instance, InstanceId, Status, access::Mode};
+use spine_core::{Check, CheckKind, Index, Instance, InstanceId, Status, access::Mode, health::TTL_EXPIRED};
 use tokio::time::Instant;
 
 use super::{
     checks::row_of,
     host::Host,
     offers::{Right, Row},
-    reports::TTL_EXPIRED,
     tokens::{Token, TokenHash},
 };
 

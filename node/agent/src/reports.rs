@@ -11,7 +11,7 @@ use spine_consul::{
     host::{ProbeReport, path},
     offer::Put,
 };
-use spine_core::{Check, CheckId, CheckKind, Index, Status, Ttl, catalog::HostRowId};
+use spine_core::{Check, CheckId, CheckKind, Index, Status, Ttl, catalog::HostRowId, health::TTL_EXPIRED};
 use spine_replica::probe::OUTPUT_REPORT_INTERVAL;
 use tokio::{
     sync::Notify,
@@ -26,8 +26,6 @@ use super::{
     tokens::TokenKind,
 };
 
-/// Output of a TTL check without a heartbeat.
-pub(super) const TTL_EXPIRED: &str = "TTL expired";
 /// Reports that are sent at the same time.
 const CONCURRENT_REPORTS: usize = 4;
 /// Longest time between two looks at results that the catalog has.
@@ -206,10 +204,11 @@ impl Entry {
         let is_old = now > self.old_at(ttl);
         match self.age {
             Age::Known if is_old => {
+                // A failure that the program has reported is still sent, because a hold may serve its instance.
                 if self.result.status != Status::Critical {
                     self.result = CheckResult::new(Status::Critical, TTL_EXPIRED.into(), now);
+                    self.is_sent = true;
                 }
-                self.is_sent = true;
                 self.age = Age::Expired;
                 true
             }
@@ -402,6 +401,19 @@ mod tests {
         results.record_attempt(&row, &revived[0].1, true);
         advance(RETRY_DELAY).await;
         assert_eq!(due(Status::Passing), 0, "another way of reporting isn't fought");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failure_that_no_server_has_got_is_sent_once_even_after_its_time() {
+        let expired = catalog(r#"{"Name": "c", "TTL": "10s"}"#, Status::Critical);
+        let (id, results) = (CheckId::parse("c").unwrap(), CheckResults::default());
+        let failure = CheckResult::new(Status::Critical, "broken".into(), Instant::now());
+        results.set(id.clone(), failure.clone(), false);
+        advance(Duration::from_mins(1)).await;
+        assert_eq!(results.due(&expired, Instant::now()).len(), 1);
+        results.record_attempt(&expired.checks[&id], &failure, true);
+        advance(RETRY_DELAY).await;
+        assert_eq!(results.due(&expired, Instant::now()).len(), 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -158,7 +158,7 @@ pub enum Feature {
     MaintenanceIsRecorded,
     /// When recoveries end a hold, the recent failures still count for the next one.
     RecentFailuresOutlastHolds,
-    /// An instance that reports a failure after its TTL has expired stops counting for a hold.
+    /// A hold doesn't serve an instance that reports a failure after its TTL has expired.
     OwnFailuresAreNotHeld,
     /// The place of a lock's holder stays in its queue for the lock delay of its lease.
     QueuesHaveLockDelays,

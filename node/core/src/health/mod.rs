@@ -25,6 +25,9 @@ use crate::{
     tree::{Stamped, Tree},
 };
 
+/// Beginning of the output of a TTL check that got no report in time, as in Consul.
+pub const TTL_EXPIRED: &str = "TTL expired";
+
 /// Row of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {

@@ -5,7 +5,7 @@ use crate::{
     command::Status,
     deadline::DeadlineKey,
     feature::Feature,
-    health::Check,
+    health::{Check, TTL_EXPIRED},
     id::{CheckKey, InstanceKey},
     kv::OpenRevision,
     limits,
@@ -13,9 +13,6 @@ use crate::{
     time::Time,
     writer::Writer,
 };
-
-/// Beginning of the output of a TTL check that got no report in time, as in Consul.
-pub(super) const TTL_EXPIRED: &str = "TTL expired";
 
 impl State {
     /// Part of [`limits::PULSE_ROWS_MAX`] that a pulse spends on each row that it ends.

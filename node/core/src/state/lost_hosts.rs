@@ -8,11 +8,11 @@
 
 use std::sync::Arc;
 
-use super::{State, expire::TTL_EXPIRED};
+use super::State;
 use crate::{
     command::{Assignment, CheckKind, CheckUpdate, Status, UpdateSource},
     feature::Feature,
-    health::Check,
+    health::{Check, TTL_EXPIRED},
     id::{InstanceKey, NodeName},
     time::Ttl,
     writer::Writer,

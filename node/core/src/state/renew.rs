@@ -74,6 +74,9 @@ impl State {
         let Ok(ReportTarget::Check(check)) = self.resolve_report(update) else {
             return None;
         };
+        if self.health.check(&check).is_some_and(|row| self.is_own_failure(row, update)) {
+            return None;
+        }
         let content = report_hash(update.status, &crate::health::cut(&update.output));
         let is_agents = update.scope == Scope::HostAgent;
         self.holds_report(&check, content).then_some(if is_agents {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{State, expire::TTL_EXPIRED};
+use super::State;
 use crate::{
     command::{
         Assignment, CheckDefinition, CheckDetails, CheckKind, CheckUpdate, MemberStatus, Status, Thresholds,
@@ -10,7 +10,7 @@ use crate::{
     },
     deadline::DeadlineKey,
     feature::Feature,
-    health::{Check, ranking},
+    health::{Check, TTL_EXPIRED, ranking},
     id::{CheckId, CheckKey, Index, InstanceId, InstanceKey},
     limits,
     outcome::{Outcome, Rejection},
@@ -41,7 +41,7 @@ impl State {
         }
         self.check_source(&check, update)?;
         let after = Check::clone(&check).with_report(w, update.status, &update.output);
-        if self.confirms_failure(&check, update) {
+        if self.is_own_failure(&check, update) {
             // The status stays, but a hold may have shown another one. So watchers need the event at once.
             self.put_check(w, Check { modify_index: w.index, ..after });
             self.forget_check_failure(w, &check.key());
@@ -62,7 +62,7 @@ impl State {
     }
 
     /// True if an instance reports a failure itself, while its silence counts for a hold.
-    fn confirms_failure(&self, check: &Check, update: &CheckUpdate) -> bool {
+    pub(super) fn is_own_failure(&self, check: &Check, update: &CheckUpdate) -> bool {
         update.status == Status::Critical
             && self.has(Feature::OwnFailuresAreNotHeld)
             && !matches!(update.source, UpdateSource::Probe(_))
