@@ -187,7 +187,7 @@ impl CheckResults {
             return;
         };
         entry.quiet_until = now + RETRY_DELAY;
-        if is_accepted && entry.age == Age::Expired {
+        if is_accepted && entry.age == Age::Expired && row.status != sent.status {
             entries.remove(id);
         } else if is_accepted {
             entry.is_sent |= entry.result == *sent;
@@ -405,7 +405,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_that_no_server_has_got_is_sent_once_even_after_its_time() {
-        let expired = catalog(r#"{"Name": "c", "TTL": "10s"}"#, Status::Critical);
+        let [expired, restored] = [Status::Critical, Status::Passing]
+            .map(|status| catalog(r#"{"Name": "c", "TTL": "10s"}"#, status));
         let (id, results) = (CheckId::parse("c").unwrap(), CheckResults::default());
         let failure = CheckResult::new(Status::Critical, "broken".into(), Instant::now());
         results.set(id.clone(), failure.clone(), false);
@@ -414,6 +415,7 @@ mod tests {
         results.record_attempt(&expired.checks[&id], &failure, true);
         advance(RETRY_DELAY).await;
         assert_eq!(results.due(&expired, Instant::now()).len(), 0);
+        assert_eq!(results.due(&restored, Instant::now()).len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
