@@ -6,6 +6,7 @@ use spine_proto::internal::v1::{
     self as proto,
     members_server::{Members as MembersApi, MembersServer},
 };
+use spine_registry::Error;
 use tokio::{runtime::Handle, task::JoinSet};
 use tonic::{Request, Response, Status};
 
@@ -78,7 +79,11 @@ impl MembersApi for MembershipHandler {
         self.run_on_node_runtime(async move {
             let name = Some(&*request.name).filter(|name| !name.is_empty());
             let transferred = members.transfer_here(name).await;
-            transferred.map(link::transferred_message).map_err(|error| Status::unavailable(error.to_string()))
+            transferred.map(link::transferred_message).map_err(|error| match error {
+                // The caller adds that the outcome is unknown.
+                Error::Unknown(why) => Status::unavailable(&*why),
+                other => Status::unavailable(other.to_string()),
+            })
         })
         .await
     }

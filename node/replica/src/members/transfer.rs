@@ -21,7 +21,7 @@ pub(super) enum Transferred {
     To(String),
     /// No voter has the requested name.
     Unknown,
-    /// No other server took over, for this reason.
+    /// No other server can take over, for this reason.
     Refused(String),
     /// This node doesn't lead. Nothing was done.
     NotLeader,
@@ -32,7 +32,7 @@ impl Members {
     /// of the new leader.
     ///
     /// # Errors
-    /// No voter has the name, none takes over, or the result is unknown.
+    /// No voter has the name, none can take over, or the result is unknown.
     pub async fn transfer(&self, name: Option<&str>, deadline: Instant) -> Result<String, Error> {
         let unknown = || Error::NoMember(name.unwrap_or_default().into());
         loop {

@@ -32,8 +32,10 @@ async fn a_leader_is_elected_although_each_flush_outlasts_a_campaign() {
 #[tokio::test]
 async fn the_result_of_a_transfer_that_outlasts_its_time_limit_is_unknown() {
     let (cluster, leader) = slow_cluster(Duration::from_millis(600)).await;
-    let result = cluster.registry(leader).admin(&cx(), AdminCommand::Transfer { name: None }).await;
-    assert!(matches!(&result, Err(Error::Unknown(why)) if why.contains("may still")), "{result:?}");
+    let follower = cluster.registry((leader + 1) % 3);
+    let result = follower.admin(&cx(), AdminCommand::Transfer { name: None }).await;
+    let Err(Error::Unknown(why)) = result else { panic!("{result:?}") };
+    assert!(why.contains("may still") && !why.contains("outcome unknown"), "{why}");
     cluster.stop().await;
 }
 
