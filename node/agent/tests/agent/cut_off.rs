@@ -16,6 +16,7 @@ use prost::Message as _;
 use serde_json::{Value, json};
 use spine_agent::Agent;
 use spine_client::{Registration, proto as v1};
+use spine_fixtures::wait;
 use spine_server::{config::Options, server::Server};
 use tempfile::TempDir;
 use tokio::{
@@ -291,7 +292,9 @@ async fn the_calls_at_a_silent_server_end_and_the_connection_serves_again() {
     assert_eq!(status.code(), tonic::Code::Unavailable);
     assert!(!status.metadata().contains_key("spine-outcome"), "a write might have arrived");
     site.is_cut.send_replace(false);
-    client.watch(request).await.unwrap();
+    // A call at this moment may still get the agent's broken connection to the server.
+    let again = wait::until(PATIENCE, async || client.watch(request.clone()).await.ok());
+    assert!(again.await.is_some(), "the connection serves no more calls");
 }
 
 #[tokio::test]
