@@ -41,10 +41,10 @@ impl State {
         }
         self.check_source(&check, update)?;
         let after = Check::clone(&check).with_report(w, update.status, &update.output);
-        if self.is_own_failure(&check, update) {
-            // The status stays, but a hold may have shown another one. So watchers need the event at once.
+        let is_own_failure = self.is_own_failure(&check, update);
+        if is_own_failure && self.hold().is_some() {
+            // The status stays, but the hold may have shown another one. So watchers need the event at once.
             self.put_check(w, Check { modify_index: w.index, ..after });
-            self.forget_check_failure(w, &check.key());
         } else if after == *check && !created {
             self.set_check_deadlines(w, &check.key(), &check);
         } else if after.status == check.status && !created && self.has(Feature::OutputEventsDelayed) {
@@ -57,6 +57,9 @@ impl State {
             if by_server && after.status == Status::Critical && !created {
                 self.record_check_failure(w, &after);
             }
+        }
+        if is_own_failure {
+            self.forget_check_failure(w, &check.key());
         }
         Ok(Outcome::CheckUpdated { created })
     }
