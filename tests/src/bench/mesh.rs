@@ -166,7 +166,8 @@ async fn change_endpoint(
         while received < callers {
             let acknowledgement = proxies.next().await?;
             match (acknowledgement.kind, acknowledgement.resources) {
-                (ResourceType::Endpoints, 1) => received += 1,
+                // An upstream with HTTP has a second cluster, for WebSockets.
+                (ResourceType::Endpoints, 2) => received += 1,
                 // A certificate may be due at any time.
                 (ResourceType::Secret, _) => continue,
                 other => return Err(format!("one endpoint has changed, and a proxy got {other:?}").into()),
