@@ -108,11 +108,13 @@ impl LoggedEvent {
     }
 
     fn touches(&self, interest: &[Topic]) -> bool {
-        interest.iter().any(|topic| match (self, topic) {
-            (Self::Other(event), _) => event.change.touches(topic),
-            (Self::Key(delta), Topic::Keys(range)) => range.contains(any_row(delta).key()),
-            (Self::Key(_), _) => matches!(topic, Topic::All),
-        })
+        match self {
+            Self::Other(event) => event.change.touches_any(interest),
+            Self::Key(delta) => interest.iter().any(|topic| match topic {
+                Topic::Keys(range) => range.contains(any_row(delta).key()),
+                _ => matches!(topic, Topic::All),
+            }),
+        }
     }
 
     /// Event of the request with this index.

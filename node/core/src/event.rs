@@ -4,7 +4,7 @@
 //! waits for, and each event lists the topics that it touches. The hub wakes watchers by topic. A woken
 //! watcher reads the new events from the change log.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -90,10 +90,9 @@ impl Event {
     /// Splits the event into one event for each row that touches `interest`. Keys deleted by one request give
     /// the same events as if they had been deleted separately.
     pub fn each(&self, interest: &[Topic]) -> impl Iterator<Item = Self> + use<> {
-        let touches = |change: &Change| interest.iter().any(|topic| change.touches(topic));
         let (one, many) = match &self.change {
             Change::KeysDeleted(keys) => (None, keys.events(self.index, interest)),
-            change => (touches(change).then(|| self.clone()), Vec::new()),
+            change => (change.touches_any(interest).then(|| self.clone()), Vec::new()),
         };
         one.into_iter().chain(many)
     }
@@ -298,7 +297,14 @@ impl Change {
     /// True if the change touches `topic`. For [`Topic::Endpoints`] a change of any node counts, because the
     /// service may have an instance there.
     pub fn touches(&self, topic: &Topic) -> bool {
-        match topic {
+        self.touches_any(std::slice::from_ref(topic))
+    }
+
+    /// True if the change [touches](Self::touches) one of these topics.
+    pub(crate) fn touches_any(&self, interest: &[Topic]) -> bool {
+        // Listed once, because the interest of a proxy may have hundreds of topics.
+        let touched = LazyCell::new(|| self.topics().iter().map(Topic::folded).collect::<Vec<_>>());
+        interest.iter().any(|topic| match topic {
             Topic::All => true,
             Topic::Keys(range) => match self {
                 Self::KeysDeleted(keys) => keys.any_in(range),
@@ -309,19 +315,11 @@ impl Change {
                 _ => matches!(self, Self::Governance(row) if row.concerns_rights()),
             },
             Topic::Endpoints(service) => {
-                let service = service.folded();
-                let concerns = |topic: Topic| match topic {
-                    Topic::Node(_) => true,
-                    Topic::Service(touched) => touched.folded() == service,
-                    _ => false,
-                };
-                self.topics().into_iter().any(concerns)
+                touched.contains(&Topic::Service(service.folded()))
+                    || touched.iter().any(|topic| matches!(topic, Topic::Node(_)))
             }
-            other => {
-                let other = other.folded();
-                self.topics().iter().any(|topic| topic.folded() == other)
-            }
-        }
+            other => touched.contains(&other.folded()),
+        })
     }
 }
 
@@ -377,9 +375,14 @@ fn instance_topics(key: &InstanceKey, delta: &Delta<Arc<Instance>>) -> Vec<Topic
     }
     let rows = delta.before.iter().chain(&delta.after);
     topics.extend(rows.filter_map(|row| row.proxied_service()).map(Topic::Proxies));
-    let calls = |row: &Option<Arc<Instance>>| row.iter().flat_map(|row| row.calls()).collect::<BTreeSet<_>>();
-    let (old, new) = (calls(&delta.before), calls(&delta.after));
-    topics.extend(old.symmetric_difference(&new).map(|call| Topic::Callers(call.upstream.clone())));
+    let [old_proxy, new_proxy] =
+        [&delta.before, &delta.after].map(|row| row.as_ref()?.details.proxy.as_ref());
+    if old_proxy != new_proxy {
+        let calls =
+            |row: &Option<Arc<Instance>>| row.iter().flat_map(|row| row.calls()).collect::<BTreeSet<_>>();
+        let (old, new) = (calls(&delta.before), calls(&delta.after));
+        topics.extend(old.symmetric_difference(&new).map(|call| Topic::Callers(call.upstream.clone())));
+    }
     let moved = before != after;
     topics.extend(before.into_iter().map(Topic::Service));
     if moved {

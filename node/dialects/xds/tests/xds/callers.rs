@@ -58,6 +58,15 @@ fn a_chain_admits_its_caller_alone_and_changes_only_with_its_denial() {
 }
 
 #[test]
+fn a_registered_proxy_that_adds_the_upstream_gets_a_chain() {
+    let (server, mut db) = start();
+    server.register("web-2", &["cache"]);
+    assert!(chains(&server, &mut db).is_empty());
+    server.register("web-2", &["cache", "db"]);
+    assert!(chains(&server, &mut db).keys().eq(["web"]));
+}
+
+#[test]
 fn callers_come_through_resolvers_and_gateways() {
     let (server, mut db) = start();
     server.register("web-2", &["old"]);
