@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{
-    intake::{BatchSize, Intake, Queued},
+    intake::{BatchSize, Intake, Queued, WakeAt},
     requester::Requester,
 };
 use crate::forward::session::Number;
@@ -257,17 +257,20 @@ impl RequestQueue {
     }
 
     /// Waits until it is time for another turn, or enough requests have arrived, or none can arrive any more.
-    /// Without `has_room`, arrivals don't end the wait. No request is lost if this future is dropped before its
-    /// end.
-    pub(super) async fn wait(&mut self, has_room: bool, has_enough: impl Fn(&Self) -> bool) {
+    /// `has_enough` must be false below `wake_at`. With [`WakeAt::NEVER`], only the next turn ends the wait. No
+    /// request is lost if this future is dropped before its end.
+    pub(super) async fn wait(&mut self, wake_at: WakeAt, has_enough: impl Fn(&Self) -> bool) {
+        let has_room = wake_at != WakeAt::NEVER;
         loop {
             // Without requests there is nothing to give up, and the end of the queue can't be near.
             let needs_turns = self.intake.is_closed() || !self.is_empty();
+            // The first request always wakes this task, so that the turns begin.
+            let missing = if needs_turns { self.missing(wake_at) } else { WakeAt::EACH };
             let returned = tokio::select! {
                 biased;
                 _ = self.turn.tick(), if needs_turns || !has_room => return self.remove_abandoned(Instant::now()),
                 Some(returned) = self.back.recv(), if has_room => Some(returned),
-                () = self.intake.changed(), if has_room => None,
+                () = self.intake.changed(missing), if has_room => None,
             };
             if let Some(returned) = returned {
                 self.push(returned);
@@ -275,6 +278,14 @@ impl RequestQueue {
             if self.intake.is_closed() || has_enough(self) {
                 return;
             }
+        }
+    }
+
+    /// Thresholds for the intake, which lacks the requests that have had their turn.
+    fn missing(&self, wake_at: WakeAt) -> WakeAt {
+        WakeAt {
+            commands: wake_at.commands.saturating_sub(self.commands.len()),
+            renewals: wake_at.renewals.saturating_sub(self.renewals.len()),
         }
     }
 

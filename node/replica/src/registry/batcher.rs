@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     ask::{PendingCommand, PendingRenewal, RequestQueue, take_batch},
     gather::{BatchDue, Gathering, WaitLimits},
-    intake::{BatchSize, Queued},
+    intake::{BatchSize, Queued, WakeAt},
     numbers::{self, stamp_id},
     window::{Flight, Window},
 };
@@ -238,10 +238,18 @@ impl<'a> Batcher<'a> {
             (has_room_for_commands && is_batch(commands, queue.queued_commands()))
                 || (may_renew && is_batch(renewals, queue.queued_renewals()))
         };
-        let has_room = (has_room_for_commands || may_renew) && self.paused_until.is_none();
+        let least_size = |has_room: bool, hold| match hold {
+            _ if !has_room || self.is_paused() => usize::MAX,
+            Some(Hold::Busy(due)) => due.size,
+            Some(Hold::Hosts(_) | Hold::Braked(_)) | None => 1,
+        };
+        let wake_at = WakeAt {
+            commands: least_size(has_room_for_commands, commands),
+            renewals: least_size(may_renew, renewals),
+        };
         tokio::select! {
             biased;
-            () = self.queue.wait(has_room, has_batch) => {}
+            () = self.queue.wait(wake_at, has_batch) => {}
             () = sleep_until_some(commands.into_iter().chain(renewals).map(Hold::end).min()) => {}
             () = sleep_until_some(self.paused_until) => self.paused_until = None,
         }

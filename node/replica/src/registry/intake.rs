@@ -4,9 +4,9 @@
 //! that capacity until it is answered. When none are free, the client with the largest backlog loses its newest
 //! requests. No request in here was proposed by this node, so such a refusal is certain.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, mem, sync::Arc};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use spine_core::{Applied, Index, RenewalRequest, Renewed, Request};
 use spine_registry::{
     Error,
@@ -53,6 +53,19 @@ pub(super) struct Queued {
     pub(super) gathers_until: Option<Instant>,
 }
 
+/// Queue lengths below which no arrival wakes the task that handles writes. That task has a thread of its own,
+/// so a wakeup for each request would be expensive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct WakeAt {
+    pub(super) commands: usize,
+    pub(super) renewals: usize,
+}
+
+impl WakeAt {
+    pub(super) const EACH: Self = Self { commands: 1, renewals: 1 };
+    pub(super) const NEVER: Self = Self { commands: usize::MAX, renewals: usize::MAX };
+}
+
 /// Bounds of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchSize {
@@ -86,15 +99,20 @@ impl Intake {
         if queues.is_closed {
             return Err(Error::ShuttingDown);
         }
-        let is_news = match request {
+        match request {
             PendingRequest::Command(pending) => queues.commands.push(pending, place)?,
             PendingRequest::Renewal(pending) => queues.renewals.push(pending, place)?,
-        };
+        }
+        self.wake_if_due(queues);
+        Ok(())
+    }
+
+    fn wake_if_due(&self, mut queues: MutexGuard<'_, IntakeQueues>) {
+        let (commands, renewals) = (queues.commands.take_wakeup(), queues.renewals.take_wakeup());
         drop(queues);
-        if is_news {
+        if commands || renewals {
             self.changed.notify_one();
         }
-        Ok(())
     }
 
     /// Refuses further requests. Those that wait can still be drawn.
@@ -108,8 +126,14 @@ impl Intake {
     }
 
     /// Waits until the intake is closed, or a request has arrived that may change when the next batch is due.
-    pub(super) async fn changed(&self) {
-        self.changed.notified().await;
+    /// The thresholds hold from this call until the next one.
+    pub(super) fn changed(&self, wake_at: WakeAt) -> impl Future<Output = ()> {
+        let mut queues = self.queues.lock();
+        queues.commands.wake_at = wake_at.commands;
+        queues.renewals.wake_at = wake_at.renewals;
+        // The thresholds may have been higher when the last request arrived.
+        self.wake_if_due(queues);
+        self.changed.notified()
     }
 
     pub(super) fn commands(&self) -> Queued {
@@ -160,6 +184,10 @@ struct IntakeQueue<Q, A> {
     backlog_max: u64,
     gathers_until: Option<Instant>,
     may_have_forwarded: bool,
+    /// Length below which no arrival wakes the task that handles writes.
+    wake_at: usize,
+    /// True if a request has arrived since the last wakeup that may change when the next batch is due.
+    has_news: bool,
 }
 
 /// Owner of a place in the order of turns.
@@ -183,11 +211,12 @@ impl<Q, A> IntakeQueue<Q, A> {
             backlog_max: backlog_max as u64,
             gathers_until: None,
             may_have_forwarded: false,
+            wake_at: 1,
+            has_news: false,
         }
     }
 
-    /// Adds a request. Returns false if it only gathers with others, and no longer than they do.
-    fn push(&mut self, mut pending: Pending<Q, A>, place: QueuePlace) -> Result<bool, Error> {
+    fn push(&mut self, mut pending: Pending<Q, A>, place: QueuePlace) -> Result<(), Error> {
         let envelope = &pending.client.envelope;
         let route = ClientRoute { client: place.client, is_forwarded: envelope.forwarded };
         // Apart from its weight, each request costs about as much as a share of bytes.
@@ -216,7 +245,14 @@ impl<Q, A> IntakeQueue<Q, A> {
         self.may_have_forwarded |= route.is_forwarded;
         let refused = self.waiting.push(&route, Cost { work, size }, pending);
         debug_assert!(refused.is_empty(), "only the shares bound the queue");
-        Ok(is_earliest || place.gathers_until.is_none())
+        // A request that may gather at least as long as the others changes nothing.
+        self.has_news |= is_earliest || place.gathers_until.is_none();
+        Ok(())
+    }
+
+    /// Returns true once after arrivals that the task for writes waits for.
+    fn take_wakeup(&mut self) -> bool {
+        self.waiting.len() >= self.wake_at && mem::take(&mut self.has_news)
     }
 
     fn overloaded(&self, limit: u64) -> Error {
@@ -248,7 +284,7 @@ impl<Q, A> IntakeQueue<Q, A> {
     }
 
     fn return_forwarded(&mut self) {
-        if std::mem::take(&mut self.may_have_forwarded) {
+        if mem::take(&mut self.may_have_forwarded) {
             for pending in self.waiting.extract(|pending| pending.client.envelope.forwarded) {
                 pending.client.refuse(Error::NoLeader);
             }

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{
     admission::Admission, ask::RequestQueue, batcher::Batcher, follow::Forwarder, gather::WaitLimits,
-    lead::LeaderWriter, outage::OutageClock, window::Window,
+    intake::WakeAt, lead::LeaderWriter, outage::OutageClock, window::Window,
 };
 use crate::{
     condition::PeerStatus,
@@ -145,7 +145,7 @@ pub(super) async fn wait_for_leader(
         tokio::select! {
             biased;
             changed = leader_watch.changed() => if changed.is_err() { return StopReason::Ended },
-            () = queue.wait(true, |_| true) => {}
+            () = queue.wait(WakeAt::EACH, |_| true) => {}
         }
     }
 }

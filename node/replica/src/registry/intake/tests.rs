@@ -2,11 +2,13 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
+use futures::FutureExt;
 use spine_core::{Command, LeaseId, Renewal, access::Authorization, work::Work};
+use tokio::time::timeout;
 
 use super::*;
 use crate::registry::{
-    ask::{AnswerReceiver, Envelope},
+    ask::{AnswerReceiver, Envelope, RequestQueue, TURN_EVERY},
     requester::Requester,
 };
 
@@ -122,4 +124,43 @@ async fn requests_gather_only_as_long_as_the_most_urgent_one() {
     assert_eq!(dues, [Some(250), Some(250), Some(50), None, None]);
     intake.draw_renewals(&mut VecDeque::new(), BatchSize::ALL);
     assert_eq!(add(Some(250)), Some(250));
+}
+
+#[tokio::test]
+async fn only_the_command_that_completes_a_batch_ends_the_wait_for_it() {
+    let intake = Intake::new();
+    let mut changed = Box::pin(intake.changed(WakeAt { commands: 3, ..WakeAt::NEVER }));
+    let _renewal = renewal(&intake, place(OTHER)).unwrap();
+    let wakes = [(); 3].map(|()| {
+        command(&intake, OTHER, envelope(100)).unwrap();
+        (&mut changed).now_or_never().is_some()
+    });
+    assert_eq!(wakes, [false, false, true]);
+}
+
+#[tokio::test]
+async fn a_request_that_arrived_while_there_was_no_room_ends_one_later_wait() {
+    let intake = Intake::new();
+    let wakes = |wake_at| intake.changed(wake_at).now_or_never().is_some();
+    assert!(!wakes(WakeAt::NEVER));
+    let _renewal = renewal(&intake, place(OTHER)).unwrap();
+    assert_eq!([WakeAt::NEVER, WakeAt::EACH, WakeAt::EACH].map(wakes), [false, true, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_ends_with_a_full_batch_or_else_at_the_next_turn() {
+    for (drawn, arriving, expected) in [(0, 3, Duration::ZERO), (2, 1, Duration::ZERO), (0, 1, TURN_EVERY)] {
+        let intake = Intake::new();
+        let mut queue = RequestQueue::new(intake.clone());
+        let add = |count| Vec::from_iter((0..count).map(|_| command(&intake, OTHER, envelope(100)).unwrap()));
+        // The first turn is due at once.
+        queue.wait(WakeAt::NEVER, |_| false).await;
+        let _drawn = add(drawn);
+        queue.draw_commands(BatchSize::ALL);
+
+        let began = Instant::now();
+        let wait = queue.wait(WakeAt { commands: 3, ..WakeAt::EACH }, |it| it.queued_commands().len >= 3);
+        let _ended = tokio::join!(biased; timeout(2 * TURN_EVERY, wait), async { add(arriving) });
+        assert_eq!(began.elapsed(), expected, "{drawn} drawn, {arriving} arriving");
+    }
 }
