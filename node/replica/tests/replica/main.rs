@@ -6,6 +6,7 @@ mod bootstrap_crash;
 mod cluster;
 mod digests;
 mod distance;
+mod flush_hook;
 mod forward;
 mod governance;
 mod grants;

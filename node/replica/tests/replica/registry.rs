@@ -4,8 +4,6 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 use std::{
-    ffi::OsString,
-    fmt, io,
     path::Path,
     sync::{Arc, Condvar, Mutex},
     time::Duration,
@@ -26,8 +24,9 @@ use spine_replica::{
     metrics_sink::Uncounted,
     world::{RaftHome, clock::Clock},
 };
-use spine_storage::files::{File, Files, Open, OsFiles};
 use tokio::time::Instant;
+
+use crate::flush_hook::before_each_flush;
 
 async fn start_in(directory: &Path, world: World) -> Node {
     let node = Node::start(settings(directory), world, Arc::new(Uncounted)).await.unwrap();
@@ -172,7 +171,7 @@ async fn renewals_that_come_together_travel_together() {
 }
 
 /// Disk whose flushes wait while the gate is shut.
-#[derive(Clone, Debug, Default)]
+#[derive(Default)]
 struct GatedDisk(Arc<(Mutex<bool>, Condvar)>);
 
 impl GatedDisk {
@@ -181,66 +180,9 @@ impl GatedDisk {
         self.0.1.notify_all();
     }
 
-    fn pass(&self) {
-        let shut = self.0.0.lock().unwrap();
-        drop(self.0.1.wait_while(shut, |shut| *shut).unwrap());
-    }
-}
-
-impl Files for GatedDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(GatedFile { file: OsFiles.open(path, how)?, gate: self.clone() }))
-    }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        OsFiles.rename(from, to)
-    }
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        OsFiles.remove(path)
-    }
-    fn remove_all(&self, path: &Path) -> io::Result<()> {
-        OsFiles.remove_all(path)
-    }
-    fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        OsFiles.sync_dir(path)
-    }
-    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        OsFiles.list(path)
-    }
-    fn names(&self, path: &Path) -> io::Result<Vec<OsString>> {
-        OsFiles.names(path)
-    }
-    fn create_dir(&self, path: &Path) -> io::Result<()> {
-        OsFiles.create_dir(path)
-    }
-}
-
-struct GatedFile {
-    file: Arc<dyn File>,
-    gate: GatedDisk,
-}
-
-impl fmt::Debug for GatedFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.file.fmt(f)
-    }
-}
-
-impl File for GatedFile {
-    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.file.read_at(buf, offset)
-    }
-    fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_at(buf, offset)
-    }
-    fn sync_data(&self) -> io::Result<()> {
-        self.gate.pass();
-        self.file.sync_data()
-    }
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+    fn world(&self) -> World {
+        let gate = self.0.clone();
+        before_each_flush(move || drop(gate.1.wait_while(gate.0.lock().unwrap(), |shut| *shut).unwrap()))
     }
 }
 
@@ -248,7 +190,7 @@ impl File for GatedFile {
 async fn a_write_that_is_not_durable_in_time_is_unknown_and_nothing_else_waits_for_the_disk() {
     let directory = tempfile::tempdir().unwrap();
     let gate = GatedDisk::default();
-    let node = start_in(directory.path(), World { files: Arc::new(gate.clone()), ..World::real() }).await;
+    let node = start_in(directory.path(), gate.world()).await;
     let registry = node.registry();
     announced(&*registry).await;
     write(&*registry, "a", "1").await;
@@ -270,7 +212,7 @@ async fn a_write_that_is_not_durable_in_time_is_unknown_and_nothing_else_waits_f
 async fn while_the_disk_stands_still_only_so_many_entries_are_proposed() {
     let directory = tempfile::tempdir().unwrap();
     let gate = GatedDisk::default();
-    let world = World { files: Arc::new(gate.clone()), ..World::real() };
+    let world = gate.world();
     let node = start_in(directory.path(), world).await;
     let registry = node.registry();
     announced(&*registry).await;
@@ -298,7 +240,7 @@ async fn while_the_disk_stands_still_only_so_many_entries_are_proposed() {
 async fn a_request_that_names_no_deadline_has_the_usual_one() {
     let directory = tempfile::tempdir().unwrap();
     let gate = GatedDisk::default();
-    let world = World { files: Arc::new(gate.clone()), ..World::real() };
+    let world = gate.world();
     let node = start_in(directory.path(), world.on_callers_runtime()).await;
     let registry = node.registry();
     announced(&*registry).await;
@@ -393,7 +335,7 @@ async fn a_pulse_ends_no_lease_whose_renewal_waits_at_the_leader() {
     const PATIENCE: Duration = Duration::from_secs(30);
     let directory = tempfile::tempdir().unwrap();
     let (gate, clock) = (GatedDisk::default(), Arc::new(SteppedClock::default()));
-    let world = World { files: Arc::new(gate.clone()), clock: clock.clone(), ..World::real() };
+    let world = World { clock: clock.clone(), ..gate.world() };
     let node = start_in(directory.path(), world).await;
     let registry = node.registry();
     announced(&*registry).await;
