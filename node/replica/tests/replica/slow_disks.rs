@@ -44,7 +44,7 @@ async fn slow_cluster(servers: usize, flush: Duration) -> (Cluster, usize) {
         move || std::thread::sleep(delay.get().copied().unwrap_or_default())
     });
     let cluster = Cluster::start_many(servers, &world, |_| {}).await;
-    let all = Vec::from_iter(0..servers);
+    let all: Vec<_> = (0..servers).collect();
     cluster.until_equal(&all).await;
     let leader = cluster.leader_among(&all).await;
     delay.set(flush).expect("it is new");

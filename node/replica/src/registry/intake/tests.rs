@@ -152,7 +152,8 @@ async fn a_wait_ends_with_a_full_batch_or_else_at_the_next_turn() {
     for (drawn, arriving, expected) in [(0, 3, Duration::ZERO), (2, 1, Duration::ZERO), (0, 1, TURN_EVERY)] {
         let intake = Intake::new();
         let mut queue = RequestQueue::new(intake.clone());
-        let add = |count| Vec::from_iter((0..count).map(|_| command(&intake, OTHER, envelope(100)).unwrap()));
+        let add =
+            |count| (0..count).map(|_| command(&intake, OTHER, envelope(100)).unwrap()).collect::<Vec<_>>();
         // The first turn is due at once.
         queue.wait(WakeAt::NEVER, |_| false).await;
         let _drawn = add(drawn);
