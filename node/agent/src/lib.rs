@@ -356,6 +356,7 @@ impl Agent {
 fn spawn_catalog_tasks(host: &Arc<Host>, tasks: &mut JoinSet<()>) {
     tasks.spawn(sync::follow(host.clone()));
     tasks.spawn(sync::run(host.clone()));
+    tasks.spawn(native::retry_moves(host.clone()));
     tasks.spawn(reports::run(host.clone()));
 }
 

@@ -2,13 +2,14 @@
 //! [`Host::write`].
 //!
 //! A call concerns the host if it names no node or the host's, and an instance or a check that the host has.
-//! `registration` decides that for a registration, and `moving` removes the instance that an earlier agent has
-//! left on a server's node. `preflight` refuses a registration before a part of it is made, and `status` converts
-//! failures. A server gets every other call as it is. `grants` has the rules for a grant of one API, and `warnings`
-//! logs the instances that don't come to the host.
+//! `registration` decides that for a registration. `predecessors` removes the instance that an earlier agent has
+//! left on a server's node, and `moving` does that later if the call can't. `preflight` refuses a registration before
+//! a part of it is made, and `status` converts failures. A server gets every other call as it is. `grants` has the
+//! rules for a grant of one API, and `warnings` logs the instances that don't come to the host.
 
 mod grants;
 mod moving;
+mod predecessors;
 mod preflight;
 mod registration;
 mod repeat;
@@ -32,14 +33,14 @@ use spine_registry::{Error, grpc_status::not_ready};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, metadata::MetadataValue};
 
-use self::{
-    moving::Predecessors,
-    registration::{HostRows, Plan},
-};
 pub(super) use self::{
-    moving::remove_predecessors,
+    moving::{remove_predecessors, retry_moves, set_move_unfinished},
     sidecar::send_sidecar,
     warnings::{Cause, PlacementWarnings},
+};
+use self::{
+    predecessors::{MoveError, Predecessors, SEARCH_TIME},
+    registration::{HostRows, Plan},
 };
 use super::{
     catalog::Catalog,
@@ -164,25 +165,25 @@ impl Call {
         });
         let moves =
             |offer: &&ServiceOffer| form == WriteForm::Native && !self.has_moved(&offer.service.id, &catalog);
-        let predecessors = match service.as_ref().filter(moves) {
-            Some(offer) => {
-                Predecessors::find(&self.host, &self.relay, self.token.as_ref(), &offer.service).await
-            }
+        let search = match service.as_ref().filter(moves) {
+            Some(ServiceOffer { service, .. }) => Some(
+                Predecessors::find(&self.host, &self.relay, self.token.as_ref(), service, SEARCH_TIME).await,
+            ),
             None => None,
         };
+        let predecessors = search.as_ref().and_then(|search| search.as_ref().ok());
         let is_offered = id.as_ref().is_some_and(|id| stored.offers.services.contains_key(id));
-        if !is_offered && predecessors.as_ref().is_some_and(Predecessors::must_stay) {
+        if !is_offered && predecessors.is_some_and(Predecessors::must_stay) {
             return Ok(self.pass_on_registration(id));
         }
 
         if let (Some(found), Some(HostWrite::Service { service, checks, .. })) =
-            (&predecessors, writes.first_mut())
+            (predecessors, writes.first_mut())
         {
             checks.extend(found.maintenance(&service.service.id, &stored.offers));
         }
         let requests = writes.into_iter().map(|write| {
-            let sent =
-                predecessors.as_ref().map_or_else(|| write.clone(), |found| found.continued_by(&write));
+            let sent = predecessors.map_or_else(|| write.clone(), |found| found.continued_by(&write));
             let put = if never_expires { sent.request().without_heartbeats() } else { sent.request() };
             self.program_write(write, put.into(), form)
         });
@@ -190,12 +191,8 @@ impl Call {
             Ok(done) => done,
             Err(status) => return Err(self.after_refusal(status, service.as_ref(), &catalog).await),
         };
-        if let (Some(predecessors), Some(id), false) = (predecessors, id, done.is_deferred)
-            && predecessors.remove(&self.host, &self.relay, self.token.as_ref()).await
-        {
-            let mut moved = self.calls.moved.lock();
-            moved.retain(|id| stored.offers.services.contains_key(id));
-            moved.insert(id);
+        if let (Some(search), Some(id)) = (search, id) {
+            self.finish_move(id, search, done).await;
         }
         let (catalog, index) = self.catalog_after(done).await;
         let sidecar = service.and_then(|offer| catalog.instances.get(&offer.sidecar?.id).cloned());
@@ -207,6 +204,21 @@ impl Call {
         HostRows { name: &self.host.name, node: &self.host.node, offers, catalog }
     }
 
+    /// Removes the predecessors of an instance that was just registered, or leaves that to [`retry_moves`].
+    async fn finish_move(&self, id: InstanceId, search: Result<Predecessors, MoveError>, done: Done) {
+        let outcome = match search {
+            Ok(_) if done.is_deferred => Err(MoveError::NoAnswer),
+            Ok(found) => found.remove(&self.host, &self.relay, self.token.as_ref()).await,
+            Err(error) => Err(error),
+        };
+        moving::record_attempt(&self.host, &id, outcome);
+        if outcome.is_ok() {
+            let (stored, mut moved) = (self.host.store.get(), self.calls.moved.lock());
+            moved.retain(|id| stored.offers.services.contains_key(id));
+            moved.insert(id);
+        }
+    }
+
     fn has_moved(&self, id: &InstanceId, catalog: &Catalog) -> bool {
         catalog.instances.contains_key(id) && self.calls.moved.lock().contains(id)
     }
@@ -214,6 +226,10 @@ impl Call {
     /// Leaves a registration to a server. From now on its id means that instance, and not one that the host
     /// has removed.
     fn pass_on_registration<T>(&self, id: Option<InstanceId>) -> Option<T> {
+        // The new row would look like a predecessor.
+        if let Some(id) = &id {
+            set_move_unfinished(&self.host, id, false);
+        }
         if let Some(row) = id.map(Row::Service).filter(|row| self.host.store.get().offers.is_retired(row)) {
             self.host.store.change(|stored| stored.offers.release(&row));
         }

@@ -43,6 +43,9 @@ pub(super) struct Offers {
     /// Ports that servers have chosen for the sidecars that services define, by the ids of the sidecars.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     sidecar_ports: BTreeMap<InstanceId, u16>,
+    /// Offered instances of which a server's node may still have an earlier registration.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) unfinished_moves: BTreeSet<InstanceId>,
     /// Rows that are no longer offered, the oldest first.
     retired: VecDeque<Retired>,
     /// False until the rows that the catalog had for this node were taken over.
@@ -213,6 +216,21 @@ impl Offers {
         source
     }
 
+    /// Records whether the move of an instance is unfinished. Only that of an offered one can be.
+    pub(super) fn set_move_unfinished(&mut self, id: &InstanceId, is_unfinished: bool) {
+        if is_unfinished && self.services.contains_key(id) {
+            self.unfinished_moves.insert(id.clone());
+        } else {
+            self.unfinished_moves.remove(id);
+        }
+    }
+
+    /// Offer of an instance whose move is unfinished, once a server has accepted it.
+    pub(super) fn moving_service(&self, id: &InstanceId) -> Option<&Offer<ServiceOffer>> {
+        let offer = self.services.get(id).filter(|_| self.unfinished_moves.contains(id));
+        offer.filter(|offer| offer.source.accepted_on.is_some())
+    }
+
     /// True if a change would alter what the host offers. A report alters nothing of that.
     pub(super) fn is_changed_by(&self, write: &HostWrite) -> bool {
         let is_new = |new: &CheckOffer| {
@@ -381,6 +399,7 @@ impl Offers {
         };
         let mut gone = Vec::new();
         let sidecar = self.sidecar_of(id);
+        self.unfinished_moves.remove(id);
         gone.extend(self.services.remove(id).map(|_| row.clone()));
         gone.extend(self.sidecars.remove(id).map(|_| row.clone()));
         for offer in self.services.values_mut().filter(|offer| offer.content.has_sidecar(id)) {

@@ -22,7 +22,7 @@ use super::{
     host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
     kept::index_of,
     lease::Presence,
-    native::{remove_predecessors, send_sidecar},
+    native::{remove_predecessors, send_sidecar, set_move_unfinished},
     offers::{Offers, Origin, Reason, Row, Step, StepRequest},
     reads::{Tick, Version},
     servers::{Answer, Lane, ServerRequest},
@@ -319,6 +319,11 @@ fn is_check_of(offers: &Offers, step: &Step, services: &[Row]) -> bool {
 async fn send(host: &Host, step: &Step) -> Result<Answer, Interruption> {
     let mut first_refusal = None;
     let asked = Vec::from_iter(host.store.get().offers.right_to_row(&step.row, &host.known_catalog()));
+    let moving = newly_listed_native(host, step);
+    // If only the answer is lost, no later round has this step.
+    if let Some(service) = &moving {
+        set_move_unfinished(host, &service.id, true);
+    }
     for token in tokens_for(host, step) {
         let answer = match &step.request {
             StepRequest::Put(put) => {
@@ -334,9 +339,9 @@ async fn send(host: &Host, step: &Step) -> Result<Answer, Interruption> {
             StepRequest::Sidecar(sidecar) => send_sidecar(host, token.as_ref(), sidecar).await,
         };
         if answer.status.is_success()
-            && let Some(service) = newly_listed_native(host, step)
+            && let Some(service) = &moving
         {
-            remove_predecessors(host, token.as_ref(), &service).await;
+            remove_predecessors(host, token.as_ref(), service).await;
         }
         match answer.status {
             StatusCode::FORBIDDEN => _ = first_refusal.get_or_insert(answer),

@@ -19,8 +19,9 @@ pub(crate) enum Cause {
     Tls,
     Sidecar,
     MaybeAnothers,
-    SearchFailed,
-    RemovalFailed,
+    NoAnswer,
+    SearchRefused,
+    RemovalRefused,
 }
 
 impl Cause {
@@ -50,11 +51,15 @@ impl Cause {
                 "a server's node has an instance of the same ID, which may be another machine's; if it is this \
                  host's, remove it with `spine service deregister ID --node NODE`"
             }
-            Self::SearchFailed => {
+            Self::NoAnswer => {
+                "a server's node may still have an earlier registration of an instance, because no server has \
+                 answered on its port for gRPC; the agent goes on trying"
+            }
+            Self::SearchRefused => {
                 "can't find out whether a server's node has an earlier registration of an instance; if one has, \
                  register again, or remove it with `spine service deregister ID --node NODE`"
             }
-            Self::RemovalFailed => {
+            Self::RemovalRefused => {
                 "can't remove an instance from a server's node; remove it with `spine service deregister ID \
                  --node NODE`"
             }

@@ -8,13 +8,15 @@
 
 use std::time::Duration;
 
-use spine_client::{Registration, proto as v1};
+use spine_client::{Client, Registration, proto as v1};
+use spine_fixtures::wait;
+use spine_server::config::{HostPort, Options, OrOff};
 use tokio::net::{TcpListener, TcpSocket};
 
 use crate::{
     log::Warnings,
     site::{HOST_ADDRESS, Site, client},
-    support::{http, server},
+    support::{PATIENCE, dev_server, http, server},
 };
 
 fn instance(id: &str, address: &str, port: u16) -> Registration {
@@ -63,8 +65,7 @@ async fn an_instance_moves_with_its_maintenance() {
     site.direct.catalog.register(web()).await.unwrap();
     site.direct.catalog.maintenance(None, "web").begin("patching").await.unwrap();
     site.local.catalog.register(web()).await.unwrap();
-    let moved = site.await_on("web", &["web7"]).await.remove(0);
-    assert!(moved.checks.iter().any(|check| check.definition.as_ref().unwrap().notes == "patching"));
+    await_move_with_maintenance(&site, "web").await;
     assert!(site.local.catalog.maintenance(None, "web").end().await.unwrap().changed);
 }
 
@@ -91,11 +92,89 @@ async fn an_instance_that_registers_without_a_server_moves_when_one_returns() {
     let site = Site::start().await;
     site.direct.catalog.register(instance("web", HOST_ADDRESS, 80)).await.unwrap();
     site.direct.catalog.maintenance(None, "web").begin("patching").await.unwrap();
-    let port = http(&site.server).port();
+    let site = restart_server(site, None, async |local| {
+        local.catalog.register(instance("web", HOST_ADDRESS, 80)).await.unwrap();
+    })
+    .await;
+    await_move_with_maintenance(&site, "web").await;
+}
+
+/// Restarts the server, which then advertises this port for gRPC in place of its own. `meanwhile` runs while it
+/// is down.
+async fn restart_server(site: Site, grpc_port: Option<u16>, meanwhile: impl AsyncFnOnce(&Client)) -> Site {
+    let options = Options {
+        data_dir: Some(site.data.path().join("server")),
+        http_addr: Some(OrOff::On(HostPort::new("127.0.0.1", http(&site.server).port()))),
+        advertise_grpc_addr: grpc_port.map(|port| HostPort::new("127.0.0.1", port)),
+        ..Options::default()
+    };
     site.server.stop().await.unwrap();
-    site.local.catalog.register(instance("web", HOST_ADDRESS, 80)).await.unwrap();
-    let server = server(site.data.path(), port).await;
-    let site = Site { direct: client(server.locations().grpc.unwrap()), server, ..site };
-    let moved = site.await_on("web", &["web7"]).await.remove(0);
-    assert!(moved.checks.iter().any(|check| check.definition.as_ref().unwrap().notes == "patching"));
+    meanwhile(&site.local).await;
+    let server = dev_server(options).await;
+    Site { direct: client(server.locations().grpc.unwrap()), server, ..site }
+}
+
+/// Has `deferred` and `accepted` on both nodes, because the agent reaches only the server's port for HTTP.
+async fn site_with_failed_moves(closed: u16) -> Site {
+    let log = Warnings::capture();
+    let site = Site::start().await;
+    for id in ["deferred", "accepted"] {
+        site.direct.catalog.register(instance(id, HOST_ADDRESS, 80)).await.unwrap();
+        site.direct.catalog.maintenance(None, id).begin("patching").await.unwrap();
+    }
+    let site = restart_server(site, Some(closed), async |local| {
+        local.catalog.register(instance("deferred", HOST_ADDRESS, 80)).await.unwrap();
+    })
+    .await;
+    let failures = || log.count("may still have an earlier registration");
+    wait::until_true("the search fails", PATIENCE, async || failures() == 1).await;
+    site.local.catalog.register(instance("accepted", HOST_ADDRESS, 80)).await.unwrap();
+    wait::until_true("the second search fails", PATIENCE, async || failures() == 2).await;
+    site
+}
+
+async fn await_move_with_maintenance(site: &Site, id: &str) {
+    let moved = site.await_on(id, &["web7"]).await.remove(0);
+    assert!(moved.checks.iter().any(|check| check.definition.as_ref().unwrap().notes == "patching"), "{id}");
+}
+
+#[tokio::test]
+async fn a_failed_move_is_tried_again() {
+    let (_socket, closed) = closed_port();
+    let site = restart_server(site_with_failed_moves(closed).await, None, async |_| {}).await;
+    await_move_with_maintenance(&site, "deferred").await;
+    await_move_with_maintenance(&site, "accepted").await;
+}
+
+#[tokio::test]
+async fn a_failed_move_is_tried_again_after_a_restart_of_the_agent() {
+    let (_socket, closed) = closed_port();
+    let site = site_with_failed_moves(closed).await;
+    let port = http(&site.server).port();
+    site.agent.stop().await;
+    site.server.stop().await.unwrap();
+    let site = Site::around(server(site.data.path(), port).await, site.data, &[]).await;
+    await_move_with_maintenance(&site, "deferred").await;
+    await_move_with_maintenance(&site, "accepted").await;
+}
+
+#[tokio::test]
+async fn an_instance_on_both_nodes_keeps_the_sidecar_that_a_server_has() {
+    let site = Site::start().await;
+    let web = || instance("web", HOST_ADDRESS, 80);
+    site.direct.catalog.register(web()).await.unwrap();
+    let sidecar = v1::RegisterSidecarRequest { instance_id: "web".into(), ..Default::default() };
+    site.direct.mesh.register_sidecar(sidecar).await.unwrap();
+    let site =
+        restart_server(site, None, async |local| drop(local.catalog.register(web()).await.unwrap())).await;
+    site.await_on("web", &["s1", "web7"]).await;
+    // The agent has learned the server's new port for gRPC.
+    site.local.members.server_status().await.unwrap();
+    site.local.catalog.register(web()).await.unwrap();
+    assert_eq!(site.nodes("web").await, ["s1", "web7"]);
+    assert_eq!(site.nodes("web-sidecar-proxy").await, ["s1"]);
+
+    assert!(site.direct.catalog.deregister(None, "web-sidecar-proxy").await.unwrap());
+    site.local.catalog.register(web()).await.unwrap();
+    site.await_on("web", &["web7"]).await;
 }
