@@ -207,11 +207,13 @@ impl Call {
     /// Removes the predecessors of an instance that was just registered, or leaves that to [`retry_moves`].
     async fn finish_move(&self, id: InstanceId, search: Result<Predecessors, MoveError>, done: Done) {
         let outcome = match search {
-            Ok(_) if done.is_deferred => Err(MoveError::NoAnswer),
+            Ok(_) if done.is_deferred => Err(MoveError::Undecided),
             Ok(found) => found.remove(&self.host, &self.relay, self.token.as_ref()).await,
             Err(error) => Err(error),
         };
-        moving::record_attempt(&self.host, &id, outcome);
+        set_move_unfinished(&self.host, &id, outcome == Err(MoveError::Undecided));
+        // A failure is logged, and the registration holds without it.
+        let _ = self.host.store.flush().await;
         if outcome.is_ok() {
             let (stored, mut moved) = (self.host.store.get(), self.calls.moved.lock());
             moved.retain(|id| stored.offers.services.contains_key(id));
@@ -356,7 +358,9 @@ impl Call {
         let catalog = if enable { self.host.known_catalog() } else { self.newest_catalog().await };
         let offers = &self.host.store.get().offers;
         let changed = match &write {
-            HostWrite::EndMaintenance { check, .. } => offers.check(check, &catalog).is_some(),
+            HostWrite::EndMaintenance { check, service } => {
+                offers.check(check, &catalog).is_some() || offers.may_inherit(service.as_ref(), check)
+            }
             begin => offers.is_changed_by(begin),
         };
         let done = self.write(write, WriteForm::Native).await?;

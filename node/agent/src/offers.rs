@@ -174,8 +174,12 @@ impl Offers {
             }
             HostWrite::Check(check) => self.put_check(CheckOffer::clone(check), source.clone()),
             HostWrite::RemoveService(id) => self.retire(&Row::Service(id.clone()), source),
-            HostWrite::RemoveCheck(check) | HostWrite::EndMaintenance { check, .. } => {
+            HostWrite::RemoveCheck(check) => self.retire(&Row::Check(check.clone()), source),
+            HostWrite::EndMaintenance { check, service } => {
                 self.retire(&Row::Check(check.clone()), source);
+                if self.may_inherit(service.as_ref(), check) {
+                    self.mark_retired(Row::Check(check.clone()), source);
+                }
             }
             HostWrite::Report { .. } => {}
         }
@@ -229,6 +233,12 @@ impl Offers {
     pub(super) fn moving_service(&self, id: &InstanceId) -> Option<&Offer<ServiceOffer>> {
         let offer = self.services.get(id).filter(|_| self.unfinished_moves.contains(id));
         offer.filter(|offer| offer.source.accepted_on.is_some())
+    }
+
+    /// True if an instance may yet get this maintenance from a server's node.
+    pub(super) fn may_inherit(&self, instance: Option<&InstanceId>, maintenance: &CheckId) -> bool {
+        instance.is_some_and(|id| self.unfinished_moves.contains(id))
+            && !self.is_retired(&Row::Check(maintenance.clone()))
     }
 
     /// True if a change would alter what the host offers. A report alters nothing of that.
@@ -352,6 +362,12 @@ impl Offers {
                 && Some(row) != sidecar.as_ref()
                 && (pending.is_some() || Some(row) != usual_sidecar.as_ref())
         });
+        // A move uses the token of the offer, and a native call must not gain that of a file or the default token.
+        if !source.is_native
+            && self.services.get(&id).is_some_and(|before| before.source.token != source.token)
+        {
+            self.unfinished_moves.remove(&id);
+        }
         let offer = Offer::replacing(self.services.get(&id), service, source);
         self.services.insert(id, offer);
     }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::{
     host::Host,
     lease::Presence,
+    native::Cause,
     offers::{Origin, Row, Source, proven_by},
     reports::CheckResult,
     servers::{Answer, NoAnswer, ServerRequest},
@@ -331,7 +332,13 @@ impl Host {
             );
             return;
         }
-        self.store.change(|stored| stored.offers.apply(write, source));
+        self.store.change(|stored| {
+            let moves = stored.offers.unfinished_moves.clone();
+            stored.offers.apply(write, source);
+            for id in moves.difference(&stored.offers.unfinished_moves) {
+                self.warnings.warn(Cause::MoveAbandoned, Some(id.as_str()), None, None);
+            }
+        });
         let offers = &self.store.get().offers;
         if let HostWrite::Service { service, .. } = write {
             // A file may have a check that has waited for this service.

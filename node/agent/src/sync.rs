@@ -320,7 +320,7 @@ async fn send(host: &Host, step: &Step) -> Result<Answer, Interruption> {
     let mut first_refusal = None;
     let asked = Vec::from_iter(host.store.get().offers.right_to_row(&step.row, &host.known_catalog()));
     let moving = newly_listed_native(host, step);
-    // If only the answer is lost, no later round has this step.
+    // Recorded first: if the request arrives and its answer is lost, the next round may find nothing to send.
     if let Some(service) = &moving {
         set_move_unfinished(host, &service.id, true);
     }

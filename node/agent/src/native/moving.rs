@@ -6,19 +6,23 @@
 use std::{sync::Arc, time::Duration};
 
 use spine_consul::offer::HostWrite;
-use spine_core::{InstanceId, Service};
+use spine_core::{CheckKind, InstanceId, Service};
 use tokio::time::sleep;
 
-use super::predecessors::{MoveError, Predecessors, SEARCH_TIME};
+use super::{
+    Cause,
+    predecessors::{MoveError, Predecessors, SEARCH_TIME},
+};
 use crate::{
     grpc::Relay,
     host::{ANSWER_TIME, Host, RETRY_DELAY},
     offers::{Origin, Source},
+    servers::Lane,
     tokens::Token,
 };
 
-/// Longest pause between two attempts. A firewall may close the servers' ports for gRPC for good.
-const RETRY_DELAY_MAX: Duration = Duration::from_mins(1);
+/// Longest pause between two attempts, before staggering. A firewall may close the servers' ports for gRPC for good.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Makes the first attempt for an instance that a round has brought to the catalog. The caller holds the lock of
 /// that round.
@@ -28,7 +32,7 @@ pub(crate) async fn remove_predecessors(host: &Host, token: Option<&Token>, serv
         Ok(found) => take_over(host, &relay, token, &service.id, found).await,
         Err(error) => Err(error),
     };
-    record_attempt(host, &service.id, outcome);
+    set_move_unfinished(host, &service.id, outcome == Err(MoveError::Undecided));
 }
 
 /// Repeats the attempts that no server has decided, until it is dropped.
@@ -36,45 +40,46 @@ pub(crate) async fn retry_moves(host: Arc<Host>) {
     let mut store = host.store.subscribe();
     let mut pause = RETRY_DELAY;
     while store.wait_for(|stored| !stored.offers.unfinished_moves.is_empty()).await.is_ok() {
-        sleep(pause).await;
+        sleep(host.servers.stagger(pause)).await;
+        host.servers.await_turn(Lane::Background).await;
         let has_failed = host.servers.may_have_leader() && retry_each(&host).await.is_err();
         pause = if has_failed { RETRY_DELAY_MAX.min(2 * pause) } else { RETRY_DELAY };
     }
 }
 
-/// Stops when no server answers, so that an overloaded one gets no request for each instance.
+/// Stops at the first undecided attempt, so that an overloaded server gets no request for each instance.
 async fn retry_each(host: &Host) -> Result<(), MoveError> {
     let relay = Relay::new(host.servers.clone());
     for id in host.store.get().offers.unfinished_moves.clone() {
-        // The predecessors may be all that clients find, as long as the host's instance isn't listed.
-        let listed_offer = || {
-            let offer = host.store.get().offers.moving_service(&id).cloned();
-            offer.filter(|_| host.known_catalog().instances.contains_key(&id))
-        };
-        let Some(offer) = listed_offer() else { continue };
-        let token = offer.source.token.as_ref();
-        // Programs wait for the lock, so the search runs without it.
-        let found = Predecessors::find(host, &relay, token, &offer.content.service, ANSWER_TIME).await;
-        if let Err(error @ MoveError::NoAnswer) = found {
-            return Err(error);
-        }
-        let _lock = host.sync_lock.write().await;
-        if listed_offer().as_ref() != Some(&offer) {
-            continue;
-        }
-        let outcome = match found {
-            Ok(found) => take_over(host, &relay, token, &id, found).await,
-            Err(error) => Err(error),
-        };
-        record_attempt(host, &id, outcome);
-        if outcome == Err(MoveError::NoAnswer) {
-            return outcome;
+        match retry(host, &relay, &id).await {
+            Some(undecided @ Err(MoveError::Undecided)) => return undecided,
+            Some(Ok(()) | Err(MoveError::Refused)) => set_move_unfinished(host, &id, false),
+            None => {}
         }
     }
     Ok(())
 }
 
-/// Gives the host's instance the maintenance of its predecessors, and removes them.
+/// `None` if the instance isn't ready for an attempt, or has changed during it.
+async fn retry(host: &Host, relay: &Relay, id: &InstanceId) -> Option<Result<(), MoveError>> {
+    // Until the host's instance is listed, its predecessors are all that clients find.
+    let listed_offer = || {
+        let offer = host.store.get().offers.moving_service(id).cloned();
+        offer.filter(|_| host.known_catalog().instances.contains_key(id))
+    };
+    let offer = listed_offer()?;
+    let token = offer.source.token.as_ref();
+    let search = Predecessors::find(host, relay, token, &offer.content.service, ANSWER_TIME).await;
+    // Programs wait for the lock, and most searches find nothing.
+    let has_rows = search.as_ref().is_ok_and(|found| !found.is_empty());
+    let _lock = if has_rows { Some(host.sync_lock.write().await) } else { None };
+    if listed_offer()? != offer {
+        return None;
+    }
+    Some(async { take_over(host, relay, token, id, search?).await }.await)
+}
+
+/// Gives the host's instance the maintenance and the status of its predecessors, and only then removes them.
 async fn take_over(
     host: &Host,
     relay: &Relay,
@@ -82,20 +87,43 @@ async fn take_over(
     id: &InstanceId,
     found: Predecessors,
 ) -> Result<(), MoveError> {
-    let maintenance = found.maintenance(id, &host.store.get().offers);
-    if let Some(maintenance) = maintenance.filter(|_| !found.must_stay()) {
-        // It is stored as pending, so the next round sends it if this request fails.
+    let stored = host.store.get();
+    if let Some(maintenance) = found.maintenance(id, &stored.offers) {
         let write = HostWrite::Check(maintenance.into());
+        send(host, token, id, &write).await?;
         let source = Source::new(Origin::Api, token.cloned(), None);
         host.store.change(|stored| stored.offers.apply(&write, &source));
-        let _ = host.call_as(token, write.request().into()).await;
+    }
+    // The agent runs a probe itself, but a program's next report may be far off.
+    for check in stored.offers.checks_of(id) {
+        let check = &check.content.definition;
+        if matches!(check.kind, CheckKind::Ttl(_))
+            && host.results.get(&check.id).is_none()
+            && let Some(status) = found.serving_status(&check.id)
+        {
+            send(host, token, id, &HostWrite::report_to(check.id.clone(), status, "")).await?;
+        }
     }
     found.remove(host, relay, token).await
 }
 
-/// Lists an instance for another attempt if no server has decided this one.
-pub(super) fn record_attempt(host: &Host, id: &InstanceId, outcome: Result<(), MoveError>) {
-    set_move_unfinished(host, id, outcome == Err(MoveError::NoAnswer));
+/// Sends a change of the host's instance, and logs a failure.
+async fn send(
+    host: &Host,
+    token: Option<&Token>,
+    id: &InstanceId,
+    write: &HostWrite,
+) -> Result<(), MoveError> {
+    let answer = host.call_as(token, write.request().into()).await;
+    host.reads.lock().record_change();
+    let (error, reason) = match answer {
+        Ok(answer) if answer.status.is_success() => return Ok(()),
+        Ok(answer) if answer.is_transient_failure() => (MoveError::Undecided, answer.text()),
+        Ok(answer) => (MoveError::Refused, answer.text()),
+        Err(error) => (MoveError::Undecided, error.to_string()),
+    };
+    host.warnings.warn(error.cause(Cause::RemovalRefused), Some(id.as_str()), None, Some(&reason));
+    Err(error)
 }
 
 /// Begins or ends the attempts for an instance.

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     grpc::Relay,
-    host::Host,
+    host::{ANSWER_TIME, Host},
     offers::{Offers, Row},
     tokens::{Token, TokenKind},
 };
@@ -56,16 +56,16 @@ struct ServerRow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MoveError {
     /// No server has decided, so another attempt may succeed.
-    NoAnswer,
+    Undecided,
     /// An operator has to act first: a right is missing, or a sidecar needs them.
     Refused,
 }
 
 impl MoveError {
     /// Warning for this error.
-    fn cause(self, of_refusal: Cause) -> Cause {
+    pub(super) fn cause(self, of_refusal: Cause) -> Cause {
         match self {
-            Self::NoAnswer => Cause::NoAnswer,
+            Self::Undecided => Cause::Undecided,
             Self::Refused => of_refusal,
         }
     }
@@ -80,7 +80,7 @@ impl From<&tonic::Status> for MoveError {
             | Code::FailedPrecondition
             | Code::NotFound
             | Code::Unimplemented => Self::Refused,
-            _ => Self::NoAnswer,
+            _ => Self::Undecided,
         }
     }
 }
@@ -95,7 +95,7 @@ impl Predecessors {
         within: Duration,
     ) -> Result<Self, MoveError> {
         if !host.servers.may_have_leader() {
-            return Err(MoveError::NoAnswer);
+            return Err(MoveError::Undecided);
         }
         Self::search(host, relay, token, service, within).await.inspect_err(|error| {
             host.warnings.warn(error.cause(Cause::SearchRefused), Some(service.id.as_str()), None, None);
@@ -126,7 +126,7 @@ impl Predecessors {
             }
         };
         let searches = async { tokio::join!(search(""), search(SIDECAR_SUFFIX)) };
-        let (candidates, sidecars) = timeout(within, searches).await.map_err(|_| MoveError::NoAnswer)?;
+        let (candidates, sidecars) = timeout(within, searches).await.map_err(|_| MoveError::Undecided)?;
         let address = if service.address.is_empty() { &*host.node.address } else { &*service.address };
         let mut rows: Vec<ServerRow> = Vec::new();
         for row in candidates? {
@@ -153,6 +153,10 @@ impl Predecessors {
         Ok(Self { rows, has_sidecar: sidecar.is_some() })
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
     /// True if the instance belongs on a server's node for now. The Envoy of its sidecar knows it there, and
     /// would lose its traffic.
     pub(super) fn must_stay(&self) -> bool {
@@ -165,17 +169,22 @@ impl Predecessors {
         let mut write = write.clone();
         if let HostWrite::Service { checks, .. } = &mut write {
             for check in checks.iter_mut().filter(|check| check.definition.kind != CheckKind::External) {
-                let is_same = |row: &&v1::Check| {
-                    row.definition.as_ref().is_some_and(|it| it.id == check.definition.id.as_str())
-                };
-                match self.rows.iter().flat_map(|row| &row.checks).find(is_same).map(v1::Check::status) {
-                    Some(v1::Status::Passing) => *check = check.clone().with_status(Status::Passing),
-                    Some(v1::Status::Warning) => *check = check.clone().with_status(Status::Warning),
-                    Some(v1::Status::Critical | v1::Status::Unspecified) | None => {}
+                if let Some(status) = self.serving_status(&check.definition.id) {
+                    *check = check.clone().with_status(status);
                 }
             }
         }
         write
+    }
+
+    /// Status of a predecessor's check, unless it is critical.
+    pub(super) fn serving_status(&self, id: &CheckId) -> Option<Status> {
+        let is_same = |row: &&v1::Check| row.definition.as_ref().is_some_and(|it| it.id == id.as_str());
+        match self.rows.iter().flat_map(|row| &row.checks).find(is_same)?.status() {
+            v1::Status::Passing => Some(Status::Passing),
+            v1::Status::Warning => Some(Status::Warning),
+            v1::Status::Critical | v1::Status::Unspecified => None,
+        }
     }
 
     /// Maintenance of a predecessor, unless the host's instance has its own, or has ended one.
@@ -209,14 +218,17 @@ impl Predecessors {
         for ServerRow { node, service: v1::Service { id, .. }, .. } in self.rows {
             let request =
                 v1::DeregisterRequest { node: node.clone(), target: Some(Target::Instance(id.clone())) };
-            match CatalogClient::new(relay.clone()).deregister(request_as(token, request)).await {
+            let mut catalog = CatalogClient::new(relay.clone());
+            // Only a server enforces the deadline of the request, and it may hang.
+            let answer = timeout(ANSWER_TIME, catalog.deregister(request_as(token, request))).await;
+            match answer.unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("no answer in time"))) {
                 Ok(_) => tracing::info!(id, node, "an instance has moved from a server's node to this host"),
                 Err(status) => {
                     let error = MoveError::from(&status);
                     let cause = error.cause(Cause::RemovalRefused);
                     host.warnings.warn(cause, Some(&id), Some(&node), Some(status.message()));
                     outcome = Err(error);
-                    if error == MoveError::NoAnswer {
+                    if error == MoveError::Undecided {
                         break;
                     }
                 }
@@ -280,7 +292,7 @@ async fn on_servers(
         }
     };
     if members.is_empty() {
-        return Err(MoveError::NoAnswer);
+        return Err(MoveError::Undecided);
     }
     let rows = try_join_all(members.into_iter().map(read)).await?;
     Ok(rows.into_iter().flatten().collect())

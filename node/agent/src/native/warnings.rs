@@ -19,7 +19,8 @@ pub(crate) enum Cause {
     Tls,
     Sidecar,
     MaybeAnothers,
-    NoAnswer,
+    Undecided,
+    MoveAbandoned,
     SearchRefused,
     RemovalRefused,
 }
@@ -51,13 +52,17 @@ impl Cause {
                 "a server's node has an instance of the same ID, which may be another machine's; if it is this \
                  host's, remove it with `spine service deregister ID --node NODE`"
             }
-            Self::NoAnswer => {
-                "a server's node may still have an earlier registration of an instance, because no server has \
-                 answered on its port for gRPC; the agent goes on trying"
+            Self::Undecided => {
+                "a server's node may still have an earlier registration of an instance, because the servers or \
+                 their ports for gRPC are unavailable; the agent goes on trying"
+            }
+            Self::MoveAbandoned => {
+                "an instance was removed or replaced before the agent could look for its earlier registration on a \
+                 server's node; if there is one, remove it with `spine service deregister ID --node NODE`"
             }
             Self::SearchRefused => {
-                "can't find out whether a server's node has an earlier registration of an instance; if one has, \
-                 register again, or remove it with `spine service deregister ID --node NODE`"
+                "a server refuses the search for an earlier registration of an instance on its node; if there is one, \
+                 register again with a valid token, or remove it with `spine service deregister ID --node NODE`"
             }
             Self::RemovalRefused => {
                 "can't remove an instance from a server's node; remove it with `spine service deregister ID \

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use crate::{
     log::Warnings,
     site::{HOST_ADDRESS, Site, client},
-    support::{PATIENCE, dev_server, http, server},
+    support::{PATIENCE, dev_server, http, put, server},
 };
 
 fn instance(id: &str, address: &str, port: u16) -> Registration {
@@ -120,6 +120,7 @@ async fn site_with_failed_moves(closed: u16) -> Site {
     let site = Site::start().await;
     for id in ["deferred", "accepted"] {
         site.direct.catalog.register(instance(id, HOST_ADDRESS, 80)).await.unwrap();
+        site.direct.health.report(&format!("service:{id}"), v1::Status::Passing, "").await.unwrap();
         site.direct.catalog.maintenance(None, id).begin("patching").await.unwrap();
     }
     let site = restart_server(site, Some(closed), async |local| {
@@ -156,6 +157,31 @@ async fn a_failed_move_is_tried_again_after_a_restart_of_the_agent() {
     let site = Site::around(server(site.data.path(), port).await, site.data, &[]).await;
     await_move_with_maintenance(&site, "deferred").await;
     await_move_with_maintenance(&site, "accepted").await;
+}
+
+#[tokio::test]
+async fn a_late_move_brings_the_status_and_no_maintenance_that_has_ended() {
+    let (_socket, closed) = closed_port();
+    let site = site_with_failed_moves(closed).await;
+    let ended = site.local.catalog.maintenance(None, "accepted").end().await.unwrap();
+    let site = restart_server(site, None, async |_| {}).await;
+    let moved = site.await_on("accepted", &["web7"]).await.remove(0);
+    let checks = moved.checks.iter().map(|check| (&*check.definition.as_ref().unwrap().id, check.status()));
+    let own: Vec<_> = checks.filter(|(id, _)| id.ends_with("accepted")).collect();
+    assert_eq!(own, [("service:accepted", v1::Status::Passing)]);
+    assert!(ended.changed);
+}
+
+#[tokio::test]
+async fn a_removal_or_another_token_ends_a_failed_move_with_a_warning() {
+    let (_socket, closed) = closed_port();
+    let site = site_with_failed_moves(closed).await;
+    let log = Warnings::capture();
+    assert!(site.local.catalog.deregister(None, "accepted").await.unwrap());
+    assert_eq!(log.count("was removed or replaced"), 1);
+    put(site.agent.http.unwrap(), "/v1/agent/service/register?token=another", r#"{"Name": "deferred"}"#)
+        .await;
+    assert_eq!(log.count("was removed or replaced"), 2);
 }
 
 #[tokio::test]
