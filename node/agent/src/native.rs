@@ -208,7 +208,7 @@ impl Call {
     async fn finish_move(&self, id: InstanceId, search: Result<Predecessors, MoveError>, done: Done) {
         let outcome = match search {
             Ok(_) if done.is_deferred => Err(MoveError::Undecided),
-            Ok(found) => found.remove(&self.host, &self.relay, self.token.as_ref()).await,
+            Ok(found) => moving::take_over(&self.host, &self.relay, self.token.as_ref(), &id, found).await,
             Err(error) => Err(error),
         };
         set_move_unfinished(&self.host, &id, outcome == Err(MoveError::Undecided));

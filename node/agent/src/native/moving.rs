@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use spine_consul::offer::HostWrite;
-use spine_core::{CheckKind, InstanceId, Service};
+use spine_core::{CheckId, CheckKind, InstanceId, Service};
 use tokio::time::sleep;
 
 use super::{
@@ -80,7 +80,7 @@ async fn retry(host: &Host, relay: &Relay, id: &InstanceId) -> Option<Result<(),
 }
 
 /// Gives the host's instance the maintenance and the status of its predecessors, and only then removes them.
-async fn take_over(
+pub(super) async fn take_over(
     host: &Host,
     relay: &Relay,
     token: Option<&Token>,
@@ -98,13 +98,19 @@ async fn take_over(
     for check in stored.offers.checks_of(id) {
         let check = &check.content.definition;
         if matches!(check.kind, CheckKind::Ttl(_))
-            && host.results.get(&check.id).is_none()
+            && is_unreported(host, &check.id)
             && let Some(status) = found.serving_status(&check.id)
         {
             send(host, token, id, &HostWrite::report_to(check.id.clone(), status, "")).await?;
         }
     }
     found.remove(host, relay, token).await
+}
+
+/// True if a check has its initial status. Only the catalog shows the reports from before a restart of the agent.
+fn is_unreported(host: &Host, id: &CheckId) -> bool {
+    host.results.get(id).is_none()
+        && host.known_catalog().checks.get(id).is_none_or(|row| row.modify_index == row.create_index)
 }
 
 /// Sends a change of the host's instance, and logs a failure.

@@ -151,12 +151,18 @@ async fn a_failed_move_is_tried_again() {
 async fn a_failed_move_is_tried_again_after_a_restart_of_the_agent() {
     let (_socket, closed) = closed_port();
     let site = site_with_failed_moves(closed).await;
+    for status in [v1::Status::Passing, v1::Status::Critical] {
+        site.local.health.report("service:accepted", status, "").await.unwrap();
+    }
     let port = http(&site.server).port();
     site.agent.stop().await;
     site.server.stop().await.unwrap();
     let site = Site::around(server(site.data.path(), port).await, site.data, &[]).await;
     await_move_with_maintenance(&site, "deferred").await;
     await_move_with_maintenance(&site, "accepted").await;
+    // The reported failure is newer than the status of the old row.
+    site.local.catalog.maintenance(None, "accepted").end().await.unwrap();
+    assert_eq!(site.direct.catalog.resolve("accepted").await.unwrap().targets, []);
 }
 
 #[tokio::test]
@@ -201,6 +207,8 @@ async fn an_instance_on_both_nodes_keeps_the_sidecar_that_a_server_has() {
     assert_eq!(site.nodes("web-sidecar-proxy").await, ["s1"]);
 
     assert!(site.direct.catalog.deregister(None, "web-sidecar-proxy").await.unwrap());
+    put(http(&site.server), "/v1/agent/check/pass/service:web", "").await;
     site.local.catalog.register(web()).await.unwrap();
     site.await_on("web", &["web7"]).await;
+    assert_eq!(site.direct.catalog.resolve("web").await.unwrap().targets.len(), 1);
 }
