@@ -142,7 +142,7 @@ async fn await_move_with_maintenance(site: &Site, id: &str) {
 #[tokio::test]
 async fn a_failed_move_is_tried_again() {
     let (_socket, closed) = closed_port();
-    let site = restart_server(site_with_failed_moves(closed).await, None, async |_| {}).await;
+    let site = restart_server(Box::pin(site_with_failed_moves(closed)).await, None, async |_| {}).await;
     await_move_with_maintenance(&site, "deferred").await;
     await_move_with_maintenance(&site, "accepted").await;
 }
@@ -150,7 +150,7 @@ async fn a_failed_move_is_tried_again() {
 #[tokio::test]
 async fn a_failed_move_is_tried_again_after_a_restart_of_the_agent() {
     let (_socket, closed) = closed_port();
-    let site = site_with_failed_moves(closed).await;
+    let site = Box::pin(site_with_failed_moves(closed)).await;
     for status in [v1::Status::Passing, v1::Status::Critical] {
         site.local.health.report("service:accepted", status, "").await.unwrap();
     }
@@ -168,7 +168,7 @@ async fn a_failed_move_is_tried_again_after_a_restart_of_the_agent() {
 #[tokio::test]
 async fn a_late_move_brings_the_status_and_no_maintenance_that_has_ended() {
     let (_socket, closed) = closed_port();
-    let site = site_with_failed_moves(closed).await;
+    let site = Box::pin(site_with_failed_moves(closed)).await;
     let ended = site.local.catalog.maintenance(None, "accepted").end().await.unwrap();
     let site = restart_server(site, None, async |_| {}).await;
     let moved = site.await_on("accepted", &["web7"]).await.remove(0);
@@ -181,7 +181,7 @@ async fn a_late_move_brings_the_status_and_no_maintenance_that_has_ended() {
 #[tokio::test]
 async fn a_removal_or_another_token_ends_a_failed_move_with_a_warning() {
     let (_socket, closed) = closed_port();
-    let site = site_with_failed_moves(closed).await;
+    let site = Box::pin(site_with_failed_moves(closed)).await;
     let log = Warnings::capture();
     assert!(site.local.catalog.deregister(None, "accepted").await.unwrap());
     assert_eq!(log.count("was removed or replaced"), 1);
