@@ -2,8 +2,8 @@
 //! [`Host::write`].
 //!
 //! A call concerns the host if it names no node or the host's, and an instance or a check that the host has.
-//! `registration` decides that for a registration. `predecessors` removes the instance that an earlier agent has
-//! left on a server's node, and `moving` does that later if the call can't. `preflight` refuses a registration before
+//! `registration` decides that for a registration. `predecessors` finds the instance that an earlier agent has
+//! left on a server's node, and `moving` replaces it by that of the host. `preflight` refuses a registration before
 //! a part of it is made, and `status` converts failures. A server gets every other call as it is. `grants` has the
 //! rules for a grant of one API, and `warnings` logs the instances that don't come to the host.
 

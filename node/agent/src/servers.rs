@@ -535,11 +535,6 @@ impl Servers {
         (outcome, may_stay)
     }
 
-    /// Lengthens a pause by up to itself, so that the hosts don't all send at the same time.
-    pub(super) fn stagger(&self, pause: Duration) -> Duration {
-        self.spread.stagger(pause)
-    }
-
     /// Waits until a request of this lane may connect after the loss of a server.
     pub(super) async fn await_turn(&self, lane: Lane) {
         match lane {

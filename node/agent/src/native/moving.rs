@@ -1,7 +1,8 @@
-//! Finishes the move of an instance from a server's node to the host, when no client's call can: the registration
-//! was deferred, no server answered in time, or a restore has brought its [predecessors](super::predecessors) back.
+//! Moves an instance from a server's node to the host: it gets the maintenance and the status of its
+//! [predecessors](super::predecessors), which are then removed.
 //!
-//! The store lists such an instance until a server has decided, because its program may never register again.
+//! The registration makes the first attempt. A round makes it if that was deferred, or after a restore. The store lists
+//! the instance until a server has decided, because its program may never register again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,12 +39,12 @@ pub(crate) async fn remove_predecessors(host: &Host, token: Option<&Token>, serv
 /// Repeats the attempts that no server has decided, until it is dropped.
 pub(crate) async fn retry_moves(host: Arc<Host>) {
     let mut store = host.store.subscribe();
-    let mut pause = RETRY_DELAY;
+    let mut failures = 0;
     while store.wait_for(|stored| !stored.offers.unfinished_moves.is_empty()).await.is_ok() {
-        sleep(host.servers.stagger(pause)).await;
+        sleep(host.servers.staggered_backoff(RETRY_DELAY, failures, RETRY_DELAY_MAX)).await;
         host.servers.await_turn(Lane::Background).await;
         let has_failed = host.servers.may_have_leader() && retry_each(&host).await.is_err();
-        pause = if has_failed { RETRY_DELAY_MAX.min(2 * pause) } else { RETRY_DELAY };
+        failures = if has_failed { failures + 1 } else { 0 };
     }
 }
 

@@ -79,6 +79,12 @@ impl Servers {
         doubled(RETRY_DELAY, if self.is_large_fleet() { refusals } else { 0 }, RETRY_DELAY_MAX)
     }
 
+    /// Pause that doubles with each failure up to `longest`, and is then lengthened by up to itself, so that the hosts
+    /// don't all send at the same time.
+    pub(crate) fn staggered_backoff(&self, first: Duration, failures: u32, longest: Duration) -> Duration {
+        self.spread.stagger(doubled(first, failures, longest))
+    }
+
     /// Records a sign of load, or of the reconnects that follow the death of a server.
     pub(super) fn expect_load(&self) {
         if self.is_large_fleet() {
@@ -171,7 +177,7 @@ impl Servers {
                     self.expect_load();
                 }
                 if self.may_be_overloaded() {
-                    let length = |count| self.spread.stagger(doubled(DIAL_BACKOFF, count, DIAL_BACKOFF_MAX));
+                    let length = |count| self.staggered_backoff(DIAL_BACKOFF, count, DIAL_BACKOFF_MAX);
                     failed.multiplexed.back_off(waited, length);
                 }
             }
