@@ -140,8 +140,9 @@ fn build(targets: &[&str]) -> PathBuf {
         .expect("cargo puts tests below PROFILE/deps");
     let mut cargo = crate::cargo::cargo();
     cargo.args(["build", "--workspace"]).args(targets);
-    if profile.ends_with("release") {
-        cargo.arg("--release");
+    // Each other profile has a directory of its own name.
+    if let Some(name) = profile.file_name().filter(|name| *name != "debug") {
+        cargo.arg("--profile").arg(name);
     }
     let built = cargo.status().expect("cargo starts");
     assert!(built.success(), "cargo build {targets:?} has failed: {built}");

@@ -8,11 +8,11 @@ use crate::tree;
 /// Features of each crate, by its name and version.
 pub(crate) type Features = BTreeMap<String, String>;
 
-/// Features that cargo selects for the whole workspace with these kinds of dependencies. Procedural macros
+/// Features that cargo selects for some packages with these kinds of dependencies. Procedural macros
 /// are left out, because they have features of their own.
-pub(crate) fn selected(kinds: &str) -> Features {
+pub(crate) fn selected(packages: &str, kinds: &str) -> Features {
     let output = Command::new(env!("CARGO"))
-        .args(["tree", "--workspace", "--offline", "--locked"])
+        .args(["tree", packages, "--offline", "--locked"])
         .args(["--prefix", "none", "--format", "{p}: {f}", "--edges"])
         .arg(format!("{kinds},no-proc-macro"))
         .current_dir(tree::root())

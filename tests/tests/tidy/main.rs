@@ -82,7 +82,10 @@ fn double_versions_are_known() {
 
 #[test]
 fn other_crates_have_the_same_features_with_tests_and_without() {
-    none(features::violations(&features::selected("normal"), &features::selected("normal,dev")));
+    let with_tests = features::selected("--workspace", "normal,dev");
+    none(features::violations(&features::selected("--workspace", "normal"), &with_tests));
+    // `cargo x changed` selects this package beside the changed ones, and so shares the build of the workspace.
+    none(features::violations(&features::selected("--package=spine-tests", "normal,dev"), &with_tests));
 }
 
 #[test]

@@ -63,4 +63,4 @@ __all__ = [
     "SpineError",
     "Unavailable",
 ]
-__version__ = "0.6.0"
+__version__ = "0.7.0"
