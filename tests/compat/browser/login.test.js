@@ -132,6 +132,13 @@ test("a login that begins under another host name moves to that of the method", 
   await see("corp/bob@example.net");
 });
 
+test("a person with an unverified address is named by the subject", async () => {
+  await open("/ui/dc1/login");
+  await click("Log in with Example");
+  await click("tom");
+  await see("corp/tom");
+});
+
 test("the UI says why it refuses a person, and still takes a token", async () => {
   const count = await logins();
   for (const [person, reason] of [["eve", "no binding rule"], ["max", 'left the claim "groups" out'], ["cancel", "access_denied"]]) {

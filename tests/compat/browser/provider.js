@@ -11,6 +11,8 @@ const PEOPLE = {
   ann: { email: "ann@example.net", groups: ["staff", "ops"] },
   bob: { email: "bob@example.net", groups: ["staff", "readers"] },
   eve: { email: "eve@example.net", groups: ["staff"] },
+  // This person has typed the address of another one.
+  tom: { email: "ann@example.net", email_verified: false, groups: ["staff", "readers"] },
   // Entra does this with more than 200 groups.
   max: { email: "max@example.net", _claim_names: { groups: "graph" }, _claim_sources: { graph: { endpoint: "https://example.net" } } },
 };
@@ -37,7 +39,7 @@ async function startProvider(redirects) {
   const issuer = `http://127.0.0.2:${server.address().port}`;
   const provider = new Provider(issuer, {
     clients: [{ client_id: "spine", client_secret: CLIENT_SECRET, redirect_uris: redirects }],
-    claims: { email: ["email"], groups: ["groups"] },
+    claims: { email: ["email", "email_verified"], groups: ["groups"] },
     findAccount: (_, sub) => ({ accountId: sub, claims: () => structuredClone({ sub, ...PEOPLE[sub] }) }),
     jwks: { keys: [generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey.export({ format: "jwk" })] },
     pkce: { required: () => true },

@@ -7,6 +7,7 @@ mod missing_claims;
 mod random;
 mod refused;
 mod remote;
+mod unverified_addresses;
 
 use std::sync::Arc;
 

@@ -8,6 +8,21 @@ impl Filter {
     pub fn with_missing_as_empty(self) -> Self {
         Self { expr: with_missing_as_empty(self.expr), ..self }
     }
+
+    /// True if any comparison reads the entry `name` of the map `map`, or asks whether it is there.
+    pub fn uses_entry(&self, map: &str, name: &str) -> bool {
+        uses_entry(&self.expr, map, name)
+    }
+}
+
+fn uses_entry(expr: &Expr, map: &str, name: &str) -> bool {
+    match expr {
+        Expr::Any(parts) | Expr::All(parts) => parts.iter().any(|part| uses_entry(part, map, name)),
+        Expr::Not(inner) => uses_entry(inner, map, name),
+        Expr::Match(Match { path, test: Test::Contains(key), .. }) if *path == [map] => key == name,
+        // `value is empty` depends on each entry.
+        Expr::Match(Match { path, .. }) => *path == [map] || *path == [map, name],
+    }
 }
 
 fn with_missing_as_empty(expr: Expr) -> Expr {

@@ -10,8 +10,9 @@ use spine_core::{
     },
     codec,
 };
+use spine_model::filter::{Filter, JWT_IDENTITY};
 
-use super::{Identity, Notation, method::MethodConfig};
+use super::{ClaimField, Identity, Notation, method::MethodConfig};
 use crate::access::IdentityError;
 
 /// Applies the binding rules of an auth method.
@@ -28,10 +29,11 @@ pub(super) fn bind(
     let row = governance.auth_methods().get(method);
     let row = row.ok_or_else(|| IdentityError::NoMethod(method.clone()))?;
     let rules = governance.binding_rules().iter().map(|(_, row)| &row.content);
+    let rules: Vec<_> = rules.filter(|rule| rule.method == *method).collect();
     let kind = row.content.kind;
     let mut links = PolicyLinks::default();
     let mut roles = Vec::new();
-    for rule in rules.filter(|rule| rule.method == *method && selects(rule, identity, kind, notation)) {
+    for rule in rules.iter().filter(|rule| selects(rule, identity, kind, notation)) {
         let Some(name) = name(rule, &identity.variables)? else {
             continue;
         };
@@ -62,6 +64,12 @@ pub(super) fn bind(
         }
     }
     if links.is_empty() && roles.is_empty() {
+        if rules.iter().any(|rule| uses_unverified_address(rule, identity)) {
+            return Err(IdentityError::Unacceptable(format!(
+                "its email address isn't verified, and no binding rule of auth method {method:?} gives a right \
+                 without it; verify the address at the provider"
+            )));
+        }
         return Err(IdentityError::NoRight(method.clone()));
     }
     let origin = TokenOrigin {
@@ -119,8 +127,26 @@ pub(super) fn selects(
     kind: AuthMethodKind,
     notation: Notation,
 ) -> bool {
+    if uses_unverified_address(rule, identity) {
+        return false;
+    }
     rule.selector.is_empty()
         || (notation.selector)(&rule.selector, kind).is_ok_and(|selects| selects(&identity.fields))
+}
+
+/// True if the selector or the name of a rule uses an email address that isn't verified. Such an address can't
+/// count as a missing claim, because `value.email != "intern@example.com"` selects a holder without one.
+pub(super) fn uses_unverified_address(rule: &BindingRule, identity: &Identity) -> bool {
+    identity.unverified.iter().any(|ClaimField { map, name }| {
+        let in_name = |text: &str| {
+            let mut variables = text.split("${").skip(1).filter_map(|opened| opened.split_once('}'));
+            variables.any(|(variable, _)| variable.trim().split_once('.') == Some((map, name)))
+        };
+        let selector = Filter::compile_stored(&rule.selector, &JWT_IDENTITY);
+        selector.is_ok_and(|selector| selector.uses_entry(map, name))
+            || in_name(&rule.name)
+            || in_name(&rule.template_variable)
+    })
 }
 
 /// Template that a rule names. It takes no values of the credential, whose holder could else choose it.

@@ -205,7 +205,11 @@ pub async fn verify(
     }
     let claims = server.claims(config, &pending, callback.code, secret.as_deref()).await?;
     let identity = jwt::identity(&config.jwt, &claims)?;
-    let name = jwt::claim(&claims, &config.name_claim).and_then(Value::as_str).unwrap_or(&identity.subject);
+    // An unverified address would put somebody else's name into the audit trail.
+    let name = jwt::claim(&claims, &config.name_claim)
+        .filter(|_| !jwt::is_unverified_address(&claims, &config.name_claim))
+        .and_then(Value::as_str)
+        .unwrap_or(&identity.subject);
     let name = name[..name.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, " ");
     Ok(Person { method: pending.method, name, identity })
 }
@@ -230,8 +234,10 @@ impl Person {
         let rules = rules.filter(|rule| rule.method == self.method).map(|rule| {
             let selector = if rule.selector.is_empty() { "everybody" } else { &rule.selector };
             let kind = spine_model::objects::BindingRule::type_of(rule.kind);
+            let is_unverified = binding::uses_unverified_address(rule, &self.identity);
+            let remark = if is_unverified { " (your email address isn't verified)" } else { "" };
             (
-                format!("{selector} gets the {kind} {}", rule.name),
+                format!("{selector} gets the {kind} {}{remark}", rule.name),
                 binding::selects(rule, &self.identity, AuthMethodKind::Oidc, super::NOTATION),
             )
         });
@@ -271,6 +277,12 @@ impl Identities {
         {
             if further.get("sub") != claims.get("sub") {
                 return Err(unacceptable("the provider's userinfo is that of somebody else"));
+            }
+            // The flag of the ID token doesn't vouch for an address that only the userinfo has.
+            if let (None, Some(flag)) = (claims.get("email"), further.get("email_verified"))
+                && !flag.is_null()
+            {
+                claims["email_verified"] = flag.clone();
             }
             for (name, value) in further {
                 claims.as_object_mut().expect("it was made so").entry(name).or_insert(value);

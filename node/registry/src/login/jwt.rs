@@ -5,8 +5,9 @@ use std::{collections::HashMap, sync::Arc};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use spine_core::WallTime;
+use spine_model::filter::parse_bool;
 
-use super::{Identity, keys::KeySet, method::JwtConfig};
+use super::{ClaimField, Identity, keys::KeySet, method::JwtConfig};
 use crate::{
     access::IdentityError,
     jwt::{Algorithm, UnverifiedJwt},
@@ -199,11 +200,17 @@ pub(super) fn identity(config: &JwtConfig, claims: &Value) -> Result<Identity, I
         elements.retain(|element| !element.is_empty());
         lists.insert(target.clone(), elements.into());
     }
+    let mut unverified = Vec::new();
+    for (map, mappings) in [("value", &config.claim_mappings), ("list", &config.list_claim_mappings)] {
+        let addresses = mappings.iter().filter(|(name, _)| is_unverified_address(claims, name));
+        unverified.extend(addresses.map(|(_, target)| ClaimField { map, name: target.clone() }));
+    }
     let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
     Ok(Identity {
         subject: Arc::from(subject),
         fields: json!({ "value": values, "list": lists }),
         variables,
+        unverified,
         not_before: None,
         expires: None,
     })
@@ -213,6 +220,17 @@ pub(super) fn identity(config: &JwtConfig, claims: &Value) -> Result<Identity, I
 pub(super) fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
     let found = if name.starts_with('/') { claims.pointer(name) } else { claims.get(name) };
     found.filter(|value| !value.is_null())
+}
+
+/// True if the claim `name` is an email address, and the issuer says anything but that it has verified it.
+///
+/// Issuers also nest the address or give it a prefix, as in `/user/email`. Then a flag beside it decides, and
+/// otherwise the standard one. Some send the flag as a text. Without a flag the address counts: many issuers
+/// have only verified addresses, and send none.
+pub(super) fn is_unverified_address(claims: &Value, name: &str) -> bool {
+    let flag = || claim(claims, &format!("{name}_verified")).or_else(|| claim(claims, "email_verified"));
+    let is_true = |flag| text(flag).and_then(|text| parse_bool(&text)) == Some(true);
+    name.ends_with("email") && flag().is_some_and(|flag| !is_true(flag))
 }
 
 /// Text of a claim. As in Consul, a number has no fraction.

@@ -101,6 +101,7 @@ pub(super) async fn verify(
             .map(|(field, value)| (format!("serviceaccount.{field}"), Some(value.to_owned())))
             .into(),
         subject: Arc::from(username.as_str()),
+        unverified: Vec::new(),
         not_before: None,
         expires: None,
     })

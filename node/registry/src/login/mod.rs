@@ -107,8 +107,18 @@ struct Identity {
     /// Values that names of binding rules can contain, by the name in the template. `None`: the credential
     /// lacks the claim.
     variables: HashMap<String, Option<String>>,
+    /// Fields with an email address that the issuer hasn't verified. The holder may have typed anybody's.
+    unverified: Vec<ClaimField>,
     not_before: Option<WallTime>,
     expires: Option<WallTime>,
+}
+
+/// Name of a claim in binding rules, such as `value.email`.
+#[derive(Clone, Debug, PartialEq)]
+struct ClaimField {
+    /// `value` or `list`.
+    map: &'static str,
+    name: String,
 }
 
 /// Auth method, with the index of its last change.
