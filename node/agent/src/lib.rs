@@ -74,6 +74,7 @@ mod urgency;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use http::StatusCode;
 use spine_consul::Listeners;
 use spine_core::{NodeDefinition, NodeName};
@@ -187,11 +188,13 @@ impl Agent {
     ///
     /// # Errors
     /// [`AgentError`].
-    pub async fn set_up(settings: Settings) -> Result<(), AgentError> {
-        joining::join(&settings).await?;
-        let directory = settings.data_dir;
-        spine_server::setup::unit::hand_over(&directory)
-            .map_err(|source| AgentError::DataDir { directory, source })
+    pub fn set_up(settings: Settings) -> BoxFuture<'static, Result<(), AgentError>> {
+        Box::pin(async move {
+            joining::join(&settings).await?;
+            let directory = settings.data_dir;
+            spine_server::setup::unit::hand_over(&directory)
+                .map_err(|source| AgentError::DataDir { directory, source })
+        })
     }
 
     /// Starts an agent, and waits until a server has registered the host. If none answers, the agent runs all
@@ -199,7 +202,12 @@ impl Agent {
     ///
     /// # Errors
     /// [`AgentError`].
-    pub async fn start(mut settings: Settings, world: World) -> Result<Self, AgentError> {
+    pub fn start(settings: Settings, world: World) -> BoxFuture<'static, Result<Self, AgentError>> {
+        // Without the box, each crate that awaits this would compile much of the agent.
+        Box::pin(Self::begin(settings, world))
+    }
+
+    async fn begin(mut settings: Settings, world: World) -> Result<Self, AgentError> {
         let net = &*world.net;
         let http = match &settings.http {
             Some(at) => Some(bound("--http-addr", at, listen::bind(net, at).await)?),
@@ -331,24 +339,26 @@ impl Agent {
 
     /// Ends the agent in order. With `--leave-on-stop` it removes its node, and keeps its store for the next
     /// start.
-    pub async fn stop(self) {
-        if self.leaves_on_stop && *self.host.presence.borrow() != Presence::Left {
-            let token = self.host.tokens.of_agent().ok().flatten();
-            let reason = match timeout(ANSWER_TIME, self.host.remove_node(token.as_ref())).await {
-                Ok(Ok(answer)) => (!answer.status.is_success()).then(|| answer.text()),
-                Ok(Err(error)) => Some(error.to_string()),
-                Err(_) => Some("no server answers".to_owned()),
-            };
-            if let Some(reason) = reason {
-                tracing::error!(
-                    reason,
-                    "can't remove this host; its services turn critical when its lease ends"
-                );
+    pub fn stop(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.leaves_on_stop && *self.host.presence.borrow() != Presence::Left {
+                let token = self.host.tokens.of_agent().ok().flatten();
+                let reason = match timeout(ANSWER_TIME, self.host.remove_node(token.as_ref())).await {
+                    Ok(Ok(answer)) => (!answer.status.is_success()).then(|| answer.text()),
+                    Ok(Err(error)) => Some(error.to_string()),
+                    Err(_) => Some("no server answers".to_owned()),
+                };
+                if let Some(reason) = reason {
+                    tracing::error!(
+                        reason,
+                        "can't remove this host; its services turn critical when its lease ends"
+                    );
+                }
             }
-        }
-        self.host.memory.save().await;
-        // A failure is logged.
-        let _ = self.host.store.flush().await;
+            self.host.memory.save().await;
+            // A failure is logged.
+            let _ = self.host.store.flush().await;
+        })
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) fn join(arguments: JoinArgs) -> Exit {
         (addresses, _) => return join_by_addresses(addresses, setup),
     };
     set_up(setup, replace_data, async |setup| {
-        Box::pin(setup.join_with(invitation.transpose()?, replace_data, &World::real(), &warn)).await
+        setup.join_with(invitation.transpose()?, replace_data, &World::real(), &warn).await
     })
 }
 

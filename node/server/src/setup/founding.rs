@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use futures::future::BoxFuture;
 use spine_identity::{FoundingSecret, write_private};
 use spine_replica::{World, internal::predecessors_ended};
 
@@ -19,48 +20,55 @@ impl Setup {
     ///
     /// # Errors
     /// [`SetupError`].
-    pub async fn found(self, founding: &Founding, world: &World) -> Result<Prepared, SetupError> {
-        predecessors_ended().await;
-        let mut draft = Draft::open(self, world)?;
-        let fallback = founding.fallback()?;
-        let is_member = draft.has_cluster && !draft.is_new;
-        if draft.has_cluster && draft.is_new && fallback.is_some() {
-            return Ok(Prepared { fallback, ..draft.prepared });
-        }
-        // A member's keys are those of its cluster, and the secret may have been removed from the machine.
-        let secret = if is_member { None } else { founding.secret()? };
-        if let Some(secret) = secret.as_ref().filter(|_| fallback.is_some())
-            && plain_server(&ask_all(&founding.servers, secret.authority()?.fingerprint()).await).is_some()
-        {
-            if !draft.is_new {
-                draft.identity.remove()?;
+    pub fn found<'a>(
+        self,
+        founding: &'a Founding,
+        world: &'a World,
+    ) -> BoxFuture<'a, Result<Prepared, SetupError>> {
+        Box::pin(async move {
+            predecessors_ended().await;
+            let mut draft = Draft::open(self, world)?;
+            let fallback = founding.fallback()?;
+            let is_member = draft.has_cluster && !draft.is_new;
+            if draft.has_cluster && draft.is_new && fallback.is_some() {
+                return Ok(Prepared { fallback, ..draft.prepared });
             }
-            return Ok(Prepared { fallback, ..draft.prepared });
-        }
-        if draft.is_new && secret.is_none() {
-            founding.check_alone(&draft)?;
-        }
-        if let Some(expect) = founding.expected()? {
-            draft.identity.settings.servers.clone_from(&founding.servers);
-            draft.identity.settings.expect = expect;
-        }
-        // A stricter mode than that of a running cluster would refuse all writes.
-        let mode = if draft.has_cluster { "open" } else { "writes" };
-        draft.identity.settings.options.governance.get_or_insert_with(|| mode.to_owned());
-        draft.find_address(None)?;
-        draft.config()?;
-        draft.check_move().await?;
-        if let Some(secret) = secret {
-            draft.store_founding(&secret)?;
-        } else if draft.is_new {
-            let file = founding.recovery_file.clone().unwrap_or_else(|| RECOVERY_FILE.into());
-            let (secret, recovery) = create_secret(&file)?;
-            // First the data directory. If it is unusable, a recovery file would be in the way of the next attempt.
-            draft.store_founding(&secret)?;
-            write_private(&file, recovery.as_bytes())?;
-            draft.prepared.recovery_file = Some(file);
-        }
-        draft.save()
+            // A member's keys are those of its cluster, and the secret may have been removed from the machine.
+            let secret = if is_member { None } else { founding.secret()? };
+            if let Some(secret) = secret.as_ref().filter(|_| fallback.is_some())
+                && plain_server(&ask_all(&founding.servers, secret.authority()?.fingerprint()).await)
+                    .is_some()
+            {
+                if !draft.is_new {
+                    draft.identity.remove()?;
+                }
+                return Ok(Prepared { fallback, ..draft.prepared });
+            }
+            if draft.is_new && secret.is_none() {
+                founding.check_alone(&draft)?;
+            }
+            if let Some(expect) = founding.expected()? {
+                draft.identity.settings.servers.clone_from(&founding.servers);
+                draft.identity.settings.expect = expect;
+            }
+            // A stricter mode than that of a running cluster would refuse all writes.
+            let mode = if draft.has_cluster { "open" } else { "writes" };
+            draft.identity.settings.options.governance.get_or_insert_with(|| mode.to_owned());
+            draft.find_address(None)?;
+            draft.config()?;
+            draft.check_move().await?;
+            if let Some(secret) = secret {
+                draft.store_founding(&secret)?;
+            } else if draft.is_new {
+                let file = founding.recovery_file.clone().unwrap_or_else(|| RECOVERY_FILE.into());
+                let (secret, recovery) = create_secret(&file)?;
+                // First the data directory. If it is unusable, a recovery file would be in the way of the next attempt.
+                draft.store_founding(&secret)?;
+                write_private(&file, recovery.as_bytes())?;
+                draft.prepared.recovery_file = Some(file);
+            }
+            draft.save()
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use spine_core::access::SecretHash;
 use spine_identity::{Error, IdentityDirectory, Invitation, Role, enroll_server, grpc_addresses};
 use spine_proto::v1;
@@ -23,7 +24,7 @@ impl Setup {
     /// # Errors
     /// [`SetupError`]. The invitation isn't used before the options are known to be valid.
     pub async fn join(self, invitation: Option<Invitation>, world: &World) -> Result<Prepared, SetupError> {
-        Box::pin(self.join_with(invitation, false, world, &|note| tracing::warn!("{note}"))).await
+        self.join_with(invitation, false, world, &|note| tracing::warn!("{note}")).await
     }
 
     /// The same. With `replace_data` it sets the data aside, unless this machine has got them by this very
@@ -32,61 +33,65 @@ impl Setup {
     /// # Errors
     /// As there.
     #[doc(hidden)]
-    pub async fn join_with(
+    pub fn join_with<'a>(
         self,
         invitation: Option<Invitation>,
         replace_data: bool,
-        world: &World,
-        say: &(dyn Fn(&str) + Sync),
-    ) -> Result<Prepared, SetupError> {
-        let invitation = invitation.map(|invitation| invitation.expect_role(Role::Server)).transpose()?;
-        predecessors_ended().await;
-        let mut draft = match invitation.as_ref().filter(|_| replace_data) {
-            Some(invitation) => Box::pin(Draft::replacing(self, invitation, world, say)).await?,
-            None => Draft::open(self, world)?,
-        };
-        if !draft.is_new && !Box::pin(draft.needs(invitation.as_ref())).await? {
-            draft.check_move().await?;
-            return draft.save();
-        }
-        let missing = "give the line that `spine invite server` prints, as an argument or in this file";
-        let invitation = invitation.ok_or_else(|| invalid("--invitation-file", missing))?;
-        if draft.has_cluster {
-            let problem = "it holds the data of a server without an identity; name an empty directory, or switch \
+        world: &'a World,
+        say: &'a (dyn Fn(&str) + Sync),
+    ) -> BoxFuture<'a, Result<Prepared, SetupError>> {
+        Box::pin(async move {
+            let invitation = invitation.map(|invitation| invitation.expect_role(Role::Server)).transpose()?;
+            predecessors_ended().await;
+            let mut draft = match invitation.as_ref().filter(|_| replace_data) {
+                Some(invitation) => Box::pin(Draft::replacing(self, invitation, world, say)).await?,
+                None => Draft::open(self, world)?,
+            };
+            if !draft.is_new && !Box::pin(draft.needs(invitation.as_ref())).await? {
+                draft.check_move().await?;
+                return draft.save();
+            }
+            let missing = "give the line that `spine invite server` prints, as an argument or in this file";
+            let invitation = invitation.ok_or_else(|| invalid("--invitation-file", missing))?;
+            if draft.has_cluster {
+                let problem = "it holds the data of a server without an identity; name an empty directory, or switch \
                            that server's cluster with `spine init --founding-secret-file`, or give --replace-data";
-            return Err(invalid("--data-dir", problem).into());
-        }
-        let addresses = grpc_addresses(&invitation.servers);
-        let other = tokio::net::lookup_host(addresses.first().map_or("", String::as_str)).await.ok();
-        draft.find_address(other.and_then(|mut found| Some(found.next()?.ip())))?;
-        let stored = &mut draft.identity.settings.options;
-        stored.name = stored.name.take().or_else(|| invitation.name.clone());
-        // They stand in for what the cluster will send, so that the other options can be checked.
-        stored.join = addresses;
-        stored.governance = Some("open".to_owned());
-        let name = draft.config()?.name;
+                return Err(invalid("--data-dir", problem).into());
+            }
+            let addresses = grpc_addresses(&invitation.servers);
+            let other = tokio::net::lookup_host(addresses.first().map_or("", String::as_str)).await.ok();
+            draft.find_address(other.and_then(|mut found| Some(found.next()?.ip())))?;
+            let stored = &mut draft.identity.settings.options;
+            stored.name = stored.name.take().or_else(|| invitation.name.clone());
+            // They stand in for what the cluster will send, so that the other options can be checked.
+            stored.join = addresses;
+            stored.governance = Some("open".to_owned());
+            let name = draft.config()?.name;
 
-        let response = enroll(&draft.identity.directory, &invitation, name.as_str()).await?;
-        if let Some(given) = draft.given.datacenter.as_ref().filter(|given| **given != response.datacenter) {
-            let problem =
-                format!("{given:?}, but the cluster is {:?}; leave the option out", response.datacenter);
-            return Err(invalid("--datacenter", problem).into());
-        }
-        draft.identity.store_enrollment(&response)?;
-        draft.identity.forget_founding_invitation()?;
-        draft.identity.settings.servers.clear();
-        draft.identity.settings.invitation = Some(id_of(&invitation));
-        draft.identity.settings.root = None;
-        draft.identity.settings.recovery = None;
-        // A load balancer's name must be in the certificate of each server.
-        if draft.identity.settings.certificate_names.is_empty() {
-            draft.identity.settings.certificate_names = response.certificate_names;
-        }
-        let stored = &mut draft.identity.settings.options;
-        stored.datacenter = Some(response.datacenter);
-        stored.governance = Some(response.mode);
-        stored.join = response.peer_addresses;
-        draft.save()
+            let response = enroll(&draft.identity.directory, &invitation, name.as_str()).await?;
+            if let Some(given) =
+                draft.given.datacenter.as_ref().filter(|given| **given != response.datacenter)
+            {
+                let problem =
+                    format!("{given:?}, but the cluster is {:?}; leave the option out", response.datacenter);
+                return Err(invalid("--datacenter", problem).into());
+            }
+            draft.identity.store_enrollment(&response)?;
+            draft.identity.forget_founding_invitation()?;
+            draft.identity.settings.servers.clear();
+            draft.identity.settings.invitation = Some(id_of(&invitation));
+            draft.identity.settings.root = None;
+            draft.identity.settings.recovery = None;
+            // A load balancer's name must be in the certificate of each server.
+            if draft.identity.settings.certificate_names.is_empty() {
+                draft.identity.settings.certificate_names = response.certificate_names;
+            }
+            let stored = &mut draft.identity.settings.options;
+            stored.datacenter = Some(response.datacenter);
+            stored.governance = Some(response.mode);
+            stored.join = response.peer_addresses;
+            draft.save()
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use futures::future::BoxFuture;
 use spine_identity::Error;
 
 use super::{SetupError, checked_host, default_data_dir, unit};
@@ -35,65 +36,70 @@ impl Move {
     ///
     /// # Errors
     /// There is no server, the address isn't this machine's, or the server still answers at its old one.
-    pub async fn run(self) -> Result<Vec<String>, SetupError> {
-        let file = self.config.clone().or_else(unit::config_file);
-        let flags = Options { data_dir: self.data_dir.clone(), ..Options::default() };
-        let data_dir =
-            config::combined(flags, file.as_deref())?.data_dir.map_or_else(default_data_dir, Ok)?;
-        let none = || {
-            format!(
-                "{} has no server of `spine init` or `spine join`; run this on the server's machine, as its user or as root",
-                data_dir.display()
-            )
-        };
-        let before = ServerIdentity::read(&data_dir)?.ok_or_else(|| invalid("--data-dir", none()))?;
-        let flags = Options { data_dir: Some(data_dir.clone()), ..Options::default() };
-        let config = Config::resolve(Mode::Serve, flags, file.as_deref())?;
-        let (old, new) = (&before.settings.advertise, self.new_host(&before)?);
-        let is_running = spine_replica::startup::data_directory::check_unused(&data_dir).is_err();
-        // A server that runs here answers at an address that the machine still has.
-        let mut addresses = tokio::net::lookup_host((old.as_str(), 0)).await.into_iter().flatten();
-        let answers_itself = is_running && addresses.any(|address| !own_address::is_missing(address.ip()));
-        if *old != new && !answers_itself {
-            before.check_no_original(&config).await?;
-        }
-        if let Some(grpc) = config.grpc.as_ref().filter(|_| *old != new) {
-            let address = HostPort::new(&new, grpc.bind.port).to_string();
-            let found = spine_identity::describe(&address, before.authority()?.fingerprint()).await;
-            if let Some(other) = found.ok().filter(|server| server.name != config.name.as_str()) {
-                return Err(Error::Refused(format!(
-                    "the server {} answers at {address}; name another address",
-                    other.name
-                ))
-                .into());
-            }
-        }
-        let port = config.peer.as_ref().map_or(defaults::PEER_PORT, |peer| peer.bind.port);
-        let mut moved = before.clone();
-        moved.settings.options.replace_host(old, &new);
-        moved.settings.translated = self.translated;
-        if !self.others.is_empty() {
-            let address = |text: &String| match text.parse::<HostPort>() {
-                Ok(address) => Ok(address.to_string()),
-                Err(_) => checked_host("--others", text).map(|host| HostPort::new(&host, port).to_string()),
+    pub fn run(self) -> BoxFuture<'static, Result<Vec<String>, SetupError>> {
+        Box::pin(async move {
+            let file = self.config.clone().or_else(unit::config_file);
+            let flags = Options { data_dir: self.data_dir.clone(), ..Options::default() };
+            let data_dir =
+                config::combined(flags, file.as_deref())?.data_dir.map_or_else(default_data_dir, Ok)?;
+            let none = || {
+                format!(
+                    "{} has no server of `spine init` or `spine join`; run this on the server's machine, as its user or as root",
+                    data_dir.display()
+                )
             };
-            moved.settings.options.join = self.others.iter().map(address).collect::<Result<_, _>>()?;
-        }
-        moved.settings.advertise.clone_from(&new);
-        moved.save()?;
-        unit::hand_over(&data_dir).map_err(|source| Error::File { path: data_dir, source })?;
+            let before = ServerIdentity::read(&data_dir)?.ok_or_else(|| invalid("--data-dir", none()))?;
+            let flags = Options { data_dir: Some(data_dir.clone()), ..Options::default() };
+            let config = Config::resolve(Mode::Serve, flags, file.as_deref())?;
+            let (old, new) = (&before.settings.advertise, self.new_host(&before)?);
+            let is_running = spine_replica::startup::data_directory::check_unused(&data_dir).is_err();
+            // A server that runs here answers at an address that the machine still has.
+            let mut addresses = tokio::net::lookup_host((old.as_str(), 0)).await.into_iter().flatten();
+            let answers_itself =
+                is_running && addresses.any(|address| !own_address::is_missing(address.ip()));
+            if *old != new && !answers_itself {
+                before.check_no_original(&config).await?;
+            }
+            if let Some(grpc) = config.grpc.as_ref().filter(|_| *old != new) {
+                let address = HostPort::new(&new, grpc.bind.port).to_string();
+                let found = spine_identity::describe(&address, before.authority()?.fingerprint()).await;
+                if let Some(other) = found.ok().filter(|server| server.name != config.name.as_str()) {
+                    return Err(Error::Refused(format!(
+                        "the server {} answers at {address}; name another address",
+                        other.name
+                    ))
+                    .into());
+                }
+            }
+            let port = config.peer.as_ref().map_or(defaults::PEER_PORT, |peer| peer.bind.port);
+            let mut moved = before.clone();
+            moved.settings.options.replace_host(old, &new);
+            moved.settings.translated = self.translated;
+            if !self.others.is_empty() {
+                let address = |text: &String| match text.parse::<HostPort>() {
+                    Ok(address) => Ok(address.to_string()),
+                    Err(_) => {
+                        checked_host("--others", text).map(|host| HostPort::new(&host, port).to_string())
+                    }
+                };
+                moved.settings.options.join = self.others.iter().map(address).collect::<Result<_, _>>()?;
+            }
+            moved.settings.advertise.clone_from(&new);
+            moved.save()?;
+            unit::hand_over(&data_dir).map_err(|source| Error::File { path: data_dir, source })?;
 
-        let mut lines = vec![format!("{} advertises {new} from its next start on.", config.name)];
-        if is_running && moved.place() != before.place() {
-            lines.push("It restarts by itself now.".to_owned());
-        }
-        if !self.others.is_empty() {
-            lines.push(format!(
+            let mut lines = vec![format!("{} advertises {new} from its next start on.", config.name)];
+            if is_running && moved.place() != before.place() {
+                lines.push("It restarts by itself now.".to_owned());
+            }
+            if !self.others.is_empty() {
+                lines.push(format!(
                 "Hosts and operators know only the old addresses. Start each agent once with --join {new}, and let \
                  each operator run: spine context refresh --addr {new}"
             ));
-        }
-        Ok(lines)
+            }
+            Ok(lines)
+        })
     }
 
     fn new_host(&self, identity: &ServerIdentity) -> Result<String, SetupError> {

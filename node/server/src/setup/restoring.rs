@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use futures::future::join_all;
+use futures::future::{LocalBoxFuture, join_all};
 use spine_core::{
     Command, Entry, Rejection, Request, State, WallTime,
     access::{Mode, SecretHash},
@@ -282,50 +282,57 @@ impl Setup {
     /// # Errors
     /// [`SetupError`]. No server starts from what was written then, and the call can be repeated.
     #[doc(hidden)]
-    pub async fn restore(
+    pub fn restore<'a>(
         mut self,
-        options: &Restoring,
-        backup: &OpenedBackup,
-        world: &World,
-        progress: Progress<'_>,
-        say: &(dyn Fn(&str) + Sync),
-    ) -> Result<Prepared, SetupError> {
-        predecessors_ended().await;
-        // They have opened the backup. The restored server stores its own sealing key.
-        let given =
-            [self.options.seal_key.take(), self.options.old_seal_key.take(), self.options.ca_seal_key.take()];
-        let mut draft = Draft::anew(self)?;
-        if draft.given.seal_key.is_some() || draft.given.ca_seal_key.is_some() {
-            let problem = "a restored server stores its own sealing key; remove `seal-key` and `old-seal-key` from the \
+        options: &'a Restoring,
+        backup: &'a OpenedBackup,
+        world: &'a World,
+        progress: Progress<'a>,
+        say: &'a (dyn Fn(&str) + Sync),
+    ) -> LocalBoxFuture<'a, Result<Prepared, SetupError>> {
+        Box::pin(async move {
+            predecessors_ended().await;
+            // They have opened the backup. The restored server stores its own sealing key.
+            let given = [
+                self.options.seal_key.take(),
+                self.options.old_seal_key.take(),
+                self.options.ca_seal_key.take(),
+            ];
+            let mut draft = Draft::anew(self)?;
+            if draft.given.seal_key.is_some() || draft.given.ca_seal_key.is_some() {
+                let problem = "a restored server stores its own sealing key; remove `seal-key` and `old-seal-key` from the \
                            file, and give them to this command alone";
-            return Err(invalid("--config", problem).into());
-        }
-        let directory = draft.data_dir().to_owned();
-        if !options.replace_data && backup::has_data(world, &directory) {
-            return Err(not_empty(&directory));
-        }
-        draft.take_settings_of(&backup.loaded.state)?;
-        options.check_options(backup)?;
-        options.check_original(backup, say).await?;
-        let RestoredState { state, authority, seal_keys, warning } =
-            options.restored(backup, world.clock.wall())?;
-        draft.replace_data(world, say)?;
-        let mut prepared = None;
-        backup::create_with(world, &state, &directory, progress, || {
-            draft.identity.store_seal_keys(&seal_keys.iter().map(SecretKey::expose).collect::<Vec<_>>())?;
-            draft.identity.store_authority(&authority, &authority.roots(false))?;
-            prepared = Some(draft.save()?);
-            Ok::<_, SetupError>(())
-        })?;
-        warning.into_iter().for_each(say);
-        if let Some(file) = &options.founding_secret_file {
-            // Without the line of its origin, no later restore takes it for that of an unfinished attempt.
-            write_private(file, format!("{}\n", FoundingSecret::read(file)?.expose()).as_bytes())?;
-        }
-        if given.iter().any(Option::is_some) {
-            say("this server has stored its sealing key: start it without --seal-key from now on");
-        }
-        Ok(prepared.expect("the directory is complete"))
+                return Err(invalid("--config", problem).into());
+            }
+            let directory = draft.data_dir().to_owned();
+            if !options.replace_data && backup::has_data(world, &directory) {
+                return Err(not_empty(&directory));
+            }
+            draft.take_settings_of(&backup.loaded.state)?;
+            options.check_options(backup)?;
+            options.check_original(backup, say).await?;
+            let RestoredState { state, authority, seal_keys, warning } =
+                options.restored(backup, world.clock.wall())?;
+            draft.replace_data(world, say)?;
+            let mut prepared = None;
+            backup::create_with(world, &state, &directory, progress, || {
+                draft
+                    .identity
+                    .store_seal_keys(&seal_keys.iter().map(SecretKey::expose).collect::<Vec<_>>())?;
+                draft.identity.store_authority(&authority, &authority.roots(false))?;
+                prepared = Some(draft.save()?);
+                Ok::<_, SetupError>(())
+            })?;
+            warning.into_iter().for_each(say);
+            if let Some(file) = &options.founding_secret_file {
+                // Without the line of its origin, no later restore takes it for that of an unfinished attempt.
+                write_private(file, format!("{}\n", FoundingSecret::read(file)?.expose()).as_bytes())?;
+            }
+            if given.iter().any(Option::is_some) {
+                say("this server has stored its sealing key: start it without --seal-key from now on");
+            }
+            Ok(prepared.expect("the directory is complete"))
+        })
     }
 }
 
